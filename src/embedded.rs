@@ -58,6 +58,8 @@ impl Embedded {
         };
         let (active_max, formula_limits) = (limits.jobs_active_max, limits.formula.clone());
         let eval = EvalEngine::new(EvalConfig { limits: limits.clone(), threads: 0 });
+        // Nobody shares this master, so the groups of a job may take what the machine has room for.
+        let job_bytes_max = limits.job_memory_bytes_max.max(memory_bytes_max().unwrap_or(u64::MAX) / 2);
         let limits = Admission::new(limits, &BTreeMap::new(), SharedFolders::Any);
         let jobs = Arc::new(JobTable::new(u64::MAX, true));
         let table = Arc::clone(&jobs);
@@ -70,6 +72,7 @@ impl Embedded {
             ledger: Arc::default(),
             sign: None,
         };
+        opener.ledger.memory().set_max(quipu_master::memory::HeldKind::Jobs, job_bytes_max);
         let args = DispatcherArgs {
             tunables: Live::default(),
             formula_limits,

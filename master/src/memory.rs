@@ -110,6 +110,11 @@ impl MemoryLedger {
         budget
     }
 
+    /// Sets the bytes of a kind, before anything is charged.
+    pub fn set_max(&self, kind: HeldKind, max: u64) {
+        self.all[kind as usize].set_max(max);
+    }
+
     /// Takes memory until the charge is dropped.
     pub fn charge(&self, kind: HeldKind, namespace: Option<&Namespace>, bytes: u64) -> Result<Charge, OverBudget> {
         self.budget(kind, namespace).charge(bytes)

@@ -256,13 +256,15 @@ pub(crate) struct RowArgs {
     #[arg(long = "as", value_name = "NAME", default_value = "result", conflicts_with = "set")]
     pub(crate) column: String,
 
-    /// Reduce the rows in one pass: a list such as sum,mean,quantile(0.5); repeats
+    /// Reduce the rows: a list such as sum,mean,median; repeats
     ///
     /// count sum mean min max argmin argmax variance stddev any all
-    /// histogram(LO,HI,BINS) quantile(P)
+    /// median first last distinct product geomean top(K) bottom(K)
+    /// histogram(LO,HI,BINS) histogram(auto,BINS) quantile(P) quantile(P,exact)
     ///
     /// Each may say what it reduces, and have a name: sum(price * qty),share=mean(paid)
-    /// histogram(X,LO,HI,BINS) quantile(X,P)
+    /// histogram(X,LO,HI,BINS) quantile(X,P) quantile(X,P,lower|higher|nearest) top(K,X)
+    /// Of two formulas: mean(X,WEIGHT) cov(Y,X) corr(Y,X) slope(Y,X) intercept(Y,X)
     #[arg(long, value_name = "LIST", value_parser = parse::reductions, verbatim_doc_comment)]
     reduce: Vec<Reductions>,
 
@@ -274,8 +276,8 @@ pub(crate) struct RowArgs {
 
     /// Round sum, mean, variance and stddev once, from exact values
     ///
-    /// Every element counts exactly, whatever cancels: for ill-conditioned data. Slower. The other reductions are exact
-    /// anyway, but for quantile, which is refused.
+    /// Every element counts exactly, whatever cancels: for ill-conditioned data. Slower. Quantiles of many values read the
+    /// rows up to four times, and distinct fails where it would be an estimate.
     #[arg(long, requires = "reduce")]
     pub(crate) exact: bool,
 

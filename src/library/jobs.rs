@@ -208,8 +208,8 @@ impl<R> Job<R> {
         self
     }
 
-    /// Makes `sum`, `mean`, `variance` and `stddev` the floats next to the true values, rounded once; there is no exact
-    /// `quantile`.
+    /// Makes `sum`, `mean`, `variance` and `stddev` the floats next to the true values, rounded once, and quantiles
+    /// exact.
     pub fn exact(mut self) -> Self {
         self.exact = true;
         self
@@ -337,7 +337,7 @@ mod tests {
 
     #[test]
     fn first_argument_that_cannot_be_read_is_named() {
-        let error = Sweep::new("x").over("x").reduce("median").spec().unwrap_err();
+        let error = Sweep::new("x").over("x").reduce("mode").spec().unwrap_err();
         assert!(matches!(&error, Error::Argument { what: "axis", text, .. } if text == "x"), "{error}");
         assert!(Sample::new("u", 5).draw("u=zipf(1)").spec().is_err());
         assert!(Sample::new("u", 5).draw("u=normal(0,1)").correlate("u=1").spec().is_err());

@@ -87,6 +87,10 @@ impl Encoder for Whole {
 
 /// One line for each number: `argmin.row`, `histogram(0,1,2) [0, 0.5)`.
 fn flatten(name: &str, value: &RawValue, lines: &mut Vec<(String, String)>) -> io::Result<()> {
+    if value.get().starts_with("[{") {
+        let rows: Vec<Box<RawValue>> = serde_json::from_str(value.get())?;
+        return rows.iter().zip(1..).try_for_each(|(row, rank)| flatten(&format!("{name}.{rank}"), row, lines));
+    }
     if !value.get().starts_with('{') {
         lines.push((name.to_owned(), text(value)));
         return Ok(());

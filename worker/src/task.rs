@@ -1,5 +1,6 @@
 //! The work of an executor: one attempt at one shard.
 
+use bytes::Bytes;
 use quipu_calc::program::{CompileError, JobProgram, ProgramInput, RunControl, RunError};
 use quipu_net::wire::{FileRange, Lease};
 use quipu_spec::error::Code;
@@ -18,6 +19,8 @@ pub struct OpenJob {
     pub traceparent: Option<String>,
     limits: FormulaLimits,
     tier: TierChoice,
+    /// What shards begin with in a further pass.
+    start: OnceLock<Bytes>,
     program: OnceLock<Result<JobProgram, CompileError>>,
 }
 
@@ -29,7 +32,12 @@ impl OpenJob {
         tier: TierChoice,
         traceparent: Option<String>,
     ) -> Self {
-        Self { id, spec, traceparent, limits, tier, program: OnceLock::new() }
+        Self { id, spec, traceparent, limits, tier, start: OnceLock::new(), program: OnceLock::new() }
+    }
+
+    /// Makes this a further pass over the job's rows; before its first shard.
+    pub fn begin_pass(&self, start: &Bytes) {
+        self.start.get_or_init(|| start.clone());
     }
 
     pub fn trace_id(&self) -> String {
@@ -40,7 +48,10 @@ impl OpenJob {
     /// means different versions or limits.
     pub fn program(&self) -> Result<&JobProgram, CompileError> {
         self.program
-            .get_or_init(|| JobProgram::compile(&self.spec, &self.limits, self.tier))
+            .get_or_init(|| {
+            let program = JobProgram::compile(&self.spec, &self.limits, self.tier)?;
+            self.start.get().into_iter().try_fold(program, |program, start| program.in_pass(start))
+            })
             .as_ref()
             .map_err(Clone::clone)
     }

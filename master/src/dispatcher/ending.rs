@@ -38,6 +38,15 @@ impl Ending {
         Self { state, error: Some(error), result: None, only_row: None }
     }
 
+    /// The end of a job whose rows are all done.
+    pub fn of_result(entry: &JobEntry, result: Result<ResultHead, ServiceError>) -> Self {
+        result.map_or_else(Self::without_result, |result| {
+            let error = formulas_failed(entry);
+            let state = if error.is_some() { JobState::Failed } else { JobState::Succeeded };
+            Self { state, error, result: Some(result), only_row: None }
+        })
+    }
+
     /// `last_failure` is why the job's last attempt died, and `node` names the node of a worker.
     pub fn of(
         entry: &JobEntry,
@@ -47,14 +56,7 @@ impl Ending {
     ) -> Self {
         let job = entry.id;
         match outcome {
-            JobOutcome::Succeeded => match finish_results(entry) {
-                Ok(result) => {
-                    let error = formulas_failed(entry);
-                    let state = if error.is_some() { JobState::Failed } else { JobState::Succeeded };
-                    Self { state, error, result: Some(result), only_row: None }
-                }
-                Err(error) => Self::without_result(error),
-            },
+JobOutcome::Succeeded => Self::of_result(entry, finish_results(entry)),
             JobOutcome::Cancelled => Self::without_result(cancelled(job)),
             JobOutcome::Disputed { first_row, rows, workers, wrong } => {
                 let verdict = match wrong {
@@ -245,10 +247,11 @@ fn finish_results(entry: &JobEntry) -> Result<ResultHead, ServiceError> {
         }
         return Ok(ResultHead::Rows { header: entry.results.header().clone(), rows });
     };
-    let document = reducers
-        .finish(rows, failed)
-        .map_err(|error| ServiceError::new(error.code(), error.to_string()).of_kind(ErrorKind::Evaluation))?;
-    let document = Bytes::from(document);
+    result_of(entry, reducers.finish(rows, failed).map_err(super::reducing::job_error)?.into())
+}
+
+/// The results of a job whose reductions came to this.
+pub(super) fn result_of(entry: &JobEntry, document: Bytes) -> Result<ResultHead, ServiceError> {
     match &entry.recheck {
         Some(recheck) => recheck.finish(Some(&document)).map(ResultHead::Document),
         None => Ok(ResultHead::Document(document)),

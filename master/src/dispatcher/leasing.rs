@@ -49,6 +49,9 @@ impl Leasing<'_> {
             let (spec, traceparent) = (Arc::clone(&entry.admitted.lean_spec), entry.traceparent.clone());
             let limits = self.ctx.args.formula_limits.clone();
             self.peers.send(worker, WorkerCommand::OpenJob { job: lease.job, spec, limits, traceparent });
+            if let Some(start) = entry.recorded().start.clone() {
+                self.peers.send(worker, WorkerCommand::BeginPass { job: lease.job, start });
+            }
         }
         let deadline_ms = entry.admitted.spec.deadline_ms.map(|ms| ms.saturating_sub(entry.age_ms()));
         let span = self.spans.lease(lease, &node, first_row, rows, speculative);

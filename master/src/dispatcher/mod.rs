@@ -26,6 +26,7 @@ mod holding;
 mod leasing;
 mod peers;
 mod recording;
+mod reducing;
 mod serving;
 pub(crate) mod spans;
 mod state;
@@ -166,6 +167,8 @@ pub(crate) enum DispatcherMessage {
     /// The store has decided about a completion.
     Recorded(Box<RecordedShard>, Result<CommandOutcome, StoreError>),
     Concluded(JobId, Result<CommandOutcome, StoreError>),
+    /// The partials of all rows of a job are merged.
+    PassEnded(JobId, Result<reducing::PassEnd, ServiceError>),
     /// Records of what is due have been read from the store.
     DueRead(DueRead),
     /// The commands for what was due have been decided.
@@ -249,6 +252,7 @@ impl Actor for Dispatcher {
             DispatcherMessage::Opened(job, opened) => state.job_opened(job, opened),
             DispatcherMessage::Recorded(shard, outcome) => state.shard_recorded(*shard, outcome),
             DispatcherMessage::Concluded(job, outcome) => state.job_concluded(job, outcome),
+            DispatcherMessage::PassEnded(job, end) => state.pass_ended(job, end),
             DispatcherMessage::DueRead(read) => state.due_read(read),
             DispatcherMessage::ChoresDone { forgotten, more } => state.chores_done(forgotten, more),
             DispatcherMessage::TunablesChanged => state.follow_tunables(),

@@ -2,7 +2,9 @@
 
 use super::chores::{Chores, DueRead};
 use super::core::{Core, SchedulerStep};
-use super::ending::{Ending, Endings, ProposedEnding, cancelled, deadline_passed};
+use super::ending::{Ending, Endings, ProposedEnding, cancelled, deadline_passed, result_of};
+use super::reducing::{self, PassEnd};
+use quipu_calc::reduce::JobReducers;
 use super::holding::Holding;
 use super::leasing::Leasing;
 use super::peers::{ConnectedWorker, Peers};
@@ -53,6 +55,8 @@ pub(crate) struct DispatcherState {
     holding: Holding,
     /// Jobs of which nothing is leased yet, as [`serving::lacks_places`] says.
     unplaced: BTreeSet<JobId>,
+    /// Jobs between the end of a pass and what follows it; the scheduler does not have them.
+    reducing: BTreeSet<JobId>,
     chores: Chores,
     spans: JobSpans,
 }
@@ -69,6 +73,7 @@ impl DispatcherState {
             serving: Serving::default(),
             holding: Holding::default(),
             unplaced: BTreeSet::new(),
+reducing: BTreeSet::new(),
             chores: Chores::default(),
             spans: JobSpans::default(),
         }
@@ -87,7 +92,8 @@ impl DispatcherState {
         };
         for (found, entry) in tokio::task::spawn_blocking(read).await?? {
             match found {
-                Found::Unfinished(recorded) => {
+                Found::Unfinished(mut recorded) => {
+if reducing::bypasses_store(&self.ctx, &entry) { recorded.reducers = entry.recorded().reducers.take(); }
                     *entry.recorded() = *recorded;
                     self.spans.begin(&entry);
                     self.schedule(&entry);
@@ -189,7 +195,7 @@ impl DispatcherState {
                     panic!("completion of job {job} shard {shard} was recorded without its output");
                 };
                 self.transfers.end_input(&lease);
-                self.recorder.propose(&self.ctx, lease, RowRange { first_row, rows }, output);
+                self.record(lease, RowRange { first_row, rows }, output);
             }
             Effect::AcknowledgeShard { worker, lease } => {
                 self.attempt_ended(&lease, AttemptOutcome::Superseded, None);
@@ -224,6 +230,20 @@ impl DispatcherState {
             }
             Effect::EndJob { job, outcome } => self.end_job(job, outcome),
             Effect::ArmTimer(at) => self.core.arm_timer(at, &self.ctx.myself),
+        }
+    }
+
+    fn record(&mut self, lease: Lease, rows: RowRange, mut output: CompletedOutput) {
+        let mut merged = Ok(());
+        if let OutputRecord::Partial(bytes) = &output.stored.record
+            && let Some(entry) = self.ctx.job(lease.job).filter(|entry| reducing::bypasses_store(&self.ctx, entry))
+        {
+            merged = entry.recorded().merge(bytes);
+            output.stored.record = OutputRecord::None;
+        }
+        self.recorder.propose(&self.ctx, lease, rows, output);
+        if let Err(error) = merged {
+            self.fail_job(lease.job, reducing::job_error(error));
         }
     }
 
@@ -600,7 +620,16 @@ impl DispatcherState {
     /// An output is stored: the scheduler decides whether it counts.
     pub(super) fn delivered(&mut self, delivered: Delivered) {
         let Delivered { worker, lease, busy_us, counts, stored } = delivered;
+        let is_of_another_pass = |bytes: &[u8]| {
+            self.ctx.job(lease.job).is_some_and(|entry| entry.recorded().pass() != JobReducers::pass_of(bytes))
+        };
         match stored {
+            // A worker has kept it over a restart of the master, which adopts shards by their rows.
+            Ok(StoredOutput { record: OutputRecord::Partial(bytes), .. }) if is_of_another_pass(&bytes) => {
+                self.attempt_ended(&lease, AttemptOutcome::Superseded, None);
+                self.peers.send(worker, WorkerCommand::AcknowledgeShard { lease });
+                self.step(SchedulerEvent::ShardRejected { worker, lease });
+            }
             Ok(stored) => {
                 self.ctx.args.metrics.executed(&counts, busy_us);
                 let made_by = self.peers.hello(worker).map(|hello| hello.node_id.clone());
@@ -863,7 +892,7 @@ impl DispatcherState {
             return;
         }
         if let Some(entry) = self.ctx.job(job) {
-            match self.holding.is_held(job) {
+            match self.holding.is_held(job) || self.reducing.contains(&job) {
                 true => self.propose_end(&entry, Ending::without_result(cancelled(job))),
                 false => self.step(SchedulerEvent::JobCancelled { job }),
             }
@@ -882,8 +911,29 @@ impl DispatcherState {
             return self.endings.wait(job, outcome);
         }
         self.show_progress(job);
+        if matches!(outcome, JobOutcome::Succeeded) && reducing::end_pass(&self.ctx, &entry) {
+            self.reducing.insert(job);
+            return self.stop_attempts(job);
+        }
         let ending = Ending::of(&entry, outcome, self.endings.last_failure(job), |worker| self.name_of(worker));
         self.propose_end(&entry, ending);
+    }
+
+    pub(super) fn pass_ended(&mut self, job: JobId, end: Result<PassEnd, ServiceError>) {
+        let is_awaited = self.reducing.remove(&job);
+        let Some(entry) = self.ctx.job(job).filter(|_| is_awaited) else { return };
+        match end {
+            Ok(PassEnd::Again(reducers, start)) => {
+                tracing::info!(job_id = %job, pass = u32::from(reducers.pass()) + 1, "rows are read again");
+                entry.recorded().begin_pass(*reducers, start);
+                self.schedule(&entry);
+            }
+            Ok(PassEnd::Result(document)) => {
+                self.propose_end(&entry, Ending::of_result(&entry, result_of(&entry, document)));
+                entry.recorded().reducers = None;
+            }
+            Err(error) => self.propose_end(&entry, Ending::without_result(error)),
+        }
     }
 
     /// The node of a worker, for people.
@@ -931,6 +981,7 @@ impl DispatcherState {
             index.stop();
         }
         self.unplaced.remove(&job);
+        self.reducing.remove(&job);
         self.stop_attempts(job);
     }
 

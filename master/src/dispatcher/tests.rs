@@ -325,6 +325,39 @@ async fn bytes_of_tables_and_of_outputs_do_not_wait_for_the_dispatcher() {
     bench.tree.stop().await;
 }
 
+#[tokio::test]
+async fn further_pass_is_in_the_store_with_its_first_partial_and_takes_none_of_the_pass_before() {
+    use quipu_calc::program::{JobProgram, ProgramInput};
+    let spec = JobSpec { reductions: vec![Reduction::AutoHistogram(2)], ..sweep(7) };
+    let compile = || JobProgram::compile(&spec, &Default::default(), Default::default()).expect("a job");
+    let memory = quipu_calc::memory::RunMemory::new(quipu_calc::budget::ByteBudget::new("test", u64::MAX));
+    let partial = |program: JobProgram| {
+        Payload::Inline(program.run(0..7, &ProgramInput::Generated, &Arc::default(), &memory).expect("runs").bytes)
+    };
+    let bench = Bench::start(10, |kv| kv).await;
+    let job = bench.submit(spec.clone()).await;
+    let mut worker = bench.join(1, 1).await;
+    let (first, ..) = worker.leased().await;
+    worker.complete(first, 7, Vec::new(), partial(compile()));
+    worker.acknowledged(first).await;
+    let WorkerCommand::BeginPass { start, .. } = worker.next().await else { panic!("no second pass") };
+    let (stale, ..) = worker.leased().await;
+    worker.complete(stale, 7, Vec::new(), partial(compile()));
+    worker.acknowledged(stale).await;
+    let (second, ..) = worker.leased().await;
+    let entry = bench.jobs().get(job).expect("served");
+    worker.complete(second, 7, Vec::new(), partial(compile().in_pass(&start).expect("a pass")));
+    let held = bench.hold();
+    // This is what a new master would find.
+    while bench.opener.recorded(job, &entry.admitted).expect("reads").start.as_ref() != Some(&start) {
+        tokio::task::yield_now().await;
+    }
+    drop(held);
+    let result = String::from_utf8(results_of(&bench, job).await).expect("text");
+    assert!(result.contains(r#""rows":7,"#) && result.contains(r#""edges":[0.0,3.0,6.0],"counts":[3,4]"#), "{result}");
+    bench.tree.stop().await;
+}
+
 async fn results_of(bench: &Bench, job: JobId) -> Vec<u8> {
     let results = bench.master.results(job).await.expect("results");
     results.map(|piece| piece.expect("bytes")).collect::<Vec<Bytes>>().await.concat()

@@ -33,6 +33,8 @@ pub struct Recorded {
     pub progress: Progress,
     /// The merged partials, where the job has reductions.
     pub reducers: Option<JobReducers>,
+    /// In a further pass: the partial that each shard begins with.
+    pub start: Option<bytes::Bytes>,
 }
 
 impl Recorded {
@@ -41,11 +43,25 @@ impl Recorded {
         if self.progress.complete(done)
             && let OutputRecord::Partial(bytes) = &done.output
         {
-            merge_partial(&mut self.reducers, bytes)?;
             self.progress.unmerged = 0;
-            self.reducers.as_ref().map_or(Ok(()), JobReducers::check_groups)?;
+            self.merge(bytes)?;
         }
         Ok(())
+    }
+
+    pub fn merge(&mut self, partial: &[u8]) -> Result<(), ReduceError> {
+        merge_partial(&mut self.reducers, partial)?;
+        self.reducers.as_ref().map_or(Ok(()), JobReducers::check_groups)
+    }
+
+    /// How many passes over the rows came before this one.
+    pub fn pass(&self) -> u8 {
+        self.reducers.as_ref().map_or(0, JobReducers::pass)
+    }
+
+    pub fn begin_pass(&mut self, reducers: JobReducers, start: bytes::Bytes) {
+        self.progress.begin_pass();
+        (self.reducers, self.start) = (Some(reducers), Some(start));
     }
 }
 
@@ -167,6 +183,13 @@ impl JobEntry {
     /// Charges what it keeps in memory while it is served: merged partials, and the index of its table. Errors:
     /// [`Code::JobMemory`]
     pub fn charge_memory(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
+        self.charge_as_it_is(ledger).or_else(|error| {
+            let compacted = self.recorded().reducers.as_mut().is_some_and(|reducers| reducers.compact().is_ok());
+            if compacted { self.charge_as_it_is(ledger) } else { Err(error) }
+        })
+    }
+
+    fn charge_as_it_is(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
         let partials = self.recorded().reducers.as_ref().map_or(0, JobReducers::memory_bytes);
         let bytes = partials + self.index.as_ref().map_or(0, |index| index.memory_bytes());
         let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);

@@ -17,6 +17,7 @@ use crate::store::sequencer::unix_ms;
 use crate::store::{Store, StoreError};
 use bytes::Bytes;
 use quipu_api::service::{Code, JobState, ServiceError, SubmitRequest};
+use quipu_calc::reduce::JobReducers;
 use quipu_node::live::Live;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{Epoch, JobId, ScheduleId};
@@ -140,7 +141,10 @@ impl JobOpener {
 
     pub fn recorded(&self, job: JobId, admitted: &AdmittedJob) -> Result<Recorded, ServiceError> {
         let progress = self.store.progress(job).map_err(store_error)?;
-        let mut reducers = admitted.reducers.clone();
+        let bad = |cause| ServiceError::new(Code::BadPartial, format!("read the partials of job {job}: {cause}"));
+        let start = progress.partial.as_deref().and_then(JobReducers::start_of_pass);
+        let further = start.as_deref().map(JobReducers::from_bytes).transpose().map_err(bad)?;
+        let mut reducers = further.or_else(|| admitted.reducers.clone());
         if reducers.is_some() && progress.shards > 0 {
             let mut partials: Vec<Bytes> = progress.partial.iter().cloned().collect();
             let read = self.store.shards(job, &mut |_, shard| {
@@ -151,12 +155,10 @@ impl JobOpener {
             });
             read.map_err(store_error)?;
             for bytes in partials {
-                merge_partial(&mut reducers, &bytes).map_err(|cause| {
-                    ServiceError::new(Code::BadPartial, format!("read the partials of job {job}: {cause}"))
-                })?;
+                merge_partial(&mut reducers, &bytes).map_err(bad)?;
             }
         }
-        Ok(Recorded { progress, reducers })
+        Ok(Recorded { progress, reducers, start })
     }
 
     /// The place of a job's results on the disk.

@@ -122,7 +122,7 @@ impl Recheck {
     /// What is left to execute, as the scheduler takes it: every other row is done.
     pub fn schedule(&self, plan: &mut JobPlan, progress: &Progress) -> Done {
         if !self.compares_shards() {
-            return Done::default();
+            return Done { next_shard: progress.next_shard, ..Done::default() };
         }
         (plan.rows_known, plan.rows_final, plan.fail_fast) = (self.rows_total, true, false);
         let is_left = |&(first_row, shard): &(&u64, &MadeShard)| !progress.overlaps(*first_row, first_row + shard.rows);

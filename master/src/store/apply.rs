@@ -19,7 +19,7 @@ use super::record::{
 };
 use bytes::Bytes;
 use quipu_api::service::{Code, JobState, ScheduleChange, ServiceError};
-use quipu_calc::reduce::ReduceError;
+use quipu_calc::reduce::{JobReducers, ReduceError};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{Epoch, JobId, NodeId, ScheduleId, TokenId};
 use quipu_spec::job::{DependencyEnd, ScheduleSpec};
@@ -32,6 +32,8 @@ use std::collections::BTreeMap;
 const UNMERGED_MAX: u32 = 64;
 /// Larger ones are merged at once: all that are unmerged are in memory when they are merged.
 const UNMERGED_BYTES_MAX: usize = 256 << 10;
+/// Partials of groups grow as they are merged, so that large ones wait until they take about so many bytes together.
+const UNMERGED_GROUP_BYTES_MAX: usize = 64 << 20;
 
 /// A clock that is further behind the log is believed: the one before it was wrong, and what has ended in a far future would
 /// never be forgotten.
@@ -423,10 +425,19 @@ impl Applier<'_> {
         }
         let key = job_key(done.job);
         let mut progress: Progress = self.read(Table::Progress, &key)?.unwrap_or_default();
+        let partial: &[u8] = if let OutputRecord::Partial(bytes) = &done.output { bytes } else { &[] };
+        let begins_pass = JobReducers::pass_of(partial) > progress.partial.as_deref().map_or(0, JobReducers::pass_of);
+        if begins_pass && done.rows > 0 {
+            self.remove_shards(done.job)?;
+            progress.begin_pass();
+        }
         if !progress.complete(&done) {
             return Ok(CommandOutcome::Ignored);
         }
-        let is_large = matches!(&done.output, OutputRecord::Partial(bytes) if bytes.len() > UNMERGED_BYTES_MAX);
+        let is_large = match JobReducers::has_groups(partial) {
+            true => partial.len().saturating_mul(progress.unmerged as usize) > UNMERGED_GROUP_BYTES_MAX,
+            false => partial.len() > UNMERGED_BYTES_MAX,
+        };
         if !matches!(done.output, OutputRecord::None) {
             let record = ShardRecord { shard: done.shard, rows: done.rows, output: done.output, made_by: done.made_by };
             let shard = pair_key(done.job, done.first_row);
@@ -438,7 +449,8 @@ impl Applier<'_> {
             }
             self.draft.put(Table::Shards, &shard, encode(&record));
         }
-        if progress.unmerged >= UNMERGED_MAX || is_large {
+        // The merged partial tells which pass it is.
+        if progress.unmerged >= UNMERGED_MAX || is_large || begins_pass {
             self.merge_partials(done.job, &mut progress)?;
         }
         self.draft.put(Table::Progress, &key, encode(&progress));
@@ -473,13 +485,25 @@ impl Applier<'_> {
         if let Some(bytes) = &progress.partial {
             merge_partial(&mut merged, bytes).map_err(bad)?;
         }
+        let mut last = None;
         for (key, record) in self.shards(job)? {
-            let OutputRecord::Partial(bytes) = record.output else { continue };
-            merge_partial(&mut merged, &bytes).map_err(bad)?;
+            let OutputRecord::Partial(bytes) = &record.output else { continue };
+            merge_partial(&mut merged, bytes).map_err(bad)?;
             self.draft.remove(Table::Shards, &key);
+            last = Some((key, record));
         }
         progress.partial = merged.map(|merged| merged.to_bytes().into());
         progress.unmerged = 0;
+        // The progress is written anew with each shard, so many groups stay in the record of a shard.
+        if let Some((key, record)) = last
+            && let Some(bytes) = progress.partial.take_if(|bytes| {
+                JobReducers::has_groups(bytes) && bytes.len() > UNMERGED_BYTES_MAX
+            })
+        {
+            progress.partial = JobReducers::start_of_pass(&bytes);
+            self.draft.put(Table::Shards, &key, encode(&ShardRecord { output: OutputRecord::Partial(bytes), ..record }));
+            progress.unmerged = 1;
+        }
         Ok(())
     }
 

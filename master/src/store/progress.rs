@@ -57,6 +57,11 @@ impl Progress {
         true
     }
 
+    /// All rows are to be done again, by shards with new ids.
+    pub fn begin_pass(&mut self) {
+        *self = Self { shards: self.shards, next_shard: self.next_shard, ..Self::default() };
+    }
+
     /// Takes back a shard without failed rows, whose output is lost.
     pub fn take_back(&mut self, first_row: u64, end_row: u64) {
         let left = |&(first, end): &(u64, u64)| [(first, end.min(first_row)), (first.max(end_row), end)];

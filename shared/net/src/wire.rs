@@ -151,6 +151,8 @@ pub enum WorkerCommand {
     },
     /// Accept no leases, finish, leave. Also the answer to [`WorkerEvent::DrainStarted`].
     DrainWorker,
+    /// Follows [`Self::OpenJob`] where the job's rows are read once more: each shard begins with this partial.
+    BeginPass { job: JobId, start: Bytes },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -30,7 +30,7 @@ pub struct FormulaLimits {
     pub fuel_max: u64,
     /// Nodes of the parsed trees of all formulas of a job together, where it has several.
     pub job_nodes_max: usize,
-    /// Groups of a job that reduces by group. Each takes some hundred bytes for every column that is reduced.
+    /// Groups of a job that reduces by group. On a master they must also fit into `limits.job_memory_bytes_max`.
     pub groups_max: usize,
 }
 
@@ -47,7 +47,7 @@ impl Default for FormulaLimits {
             value_depth_max: 32,
             fuel_max: 1_000_000,
             job_nodes_max: 100_000,
-            groups_max: 100_000,
+            groups_max: 10_000_000,
         }
     }
 }
@@ -65,7 +65,7 @@ impl FormulaLimits {
         value_depth_max: 64,
         fuel_max: 1_000_000_000,
         job_nodes_max: 1_000_000,
-        groups_max: 1_000_000,
+        groups_max: 100_000_000,
     };
 
     /// These limits with everything above the ceiling lowered to it.

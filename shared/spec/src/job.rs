@@ -76,9 +76,19 @@ pub struct Aggregate {
     /// several, `count` counts rows.
     #[serde(default)]
     pub of: Option<String>,
+    /// The second formula of a reduction that has two, such as the weights of a mean.
+    #[serde(default)]
+    pub with: Option<String>,
     /// The name of the result; without it, the reduction as it is written.
     #[serde(default)]
     pub name: Option<String>,
+}
+
+impl Aggregate {
+    /// The formulas that it reduces.
+    pub fn formulas(&self) -> impl Iterator<Item = &String> {
+        self.of.iter().chain(&self.with)
+    }
 }
 
 /// When a job is run relative to time and to other jobs, and what becomes of it afterwards.
@@ -227,7 +237,7 @@ impl JobSpec {
     /// The text of each of its formulas, with that of a condition.
     pub fn formulas(&self) -> impl Iterator<Item = &str> {
         let named = self.set.values().chain(self.lets.values()).chain(&self.by);
-        let reduced = self.aggregates.iter().filter_map(|aggregate| aggregate.of.as_ref());
+        let reduced = self.aggregates.iter().flat_map(Aggregate::formulas);
         self.kind.formulas().chain(named.chain(reduced).map(String::as_str))
     }
 
@@ -870,8 +880,73 @@ pub enum Reduction {
         #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 100_000))]
         bins: u32,
     },
-    /// Approximate quantile (DDSketch, 0.1 % relative error).
+    /// Quantile, linear between two values: exact of up to 65,536 values, and within 0.1 % of more.
     Quantile(f64),
+    /// Quantile by a chosen definition, or exact of any number of values.
+    #[serde(rename = "quantile_by")]
+    QuantileBy {
+        /// From 0 to 1.
+        p: f64,
+        /// What is taken between two values.
+        #[serde(default)]
+        method: QuantileMethod,
+        /// Whether rows are read up to four times where that makes it exact.
+        #[serde(default)]
+        exact: bool,
+    },
+    /// The quantile 0.5.
+    Median,
+    /// The value of the lowest row that has one.
+    First,
+    /// The value of the highest row that has one.
+    Last,
+    /// The number of different values: exact up to 65,536, and an estimate beyond.
+    Distinct,
+    /// Product, as a float.
+    Product,
+    /// Geometric mean.
+    Geomean,
+    /// Mean with the second formula as weights.
+    #[serde(rename = "weighted_mean")]
+    WeightedMean,
+    /// Sample covariance (n - 1) of two formulas.
+    Cov,
+    /// Pearson's correlation of two formulas.
+    Corr,
+    /// Slope of the least-squares line of the first formula over the second.
+    Slope,
+    /// The value of that line at 0.
+    Intercept,
+    /// So many of the greatest values, up to 1,000, with their rows.
+    Top(u32),
+    /// The same of the least values.
+    Bottom(u32),
+    /// Counts in so many equal bins from the least to the greatest finite value; rows are read twice.
+    #[serde(rename = "auto_histogram")]
+    AutoHistogram(u32),
+}
+
+impl Reduction {
+    /// Whether it reduces two formulas.
+    pub fn takes_two(&self) -> bool {
+        matches!(self, Self::WeightedMean | Self::Cov | Self::Corr | Self::Slope | Self::Intercept)
+    }
+}
+
+/// What a quantile is whose place, `p * (n - 1)`, lies between two values. The names are those of numpy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum QuantileMethod {
+    /// On the line between both.
+    #[default]
+    Linear,
+    /// The lower one.
+    Lower,
+    /// The higher one.
+    Higher,
+    /// The nearer one; in the middle the one of even rank.
+    Nearest,
 }
 
 /// How rows are written.

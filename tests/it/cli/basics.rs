@@ -32,7 +32,7 @@ fn wrong_command_lines_end_with_2() {
         &["eval", "1", "--deadline", "soon"],
         &["sweep", "x"],
         &["sweep", "x", "--over", "x"],
-        &["sweep", "x", "--over", "x=1", "--reduce", "median"],
+        &["sweep", "x", "--over", "x=1", "--reduce", "mode"],
         &["sweep", "x", "--over", "x=1", "-o", "out.xyz"],
         &["sample", "u", "--draw", "u=uniform(0,1)"],
         &["sample", "u", "-n", "0", "--draw", "u=uniform(0,1)"],

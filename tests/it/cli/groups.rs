@@ -1,6 +1,6 @@
 //! Reductions of named columns and by group, end to end.
 
-use crate::support::command::{Ran, run, run_in};
+use crate::support::command::{Ran, run_in};
 use std::fs;
 
 const SALES: &str = "region,month,price,qty,paid\nnorth,1,1.5,4,true\nsouth,1,3.0,2,false\nnorth,2,7.0,1,true\n,2,1.0,1,true\nnorth,1,2.0,,false\n";
@@ -69,6 +69,52 @@ fn groups_keep_their_types_and_bits() {
         run_here(&["map", "groups.parquet", "--set", "odd=is_null(sum)", "--select", "sum,odd", "-O", "csv"]).ok();
     let sum = one.lines().nth(1).unwrap().split(',').nth(2).unwrap().to_owned();
     assert_eq!(first.lines().nth(1), Some(format!("{sum},false").as_str()));
-    let many = run(&["sweep", "x", "--over", "x=0:200000:1", "--reduce", "count", "--by", "x"]).fails(65);
+    fs::write(folder.path().join("few.toml"), "limits.formula.groups_max = 1000").unwrap();
+    let many = run_here(&["sweep", "x", "--over", "x=0:1001:1", "--reduce", "count", "--by", "x", "--config", "few.toml"]).fails(65);
     assert!(many.contains("limits.formula.groups_max"), "{many}");
+}
+
+#[test]
+fn decimals_are_summed_by_group_and_are_keys() {
+    let sums = ["--types", "price=decimal", "--reduce", "s=sum(price),m=max(price),f=first(region)", "--by"];
+    assert_eq!(map(&[&sums[..], &["month"]].concat()).ok(), "month,s,m,f\n1,6.5,3.0,north\n2,8.0,7.0,north\n");
+    let keys = map(&["--types", "price=decimal", "--reduce", "count", "--by", "price - 2"]).ok();
+    assert_eq!(keys, "price - 2,count\n-1,1\n-0.5,1\n0,1\n1,1\n5,1\n");
+}
+
+#[test]
+fn rows_on_top_come_with_the_selected_columns() {
+    let out = map(&["--reduce", "top(1,price)", "--select", "region", "-O", "table"]).ok();
+    assert!(out.lines().any(|line| line.starts_with("top(1,price).1.inputs.region") && line.ends_with("north")), "{out}");
+}
+
+/// `scripts/reductions --record` has written the table and what DuckDB says of it.
+#[test]
+fn reductions_are_those_of_duckdb() {
+    use serde_json::Value;
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/cli/groups");
+    let cases = fs::read_to_string(folder.join("duckdb.ndjson")).unwrap();
+    assert!(cases.lines().count() >= 20);
+    for line in cases.lines() {
+        let (options, expected): (Vec<String>, Vec<Vec<Value>>) = serde_json::from_str(line).unwrap();
+        let args: Vec<&str> = ["map", "table.parquet", "-O", "ndjson"].into_iter().chain(options.iter().map(String::as_str)).collect();
+        let out = run_in(&folder, &args).ok();
+        assert_eq!(out.lines().count(), expected.len(), "{options:?}");
+        for (line, expected) in out.lines().zip(expected) {
+            let row: Value = serde_json::from_str(line).unwrap();
+            let row = row.get("result").unwrap_or(&row).as_object().unwrap();
+            assert_eq!(row.len(), expected.len());
+            for ((name, found), expected) in row.iter().zip(expected) {
+                let agrees = match (found.as_f64(), &expected) {
+                    (Some(x), Value::Number(y)) if y.is_f64() => (x - y.as_f64().unwrap()).abs() <= 1e-9 * x.abs() + 1e-12,
+                    (_, Value::Array(rows)) => {
+                        let ranked: Value = found.as_str().map_or(found.clone(), |text| text.parse().unwrap());
+                        ranked.as_array().unwrap().iter().map(|ranked| &ranked["row"]).eq(rows)
+                    }
+                    _ => *found == expected,
+                };
+                assert!(agrees, "{name} is {found} and not {expected} in {line} of {options:?}");
+            }
+        }
+    }
 }

@@ -3,6 +3,7 @@
 mod columns;
 mod disk;
 mod equality;
+mod reductions;
 mod http;
 mod logs;
 mod restart;

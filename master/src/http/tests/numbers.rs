@@ -101,7 +101,7 @@ fn bodies() -> Vec<(&'static str, Value)> {
     let shared = json!({ "path": file, "version": { "bytes": 1, "modified_us": 1 } });
     let map = job(json!({ "map": { "formula": "a", "name": "y", "schema": table, "input": { "shared": shared } } }));
     let queue = json!({ "priority": 1, "after": [{ "job": 1, "on": "any" }], "not_before_ms": 1, "retries": 1, "retention_ms": 1, "verify_permille": 1, "limits": { "license": 1 } });
-    let histogram = json!([{ "histogram": { "lo": 0.0, "hi": 1.0, "bins": 2 } }]);
+    let histogram = json!([{ "histogram": { "lo": 0.0, "hi": 1.0, "bins": 2 } }, { "top": 1 }, { "bottom": 1 }]);
     let ints = |int: i64| json!([{ "int": int }]);
     let jobs = vec![
         with(
@@ -117,7 +117,7 @@ fn bodies() -> Vec<(&'static str, Value)> {
             "reductions",
             histogram,
         ),
-        axis(json!({ "list": ints(1) })),
+        with(axis(json!({ "list": ints(1) })), "reductions", json!([{ "auto_histogram": 2 }])),
         draw(json!({ "integer": [0, 0] })),
         draw(json!({ "integer": [-1, -1] })),
         draw(json!({ "choice": ints(1) })),

@@ -236,7 +236,7 @@ impl JobProgram {
         self.check_bindings()?;
         let is_one = spec.set.is_empty() && spec.lets.is_empty() && spec.select.is_empty();
         let is_plain = spec.aggregates.is_empty() && spec.by.is_empty() && !(text.is_empty() && spec.reduces());
-        if !(is_one && is_plain) {
+        if !(is_one && is_plain) || spec.reductions.iter().any(|reduction| reduction.takes_two()) {
             return self.take_sheet((name, text), condition, tier);
         }
         self.check_result_name(name)?;
@@ -405,6 +405,15 @@ impl JobProgram {
     /// Reducers without a row, where it has reductions.
     pub fn reducers(&self) -> Option<&JobReducers> {
         self.reducers.as_ref()
+    }
+
+    /// The program of a further pass, whose shards begin with this partial ([`JobReducers::next_pass`]).
+    ///
+    /// # Errors
+    /// The bytes are no partial.
+    pub fn in_pass(mut self, start: &[u8]) -> Result<Self, CompileError> {
+        self.reducers = Some(JobReducers::from_bytes(start).map_err(|error| refuse(error.code())(&error))?);
+        Ok(self)
     }
 
     /// Whether rows are computed in whole blocks only: reductions and record batches are made of them.

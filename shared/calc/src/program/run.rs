@@ -337,7 +337,7 @@ struct Shard<'a> {
     formulas: FormulaRun<'a>,
     /// What is reduced.
     reduced: &'a Reduced,
-    /// The charge of groups.
+    /// The charge of the reducers.
     charge: Charge,
     reducers: Option<JobReducers>,
     out: ShardText,
@@ -399,11 +399,14 @@ impl<'a> Shard<'a> {
                     rows_left = self.task.range.end - (block.first_row + len);
                     break;
                 }
+            } else if self.reducers.as_ref().is_some_and(JobReducers::is_full) {
+                rows_left = self.task.range.end - (block.first_row + len);
+                break;
             }
         }
         if let Some(reducers) = &self.reducers {
             let bytes = reducers.to_bytes().into();
-            return Ok(self.output(bytes, None, 0));
+            return Ok(self.output(bytes, None, rows_left));
         }
         rows.finish(&mut self.out)?;
         let empty = ShardText::new(self.task.memory, 0)?;
@@ -419,6 +422,7 @@ impl<'a> Shard<'a> {
     /// Gives the values to the reducers. A value of a wrong type is a failed row like any other.
     fn reduce(&mut self, block: &Block, values: &mut [Values]) -> Result<(), StepError> {
         let (Some(reducers), reduced) = (&mut self.reducers, self.reduced) else { return Ok(()) };
+        let reducers = reducers.current();
         if let JobReducers::Groups(groups) = reducers {
             let key = |source: &ValueSource| match *source {
                 ValueSource::Input(column) => KeyColumn {
@@ -434,19 +438,18 @@ impl<'a> Shard<'a> {
                 key.nulls = nulls.as_deref().or(key.nulls);
             }
             let columns: Vec<&Values> = reduced.columns.iter().map(|formula| &values[*formula]).collect();
-            groups.push(block.first_row, &keys, &columns, &values[reduced.witness].states);
-            reducers.check_groups().map_err(RunError::Groups)?;
+            groups.push(block, &keys, &columns, &values[reduced.witness].states).map_err(RunError::Groups)?;
             return Ok(self.task.memory.resize(&mut self.charge, reducers.memory_bytes())?);
         }
         for (column, formula) in reduced.columns.iter().enumerate() {
-            let values = &mut values[*formula];
-            let mut push = |values: &Values| match reducers {
-                JobReducers::One(set) => set.push(block, values),
-                JobReducers::Several(columns) => columns.push(column, block, values),
-                JobReducers::Groups(_) => Ok(()),
+            let next = reduced.columns.get(column + 1).unwrap_or(formula);
+            let mut push = |values: &[Values]| match reducers {
+                JobReducers::One(set) => set.push(block, &values[*formula]),
+                JobReducers::Several(columns) => columns.push(column, block, &values[*formula], &values[*next]),
+                JobReducers::Groups(_) | JobReducers::Further(..) => Ok(()),
             };
             while let Err(error) = push(values) {
-                let Some(state) = values.states.get_mut((error.row - block.first_row) as usize) else { break };
+                let Some(state) = values[*formula].states.get_mut((error.row - block.first_row) as usize) else { break };
                 *state = if self.spec.on_error == OnError::Null { RowState::Null } else { RowState::Hole };
                 let errors = &mut self.formulas.errors;
                 if let Err(at) = errors.binary_search_by_key(&error.row, |earlier| earlier.row) {
@@ -454,7 +457,7 @@ impl<'a> Shard<'a> {
                 }
             }
         }
-        Ok(())
+        Ok(self.task.memory.resize(&mut self.charge, reducers.memory_bytes())?)
     }
 }
 

@@ -168,7 +168,7 @@ impl JobProgram {
         let aggregates = self.aggregates()?;
         let known: HashSet<&str> = formulas.iter().map(|(name, _)| *name).collect();
         let is_input = |text: &str| self.variables.iter().any(|(name, _)| name == text);
-        let reduced = aggregates.iter().filter_map(|aggregate| aggregate.of.as_deref());
+        let reduced = aggregates.iter().flat_map(Aggregate::formulas).map(String::as_str);
         let keys = spec.by.iter().map(String::as_str).filter(|text| !is_input(text.trim()));
         let own = reduced.chain(keys).filter(|text| !known.contains(text.trim()));
         let own: BTreeMap<String, &str> = own.map(|text| (own_name(text), text)).collect();
@@ -207,6 +207,10 @@ impl JobProgram {
         });
         let mut read: BTreeSet<usize> = read.collect();
         read.extend(reduction.iter().flat_map(|reduction| reduction.inputs()));
+        if reduction.is_some() && !spec.select.is_empty() {
+            // They are the inputs that come with the rows of `top` and `argmax`.
+            read.extend(layout.inputs());
+        }
         self.layout = layout;
         self.take_columns(&read)?;
         let (is_generated, columns) = (self.source.is_some(), &self.wanted);
@@ -234,7 +238,7 @@ impl JobProgram {
     /// Every reduction of the job.
     fn aggregates(&self) -> Result<Vec<Aggregate>, CompileError> {
         let plain = self.spec.reductions.iter().cloned();
-        let plain = plain.map(|reduction| Aggregate { reduction, of: None, name: None });
+        let plain = plain.map(|reduction| Aggregate { reduction, of: None, with: None, name: None });
         let all: Vec<Aggregate> = plain.chain(self.spec.aggregates.iter().cloned()).collect();
         check_aggregates(&all).map_err(|error| refuse(error.code())(&error))?;
         if all.is_empty() && !self.spec.by.is_empty() {
@@ -251,7 +255,7 @@ impl JobProgram {
         computed: &[usize],
     ) -> Result<SheetReduction, CompileError> {
         let place = |text: &str| sheet.place(text.trim()).or_else(|| sheet.place(&own_name(text)));
-        let (mut columns, mut results) = (Vec::new(), Vec::new());
+        let (mut columns, mut results) = (Vec::<usize>::new(), Vec::new());
         for aggregate in aggregates {
             let name = aggregate_name(aggregate);
             let formula = match (&aggregate.of, computed) {
@@ -264,12 +268,19 @@ impl JobProgram {
                     return Err(refuse(Code::BadReduction)(&message));
                 }
             };
-            let formula = formula.unwrap_or_default();
-            let column = columns.iter().position(|known| *known == formula).unwrap_or_else(|| {
-                columns.push(formula);
-                columns.len() - 1
+            let second = aggregate.with.as_deref().and_then(place);
+            let read: Vec<usize> = [formula.unwrap_or_default()].into_iter().chain(second).collect();
+            let column = columns.windows(read.len()).position(|known| known == read).unwrap_or_else(|| {
+                columns.extend(&read);
+                columns.len() - read.len()
             });
-            results.push(NamedResult { name, column, reduction: aggregate.reduction.clone() });
+            let result = NamedResult { name, column, reduction: aggregate.reduction.clone() };
+            if let Some(second) = second {
+                let message = format!("the type of the second formula of {} depends on the row; write float(..) around it", result.name);
+                let ty = sheet.formulas[second].ty.ok_or_else(|| refuse(Code::WrongType)(&message))?;
+                result.check_type(ty).map_err(|error| refuse(error.code())(&error))?;
+            }
+            results.push(result);
         }
         let type_of = |formula: usize, name: &str| {
             let ty = sheet.formulas[formula].ty;
@@ -385,6 +396,8 @@ impl SheetReduction {
             results,
             format: spec.format,
             groups_max: limits.effective().groups_max as u64,
+inputs: inputs.to_vec(),
+exact: spec.exact,
         };
         GroupReducers::new(plan).map(Box::new).map(JobReducers::Groups)
     }

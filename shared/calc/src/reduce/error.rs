@@ -1,5 +1,6 @@
 //! Errors of reductions, except for a row's value of the wrong type.
 
+use super::laws::DISTINCT_EXACT_MAX;
 use super::parse::{BINS_MAX, REDUCTIONS_MAX};
 use super::partial::PARTIAL_BYTES_MAX;
 use quipu_spec::error::Code;
@@ -45,12 +46,18 @@ pub enum ReduceError {
     /// Too many bins.
     #[error("histogram: {0} bins; at most {BINS_MAX} are taken")]
     TooManyBins(u64),
-    /// A reduction that is approximate by its nature, asked for exactly.
+    /// More different values than are counted exactly, where that was asked for.
     #[error(
-        "{0} can't be exact: it comes from a sketch of bounded size that is off by up to 0.1 %; leave out --exact, or \
-         leave out --reduce, write the rows and sort them"
+        "distinct can't be exact for more than {DISTINCT_EXACT_MAX} values; leave out --exact for an estimate, or count \
+         the rows that --by gives"
     )]
-    NeverExact(String),
+    NeverExact,
+    /// A result for which the rows would have to be read again.
+    #[error("{0} takes further passes over the same rows, which only a job makes")]
+    NeedsPasses(&'static str),
+    /// Rows of groups that take more than these bytes.
+    #[error("the rows of the groups take more than {0} bytes")]
+    ResultTooLarge(u64),
     /// Exactness without anything that it could change.
     #[error("--exact is about reductions, and none is given; add for example --reduce sum,mean")]
     ExactWithoutReductions,
@@ -103,6 +110,8 @@ pub enum ReduceError {
 }
 
 impl ReduceError {
+    pub(super) const DAMAGED: Self = Self::Corrupt("it is cut short or damaged");
+
     /// A stable code for programs.
     pub fn code(&self) -> Code {
         match self {
@@ -112,7 +121,8 @@ impl ReduceError {
             | Self::Argument { .. }
             | Self::TooManyBins(_)
             | Self::ExactWithoutReductions => Code::BadReduction,
-            Self::NeverExact(_) => Code::NeverExact,
+            Self::NeverExact | Self::NeedsPasses(_) => Code::NeverExact,
+Self::ResultTooLarge(_) => Code::JobMemory,
             Self::TooManyGroups(_) => Code::TooManyGroups,
             Self::Write(_) => Code::ColumnWithoutForm,
             Self::Unknown { .. } => Code::UnknownReduction,

@@ -109,6 +109,21 @@ impl From<Scalar> for InputCell {
     }
 }
 
+impl From<InputCell> for Scalar {
+    fn from(cell: InputCell) -> Self {
+        match cell {
+            InputCell::Int(x) => Self::Int(x),
+            InputCell::Float(bits) => Self::Float(f64::from_bits(bits)),
+            InputCell::Boolean(x) => Self::Boolean(x),
+            InputCell::String(x) => Self::String(x),
+            InputCell::Date(x) => Self::Date(x),
+            InputCell::Timestamp(x) => Self::Timestamp(x),
+            InputCell::Decimal(x) => Self::Decimal(x),
+            InputCell::Empty => Self::Empty,
+        }
+    }
+}
+
 /// The state of `min` and `argmin`, or of `max` and `argmax`.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Extreme {

@@ -3,14 +3,14 @@
 //! A [`ReducerSet`] takes blocks ([`ReducerSet::push`]), merges with other sets of the same job in any order
 //! ([`ReducerSet::merge`]) and gives one JSON document ([`ReducerSet::finish`]). The laws, one a file: [`sum`](self)
 //! exact over block sums that are made in fixed lanes; variance over the aligned tree of block numbers; extremes by a
-//! total order of (value, row); histograms and quantiles by counting.
+//! total order of (value, row); histograms by counting. The other reductions have the laws of groups, with one group.
 //!
 //! A row without a value (null, filtered, failed) counts nowhere. Of no values, `count` and `sum` are 0, `any` is
 //! false, `all` is true, `histogram` has zeros, and everything else is null; `variance` and `stddev` need two values.
 //!
 //! An exact set adds every element as it is, and its square, to wide accumulators: `sum`, `mean`, `variance` and
-//! `stddev` are then the floats next to the true values, rounded once. The other reductions are exact anyway, but for
-//! `quantile`, which an exact set refuses.
+//! `stddev` are then the floats next to the true values, rounded once. Its quantiles may take further passes
+//! ([`JobReducers::next_pass`]).
 
 mod decimals;
 mod error;
@@ -21,6 +21,7 @@ mod histogram;
 mod job;
 mod kernels;
 mod lanes;
+mod laws;
 mod moments;
 mod parse;
 mod partial;
@@ -32,12 +33,13 @@ mod wide;
 mod tests;
 
 pub use error::ReduceError;
-pub use groups::{GroupPlan, GroupReducers};
+pub use groups::{GroupPlan, GroupReducers, result_type};
+pub use laws::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};
 pub(crate) use job::KeyColumn;
-pub use job::{ColumnReducers, JobReducers, NamedResult};
+pub use job::{ColumnReducers, FurtherPass, JobReducers, NamedResult};
 pub(crate) use parse::check_aggregates;
 pub use parse::{
-    BINS_MAX, REDUCTIONS_MAX, aggregate_name, parse_aggregates, parse_reductions, plain_reductions, reduction_name,
+    BINS_MAX, RANKED_ROWS_MAX, REDUCTIONS_MAX, aggregate_name, parse_aggregates, parse_reductions, plain_reductions, reduction_name,
     split_list,
 };
 pub use partial::PARTIAL_BYTES_MAX;
@@ -53,9 +55,9 @@ use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::error::Code;
-use quipu_spec::job::{Reduction, Scalar, float_name};
+use quipu_spec::job::{ColumnType, Reduction, Scalar, float_name};
 use serde_json::{Map, Value};
-use sketch::Sketch;
+use laws::{Accumulators, LawResult, PassNeed};
 use sum::{Split, Squares, Sums, Total};
 
 /// The reductions of a job over some of its blocks.
@@ -74,7 +76,8 @@ pub struct ReducerSet {
     lowest: Option<Extreme>,
     highest: Option<Extreme>,
     histogram: Option<Histogram>,
-    sketch: Option<Sketch>,
+    /// The reductions that have no law above, as one group.
+    others: Accumulators,
     wants_inputs: bool,
     wants_numbers: bool,
     /// Whether dates do where numbers are wanted: they have an order, but no sum.
@@ -103,21 +106,20 @@ impl ReducerSet {
     /// that are rounded once.
     ///
     /// # Errors
-    /// Refuses the same reductions as [`parse_reductions`], as specs also come as JSON. Quantiles can't be exact.
+    /// Refuses the same reductions as [`parse_reductions`], as specs also come as JSON.
     pub fn new(reductions: &[Reduction], input_names: &[String], exact: bool) -> Result<Self, ReduceError> {
         parse::check(reductions)?;
-        if exact {
-            parse::check_exact(reductions)?;
-        }
         let has = |wanted: &[Reduction]| reductions.iter().any(|reduction| wanted.contains(reduction));
         let wants_booleans = has(&[Reduction::Any, Reduction::All]);
-        let other = |r: &Reduction| !matches!(r, Reduction::Count | Reduction::Any | Reduction::All);
         let histogram = reductions.iter().find_map(|reduction| match *reduction {
             Reduction::Histogram { lo, hi, bins } => Some(Histogram::new(lo, hi, bins)),
             _ => None,
         });
         let spread = has(&[Reduction::Variance, Reduction::Stddev]);
-        let quantile = |reduction: &Reduction| matches!(reduction, Reduction::Quantile(_));
+        let others: Vec<_> = reductions.iter().filter(|r| !has_block_law(r)).map(|reduction| (0, reduction)).collect();
+        let mut others = Accumulators::new(&others, &[], input_names, exact);
+        others.resize(1);
+        let all_take = |ty| reductions.iter().all(|reduction| !wants_numbers(reduction) || takes(reduction, ty));
         Ok(Self {
             reductions: reductions.to_vec(),
             inputs: input_names.to_vec(),
@@ -131,14 +133,12 @@ impl ReducerSet {
             lowest: has(&[Reduction::Min, Reduction::Argmin]).then(|| Extreme::new(End::Lowest)),
             highest: has(&[Reduction::Max, Reduction::Argmax]).then(|| Extreme::new(End::Highest)),
             histogram,
-            sketch: reductions.iter().any(quantile).then(Sketch::default),
+            others,
             wants_inputs: has(&[Reduction::Argmin, Reduction::Argmax]),
-            wants_numbers: reductions.iter().any(other),
-            takes_dates: !reductions.iter().any(|reduction| other(reduction) && !is_extreme(reduction)),
-            wants_booleans,
-            takes_booleans: !reductions
-                .iter()
-                .any(|reduction| other(reduction) && !matches!(reduction, Reduction::Sum | Reduction::Mean)),
+            wants_numbers: reductions.iter().any(wants_numbers),
+takes_dates: all_take(ColumnType::Date),
+wants_booleans,
+takes_booleans: all_take(ColumnType::Boolean),
             scratch: Scratch::default(),
         })
     }
@@ -146,14 +146,14 @@ impl ReducerSet {
     /// About the bytes of memory that it takes beside a few hundred.
     pub fn memory_bytes(&self) -> u64 {
         let bytes = self.histogram.as_ref().map_or(0, Histogram::memory_bytes)
-            + self.sketch.as_ref().map_or(0, Sketch::memory_bytes)
+            + self.others.memory_bytes()
             + self.moments.as_ref().map_or(0, MomentTree::memory_bytes);
         bytes as u64
     }
 
     /// Whether a reduction needs the inputs of rows beside their values.
     pub(crate) fn wants_inputs(&self) -> bool {
-        self.wants_inputs
+        self.wants_inputs || self.reductions.iter().any(|r| matches!(r, Reduction::Top(_) | Reduction::Bottom(_)))
     }
 
     /// Takes a block's values; `block` has their inputs.
@@ -165,6 +165,11 @@ impl ReducerSet {
     /// # Panics
     /// The values are no block: not aligned, too long, or without a state for each value.
     pub fn push(&mut self, block: &Block, values: &Values) -> Result<(), RowError> {
+        self.push_with(block, values, values)
+    }
+
+    /// The same, with the second column of reductions that have two.
+    fn push_with(&mut self, block: &Block, values: &Values, second: &Values) -> Result<(), RowError> {
         assert!(
             values.first_row.is_multiple_of(BLOCK_ROWS)
                 && values.states.len() as u64 <= BLOCK_ROWS
@@ -193,6 +198,7 @@ impl ReducerSet {
             scratch.mask = mask;
         }
         self.scratch = scratch;
+        self.others.push(block, &[values, second], None);
         Ok(())
     }
 
@@ -241,12 +247,9 @@ impl ReducerSet {
         let is_number = matches!(value, Scalar::Int(_) | Scalar::Float(_));
         if self.wants_numbers && !is_number && !(self.takes_booleans && matches!(value, Scalar::Boolean(_))) {
             let name = match value {
-                // These take booleans as 0 and 1.
-                Scalar::Boolean(_) => names(|r| {
-                    use Reduction::{All, Any, Count, Mean, Sum};
-                    !matches!(r, Count | Any | All | Sum | Mean)
-                }),
-                _ => names(|r| !matches!(r, Reduction::Count | Reduction::Any | Reduction::All)),
+                // Some take booleans as 0 and 1.
+Scalar::Boolean(_) => names(|r| !takes(r, ColumnType::Boolean)),
+_ => names(wants_numbers),
             };
             let fix = match value {
                 Scalar::Boolean(_) => "; write if(.., 1, 0) around the formula",
@@ -272,7 +275,7 @@ impl ReducerSet {
             }
             Column::Int(ints) => {
                 self.push_ints(block, values.first_row, ints, mask, valid);
-                if self.moments.is_some() || self.histogram.is_some() || self.sketch.is_some() {
+                if self.moments.is_some() || self.histogram.is_some() {
                     scratch.floats.resize(ints.len(), 0.0);
                     kernels::to_floats(ints, &mut scratch.floats);
                     self.push_as_floats(number, &scratch.floats, mask, valid);
@@ -294,7 +297,7 @@ impl ReducerSet {
             }
             Column::Decimal(decimals) => {
                 self.push_decimals(block, values.first_row, decimals, mask, valid);
-                if self.moments.is_some() || self.histogram.is_some() || self.sketch.is_some() {
+                if self.moments.is_some() || self.histogram.is_some() {
                     scratch.floats.clear();
                     scratch.floats.extend(decimals.iter().map(|value| to_float(*value)));
                     self.push_as_floats(number, &scratch.floats, mask, valid);
@@ -446,9 +449,6 @@ impl ReducerSet {
         if let Some(histogram) = &mut self.histogram {
             histogram.push(floats, mask);
         }
-        if let Some(sketch) = &mut self.sketch {
-            sketch.push(floats, mask);
-        }
     }
 
     /// Takes over another partial of the same job, of other blocks. The order of merging changes nothing.
@@ -480,10 +480,17 @@ impl ReducerSet {
         if let (Some(mine), Some(theirs)) = (&mut self.histogram, &other.histogram) {
             mine.merge(theirs);
         }
-        if let (Some(mine), Some(theirs)) = (&mut self.sketch, &other.sketch) {
-            mine.merge(theirs);
-        }
-        Ok(())
+        let mut states = Vec::new();
+        other.others.write(0, &mut states);
+        self.others.absorb(0, &states)
+    }
+
+    /// Of the set of all rows: the one that a further pass would begin with, and whether this set needs that pass.
+    fn next_pass(&self) -> Result<(Self, bool), ReduceError> {
+        let (mut next, mut states) = (Self::new(&self.reductions, &self.inputs, self.exact)?, Vec::new());
+        let need = self.others.write_next_pass(0, &mut states);
+        next.others.absorb(0, &states)?;
+        Ok((next, need == PassNeed::Wanted))
     }
 
     /// The job's result: `{"version":1,"rows":..,"failed":..,"result":{..}}`, results in the order of the reductions.
@@ -535,7 +542,10 @@ impl ReducerSet {
             Reduction::Any => (self.truth.truths > 0).into(),
             Reduction::All => (self.truth.falsehoods == 0).into(),
             Reduction::Histogram { .. } => self.histogram.as_ref().map_or(Value::Null, Histogram::to_json),
-            Reduction::Quantile(p) => optional(self.sketch.as_ref().and_then(|sketch| sketch.quantile(p))),
+            _ => match self.others.result(0, self.others.place(reduction).ok_or(ReduceError::Mismatch)?)? {
+                LawResult::Scalar(value) => cell_json(&value.into()),
+                LawResult::Json(value) => value,
+            },
         })
     }
 
@@ -545,15 +555,39 @@ impl ReducerSet {
 
     fn extreme_row(&self, extreme: Option<&Extreme>) -> Value {
         let Some((value, row, cells)) = extreme.and_then(Extreme::best) else { return Value::Null };
-        let inputs: Map<String, Value> =
-            self.inputs.iter().zip(cells).map(|(name, cell)| (name.clone(), cell_json(cell))).collect();
-        serde_json::json!({ "value": number_json(value), "row": row, "inputs": inputs })
+        row_json(number_json(value), row, &self.inputs, cells)
     }
 }
 
-/// Whether it needs no more than an order.
-fn is_extreme(reduction: &Reduction) -> bool {
-    matches!(reduction, Reduction::Min | Reduction::Max | Reduction::Argmin | Reduction::Argmax)
+/// A value with its row and that row's inputs.
+fn row_json(value: Value, row: u64, names: &[String], cells: &[InputCell]) -> Value {
+    let inputs: Map<String, Value> = names.iter().cloned().zip(cells.iter().map(cell_json)).collect();
+    serde_json::json!({ "value": value, "row": row, "inputs": inputs })
+}
+
+/// Whether a reducer set has a law for it that takes whole blocks.
+fn has_block_law(reduction: &Reduction) -> bool {
+    use Reduction::{All, Any, Argmax, Argmin, Count, Histogram, Max, Mean, Min, Stddev, Sum, Variance};
+    matches!(reduction, Count | Sum | Mean | Min | Max | Argmin | Argmax | Variance | Stddev | Any | All | Histogram { .. })
+}
+
+/// Whether a reduction takes values of a type.
+fn takes(reduction: &Reduction, ty: ColumnType) -> bool {
+    use Reduction as R;
+    match (reduction, ty) {
+        (R::Count | R::First | R::Last | R::Distinct, _) => true,
+        (R::Any | R::All, _) => ty == ColumnType::Boolean,
+        (_, ColumnType::Int | ColumnType::Float | ColumnType::Decimal(_)) => true,
+        (_, ColumnType::Boolean) => matches!(reduction, R::Sum | R::Mean) || reduction.takes_two(),
+        (_, ColumnType::Date | ColumnType::Timestamp) => {
+            matches!(reduction, R::Min | R::Max | R::Argmin | R::Argmax | R::Top(_) | R::Bottom(_))
+        }
+        _ => false,
+    }
+}
+
+fn wants_numbers(reduction: &Reduction) -> bool {
+    takes(reduction, ColumnType::Float) && !takes(reduction, ColumnType::String)
 }
 
 /// How many rows have a value. Counted in bytes, piece by piece, since that is what vectorises.

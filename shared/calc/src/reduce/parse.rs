@@ -2,28 +2,23 @@
 
 use super::error::ReduceError;
 use super::histogram;
-use quipu_spec::job::{Aggregate, Reduction};
+use quipu_spec::job::{Aggregate, QuantileMethod, Reduction};
 
 /// Reductions of one job. Each costs a pass over every block; nobody has use for more.
 pub const REDUCTIONS_MAX: usize = 64;
 /// Bins of a histogram: its partial then stays below a megabyte, and its JSON below four.
 pub const BINS_MAX: u32 = 100_000;
 
-const KNOWN: &str = "count sum mean min max argmin argmax variance stddev any all histogram(lo,hi,bins) quantile(p)";
-const NAMES: [&str; 13] = [
-    "count",
-    "sum",
-    "mean",
-    "min",
-    "max",
-    "argmin",
-    "argmax",
-    "variance",
-    "stddev",
-    "any",
-    "all",
-    "histogram",
-    "quantile",
+/// Rows of `top` and `bottom`.
+pub const RANKED_ROWS_MAX: u32 = 1_000;
+
+const KNOWN: &str = "count sum mean min max argmin argmax variance stddev any all histogram(lo,hi,bins) quantile(p) median \
+                     first last distinct product geomean cov(y,x) corr(y,x) slope(y,x) intercept(y,x) top(k) bottom(k)";
+const METHODS: [(&str, QuantileMethod); 4] = [
+    ("linear", QuantileMethod::Linear),
+    ("lower", QuantileMethod::Lower),
+    ("higher", QuantileMethod::Higher),
+    ("nearest", QuantileMethod::Nearest),
 ];
 
 /// Reads a comma-separated list of reductions; commas within parentheses belong to arguments.
@@ -33,6 +28,7 @@ pub fn parse_reductions(text: &str) -> Result<Vec<Reduction>, ReduceError> {
         reductions.push(parse_one(part, text)?);
     }
     check(&reductions)?;
+    reductions.iter().try_for_each(|reduction| check_formulas(reduction, 0))?;
     Ok(reductions)
 }
 
@@ -68,28 +64,54 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
             split_list(inner)?
         }
     };
-    let (of, plain) = match (reduction, &arguments[..]) {
-        ("histogram", [of, lo, hi, bins]) => (Some(*of), format!("histogram({lo},{hi},{bins})")),
-        ("quantile", [of, p]) => (Some(*of), format!("quantile({p})")),
-        ("histogram" | "quantile", _) | (_, []) => (None, part.to_owned()),
-        (_, [of]) => (Some(*of), reduction.to_owned()),
-        _ => {
-            let known = parse_one(reduction, text)?;
-            return Err(argument(base_name(&known), "it takes one formula, as in sum(price * qty)"));
-        }
+    let (formulas, own) = match (reduction, &arguments[..]) {
+        ("top" | "bottom", [_, ..]) => (&arguments[1..], &arguments[..1]),
+        ("histogram", [_, _, _, _] | [_, "auto", _]) => arguments.split_at(1),
+        ("quantile", [_, p, ..]) if !is_quantile_option(p) => arguments.split_at(1),
+        // A column may well be called `lower`.
+        ("median", [of, ..]) if *of != "exact" => arguments.split_at(1),
+        ("histogram" | "quantile" | "median", _) => arguments.split_at(0),
+        _ => arguments.split_at(arguments.len()),
     };
-    let (name, of) = (name.map(str::to_owned), of.map(str::to_owned));
-    Ok(Aggregate { reduction: parse_one(&plain, text)?, of, name })
+    let is_own_name = reduction == "median" && !own.is_empty();
+    let name = name.map(str::to_owned).or_else(|| is_own_name.then(|| format!("median({})", arguments.join(","))));
+    let reduction = match reduction_of(reduction, own)? {
+        Reduction::Mean if formulas.len() > 1 => Reduction::WeightedMean,
+        reduction => reduction,
+    };
+    check_formulas(&reduction, formulas.len())?;
+    let [of, with] = [0, 1].map(|place| formulas.get(place).map(|text: &&str| (*text).to_owned()));
+    Ok(Aggregate { reduction, of, with, name })
+}
+
+fn check_formulas(reduction: &Reduction, count: usize) -> Result<(), ReduceError> {
+    let name = base_name(reduction);
+    match (reduction.takes_two(), count) {
+        (true, 2) | (false, 0 | 1) => Ok(()),
+        (true, _) => Err(argument(name, format!("it takes two formulas, as in {name}(price, qty)"))),
+        (false, _) => Err(argument(name, "it takes one formula, as in sum(price * qty)")),
+    }
 }
 
 /// The name of a result: as given, else as the reduction is written.
 pub fn aggregate_name(aggregate: &Aggregate) -> String {
-    match (&aggregate.name, &aggregate.of, &aggregate.reduction) {
-        (Some(name), ..) => name.clone(),
-        (None, None, reduction) => reduction_name(reduction),
-        (None, Some(of), Reduction::Quantile(p)) => format!("quantile({of},{p})"),
-        (None, Some(of), reduction) => format!("{}({of})", base_name(reduction)),
+    let formulas: Vec<String> = aggregate.formulas().cloned().collect();
+    aggregate.name.clone().unwrap_or_else(|| written(&aggregate.reduction, formulas))
+}
+
+fn written(reduction: &Reduction, mut arguments: Vec<String>) -> String {
+    match *reduction {
+        Reduction::Quantile(p) => arguments.push(p.to_string()),
+        Reduction::QuantileBy { p, method, exact } => {
+            let method = METHODS[1..].iter().find(|(_, known)| *known == method).map(|(name, _)| *name);
+            arguments.push(p.to_string());
+            arguments.extend(method.into_iter().chain(exact.then_some("exact")).map(str::to_owned));
+        }
+        Reduction::Top(rows) | Reduction::Bottom(rows) => arguments.insert(0, rows.to_string()),
+        _ => {}
     }
+    let name = base_name(reduction);
+    if arguments.is_empty() { name.to_owned() } else { format!("{name}({})", arguments.join(",")) }
 }
 
 /// Refuses too many, and two results of one name.
@@ -103,6 +125,8 @@ pub(crate) fn check_aggregates(aggregates: &[Aggregate]) -> Result<(), ReduceErr
             return Err(ReduceError::Repeated(name));
         }
         check(std::slice::from_ref(&aggregate.reduction))?;
+        let second = usize::from(aggregate.with.is_some());
+        check_formulas(&aggregate.reduction, 1 + second)?;
     }
     Ok(())
 }
@@ -145,10 +169,7 @@ pub fn split_list(text: &str) -> Result<Vec<&str>, ReduceError> {
 
 /// The name of a reduction's result: `sum`, `histogram`, `quantile(0.5)`.
 pub fn reduction_name(reduction: &Reduction) -> String {
-    match reduction {
-        Reduction::Quantile(p) => format!("quantile({p})"),
-        other => base_name(other).to_owned(),
-    }
+    written(reduction, Vec::new())
 }
 
 /// The name without arguments.
@@ -156,7 +177,7 @@ pub(super) fn base_name(reduction: &Reduction) -> &'static str {
     match reduction {
         Reduction::Count => "count",
         Reduction::Sum => "sum",
-        Reduction::Mean => "mean",
+        Reduction::Mean | Reduction::WeightedMean => "mean",
         Reduction::Min => "min",
         Reduction::Max => "max",
         Reduction::Argmin => "argmin",
@@ -165,8 +186,20 @@ pub(super) fn base_name(reduction: &Reduction) -> &'static str {
         Reduction::Stddev => "stddev",
         Reduction::Any => "any",
         Reduction::All => "all",
-        Reduction::Histogram { .. } => "histogram",
-        Reduction::Quantile(_) => "quantile",
+        Reduction::Histogram { .. } | Reduction::AutoHistogram(_) => "histogram",
+        Reduction::Quantile(_) | Reduction::QuantileBy { .. } => "quantile",
+Reduction::Top(_) => "top",
+Reduction::Bottom(_) => "bottom",
+Reduction::Median => "median",
+Reduction::First => "first",
+Reduction::Last => "last",
+Reduction::Distinct => "distinct",
+Reduction::Product => "product",
+Reduction::Geomean => "geomean",
+Reduction::Cov => "cov",
+Reduction::Corr => "corr",
+Reduction::Slope => "slope",
+Reduction::Intercept => "intercept",
     }
 }
 
@@ -185,21 +218,17 @@ pub(super) fn check(reductions: &[Reduction]) -> Result<(), ReduceError> {
         }
         match *reduction {
             Reduction::Histogram { lo, hi, bins } => histogram::check(lo, hi, bins)?,
-            Reduction::Quantile(p) if !(0.0..=1.0).contains(&p) => {
+            Reduction::AutoHistogram(bins) => histogram::check(0.0, 1.0, bins)?,
+            Reduction::Top(rows) | Reduction::Bottom(rows) if !(1..=RANKED_ROWS_MAX).contains(&rows) => {
+                return Err(argument(base_name(reduction), format!("{rows} is not from 1 to {RANKED_ROWS_MAX}")));
+            }
+            Reduction::Quantile(p) | Reduction::QuantileBy { p, .. } if !(0.0..=1.0).contains(&p) => {
                 return Err(argument("quantile", format!("{p} is not from 0 to 1")));
             }
             _ => {}
         }
     }
     Ok(())
-}
-
-/// Refuses reductions that are approximate by their nature.
-pub(super) fn check_exact(reductions: &[Reduction]) -> Result<(), ReduceError> {
-    match reductions.iter().find(|reduction| matches!(reduction, Reduction::Quantile(_))) {
-        Some(quantile) => Err(ReduceError::NeverExact(reduction_name(quantile))),
-        None => Ok(()),
-    }
 }
 
 pub(super) fn argument(reduction: &'static str, problem: impl Into<String>) -> ReduceError {
@@ -251,6 +280,11 @@ fn parse_one(part: &str, text: &str) -> Result<Reduction, ReduceError> {
             (name.trim_end(), Some(inner.split(',').map(str::trim).collect::<Vec<_>>()))
         }
     };
+    reduction_of(name, &arguments.unwrap_or_default())
+}
+
+/// A reduction by its name and those of its arguments that are no formulas.
+fn reduction_of(name: &str, arguments: &[&str]) -> Result<Reduction, ReduceError> {
     let reduction = match name {
         "count" => Reduction::Count,
         "sum" => Reduction::Sum,
@@ -263,34 +297,72 @@ fn parse_one(part: &str, text: &str) -> Result<Reduction, ReduceError> {
         "stddev" => Reduction::Stddev,
         "any" => Reduction::Any,
         "all" => Reduction::All,
-        "histogram" => {
-            const USAGE: &str = "it takes a lower edge, an upper edge and a number of bins, as in histogram(0,1,10)";
-            let Some([lo, hi, bins]) = arguments.as_deref() else { return Err(argument("histogram", USAGE)) };
-            let bins: u64 = bins.parse().map_err(|_| {
-                argument("histogram", format!("{bins:?} is not a number of bins; write a positive integer"))
-            })?;
-            return Ok(Reduction::Histogram {
-                lo: number("histogram", lo)?,
-                hi: number("histogram", hi)?,
-                bins: u32::try_from(bins).map_err(|_| ReduceError::TooManyBins(bins))?,
-            });
-        }
+        "median" if !arguments.is_empty() => return quantile_of(0.5, arguments),
+"median" => Reduction::Median,
+"first" => Reduction::First,
+"last" => Reduction::Last,
+"distinct" => Reduction::Distinct,
+"product" => Reduction::Product,
+"geomean" => Reduction::Geomean,
+"cov" => Reduction::Cov,
+"corr" => Reduction::Corr,
+"slope" => Reduction::Slope,
+"intercept" => Reduction::Intercept,
+        "histogram" => return histogram_of(arguments),
         "quantile" => {
             const USAGE: &str = "it takes one number from 0 to 1, as in quantile(0.5)";
-            let Some([p]) = arguments.as_deref() else { return Err(argument("quantile", USAGE)) };
+            let [p, options @ ..] = arguments else { return Err(argument("quantile", USAGE)) };
             // Adding zero makes one name of -0 and 0.
-            return Ok(Reduction::Quantile(number("quantile", p)? + 0.0));
+            return quantile_of(number("quantile", p)? + 0.0, options);
         }
+        "top" => return rows_of("top", arguments).map(Reduction::Top),
+        "bottom" => return rows_of("bottom", arguments).map(Reduction::Bottom),
         _ => return Err(unknown(name)),
     };
+    if arguments.is_empty() { Ok(reduction) } else { Err(argument(base_name(&reduction), "it takes no arguments")) }
+}
+
+fn rows_of(name: &'static str, arguments: &[&str]) -> Result<u32, ReduceError> {
+    let rows = if let [rows] = arguments { rows.parse().ok() } else { None };
+    rows.ok_or_else(|| argument(name, format!("it takes a number of rows first, as in {name}(3, price)")))
+}
+
+fn histogram_of(arguments: &[&str]) -> Result<Reduction, ReduceError> {
+    const USAGE: &str = "it takes two edges, or auto, and a number of bins, as in histogram(0,1,10)";
+    let count = |bins: &str| {
+        let problem = || format!("{bins:?} is not a number of bins; write a positive integer");
+        let bins: u64 = bins.parse().map_err(|_| argument("histogram", problem()))?;
+        u32::try_from(bins).map_err(|_| ReduceError::TooManyBins(bins))
+    };
     match arguments {
-        None => Ok(reduction),
-        Some(_) => Err(argument(base_name(&reduction), "it takes no arguments")),
+        ["auto", bins] => count(bins).map(Reduction::AutoHistogram),
+        [lo, hi, bins] => Ok(Reduction::Histogram { lo: number("histogram", lo)?, hi: number("histogram", hi)?, bins: count(bins)? }),
+        _ => Err(argument("histogram", USAGE)),
     }
 }
 
+fn method_of(word: &str) -> Option<QuantileMethod> {
+    METHODS.iter().find(|(name, _)| *name == word).map(|(_, method)| *method)
+}
+
+fn is_quantile_option(word: &str) -> bool {
+    word == "exact" || method_of(word).is_some()
+}
+
+fn quantile_of(p: f64, options: &[&str]) -> Result<Reduction, ReduceError> {
+    let (method, exact) = match options {
+        [] | ["linear"] => return Ok(Reduction::Quantile(p)),
+        ["exact"] => (Some(QuantileMethod::Linear), true),
+        [method] => (method_of(method), false),
+        [method, "exact"] | ["exact", method] => (method_of(method), true),
+        _ => (None, false),
+    };
+    let problem = || format!("{:?} is no option; there are exact and one of linear, lower, higher, nearest", options.join(","));
+    method.map(|method| Reduction::QuantileBy { p, method, exact }).ok_or_else(|| argument("quantile", problem()))
+}
+
 fn unknown(name: &str) -> ReduceError {
-    let close = NAMES.iter().map(|known| (strsim::damerau_levenshtein(known, name), known)).min();
+    let close = KNOWN.split(' ').filter_map(|known| known.split('(').next()).map(|known| (strsim::damerau_levenshtein(known, name), known)).min();
     let hint = match close {
         Some((distance, known)) if distance <= 2 => format!("; did you mean {known}?"),
         _ => String::new(),
@@ -355,7 +427,7 @@ mod tests {
             ),
             (
                 "histogram(0,1)",
-                "histogram: it takes a lower edge, an upper edge and a number of bins, as in histogram(0,1,10)",
+                "histogram: it takes two edges, or auto, and a number of bins, as in histogram(0,1,10)",
             ),
             ("histogram(0,1,0)", "histogram: there must be at least one bin"),
             ("histogram(0,1,5000000000)", "histogram: 5000000000 bins; at most 100000 are taken"),
@@ -384,7 +456,7 @@ mod tests {
         ];
         assert_eq!(found, expected.map(|(name, of)| (name.to_owned(), of)));
         for text in
-            ["sum(a,b)", "sum(a", "sum(a)b", "summ(a)", "sum(a),sum(a)", "sum()", "quantile(x,2)", "a=sum,a=count"]
+            ["sum(a,b)", "corr(a)", "mean(a,b,c)", "top(0,x)", "top(x,3)", "median(x,low)", "quantile(0.5,lower,higher)", "sum(a", "sum(a)b", "summ(a)", "sum(a),sum(a)", "sum()", "quantile(x,2)", "a=sum,a=count"]
         {
             assert!(parse_aggregates(text).is_err(), "{text}");
         }

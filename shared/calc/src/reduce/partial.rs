@@ -10,7 +10,8 @@ use super::sketch::{BUCKETS, Sketch, SketchForm};
 use super::sum::{Squares, Sums, SumsForm};
 use super::{ReducerSet, Truth};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
-use quipu_spec::job::Reduction;
+use quipu_spec::job::{QuantileMethod, Reduction};
+use super::laws::state_of_sketch;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
@@ -43,6 +44,8 @@ pub(super) enum ReductionForm {
     All,
     Histogram { lo: f64, hi: f64, bins: u32 },
     Quantile(f64),
+    QuantileBy { p: f64, method: QuantileMethod, exact: bool },
+    Median, First, Last, Distinct, Product, Geomean, WeightedMean, Cov, Corr, Slope, Intercept, Top(u32), Bottom(u32), AutoHistogram(u32),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -65,7 +68,16 @@ struct PartialForm {
     lowest: Option<ExtremeForm>,
     highest: Option<ExtremeForm>,
     histogram: Option<HistogramForm>,
-    sketch: Option<SketchForm>,
+    others: OthersForm,
+}
+
+/// The states of the reductions that have the laws of groups.
+#[derive(Serialize, Deserialize)]
+enum OthersForm {
+    None,
+    /// Only read: stores have quantiles in this form from before they kept values.
+    Sketch(SketchForm),
+    States(bytes::Bytes),
 }
 
 /// Reads a list of at most `MAX` elements: elements of a byte each may take forty in memory.
@@ -112,6 +124,8 @@ pub(super) fn cells<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<InputCell>, D
 impl ReducerSet {
     /// The partial as bytes: the same for the same rows, whatever the order of pushing and merging.
     pub fn to_bytes(&self) -> Vec<u8> {
+        let mut states = Vec::new();
+        self.others.write(0, &mut states);
         let form = PartialForm {
             reductions: self.reductions.iter().cloned().map(WrittenReduction).collect(),
             inputs: self.inputs.clone(),
@@ -125,7 +139,7 @@ impl ReducerSet {
             lowest: self.lowest.as_ref().and_then(Extreme::to_form),
             highest: self.highest.as_ref().and_then(Extreme::to_form),
             histogram: self.histogram.as_ref().map(super::histogram::Histogram::to_form),
-            sketch: self.sketch.as_ref().map(Sketch::to_form),
+            others: if self.others.is_empty() { OthersForm::None } else { OthersForm::States(states.into()) },
         };
         // Writing into memory has no errors, and every length in the form is known.
         let bytes = postcard::to_extend(&form, vec![PARTIAL_VERSION]).unwrap_or_default();
@@ -151,7 +165,7 @@ impl ReducerSet {
             return Err(ReduceError::Version { found: version, known: PARTIAL_VERSION });
         }
         let (form, left): (PartialForm, _) =
-            postcard::take_from_bytes(rest).map_err(|_| ReduceError::Corrupt("it is cut short or damaged"))?;
+            postcard::take_from_bytes(rest).map_err(|_| ReduceError::DAMAGED)?;
         let mut decimals = None;
         if !left.is_empty() {
             let beyond = ReduceError::Corrupt("it goes on after its end");
@@ -180,7 +194,7 @@ impl ReducerSet {
             && form.squares.is_some() == empty.squares.is_some()
             && (form.nodes.is_empty() || empty.moments.is_some())
             && form.histogram.is_some() == empty.histogram.is_some()
-            && form.sketch.is_some() == empty.sketch.is_some();
+            && matches!(form.others, OthersForm::None) == empty.others.is_empty();
         if !present {
             return Err(CONTRADICTION);
         }
@@ -194,6 +208,12 @@ impl ReducerSet {
             Some(_) => return Err(CONTRADICTION),
             None => DecimalSums::default(),
         };
+        let mut others = empty.others;
+        match &form.others {
+            OthersForm::None => {}
+            OthersForm::Sketch(sketch) => others.absorb(0, &state_of_sketch(form.count, Sketch::from_form(sketch).ok_or(CONTRADICTION)?))?,
+            OthersForm::States(states) => others.absorb(0, states)?,
+        }
         Ok(Self {
             exact: form.exact,
             decimals,
@@ -208,7 +228,7 @@ impl ReducerSet {
                 (Some(histogram), Some(form)) => Some(histogram.with_form(form).ok_or(CONTRADICTION)?),
                 _ => None,
             },
-            sketch: form.sketch.as_ref().map(|form| Sketch::from_form(form).ok_or(CONTRADICTION)).transpose()?,
+            others,
             reductions,
             inputs: form.inputs,
             wants_inputs: empty.wants_inputs,

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 /// The nine leading bits of the mantissa choose the bucket.
 const MANTISSA_BITS_KEPT: u32 = 9;
 const BUCKETS_PER_OCTAVE: u64 = 1 << MANTISSA_BITS_KEPT;
-const SHIFT: u32 = 52 - MANTISSA_BITS_KEPT;
+/// The bits of a float that its bucket does not tell.
+pub(super) const SHIFT: u32 = 52 - MANTISSA_BITS_KEPT;
 /// Subnormals are scaled up by 2^54, into the octaves of their own below the normal ones.
 const SUBNORMAL_SCALE: f64 = 18_014_398_509_481_984.0;
 const SUBNORMAL_OCTAVES: u64 = 54;
@@ -126,7 +127,7 @@ pub(super) struct SketchForm {
 impl Sketch {
     pub(super) fn memory_bytes(&self) -> usize {
         let pages = |buckets: &Buckets| buckets.pages.iter().flatten().count() * size_of::<[u64; PAGE]>();
-        pages(&self.negative) + pages(&self.positive)
+        pages(&self.negative) + pages(&self.positive) + size_of_val(&*self.negative.pages) + size_of_val(&*self.positive.pages)
     }
 
     pub(super) fn push<M: Mask>(&mut self, values: &[f64], mask: M) {
@@ -193,12 +194,12 @@ impl Sketch {
         };
     }
 
-    /// The value of rank `floor(p * (n - 1))` among n values, the first and the last of them exactly; NaN where any is NaN,
-    /// and `None` where there is nothing.
-    pub(super) fn quantile(&self, p: f64) -> Option<f64> {
-        if self.nan > 0 {
-            return Some(f64::NAN);
-        }
+    pub(super) fn has_nan(&self) -> bool {
+        self.nan > 0
+    }
+
+    /// A value in the bucket of the one that has this rank, counted from 0; the first and the last exactly.
+    pub(super) fn at_rank(&self, rank: u64) -> Option<f64> {
         let negative = self.negative.iter().rev().map(|(bucket, count)| (-value(bucket), count));
         let positive = self.positive.iter().map(|(bucket, count)| (value(bucket), count));
         let n = self
@@ -208,11 +209,6 @@ impl Sketch {
             .map(|(_, count)| count)
             .chain([self.zero, self.minus_infinity, self.plus_infinity])
             .fold(0, u64::saturating_add);
-        if n == 0 {
-            return None;
-        }
-        // At p = 1 the product is exact or rounds to a rank within the last one's reach.
-        let rank = ((p * (n - 1) as f64) as u64).min(n - 1);
         let all = std::iter::once((f64::NEG_INFINITY, self.minus_infinity))
             .chain(negative)
             .chain([(0.0, self.zero)])

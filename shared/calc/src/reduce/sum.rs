@@ -3,7 +3,6 @@
 //! Both kinds of addition are associative and commutative, so neither the order nor the grouping of shards matters.
 
 use super::exact;
-use super::groups::{pack, unpack};
 use super::kernels;
 use super::lanes::{Mask, Sparse};
 use super::wide::{self, WIDE_UNIT, Wide};
@@ -42,28 +41,6 @@ pub(super) struct SumsForm {
     float_count: u64,
 }
 
-impl SumsForm {
-    /// With its float in the few bytes that tell it.
-    pub(super) fn packed(mut self) -> Self {
-        self.floats = self.floats.map(|bytes| match bytes.split_last() {
-            Some((special, limbs)) => [pack(limbs), vec![*special]].concat(),
-            None => bytes,
-        });
-        self
-    }
-
-    pub(super) fn unpacked(&self) -> Option<Self> {
-        let floats = match &self.floats {
-            Some(bytes) => {
-                let (special, limbs) = bytes.split_last()?;
-                Some([unpack(limbs)?, vec![*special]].concat())
-            }
-            None => None,
-        };
-        Some(Self { floats, ..*self })
-    }
-}
-
 impl Sums {
     pub(super) fn push_ints<M: Mask>(&mut self, values: &[i64], mask: M, count: u64) {
         let (low, high) = kernels::sum_of_halves(values, mask);
@@ -87,16 +64,6 @@ impl Sums {
             }
         }
         self.float_count = self.float_count.saturating_add(count);
-    }
-
-    pub(super) fn add_int(&mut self, x: i64) {
-        self.ints = self.ints.saturating_add(x.into());
-        self.int_count = self.int_count.saturating_add(1);
-    }
-
-    pub(super) fn add_float(&mut self, x: f64) {
-        self.floats.add(x);
-        self.float_count = self.float_count.saturating_add(1);
     }
 
     /// Adds booleans as 0 and 1.

@@ -12,6 +12,7 @@ const FLOAT_UNIT: i32 = -1074;
 const MANTISSA_BITS: i32 = 53;
 
 /// A float's magnitude as `mantissa * 2^(place - 1074)`.
+#[inline]
 pub(super) fn parts(x: f64) -> (u64, usize) {
     let bits = x.abs().to_bits();
     let (field, fraction) = ((bits >> 52) as usize, bits & ((1 << 52) - 1));
@@ -195,7 +196,7 @@ pub(super) fn nearest(limbs: &[u64], unit: i32, more: bool) -> f64 {
 
 /// The square root of `(limbs + rest) * 2^unit` as the nearest float, where `rest` is above 0 if `more` and below 1.
 ///
-/// The unit is even and at most 2^-2276, so that the root of one unit lies 64 bits below the least float.
+/// The unit is even. There are 128 bits, or the unit is at most 2^-2276, whose root lies 64 bits below the least float.
 pub(super) fn root(limbs: &[u64], unit: i32, more: bool) -> f64 {
     let drop = bit_length(limbs).saturating_sub(128).next_multiple_of(2);
     let top = window(limbs, drop);

@@ -1,12 +1,13 @@
 //! Groups against the exact reductions of each group alone, however rows are cut and merged.
 
-use super::{GroupPlan, GroupReducers, KeyColumn, pack, read_key, unpack, write_key};
+use super::keys::{read_key, write_key};
+use super::{GroupPlan, GroupReducers, KeyColumn};
 use crate::reduce::{NamedResult, ReducerSet, parse_reductions, reduction_name};
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, RowFormat, Scalar};
 
-const REDUCTIONS: &str = "count,sum,mean,min,max,variance,stddev";
+const REDUCTIONS: &str = "count,sum,mean,min,max,variance,stddev,median,distinct,product";
 
 fn plan(ty: ColumnType, reductions: &[Reduction]) -> GroupPlan {
     let result = |reduction: &Reduction| NamedResult {
@@ -20,6 +21,8 @@ fn plan(ty: ColumnType, reductions: &[Reduction]) -> GroupPlan {
         results: reductions.iter().map(result).collect(),
         format: RowFormat::Ndjson,
         groups_max: 1_000,
+inputs: Vec::new(),
+exact: false,
     }
 }
 
@@ -31,7 +34,7 @@ fn values(column: Column, nulls: &[bool]) -> Values {
 fn push(groups: &mut GroupReducers, keys: &[i64], values: &Values) {
     let column = Column::Int(keys.to_vec());
     let states = vec![RowState::Valid; keys.len()];
-    groups.push(values.first_row, &[KeyColumn { column: &column, nulls: None }], &[values], &states);
+    groups.push(&Block::default(), &[KeyColumn { column: &column, nulls: None }], &[values], &states).unwrap();
 }
 
 proptest! {
@@ -60,8 +63,8 @@ proptest! {
         }).into_iter();
         let mut merged = parts.next().unwrap();
         merged.merge(parts.next().unwrap()).unwrap();
-        let text = whole.finish().unwrap();
-        prop_assert!(merged.finish().unwrap() == text);
+        let text = whole.finish(u64::MAX).unwrap();
+        prop_assert!(merged.finish(u64::MAX).unwrap() == text);
         let mut expected = String::new();
         let mut present = keys.clone();
         present.sort_unstable();
@@ -94,6 +97,7 @@ proptest! {
             write_key(&mut bytes, &KeyColumn { column: &column, nulls: None }, 0);
             bytes
         };
+        let (i, j) = (i >> (j & 63), j >> (i & 63));
         let floats = [a, b].map(|x| key(Column::Float(vec![x])));
         if !a.is_nan() && !b.is_nan() {
             prop_assert_eq!(Some(floats[0].cmp(&floats[1])), a.partial_cmp(&b));
@@ -102,13 +106,8 @@ proptest! {
         prop_assert_eq!(key(Column::String(vec![s.clone()])).cmp(&key(Column::String(vec![t.clone()]))), s.cmp(&t));
         let both = [key(Column::String(vec![t.clone()])), key(Column::Int(vec![i]))].concat();
         let types = [ColumnType::String, ColumnType::Int];
-        prop_assert_eq!(read_key(&both, types.into_iter()), Some(vec![Scalar::String(t), Scalar::Int(i)]));
-    }
-
-    #[test]
-    fn packed_bytes_read_back(bytes in proptest::collection::vec(0..3_u8, 0..40), zeros in 0..300_usize, last in any::<u8>()) {
-        let all = [vec![0; zeros], bytes, vec![last; zeros]].concat();
-        prop_assert_eq!(unpack(&pack(&all)), Some(all));
+        let mut rest = &both[..];
+        prop_assert_eq!(types.map(|ty| read_key(&mut rest, ty)), [Some(Scalar::String(t)), Some(Scalar::Int(i))]);
     }
 }
 
@@ -119,15 +118,15 @@ fn nulls_are_a_group_and_holes_are_none() {
     let nulls = [false, true, false, false];
     let states = [RowState::Valid, RowState::Valid, RowState::Valid, RowState::Hole];
     let values = values(Column::Boolean(vec![true, true, false, true]), &[false; 4]);
-    groups.push(0, &[KeyColumn { column: &column, nulls: Some(&nulls) }], &[&values], &states);
-    let text = String::from_utf8(groups.finish().unwrap()).unwrap();
+    groups.push(&Block::default(), &[KeyColumn { column: &column, nulls: Some(&nulls) }], &[&values], &states).unwrap();
+    let text = String::from_utf8(groups.finish(u64::MAX).unwrap()).unwrap();
     assert_eq!(text, "{\"k\":7,\"count\":2,\"mean\":0.5}\n{\"k\":null,\"count\":1,\"mean\":1.0}\n");
 }
 
 #[test]
 fn damaged_partials_are_refused() {
-    let mut groups = GroupReducers::new(plan(ColumnType::Int, &[Reduction::Sum])).unwrap();
-    push(&mut groups, &[1, 2], &values(Column::Int(vec![5, 6]), &[false; 2]));
+    let mut groups = GroupReducers::new(plan(ColumnType::Int, &parse_reductions(&format!("{REDUCTIONS},geomean,first,top(2)")).unwrap())).unwrap();
+    push(&mut groups, &[1, 2, 2], &values(Column::Int(vec![5, 6, -7]), &[false; 3]));
     let bytes = groups.to_bytes(Vec::new());
     for end in 0..bytes.len() {
         assert!(GroupReducers::from_bytes(&bytes[..end]).is_err(), "{end}");
@@ -137,7 +136,7 @@ fn damaged_partials_are_refused() {
         damaged[place] ^= 0xff;
         // Whatever it reads as can be written.
         if let Ok(groups) = GroupReducers::from_bytes(&damaged) {
-            let _ = groups.finish();
+            let _ = groups.finish(u64::MAX);
         }
     }
 }

@@ -129,17 +129,17 @@ proptest! {
     }
 
     #[test]
-    fn quantile_is_within_a_tenth_of_a_percent(
+    fn quantile_of_few_values_is_exact(
         values in proptest::collection::vec(any_number(), 1..200),
         percent in 0..=100_u32,
     ) {
         let mut values: Vec<f64> = values.iter().map(as_float).collect();
-        let name = format!("quantile({})", f64::from(percent) / 100.0);
+        let name = format!("quantile({},lower)", f64::from(percent) / 100.0);
         let found = result(reduced(&name, &[floats(&values)]))[&name].as_f64().unwrap();
         values.sort_by(f64::total_cmp);
         let rank = f64::from(percent) / 100.0 * (values.len() - 1) as f64;
         let exact = values[rank as usize];
-        prop_assert!((found - exact).abs() <= exact.abs() * 1e-3 || (found - exact).abs() <= 5e-324, "{found} is not near {exact}");
+        prop_assert_eq!(found, exact);
     }
 }
 

@@ -6,7 +6,7 @@ use super::{
     EXACT, TestBlock, any_blocks, any_non_finite, any_number, exact_set, floats, ints, one_a_block, push,
     reduced_exactly, result,
 };
-use crate::reduce::{ReduceError, ReducerSet, parse_reductions};
+use crate::reduce::{ReduceError, ReducerSet};
 use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptest};
 use quipu_spec::error::Code;
 use quipu_spec::job::Scalar;
@@ -249,18 +249,6 @@ fn exact_set_of_no_values_and_of_ints_is_as_the_ordinary_one() {
     assert_eq!(found, json!({ "sum": 6, "mean": 2.0, "variance": 1.0, "stddev": 1.0 }));
     let overflow = reduced_exactly("sum", &[ints(&[i64::MAX, 1])]).finish(0, 0).unwrap_err();
     assert_eq!(overflow.code(), Code::IntOverflow);
-}
-
-#[test]
-fn quantile_is_never_exact() {
-    let reductions = parse_reductions("sum,quantile(0.5)").unwrap();
-    let error = ReducerSet::new(&reductions, &[], true).unwrap_err();
-    assert_eq!((error.code(), &error), (Code::NeverExact, &ReduceError::NeverExact("quantile(0.5)".into())));
-    assert_eq!(
-        error.to_string(),
-        "quantile(0.5) can't be exact: it comes from a sketch of bounded size that is off by up to 0.1 %; leave out \
-         --exact, or leave out --reduce, write the rows and sort them"
-    );
 }
 
 #[test]

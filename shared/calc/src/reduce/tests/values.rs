@@ -10,7 +10,7 @@ fn document_has_results_in_order() {
     let set = reduced("sum,mean,argmin,histogram(0,4,2),quantile(0.5)", &[ints(&[3, 1, 2])]);
     assert_eq!(
         set.finish(5, 2).unwrap().to_string(),
-        r#"{"version":1,"rows":5,"failed":2,"result":{"sum":6,"mean":2.0,"argmin":{"value":1,"row":1,"inputs":{"n":1,"s":null}},"histogram":{"edges":[0.0,2.0,4.0],"counts":[1,2],"under":0,"over":0,"nan":0},"quantile(0.5)":2.001951219512195}}"#
+        r#"{"version":1,"rows":5,"failed":2,"result":{"sum":6,"mean":2.0,"argmin":{"value":1,"row":1,"inputs":{"n":1,"s":null}},"histogram":{"edges":[0.0,2.0,4.0],"counts":[1,2],"under":0,"over":0,"nan":0},"quantile(0.5)":2.0}}"#
     );
 }
 
@@ -22,6 +22,7 @@ fn no_values_have_the_documented_results() {
         "histogram": { "edges": result(set(NUMERIC))["histogram"]["edges"], "counts": [0, 0, 0, 0, 0, 0, 0],
             "under": 0, "over": 0, "nan": 0 },
         "quantile(0)": null, "quantile(0.5)": null, "quantile(1)": null,
+        "first": null, "last": null, "distinct": 0, "product": 1.0, "geomean": null, "top(3)": [], "bottom(2)": [],
     });
     assert_eq!(result(set(NUMERIC)), nothing);
     assert_eq!(result(reduced(NUMERIC, &[TestBlock { number: 3, rows: vec![None; 100] }])), nothing);

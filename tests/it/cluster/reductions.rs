@@ -1,0 +1,42 @@
+//! Groups and further passes give the same bits on any cluster, whatever is killed.
+
+use crate::support::command::run;
+use crate::support::{Cluster, wait_for};
+use std::time::Duration;
+
+const PATIENCE: Duration = Duration::from_secs(120);
+const ROWS: [&str; 7] = ["sweep", "--over", "i=0:150000:1", "--let", "y=math::sin(float(i))", "--set", "x=1.0 + y * 1e-13"];
+/// The values are so close that their median takes four passes.
+const PASSES: [&str; 2] = ["--reduce", "median(exact),histogram(y,auto,5),sum,distinct(y),corr(x,y),top(2),last"];
+const LARGE_GROUPS: [&str; 4] = ["--reduce", "median(y,exact),geomean,slope(x,y)", "--by", "i / 70000"];
+const MANY_GROUPS: [&str; 4] = ["--reduce", "sum(y),first", "--by", "i * i % 100003"];
+
+#[test]
+fn groups_and_passes_depend_not_on_the_number_of_workers() {
+    let jobs = [&PASSES[..], &LARGE_GROUPS, &MANY_GROUPS].map(|reduce| [&ROWS, reduce].concat());
+    let expected = jobs.each_ref().map(|job| run(job).ok());
+    assert_eq!(expected.each_ref().map(|out| out.lines().count()), [1, 4, 50_003]);
+    let mut cluster = Cluster::master();
+    for workers in [1, 2, 4] {
+        while cluster.workers.len() < workers {
+            cluster.add_worker();
+        }
+        cluster.wait_for_workers(workers);
+        for (job, expected) in jobs.iter().zip(&expected) {
+            assert!(cluster.output(job) == *expected, "{workers} workers: {job:?}");
+        }
+    }
+}
+
+#[test]
+fn passes_go_on_when_master_and_worker_are_killed() {
+    let job = [&ROWS[..], &PASSES].concat();
+    let mut cluster = Cluster::start(2);
+    let id = cluster.output(&[&["submit"], &job[..]].concat());
+    let passes = || cluster.master.logged().matches("rows are read again").count();
+    wait_for("the third pass", PATIENCE, || (passes() >= 2).then_some(()));
+    cluster.master.kill();
+    cluster.workers[0].kill();
+    cluster.restart_master();
+    assert_eq!(cluster.output(&["job", "result", id.trim()]), run(&job).ok());
+}
