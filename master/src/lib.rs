@@ -8,6 +8,7 @@
 
 pub mod access;
 pub mod calendar;
+pub mod chart;
 pub mod disk;
 pub mod dispatcher;
 pub mod eval;

@@ -18,7 +18,7 @@ pub(crate) fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root:
     let outer = arguments[..at].iter().skip(1).find_map(|a| root.find_subcommand(a));
     let parent = match outer {
         None => root,
-        Some(outer) if outer.get_name() == "submit" => outer,
+        Some(outer) if matches!(outer.get_name(), "submit" | "plot") => outer,
         Some(_) => return arguments,
     };
     let Some(command) = parent.find_subcommand(&arguments[at]) else { return arguments };

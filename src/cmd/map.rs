@@ -31,7 +31,7 @@ pub(crate) struct MapArgs {
     #[command(flatten)]
     job: MapJob,
     #[command(flatten)]
-    output: OutputArgs,
+    pub(super) output: OutputArgs,
 }
 
 /// What is mapped.

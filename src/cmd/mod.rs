@@ -27,6 +27,7 @@ mod on_end;
 mod parse;
 mod patience;
 mod pause;
+mod plot;
 mod queue;
 mod reload;
 mod rows;
@@ -253,6 +254,8 @@ enum Command {
     Sample(sample::SampleArgs),
     /// Show how a formula is evaluated, and what it costs
     Explain(explain::ExplainArgs),
+    #[command(subcommand)]
+    Plot(plot::PlotCommand),
     /// List the functions of formulas, or show one
     Functions(functions::FunctionsArgs),
     /// Lay out the text of a formula
@@ -313,6 +316,7 @@ impl Command {
             Self::Sample(args) => args.run(context).await,
             Self::Explain(args) => args.run(context).await,
             Self::Functions(args) => args.run(),
+            Self::Plot(command) => command.run(context).await,
             Self::Fmt(args) => args.run(context),
             Self::Lsp(args) => args.run(context),
             Self::Submit(command) => command.run(context).await,
@@ -341,6 +345,7 @@ impl Command {
         match self {
             Self::Eval(_) => "eval",
             Self::Map(_) => "map",
+            Self::Plot(_) => "plot",
             Self::Sweep(_) => "sweep",
             Self::Sample(_) => "sample",
             Self::Explain(_) => "explain",

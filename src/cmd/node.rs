@@ -151,9 +151,13 @@ fn show(format: Format, node: &NodeView, out: &mut dyn Write) -> io::Result<()> 
             }
             Ok(())
         }
-        Format::Plain | Format::Ndjson | Format::Csv | Format::Parquet | Format::Arrow => {
-            print_list(format, std::slice::from_ref(node), &HEADER, cells, out)
-        }
+        Format::Plain
+        | Format::Ndjson
+        | Format::Csv
+        | Format::Parquet
+        | Format::Arrow
+        | Format::Chart
+        | Format::Svg => print_list(format, std::slice::from_ref(node), &HEADER, cells, out),
     }
 }
 

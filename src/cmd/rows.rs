@@ -5,6 +5,7 @@ use crate::cmd::runner::{self, Submission};
 use crate::cmd::{Context, Session};
 use crate::failure::Failure;
 use crate::output::Format;
+use crate::output::chart::ChartEncoder;
 use crate::output::destination::Destination;
 use crate::output::encoder::for_rows;
 use crate::output::reductions::for_reductions;
@@ -27,7 +28,7 @@ impl RowsPlan {
             (true, false) => Format::Csv,
         };
         let mut format = output.format_or(context, otherwise)?;
-        if reduced {
+        if reduced && !format.is_chart() {
             format = format.for_text("reductions")?;
         }
         if format.rows().is_columnar() && output.file().is_none() && context.ui.stdout_terminal {
@@ -45,7 +46,11 @@ impl RowsPlan {
     pub(crate) async fn run(self, session: &Session, spec: JobSpec, job: &JobArgs) -> Result<(), Failure> {
         let Self { format, output } = self;
         let reduced = spec.reduces() && spec.by.is_empty();
-        let mut encoder = if reduced { for_reductions(format) } else { for_rows(format) };
+        let mut encoder = match reduced {
+            true => for_reductions(format),
+            false if format.is_chart() => ChartEncoder::of(format, &spec),
+            false => for_rows(format),
+        };
         let mut out = Destination::open(output.output.as_deref())?;
         session.signals.leftover(out.temporary());
         let progress = session.ui.progress(!reduced && out.is_stdout());

@@ -84,6 +84,10 @@ pub(crate) async fn follow(
                 let _ = tokio::time::timeout(CANCEL_TIMEOUT, service.cancel(job)).await;
             }
             Err(match error.kind() {
+                _ if error.get_ref().is_some_and(|cause| cause.is::<quipu_master::chart::ChartError>()) => {
+                    Failure::usage(error.to_string())
+                        .hint("draw a sweep of a few thousand points, groups (--by), or --reduce 'histogram(auto,40)'")
+                }
                 io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof | io::ErrorKind::Other => {
                     Failure::new(Exit::Internal, format!("read results of job {job}: {error}"))
                 }

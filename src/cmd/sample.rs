@@ -25,7 +25,7 @@ pub(crate) struct SampleArgs {
     #[command(flatten)]
     job: SampleJob,
     #[command(flatten)]
-    output: OutputArgs,
+    pub(super) output: OutputArgs,
 }
 
 /// What is drawn.

@@ -117,8 +117,8 @@ fn count(cluster: String, nodes: &[NodeView], JobTally { total: jobs, namespaces
 }
 
 fn print(format: Format, s: &Status, out: &mut dyn Write) -> io::Result<()> {
-    if matches!(format, Format::Parquet | Format::Arrow) {
-        return Err(io::Error::other("a status is not written in columns; give -O json"));
+    if matches!(format, Format::Parquet | Format::Arrow | Format::Chart | Format::Svg) {
+        return Err(io::Error::other("a status is not written in columns or drawn; give -O json"));
     }
     if format != Format::Table && format != Format::Plain {
         return write_json_line(out, s);

@@ -24,7 +24,7 @@ pub(crate) struct SweepArgs {
     #[command(flatten)]
     job: SweepJob,
     #[command(flatten)]
-    output: OutputArgs,
+    pub(super) output: OutputArgs,
 }
 
 /// What is swept.

@@ -1,9 +1,11 @@
 //! Converts the service's rendering into the output format, piece by piece.
 
 use crate::output::Format;
+use crate::output::chart::ChartEncoder;
 use crate::output::fields::{Fields, text};
 use crate::output::table::TextTable;
 use quipu_calc::render::{IpcJoiner, ParquetJoiner};
+use quipu_spec::job::ResultFormat;
 use std::io::{self, Write};
 
 /// Takes the service's bytes in pieces of any size.
@@ -18,6 +20,7 @@ pub(crate) fn for_rows(format: Format) -> Box<dyn Encoder> {
         Format::Plain | Format::Csv | Format::Ndjson => Box::new(Verbatim),
         Format::Json => Box::new(ByLine::new(JsonArray { rows: 0 })),
         Format::Table => Box::new(ByLine::new(RowTable { table: None, columns: Vec::new() })),
+        Format::Chart | Format::Svg => Box::new(ChartEncoder::new(format, ResultFormat::Ndjson)),
         Format::Parquet => Box::new(Joined(Some(ParquetJoiner::default()))),
         Format::Arrow => Box::new(Joined(Some(IpcJoiner::default()))),
     }

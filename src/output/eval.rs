@@ -104,7 +104,7 @@ impl EvalWriter {
                 out.write_all(line)?;
             }
             // Refused before the first formula.
-            Format::Parquet | Format::Arrow => {}
+            Format::Parquet | Format::Arrow | Format::Chart | Format::Svg => {}
             Format::Csv => {
                 if index == 0 {
                     out.write_all(EVAL_CSV_HEADER.as_bytes())?;

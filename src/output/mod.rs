@@ -1,5 +1,6 @@
 //! Output: formats and targets.
 
+pub(crate) mod chart;
 pub(crate) mod destination;
 pub(crate) mod encoder;
 pub(crate) mod eval;
@@ -32,6 +33,10 @@ pub(crate) enum Format {
     Parquet,
     /// Rows as an Arrow IPC file
     Arrow,
+    /// A chart as text
+    Chart,
+    /// A chart as SVG
+    Svg,
 }
 
 impl From<OutputFormat> for Format {
@@ -54,11 +59,12 @@ impl Format {
             "csv" => Ok(Self::Csv),
             "ndjson" | "jsonl" => Ok(Self::Ndjson),
             "json" => Ok(Self::Json),
+            "svg" => Ok(Self::Svg),
             "txt" => Ok(Self::Plain),
             "parquet" | "pq" => Ok(Self::Parquet),
             "arrow" | "ipc" | "feather" => Ok(Self::Arrow),
             _ => Err(Failure::usage(format!("the ending of {} does not say in which form to write", path.display()))
-                .hint("give -O with a form, or an ending out of .csv .ndjson .json .txt .parquet .arrow")),
+                .hint("give -O with a form, or an ending out of .csv .ndjson .json .txt .parquet .arrow .svg")),
         }
     }
 
@@ -67,10 +73,14 @@ impl Format {
         match self {
             Self::Plain => RowFormat::Plain,
             Self::Csv => RowFormat::Csv,
-            Self::Json | Self::Ndjson | Self::Table => RowFormat::Ndjson,
+            Self::Json | Self::Ndjson | Self::Table | Self::Chart | Self::Svg => RowFormat::Ndjson,
             Self::Parquet => RowFormat::Parquet,
             Self::Arrow => RowFormat::Arrow,
         }
+    }
+
+    pub(crate) fn is_chart(self) -> bool {
+        matches!(self, Self::Chart | Self::Svg)
     }
 
     /// Refuses formats that exist for rows only.
@@ -78,6 +88,8 @@ impl Format {
         match self {
             Self::Parquet | Self::Arrow => Err(Failure::usage(format!("{what} can't be written in columns"))
                 .hint("rows of map, sweep and sample can; give -O json or csv")),
+            Self::Chart | Self::Svg => Err(Failure::usage(format!("{what} can't be drawn"))
+                .hint("results of map, sweep and sample can; give -O json or csv")),
             text => Ok(text),
         }
     }

@@ -1,9 +1,11 @@
 //! Writes the JSON document of a job with reductions in the output format.
 
 use crate::output::Format;
+use crate::output::chart::ChartEncoder;
 use crate::output::encoder::{Encoder, Verbatim};
 use crate::output::fields::{Fields, text};
 use crate::output::table::TextTable;
+use quipu_spec::job::ResultFormat;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::io::{self, Write};
@@ -12,6 +14,7 @@ pub(crate) fn for_reductions(format: Format) -> Box<dyn Encoder> {
     match format {
         // The document is one line.
         Format::Json | Format::Ndjson => Box::new(EndOfLine { inner: Verbatim, last: None }),
+        Format::Chart | Format::Svg => Box::new(ChartEncoder::new(format, ResultFormat::Json)),
         // Columnar formats were refused before.
         Format::Plain | Format::Csv | Format::Table | Format::Parquet | Format::Arrow => {
             Box::new(Whole { format, document: Vec::new() })

@@ -62,6 +62,10 @@ test('a job shows its formula, its typed form and its settings', async () => {
   await page.getByText(/^Typed form/).click();
   assert.match(await page.getByRole('region', { name: 'Typed form' }).innerText(), /%1 = column 0: int/);
   assert.equal(await page.locator('#results svg path.line').count(), 1);
+  for (const [form, begin] of [['SVG', /^<svg xmlns/], ['PNG', /^.PNG/], ['CSV', /^line,x,value\n/]]) {
+    const [saved] = await Promise.all([page.waitForEvent('download'), page.getByRole('button', { name: `Save as ${form}` }).click()]);
+    assert.match(Buffer.concat(await (await saved.createReadStream()).toArray()).toString('latin1'), begin);
+  }
   const [download] = await Promise.all([page.waitForEvent('download'), page.getByRole('link', { name: 'Download results' }).click()]);
   assert.equal(download.suggestedFilename(), `quipu-job-${id}.csv`);
 });

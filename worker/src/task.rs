@@ -49,8 +49,8 @@ impl OpenJob {
     pub fn program(&self) -> Result<&JobProgram, CompileError> {
         self.program
             .get_or_init(|| {
-            let program = JobProgram::compile(&self.spec, &self.limits, self.tier)?;
-            self.start.get().into_iter().try_fold(program, |program, start| program.in_pass(start))
+                let program = JobProgram::compile(&self.spec, &self.limits, self.tier)?;
+                self.start.get().into_iter().try_fold(program, |program, start| program.in_pass(start))
             })
             .as_ref()
             .map_err(Clone::clone)

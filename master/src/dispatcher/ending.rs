@@ -56,7 +56,7 @@ impl Ending {
     ) -> Self {
         let job = entry.id;
         match outcome {
-JobOutcome::Succeeded => Self::of_result(entry, finish_results(entry)),
+            JobOutcome::Succeeded => Self::of_result(entry, finish_results(entry)),
             JobOutcome::Cancelled => Self::without_result(cancelled(job)),
             JobOutcome::Disputed { first_row, rows, workers, wrong } => {
                 let verdict = match wrong {

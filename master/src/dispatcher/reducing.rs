@@ -25,7 +25,8 @@ pub enum PassEnd {
 /// Whether a job's partials are merged in its entry alone. A store in memory would merge millions of groups a second time for
 /// nothing: the entry outlives a dispatcher as well.
 pub(super) fn bypasses_store(ctx: &Context, entry: &JobEntry) -> bool {
-    let is_one_pass = |reducers: &JobReducers| matches!(reducers, JobReducers::Groups(_)) && !reducers.may_take_passes();
+    let is_one_pass =
+        |reducers: &JobReducers| matches!(reducers, JobReducers::Groups(_)) && !reducers.may_take_passes();
     !ctx.store().is_durable() && entry.admitted.reducers.as_ref().is_some_and(is_one_pass)
 }
 

@@ -3,12 +3,11 @@
 use super::chores::{Chores, DueRead};
 use super::core::{Core, SchedulerStep};
 use super::ending::{Ending, Endings, ProposedEnding, cancelled, deadline_passed, result_of};
-use super::reducing::{self, PassEnd};
-use quipu_calc::reduce::JobReducers;
 use super::holding::Holding;
 use super::leasing::Leasing;
 use super::peers::{ConnectedWorker, Peers};
 use super::recording::{Completed, CompletedOutput, RecordedShard, Recorder};
+use super::reducing::{self, PassEnd};
 use super::serving::{self, Found, Serving};
 use super::spans::JobSpans;
 use super::transfers::{
@@ -29,6 +28,7 @@ use crate::store::sequencer::unix_ms;
 use bytes::Bytes;
 use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::{BreakerState, Code, CodeText, ErrorKind, JobState, NodeState, ServiceError, ShardCounts};
+use quipu_calc::reduce::JobReducers;
 use quipu_net::wire::{Hello, Lease, Payload, WorkerCommand, WorkerEvent};
 use quipu_spec::ids::{JobId, NodeId, WorkerId};
 use quipu_spec::trace::trace_id_of;
@@ -73,7 +73,7 @@ impl DispatcherState {
             serving: Serving::default(),
             holding: Holding::default(),
             unplaced: BTreeSet::new(),
-reducing: BTreeSet::new(),
+            reducing: BTreeSet::new(),
             chores: Chores::default(),
             spans: JobSpans::default(),
         }
@@ -93,7 +93,9 @@ reducing: BTreeSet::new(),
         for (found, entry) in tokio::task::spawn_blocking(read).await?? {
             match found {
                 Found::Unfinished(mut recorded) => {
-if reducing::bypasses_store(&self.ctx, &entry) { recorded.reducers = entry.recorded().reducers.take(); }
+                    if reducing::bypasses_store(&self.ctx, &entry) {
+                        recorded.reducers = entry.recorded().reducers.take();
+                    }
                     *entry.recorded() = *recorded;
                     self.spans.begin(&entry);
                     self.schedule(&entry);

@@ -496,12 +496,15 @@ impl Applier<'_> {
         progress.unmerged = 0;
         // The progress is written anew with each shard, so many groups stay in the record of a shard.
         if let Some((key, record)) = last
-            && let Some(bytes) = progress.partial.take_if(|bytes| {
-                JobReducers::has_groups(bytes) && bytes.len() > UNMERGED_BYTES_MAX
-            })
+            && let Some(bytes) =
+                progress.partial.take_if(|bytes| JobReducers::has_groups(bytes) && bytes.len() > UNMERGED_BYTES_MAX)
         {
             progress.partial = JobReducers::start_of_pass(&bytes);
-            self.draft.put(Table::Shards, &key, encode(&ShardRecord { output: OutputRecord::Partial(bytes), ..record }));
+            self.draft.put(
+                Table::Shards,
+                &key,
+                encode(&ShardRecord { output: OutputRecord::Partial(bytes), ..record }),
+            );
             progress.unmerged = 1;
         }
         Ok(())

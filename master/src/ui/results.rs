@@ -1,7 +1,8 @@
 //! A preview of a job's results: the first rows, the reductions, and a plot where one is possible.
 
-use super::plot::{self, PlotLine};
+use super::plot;
 use super::{Ui, UiState, Who, format, layout};
+use crate::chart::{ChartKeys, charts_of};
 use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -16,7 +17,6 @@ use tokio::time::timeout;
 /// A fragment loads nothing by itself: the page that takes it in has the styles.
 const FRAGMENT_POLICY: &str = "default-src 'none'; frame-ancestors 'none'; base-uri 'none'";
 pub(super) const PLOT_ROWS_MAX: u64 = 5_000;
-const PLOT_LINES_MAX: usize = 6;
 /// Bytes of results that are read for a plot or a document.
 const WHOLE_BYTES_MAX: usize = 1 << 20;
 /// Bytes of results that are read for their first rows.
@@ -55,28 +55,42 @@ async fn shown(ui: &Ui, view: &JobView) -> Markup {
     if !view.has_results() {
         return html! { p.note { "There are no results: the job is " (view.state.name()) "." } };
     }
-    let drawn = view.kind == "sweep" && view.rows_total.is_some_and(|rows| rows <= PLOT_ROWS_MAX);
+    let keys = chart_keys(ui, view).await;
     let max = match view.format {
         ResultFormat::Parquet | ResultFormat::Arrow => {
             return html! { p.note { "Results in columns are not shown here; download them." } };
         }
         ResultFormat::Json => WHOLE_BYTES_MAX,
-        ResultFormat::Csv if drawn => WHOLE_BYTES_MAX,
+        ResultFormat::Csv | ResultFormat::Ndjson if keys.is_some() => WHOLE_BYTES_MAX,
         _ => FIRST_BYTES_MAX,
     };
     let Ok((bytes, whole)) = timeout(PATIENCE, read(ui, view, max)).await else {
         return html! { p.note { "The results took too long to read; download them." } };
     };
     let text = String::from_utf8_lossy(&bytes);
-    match view.format {
-        ResultFormat::Json => document(&text),
-        ResultFormat::Csv => match swept(&text).filter(|_| drawn && whole) {
-            Some(plot) => html! { (plot) details { summary { "The first rows" } (first_lines(&text, whole, true)) } },
-            None => first_lines(&text, whole, true),
-        },
+    let rows = match view.format {
+        ResultFormat::Json => return document(&text),
         ResultFormat::Ndjson => objects(&text, whole),
-        _ => first_lines(&text, whole, false),
+        format => first_lines(&text, whole, format == ResultFormat::Csv),
+    };
+    let keys = keys.filter(|_| whole && text.lines().count() as u64 <= PLOT_ROWS_MAX + 1);
+    match keys.and_then(|keys| charts_of(&bytes, view.format, &keys).ok()) {
+        Some(charts) => html! {
+            @for chart in &charts { (plot::figure(chart)) }
+            details { summary { "The first rows" } (rows) }
+        },
+        None => rows,
     }
+}
+
+/// What the rows of a job are drawn over, if they are groups or the points of a small sweep.
+async fn chart_keys(ui: &Ui, view: &JobView) -> Option<ChartKeys> {
+    if view.kind == "eval" || view.format == ResultFormat::Json {
+        return None;
+    }
+    let spec = ui.service.job_detail(view.id).await.ok()?.spec;
+    let is_sweep = view.kind == "sweep" && view.rows_total.is_some_and(|rows| (2..=PLOT_ROWS_MAX).contains(&rows));
+    (is_sweep || !spec.by.is_empty()).then(|| ChartKeys::of(&spec))
 }
 
 /// The first bytes of the results, and whether these are all.
@@ -150,15 +164,12 @@ fn cell(value: &Value) -> String {
 fn document(text: &str) -> Markup {
     let parsed: Value = serde_json::from_str(text).unwrap_or_default();
     let Some(result) = parsed["result"].as_object() else { return first_lines(text, true, false) };
-    let histograms = result.iter().filter_map(|(name, value)| {
-        let edges: Vec<f64> = value["edges"].as_array()?.iter().filter_map(Value::as_f64).collect();
-        let counts: Vec<u64> = value["counts"].as_array()?.iter().filter_map(Value::as_u64).collect();
-        Some((name, value, plot::histogram(&edges, &counts)?))
-    });
+    let charts = charts_of(text.as_bytes(), ResultFormat::Json, &ChartKeys::default()).unwrap_or_default();
+    let histograms = result.iter().filter(|(_, value)| value.get("edges").is_some());
     let plain = result.iter().filter(|(_, value)| value.get("edges").is_none());
     html! {
-        @for (name, value, plot) in histograms {
-            (plot)
+        @for chart in charts.iter().filter(|chart| chart.is_histogram()) { (plot::figure(chart)) }
+        @for (name, value) in histograms {
             p.note {
                 code { (name) }
                 @for (key, word) in [("under", "below"), ("over", "above"), ("nan", "no number")] {
@@ -174,6 +185,9 @@ fn document(text: &str) -> Markup {
 }
 
 fn reduced(value: &Value) -> Markup {
+    if let Some(rows) = value.as_array() {
+        return html! { ol { @for row in rows { li { (reduced(row)) } } } };
+    }
     match value.as_object() {
         Some(extreme) => html! {
             (extreme.get("value").map_or_else(String::new, cell))
@@ -186,65 +200,9 @@ fn reduced(value: &Value) -> Markup {
     }
 }
 
-/// The plot of a sweep over one axis, or over two where the first has few values; `None` for other results.
-fn swept(csv: &str) -> Option<Markup> {
-    let mut rows = csv.lines();
-    let names: Vec<&str> = rows.next()?.split(',').collect();
-    let numbers = |row: &str| -> Option<Vec<f64>> { row.split(',').map(number).collect() };
-    let rows: Vec<Vec<f64>> = rows.map(numbers).collect::<Option<_>>()?;
-    if rows.len() < 2 || rows.iter().any(|row| row.len() != names.len()) {
-        return None;
-    }
-    match names[..] {
-        [x, y] => {
-            let points = rows.iter().map(|row| (row[0], row[1])).collect();
-            plot::lines(&[PlotLine { name: y.to_owned(), points }], x, y)
-        }
-        [first, x, y] => {
-            let mut lines: Vec<(f64, PlotLine)> = Vec::new();
-            for row in &rows {
-                let at = lines.iter().position(|(value, _)| *value == row[0]);
-                let at = at.unwrap_or_else(|| {
-                    lines.push((row[0], PlotLine { name: format!("{first} = {}", row[0]), points: Vec::new() }));
-                    lines.len() - 1
-                });
-                if lines.len() > PLOT_LINES_MAX {
-                    return None;
-                }
-                lines[at].1.points.push((row[1], row[2]));
-            }
-            let lines: Vec<PlotLine> = lines.into_iter().map(|(_, line)| line).collect();
-            plot::lines(&lines, x, y)
-        }
-        _ => None,
-    }
-}
-
-/// A number in our own output; null is a gap, and booleans are 0 and 1.
-fn number(text: &str) -> Option<f64> {
-    match text {
-        "" => Some(f64::NAN),
-        "true" => Some(1.0),
-        "false" => Some(0.0),
-        text => text.parse().ok(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{document, first_lines, objects, swept};
-
-    #[test]
-    fn sweeps_of_one_axis_or_of_few_lines_are_drawn() {
-        assert!(swept("x,result\n0,1\n1,\n2,3\n").is_some());
-        let two = swept("a,x,y\n1,0,5\n1,1,6\n2,0,7\n2,1,8\n").unwrap().into_string();
-        assert_eq!(two.matches("class=\"line ").count(), 2, "{two}");
-        let many: String = (0..9).map(|a| format!("{a},0,1\n{a},1,2\n")).collect();
-        assert!(swept(&format!("a,x,y\n{many}")).is_none());
-        assert!(
-            swept("x,result\n0,word\n1,2\n").is_none() && swept("x,result\n0,1\n").is_none() && swept("").is_none()
-        );
-    }
+    use super::{document, first_lines, objects};
 
     #[test]
     fn what_came_out_is_text() {

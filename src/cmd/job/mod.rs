@@ -14,6 +14,7 @@ use crate::cmd::waiting::warn_without_workers;
 use crate::cmd::{Context, Session, parse};
 use crate::failure::{Exit, Failure, sanitise};
 use crate::output::Format;
+use crate::output::chart::ChartEncoder;
 use crate::output::destination::Destination;
 use crate::output::encoder::for_rows;
 use crate::output::reductions::for_reductions;
@@ -412,6 +413,9 @@ async fn result(session: &Session, args: &ResultArgs) -> Result<(), Failure> {
     };
     let format = args.output.format_or_rendered(as_rendered)?;
     let mut encoder = match rendered {
+        ResultFormat::Json | ResultFormat::Csv | ResultFormat::Ndjson if format.is_chart() => {
+            ChartEncoder::of(format, &session.service.job_detail(id).await?.spec)
+        }
         ResultFormat::Json => for_reductions(format.for_text("reductions")?),
         _ if format == as_rendered
             || (rendered == ResultFormat::Ndjson

@@ -61,8 +61,8 @@ pub(crate) fn print_list<T: serde::Serialize>(
             }
             table.finish(out)
         }
-        Format::Parquet | Format::Arrow => {
-            Err(io::Error::other("a list is not written in columns; give -O json or csv"))
+        Format::Parquet | Format::Arrow | Format::Chart | Format::Svg => {
+            Err(io::Error::other("a list is not written in columns or drawn; give -O json or csv"))
         }
     }
 }

@@ -70,7 +70,9 @@ fn groups_keep_their_types_and_bits() {
     let sum = one.lines().nth(1).unwrap().split(',').nth(2).unwrap().to_owned();
     assert_eq!(first.lines().nth(1), Some(format!("{sum},false").as_str()));
     fs::write(folder.path().join("few.toml"), "limits.formula.groups_max = 1000").unwrap();
-    let many = run_here(&["sweep", "x", "--over", "x=0:1001:1", "--reduce", "count", "--by", "x", "--config", "few.toml"]).fails(65);
+    let many =
+        run_here(&["sweep", "x", "--over", "x=0:1001:1", "--reduce", "count", "--by", "x", "--config", "few.toml"])
+            .fails(65);
     assert!(many.contains("limits.formula.groups_max"), "{many}");
 }
 
@@ -85,7 +87,10 @@ fn decimals_are_summed_by_group_and_are_keys() {
 #[test]
 fn rows_on_top_come_with_the_selected_columns() {
     let out = map(&["--reduce", "top(1,price)", "--select", "region", "-O", "table"]).ok();
-    assert!(out.lines().any(|line| line.starts_with("top(1,price).1.inputs.region") && line.ends_with("north")), "{out}");
+    assert!(
+        out.lines().any(|line| line.starts_with("top(1,price).1.inputs.region") && line.ends_with("north")),
+        "{out}"
+    );
 }
 
 /// `scripts/reductions --record` has written the table and what DuckDB says of it.
@@ -97,7 +102,8 @@ fn reductions_are_those_of_duckdb() {
     assert!(cases.lines().count() >= 20);
     for line in cases.lines() {
         let (options, expected): (Vec<String>, Vec<Vec<Value>>) = serde_json::from_str(line).unwrap();
-        let args: Vec<&str> = ["map", "table.parquet", "-O", "ndjson"].into_iter().chain(options.iter().map(String::as_str)).collect();
+        let args: Vec<&str> =
+            ["map", "table.parquet", "-O", "ndjson"].into_iter().chain(options.iter().map(String::as_str)).collect();
         let out = run_in(&folder, &args).ok();
         assert_eq!(out.lines().count(), expected.len(), "{options:?}");
         for (line, expected) in out.lines().zip(expected) {
@@ -106,7 +112,9 @@ fn reductions_are_those_of_duckdb() {
             assert_eq!(row.len(), expected.len());
             for ((name, found), expected) in row.iter().zip(expected) {
                 let agrees = match (found.as_f64(), &expected) {
-                    (Some(x), Value::Number(y)) if y.is_f64() => (x - y.as_f64().unwrap()).abs() <= 1e-9 * x.abs() + 1e-12,
+                    (Some(x), Value::Number(y)) if y.is_f64() => {
+                        (x - y.as_f64().unwrap()).abs() <= 1e-9 * x.abs() + 1e-12
+                    }
                     (_, Value::Array(rows)) => {
                         let ranked: Value = found.as_str().map_or(found.clone(), |text| text.parse().unwrap());
                         ranked.as_array().unwrap().iter().map(|ranked| &ranked["row"]).eq(rows)

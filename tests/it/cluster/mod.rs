@@ -3,8 +3,8 @@
 mod columns;
 mod disk;
 mod equality;
-mod reductions;
 mod http;
 mod logs;
+mod reductions;
 mod restart;
 mod shared;

@@ -293,7 +293,9 @@ impl WorkerCore {
             WorkerCommand::OpenJob { job, spec, limits, traceparent } => {
                 self.jobs.insert(job, Arc::new(OpenJob::new(job, spec, limits, self.identity.tier, traceparent)));
             }
-            WorkerCommand::BeginPass { job, start } => self.jobs.get(&job).into_iter().for_each(|job| job.begin_pass(&start)),
+            WorkerCommand::BeginPass { job, start } => {
+                self.jobs.get(&job).into_iter().for_each(|job| job.begin_pass(&start))
+            }
             WorkerCommand::CloseJob { job } => self.close_job(job, effects),
             WorkerCommand::LeaseShard { lease, input: ShardInput::Pulled { len }, .. }
                 if len > SHARD_INPUT_BYTES_MAX =>

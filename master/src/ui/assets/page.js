@@ -83,6 +83,30 @@ document.addEventListener('click', (event) => {
   if (button) act(button);
 });
 
+/** A chart as a file: its values, or its picture in the colours that it has without the page's styles. */
+async function chartFile(button) {
+  const { save, rows } = button.dataset;
+  if (save === 'csv') return new Blob([rows], { type: 'text/csv' });
+  const svg = new XMLSerializer().serializeToString(button.closest('figure').querySelector('svg'));
+  if (save === 'svg') return new Blob([svg], { type: 'image/svg+xml' });
+  const image = new Image();
+  image.src = `data:image/svg+xml,${encodeURIComponent(svg)}`;
+  await image.decode();
+  const canvas = new OffscreenCanvas(2 * image.width, 2 * image.height);
+  canvas.getContext('2d').drawImage(image, 0, 0, canvas.width, canvas.height);
+  return canvas.convertToBlob();
+}
+
+document.addEventListener('click', async (event) => {
+  const button = event.target.closest('button[data-save]');
+  if (!button) return;
+  const link = document.createElement('a');
+  link.href = URL.createObjectURL(await chartFile(button));
+  link.download = `quipu-chart.${button.dataset.save}`;
+  link.click();
+  setTimeout(() => URL.revokeObjectURL(link.href), NOTICE_MS);
+});
+
 const toggle = document.getElementById('theme');
 if (toggle) {
   const dark = matchMedia('(prefers-color-scheme: dark)');

@@ -449,7 +449,9 @@ impl<'a> Shard<'a> {
                 JobReducers::Groups(_) | JobReducers::Further(..) => Ok(()),
             };
             while let Err(error) = push(values) {
-                let Some(state) = values[*formula].states.get_mut((error.row - block.first_row) as usize) else { break };
+                let Some(state) = values[*formula].states.get_mut((error.row - block.first_row) as usize) else {
+                    break;
+                };
                 *state = if self.spec.on_error == OnError::Null { RowState::Null } else { RowState::Hole };
                 let errors = &mut self.formulas.errors;
                 if let Err(at) = errors.binary_search_by_key(&error.row, |earlier| earlier.row) {

@@ -276,7 +276,10 @@ impl JobProgram {
             });
             let result = NamedResult { name, column, reduction: aggregate.reduction.clone() };
             if let Some(second) = second {
-                let message = format!("the type of the second formula of {} depends on the row; write float(..) around it", result.name);
+                let message = format!(
+                    "the type of the second formula of {} depends on the row; write float(..) around it",
+                    result.name
+                );
                 let ty = sheet.formulas[second].ty.ok_or_else(|| refuse(Code::WrongType)(&message))?;
                 result.check_type(ty).map_err(|error| refuse(error.code())(&error))?;
             }
@@ -396,8 +399,8 @@ impl SheetReduction {
             results,
             format: spec.format,
             groups_max: limits.effective().groups_max as u64,
-inputs: inputs.to_vec(),
-exact: spec.exact,
+            inputs: inputs.to_vec(),
+            exact: spec.exact,
         };
         GroupReducers::new(plan).map(Box::new).map(JobReducers::Groups)
     }

@@ -122,7 +122,7 @@ impl ReduceError {
             | Self::TooManyBins(_)
             | Self::ExactWithoutReductions => Code::BadReduction,
             Self::NeverExact | Self::NeedsPasses(_) => Code::NeverExact,
-Self::ResultTooLarge(_) => Code::JobMemory,
+            Self::ResultTooLarge(_) => Code::JobMemory,
             Self::TooManyGroups(_) => Code::TooManyGroups,
             Self::Write(_) => Code::ColumnWithoutForm,
             Self::Unknown { .. } => Code::UnknownReduction,

@@ -58,11 +58,14 @@ impl GroupPlan {
             return Err(ReduceError::TooMany(self.results.len()));
         }
         for result @ NamedResult { reduction, column, .. } in &self.results {
-            let refuse = |fix: &str| parse::argument(parse::base_name(reduction), format!("there is none by group; {fix}"));
+            let refuse =
+                |fix: &str| parse::argument(parse::base_name(reduction), format!("there is none by group; {fix}"));
             match reduction {
                 Argmin | Argmax => return Err(refuse("top(1, ..) and bottom(1, ..) give the row")),
                 Histogram { .. } | AutoHistogram(_) => {
-                    return Err(refuse("count by one more key, such as floor(x / 10.0), or reduce one group (--where)"));
+                    return Err(refuse(
+                        "count by one more key, such as floor(x / 10.0), or reduce one group (--where)",
+                    ));
                 }
                 _ => parse::check(std::slice::from_ref(reduction))?,
             }
@@ -73,7 +76,8 @@ impl GroupPlan {
 
     /// The names and types of the result's columns: the keys, then the reductions.
     pub fn output_columns(&self) -> Vec<(String, ColumnType)> {
-        let column = |result: &NamedResult| (result.name.clone(), result_type(&result.reduction, self.columns[result.column]));
+        let column =
+            |result: &NamedResult| (result.name.clone(), result_type(&result.reduction, self.columns[result.column]));
         self.keys.iter().cloned().chain(self.results.iter().map(column)).collect()
     }
 
@@ -98,7 +102,9 @@ pub fn result_type(reduction: &Reduction, of: ColumnType) -> ColumnType {
         R::Sum if of == ColumnType::Boolean => ColumnType::Int,
         R::Sum | R::Min | R::Max | R::First | R::Last => of,
         R::Any | R::All => ColumnType::Boolean,
-        R::Top(_) | R::Bottom(_) | R::Argmin | R::Argmax | R::Histogram { .. } | R::AutoHistogram(_) => ColumnType::String,
+        R::Top(_) | R::Bottom(_) | R::Argmin | R::Argmax | R::Histogram { .. } | R::AutoHistogram(_) => {
+            ColumnType::String
+        }
         _ => ColumnType::Float,
     }
 }
@@ -133,7 +139,13 @@ impl GroupReducers {
     }
 
     fn of_runs(plan: Arc<GroupPlan>, runs: Vec<SortedRun>) -> Self {
-        Self { states: plan.accumulators(0), plan, table: KeyTable::default(), runs, merge_at_bytes: UNMERGED_BYTES_MIN }
+        Self {
+            states: plan.accumulators(0),
+            plan,
+            table: KeyTable::default(),
+            runs,
+            merge_at_bytes: UNMERGED_BYTES_MIN,
+        }
     }
 
     /// What it reduces.
@@ -209,7 +221,11 @@ impl GroupReducers {
         self.runs.extend(other.all_runs()?);
         // Only merging tells whether there are too many.
         let is_suspect = self.runs.iter().map(|run| run.groups as u64).sum::<u64>() / 2 > self.plan.groups_max;
-        if is_suspect || self.runs.len() > RUNS_MAX || self.run_bytes() > self.merge_at_bytes { self.compact() } else { Ok(()) }
+        if is_suspect || self.runs.len() > RUNS_MAX || self.run_bytes() > self.merge_at_bytes {
+            self.compact()
+        } else {
+            Ok(())
+        }
     }
 
     /// Merges the runs into one.

@@ -121,7 +121,7 @@ impl JobReducers {
             Self::One(set) => set.memory_bytes(),
             Self::Several(columns) => columns.sets.iter().map(ReducerSet::memory_bytes).sum(),
             Self::Groups(groups) => groups.memory_bytes(),
-Self::Further(_, inner) => inner.memory_bytes(),
+            Self::Further(_, inner) => inner.memory_bytes(),
         }
     }
 
@@ -130,7 +130,7 @@ Self::Further(_, inner) => inner.memory_bytes(),
         match self {
             Self::One(set) => set.wants_inputs(),
             Self::Several(_) | Self::Groups(_) => true,
-Self::Further(_, inner) => inner.wants_rows(),
+            Self::Further(_, inner) => inner.wants_rows(),
         }
     }
 
@@ -145,7 +145,9 @@ Self::Further(_, inner) => inner.wants_rows(),
                 postcard::to_extend(&form, vec![SEVERAL]).unwrap_or_default()
             }
             Self::Groups(groups) => groups.to_bytes(vec![GROUPS]),
-Self::Further(pass, inner) => [postcard::to_extend(pass, vec![FURTHER]).unwrap_or_default(), inner.to_bytes()].concat(),
+            Self::Further(pass, inner) => {
+                [postcard::to_extend(pass, vec![FURTHER]).unwrap_or_default(), inner.to_bytes()].concat()
+            }
         }
     }
 
@@ -156,8 +158,7 @@ Self::Further(pass, inner) => [postcard::to_extend(pass, vec![FURTHER]).unwrap_o
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ReduceError> {
         match bytes.split_first() {
             Some((&SEVERAL, rest)) => {
-                let form: ColumnsForm =
-                    postcard::from_bytes(rest).map_err(|_| ReduceError::DAMAGED)?;
+                let form: ColumnsForm = postcard::from_bytes(rest).map_err(|_| ReduceError::DAMAGED)?;
                 let fits = form.results.iter().all(|result| result.column < form.sets.len());
                 if !fits || form.sets.len() > COLUMNS_MAX {
                     return Err(ReduceError::Corrupt("it contradicts its reductions"));
@@ -198,7 +199,7 @@ Self::Further(pass, inner) => [postcard::to_extend(pass, vec![FURTHER]).unwrap_o
         match self {
             Self::One(_) | Self::Several(_) => Ok(()),
             Self::Groups(groups) => groups.check(),
-Self::Further(_, inner) => inner.check_groups(),
+            Self::Further(_, inner) => inner.check_groups(),
         }
     }
 
@@ -262,7 +263,9 @@ Self::Further(_, inner) => inner.check_groups(),
     /// A partial was damaged.
     pub fn next_pass(&self) -> Result<Option<Self>, ReduceError> {
         let number = self.pass().checked_add(1).ok_or(ReduceError::DAMAGED)?;
-        Ok(self.narrowed()?.map(|next| Self::Further(FurtherPass { number, start: next.to_bytes().into() }, Box::new(next))))
+        Ok(self
+            .narrowed()?
+            .map(|next| Self::Further(FurtherPass { number, start: next.to_bytes().into() }, Box::new(next))))
     }
 
     /// Of the partial of a further pass: the one without rows that each shard begins with.
@@ -279,7 +282,8 @@ Self::Further(_, inner) => inner.check_groups(),
                 is_wanted.then(|| Self::One(Box::new(next)))
             }
             Self::Several(ColumnReducers { sets, results }) => {
-                let (sets, wanted): (Vec<_>, Vec<bool>) = sets.iter().map(ReducerSet::next_pass).collect::<Result<_, _>>()?;
+                let (sets, wanted): (Vec<_>, Vec<bool>) =
+                    sets.iter().map(ReducerSet::next_pass).collect::<Result<_, _>>()?;
                 wanted.contains(&true).then(|| Self::Several(ColumnReducers { sets, results: results.clone() }))
             }
             Self::Groups(groups) => groups.next_pass()?.map(Box::new).map(Self::Groups),
@@ -310,7 +314,7 @@ Self::Further(_, inner) => inner.check_groups(),
                 serde_json::json!({ "version": 1, "rows": rows, "failed": failed, "result": result })
             }
             Self::Groups(groups) => return groups.finish(bytes_max),
-Self::Further(_, inner) => return inner.finish_within(rows, failed, bytes_max),
+            Self::Further(_, inner) => return inner.finish_within(rows, failed, bytes_max),
         };
         Ok(format!("{document}\n").into_bytes())
     }

@@ -34,13 +34,13 @@ mod tests;
 
 pub use error::ReduceError;
 pub use groups::{GroupPlan, GroupReducers, result_type};
-pub use laws::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};
 pub(crate) use job::KeyColumn;
 pub use job::{ColumnReducers, FurtherPass, JobReducers, NamedResult};
+pub use laws::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};
 pub(crate) use parse::check_aggregates;
 pub use parse::{
-    BINS_MAX, RANKED_ROWS_MAX, REDUCTIONS_MAX, aggregate_name, parse_aggregates, parse_reductions, plain_reductions, reduction_name,
-    split_list,
+    BINS_MAX, RANKED_ROWS_MAX, REDUCTIONS_MAX, aggregate_name, parse_aggregates, parse_reductions, plain_reductions,
+    reduction_name, split_list,
 };
 pub use partial::PARTIAL_BYTES_MAX;
 
@@ -50,6 +50,7 @@ use decimals::DecimalSums;
 use extremes::{End, Extreme, InputCell, Number};
 use histogram::Histogram;
 use lanes::{Dense, Mask, Sparse};
+use laws::{Accumulators, LawResult, PassNeed};
 use moments::{MomentTree, Moments};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
@@ -57,7 +58,6 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, Reduction, Scalar, float_name};
 use serde_json::{Map, Value};
-use laws::{Accumulators, LawResult, PassNeed};
 use sum::{Split, Squares, Sums, Total};
 
 /// The reductions of a job over some of its blocks.
@@ -136,9 +136,9 @@ impl ReducerSet {
             others,
             wants_inputs: has(&[Reduction::Argmin, Reduction::Argmax]),
             wants_numbers: reductions.iter().any(wants_numbers),
-takes_dates: all_take(ColumnType::Date),
-wants_booleans,
-takes_booleans: all_take(ColumnType::Boolean),
+            takes_dates: all_take(ColumnType::Date),
+            wants_booleans,
+            takes_booleans: all_take(ColumnType::Boolean),
             scratch: Scratch::default(),
         })
     }
@@ -248,8 +248,8 @@ takes_booleans: all_take(ColumnType::Boolean),
         if self.wants_numbers && !is_number && !(self.takes_booleans && matches!(value, Scalar::Boolean(_))) {
             let name = match value {
                 // Some take booleans as 0 and 1.
-Scalar::Boolean(_) => names(|r| !takes(r, ColumnType::Boolean)),
-_ => names(wants_numbers),
+                Scalar::Boolean(_) => names(|r| !takes(r, ColumnType::Boolean)),
+                _ => names(wants_numbers),
             };
             let fix = match value {
                 Scalar::Boolean(_) => "; write if(.., 1, 0) around the formula",
@@ -568,7 +568,10 @@ fn row_json(value: Value, row: u64, names: &[String], cells: &[InputCell]) -> Va
 /// Whether a reducer set has a law for it that takes whole blocks.
 fn has_block_law(reduction: &Reduction) -> bool {
     use Reduction::{All, Any, Argmax, Argmin, Count, Histogram, Max, Mean, Min, Stddev, Sum, Variance};
-    matches!(reduction, Count | Sum | Mean | Min | Max | Argmin | Argmax | Variance | Stddev | Any | All | Histogram { .. })
+    matches!(
+        reduction,
+        Count | Sum | Mean | Min | Max | Argmin | Argmax | Variance | Stddev | Any | All | Histogram { .. }
+    )
 }
 
 /// Whether a reduction takes values of a type.

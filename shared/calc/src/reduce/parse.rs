@@ -188,18 +188,18 @@ pub(super) fn base_name(reduction: &Reduction) -> &'static str {
         Reduction::All => "all",
         Reduction::Histogram { .. } | Reduction::AutoHistogram(_) => "histogram",
         Reduction::Quantile(_) | Reduction::QuantileBy { .. } => "quantile",
-Reduction::Top(_) => "top",
-Reduction::Bottom(_) => "bottom",
-Reduction::Median => "median",
-Reduction::First => "first",
-Reduction::Last => "last",
-Reduction::Distinct => "distinct",
-Reduction::Product => "product",
-Reduction::Geomean => "geomean",
-Reduction::Cov => "cov",
-Reduction::Corr => "corr",
-Reduction::Slope => "slope",
-Reduction::Intercept => "intercept",
+        Reduction::Top(_) => "top",
+        Reduction::Bottom(_) => "bottom",
+        Reduction::Median => "median",
+        Reduction::First => "first",
+        Reduction::Last => "last",
+        Reduction::Distinct => "distinct",
+        Reduction::Product => "product",
+        Reduction::Geomean => "geomean",
+        Reduction::Cov => "cov",
+        Reduction::Corr => "corr",
+        Reduction::Slope => "slope",
+        Reduction::Intercept => "intercept",
     }
 }
 
@@ -298,16 +298,16 @@ fn reduction_of(name: &str, arguments: &[&str]) -> Result<Reduction, ReduceError
         "any" => Reduction::Any,
         "all" => Reduction::All,
         "median" if !arguments.is_empty() => return quantile_of(0.5, arguments),
-"median" => Reduction::Median,
-"first" => Reduction::First,
-"last" => Reduction::Last,
-"distinct" => Reduction::Distinct,
-"product" => Reduction::Product,
-"geomean" => Reduction::Geomean,
-"cov" => Reduction::Cov,
-"corr" => Reduction::Corr,
-"slope" => Reduction::Slope,
-"intercept" => Reduction::Intercept,
+        "median" => Reduction::Median,
+        "first" => Reduction::First,
+        "last" => Reduction::Last,
+        "distinct" => Reduction::Distinct,
+        "product" => Reduction::Product,
+        "geomean" => Reduction::Geomean,
+        "cov" => Reduction::Cov,
+        "corr" => Reduction::Corr,
+        "slope" => Reduction::Slope,
+        "intercept" => Reduction::Intercept,
         "histogram" => return histogram_of(arguments),
         "quantile" => {
             const USAGE: &str = "it takes one number from 0 to 1, as in quantile(0.5)";
@@ -336,7 +336,9 @@ fn histogram_of(arguments: &[&str]) -> Result<Reduction, ReduceError> {
     };
     match arguments {
         ["auto", bins] => count(bins).map(Reduction::AutoHistogram),
-        [lo, hi, bins] => Ok(Reduction::Histogram { lo: number("histogram", lo)?, hi: number("histogram", hi)?, bins: count(bins)? }),
+        [lo, hi, bins] => {
+            Ok(Reduction::Histogram { lo: number("histogram", lo)?, hi: number("histogram", hi)?, bins: count(bins)? })
+        }
         _ => Err(argument("histogram", USAGE)),
     }
 }
@@ -357,12 +359,17 @@ fn quantile_of(p: f64, options: &[&str]) -> Result<Reduction, ReduceError> {
         [method, "exact"] | ["exact", method] => (method_of(method), true),
         _ => (None, false),
     };
-    let problem = || format!("{:?} is no option; there are exact and one of linear, lower, higher, nearest", options.join(","));
+    let problem =
+        || format!("{:?} is no option; there are exact and one of linear, lower, higher, nearest", options.join(","));
     method.map(|method| Reduction::QuantileBy { p, method, exact }).ok_or_else(|| argument("quantile", problem()))
 }
 
 fn unknown(name: &str) -> ReduceError {
-    let close = KNOWN.split(' ').filter_map(|known| known.split('(').next()).map(|known| (strsim::damerau_levenshtein(known, name), known)).min();
+    let close = KNOWN
+        .split(' ')
+        .filter_map(|known| known.split('(').next())
+        .map(|known| (strsim::damerau_levenshtein(known, name), known))
+        .min();
     let hint = match close {
         Some((distance, known)) if distance <= 2 => format!("; did you mean {known}?"),
         _ => String::new(),
@@ -425,10 +432,7 @@ mod tests {
                 "quantile(0),quantile(-0.0)",
                 "quantile(0) is asked for twice; each result of a job has one name, so leave one out",
             ),
-            (
-                "histogram(0,1)",
-                "histogram: it takes two edges, or auto, and a number of bins, as in histogram(0,1,10)",
-            ),
+            ("histogram(0,1)", "histogram: it takes two edges, or auto, and a number of bins, as in histogram(0,1,10)"),
             ("histogram(0,1,0)", "histogram: there must be at least one bin"),
             ("histogram(0,1,5000000000)", "histogram: 5000000000 bins; at most 100000 are taken"),
             ("histogram(0,1,200000)", "histogram: 200000 bins; at most 100000 are taken"),
@@ -455,9 +459,22 @@ mod tests {
             ("histogram(x)", Some("x")),
         ];
         assert_eq!(found, expected.map(|(name, of)| (name.to_owned(), of)));
-        for text in
-            ["sum(a,b)", "corr(a)", "mean(a,b,c)", "top(0,x)", "top(x,3)", "median(x,low)", "quantile(0.5,lower,higher)", "sum(a", "sum(a)b", "summ(a)", "sum(a),sum(a)", "sum()", "quantile(x,2)", "a=sum,a=count"]
-        {
+        for text in [
+            "sum(a,b)",
+            "corr(a)",
+            "mean(a,b,c)",
+            "top(0,x)",
+            "top(x,3)",
+            "median(x,low)",
+            "quantile(0.5,lower,higher)",
+            "sum(a",
+            "sum(a)b",
+            "summ(a)",
+            "sum(a),sum(a)",
+            "sum()",
+            "quantile(x,2)",
+            "a=sum,a=count",
+        ] {
             assert!(parse_aggregates(text).is_err(), "{text}");
         }
     }

@@ -4,6 +4,7 @@ use super::decimals::{DecimalSums, DecimalsForm};
 use super::error::ReduceError;
 use super::extremes::{End, Extreme, ExtremeForm, InputCell};
 use super::histogram::HistogramForm;
+use super::laws::state_of_sketch;
 use super::moments::{MomentTree, NodeForm};
 use super::parse::{BINS_MAX, REDUCTIONS_MAX};
 use super::sketch::{BUCKETS, Sketch, SketchForm};
@@ -11,7 +12,6 @@ use super::sum::{Squares, Sums, SumsForm};
 use super::{ReducerSet, Truth};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use quipu_spec::job::{QuantileMethod, Reduction};
-use super::laws::state_of_sketch;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
@@ -45,7 +45,20 @@ pub(super) enum ReductionForm {
     Histogram { lo: f64, hi: f64, bins: u32 },
     Quantile(f64),
     QuantileBy { p: f64, method: QuantileMethod, exact: bool },
-    Median, First, Last, Distinct, Product, Geomean, WeightedMean, Cov, Corr, Slope, Intercept, Top(u32), Bottom(u32), AutoHistogram(u32),
+    Median,
+    First,
+    Last,
+    Distinct,
+    Product,
+    Geomean,
+    WeightedMean,
+    Cov,
+    Corr,
+    Slope,
+    Intercept,
+    Top(u32),
+    Bottom(u32),
+    AutoHistogram(u32),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -164,8 +177,7 @@ impl ReducerSet {
         if version != PARTIAL_VERSION {
             return Err(ReduceError::Version { found: version, known: PARTIAL_VERSION });
         }
-        let (form, left): (PartialForm, _) =
-            postcard::take_from_bytes(rest).map_err(|_| ReduceError::DAMAGED)?;
+        let (form, left): (PartialForm, _) = postcard::take_from_bytes(rest).map_err(|_| ReduceError::DAMAGED)?;
         let mut decimals = None;
         if !left.is_empty() {
             let beyond = ReduceError::Corrupt("it goes on after its end");
@@ -211,7 +223,9 @@ impl ReducerSet {
         let mut others = empty.others;
         match &form.others {
             OthersForm::None => {}
-            OthersForm::Sketch(sketch) => others.absorb(0, &state_of_sketch(form.count, Sketch::from_form(sketch).ok_or(CONTRADICTION)?))?,
+            OthersForm::Sketch(sketch) => {
+                others.absorb(0, &state_of_sketch(form.count, Sketch::from_form(sketch).ok_or(CONTRADICTION)?))?
+            }
             OthersForm::States(states) => others.absorb(0, states)?,
         }
         Ok(Self {

@@ -127,7 +127,10 @@ pub(super) struct SketchForm {
 impl Sketch {
     pub(super) fn memory_bytes(&self) -> usize {
         let pages = |buckets: &Buckets| buckets.pages.iter().flatten().count() * size_of::<[u64; PAGE]>();
-        pages(&self.negative) + pages(&self.positive) + size_of_val(&*self.negative.pages) + size_of_val(&*self.positive.pages)
+        pages(&self.negative)
+            + pages(&self.positive)
+            + size_of_val(&*self.negative.pages)
+            + size_of_val(&*self.positive.pages)
     }
 
     pub(super) fn push<M: Mask>(&mut self, values: &[f64], mask: M) {

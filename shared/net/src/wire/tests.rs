@@ -49,7 +49,12 @@ fn spec(kind: JobKind) -> JobSpec {
         set: [("s".to_owned(), "1".to_owned())].into(),
         lets: [("l".to_owned(), "2".to_owned())].into(),
         select: vec!["s".into()],
-        aggregates: vec![Aggregate { reduction: Reduction::Sum, of: Some("s".into()), with: Some("w".into()), name: Some("t".into()) }],
+        aggregates: vec![Aggregate {
+            reduction: Reduction::Sum,
+            of: Some("s".into()),
+            with: Some("w".into()),
+            name: Some("t".into()),
+        }],
         by: vec!["k".into()],
     }
 }
@@ -131,8 +136,8 @@ fn specs() -> Vec<JobSpec> {
             Reduction::All,
             Reduction::Histogram { lo: 0.0, hi: 1.0, bins: 300 },
             Reduction::Quantile(0.5),
-Reduction::QuantileBy { p: 0.5, method: quipu_spec::job::QuantileMethod::Nearest, exact: true },
-Reduction::AutoHistogram(300),
+            Reduction::QuantileBy { p: 0.5, method: quipu_spec::job::QuantileMethod::Nearest, exact: true },
+            Reduction::AutoHistogram(300),
         ],
         exact: true,
         format: RowFormat::Plain,
@@ -203,7 +208,7 @@ fn commands() -> Vec<WorkerCommand> {
         WorkerCommand::FetchOutput { lease: LEASE, offset: 300 },
         WorkerCommand::DeliverInput { lease: LEASE, offset: 300, bytes: Bytes::from_static(b"rows") },
         WorkerCommand::DrainWorker,
-WorkerCommand::BeginPass { job: JobId(300), start: Bytes::from_static(b"start") },
+        WorkerCommand::BeginPass { job: JobId(300), start: Bytes::from_static(b"start") },
     ]);
     commands
 }

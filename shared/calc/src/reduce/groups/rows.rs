@@ -219,4 +219,3 @@ impl ColumnBuilder {
         self.nulls.push(!is_there);
     }
 }
-

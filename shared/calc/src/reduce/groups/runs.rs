@@ -78,7 +78,8 @@ impl SortedRun {
     /// Appends the entries from the key of `first` on and below that of `end`.
     fn gather<'a>(&'a self, first: &RunEntry<'a>, end: Option<&RunEntry<'a>>, out: &mut Vec<RunEntry<'a>>) {
         let is_before = |entry: &RunEntry<'a>| entry.order(first).is_lt();
-        let behind = self.marks.partition_point(|mark| self.entries_from(*mark).next().is_some_and(|at| is_before(&at)));
+        let behind =
+            self.marks.partition_point(|mark| self.entries_from(*mark).next().is_some_and(|at| is_before(&at)));
         let entries = self.entries_from(behind.checked_sub(1).map_or(0, |mark| self.marks[mark]));
         out.extend(entries.skip_while(is_before).take_while(|entry| end.is_none_or(|end| entry.order(end).is_lt())));
     }
@@ -110,7 +111,8 @@ pub(super) fn for_ranges<T: Send>(
     for wave in shares.chunks(threads) {
         std::thread::scope(|scope| {
             let others: Vec<_> = wave[1..].iter().map(|first| scope.spawn(|| share(*first))).collect();
-            let theirs = others.into_iter().map(|other| other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+            let theirs =
+                others.into_iter().map(|other| other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
             share(wave[0]).into_iter().chain(theirs.flatten()).try_for_each(|result| take(result?))
         })?;
     }

@@ -21,8 +21,8 @@ fn plan(ty: ColumnType, reductions: &[Reduction]) -> GroupPlan {
         results: reductions.iter().map(result).collect(),
         format: RowFormat::Ndjson,
         groups_max: 1_000,
-inputs: Vec::new(),
-exact: false,
+        inputs: Vec::new(),
+        exact: false,
     }
 }
 
@@ -125,7 +125,11 @@ fn nulls_are_a_group_and_holes_are_none() {
 
 #[test]
 fn damaged_partials_are_refused() {
-    let mut groups = GroupReducers::new(plan(ColumnType::Int, &parse_reductions(&format!("{REDUCTIONS},geomean,first,top(2)")).unwrap())).unwrap();
+    let mut groups = GroupReducers::new(plan(
+        ColumnType::Int,
+        &parse_reductions(&format!("{REDUCTIONS},geomean,first,top(2)")).unwrap(),
+    ))
+    .unwrap();
     push(&mut groups, &[1, 2, 2], &values(Column::Int(vec![5, 6, -7]), &[false; 3]));
     let bytes = groups.to_bytes(Vec::new());
     for end in 0..bytes.len() {

@@ -122,7 +122,10 @@ fn line_keeps_its_digits_far_from_zero() {
 fn products_do_not_overflow_on_their_way() {
     assert_eq!(values(18, "i + 1", "product").0, json!([6_402_373_705_728_000.0]));
     assert_eq!(values(3, "i", "product(-3),geomean(0.1),geomean(-1),product").0, json!([-27.0, 0.1, "NaN", 0.0]));
-    assert_eq!(values(20_000, "if(i < 10000, 8.0, 0.125)", "product,geomean(3.0 * x),product(3)").0, json!([1.0, 3.0, "inf"]));
+    assert_eq!(
+        values(20_000, "if(i < 10000, 8.0, 0.125)", "product,geomean(3.0 * x),product(3)").0,
+        json!([1.0, 3.0, "inf"])
+    );
 }
 
 #[test]

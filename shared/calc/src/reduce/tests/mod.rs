@@ -30,8 +30,7 @@ impl TestBlock {
 }
 
 /// All types of reductions of numbers.
-const NUMERIC: &str =
-    "count,sum,mean,min,max,argmin,argmax,variance,stddev,histogram(-10,10,7),quantile(0),quantile(0.5),quantile(1),\
+const NUMERIC: &str = "count,sum,mean,min,max,argmin,argmax,variance,stddev,histogram(-10,10,7),quantile(0),quantile(0.5),quantile(1),\
      first,last,distinct,product,geomean,top(3),bottom(2)";
 
 /// Those of them that can be exact.

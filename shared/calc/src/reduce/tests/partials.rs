@@ -113,7 +113,8 @@ fn partials_have_the_bytes_that_stores_have_on_their_disks() {
 fn stored_sketch_of_few_values_is_read_and_merged() {
     let hex = "02010c000000000000e03f02016e017300050000000000000000010280d52101d71b0102b3c22101\
                cc18010000010001808080808080b0b9c001808080808080808e40";
-    let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
+    let bytes: Vec<u8> =
+        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
     let mut stored = ReducerSet::from_bytes(&bytes).unwrap();
     stored.merge(reduced("quantile(0.5)", &[ints(&[8, 9])])).unwrap();
     assert!((super::result(stored)["quantile(0.5)"].as_f64().unwrap() - 7.0).abs() < 0.007);

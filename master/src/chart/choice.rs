@@ -1,0 +1,261 @@
+//! Which charts fit a result.
+
+use super::{Chart, ChartAxis, ChartError, ChartLine, ChartShape, ChartValue, DAY_SECONDS, SERIES_MAX, clipped};
+use quipu_spec::job::{JobKind, JobSpec, ResultFormat};
+use serde_json::{Map, Value};
+use std::collections::HashMap;
+
+const BARS_MAX: usize = 200;
+/// So few groups are bars even where their keys are numbers.
+const FEW_GROUPS: usize = 24;
+const CELLS_MAX: usize = 40_000;
+const COLUMNS_MAX: usize = 256;
+const LETTERS_MAX: usize = 80;
+
+/// The columns that the others are drawn over. Without any, that is the first one.
+#[derive(Clone, Debug, Default)]
+pub struct ChartKeys {
+    names: Vec<String>,
+    are_groups: bool,
+}
+
+impl ChartKeys {
+    /// The keys of a job's groups, or the axes of a sweep.
+    pub fn of(spec: &JobSpec) -> Self {
+        let names = match &spec.kind {
+            JobKind::Sweep { axes, .. } if spec.by.is_empty() => axes.iter().map(|axis| axis.name.clone()).collect(),
+            _ => spec.by.iter().map(|key| key.trim().to_owned()).collect(),
+        };
+        Self { names, are_groups: !spec.by.is_empty() }
+    }
+}
+
+/// The charts of a job's whole result; at least one.
+pub fn charts_of(result: &[u8], format: ResultFormat, keys: &ChartKeys) -> Result<Vec<Chart>, ChartError> {
+    let charts = match format {
+        ResultFormat::Json => of_document(&serde_json::from_slice(result).unwrap_or_default()),
+        ResultFormat::Csv => of_columns(&csv_columns(result), keys)?,
+        ResultFormat::Ndjson => of_columns(&json_columns(result), keys)?,
+        _ => Vec::new(),
+    };
+    if charts.is_empty() { Err(ChartError::NoNumbers) } else { Ok(charts) }
+}
+
+/// Each histogram with marks for the quantiles beside it; without one, a bar for each number.
+fn of_document(document: &Value) -> Vec<Chart> {
+    let results = || document["result"].as_object().into_iter().flatten();
+    // `histogram(x)` has the marks of `median(x)` and `quantile(x,0.9)`, and `histogram` those that name no formula.
+    let subject = |name: &str| {
+        let arguments = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')')).unwrap_or_default();
+        let first = quipu_calc::reduce::split_list(arguments).ok()?.first()?.to_string();
+        (first.parse::<f64>().is_err() && first != "exact").then_some(first)
+    };
+    let histogram = |(name, value): (&String, &Value)| {
+        let edges: Vec<f64> = value["edges"].as_array()?.iter().filter_map(Value::as_f64).collect();
+        let counts: Vec<u64> = value["counts"].as_array()?.iter().filter_map(Value::as_u64).collect();
+        let x = ChartAxis::around(edges.iter().copied()).filter(|_| edges.len() == counts.len() + 1)?;
+        let y = ChartAxis::around(counts.iter().map(|count| *count as f64).chain([0.0, 1.0]))?;
+        let is_mark = |other: &str| {
+            matches!(other.split('(').next(), Some("quantile" | "median")) && subject(other) == subject(name)
+        };
+        let marks = results().filter(|(other, _)| is_mark(other));
+        let marks = marks.filter_map(|(other, at)| Some((clipped(other, LETTERS_MAX), at.as_f64()?)));
+        let marks = marks.filter(|(_, at)| (x.low..=x.high).contains(at)).collect();
+        let over = clipped(&subject(name).unwrap_or_else(|| name.replace("histogram", "value")), LETTERS_MAX);
+        Some(Chart { name: "rows".into(), over, shape: ChartShape::Bins { x, y, edges, counts, marks } })
+    };
+    let charts: Vec<Chart> = results().filter_map(histogram).collect();
+    if !charts.is_empty() {
+        return charts;
+    }
+    let numbers =
+        results().filter_map(|(name, value)| Some((clipped(name, LETTERS_MAX), value_of(&json_text(value), number)?)));
+    bar_chart("results", "", numbers.collect()).into_iter().collect()
+}
+
+fn bar_chart(name: &str, over: &str, bars: Vec<(String, ChartValue)>) -> Option<Chart> {
+    let numbers = || bars.iter().map(|(_, value)| value.number);
+    let axis = ChartAxis::around(numbers().chain([0.0])).filter(|_| numbers().any(f64::is_finite))?;
+    Some(Chart { name: name.into(), over: over.into(), shape: ChartShape::Bars { axis, bars } })
+}
+
+/// A column of a result; a null is empty.
+struct TextColumn {
+    name: String,
+    cells: Vec<String>,
+}
+
+/// A column of numbers, with its name.
+type Series = (String, Vec<ChartValue>);
+
+impl TextColumn {
+    fn named(name: &str) -> Self {
+        Self { name: name.to_owned(), cells: Vec::new() }
+    }
+
+    fn title(&self) -> String {
+        clipped(&self.name, LETTERS_MAX)
+    }
+
+    fn values(&self, read: fn(&str) -> Option<f64>) -> Option<Vec<ChartValue>> {
+        self.cells.iter().map(|cell| value_of(cell, read)).collect()
+    }
+
+    /// Its values on an axis, if they are numbers or times.
+    fn along(&self) -> Option<(ChartAxis, Vec<ChartValue>)> {
+        let numbers = self.values(|text| text.parse().ok());
+        let (is_time, values) = (numbers.is_none(), numbers.or_else(|| self.values(days))?);
+        Some((ChartAxis { is_time, ..ChartAxis::around(values.iter().map(|value| value.number))? }, values))
+    }
+
+    /// Its different values in their order, and the place of each cell among them.
+    fn levels(&self) -> (Vec<String>, Vec<usize>) {
+        let mut levels: Vec<(f64, &str)> =
+            self.cells.iter().map(|cell| (number(cell).unwrap_or(f64::NAN), &**cell)).collect();
+        levels.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(b.1)));
+        levels.dedup_by_key(|level| level.1);
+        let places: HashMap<&str, usize> = levels.iter().map(|level| level.1).zip(0..).collect();
+        (levels.iter().map(|level| shown(level.1)).collect(), self.cells.iter().map(|cell| places[&**cell]).collect())
+    }
+}
+
+fn shown(cell: &str) -> String {
+    if cell.is_empty() { "null".into() } else { clipped(cell, LETTERS_MAX) }
+}
+
+fn value_of(cell: &str, read: fn(&str) -> Option<f64>) -> Option<ChartValue> {
+    Some(ChartValue { number: if cell.is_empty() { f64::NAN } else { read(cell)? }, text: shown(cell) })
+}
+
+fn number(text: &str) -> Option<f64> {
+    text.parse().ok().or_else(|| text.parse::<bool>().ok().map(f64::from))
+}
+
+fn days(text: &str) -> Option<f64> {
+    let moment: jiff::Timestamp = text.parse().or_else(|_| format!("{text}T00:00Z").parse()).ok()?;
+    Some(moment.as_duration().as_secs_f64() / DAY_SECONDS)
+}
+
+fn json_text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        value => value.to_string(),
+    }
+}
+
+fn csv_columns(result: &[u8]) -> Vec<TextColumn> {
+    let mut reader = csv::Reader::from_reader(result);
+    let mut columns: Vec<_> = reader.headers().into_iter().flatten().take(COLUMNS_MAX).map(TextColumn::named).collect();
+    for record in reader.records().flatten() {
+        columns.iter_mut().zip(&record).for_each(|(column, cell)| column.cells.push(cell.to_owned()));
+    }
+    columns
+}
+
+fn json_columns(result: &[u8]) -> Vec<TextColumn> {
+    let mut columns: Vec<TextColumn> = Vec::new();
+    for row in serde_json::Deserializer::from_slice(result).into_iter::<Map<String, Value>>().map_while(Result::ok) {
+        if columns.is_empty() {
+            columns = row.keys().take(COLUMNS_MAX).map(|name| TextColumn::named(name)).collect();
+        }
+        columns
+            .iter_mut()
+            .for_each(|column| column.cells.push(row.get(&column.name).map(json_text).unwrap_or_default()));
+    }
+    columns
+}
+
+fn of_columns(columns: &[TextColumn], wanted: &ChartKeys) -> Result<Vec<Chart>, ChartError> {
+    let (mut keys, mut others): (Vec<_>, Vec<_>) =
+        columns.iter().partition(|column| wanted.names.contains(&column.name));
+    if keys.is_empty() && !others.is_empty() {
+        keys.push(others.remove(0));
+    }
+    let varies = |key: &&TextColumn| key.cells.windows(2).any(|pair| pair[0] != pair[1]);
+    if keys.iter().any(varies) {
+        keys.retain(varies);
+    }
+    let series: Vec<Series> =
+        others.iter().filter_map(|column| Some((column.title(), column.values(number)?))).collect();
+    let rows = series.first().ok_or(ChartError::NoNumbers)?.1.len();
+    if series.len() > SERIES_MAX {
+        return Err(ChartError::TooMany(SERIES_MAX, "columns of numbers"));
+    }
+    let is_few = rows < 2 || (wanted.are_groups && rows <= FEW_GROUPS);
+    match keys[..] {
+        _ if is_few => bars(&keys, series),
+        [key] => match key.along() {
+            // Reductions, such as a count and a mean, have no common scale.
+            Some(x) => Ok(series
+                .chunks(if wanted.are_groups { 1 } else { SERIES_MAX })
+                .filter_map(|series| lines(key, &x, series))
+                .collect()),
+            None => bars(&keys, series),
+        },
+        [first, second] => match lines_by(first, second, &series).or_else(|| lines_by(second, first, &series)) {
+            Some(charts) => Ok(charts),
+            None if rows > CELLS_MAX => Err(ChartError::TooMany(CELLS_MAX, "cells")),
+            None => Ok(series.into_iter().filter_map(|series| heat(first, second, series)).collect()),
+        },
+        _ => Err(ChartError::Keys(keys.len())),
+    }
+}
+
+fn bars(keys: &[&TextColumn], series: Vec<Series>) -> Result<Vec<Chart>, ChartError> {
+    if series.iter().any(|(_, values)| values.len() > BARS_MAX) {
+        return Err(ChartError::TooMany(BARS_MAX, "bars"));
+    }
+    let over = keys.iter().map(|key| key.title()).collect::<Vec<_>>().join(", ");
+    let label = |row: usize| keys.iter().map(|key| shown(&key.cells[row])).collect::<Vec<_>>().join(", ");
+    Ok(series
+        .into_iter()
+        .filter_map(|(name, values)| bar_chart(&name, &over, (0..values.len()).map(label).zip(values).collect()))
+        .collect())
+}
+
+fn line_chart(name: String, over: &TextColumn, x: ChartAxis, mut lines: Vec<ChartLine>) -> Option<Chart> {
+    for line in &mut lines {
+        line.points.retain(|[x, _]| x.number.is_finite());
+        line.points.sort_by(|[a, _], [b, _]| a.number.total_cmp(&b.number));
+    }
+    let y = ChartAxis::around(lines.iter().flat_map(|line| &line.points).map(|[_, y]| y.number))?;
+    Some(Chart { name, over: over.title(), shape: ChartShape::Lines { x, y, lines } })
+}
+
+/// A line for each series.
+fn lines(over: &TextColumn, (x, along): &(ChartAxis, Vec<ChartValue>), series: &[Series]) -> Option<Chart> {
+    let line = |(name, values): &Series| ChartLine {
+        name: name.clone(),
+        points: along.iter().zip(values).map(|(x, y)| [x.clone(), y.clone()]).collect(),
+    };
+    let name = series.iter().map(|(name, _)| &**name).collect::<Vec<_>>().join(", ");
+    line_chart(name, over, *x, series.iter().map(line).collect())
+}
+
+/// For each series a chart with a line for each value of `by`, if these are few.
+fn lines_by(by: &TextColumn, over: &TextColumn, series: &[Series]) -> Option<Vec<Chart>> {
+    let (levels, places) = by.levels();
+    let (x, along) = over.along().filter(|_| levels.len() <= SERIES_MAX)?;
+    let chart = |(name, values): &Series| {
+        let line = |level| ChartLine { name: format!("{} = {level}", by.title()), points: Vec::new() };
+        let mut lines: Vec<ChartLine> = levels.iter().map(line).collect();
+        for (place, (x, y)) in places.iter().zip(along.iter().zip(values)) {
+            lines[*place].points.push([x.clone(), y.clone()]);
+        }
+        line_chart(name.clone(), over, x, lines)
+    };
+    Some(series.iter().filter_map(chart).collect())
+}
+
+fn heat(across: &TextColumn, down: &TextColumn, (name, values): Series) -> Option<Chart> {
+    let axis = ChartAxis::around(values.iter().map(|value| value.number))?;
+    let ((columns, xs), (rows, ys)) = (across.levels(), down.levels());
+    let cells = xs.into_iter().zip(ys).zip(values).map(|((x, y), value)| (x, y, value));
+    let cells = cells.filter(|(.., value)| value.number.is_finite()).collect();
+    Some(Chart {
+        name,
+        over: across.title(),
+        shape: ChartShape::Heat { axis, down: down.title(), columns, rows, cells },
+    })
+}
