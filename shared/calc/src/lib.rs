@@ -42,7 +42,7 @@ pub use quipu_spec::job::{ColumnType, FunctionSet, Scalar, SymbolPolicy};
 pub use reduce::ReduceError;
 
 /// Names the set of math definitions; attempts of one job run on one numerics version only.
-pub const NUMERICS_VERSION: u32 = 4;
+pub const NUMERICS_VERSION: u32 = 5;
 
 /// The examples of the page are run.
 #[cfg(doctest)]
