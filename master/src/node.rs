@@ -44,6 +44,7 @@ use quipu_net::wire::{Hello, WorkerCommand, WorkerEvent};
 use quipu_node::config::{LimitsConfig, NamespaceQuota, SLOTS_MAX, SchedulerSettings, WEIGHT_MAX};
 use quipu_node::files::SharedFolders;
 use quipu_node::live::Live;
+use quipu_node::objects::ObjectStores;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{JobId, NodeId, Role, ScheduleId, WorkerId};
 use std::collections::BTreeMap;
@@ -79,6 +80,7 @@ pub struct MasterNodeConfig {
     pub peers: Option<PeersConfig>,
     /// Folders whose tables may be opened by their paths.
     pub shared_paths: Vec<PathBuf>,
+    pub stores: Arc<ObjectStores>,
 }
 
 /// For a master that shares its job log.
@@ -155,10 +157,16 @@ impl MasterTuner {
     ) {
         self.http_limits.set(limits.clone());
         // Admitted jobs are parsed again when they are served, so the limits on their formulas must not change.
-        let Admission { limits: LimitsConfig { formula, .. }, tokens, folders, webhooks, library, .. } =
+        let Admission { limits: LimitsConfig { formula, .. }, tokens, folders, stores, webhooks, library, .. } =
             (*self.admission.get()).clone();
         let limits = LimitsConfig { formula, ..limits.clone() };
-        self.admission.set(Admission { tokens, webhooks, library, ..Admission::new(&limits, namespaces, folders) });
+        self.admission.set(Admission {
+            tokens,
+            stores,
+            webhooks,
+            library,
+            ..Admission::new(&limits, namespaces, folders)
+        });
         self.tunables.set(Tunables::new(scheduler, namespaces));
         self.ledger.set_quotas(&limits, namespaces);
         if let Some(dispatcher) = &*self.dispatcher.borrow() {
@@ -207,6 +215,7 @@ impl MasterNode {
             tokens: Arc::clone(&tokens),
             webhooks: Arc::clone(&webhooks),
             library: Arc::clone(&library),
+            stores: config.stores,
             ..Admission::new(limits, &config.namespaces, folders)
         };
         config.http.data_dir = Some(config.data_dir.clone());

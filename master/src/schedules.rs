@@ -4,7 +4,7 @@ use crate::calendar::CronPattern;
 use crate::store::record::ScheduleRecord;
 use quipu_api::service::{Code, ServiceError};
 use quipu_spec::access::Namespace;
-use quipu_spec::job::{JobKind, MissedRuns, Overlap, ScheduleSpec, TableInput};
+use quipu_spec::job::{JobKind, MissedRuns, Overlap, ScheduleSpec};
 use std::collections::BTreeSet;
 
 /// A run that is decided later than this after its time is late: the master was down, or the schedule was paused.
@@ -122,9 +122,7 @@ pub struct ScheduledUploads(BTreeSet<(String, Namespace)>);
 impl ScheduledUploads {
     pub fn of<'a>(specs: impl IntoIterator<Item = &'a ScheduleSpec>) -> Self {
         let upload = |spec: &ScheduleSpec| match &spec.job.kind {
-            JobKind::Map { input: TableInput::Uploaded { digest }, .. } => {
-                Some((digest.clone(), spec.job.queue.namespace.clone()))
-            }
+            JobKind::Map { input, .. } => Some((input.upload()?.clone(), spec.job.queue.namespace.clone())),
             _ => None,
         };
         Self(specs.into_iter().filter_map(upload).collect())

@@ -1,14 +1,17 @@
 //! `quipu map`: a formula over each row of a table.
 
 use crate::cmd::args::{OutputArgs, RowJobArgs};
-use crate::cmd::input::{InputArgs, InputTable};
+use crate::cmd::input::{InputArgs, InputTable, TableUse, names_files};
+use crate::cmd::rejects::RejectArgs;
 use crate::cmd::rows::RowsPlan;
 use crate::cmd::{Context, Session, argv, parse};
 use crate::failure::Failure;
 use clap::Args;
 use quipu_calc::program::JobProgram;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{ColumnType, JobKind, JobSpec, RowFormat, Scalar, TableInput};
+use quipu_spec::job::{
+    ColumnType, JobKind, JobSpec, Reduction, RowFormat, Scalar, TableFormat, TableInput, TableSchema,
+};
 use std::path::Path;
 
 /// Compute a formula for each row of a table
@@ -24,6 +27,8 @@ Examples:
   quipu map sales.csv --set 'revenue=price * qty' --set 'margin=revenue - cost' --select item,margin
   quipu map 'a + b' log.ndjson --types a=float -O ndjson
   quipu map 'price * qty' sales.csv --null-as qty=1
+  quipu map 'price * qty' sales/ --where 'year == 2024' --reduce sum
+  quipu map 'price * qty' 's3://lake/sales/**/*.parquet' --file-column file
   zcat big.csv.gz | quipu map 'x * 2' - -o doubled.csv
 
 A file named by --output is replaced; until the job has succeeded, what stands there stays.")]
@@ -31,15 +36,16 @@ pub(crate) struct MapArgs {
     #[command(flatten)]
     job: MapJob,
     #[command(flatten)]
+    rejects: RejectArgs,
+    #[command(flatten)]
     pub(super) output: OutputArgs,
 }
 
 /// What is mapped.
 #[derive(Debug, Args)]
-#[command(allow_missing_positional = true)]
 pub(crate) struct MapJob {
-    /// Computed for each row
-    #[arg(value_parser = argv::formula, required_unless_present_any = ["set", "reduce"], conflicts_with = "set")]
+    /// Computed for each row; left out with --set, or where --reduce says what it reduces
+    #[arg(value_parser = argv::formula, required = true)]
     formula: Option<String>,
 
     /// Leave out rows for which this formula is not true
@@ -57,16 +63,36 @@ pub(crate) struct MapJob {
 }
 
 impl MapArgs {
-    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self, context: &Context) -> Result<(), Failure> {
+        self.job.settle_arguments()?;
+        self.rejects.check(self.job.common.rows.on_error())?;
         let plan = RowsPlan::new(context, &self.job.common, self.output)?;
         let session = Session::open(context).await?;
         // The table may be a temporary file, so it lives until the job has ended.
-        let (spec, _table) = self.job.spec(context, &session, plan.rows()).await?;
-        plan.run(&session, spec, &self.job.common.job).await
+        let (spec, table) = self.job.spec(context, &session, plan.rows()).await?;
+        self.rejects.run((context, &session), plan, (spec, &table), &self.job.common.job).await
     }
 }
 
 impl MapJob {
+    /// Takes the first argument as an input where the job has no formula of its own.
+    pub(crate) fn settle_arguments(&mut self) -> Result<(), Failure> {
+        let (has_columns, reduced) = (self.common.columns.names().next().is_some(), self.common.rows.aggregates());
+        let is_only = self.input.paths.is_empty();
+        let say_what = reduced.iter().all(|one| one.of.is_some() || one.reduction == Reduction::Count);
+        let needs_none = has_columns || (!reduced.is_empty() && (say_what || is_only));
+        match self.formula.take_if(|first| needs_none && (is_only || names_files(first))) {
+            Some(first) => self.input.paths.insert(0, first.into()),
+            None if is_only => return Err(Failure::usage("a formula and a table are required: map FORMULA INPUT..")),
+            None if has_columns => {
+                let first = self.formula.as_deref().unwrap_or_default();
+                return Err(Failure::usage(format!("{first} names no file, and a formula cannot be used with --set")));
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
     /// The table, unless the cluster reads it in its place.
     pub(crate) fn copied_input(&self) -> Option<&Path> {
         self.input.copied()
@@ -84,17 +110,24 @@ impl MapJob {
             Some(_) => vec![column.clone()],
             None => self.common.columns.names().cloned().collect(),
         };
-        let table = InputTable::open(session, &self.input, names).await?;
-        table.tell(session, self.input.verbose);
         let kind = JobKind::Map {
             formula: self.formula.clone().unwrap_or_default(),
             condition: self.condition.clone(),
             name: column.clone(),
-            schema: table.schema.clone(),
+            // Which files and columns the table has depends on the job.
+            schema: TableSchema { format: TableFormat::Csv, delimiter: b',', columns: Vec::new(), arrow: None },
             // Handing it over may take long, so it comes last.
             input: TableInput::Shared { path: String::new(), version: None },
         };
         let mut spec = self.common.spec(context, kind, format)?;
+        let (limits, replaced_nulls) = (&context.config().limits, self.null_as.iter().map(|(name, _)| name.clone()));
+        let usage =
+            TableUse { computed: names, replaced_nulls: replaced_nulls.collect(), ..TableUse::of(&spec, limits) };
+        let table = InputTable::open_for(&session.signals, limits, self.input.clone(), usage).await?;
+        table.tell(session, self.input.verbose);
+        if let JobKind::Map { schema, .. } = &mut spec.kind {
+            schema.clone_from(&table.schema);
+        }
         let is_column = |name: &str| table.schema.columns.iter().any(|column| column.variable == name);
         if let Some((name, _)) = spec.bindings.iter().find(|(name, _)| is_column(name)) {
             return Err(Failure::usage(format!("{name} is a column of the table and given with -v too"))

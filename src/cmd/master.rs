@@ -283,6 +283,7 @@ impl MasterArgs {
             scheduler: config.scheduler.clone(),
             namespaces: config.namespaces.clone(),
             shared_paths: config.cluster.shared_paths.clone(),
+            stores: config.master_stores().into(),
             functions: functions.into_iter().collect(),
             webhook_hosts: config.master.webhook_hosts.clone(),
             webhook_key: Arc::new(webhook_key),

@@ -7,6 +7,7 @@ mod command;
 mod completions;
 mod config;
 mod context;
+mod describe;
 mod eval;
 mod explain;
 mod fmt;
@@ -29,6 +30,7 @@ mod patience;
 mod pause;
 mod plot;
 mod queue;
+mod rejects;
 mod reload;
 mod rows;
 mod runner;
@@ -248,6 +250,8 @@ enum Command {
     Eval(eval::EvalArgs),
     /// Compute a formula for each row of a table
     Map(map::MapArgs),
+    /// Show a table's form, columns and types
+    Describe(describe::DescribeArgs),
     /// Compute a formula for each point of a grid
     Sweep(sweep::SweepArgs),
     /// Compute a formula for many random draws
@@ -312,6 +316,7 @@ impl Command {
         match self {
             Self::Eval(args) => args.run(context).await,
             Self::Map(args) => args.run(context).await,
+            Self::Describe(args) => args.run(context).await,
             Self::Sweep(args) => args.run(context).await,
             Self::Sample(args) => args.run(context).await,
             Self::Explain(args) => args.run(context).await,
@@ -346,6 +351,7 @@ impl Command {
             Self::Eval(_) => "eval",
             Self::Map(_) => "map",
             Self::Plot(_) => "plot",
+            Self::Describe(_) => "describe",
             Self::Sweep(_) => "sweep",
             Self::Sample(_) => "sample",
             Self::Explain(_) => "explain",

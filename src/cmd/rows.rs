@@ -9,6 +9,7 @@ use crate::output::chart::ChartEncoder;
 use crate::output::destination::Destination;
 use crate::output::encoder::for_rows;
 use crate::output::reductions::for_reductions;
+use quipu_api::service::JobView;
 use quipu_spec::job::{JobSpec, RowFormat};
 
 pub(crate) struct RowsPlan {
@@ -42,8 +43,12 @@ impl RowsPlan {
         self.format.rows()
     }
 
-    /// Runs the job. A file of output appears complete or not at all.
     pub(crate) async fn run(self, session: &Session, spec: JobSpec, job: &JobArgs) -> Result<(), Failure> {
+        runner::verdict(session, &self.run_to_end(session, spec, job).await?)
+    }
+
+    /// Runs the job. A file of output appears complete or not at all.
+    pub(crate) async fn run_to_end(self, session: &Session, spec: JobSpec, job: &JobArgs) -> Result<JobView, Failure> {
         let Self { format, output } = self;
         let reduced = spec.reduces() && spec.by.is_empty();
         let mut encoder = match reduced {
@@ -57,6 +62,6 @@ impl RowsPlan {
         let submission = Submission { spec, key: job.key(1), no_wait: job.no_wait };
         let job = runner::run(session, submission, encoder.as_mut(), &mut out, progress).await?;
         out.commit()?;
-        runner::verdict(session, &job)
+        Ok(job)
     }
 }

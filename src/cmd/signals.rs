@@ -61,21 +61,25 @@ impl Signals {
     pub(crate) fn listen() -> std::io::Result<Self> {
         let mut requests = StopRequests::listen()?;
         let (sender, interrupted) = watch::channel(false);
-        let leftovers = Arc::new(Mutex::new(Vec::<PathBuf>::new()));
-        let removed = Arc::clone(&leftovers);
+        let signals = Self { interrupted, leftovers: Arc::default() };
+        let own = signals.clone();
         tokio::spawn(async move {
             loop {
                 requests.next().await;
                 if sender.send_replace(true) {
                     // The command's own task may be stuck in a write to a reader that does not read.
-                    for path in removed.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
-                        let _ = std::fs::remove_file(path);
-                    }
+                    own.remove_leftovers();
                     std::process::exit(i32::from(Exit::Interrupted as u8));
                 }
             }
         });
-        Ok(Self { interrupted, leftovers })
+        Ok(signals)
+    }
+
+    pub(crate) fn remove_leftovers(&self) {
+        for path in self.leftovers.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+            let _ = std::fs::remove_file(path);
+        }
     }
 
     /// Signals that never come, for tests.

@@ -191,7 +191,8 @@ impl SubmitCommand {
                 let session = Session::open(context).await?;
                 submit_one(&session, spec, &args.job.common.job, &args.queue, &args.answer).await
             }
-            Self::Map(args) => {
+            Self::Map(mut args) => {
+                args.job.settle_arguments()?;
                 args.job.common.check()?;
                 args.queue.check()?;
                 args.queue.check_file(

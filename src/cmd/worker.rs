@@ -16,6 +16,7 @@ use quipu_node::config::Overrides;
 use quipu_spec::ids::{NodeId, Role};
 use quipu_worker::core::Retirement;
 use quipu_worker::node::{MasterSearch, WorkerNode, WorkerNodeConfig, WorkerNodeError};
+use quipu_worker::storage::SharedStorage;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -188,7 +189,7 @@ impl WorkerArgs {
             tier: config.worker.tier,
             weight: config.worker.weight,
             memory_bytes_max: config.worker.memory_bytes(slots, memory_bytes_max()),
-            folders: config.shared_folders(),
+            storage: SharedStorage { folders: config.shared_folders(), stores: config.worker_stores().into() },
         })
         .await
         .map_err(failure)?;

@@ -9,5 +9,6 @@ pub mod core;
 pub mod executor;
 pub mod node;
 mod search;
+pub mod storage;
 pub mod task;
 pub mod tree;

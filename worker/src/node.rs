@@ -5,6 +5,7 @@ use crate::agent::{AgentMessage, SendToMaster};
 use crate::allegiance::{Allegiance, Choice};
 use crate::core::{CoreEvent, Retirement, WorkerIdentity};
 use crate::search::{SearchPlace, warn_while_alone};
+use crate::storage::SharedStorage;
 use crate::tree::{WorkerTree, WorkerTreeArgs};
 use quipu_net::link::{JoinRefusal, LinkConfig, LinkError, LinkEvent, LinkedMaster, PeerId, WorkerLink, keep_joined};
 use quipu_net::membership::{
@@ -12,7 +13,6 @@ use quipu_net::membership::{
 };
 use quipu_net::trust::WorkerCredentials;
 use quipu_net::wire::WorkerCommand;
-use quipu_node::files::SharedFolders;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::ids::{NodeId, Role};
 use ractor::ActorRef;
@@ -48,7 +48,7 @@ pub struct WorkerNodeConfig {
     /// Bytes that its slots may take together.
     pub memory_bytes_max: u64,
     /// Where tables may be opened by their paths.
-    pub folders: SharedFolders,
+    pub storage: SharedStorage,
 }
 
 /// How a worker finds its masters.
@@ -125,7 +125,7 @@ impl WorkerNode {
             embedded: false,
             retirement: config.retirement,
             memory_bytes_max,
-            folders: config.folders,
+            storage: config.storage,
             before_task: None,
         };
         let tree = WorkerTree::start(args).await?;

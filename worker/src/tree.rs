@@ -12,12 +12,12 @@
 use crate::agent::{Agent, AgentArgs, AgentMessage};
 use crate::core::{Retirement, WorkerIdentity};
 use crate::executor::{BeforeTask, Executor, ExecutorArgs, ExecutorMessage};
+use crate::storage::SharedStorage;
 use futures_util::FutureExt;
 use quipu_calc::budget::ByteBudget;
 use quipu_calc::memory::RunMemory;
 use quipu_net::supervise::{ChildSpec, RestartIntensity, Supervisor, SupervisorArgs, SupervisorMessage, shut_down};
 use quipu_net::wire::SPARE_SLOTS;
-use quipu_node::files::SharedFolders;
 use ractor::thread_local::{ThreadLocalActor, ThreadLocalActorSpawner};
 use ractor::{Actor, ActorRef, SpawnErr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -34,7 +34,7 @@ pub struct WorkerTreeArgs {
     /// Bytes that the executors may take together (`worker.memory_bytes_max`).
     pub memory_bytes_max: u64,
     /// Where tables may be opened by their paths.
-    pub folders: SharedFolders,
+    pub storage: SharedStorage,
     /// Called with each task before it runs; tests use it to panic.
     pub before_task: Option<BeforeTask>,
 }
@@ -64,13 +64,13 @@ impl WorkerTree {
         };
 
         let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", args.memory_bytes_max));
-        let folders = Arc::new(args.folders);
+        let storage = Arc::new(args.storage);
         let mut children = Vec::with_capacity(slots + 1);
         children.push(agent_child(agent_args, Arc::clone(&agent_sender), Arc::clone(&executors)));
         for slot in 0..slots {
             let (executors, memory) = (Arc::clone(&executors), Arc::clone(&memory));
-            let folders = Arc::clone(&folders);
-            children.push(executor_child(slot, agent.clone(), executors, memory, folders, args.before_task.clone()));
+            let storage = Arc::clone(&storage);
+            children.push(executor_child(slot, agent.clone(), executors, memory, storage, args.before_task.clone()));
         }
         let supervisor_args =
             SupervisorArgs { name: "worker".into(), children, intensity: RestartIntensity::default() };
@@ -121,17 +121,17 @@ fn executor_child(
     agent: watch::Receiver<Option<ActorRef<AgentMessage>>>,
     executors: Executors,
     memory: Arc<RunMemory>,
-    folders: Arc<SharedFolders>,
+    storage: Arc<SharedStorage>,
     before_task: Option<BeforeTask>,
 ) -> ChildSpec {
     ChildSpec::new(format!("executor {slot}"), move |supervisor| {
         let (agent, executors, before_task) = (agent.clone(), Arc::clone(&executors), before_task.clone());
-        let (memory, folders) = (Arc::clone(&memory), Arc::clone(&folders));
+        let (memory, storage) = (Arc::clone(&memory), Arc::clone(&storage));
         async move {
             let Some(agent) = agent.borrow().clone() else {
                 return Err(SpawnErr::StartupFailed("the agent starts before its executors".into()));
             };
-            let args = ExecutorArgs { slot, agent, memory, folders, before_task };
+            let args = ExecutorArgs { slot, agent, memory, storage, before_task };
             let spawner = ThreadLocalActorSpawner::new();
             let (executor, _) = Executor::spawn_linked(None, args, supervisor, spawner).await?;
             executors.lock().unwrap_or_else(PoisonError::into_inner)[slot] = Some(executor.clone());
@@ -180,7 +180,7 @@ mod tests {
             embedded: true,
             retirement: Retirement::default(),
             memory_bytes_max: 1 << 20,
-            folders: SharedFolders::Any,
+            storage: SharedStorage::of_user(&Default::default()),
             before_task: Some(before_task),
         };
         let tree = WorkerTree::start(args).await.expect("starts");

@@ -107,7 +107,7 @@ impl Leasing<'_> {
             JobKind::Sweep { .. } | JobKind::Sample { .. } => Some(ShardInput::Generated),
             JobKind::Map { .. } => {
                 let index = entry.index.as_ref()?;
-                if self.opens_files(entry) {
+                if let Some(index) = index.as_file().filter(|_| self.opens_files(entry)) {
                     let (offset, len) = index.range(first_row, rows)?;
                     let TablePlace { path, folder, version } = index.place();
                     let text = |path: &PathBuf| path.to_str().map(str::to_owned);
@@ -128,7 +128,7 @@ impl Leasing<'_> {
     /// Lets a worker pull a table that it can't open itself.
     fn offer_input(&self, entry: &JobEntry, worker: WorkerId, lease: Lease, range: RowRange) {
         if let Some(index) = entry.index.clone()
-            && !self.opens_files(entry)
+            && !(self.opens_files(entry) && index.as_file().is_some())
             && let Some(peer) = self.peers.get(worker)
         {
             let to = TransferPeer { worker, link: Arc::clone(&peer.link), lease };

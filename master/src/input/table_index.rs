@@ -47,8 +47,11 @@ impl TablePlace {
 }
 
 fn table_error(name: &str, error: &TableError) -> ServiceError {
-    let code = if matches!(error, TableError::Changed) { Code::TableChanged } else { Code::UnreadableTable };
-    ServiceError::new(code, format!("{name}: {error}"))
+    ServiceError::new(table_code(error), format!("{name}: {error}"))
+}
+
+pub(super) fn table_code(error: &TableError) -> Code {
+    if matches!(error.cause(), TableError::Changed) { Code::TableChanged } else { Code::UnreadableTable }
 }
 
 #[derive(Debug)]

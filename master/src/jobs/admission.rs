@@ -9,10 +9,13 @@ use quipu_api::eval::VARIABLES_MAX;
 use quipu_api::service::{Code, ErrorKind, Place, ServiceError};
 use quipu_calc::program::{CompileError, JobProgram};
 use quipu_calc::reduce::JobReducers;
+use quipu_calc::table::dataset::check_dataset;
 use quipu_node::config::{LimitsConfig, NamespaceQuota};
 use quipu_node::files::{SharedFileError, SharedFolders};
+use quipu_node::objects::{ObjectStores, SharedUrls};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::access::Namespace;
+use quipu_spec::dataset::{Dataset, PartPlace};
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SymbolPolicy, TableInput};
 use std::collections::BTreeMap;
@@ -59,6 +62,8 @@ pub struct Admission {
     /// Where a `map` may name a file by its path, unless its namespace has folders of its own. On a cluster only the
     /// operator may allow that, since nodes read what the tenant could not.
     pub folders: SharedFolders,
+    /// The same for objects.
+    pub stores: Arc<ObjectStores>,
     /// Whom the ends of jobs may be told.
     pub webhooks: Arc<WebhookHosts>,
     /// Functions that formulas may call without defining them.
@@ -89,7 +94,7 @@ impl Admission {
     ) -> Self {
         let (limits, namespaces) = (limits.clone(), namespaces.clone());
         let (tokens, webhooks, library) = (Arc::default(), Arc::default(), Arc::default());
-        Self { limits, namespaces, tokens, folders, webhooks, library }
+        Self { limits, namespaces, tokens, folders, stores: Arc::default(), webhooks, library }
     }
 
     /// Checks a job that is new: its formulas may name what its namespace allows now, whatever the spec says, its end is
@@ -161,6 +166,10 @@ impl Admission {
         if let JobKind::Map { input: TableInput::Shared { path, .. }, .. } = &spec.kind {
             self.folder_of(&spec.queue.namespace, path)?;
         }
+        if let JobKind::Map { input: TableInput::Dataset(dataset), schema, .. } = &spec.kind {
+            check_dataset(dataset, schema).map_err(|error| ServiceError::new(Code::BadSchema, error.to_string()))?;
+            self.check_parts(&spec.queue.namespace, dataset)?;
+        }
         let program = JobProgram::compile(spec, &self.limits.formula, TierChoice::Auto).map_err(refused)?;
         self.check_rows(spec, program.rows())?;
         Ok(AdmittedJob {
@@ -174,10 +183,38 @@ impl Admission {
         })
     }
 
+    /// Refuses a table of too many files.
+    pub fn check_files(&self, input: &TableInput) -> Result<(), ServiceError> {
+        match (input, self.limits.table_files_max) {
+            (TableInput::Dataset(Dataset { parts, .. }), max) if parts.len() > max => {
+                let message = format!("{} files are over the limit of {max} (limits.table_files_max)", parts.len());
+                Err(ServiceError::new(Code::TooManyFiles, message))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses parts that the namespace may not have nodes open.
+    fn check_parts(&self, namespace: &Namespace, dataset: &Dataset) -> Result<(), ServiceError> {
+        let own = self.namespaces.get(namespace).and_then(|quota| quota.shared_urls.clone());
+        let urls = own.map_or_else(|| self.stores.inputs.clone(), SharedUrls::Below);
+        dataset.parts.iter().try_for_each(|part| match &part.place {
+            PartPlace::Shared { path, .. } => self.folder_of(namespace, path).map(drop),
+            PartPlace::Object(object) => urls
+                .check(&object.url, "cluster.shared_urls")
+                .map_err(|error| ServiceError::new(Code::UrlNotAllowed, error.to_string())),
+            PartPlace::Uploaded { .. } => Ok(()),
+        })
+    }
+
+    pub fn folders_of(&self, namespace: &Namespace) -> SharedFolders {
+        let own = self.namespaces.get(namespace).and_then(|quota| quota.shared_paths.clone());
+        own.map_or_else(|| self.folders.clone(), SharedFolders::Below)
+    }
+
     /// The folder that a table must be opened below. Fails where its namespace may not open it by its path.
     pub fn folder_of(&self, namespace: &Namespace, path: &str) -> Result<Option<PathBuf>, ServiceError> {
-        let own = self.namespaces.get(namespace).and_then(|quota| quota.shared_paths.clone());
-        let folders = own.map_or_else(|| self.folders.clone(), SharedFolders::Below);
+        let folders = self.folders_of(namespace);
         let folder = folders.folder_of(Path::new(path)).map(|folder| folder.map(Path::to_owned));
         folder.map_err(|error| shared_file_error(&error))
     }
@@ -346,7 +383,7 @@ pub fn check_priority(priority: i8) -> Result<(), ServiceError> {
 /// How the scheduler cuts and serves a job.
 fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     let in_columns = matches!(&spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());
-    let pulled = in_columns && matches!(&spec.kind, JobKind::Map { input: TableInput::Uploaded { .. }, .. });
+    let pulled = in_columns && matches!(&spec.kind, JobKind::Map { input, .. } if input.upload().is_some());
     let unit_rows = program.unit_rows();
     let granule = match (&spec.kind, unit_rows) {
         (JobKind::Eval { .. }, _) => 1,

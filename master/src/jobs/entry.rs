@@ -2,7 +2,7 @@
 //! without going through the dispatcher. A job that is not served has no entry here: the index has the few facts that
 //! are needed at any time, and the store has the rest.
 
-use crate::input::table_index::TableIndex;
+use crate::input::dataset::RowIndex;
 use crate::jobs::admission::{Admission, AdmittedJob};
 use crate::jobs::attempts::AttemptTable;
 use crate::jobs::index::{Index, JobCounts, Opener};
@@ -77,7 +77,7 @@ pub struct JobEntry {
     pub retries: u32,
     pub results: Arc<ResultLog>,
     /// The byte offsets of its table's records, for a `map`.
-    pub index: Option<Arc<TableIndex>>,
+    pub index: Option<Arc<RowIndex>>,
     /// Whether it is held until its results have room.
     pub is_held: AtomicBool,
     /// Set where it executes shards of another job again.
@@ -97,7 +97,7 @@ impl JobEntry {
         admitted: AdmittedJob,
         recorded: Recorded,
         results: Arc<ResultLog>,
-        index: Option<Arc<TableIndex>>,
+        index: Option<Arc<RowIndex>>,
     ) -> Self {
         let mut first = view_of(id, record);
         (first.rows_done, first.shards.done) = (recorded.progress.rows(), recorded.progress.shards);

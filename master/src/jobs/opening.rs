@@ -1,5 +1,6 @@
 //! Opens a job: makes the entry with which it is served from its stored state.
 
+use crate::input::dataset::{AdmittedParts, RowIndex};
 use crate::input::table_index::{TableIndex, TablePlace};
 use crate::input::uploads::Uploads;
 use crate::jobs::admission::{Admission, AdmittedJob};
@@ -18,10 +19,11 @@ use crate::store::{Store, StoreError};
 use bytes::Bytes;
 use quipu_api::service::{Code, JobState, ServiceError, SubmitRequest};
 use quipu_calc::reduce::JobReducers;
+use quipu_calc::table::dataset::DatasetIndex;
 use quipu_node::live::Live;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{Epoch, JobId, ScheduleId};
-use quipu_spec::job::{JobKind, JobSpec, ResultFormat, TableInput};
+use quipu_spec::job::{JobKind, JobSpec, ResultFormat, TableInput, TableSchema};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,8 +71,7 @@ impl JobOpener {
         let recorded = self.recorded(job, &admitted)?;
         let index = match &admitted.spec.kind {
             JobKind::Map { input, schema, .. } => {
-                let place = self.table_place(&admitted.spec.queue.namespace, input)?;
-                Some(Arc::new(TableIndex::new(place, schema.clone())))
+                Some(Arc::new(self.row_index(&admitted.spec.queue.namespace, input, schema.clone())?))
             }
             _ => None,
         };
@@ -119,7 +120,7 @@ impl JobOpener {
     }
 
     /// What a job executes again, and what it has found so far.
-    fn recheck(&self, job: JobId, asked: RecheckRecord, index: Option<&TableIndex>) -> Result<Recheck, ServiceError> {
+    fn recheck(&self, job: JobId, asked: RecheckRecord, index: Option<&RowIndex>) -> Result<Recheck, ServiceError> {
         let recheck = Recheck::open(self, asked)?;
         if let Some(index) = index.filter(|_| recheck.compares_shards()) {
             // Its shards are cut already, and need to know at once where their rows are.
@@ -251,35 +252,57 @@ impl JobOpener {
     /// Checks that a job may read its table: an upload belongs to the namespaces that have sent it, and to all others
     /// it is not there. Errors: [`Code::UnknownUpload`]
     pub fn check_input(&self, spec: &JobSpec) -> Result<(), ServiceError> {
-        let JobKind::Map { input: input @ TableInput::Uploaded { digest }, .. } = &spec.kind else { return Ok(()) };
+        let JobKind::Map { input, .. } = &spec.kind else { return Ok(()) };
+        let Some(digest) = input.upload() else { return Ok(()) };
         match &self.uploads {
             Some(uploads) if !uploads.is_owned(digest, &spec.queue.namespace) => Err(unknown_upload(digest)),
-            _ => self.table_place(&spec.queue.namespace, input).map(drop),
+            _ => self.upload_place(digest).map(drop),
         }
     }
 
-    /// Notes which version of a file a job is for, if others may write to it. Blocks on the file's disk.
+    /// Notes which versions of files a job is for, if others may write to them. Blocks on their disk.
     fn note_version(&self, spec: &mut JobSpec) -> Result<(), ServiceError> {
-        let JobKind::Map { input: TableInput::Shared { version, path }, .. } = &mut spec.kind else { return Ok(()) };
-        // What a client or an earlier run has seen does not count.
-        let input = TableInput::Shared { path: path.clone(), version: None };
-        *version = Some(self.table_place(&spec.queue.namespace, &input)?.open()?.version());
+        let JobKind::Map { input, .. } = &mut spec.kind else { return Ok(()) };
+        self.admission.get().check_files(input)?;
+        for (path, version) in input.shared_files_mut() {
+            // What a client or an earlier run has seen does not count.
+            *version = Some(self.shared_place(&spec.queue.namespace, path)?.open()?.version());
+        }
         Ok(())
     }
 
-    /// Fails where this master has no such upload, or the namespace may not open the file by its path.
-    fn table_place(&self, namespace: &Namespace, input: &TableInput) -> Result<TablePlace, ServiceError> {
-        match (input, &self.uploads) {
-            (TableInput::Shared { path, version }, _) => {
-                let folder = self.admission.get().folder_of(namespace, path)?;
-                Ok(TablePlace { path: PathBuf::from(path), folder, version: *version })
+    /// Fails where the namespace may not open the file by its path.
+    fn shared_place(&self, namespace: &Namespace, path: &str) -> Result<TablePlace, ServiceError> {
+        let folder = self.admission.get().folder_of(namespace, path)?;
+        Ok(TablePlace { path: PathBuf::from(path), folder, version: None })
+    }
+
+    /// Fails where this master has no such upload.
+    fn upload_place(&self, digest: &str) -> Result<TablePlace, ServiceError> {
+        let path = self.uploads.as_ref().ok_or_else(no_uploads)?.path(digest).ok_or_else(|| unknown_upload(digest))?;
+        Ok(TablePlace { path, folder: None, version: None })
+    }
+
+    fn row_index(
+        &self,
+        namespace: &Namespace,
+        input: &TableInput,
+        schema: TableSchema,
+    ) -> Result<RowIndex, ServiceError> {
+        let place = match input {
+            TableInput::Shared { path, version } => {
+                TablePlace { version: *version, ..self.shared_place(namespace, path)? }
             }
-            (TableInput::Uploaded { digest }, Some(uploads)) => {
-                let path = uploads.path(digest).ok_or_else(|| unknown_upload(digest))?;
-                Ok(TablePlace { path, folder: None, version: None })
+            TableInput::Uploaded { digest } => self.upload_place(digest)?,
+            TableInput::Dataset(dataset) => {
+                let upload = dataset.upload.as_deref().map(|digest| self.upload_place(digest)).transpose()?;
+                let admission = self.admission.get();
+                let parts = AdmittedParts::new(admission.folders_of(namespace), Arc::clone(&admission.stores), upload)?;
+                let index = DatasetIndex::new(dataset.parts.clone(), schema, Arc::new(parts));
+                return Ok(RowIndex::Dataset(Box::new(index)));
             }
-            (TableInput::Uploaded { .. }, None) => Err(no_uploads()),
-        }
+        };
+        Ok(RowIndex::File(Box::new(TableIndex::new(place, schema))))
     }
 }
 
@@ -328,7 +351,7 @@ fn new_job(
         spec_bytes: json.len() as u64,
         rows_total: admitted.plan.rows_final.then_some(admitted.plan.rows_known),
         upload: match &spec.kind {
-            JobKind::Map { input: TableInput::Uploaded { digest }, .. } => Some(digest.clone()),
+            JobKind::Map { input, .. } => input.upload().cloned(),
             _ => None,
         },
         retry_of: None,
@@ -357,8 +380,8 @@ fn request_digest(spec: &JobSpec, defined: usize, json: &[u8]) -> Result<[u8; 32
         return Ok(*blake3::hash(json).as_bytes());
     }
     let mut written = spec.clone();
-    if let JobKind::Map { input: TableInput::Shared { version, .. }, .. } = &mut written.kind {
-        *version = None;
+    if let JobKind::Map { input, .. } = &mut written.kind {
+        input.shared_files_mut().into_iter().for_each(|(_, version)| *version = None);
     }
     written.symbols.definitions.truncate(defined);
     let json = serde_json::to_vec(&written)

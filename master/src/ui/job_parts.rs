@@ -101,6 +101,11 @@ fn settings(view: &JobView, spec: &JobSpec) -> Markup {
                 JobKind::Map { formula, name, schema, input, .. } => {
                     (setting("Table", match input {
                         TableInput::Shared { path, .. } => html! { code { (path) } },
+                        TableInput::Dataset(dataset) => html! {
+                            @if let [first, others @ ..] = &dataset.parts[..] {
+                                code { (first.name) } @if !others.is_empty() { " and " (others.len()) " more" }
+                            }
+                        },
                         TableInput::Uploaded { digest } => html! { "upload " code { (digest.get(..12).unwrap_or(digest)) "…" } },
                     }))
                     (setting("Columns", html! {

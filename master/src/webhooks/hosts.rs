@@ -5,40 +5,8 @@ use quipu_node::config::Network;
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::LazyLock;
 
 const URL_BYTES_MAX: usize = 1_024;
-
-/// Addresses that are not of the public Internet. They may only be called where an operator lists their network.
-static NOT_PUBLIC: LazyLock<Vec<Network>> = LazyLock::new(|| {
-    let networks = [
-        "0.0.0.0/8",
-        "10.0.0.0/8",
-        "100.64.0.0/10",
-        "127.0.0.0/8",
-        "169.254.0.0/16",
-        "172.16.0.0/12",
-        "192.0.0.0/24",
-        "192.0.2.0/24",
-        "192.168.0.0/16",
-        "198.18.0.0/15",
-        "198.51.100.0/24",
-        "203.0.113.0/24",
-        "224.0.0.0/3",
-        "::/96",
-        // They carry addresses of IPv4.
-        "64:ff9b::/96",
-        "64:ff9b:1::/48",
-        "2002::/16",
-        "100::/64",
-        "2001::/23",
-        "2001:db8::/32",
-        "fc00::/7",
-        "fe80::/9",
-        "ff00::/8",
-    ];
-    networks.into_iter().filter_map(|network| network.parse().ok()).collect()
-});
 
 /// Names of hosts, `*.example.com` for all below one, and networks.
 #[derive(Clone, Debug, Default)]
@@ -96,8 +64,7 @@ impl WebhookHosts {
     }
 
     fn may_call(&self, address: IpAddr) -> bool {
-        let is_in = |networks: &[Network]| networks.iter().any(|network| network.contains(address));
-        !is_in(&NOT_PUBLIC) || is_in(&self.networks)
+        Network::may_reach(&self.networks, address)
     }
 }
 

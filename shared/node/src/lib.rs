@@ -1,5 +1,5 @@
-//! The common parts of all processes: [`config`], [`telemetry`], [`live`] settings, [`private`] folders, and
-//! shared [`files`].
+//! The common parts of all processes: [`config`], [`telemetry`], [`live`] settings, [`private`] folders,
+//! shared [`files`], and stores of [`objects`].
 //!
 //! Belongs here: the configuration of a process, its logs and traces. Does not belong here: what any component does
 //! with its settings.
@@ -7,5 +7,6 @@
 pub mod config;
 pub mod files;
 pub mod live;
+pub mod objects;
 pub mod private;
 pub mod telemetry;

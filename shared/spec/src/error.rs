@@ -233,6 +233,8 @@ codes! {
         UnknownReduction, "unknown_reduction", Usage, "There is no such reduction.", "See docs/REDUCTIONS.md.";
         RepeatedReduction, "repeated_reduction", Usage, "A reduction is asked for twice.", "Drop one of both.";
         SharedPathsOff, "shared_paths_off", Forbidden, "The table is in no folder whose files the namespace may open by their paths, or a link leads out of it.", "Upload the table (leave out `--shared`), or have its folder added to `cluster.shared_paths`.";
+        UrlNotAllowed, "url_not_allowed", Forbidden, "A part of the table is at a URL that the namespace may not have nodes read.", "Have its prefix added to `cluster.shared_urls`, or download the table and upload it.";
+        TooManyFiles, "too_many_files", TooLarge, "A table has more files than `limits.table_files_max`.", "Choose fewer with a pattern or with `--where` on partitions, or write larger files.";
         RowFailed, "row_failed", Evaluation, "A row of the job failed, and so the job.", "Correct the row, or use `--on-error null` or `skip`.";
         FormulasFailed, "formulas_failed", Evaluation, "Formulas of an `eval` have no value, and so the job failed; its results are there, with an outcome for each formula.", "Read the results (`quipu job result`), and correct those formulas.";
         BadSpec, "bad_spec", Internal, "A stored spec does not read, or a spec could not be written.", "Run `quipu store verify`; report it with the log.";

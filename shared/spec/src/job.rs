@@ -7,6 +7,7 @@ mod schema;
 
 use crate::access::Namespace;
 use crate::calendar;
+use crate::dataset::{Dataset, PartPlace};
 use crate::decimal::{DIGITS_MAX, Decimal};
 use crate::ids::JobId;
 use serde::de::Error as _;
@@ -203,9 +204,9 @@ pub enum Overlap {
 }
 
 impl JobSpec {
-    /// Whether nodes open its table by its path, while others may write to it.
+    /// Whether nodes may open its table by a path, while others may write to it.
     pub fn reads_shared_file(&self) -> bool {
-        matches!(self.kind, JobKind::Map { input: TableInput::Shared { .. }, .. })
+        matches!(self.kind, JobKind::Map { input: TableInput::Shared { .. } | TableInput::Dataset(_), .. })
     }
 
     /// A job of this kind, with the default for everything else.
@@ -700,6 +701,34 @@ pub enum TableInput {
         /// BLAKE3 of the bytes, in hexadecimal.
         digest: String,
     },
+    /// Many files, or objects of a store.
+    Dataset(Dataset),
+}
+
+impl TableInput {
+    /// The digest of the upload that it needs.
+    pub fn upload(&self) -> Option<&String> {
+        match self {
+            Self::Shared { .. } => None,
+            Self::Uploaded { digest } => Some(digest),
+            Self::Dataset(dataset) => dataset.upload.as_ref(),
+        }
+    }
+
+    /// Path and version of each file that nodes open themselves.
+    pub fn shared_files_mut(&mut self) -> Vec<(&str, &mut Option<FileVersion>)> {
+        match self {
+            Self::Shared { path, version } => vec![(path, version)],
+            Self::Uploaded { .. } => Vec::new(),
+            Self::Dataset(dataset) => {
+                let files = dataset.parts.iter_mut().filter_map(|part| match &mut part.place {
+                    PartPlace::Shared { path, version } => Some((path.as_str(), version)),
+                    PartPlace::Uploaded { .. } | PartPlace::Object(_) => None,
+                });
+                files.collect()
+            }
+        }
+    }
 }
 
 /// One axis of a sweep.

@@ -37,6 +37,7 @@ macro_rules! named {
 pub mod access;
 pub mod block;
 pub mod calendar;
+pub mod dataset;
 pub mod decimal;
 pub mod error;
 pub mod evaluation;

@@ -12,7 +12,6 @@ use lzma_rust2::XzReader;
 use quipu_calc::table::{RECORD_BYTES_MAX, delimiter_of};
 use regex::bytes::Regex;
 use std::cell::Cell;
-use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::iter::repeat_n;
 
@@ -66,6 +65,15 @@ pub(crate) struct DialectArgs {
     encoding: Option<&'static Encoding>,
 }
 
+/// What a copy has found out.
+pub(super) struct MadeCopy {
+    /// Its delimiter, where cells were rewritten.
+    pub(super) delimiter: Option<u8>,
+    pub(super) compression: Option<String>,
+    /// Whether each row is in the line that it was in.
+    pub(super) keeps_lines: bool,
+}
+
 /// The quoting character, if cells are quoted.
 #[derive(Clone, Copy, Debug)]
 struct Quote(Option<u8>);
@@ -104,6 +112,7 @@ impl Compression {
 
 /// Whether it is a JSON array of objects, and not one object a line.
 fn is_json_array(head: &[u8]) -> bool {
+    let head = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head);
     let mut characters = head.iter().filter(|byte| !byte.is_ascii_whitespace());
     characters.next() == Some(&b'[') && matches!(characters.next(), Some(b'{' | b']'))
 }
@@ -138,7 +147,7 @@ impl DialectArgs {
             || is_json_array(head)
     }
 
-    /// Copies a table into the form that the cluster reads. Gives its delimiter, where cells were rewritten. `types` are those
+    /// Copies a table into the form that the cluster reads. `types` are those
     /// that were asked for, as `NAME=TYPE,..`.
     ///
     /// # Errors
@@ -148,10 +157,11 @@ impl DialectArgs {
         source: impl Read,
         delimiter: Option<u8>,
         types: &str,
-        out: &mut File,
-    ) -> io::Result<Option<u8>> {
+        out: impl Write,
+    ) -> io::Result<MadeCopy> {
         let (head, source) = with_head(source)?;
-        let unpacked: Box<dyn Read + '_> = match Compression::of(&head) {
+        let compression = Compression::of(&head);
+        let unpacked: Box<dyn Read + '_> = match compression {
             Some(Compression::Gzip) => Box::new(MultiGzDecoder::new(source)),
             Some(Compression::Zstandard) => Box::new(zstd::Decoder::with_buffer(source)?),
             Some(Compression::Bzip2) => Box::new(MultiBzDecoder::new(source)),
@@ -159,8 +169,12 @@ impl DialectArgs {
             None => Box::new(source),
         };
         let encoding = self.encoding.filter(|encoding| *encoding != UTF_8);
-        let decoded =
-            DecodeReaderBytesBuilder::new().encoding(encoding).bom_override(true).utf8_passthru(true).build(unpacked);
+        let decoded = DecodeReaderBytesBuilder::new()
+            .encoding(encoding)
+            .bom_override(true)
+            .strip_bom(true)
+            .utf8_passthru(true)
+            .build(unpacked);
         let mut decoded = BufReader::with_capacity(HEAD_BYTES, Readable { source: decoded, encoding, matched: 0 });
         for _ in 0..self.skip_lines {
             if decoded.skip_until(b'\n')? == 0 {
@@ -188,7 +202,9 @@ impl DialectArgs {
             io::copy(&mut text, &mut out)?;
         }
         out.flush()?;
-        Ok(written)
+        let keeps_lines = !(self.rewrites_cells() || self.skip_lines > 0 || is_json_array(&head));
+        let compression = compression.map(|compression| format!("{compression:?}").to_lowercase());
+        Ok(MadeCopy { delimiter: written, compression, keeps_lines })
     }
 
     fn without_comments(&self, head: &[u8]) -> Vec<u8> {

@@ -2,36 +2,65 @@
 //! the cluster.
 
 mod dialect;
+mod find;
+mod local;
+mod many;
+mod part;
+mod sheet;
 
+pub(crate) use find::names_files;
+pub(crate) use local::LocalTable;
+
+use crate::cmd::signals::Signals;
 use crate::cmd::{Session, parse, runner};
 use crate::failure::{Exit, Failure};
 use clap::{Args, ValueEnum};
 use dialect::DialectArgs;
-use futures_util::StreamExt;
-use quipu_calc::table::columnar::Source;
-use quipu_calc::table::{self, InferOptions, TableError, delimiter_of, infer_columnar};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use part::PartReader;
+use quipu_calc::formula::{Conjuncts, declare};
+use quipu_calc::table::dataset::DatasetIndex;
+use quipu_calc::table::{self, NOTES_MAX, TableError};
+use quipu_node::config::{Config, LimitsConfig};
 use quipu_spec::access::Namespace;
-use quipu_spec::job::{TableFormat, TableInput, TableSchema};
-use std::fs::{self, File};
-use std::io::{self, Read};
-use std::path::{Component, Path, PathBuf};
-use tempfile::NamedTempFile;
+use quipu_spec::dataset::{Dataset, PartPlace, TablePart};
+use quipu_spec::job::{JobKind, JobSpec, Scalar, TableFormat, TableInput, TableSchema};
+use quipu_worker::storage::SharedStorage;
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tempfile::TempPath;
+use tokio::io::AsyncReadExt;
 use tokio_util::io::ReaderStream;
 
 /// Bytes of one piece of an upload.
 const UPLOAD_BYTES: usize = 256 * 1024;
-/// Bytes that tell a table's form and delimiter.
-const HEAD_BYTES: u64 = 64 * 1024;
 /// Columns that are shown at most.
 const COLUMNS_SHOWN_MAX: usize = 30;
 
 /// Which table, and how to read it.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Input")]
 pub(crate) struct InputArgs {
-    /// The table: CSV, JSON, Parquet or Arrow IPC; text may be compressed (gzip, zstd, bzip2, xz); - is standard input
+    /// The table: files, folders, patterns such as 'sales/**/*.parquet', or URLs; - is standard input
+    ///
+    /// CSV, JSON, Parquet, Arrow IPC, xlsx or ods; text may be compressed (gzip, zstd, bzip2, xz). URLs begin with s3, gs, az,
+    /// http or https. Files follow each other in the order of their names, and folders such as year=2024 are columns.
     #[arg(value_name = "INPUT")]
-    path: PathBuf,
+    pub(crate) paths: Vec<PathBuf>,
+
+    /// Add a column with the name of each row's file
+    #[arg(long, value_name = "NAME")]
+    file_column: Option<String>,
+
+    /// Don't take folders such as year=2024 as columns
+    #[arg(long)]
+    no_partitions: bool,
+
+    /// Sheet of a workbook, by its name or its number [default: the first]
+    #[arg(long, value_name = "NAME")]
+    sheet: Option<String>,
 
     /// Form of the table; without it, its ending or its first character tells
     #[arg(long, value_name = "FORM")]
@@ -60,9 +89,16 @@ pub(crate) struct InputArgs {
 }
 
 impl InputArgs {
-    /// The table, if the cluster gets a copy of it.
+    /// The table, if the cluster gets a copy of it, or a list of its files.
     pub(crate) fn copied(&self) -> Option<&Path> {
-        (!self.shared).then_some(&self.path)
+        match &self.paths[..] {
+            [one] if self.shared && one.is_file() => None,
+            paths => paths.first().map(PathBuf::as_path),
+        }
+    }
+
+    fn types(&self) -> String {
+        self.types.join(",")
     }
 }
 
@@ -79,55 +115,138 @@ enum InputFormat {
     Arrow,
 }
 
-/// A table that can be read by its path.
+/// What a job does with its table, as far as that decides on what is read.
+#[derive(Default)]
+pub(crate) struct TableUse {
+    /// The names of computed columns.
+    pub(crate) computed: Vec<String>,
+    /// The words of its formulas: nested values of JSON that they name become columns.
+    pub(crate) words: BTreeSet<String>,
+    /// Whether all nested values do.
+    pub(crate) reads_all: bool,
+    /// Files are left out if their partitions and `bindings` show that it is true in none of their rows.
+    pub(crate) condition: Conjuncts,
+    pub(crate) bindings: Vec<(String, Scalar)>,
+    /// Columns whose nulls formulas don't see.
+    pub(crate) replaced_nulls: Vec<String>,
+}
+
+impl TableUse {
+    /// That of a `map`, whose schema does not matter yet.
+    pub(crate) fn of(spec: &JobSpec, limits: &LimitsConfig) -> Self {
+        let condition = match &spec.kind {
+            JobKind::Map { condition: Some(text), .. } => Conjuncts::of(text, &spec.symbols, &limits.formula),
+            _ => Conjuncts::default(),
+        };
+        let mut bindings = spec.bindings.clone();
+        declare(&mut bindings, &spec.symbols);
+        Self { words: words_of(spec), condition, bindings, ..Self::default() }
+    }
+}
+
+/// The names of the columns that a job reads or selects, among other words.
+pub(crate) fn words_of(spec: &JobSpec) -> BTreeSet<String> {
+    spec.formulas().flat_map(table::words).map(str::to_owned).chain(spec.select.iter().cloned()).collect()
+}
+
+/// A table whose parts can be read by their paths or URLs.
 pub(crate) struct InputTable {
-    path: PathBuf,
+    parts: Vec<TablePart>,
     /// As the user named it.
     name: String,
     /// Names and types of its columns.
     pub(crate) schema: TableSchema,
     /// Places of columns without a value so far, where no types are given.
     pub(crate) empty: Vec<usize>,
-    notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
     shared: bool,
-    /// Keeps a temporary copy of a table that came through a pipe.
-    _spool: Option<NamedTempFile>,
+    storage: SharedStorage,
+    /// Keeps the temporary copies of what the cluster can't read as it is.
+    _copies: Vec<TempPath>,
+}
+
+/// Does work that may block its thread for any time, as reading a pipe may, unless the user interrupts it.
+pub(crate) async fn blocking<T: Send + 'static>(
+    signals: &Signals,
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    tokio::select! {
+        biased;
+        () = signals.first() => {
+            // The thread does not get to it before the process ends.
+            signals.remove_leftovers();
+            Err(runner::interrupted())
+        }
+        done = tokio::task::spawn_blocking(work) => {
+            done.map_err(|error| Failure::new(Exit::Internal, format!("read the table: {error}")))?
+        }
+    }
 }
 
 impl InputTable {
-    /// Finds the table and determines its types. `computed` are the names of computed columns.
-    pub(crate) async fn open(session: &Session, args: &InputArgs, computed: Vec<String>) -> Result<Self, Failure> {
-        let name = if args.path == Path::new("-") { "standard input".into() } else { args.path.display().to_string() };
-        let is_copied = args.path == Path::new("-") || !is_file(&args.path)? || {
-            let head = head_of(&args.path).map_err(|error| Failure::read(&error, &name))?;
-            args.dialect.wants_copy(&head)
-        };
-        let spool = match is_copied {
-            false => None,
-            true if args.shared => {
-                return Err(Failure::usage(format!("{name} can't be --shared: nodes read files as they are"))
-                    .hint("leave --shared out, or write the file as UTF-8, uncompressed and with a header"));
-            }
-            true => Some(spool_file(session, &name)?),
-        };
-        let options = Options {
-            format: args.input_format,
-            delimiter: args.delimiter,
-            dialect: args.dialect.clone(),
-            types: args.types.join(","),
-            computed,
-            shared: args.shared,
-        };
-        let source = args.path.clone();
-        // Reading a pipe may block its thread for any time.
-        let opened = tokio::task::spawn_blocking(move || options.open(&source, name, spool));
-        tokio::select! {
-            biased;
-            () = session.signals.first() => Err(runner::interrupted()),
-            opened = opened => {
-                opened.map_err(|error| Failure::new(Exit::Internal, format!("read the table: {error}")))?
-            }
+    /// Finds the table and determines its types.
+    pub(crate) async fn open_for(
+        signals: &Signals,
+        limits: &LimitsConfig,
+        args: InputArgs,
+        usage: TableUse,
+    ) -> Result<Self, Failure> {
+        let (storage, limits) = (SharedStorage::of_user(limits), limits.clone());
+        let reader = PartReader { args, usage, limits, storage, signals: signals.clone(), copied: 0.into() };
+        blocking(signals, move || Self::read(reader)).await
+    }
+
+    fn read(reader: PartReader) -> Result<Self, Failure> {
+        let (ready, inferred) = reader.table()?;
+        let PartReader { args, usage, storage, .. } = reader;
+        let name = if let [one] = &ready[..] { one.part.name.clone() } else { format!("{} files", ready.len()) };
+        let schema = inferred.schema;
+        for computed in &usage.computed {
+            table::check_output_name(&schema, computed).map_err(|error| table_failure(&error.in_part(&name)))?;
         }
+        let remarks: BTreeSet<&String> = ready.iter().flat_map(|ready| &ready.remarks).collect();
+        let mut notes: Vec<String> = remarks.into_iter().take(NOTES_MAX).cloned().collect();
+        if schema.format == TableFormat::Csv && schema.delimiter != b',' && args.delimiter.is_none() {
+            notes.push(format!("its columns are separated by {:?}", char::from(schema.delimiter)));
+        }
+        notes.extend(inferred.notes);
+        let empty = if args.types.is_empty() { inferred.empty } else { Vec::new() };
+        let (parts, copies): (_, Vec<_>) = ready.into_iter().map(|ready| (ready.part, ready.copy)).unzip();
+        let _copies = copies.into_iter().flatten().collect();
+        Ok(Self { parts, name, schema, empty, notes, shared: args.shared, storage, _copies })
+    }
+
+    pub(crate) fn files(&self) -> usize {
+        self.parts.len()
+    }
+
+    /// Its file, if it is one file of this machine.
+    pub(crate) fn local_file(&self) -> Option<&Path> {
+        match &self.parts[..] {
+            [TablePart { place: PartPlace::Shared { path, .. }, values, .. }] if values.is_empty() => {
+                Some(path.as_ref())
+            }
+            _ => None,
+        }
+    }
+
+    /// The table for this process to read, as long as this one lives.
+    pub(crate) fn local(&self, config: &Config) -> LocalTable {
+        let index = DatasetIndex::new(self.parts.clone(), self.schema.clone(), Arc::new(self.storage.clone()));
+        LocalTable::new(index, self.schema.clone(), config)
+    }
+
+    /// Why a column that formulas name is not what they may take it for.
+    pub(crate) fn surprise(&self, words: &BTreeSet<String>) -> Option<String> {
+        let is_of_text =
+            |note: &&String| words.iter().any(|word| note.contains(&format!("{word:?} is taken as string")));
+        let uncut = self.schema.columns.iter().filter(|_| self.schema.format == TableFormat::Csv).find_map(|column| {
+            let cuts =
+                |sign: &char| column.name.contains(*sign) && column.name.split(*sign).any(|of| words.contains(of));
+            let sign = ",;\t|: ".chars().find(cuts)?;
+            Some(format!("{:?} is one column; if it is several, give --delimiter {sign:?}", column.name))
+        });
+        self.notes.iter().find(is_of_text).cloned().or(uncut.filter(|_| self.schema.columns.len() == 1))
     }
 
     pub(crate) fn tell(&self, session: &Session, verbose: bool) {
@@ -150,146 +269,49 @@ impl InputTable {
 
     /// Makes the table readable for the cluster.
     pub(crate) async fn hand_over(&self, session: &Session) -> Result<TableInput, Failure> {
-        if !session.remote || self.shared {
-            let path = self.path.to_str().ok_or_else(|| {
-                Failure::usage(format!("the path of {} is not UTF-8", self.name))
-                    .hint("give it on standard input: quipu map FORMULA - < INPUT")
-            })?;
-            return Ok(TableInput::Shared { path: path.to_owned(), version: None });
+        let mut parts = self.parts.clone();
+        let upload = if session.remote && !self.shared { self.upload(session, &mut parts).await? } else { None };
+        Ok(match (self.local_file(), upload) {
+            (Some(_), Some(digest)) => TableInput::Uploaded { digest },
+            (Some(path), None) => TableInput::Shared { path: path.display().to_string(), version: None },
+            (None, upload) => TableInput::Dataset(Dataset { parts, upload }),
+        })
+    }
+
+    /// Sends the parts that are files of this machine as one upload, and gives them their places in it.
+    async fn upload(&self, session: &Session, parts: &mut [TablePart]) -> Result<Option<String>, Failure> {
+        let (mut files, mut offset) = (Vec::new(), 0);
+        for part in parts {
+            let PartPlace::Shared { path, .. } = &part.place else { continue };
+            let bytes = fs::metadata(path).map_err(|error| Failure::read(&error, &part.name))?.len();
+            files.push((path.clone(), bytes));
+            part.place = PartPlace::Uploaded { offset, bytes };
+            offset += bytes;
         }
-        let file = tokio::fs::File::open(&self.path).await.map_err(|error| Failure::read(&error, &self.name))?;
+        if files.is_empty() {
+            return Ok(None);
+        }
+        let read = |(path, bytes): (String, u64)| async move {
+            tokio::fs::File::open(path).await.map(|file| ReaderStream::with_capacity(file.take(bytes), UPLOAD_BYTES))
+        };
         // The client's own, where it has one.
         let namespace = Namespace::default();
-        let upload = session.service.upload(&namespace, ReaderStream::with_capacity(file, UPLOAD_BYTES).boxed());
+        let upload = session.service.upload(&namespace, stream::iter(files).then(read).try_flatten().boxed());
         session.note(format_args!("uploading {}", self.name));
-        tokio::select! {
+        let upload = tokio::select! {
             biased;
-            () = session.signals.first() => Err(runner::interrupted()),
-            upload = upload => Ok(TableInput::Uploaded { digest: upload?.digest }),
-        }
-    }
-}
-
-/// Whether the path names a file that can be read repeatedly; an error if nothing is there.
-fn is_file(path: &Path) -> Result<bool, Failure> {
-    let there = fs::metadata(path).map_err(|error| Failure::read(&error, &path.display()))?;
-    if there.is_dir() {
-        return Err(Failure::read(&io::ErrorKind::IsADirectory.into(), &path.display()));
-    }
-    Ok(there.is_file())
-}
-
-fn head_of(path: &Path) -> io::Result<Vec<u8>> {
-    let mut head = Vec::new();
-    File::open(path)?.take(HEAD_BYTES).read_to_end(&mut head)?;
-    Ok(head)
-}
-
-/// The path as other nodes find the file. Links stay: the next run of a schedule may find another file behind them.
-fn shared_path(path: &Path) -> io::Result<PathBuf> {
-    let absolute = std::path::absolute(path)?;
-    match (absolute.parent(), absolute.file_name()) {
-        (Some(folder), Some(name)) if folder.components().any(|part| part == Component::ParentDir) => {
-            Ok(fs::canonicalize(folder)?.join(name))
-        }
-        _ => Ok(absolute),
-    }
-}
-
-fn spool_file(session: &Session, name: &str) -> Result<NamedTempFile, Failure> {
-    let spool = tempfile::Builder::new()
-        .prefix("quipu-input-")
-        .tempfile()
-        .map_err(|error| Failure::new(Exit::Internal, format!("make a temporary file for {name}: {error}")))?;
-    session.signals.leftover(Some(spool.path().to_path_buf()));
-    Ok(spool)
-}
-
-/// The options for opening a table on a thread that may block.
-struct Options {
-    format: Option<InputFormat>,
-    delimiter: Option<u8>,
-    dialect: DialectArgs,
-    types: String,
-    computed: Vec<String>,
-    shared: bool,
-}
-
-impl Options {
-    fn open(mut self, source: &Path, name: String, mut spool: Option<NamedTempFile>) -> Result<InputTable, Failure> {
-        let read = |error: io::Error| Failure::read(&error, &name);
-        if let Some(spool) = &mut spool {
-            let pipe: Box<dyn Read> = if source == Path::new("-") {
-                Box::new(io::stdin())
-            } else {
-                Box::new(File::open(source).map_err(read)?)
-            };
-            let copied = self.dialect.copy(pipe, self.delimiter, &self.types, spool.as_file_mut());
-            let delimiter = copied.map_err(|error| Failure::new(Exit::Data, format!("{name}: {error}")))?;
-            self.delimiter = self.delimiter.or(delimiter);
-        }
-        let path = match &spool {
-            Some(spool) => spool.path().to_path_buf(),
-            None if self.shared => shared_path(source).map_err(read)?,
-            None => fs::canonicalize(source).map_err(read)?,
+            () = session.signals.first() => return Err(runner::interrupted()),
+            upload = upload => upload?,
         };
-        let (format, delimiter) = self.form(source, &head_of(&path).map_err(read)?, &name)?;
-        let file = File::open(&path).map_err(read)?;
-        let trouble = |error: TableError| failure(&name, &error);
-        let mut inferred = match format.is_columnar() {
-            true => Source::file(file).map_err(TableError::from).and_then(|source| infer_columnar(format, source)),
-            false => table::infer(file, InferOptions { format, delimiter }),
+        match upload.bytes == offset {
+            true => Ok(Some(upload.digest)),
+            false => Err(Failure::new(Exit::Data, format!("{}: a file became shorter during the upload", self.name))),
         }
-        .map_err(trouble)?;
-        inferred.apply_types(&self.types).map_err(trouble)?;
-        for name in &self.computed {
-            table::check_output_name(&inferred.schema, name).map_err(trouble)?;
-        }
-        let (schema, mut notes) = (inferred.schema, inferred.notes);
-        if format == TableFormat::Csv && delimiter != b',' && self.delimiter.is_none() {
-            notes.insert(0, format!("its columns are separated by {:?}", char::from(delimiter)));
-        }
-        let empty = if self.types.is_empty() { inferred.empty } else { Vec::new() };
-        Ok(InputTable { path, name, schema, empty, notes, shared: self.shared, _spool: spool })
-    }
-
-    /// The table's format: as given, by its first bytes, or by the file's ending.
-    fn form(&self, source: &Path, head: &[u8], name: &str) -> Result<(TableFormat, u8), Failure> {
-        let ending = |path: &Path| path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
-        let mut last = ending(source);
-        if matches!(last.as_str(), "gz" | "zst" | "xz" | "bz2") {
-            last = source.file_stem().map(|inner| ending(Path::new(inner))).unwrap_or_default();
-        }
-        let format = match (self.format, last.as_str()) {
-            (Some(InputFormat::Csv), _) => TableFormat::Csv,
-            (Some(InputFormat::Ndjson), _) => TableFormat::Ndjson,
-            (Some(InputFormat::Parquet), _) => TableFormat::Parquet,
-            (Some(InputFormat::Arrow), _) => TableFormat::Arrow,
-            _ if head.starts_with(b"PAR1") => TableFormat::Parquet,
-            _ if head.starts_with(b"ARROW1") => TableFormat::Arrow,
-            _ if head.starts_with(b"PK\x03\x04") => {
-                return Err(Failure::new(Exit::Data, format!("{name} is a ZIP archive, as spreadsheets are"))
-                    .hint("save the sheet as CSV, or unpack the archive"));
-            }
-            (None, "csv" | "tsv") => TableFormat::Csv,
-            (None, "ndjson" | "jsonl" | "json") => TableFormat::Ndjson,
-            (None, "parquet" | "pq") => TableFormat::Parquet,
-            (None, "arrow" | "ipc" | "feather") => TableFormat::Arrow,
-            (None, _) => {
-                let head = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head);
-                match head.iter().find(|byte| !byte.is_ascii_whitespace()) {
-                    Some(b'{') => TableFormat::Ndjson,
-                    _ => TableFormat::Csv,
-                }
-            }
-        };
-        let found = || if last == "tsv" { b'\t' } else { delimiter_of(head, (head.len() as u64) < HEAD_BYTES, None) };
-        Ok((format, self.delimiter.unwrap_or_else(found)))
     }
 }
 
-fn failure(name: &str, error: &TableError) -> Failure {
-    let exit = match error {
+pub(crate) fn table_failure(error: &TableError) -> Failure {
+    let exit = match error.cause() {
         TableError::Io(_) => Exit::NoInput,
         TableError::BadDelimiter { .. }
         | TableError::BadTypes { .. }
@@ -301,30 +323,20 @@ fn failure(name: &str, error: &TableError) -> Failure {
         | TableError::OutputName { .. } => Exit::Usage,
         _ => Exit::Data,
     };
-    Failure::new(exit, format!("{name}: {error}"))
+    Failure::new(exit, error.to_string())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::harness::{session, with};
-    use std::sync::Arc;
 
     fn args(path: &Path) -> InputArgs {
-        InputArgs {
-            path: path.to_path_buf(),
-            input_format: None,
-            delimiter: None,
-            dialect: DialectArgs::default(),
-            types: Vec::new(),
-            shared: false,
-            verbose: false,
-        }
+        InputArgs { paths: vec![path.to_path_buf()], ..InputArgs::default() }
     }
 
     async fn open(args: InputArgs) -> Result<InputTable, Failure> {
-        let (_interrupt, session) = session(Arc::new(with(Vec::new())));
-        InputTable::open(&session, &args, vec!["result".into()]).await
+        let usage = TableUse { computed: vec!["result".into()], ..TableUse::default() };
+        InputTable::open_for(&Signals::silent().1, &LimitsConfig::default(), args, usage).await
     }
 
     fn types(table: &InputTable) -> Vec<(&str, &str)> {

@@ -3,6 +3,7 @@
 mod basics;
 mod charts;
 mod columns;
+mod datasets;
 mod dates;
 mod decimals;
 mod definitions;
@@ -11,6 +12,7 @@ mod explain;
 mod groups;
 mod lsp;
 mod map;
+mod objects;
 mod rows;
 mod several;
 mod store;

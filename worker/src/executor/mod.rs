@@ -5,14 +5,16 @@
 
 use crate::agent::AgentMessage;
 use crate::core::{CoreEvent, Slot};
+use crate::storage::SharedStorage;
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{ProgramInput, ProgramOutput, RunError};
 use quipu_calc::table::TableFile;
+use quipu_calc::table::dataset::Pieces;
 use quipu_net::wire::FileRange;
-use quipu_node::files::SharedFolders;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 use quipu_spec::error::Code;
+use quipu_spec::job::{JobKind, TableInput};
 use ractor::thread_local::ThreadLocalActor;
 use ractor::{ActorProcessingErr, ActorRef};
 use std::path::Path;
@@ -29,7 +31,7 @@ pub struct ExecutorArgs {
     /// Shared by all executors of the process.
     pub memory: Arc<RunMemory>,
     /// Where tables may be opened by their paths.
-    pub folders: Arc<SharedFolders>,
+    pub storage: Arc<SharedStorage>,
     pub before_task: Option<BeforeTask>,
 }
 
@@ -85,7 +87,7 @@ impl ThreadLocalActor for Executor {
         }
         let mut traced = TraceSpan::within("execute shard", SpanKind::Server, task.trace);
         let start = Instant::now();
-        let result = run(&task, &state.memory, &state.folders).map_err(AttemptFailure::from);
+        let result = run(&task, &state.memory, &state.storage).map_err(AttemptFailure::from);
         describe(&mut traced, &task, &result);
         drop(traced);
         let elapsed = start.elapsed();
@@ -103,18 +105,24 @@ impl ThreadLocalActor for Executor {
     }
 }
 
-fn run(task: &ShardTask, memory: &Arc<RunMemory>, folders: &SharedFolders) -> Result<ProgramOutput, RunError> {
+fn run(task: &ShardTask, memory: &Arc<RunMemory>, storage: &Arc<SharedStorage>) -> Result<ProgramOutput, RunError> {
     let range = task.first_row..task.first_row + task.rows;
     let program = task.job.program()?;
+    let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
     match &task.input {
+        TaskInput::Here(ProgramInput::Records(pulled)) if is_dataset => {
+            let pieces = Pieces::parse(pulled, storage.clone()).map_err(|error| RunError::Input(error.to_string()))?;
+            program.run(range, &ProgramInput::Pieces(Arc::new(pieces)), &task.control, memory)
+        }
         TaskInput::Here(input) => program.run(range, input, &task.control, memory),
-        TaskInput::File(file) => program.run(range, &open(file, folders)?, &task.control, memory),
+        TaskInput::File(file) => program.run(range, &open(file, storage)?, &task.control, memory),
     }
 }
 
-fn open(range: &FileRange, folders: &SharedFolders) -> Result<ProgramInput, RunError> {
+fn open(range: &FileRange, storage: &SharedStorage) -> Result<ProgramInput, RunError> {
     let FileRange { path, folder, version, offset, len } = range;
-    let file = folders
+    let file = storage
+        .folders
         .open(folder.as_deref().map(Path::new), Path::new(path))
         .map_err(|error| RunError::Input(format!("this worker can't read the table: {error}")))?;
     let file = TableFile::new(path.clone(), file, *version).map_err(|error| RunError::of_file(path, error))?;

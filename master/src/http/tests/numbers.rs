@@ -100,6 +100,13 @@ fn bodies() -> Vec<(&'static str, Value)> {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
     let shared = json!({ "path": file, "version": { "bytes": 1, "modified_us": 1 } });
     let map = job(json!({ "map": { "formula": "a", "name": "y", "schema": table, "input": { "shared": shared } } }));
+    let of_part = |place: Value| {
+        // No such object is allowed, which is no judgement on a number.
+        let object = json!({ "object": { "url": "s3://lake/a", "bytes": 1, "etag": "1" } });
+        let parts = json!([{ "name": "a", "place": place }, { "name": "b", "place": object }]);
+        let input = json!({ "dataset": { "parts": parts, "upload": "d" } });
+        job(json!({ "map": { "formula": "a", "name": "y", "schema": table, "input": input } }))
+    };
     let queue = json!({ "priority": 1, "after": [{ "job": 1, "on": "any" }], "not_before_ms": 1, "retries": 1, "retention_ms": 1, "verify_permille": 1, "limits": { "license": 1 } });
     let histogram = json!([{ "histogram": { "lo": 0.0, "hi": 1.0, "bins": 2 } }, { "top": 1 }, { "bottom": 1 }]);
     let ints = |int: i64| json!([{ "int": int }]);
@@ -123,6 +130,8 @@ fn bodies() -> Vec<(&'static str, Value)> {
         draw(json!({ "choice": ints(1) })),
         draw(json!({ "binomial": { "n": 1, "p": 0.0 } })),
         map,
+        of_part(json!({ "shared": shared })),
+        of_part(json!({ "uploaded": { "offset": 0, "bytes": 1 } })),
     ];
     let mut bodies: Vec<(&str, Value)> = jobs.iter().map(|job| ("/v1/jobs", job.clone())).collect();
     bodies.extend(jobs.into_iter().map(|mut job| {

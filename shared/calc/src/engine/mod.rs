@@ -66,6 +66,7 @@ pub struct Engine {
     bounds: Vec<(i64, i64)>,
     ranges: Vec<(i64, i64)>,
     explained: usize,
+    explains_all: bool,
     trial: Trial,
     /// Rows so far, in the order of [`EvalTier::ALL`].
     tier_rows: [u64; EvalTier::ALL.len()],
@@ -110,6 +111,7 @@ impl Engine {
             bounds: Vec::new(),
             ranges: Vec::new(),
             explained: 0,
+            explains_all: false,
             trial: Trial::default(),
             tier_rows: [0; EvalTier::ALL.len()],
         }
@@ -119,6 +121,7 @@ impl Engine {
     pub(crate) fn of_run(mut self, memory: &Arc<RunMemory>, control: &Arc<RunControl>) -> Result<Self, OverBudget> {
         self.evaluator.charge_values(ValueCharge::new(memory)?);
         self.evaluator.end_with(control);
+        self.explains_all = control.keeps_errors();
         Ok(self)
     }
 
@@ -320,7 +323,7 @@ impl Engine {
         for index in marked.filter(|index| values.states[*index] == RowState::Valid).collect::<Vec<_>>() {
             let row = block.first_row + index as u64;
             values.states[index] = failed_state;
-            let explained = self.explained < EXPLAINED_ROWS_MAX;
+            let explained = self.explains_all || self.explained < EXPLAINED_ROWS_MAX;
             let (code, message) = if explained {
                 self.explained += 1;
                 match self.evaluator.evaluate_row(block, index) {

@@ -6,7 +6,8 @@ use super::{JobProgram, ProgramInput};
 use crate::budget::Charge;
 use crate::memory::RunMemory;
 use crate::render::{ColumnarWriter, ColumnsRenderer};
-use crate::table::columnar::{ColumnarFile, ColumnarReader, KeptPages, Source, unfolded_bytes, unpack};
+use crate::table::columnar::{ColumnarFile, ColumnarReader, KeptPages, RowsRequest, Source, unfolded_bytes, unpack};
+use crate::table::dataset::OpenParts;
 use crate::table::{TableError, TableFile};
 use arrow_array::{Array, RecordBatch};
 use quipu_spec::block::{Block, Column, Values};
@@ -23,6 +24,8 @@ pub(crate) struct OpenFile {
     file: Mutex<Option<(Arc<TableFile>, Arc<ColumnarFile>)>>,
     /// The parts of it that were decoded last. They are kept for uploaded files, too, which each shard opens again.
     kept: Arc<KeptPages>,
+    /// The same for a table in many files.
+    parts: Arc<OpenParts>,
 }
 
 impl OpenFile {
@@ -38,6 +41,37 @@ impl OpenFile {
         Ok(file)
     }
 
+    /// A reader of the rows of a shard, and how messages name its file.
+    fn reader<'i>(
+        &self,
+        input: &'i ProgramInput,
+        schema: &TableSchema,
+        request: RowsRequest<'_>,
+        memory: &Arc<RunMemory>,
+    ) -> Result<(&'i str, ColumnarReader), StepError> {
+        let (path, file) = match input {
+            ProgramInput::File { file, .. } => (file.path(), self.get(schema, file)?),
+            ProgramInput::Records(bytes) => {
+                let opened = unpack(schema.format, bytes).and_then(|source| ColumnarFile::open(schema.format, source));
+                (UPLOADED, Arc::new(opened.map_err(|error| at(UPLOADED, error))?))
+            }
+            ProgramInput::Pieces(pieces) => {
+                let parts = (Arc::clone(pieces), Arc::clone(&self.parts));
+                return Ok(("the table", ColumnarReader::of_parts(parts, schema, request, memory)?));
+            }
+            ProgramInput::Generated | ProgramInput::Formulas(_) => {
+                return Err(RunError::Input("a shard of a table in columns came without its file".into()).into());
+            }
+        };
+        // A record batch of an uploaded table keeps the whole input of its shard alive.
+        let own: Arc<KeptPages> = Arc::default();
+        let is_pinning = path == UPLOADED && schema.format == TableFormat::Arrow;
+        let kept = if is_pinning { &own } else { &self.kept };
+        memory.keep(kept);
+        let reader = file.read(schema, request, memory, kept).map_err(|error| at(path, error))?;
+        Ok((path, reader))
+    }
+
     /// Fails where the file has changed since it was opened.
     pub(super) fn check(&self) -> Result<(), RunError> {
         let open = self.file.lock().unwrap_or_else(PoisonError::into_inner);
@@ -48,7 +82,7 @@ impl OpenFile {
 
 fn at(path: &str, error: TableError) -> StepError {
     match error {
-        TableError::Memory(over) => over.into(),
+        TableError::Memory(_) | TableError::InPart { .. } => error.into(),
         // Another worker would get the same bytes.
         error if path == UPLOADED => RunError::Table(format!("{path}: {error}")).into(),
         error => RunError::of_file(path, error).into(),
@@ -75,26 +109,11 @@ impl ColumnarRows {
         schema: &TableSchema,
         memory: &Arc<RunMemory>,
     ) -> Result<Self, StepError> {
-        let (path, file) = match input {
-            ProgramInput::File { file, .. } => (file.path(), prepared.file.get(schema, file)?),
-            ProgramInput::Records(bytes) => {
-                let opened = unpack(schema.format, bytes).and_then(|source| ColumnarFile::open(schema.format, source));
-                (UPLOADED, Arc::new(opened.map_err(|error| at(UPLOADED, error))?))
-            }
-            ProgramInput::Generated | ProgramInput::Formulas(_) => {
-                return Err(RunError::Input("a shard of a table in columns came without its file".into()).into());
-            }
-        };
         let spec = &*prepared.spec;
         let reduces = spec.reduces();
         let request = prepared.rows_request(range.clone());
         let decoded = request.columns(schema);
-        // A record batch of an uploaded table keeps the whole input of its shard alive.
-        let own: Arc<KeptPages> = Arc::default();
-        let is_pinning = path == UPLOADED && schema.format == TableFormat::Arrow;
-        let kept = if is_pinning { &own } else { &prepared.file.kept };
-        memory.keep(kept);
-        let reader = file.read(schema, request, memory, kept).map_err(|error| at(path, error))?;
+        let (path, reader) = prepared.file.reader(input, schema, request, memory)?;
         let renderer = ColumnsRenderer::new(schema, &prepared.layout, &decoded, spec.format);
         let writer = ChargedWriter::of(prepared, memory)?;
         let folds = reduces && prepared.reducers.as_ref().is_some_and(|reducers| !reducers.wants_rows());

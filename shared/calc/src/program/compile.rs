@@ -17,7 +17,7 @@ use crate::table::columnar::{Decode, RowsRequest};
 use crate::table::{check_formula_inputs, check_output_name, check_schema, check_text_output};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{ColumnType, Draw, JobKind, JobSpec, QueueOptions, RowFormat, Scalar, SymbolPolicy};
+use quipu_spec::job::{ColumnType, Draw, JobKind, JobSpec, QueueOptions, RowFormat, Scalar, SymbolPolicy, TableInput};
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Display;
 use std::ops::Range;
@@ -575,10 +575,14 @@ impl FormulaProgram {
 /// A spec without the formulas of an `eval`, and without options of the queue but the namespace; its variables of their
 /// declared types.
 fn lean(spec: &JobSpec) -> JobSpec {
-    let kind = match &spec.kind {
+    let mut kind = match &spec.kind {
         JobKind::Eval { .. } => JobKind::Eval { formulas: Vec::new() },
         kind => kind.clone(),
     };
+    if let JobKind::Map { input: TableInput::Dataset(dataset), .. } = &mut kind {
+        // Each shard comes with its own.
+        dataset.parts = Vec::new();
+    }
     let mut bindings = spec.bindings.clone();
     declare(&mut bindings, &spec.symbols);
     if let JobKind::Map { schema, .. } = &spec.kind {

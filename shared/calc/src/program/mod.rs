@@ -12,6 +12,7 @@ pub use run::RunError;
 
 use crate::budget::Charge;
 use crate::table::TableFile;
+use crate::table::dataset::Pieces;
 use bytes::Bytes;
 use quipu_spec::block::RowError;
 use quipu_spec::evaluation::EvalTier;
@@ -37,6 +38,8 @@ pub enum ProgramInput {
     },
     /// Whole records.
     Records(Bytes),
+    /// Rows of the parts of a dataset.
+    Pieces(Arc<Pieces>),
 }
 
 /// The output of a shard.
@@ -64,12 +67,22 @@ pub struct RunControl {
     cancelled: AtomicBool,
     rows_done: AtomicU64,
     deadline: Option<Instant>,
+    keeps_errors: bool,
 }
 
 impl RunControl {
     /// A run that must have ended by `deadline`.
     pub fn new(deadline: Option<Instant>) -> Self {
         Self { deadline, ..Self::default() }
+    }
+
+    /// A run whose output has every row that failed, each with its plain message.
+    pub fn keeping_errors() -> Self {
+        Self { keeps_errors: true, ..Self::default() }
+    }
+
+    pub(crate) fn keeps_errors(&self) -> bool {
+        self.keeps_errors
     }
 
     /// When it must have ended.

@@ -98,6 +98,20 @@ impl From<RunError> for StepError {
     }
 }
 
+/// For errors of a dataset, which name their parts.
+impl From<TableError> for StepError {
+    fn from(error: TableError) -> Self {
+        if let TableError::Memory(over) = error {
+            return Self::Memory(over);
+        }
+        Self::Run(match error.cause() {
+            TableError::Changed => RunError::Changed(error.to_string()),
+            TableError::Io(_) => RunError::Input(error.to_string()),
+            _ => RunError::Table(error.to_string()),
+        })
+    }
+}
+
 impl JobProgram {
     /// Runs a shard: the rows of `range`, which begins at a block or where the output of another shard ended. Its memory
     /// is charged to `memory`. If other runs have taken the budget, the shard runs again when they have ended.
@@ -132,7 +146,7 @@ impl JobProgram {
             }
             result => result,
         };
-        result.map_err(|error| match error {
+        result.and_then(|output| task.name_places(&self.spec, output)).map_err(|error| match error {
             StepError::Memory(over) => RunError::Memory { first, over },
             StepError::Run(error) => error,
         })
@@ -144,6 +158,21 @@ struct ShardRun<'a> {
     input: &'a ProgramInput,
     control: &'a Arc<RunControl>,
     memory: &'a Arc<RunMemory>,
+}
+
+impl ShardRun<'_> {
+    /// Has the messages of a dataset's failed rows begin with file and line.
+    fn name_places(&self, spec: &JobSpec, mut output: ProgramOutput) -> Result<ProgramOutput, StepError> {
+        if let (JobKind::Map { schema, .. }, ProgramInput::Pieces(pieces)) = (&spec.kind, self.input)
+            && !self.control.keeps_errors()
+        {
+            let rows: Vec<u64> = output.errors.iter().map(|error| error.row - self.range.start).collect();
+            for (error, place) in output.errors.iter_mut().zip(pieces.places(schema, &rows)?) {
+                error.message = format!("{place}: {}", error.message);
+            }
+        }
+        Ok(output)
+    }
 }
 
 fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput, StepError> {
@@ -161,7 +190,10 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
             result
         }
         (JobKind::Map { schema, .. }, input) => {
-            let bytes = table_bytes(input)?;
+            let (bytes, _charge) = match input {
+                ProgramInput::Pieces(pieces) => pieces.records(schema, task.memory)?,
+                _ => (table_bytes(input)?, task.memory.charge(0)?),
+            };
             let reader = TableReader::new(schema, &prepared.wanted, &bytes, task.range.start)
                 .map_err(|error| RunError::Table(error.to_string()))?;
             // Of chosen columns only those are written, whatever else there is.
@@ -224,7 +256,7 @@ fn table_bytes(input: &ProgramInput) -> Result<Bytes, RunError> {
             let bytes = usize::try_from(*len).map_err(|error| RunError::Input(error.to_string()))?;
             Ok(file.read(*offset, bytes).map_err(|error| RunError::of_file(file.path(), error))?.into())
         }
-        ProgramInput::Generated | ProgramInput::Formulas(_) => {
+        ProgramInput::Generated | ProgramInput::Formulas(_) | ProgramInput::Pieces(_) => {
             Err(RunError::Input("a map shard came without bytes".into()))
         }
     }
@@ -386,7 +418,7 @@ impl<'a> Shard<'a> {
             self.task.control.add_rows(len);
             let errors = &self.formulas.errors;
             self.failed += errors.len() as u64;
-            let room = ERRORS_KEPT_MAX - self.errors.len();
+            let room = if self.task.control.keeps_errors() { usize::MAX } else { ERRORS_KEPT_MAX - self.errors.len() };
             self.errors.extend(errors.iter().take(room).cloned());
             if on_error == OnError::Fail && !errors.is_empty() {
                 // The job will fail with this row or a lower one, so no row above it is needed.

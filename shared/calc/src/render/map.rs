@@ -7,8 +7,8 @@ use super::rows::csv_header;
 use super::{
     Cell, OutputCell, OutputLayout, RowText, end_csv_line, json_escape_bytes, write_csv_text, write_json_text,
 };
-use crate::table::cell::{parse_boolean, parse_float, parse_int, trim};
-use crate::table::{CsvCursor, Field, KeySink, scan_object};
+use crate::table::cell::{parse_flag, parse_float, parse_int, trim};
+use crate::table::{CsvCursor, Field, KeySink, nested_value, scan_object};
 use quipu_spec::block::{Block, Values};
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, RowFormat, TableFormat, TableSchema};
@@ -253,6 +253,9 @@ impl MapRenderer {
         if fault == Some(Code::BadRecord) || scan_object(record, &mut row).is_err() {
             row.values.fill(None);
         }
+        for (value, column) in row.values.iter_mut().zip(&self.schema.columns) {
+            *value = value.or_else(|| nested_value(record, &column.name));
+        }
         row.values
     }
 
@@ -289,7 +292,7 @@ fn write_typed(out: &mut Vec<u8>, ty: ColumnType, text: &[u8]) {
     let cell = match ty {
         ColumnType::Int => parse_int(text).map(Cell::Int),
         ColumnType::Float => parse_float(text).map(Cell::Float),
-        ColumnType::Boolean => parse_boolean(text).map(Cell::Boolean),
+        ColumnType::Boolean => parse_flag(text).map(Cell::Boolean),
         // As the text that they are.
         ColumnType::String | ColumnType::Date | ColumnType::Timestamp | ColumnType::Decimal(_) => None,
     };

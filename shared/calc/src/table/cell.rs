@@ -183,6 +183,30 @@ pub fn parse_boolean(cell: &[u8]) -> Option<bool> {
     }
 }
 
+/// A cell of a column that is boolean: also as forms and databases write it.
+pub fn parse_flag(cell: &[u8]) -> Option<bool> {
+    parse_boolean(cell).or_else(|| match trim(cell) {
+        b"1" | b"yes" | b"Yes" | b"YES" => Some(true),
+        b"0" | b"no" | b"No" | b"NO" => Some(false),
+        _ => None,
+    })
+}
+
+/// Whether programs or people often write this for no value.
+pub(super) fn is_null_word(cell: &[u8]) -> bool {
+    let words = ["NA", "N/A", "#N/A", "NULL", "None", "\\N", "-", "?", "."];
+    words.iter().any(|word| trim(cell).eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// What a message on a cell that is no number adds, if the cell is such a word.
+pub(super) fn null_hint(cell: &[u8]) -> String {
+    if !is_null_word(cell) {
+        return String::new();
+    }
+    let quote = if trim(cell).iter().all(u8::is_ascii_alphabetic) { "" } else { "'" };
+    format!("; --null {quote}{}{quote} reads it as missing", String::from_utf8_lossy(trim(cell)))
+}
+
 /// The type that inference gives the cell.
 pub fn classify(cell: &[u8]) -> CellKind {
     let cell = trim(cell);

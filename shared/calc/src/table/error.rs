@@ -177,12 +177,38 @@ pub enum TableError {
         /// Its columns.
         found: String,
     },
+    /// The parts of a dataset don't go together.
+    #[error("{0}")]
+    Parts(String),
+    /// The error of one part of a dataset.
+    #[error("{part}: {error}")]
+    InPart {
+        /// Its name.
+        part: String,
+        /// What is wrong with it.
+        error: Box<TableError>,
+    },
     /// A schema that no inference makes.
     #[error("the table's schema is not valid: {reason}")]
     BadSchema {
         /// The problem.
         reason: String,
     },
+}
+
+impl TableError {
+    /// The same with the name of its part. A lack of memory is no fault of one.
+    pub fn in_part(self, part: &str) -> Self {
+        match self {
+            Self::Memory(_) | Self::InPart { .. } => self,
+            error => Self::InPart { part: part.to_owned(), error: Box::new(error) },
+        }
+    }
+
+    /// What is wrong, in whichever part.
+    pub fn cause(&self) -> &Self {
+        if let Self::InPart { error, .. } = self { error } else { self }
+    }
 }
 
 /// Characters of a cell or a name that a message shows.

@@ -48,7 +48,7 @@ enum ScanState {
     Within,
 }
 
-/// Finds the records of a file whose bytes come in pieces of any size. Memory is eight bytes a block.
+/// Finds the records of a file whose bytes come in pieces of any size. Memory is 16 bytes a block.
 #[derive(Clone, Debug)]
 pub struct RecordIndexer {
     format: TableFormat,
@@ -65,6 +65,7 @@ pub struct RecordIndexer {
     /// Whether the first record is still to come, or open, and names the columns.
     header: bool,
     blocks: Vec<u64>,
+    lines: Vec<u64>,
     records: u64,
 }
 
@@ -91,6 +92,7 @@ impl RecordIndexer {
             record_line: 1,
             header: format == TableFormat::Csv,
             blocks: Vec::new(),
+            lines: Vec::new(),
             records: 0,
         })
     }
@@ -98,6 +100,21 @@ impl RecordIndexer {
     /// Offsets of the blocks that are known to begin: all but the last of them are complete.
     pub fn offsets(&self) -> &[u64] {
         &self.blocks
+    }
+
+    /// For a file whose rows come behind so many of other files.
+    pub(super) fn behind(self, records: u64) -> Self {
+        Self { records, ..self }
+    }
+
+    /// The line of each of [`Self::offsets`].
+    pub(super) fn lines(&self) -> &[u64] {
+        &self.lines
+    }
+
+    /// The line of the last record, if the bytes so far end within quotes.
+    pub(super) fn open_quote(&self) -> Option<u64> {
+        (self.quotes == scan::ScanState::Quoted).then_some(self.record_line)
     }
 
     /// Rows that have begun.
@@ -235,6 +252,7 @@ impl RecordIndexer {
         }
         if self.records.is_multiple_of(BLOCK_ROWS) {
             self.blocks.push(offset);
+            self.lines.push(self.record_line);
         }
         self.records += 1;
     }

@@ -1,6 +1,8 @@
 //! The schema of a table, guessed from its first records.
 
-use super::cell::{CellKind, EXACT_INT_MAX, classify, is_long_int, parse_int};
+use super::cell::{CellKind, EXACT_INT_MAX, classify, is_long_int, null_hint, parse_int};
+use super::fields::each_leaf;
+use super::json_record::members;
 use super::{
     BOM, COLUMNS_MAX, CsvCursor, Field, HEADER_BYTES_MAX, INFER_BYTES_MAX, INFER_ROWS_MAX, JsonCursor, KeySink,
     NOTES_MAX, RecordIndexer, TableError, check_delimiter, columnar, names, scan_object, shorten,
@@ -44,19 +46,48 @@ pub struct Inferred {
 
 /// Infers the schema from the first [`INFER_ROWS_MAX`] records, or fewer where they take over [`INFER_BYTES_MAX`].
 /// The reader is left somewhere behind them.
-pub fn infer(mut reader: impl Read, options: InferOptions) -> Result<Inferred, TableError> {
+pub fn infer(reader: impl Read, options: InferOptions) -> Result<Inferred, TableError> {
+    let (bytes, complete) = read_sample(reader, options, INFER_ROWS_MAX)?;
+    infer_bytes(&bytes, complete, options)
+}
+
+/// The head of a file with at least so many rows, as far as [`INFER_BYTES_MAX`] allows, and whether it is the whole file.
+pub fn read_sample(mut reader: impl Read, options: InferOptions, rows: u64) -> Result<(Vec<u8>, bool), TableError> {
     let mut indexer = RecordIndexer::with_format(options.format, options.delimiter)?;
     let mut bytes = Vec::new();
     loop {
         let start = bytes.len();
-        let read = (&mut reader).take(READ_BYTES as u64).read_to_end(&mut bytes)?;
-        if read == 0 {
-            return infer_bytes(&bytes, true, options);
+        if (&mut reader).take(start.clamp(READ_BYTES / 32, READ_BYTES) as u64).read_to_end(&mut bytes)? == 0 {
+            return Ok((bytes, true));
         }
         indexer.push(&bytes[start..])?;
         // One more than are wanted, so that the last one wanted is known to be whole.
-        if indexer.records() > INFER_ROWS_MAX || bytes.len() >= INFER_BYTES_MAX {
-            return infer_bytes(&bytes, false, options);
+        if indexer.records() > rows || bytes.len() >= INFER_BYTES_MAX {
+            return Ok((bytes, false));
+        }
+    }
+}
+
+impl Inferred {
+    /// Adds columns for the `wanted` ones among the nested values in the head of a file of JSON-lines.
+    pub fn add_nested(&mut self, head: &[u8], wanted: &dyn Fn(&str) -> bool) {
+        let head = head.strip_prefix(BOM).unwrap_or(head);
+        let (mut cursor, mut keys) = (JsonCursor::new(head), Keys::default());
+        for (row, record) in (1..=INFER_ROWS_MAX).zip(std::iter::from_fn(|| cursor.next_record())) {
+            for (key, json) in members(&head[record]).unwrap_or_default() {
+                each_leaf(&key, json, wanted, &mut |name, json| {
+                    if let Some(slot) = keys.key(name) {
+                        keys.seen[slot].json(json, row);
+                    }
+                });
+            }
+        }
+        let columns = &mut self.schema.columns;
+        for (name, seen) in keys.headers.into_iter().zip(keys.seen) {
+            if names::is_identifier(&name) && columns.iter().all(|column| column.variable != name) {
+                self.empty.extend((seen.filled() == 0).then_some(columns.len()));
+                columns.push(TableColumn { variable: name.clone(), name, ty: seen.ty() });
+            }
         }
     }
 }
@@ -114,7 +145,7 @@ impl Seen {
     fn text(&mut self, cell: &[u8], row: u64) {
         self.texts += 1;
         if self.first_text.is_none() {
-            self.first_text = Some((row, shorten(cell)));
+            self.first_text = Some((row, shorten(cell) + &null_hint(cell)));
         }
     }
 
@@ -147,7 +178,9 @@ impl Seen {
     fn note(&self, name: &str, rows: u64) -> Option<String> {
         let (numbers, filled) = (self.ints + self.long_ints + self.floats, self.filled());
         if self.nested > 0 {
-            return Some(format!("column {name:?} holds objects or arrays, which a formula can't read"));
+            return Some(format!(
+                "column {name:?} holds objects or arrays, which a formula can't read but as {name}.KEY or {name}.0"
+            ));
         }
         match self.ty() {
             ColumnType::String if filled == 0 && rows > 0 => {

@@ -110,6 +110,23 @@ impl<'a, S: KeySink<'a>> Visitor<'a> for KeySeed<'_, S> {
     }
 }
 
+/// The keys of an object with the texts of their values; none of what is no object.
+pub(super) fn members(record: &[u8]) -> Option<Vec<(String, &str)>> {
+    let mut members = Vec::new();
+    scan_object(record, &mut members).ok().map(|()| members)
+}
+
+impl<'a> KeySink<'a> for Vec<(String, &'a str)> {
+    fn key(&mut self, key: &str) -> Option<usize> {
+        self.push((key.to_owned(), ""));
+        Some(self.len() - 1)
+    }
+
+    fn value(&mut self, slot: usize, json: &'a str) {
+        self[slot].1 = json;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{JsonCursor, KeySink, scan_object};

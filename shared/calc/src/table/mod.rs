@@ -11,7 +11,9 @@
 pub mod cell;
 pub mod columnar;
 mod csv_record;
+pub mod dataset;
 mod error;
+mod fields;
 mod file;
 mod index;
 mod infer;
@@ -25,13 +27,14 @@ pub use columnar::{arrow_schema, check_formula_inputs, check_text_output, infer_
 pub use error::TableError;
 pub use file::TableFile;
 pub use index::{RecordIndex, RecordIndexer};
-pub use infer::{InferOptions, Inferred, delimiter_of, infer, infer_bytes};
-pub use names::is_identifier;
+pub use infer::{InferOptions, Inferred, delimiter_of, infer, infer_bytes, read_sample};
+pub use names::{is_identifier, words};
 pub use read::TableReader;
 pub use types::{apply_types, check_name, check_output_name, check_schema, column_of};
 
 pub(crate) use csv_record::{CsvCursor, Field};
 pub(crate) use error::shorten;
+pub(crate) use fields::nested_value;
 pub(crate) use json_record::{JsonCursor, KeySink, scan_object};
 
 use quipu_spec::job::{TableFormat, TableSchema};

@@ -81,6 +81,11 @@ pub(crate) fn variables(headers: &[String]) -> Vec<String> {
     variables.into_iter().flatten().collect()
 }
 
+/// The words of a formula's text; the names of the columns that it reads are among them.
+pub fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c| !is_name_char(c)).filter(|word| is_identifier(word))
+}
+
 #[cfg(test)]
 mod tests {
     use super::{is_identifier, variables};

@@ -1,19 +1,20 @@
 //! A shard's bytes as blocks of rows: the worker's side.
 
 use super::cell::{
-    is_long_int, parse_boolean, parse_decimal, parse_float, parse_int, plain_float, plain_int, trim, type_that_reads,
+    is_long_int, null_hint, parse_decimal, parse_flag, parse_float, parse_int, plain_float, plain_int, trim,
+    type_that_reads,
 };
 use super::columnar::{become_type, format_name};
 use super::{
     CsvCursor, Field, JsonCursor, KeySink, RECORD_BYTES_MAX, STRING_CELL_BYTES_MAX, TableError, check_delimiter,
-    scan_object, shorten,
+    nested_value, scan_object, shorten,
 };
 use crate::calendar::{parse_date, parse_timestamp};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::error::Code;
-use quipu_spec::job::{ColumnType, RowFormat, TableColumn, TableFormat, TableSchema};
+use quipu_spec::job::{ColumnType, RowFormat, Scalar, TableColumn, TableFormat, TableSchema};
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -146,7 +147,9 @@ impl<'a> TableReader<'a> {
                 let Some(range) = cursor.next_record() else { return Ok(None) };
                 let mut fault = keys.scan(&self.bytes[range.clone()]);
                 for (slot, wanted) in self.wanted.iter().enumerate() {
-                    let result = set_json(&mut block.columns[slot], row, &wanted.column, keys.values[slot]);
+                    let nested = || nested_value(&self.bytes[range.clone()], &wanted.column.name);
+                    let result =
+                        set_json(&mut block.columns[slot], row, &wanted.column, keys.values[slot].or_else(nested));
                     note_cell(result, &mut block.nulls[slot], row, &mut fault);
                 }
                 (range, fault)
@@ -287,7 +290,7 @@ fn set_text(values: &mut Column, row: usize, column: &TableColumn, cell: &[u8]) 
             value.map_or_else(misfit, |_| Ok(false))
         }
         Column::Boolean(values) => {
-            let value = parse_boolean(cell);
+            let value = parse_flag(cell);
             values.push(value.unwrap_or_default());
             value.map_or_else(misfit, |_| Ok(false))
         }
@@ -298,6 +301,20 @@ fn set_text(values: &mut Column, row: usize, column: &TableColumn, cell: &[u8]) 
         }
         Column::Mixed(_) => Ok(true),
     }
+}
+
+/// The value of a text of a path that stands for the cells of this column.
+pub(super) fn scalar_of(column: &TableColumn, text: Option<&str>) -> Result<Scalar, TableError> {
+    let Some(text) = text else { return Ok(Scalar::Empty) };
+    if let (ColumnType::Int, Ok(number)) = (column.ty, text.parse()) {
+        // Also with zeros in front, as in `month=03`.
+        return Ok(Scalar::Int(number));
+    }
+    let mut values = Column::Int(Vec::new());
+    prepare(&mut values, column.ty);
+    let is_null =
+        set_text(&mut values, 0, column, text.as_bytes()).map_err(|fault| TableError::Parts(fault.message))?;
+    Ok(if is_null { Scalar::Empty } else { values.get(0) })
 }
 
 /// Sets a cell from a value's JSON text.
@@ -370,9 +387,10 @@ fn cell_fault(column: &TableColumn, cell: &[u8]) -> RowFault {
     }
     let reads = type_that_reads(cell, *ty).name();
     let message = format!(
-        "column {variable:?} holds {}, which is no {}; --types {variable}={reads} reads it",
+        "column {variable:?} holds {}, which is no {}; --types {variable}={reads} reads it{}",
         shorten(cell),
-        ty.name()
+        ty.name(),
+        null_hint(cell)
     );
     RowFault { code: Code::CellType, message }
 }

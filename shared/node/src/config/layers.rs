@@ -584,6 +584,7 @@ pub(super) fn known_keys() -> BTreeMap<String, serde_json::Value> {
         verify_permille: Some(0),
         functions: None,
         shared_paths: None,
+        shared_urls: None,
     };
     config.namespaces.insert(any.clone(), numbers);
     let named = format!("{NAMESPACES}.{any}.");

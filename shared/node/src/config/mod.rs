@@ -21,6 +21,7 @@ pub use validate::{SLOTS_MAX, WEIGHT_MAX};
 pub use layers::{ConfigError, ContextUse, Loaded, Overrides, Shown, Surroundings};
 
 use crate::files::SharedFolders;
+use crate::objects::ObjectStores;
 use address::{listen_address, optional_address};
 use quipu_spec::access::Namespace;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
@@ -74,6 +75,22 @@ impl Config {
         let own = self.namespaces.values().filter_map(|quota| quota.shared_paths.as_ref()).flatten();
         SharedFolders::Below(self.cluster.shared_paths.iter().chain(own).cloned().collect())
     }
+
+    /// The stores of a master, with the prefixes of namespaces that have none of their own.
+    pub fn master_stores(&self) -> ObjectStores {
+        self.stores_with(&BTreeMap::new())
+    }
+
+    /// The stores of a worker, with the prefixes of all namespaces.
+    pub fn worker_stores(&self) -> ObjectStores {
+        self.stores_with(&self.namespaces)
+    }
+
+    fn stores_with(&self, namespaces: &BTreeMap<Namespace, NamespaceQuota>) -> ObjectStores {
+        let inputs = namespaces.values().filter_map(|quota| quota.shared_urls.as_ref()).flatten();
+        let inputs = self.cluster.shared_urls.iter().chain(inputs).cloned().collect();
+        ObjectStores::of_node(&self.limits, inputs, self.cluster.shared_networks.clone())
+    }
 }
 
 /// What the jobs of a namespace may take.
@@ -100,6 +117,8 @@ pub struct NamespaceQuota {
     pub functions: Option<FunctionSet>,
     /// Folders whose tables it may open by their paths, instead of `cluster.shared_paths`.
     pub shared_paths: Option<Vec<PathBuf>>,
+    /// Prefixes of the objects that it may have nodes read, instead of `cluster.shared_urls`.
+    pub shared_urls: Option<Vec<String>>,
 }
 
 /// How commands reach a cluster and print results.
@@ -162,6 +181,10 @@ pub struct ClusterConfig {
     /// Folders of a file system that all nodes share: tables in them may be opened by their paths (`--shared`), by every
     /// namespace without `shared_paths` of its own.
     pub shared_paths: Vec<PathBuf>,
+    /// Prefixes of the objects that nodes read for every namespace without `shared_urls` of its own.
+    pub shared_urls: Vec<String>,
+    /// Networks beside the public Internet in which the web servers of those prefixes may be.
+    pub shared_networks: Vec<Network>,
     /// Make nothing up: without `cluster.secret_file`, and a master without `cluster.data_dir`, a node does not start.
     pub strict: bool,
 }
@@ -177,6 +200,8 @@ impl Default for ClusterConfig {
             accept_expired: false,
             data_dir: None,
             shared_paths: Vec::new(),
+            shared_urls: Vec::new(),
+            shared_networks: Vec::new(),
             strict: false,
         }
     }
@@ -393,6 +418,16 @@ pub struct LimitsConfig {
     pub formulas_per_job_max: usize,
     /// Rows of one sweep, sample or table. Row numbers stay exact in a double, and so in every client's JSON.
     pub rows_max: u64,
+    /// Files of one table.
+    pub table_files_max: usize,
+    /// Bytes of the temporary copies that a command makes of a table: unpacked, rewritten, or from a pipe.
+    pub table_copy_bytes_max: u64,
+    /// Bytes of a spreadsheet, unpacked.
+    pub sheet_bytes_max: u64,
+    /// How long a request to an object store is tried again.
+    pub object_retry_ms: u64,
+    /// Bytes of objects that a process keeps.
+    pub object_cache_bytes_max: u64,
     /// Bytes of a request's body, uploads apart; it is read into memory.
     pub request_bytes_max: usize,
     /// Bytes of one upload; it is spooled to `cluster.data_dir`.
@@ -518,6 +553,11 @@ impl Default for LimitsConfig {
             retention_max_ms: 90 * 24 * 3_600_000,
             nodes_gone_ms: 24 * 3_600_000,
             dependents_max: 1_000,
+            table_files_max: 50_000,
+            table_copy_bytes_max: 64 << 30,
+            sheet_bytes_max: 1 << 30,
+            object_retry_ms: 60_000,
+            object_cache_bytes_max: 64 << 20,
             dependencies_max: 1_000,
             labels_max: 16,
             catch_up_max: 100,

@@ -5,6 +5,38 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
+use std::sync::LazyLock;
+
+/// Addresses that are not of the public Internet. They may only be called where an operator lists their network.
+static NOT_PUBLIC: LazyLock<Vec<Network>> = LazyLock::new(|| {
+    let networks = [
+        "0.0.0.0/8",
+        "10.0.0.0/8",
+        "100.64.0.0/10",
+        "127.0.0.0/8",
+        "169.254.0.0/16",
+        "172.16.0.0/12",
+        "192.0.0.0/24",
+        "192.0.2.0/24",
+        "192.168.0.0/16",
+        "198.18.0.0/15",
+        "198.51.100.0/24",
+        "203.0.113.0/24",
+        "224.0.0.0/3",
+        "::/96",
+        // They carry addresses of IPv4.
+        "64:ff9b::/96",
+        "64:ff9b:1::/48",
+        "2002::/16",
+        "100::/64",
+        "2001::/23",
+        "2001:db8::/32",
+        "fc00::/7",
+        "fe80::/9",
+        "ff00::/8",
+    ];
+    networks.into_iter().filter_map(|network| network.parse().ok()).collect()
+});
 
 /// `10.0.0.0/8`, or one address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,6 +44,12 @@ use std::str::FromStr;
 pub struct Network(IpNet);
 
 impl Network {
+    /// Whether a node may call an address for a tenant: it is public, or in a network that an operator has listed.
+    pub fn may_reach(listed: &[Self], address: IpAddr) -> bool {
+        let is_in = |networks: &[Self]| networks.iter().any(|network| network.contains(address));
+        !is_in(&NOT_PUBLIC) || is_in(listed)
+    }
+
     /// Whether an address is in it. One of IPv4 that IPv6 carries counts as itself.
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.contains(&address.to_canonical())

@@ -140,6 +140,8 @@ fn every_key_can_be_set_from_the_environment() {
         ("worker.memory_bytes_max", "100000000"),
         ("cluster.strict", "true"),
         ("cluster.shared_paths", "/srv/tables"),
+        ("cluster.shared_urls", "s3://lake/sales"),
+        ("cluster.shared_networks", "10.0.0.0/8"),
         ("cluster.accept_expired", "true"),
         ("scheduler.placement", "zone-spread"),
         ("scheduler.lease_ttl_ms", "4000"),

@@ -80,7 +80,9 @@ impl Config {
             require(is_part, &format!("namespaces.{name}.verify_permille"), || "must be 0 to 1000".into())?;
             let folders = quota.shared_paths.iter().flatten();
             self.check_shared_paths(&format!("namespaces.{name}.shared_paths"), folders)?;
+            check_prefixes(&format!("namespaces.{name}.shared_urls"), quota.shared_urls.iter().flatten())?;
         }
+        check_prefixes("cluster.shared_urls", self.cluster.shared_urls.iter())?;
         check_telemetry(&self.telemetry)?;
         let level = tracing_subscriber::EnvFilter::try_new(&self.log.level).map_err(|error| {
             (
@@ -248,4 +250,9 @@ fn check_telemetry(telemetry: &TelemetryConfig) -> Checked {
 
 fn require(holds: bool, key: &str, problem: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err((key.to_owned(), problem())) }
+}
+
+fn check_prefixes<'a>(key: &str, mut prefixes: impl Iterator<Item = &'a String>) -> Checked {
+    let wrong = prefixes.find_map(|prefix| crate::objects::ObjectUrl::parse(prefix).err());
+    wrong.map_or(Ok(()), |error| Err((key.to_owned(), format!("{error}; write prefixes such as s3://lake/sales"))))
 }

@@ -10,6 +10,7 @@ use super::source::Source;
 use super::{FOOTER_BYTES_MAX, KeptPages, PIECE_BYTES};
 use crate::budget::Charge;
 use crate::memory::RunMemory;
+use crate::table::dataset::{OpenParts, PartBatches, Pieces};
 use crate::table::{STRING_CELL_BYTES_MAX, TableError, arrow_schema};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, OffsetSizeTrait, RecordBatch, RecordBatchOptions, UInt64Array};
@@ -136,7 +137,7 @@ impl ColumnarFile {
         kept: &Arc<KeptPages>,
     ) -> Result<ColumnarReader, TableError> {
         let columns = request.columns(schema);
-        let RowsRequest { wanted, decode, kept: _, whole_blocks, rows: range } = request;
+        let (decode, whole_blocks, range) = (request.decode, request.whole_blocks, request.rows.clone());
         let changed = |what: &str| invalid(schema.format, format_args!("{what}; has the file changed?"));
         self.check(schema)?;
         if range.end > self.rows() || range.start > range.end {
@@ -145,12 +146,6 @@ impl ColumnarFile {
         if whole_blocks && !range.start.is_multiple_of(BLOCK_ROWS) {
             return Err(TableError::BadSchema { reason: format!("row {} does not begin a block", range.start) });
         }
-        let slot = |index: &usize| {
-            let slot = columns.iter().position(|column| column == index);
-            let column = schema.columns.get(*index).cloned();
-            slot.zip(column).ok_or_else(|| TableError::BadSchema { reason: format!("there is no column {index}") })
-        };
-        let wanted = wanted.iter().map(slot).collect::<Result<Vec<_>, _>>()?;
         let room = (memory, kept);
         let batches = match &self.form {
             _ if columns.is_empty() => Batches::Bare,
@@ -164,20 +159,7 @@ impl ColumnarFile {
         };
         let types = (decode == Decode::AllTyped).then(|| self.types().project(&columns).map(Arc::new)).transpose();
         let types = types.map_err(|error| invalid(schema.format, error))?;
-        let (memory, texts) = (Arc::clone(memory), memory.charge(0)?);
-        let format = schema.format;
-        Ok(ColumnarReader {
-            format,
-            batches,
-            wanted,
-            types,
-            whole_blocks,
-            rows: range,
-            rest: None,
-            memory,
-            texts,
-            repeats: None,
-        })
+        ColumnarReader::new(schema, request, batches, types, memory)
     }
 }
 
@@ -247,9 +229,44 @@ enum Batches {
     Bare,
     Parquet(Box<ParquetRows>),
     Arrow(IpcRows),
+    Parts(Box<PartBatches>),
 }
 
 impl ColumnarReader {
+    fn new(
+        schema: &TableSchema,
+        request: RowsRequest<'_>,
+        batches: Batches,
+        types: Option<SchemaRef>,
+        memory: &Arc<RunMemory>,
+    ) -> Result<Self, TableError> {
+        let columns = request.columns(schema);
+        let RowsRequest { wanted, whole_blocks, rows, .. } = request;
+        let slot = |index: &usize| {
+            let slot = columns.iter().position(|column| column == index);
+            let column = schema.columns.get(*index).cloned();
+            slot.zip(column).ok_or_else(|| TableError::BadSchema { reason: format!("there is no column {index}") })
+        };
+        let wanted = wanted.iter().map(slot).collect::<Result<Vec<_>, _>>()?;
+        let (memory, texts) = (Arc::clone(memory), memory.charge(0)?);
+        let format = schema.format;
+        Ok(Self { format, batches, wanted, types, whole_blocks, rows, rest: None, memory, texts, repeats: None })
+    }
+
+    /// Reads the rows of a shard of a dataset.
+    pub(crate) fn of_parts(
+        parts: (Arc<Pieces>, Arc<OpenParts>),
+        schema: &TableSchema,
+        request: RowsRequest<'_>,
+        memory: &Arc<RunMemory>,
+    ) -> Result<Self, TableError> {
+        let batches = match request.columns(schema) {
+            columns if columns.is_empty() => Batches::Bare,
+            columns => Batches::Parts(Box::new(PartBatches::new(parts, schema, columns, memory)?)),
+        };
+        Self::new(schema, request, batches, None, memory)
+    }
+
     /// Reads up to [`BLOCK_ROWS`] rows into the block, with one column for each that is wanted; gives the columns that
     /// were decoded, and nothing at the end. If `folds` is set and rows share long texts of the
     /// one wanted column, the block has each text once, and [`Self::repeats`] says which row has which text.
@@ -351,6 +368,7 @@ impl ColumnarReader {
                 let bare = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options);
                 (Some(bare.map_err(|error| invalid(self.format, error))?), BLOCK_ROWS)
             }
+            Batches::Parts(parts) => return parts.next_batch(&self.rows, self.whole_blocks),
             Batches::Parquet(rows) => (rows.next_batch()?, rows.batch_rows()),
             Batches::Arrow(rows) => (rows.next_batch()?, rows.batch_rows()),
         };

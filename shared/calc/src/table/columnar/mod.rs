@@ -30,7 +30,7 @@ pub use source::Source;
 pub(crate) use cells::{become_type, fill};
 pub(crate) use file::unfolded_bytes;
 pub(crate) use guard::name as format_name;
-pub(crate) use schema::{check_columnar, default_type, reads_as};
+pub(crate) use schema::{check_columnar, default_type, encode as encode_types, infer_file, reads_as};
 
 use quipu_spec::BLOCK_ROWS;
 

@@ -19,7 +19,10 @@ const TYPES_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// # Errors
 /// The file does not have this `format`, or has too many columns.
 pub fn infer_columnar(format: TableFormat, source: Source) -> Result<Inferred, TableError> {
-    let file = ColumnarFile::open(format, source)?;
+    infer_file(format, &ColumnarFile::open(format, source)?)
+}
+
+pub(crate) fn infer_file(format: TableFormat, file: &ColumnarFile) -> Result<Inferred, TableError> {
     let types = file.types();
     if types.fields().len() > COLUMNS_MAX {
         return Err(TableError::TooManyColumns { max: COLUMNS_MAX });
@@ -225,7 +228,7 @@ pub(super) fn without_dictionaries(schema: &Schema) -> Schema {
     })
 }
 
-fn encode(schema: &Schema) -> String {
+pub(crate) fn encode(schema: &Schema) -> String {
     parquet::arrow::encode_arrow_schema(schema)
 }
 

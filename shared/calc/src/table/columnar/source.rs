@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use parquet::errors::ParquetError;
 use parquet::file::reader::{ChunkReader, Length};
+use quipu_spec::dataset::ByteRanges;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt;
@@ -21,6 +22,8 @@ pub enum Source {
         /// Its length when it was opened.
         len: u64,
     },
+    /// Bytes that are fetched when they are read.
+    Ranges(Arc<dyn ByteRanges>),
     /// Parts of a file that is somewhere else, in the order of their places.
     Parts {
         /// Offset and bytes of each part.
@@ -50,7 +53,13 @@ impl Source {
     pub fn len(&self) -> u64 {
         match self {
             Self::File { len, .. } | Self::Parts { len, .. } => *len,
+            Self::Ranges(ranges) => ranges.bytes(),
         }
+    }
+
+    /// All its bytes, one after the other.
+    pub fn reader(self: &Arc<Self>) -> impl Read + use<> {
+        SourceRead { source: Arc::clone(self), at: 0 }
     }
 
     /// Whether the file is empty.
@@ -72,6 +81,7 @@ impl Source {
                 file.read_exact_at(&mut bytes, offset)?;
                 Ok(bytes.into())
             }
+            Self::Ranges(ranges) => ranges.read(offset, len).map(Bytes::from),
             Self::Parts { parts, .. } => {
                 let after = parts.partition_point(|(start, _)| *start <= offset);
                 let (start, bytes) = after.checked_sub(1).and_then(|at| parts.get(at)).ok_or_else(out)?;

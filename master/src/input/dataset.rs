@@ -1,0 +1,135 @@
+//! The rows of a job's table, be it one file or a dataset, and how the master opens the parts of one.
+
+use super::table_index::{IndexProgress, TableIndex, TablePlace, table_code};
+use quipu_api::service::ServiceError;
+use quipu_calc::table::dataset::{DatasetIndex, PartBytes, PartOpener};
+use quipu_calc::table::{TableError, TableFile};
+use quipu_node::files::SharedFolders;
+use quipu_node::objects::ObjectStores;
+use quipu_spec::dataset::{ByteRanges, PartPlace, TablePart};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+/// What its methods do stands at those of [`TableIndex`].
+#[derive(Debug)]
+pub enum RowIndex {
+    File(Box<TableIndex>),
+    /// Workers pull the list of their pieces, wherever the bytes are.
+    Dataset(Box<DatasetIndex>),
+}
+
+impl RowIndex {
+    pub fn as_file(&self) -> Option<&TableIndex> {
+        if let Self::File(index) = self { Some(index) } else { None }
+    }
+
+    pub fn measure(&self) {
+        if let Self::File(index) = self {
+            index.measure();
+        }
+    }
+
+    pub fn memory_bytes(&self) -> u64 {
+        match self {
+            Self::File(index) => index.memory_bytes(),
+            Self::Dataset(index) => index.memory_bytes(),
+        }
+    }
+
+    pub fn rows_known(&self) -> u64 {
+        match self {
+            Self::File(index) => index.rows_known(),
+            Self::Dataset(index) => index.rows_known(),
+        }
+    }
+
+    pub fn stop(&self) {
+        match self {
+            Self::File(index) => index.stop(),
+            Self::Dataset(index) => index.stop(),
+        }
+    }
+
+    pub fn build(&self, mut report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
+        match self {
+            Self::File(index) => index.build(report),
+            Self::Dataset(index) => index
+                .build(|rows, last| report(IndexProgress { rows, last }))
+                .map_err(|error| ServiceError::new(table_code(&error), error.to_string())),
+        }
+    }
+
+    pub fn pulled_bytes(&self, first_row: u64, rows: u64) -> Option<u64> {
+        match self {
+            Self::File(index) => index.pulled_bytes(first_row, rows),
+            Self::Dataset(index) => index.input_bytes(&(first_row..first_row + rows)),
+        }
+    }
+
+    pub fn read_pulled(&self, first_row: u64, rows: u64, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        match self {
+            Self::File(index) => index.read_pulled(first_row, rows, offset, len),
+            Self::Dataset(index) => index.read_input(&(first_row..first_row + rows), offset, len),
+        }
+    }
+}
+
+/// Opens the parts of a job that is admitted.
+#[derive(Debug)]
+pub struct AdmittedParts {
+    /// Those of its namespace.
+    pub folders: SharedFolders,
+    pub stores: Arc<ObjectStores>,
+    pub upload: Option<Arc<TableFile>>,
+}
+
+impl AdmittedParts {
+    pub fn new(
+        folders: SharedFolders,
+        stores: Arc<ObjectStores>,
+        upload: Option<TablePlace>,
+    ) -> Result<Self, ServiceError> {
+        Ok(Self { folders, stores, upload: upload.map(|place| place.open().map(Arc::new)).transpose()? })
+    }
+}
+
+impl PartOpener for AdmittedParts {
+    fn open(&self, part: &TablePart, _folder: Option<&str>) -> Result<PartBytes, TableError> {
+        match part.place {
+            PartPlace::Shared { ref path, version } => {
+                PartBytes::of_file(self.folders.open(None, Path::new(path)).map_err(io::Error::other)?, version)
+            }
+            PartPlace::Object(ref object) => Ok(PartBytes::Ranges(self.stores.open(object))),
+            PartPlace::Uploaded { offset, bytes } => {
+                let upload = self.upload.clone().filter(|file| offset.saturating_add(bytes) <= file.version().bytes);
+                let upload = upload.ok_or_else(|| TableError::Parts("it is not within the upload".into()))?;
+                Ok(PartBytes::Ranges(Arc::new(UploadedBytes { upload, offset, bytes })))
+            }
+        }
+    }
+
+    fn folder(&self, part: &TablePart) -> Option<String> {
+        let PartPlace::Shared { path, .. } = &part.place else { return None };
+        Some(self.folders.folder_of(Path::new(path)).ok()??.to_str()?.to_owned())
+    }
+}
+
+#[derive(Debug)]
+struct UploadedBytes {
+    upload: Arc<TableFile>,
+    offset: u64,
+    bytes: u64,
+}
+
+impl ByteRanges for UploadedBytes {
+    fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn read(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        std::os::unix::fs::FileExt::read_exact_at(self.upload.file(), &mut bytes, self.offset + offset)?;
+        Ok(bytes)
+    }
+}

@@ -1,0 +1,201 @@
+//! The files that inputs stand for: folders and patterns are listed, here or in a store, and paths tell of partitions.
+
+use crate::failure::{Exit, Failure};
+use globset::{GlobBuilder, GlobMatcher};
+use percent_encoding::percent_decode_str;
+use quipu_node::objects::{ObjectError, ObjectStores, ObjectUrl, is_url};
+use quipu_spec::dataset::PinnedObject;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use walkdir::WalkDir;
+
+const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
+/// What Hive and those who follow it write for a partition without a value.
+const NO_VALUE: [&str; 2] = ["__HIVE_DEFAULT_PARTITION__", ""];
+/// How many times `limits.table_files_max` may be listed: a condition may leave most of them out.
+const LISTED_FACTOR: usize = 20;
+
+#[derive(Clone, Debug)]
+pub(super) struct FoundFile {
+    /// As the user would write it.
+    pub(super) name: String,
+    pub(super) origin: FileOrigin,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum FileOrigin {
+    Stdin,
+    Path(PathBuf),
+    Object(PinnedObject),
+}
+
+impl FoundFile {
+    fn at(path: PathBuf) -> Self {
+        Self { name: path.display().to_string(), origin: FileOrigin::Path(path) }
+    }
+
+    fn of(object: PinnedObject) -> Self {
+        Self { name: object.url.clone(), origin: FileOrigin::Object(object) }
+    }
+
+    /// The folders `key=value` on the way to it.
+    pub(super) fn partitions(&self) -> Vec<(String, Option<String>)> {
+        let decoded = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into);
+        let folders = self.name.rsplit_once('/').unwrap_or_default().0.split('/');
+        let pairs = folders.filter_map(|folder| folder.split_once('=')).filter(|(key, _)| !key.is_empty());
+        pairs.map(|(key, value)| (decoded(key), (!NO_VALUE.contains(&value)).then(|| decoded(value)))).collect()
+    }
+}
+
+/// The files below a folder that are wanted.
+#[derive(Clone)]
+struct FilePattern {
+    /// With a slash at its end, or empty.
+    folder: String,
+    /// What follows it; none for all files.
+    glob: Option<GlobMatcher>,
+}
+
+impl FilePattern {
+    fn folder(text: &str) -> Self {
+        Self { folder: format!("{}/", text.trim_end_matches('/')), glob: None }
+    }
+
+    fn parse(text: &str) -> Result<Self, Failure> {
+        let Some(wildcard) = text.find(WILDCARDS) else { return Ok(Self::folder(text)) };
+        let (folder, rest) = text.split_at(text[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
+        let glob = GlobBuilder::new(rest.trim_end_matches('/')).literal_separator(true).build();
+        let glob = glob.map_err(|error| Failure::usage(format!("{text} is no pattern: {}", error.kind())))?;
+        Ok(Self { folder: folder.to_owned(), glob: Some(glob.compile_matcher()) })
+    }
+
+    /// Whether a name is that of a marker, a checksum or unfinished work, and the pattern does not ask for such.
+    fn hides(&self, name: &str) -> bool {
+        let asks =
+            |sign| self.glob.iter().flat_map(|glob| glob.glob().glob().split('/')).any(|of| of.starts_with(sign));
+        (name.starts_with('.') && !asks('.')) || (name.starts_with('_') && !name.contains('=') && !asks('_'))
+    }
+
+    /// Whether a path below the folder is wanted: it matches, or a folder around it does.
+    fn takes(&self, below: &str) -> bool {
+        let mut around = Path::new(below).ancestors().filter(|path| !path.as_os_str().is_empty());
+        !below.split('/').any(|name| self.hides(name))
+            && self.glob.as_ref().is_none_or(|glob| around.any(|path| glob.is_match(path)))
+    }
+
+    /// Whether a file or folder so many levels down is wanted, or may hold what is.
+    fn leads_on(&self, below: &str, depth: usize) -> bool {
+        let glob = self.glob.as_ref().map_or("**", |glob| glob.glob().glob());
+        let is_on_the_way = glob.contains("**") || depth < glob.split('/').count();
+        (is_on_the_way && !below.split('/').any(|name| self.hides(name))) || self.takes(below)
+    }
+
+    fn walk(&self, count_max: usize) -> Result<Vec<FoundFile>, Failure> {
+        let root = Path::new(if self.folder.is_empty() { "." } else { &self.folder });
+        let below = |path: &Path| path.strip_prefix(root).unwrap_or(path).to_owned();
+        let leads_on = |path: &Path, depth| depth == 0 || self.leads_on(&below(path).to_string_lossy(), depth);
+        let entries = WalkDir::new(root).follow_links(true).into_iter();
+        let mut found = Vec::new();
+        for entry in entries.filter_entry(|entry| leads_on(entry.path(), entry.depth())) {
+            match entry {
+                _ if found.len() == count_max => break,
+                Ok(entry) if entry.file_type().is_file() && self.takes(&below(entry.path()).to_string_lossy()) => {
+                    found.push(FoundFile::at(Path::new(&self.folder).join(below(entry.path()))));
+                }
+                Err(error) if error.path().is_none_or(|path| leads_on(path, error.depth())) => {
+                    return Err(Failure::new(Exit::NoInput, format!("list {}: {error}", root.display())));
+                }
+                _ => {}
+            }
+        }
+        Ok(found)
+    }
+
+    fn list(&self, stores: &ObjectStores, count_max: usize) -> Result<Vec<FoundFile>, ObjectError> {
+        let pattern = self.clone();
+        let is_wanted = move |url: &str| url.strip_prefix(&pattern.folder).is_some_and(|below| pattern.takes(below));
+        let listed = stores.list(&self.folder, count_max, is_wanted)?.into_iter().map(|listed| listed.object);
+        // Some programs write empty objects in the place of folders.
+        Ok(listed.filter(|object| object.bytes > 0).map(FoundFile::of).collect())
+    }
+}
+
+/// Whether an argument that could be a formula names files.
+pub(crate) fn names_files(text: &str) -> bool {
+    let matches = || FilePattern::parse(text).and_then(|pattern| pattern.walk(1)).is_ok_and(|found| !found.is_empty());
+    let is_pattern = text.contains(WILDCARDS) && text.contains(['.', '/']);
+    text == "-" || is_url(text) || Path::new(text).exists() || (is_pattern && matches())
+}
+
+/// The failure of a request about `url`.
+pub(crate) fn object_failure(url: &str, error: &ObjectError) -> Failure {
+    let exit = match error {
+        ObjectError::BadUrl(_) => return Failure::usage(error.to_string()),
+        ObjectError::NotFound => Exit::NoInput,
+        ObjectError::Denied | ObjectError::NotAllowed { .. } | ObjectError::PrivateHost(_) => Exit::NotAllowed,
+        ObjectError::Changed => Exit::Data,
+        ObjectError::NoRanges | ObjectError::Unavailable(_) => Exit::Unavailable,
+    };
+    Failure::new(exit, format!("{url}: {error}"))
+}
+
+/// The files of one input, and whether it names one itself.
+fn files_of(input: &Path, stores: &ObjectStores, count_max: usize) -> Result<(Vec<FoundFile>, bool), Failure> {
+    let text = input.to_string_lossy();
+    if text == "-" {
+        return Ok((vec![FoundFile { name: "standard input".into(), origin: FileOrigin::Stdin }], true));
+    }
+    if is_url(&text) {
+        let failure = |error| object_failure(&text, &error);
+        let is_web = ObjectUrl::parse(&text).map_err(failure)?.is_web();
+        if is_web || !(text.contains(WILDCARDS) || text.ends_with('/') || text.matches('/').count() == 2) {
+            match stores.head(&text) {
+                Ok(PinnedObject { bytes: 0, .. }) | Err(ObjectError::NotFound) if !is_web => {}
+                object => return Ok((vec![FoundFile::of(object.map_err(failure)?)], true)),
+            }
+        }
+        return Ok((FilePattern::parse(&text)?.list(stores, count_max).map_err(failure)?, false));
+    }
+    let pattern = match fs::metadata(input) {
+        Ok(there) if there.is_dir() => FilePattern::folder(&text),
+        Ok(_) => return Ok((vec![FoundFile::at(input.to_owned())], true)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && text.contains(WILDCARDS) => FilePattern::parse(&text)?,
+        Err(error) => return Err(Failure::read(&error, &text)),
+    };
+    Ok((pattern.walk(count_max)?, false))
+}
+
+pub(super) fn too_many_files(files_max: usize) -> Failure {
+    Failure::new(Exit::Data, format!("the table has more than {files_max} files (limits.table_files_max)"))
+        .hint("choose fewer with a pattern, or with --where on partitions")
+}
+
+/// The files of all inputs, each once and in the order of the bytes of their names; and whether that is one named file.
+pub(super) fn find(
+    inputs: &[PathBuf],
+    stores: &ObjectStores,
+    files_max: usize,
+) -> Result<(Vec<FoundFile>, bool), Failure> {
+    let (mut files, mut is_one) = (Vec::new(), inputs.len() == 1);
+    let count_max = files_max.saturating_mul(LISTED_FACTOR);
+    for input in inputs {
+        let (found, is_named) = files_of(input, stores, count_max)?;
+        if found.is_empty() {
+            return Err(Failure::new(Exit::NoInput, format!("no file is in or matches {}", input.display()))
+                .hint("* stays within a folder and ** goes into all; names that begin with . or _ are left out"));
+        }
+        is_one &= is_named;
+        files.extend(found);
+        if files.len() >= count_max {
+            return Err(too_many_files(files_max));
+        }
+    }
+    files.sort_by(|one, other| one.name.trim_start_matches("./").cmp(other.name.trim_start_matches("./")));
+    // Names that are not UTF-8 may look the same.
+    let is_exact = |file: &FoundFile| !file.name.contains(char::REPLACEMENT_CHARACTER);
+    files.dedup_by(|one, other| {
+        is_exact(one) && one.name.trim_start_matches("./") == other.name.trim_start_matches("./")
+    });
+    Ok((files, is_one))
+}

@@ -1,0 +1,126 @@
+//! From inputs to one table: partitions become columns and are pruned, and the schemas of files are united.
+
+use super::find::{FileOrigin, FoundFile, find, too_many_files};
+use super::part::{PartReader, ReadyPart};
+use super::table_failure;
+use crate::failure::{Exit, Failure};
+use quipu_calc::table::dataset::{OPENED_AT_ONCE, PathColumn, in_parallel, unite};
+use quipu_calc::table::{INFER_ROWS_MAX, Inferred, TableError};
+use quipu_spec::job::{ColumnType, Scalar};
+
+/// Rows of each file that tell its types, beside the first rows of the table.
+const ROWS_OF_EACH: u64 = 100;
+
+/// A file with the values of the columns of paths.
+type Valued = (FoundFile, Vec<Option<String>>);
+
+impl PartReader {
+    /// The parts of the table, and its columns.
+    pub(super) fn table(&self) -> Result<(Vec<ReadyPart>, Inferred), Failure> {
+        let (files, is_one) = find(&self.args.paths, &self.storage.stores, self.limits.table_files_max)?;
+        let listed = files.len();
+        let (columns, files) = self.path_columns(files, !(is_one || self.args.no_partitions));
+        if let ([(file, _)], []) = (&files[..], &columns[..]) {
+            let failure = |error: TableError| table_failure(&error.in_part(&file.name));
+            let ready = self.prepare(file, Vec::new())?;
+            let mut inferred = self.infer(&ready, INFER_ROWS_MAX).map_err(failure)?;
+            inferred.apply_types(&self.args.types()).map_err(failure)?;
+            return Ok((vec![ready], inferred));
+        }
+        let files = self.prune(files, &columns)?;
+        if files.len() > self.limits.table_files_max {
+            return Err(too_many_files(self.limits.table_files_max));
+        }
+        let parts = self.look_at(&files)?;
+        let named: Vec<_> = parts.iter().map(|(ready, inferred)| (ready.part.name.as_str(), inferred)).collect();
+        self.check_file_column(&named, &columns)?;
+        let mut united = unite(&named, &columns, &self.args.types()).map_err(|error| table_failure(&error))?;
+        if files.len() < listed {
+            united.notes.insert(0, format!("--where leaves {} of {listed} files to read", files.len()));
+        }
+        Ok((parts.into_iter().map(|(ready, _)| ready).collect(), united))
+    }
+
+    fn path_columns(&self, files: Vec<FoundFile>, has_partitions: bool) -> (Vec<PathColumn>, Vec<Valued>) {
+        let (mut keys, mut valued) = (Vec::<String>::new(), Vec::<Valued>::new());
+        for file in files {
+            let mut values = vec![None; keys.len()];
+            for (key, value) in if has_partitions { file.partitions() } else { Vec::new() } {
+                match keys.iter().position(|known| *known == key) {
+                    Some(place) => values[place] = value,
+                    None => {
+                        keys.push(key);
+                        values.push(value);
+                    }
+                }
+            }
+            valued.push((file, values));
+        }
+        for (file, values) in &mut valued {
+            values.resize(keys.len(), None);
+            values.extend(self.args.file_column.as_ref().map(|_| Some(file.name.clone())));
+        }
+        let types = self.args.types();
+        let column = |(place, key): (usize, &String)| {
+            PathColumn::new(key, valued.iter().filter_map(|(_, values)| values[place].as_deref()), &types)
+        };
+        let mut columns: Vec<_> = keys.iter().chain(&self.args.file_column).enumerate().map(column).collect();
+        if let Some(PathColumn(of_names)) = columns.get_mut(keys.len()) {
+            of_names.ty = ColumnType::String;
+        }
+        (columns, valued)
+    }
+
+    /// The files whose paths leave the condition a chance. If none does, the first tells the columns.
+    fn prune(&self, files: Vec<Valued>, columns: &[PathColumn]) -> Result<Vec<Valued>, Failure> {
+        let mut kept = Vec::new();
+        for alike in files.chunk_by(|(_, one), (_, other)| one == other) {
+            let ((file, values), mut known) = (&alike[0], self.usage.bindings.clone());
+            for (column, text) in columns.iter().zip(values) {
+                let value = column.value(text.as_deref()).map_err(|error| table_failure(&error.in_part(&file.name)))?;
+                if value != Scalar::Empty || !self.usage.replaced_nulls.contains(&column.0.variable) {
+                    known.push((column.0.variable.clone(), value));
+                }
+            }
+            if !self.usage.condition.excludes(&known) {
+                kept.extend_from_slice(alike);
+            }
+        }
+        Ok(if kept.is_empty() { files.into_iter().take(1).collect() } else { kept })
+    }
+
+    fn look_at(&self, files: &[Valued]) -> Result<Vec<(ReadyPart, Inferred)>, Failure> {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let is_far = files.iter().any(|(file, _)| matches!(file.origin, FileOrigin::Object(_)));
+        let threads = if is_far { cores.max(OPENED_AT_ONCE) } else { cores };
+        let has_failed = std::sync::OnceLock::new();
+        let look = |(file, values): &Valued| -> Result<_, Failure> {
+            let ready = self.prepare(file, values.clone())?;
+            Ok(self.infer_unless_empty(&ready, ROWS_OF_EACH)?.map(|inferred| (ready, inferred)))
+        };
+        let looked = in_parallel(files, threads, |file| match has_failed.get() {
+            Some(()) => Ok(None),
+            None => look(file).inspect_err(|_| *has_failed.get_or_init(|| ())),
+        });
+        let mut parts: Vec<_> = looked.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
+        let mut lacking = INFER_ROWS_MAX;
+        for (ready, inferred) in &mut parts {
+            if !inferred.is_whole && inferred.rows_seen < lacking {
+                *inferred =
+                    self.infer(ready, lacking).map_err(|error| table_failure(&error.in_part(&ready.part.name)))?;
+            }
+            lacking = lacking.saturating_sub(inferred.rows_seen);
+        }
+        if parts.is_empty() { Err(Failure::new(Exit::Data, "all files of the table are empty")) } else { Ok(parts) }
+    }
+
+    fn check_file_column(&self, parts: &[(&str, &Inferred)], of_paths: &[PathColumn]) -> Result<(), Failure> {
+        let Some(name) = &self.args.file_column else { return Ok(()) };
+        let all =
+            parts.iter().flat_map(|(_, part)| &part.schema.columns).chain(of_paths.iter().map(|column| &column.0));
+        match all.filter(|column| column.name == *name).count() {
+            1 => Ok(()),
+            _ => Err(Failure::usage(format!("--file-column: the table has a column {name:?} already"))),
+        }
+    }
+}

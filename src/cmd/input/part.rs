@@ -1,0 +1,265 @@
+//! One file of a table: brought into a form that the cluster reads, and looked at.
+
+use super::find::{FileOrigin, FoundFile, object_failure};
+use super::sheet::sheet_to_csv;
+use super::{InputArgs, InputFormat, TableUse, table_failure};
+use crate::cmd::signals::Signals;
+use crate::failure::{Exit, Failure};
+use quipu_calc::table::columnar::Source;
+use quipu_calc::table::dataset::PartOpener;
+use quipu_calc::table::{InferOptions, Inferred, TableError, delimiter_of, infer_bytes, infer_columnar, read_sample};
+use quipu_node::config::LimitsConfig;
+use quipu_node::objects::ObjectError;
+use quipu_spec::dataset::{PartPlace, TablePart};
+use quipu_spec::job::TableFormat;
+use quipu_worker::storage::SharedStorage;
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tempfile::TempPath;
+
+/// Bytes that tell a table's form and delimiter.
+const HEAD_BYTES: u64 = 64 * 1024;
+/// Bytes of an object that are asked for at once while it is copied.
+const COPIED_AT_ONCE: usize = 8 * 1024 * 1024;
+const ZIP: &[u8] = b"PK\x03\x04";
+
+/// Files that are no tables, or none that is read: their marks with the offsets of these, and what to do.
+const OTHER_KINDS: [(usize, &[u8], &str); 14] = [
+    (0, ZIP, "a ZIP archive within a compressed file; unpack it"),
+    (0, b"\xd0\xcf\x11\xe0", "an xls workbook, or one with a password; save it as xlsx without one"),
+    (0, b"SQLite format 3\0", "a database of SQLite; export the table as CSV"),
+    (8, b"DUCK\x40\0", "a database of DuckDB; export the table as Parquet"),
+    (0, b"Obj\x01", "an Avro file; convert it to Parquet"),
+    (0, b"\x89HDF", "an HDF5 file; convert it to Parquet"),
+    (0, b"\x93NUMPY", "an array of NumPy; convert it to Parquet"),
+    (0, b"\x04\x22\x4d\x18", "compressed with LZ4; pipe it from lz4cat"),
+    (0, b"7z\xbc\xaf", "a 7z archive; unpack it"),
+    (257, b"ustar\0", "a tar archive; unpack it, and give its folder"),
+    (257, b"ustar  \0", "a tar archive; unpack it, and give its folder"),
+    (0, b"%PDF-", "a PDF document, and no table"),
+    (0, b"<?xml", "an XML document, and no table"),
+    (0, b"<!doctype html", "a web page, and no table; has a download failed?"),
+];
+
+/// A file as the cluster reads it.
+pub(super) struct ReadyPart {
+    pub(super) part: TablePart,
+    options: InferOptions,
+    /// How the file differs from that, for people.
+    pub(super) remarks: Vec<String>,
+    /// Keeps its temporary copy.
+    pub(super) copy: Option<TempPath>,
+}
+
+/// Reads files as the options say; blocks.
+pub(super) struct PartReader {
+    pub(super) args: InputArgs,
+    pub(super) usage: TableUse,
+    pub(super) limits: LimitsConfig,
+    pub(super) storage: SharedStorage,
+    pub(super) signals: Signals,
+    /// Bytes of all copies so far.
+    pub(super) copied: AtomicU64,
+}
+
+/// A temporary file that takes no more than is left of `limits.table_copy_bytes_max`.
+struct BoundedCopy<'r> {
+    file: &'r File,
+    reader: &'r PartReader,
+}
+
+impl Write for BoundedCopy<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let (len, max) = (bytes.len() as u64, self.reader.limits.table_copy_bytes_max);
+        if self.reader.copied.fetch_add(len, Ordering::Relaxed) + len > max {
+            let problem = format!("unpacked, the table takes more than {max} bytes (limits.table_copy_bytes_max)");
+            return Err(io::Error::other(problem));
+        }
+        self.file.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn head_of(source: impl Read) -> io::Result<Vec<u8>> {
+    let mut head = Vec::with_capacity(HEAD_BYTES as usize);
+    source.take(HEAD_BYTES).read_to_end(&mut head)?;
+    Ok(head)
+}
+
+fn object_error(error: &io::Error) -> Option<&ObjectError> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// The path as other nodes find the file. Links stay: the next run of a schedule may find another file behind them.
+fn shared_path(path: &Path) -> io::Result<PathBuf> {
+    let absolute = std::path::absolute(path)?;
+    match (absolute.parent(), absolute.file_name()) {
+        (Some(folder), Some(name)) if folder.components().any(|part| part == Component::ParentDir) => {
+            Ok(fs::canonicalize(folder)?.join(name))
+        }
+        _ => Ok(absolute),
+    }
+}
+
+fn place_of(path: &Path) -> Option<PartPlace> {
+    Some(PartPlace::Shared { path: path.to_str()?.to_owned(), version: None })
+}
+
+/// The first bytes of a file, the others, and its place if the cluster can read it there.
+type Begun = (Vec<u8>, Box<dyn Read>, Option<PartPlace>);
+
+impl PartReader {
+    fn begin(&self, origin: &FileOrigin) -> io::Result<Begun> {
+        let (mut rest, place): (Box<dyn Read>, _) = match origin {
+            FileOrigin::Stdin => (Box::new(io::stdin()), None),
+            FileOrigin::Path(path) => {
+                let file = File::open(path)?;
+                let whole = || if self.args.shared { shared_path(path) } else { fs::canonicalize(path) };
+                let place = if file.metadata()?.is_file() { place_of(&whole()?) } else { None };
+                (Box::new(file), place)
+            }
+            FileOrigin::Object(object) => {
+                let mut rest = Arc::new(Source::Ranges(self.storage.stores.open(object))).reader();
+                // Without a strong tag nothing says that two requests get bytes of the same version.
+                let is_pinned = !(object.etag.is_empty() || object.etag.starts_with("W/"));
+                match is_pinned.then(|| head_of(&mut rest)) {
+                    Some(Ok(head)) => {
+                        let rest = Box::new(BufReader::with_capacity(COPIED_AT_ONCE, rest));
+                        return Ok((head, rest, Some(PartPlace::Object(object.clone()))));
+                    }
+                    Some(Err(error)) if !matches!(object_error(&error), Some(ObjectError::NoRanges)) => {
+                        return Err(error);
+                    }
+                    _ => (Box::new(self.storage.stores.download(&object.url)?), None),
+                }
+            }
+        };
+        Ok((head_of(&mut rest)?, rest, place))
+    }
+
+    /// Makes a file readable for the cluster, with a copy if need be, and finds its form.
+    pub(super) fn prepare(&self, file: &FoundFile, values: Vec<Option<String>>) -> Result<ReadyPart, Failure> {
+        let name = file.name.clone();
+        let of_store = |error: &io::Error| object_error(error).map(|error| object_failure(&file.name, error));
+        let read = |error: io::Error| of_store(&error).unwrap_or_else(|| Failure::read(&error, &file.name));
+        let (head, rest, place) = self.begin(&file.origin).map_err(read)?;
+        let is_workbook = head.starts_with(ZIP);
+        if self.args.sheet.is_some() && !is_workbook {
+            return Err(Failure::usage(format!("{name} is no workbook (xlsx, ods), and --sheet is for those")));
+        }
+        if let Some(place) = place.filter(|_| !(is_workbook || self.args.dialect.wants_copy(&head))) {
+            let options = self.form(&name, &head, self.args.delimiter)?;
+            let part = TablePart { name, place, values, rewritten: false };
+            return Ok(ReadyPart { part, options, remarks: Vec::new(), copy: None });
+        }
+        if self.args.shared {
+            return Err(Failure::usage(format!("{name} can't be --shared: nodes read files as they are"))
+                .hint("leave --shared out, or write the file as UTF-8, uncompressed and with a header"));
+        }
+        let trouble = |error| Failure::new(Exit::Internal, format!("make a temporary file for {name}: {error}"));
+        let (out, copy) = tempfile::Builder::new().prefix("quipu-input-").tempfile().map_err(trouble)?.into_parts();
+        self.signals.leftover(Some(copy.to_path_buf()));
+        let place = place_of(&copy).ok_or_else(|| trouble(io::ErrorKind::InvalidFilename.into()))?;
+        let data = |error| of_store(&error).unwrap_or_else(|| Failure::new(Exit::Data, format!("{name}: {error}")));
+        let mut source: Box<dyn Read> = Box::new(io::Cursor::new(head).chain(rest));
+        let (mut delimiter, mut remarks) = (self.args.delimiter, Vec::new());
+        if is_workbook {
+            (source, delimiter) = (Box::new(self.sheet(source, &mut remarks).map_err(data)?), Some(b','));
+        }
+        let out = BoundedCopy { file: &out, reader: self };
+        let made = self.args.dialect.copy(source, delimiter, &self.args.types(), out).map_err(data)?;
+        remarks.extend(made.compression.map(|compression| format!("it is compressed with {compression}")));
+        let options = match is_workbook {
+            true => InferOptions::default(),
+            false => {
+                self.form(&name, &File::open(&copy).and_then(head_of).map_err(read)?, delimiter.or(made.delimiter))?
+            }
+        };
+        let part = TablePart { name, place, values, rewritten: is_workbook || !made.keeps_lines };
+        Ok(ReadyPart { part, options, remarks, copy: Some(copy) })
+    }
+
+    /// The chosen sheet of a workbook, as CSV.
+    fn sheet(&self, mut workbook: impl Read, remarks: &mut Vec<String>) -> io::Result<File> {
+        // An archive is read from its end, which a pipe does not allow.
+        let (archive, mut text) = (tempfile::tempfile()?, tempfile::tempfile()?);
+        io::copy(&mut workbook, &mut BoundedCopy { file: &archive, reader: self })?;
+        let (archive, out) = (BufReader::new(archive), BufWriter::new(BoundedCopy { file: &text, reader: self }));
+        let convert = || sheet_to_csv(archive, self.args.sheet.as_deref(), self.limits.sheet_bytes_max, out);
+        remarks.push("it is a workbook".into());
+        remarks
+            .extend(catch_unwind(AssertUnwindSafe(convert)).map_err(|_| io::Error::other("the workbook is damaged"))??);
+        text.rewind()?;
+        Ok(text)
+    }
+
+    /// The columns of a part; of text, as about so many of its rows have them.
+    pub(super) fn infer(&self, ready: &ReadyPart, rows: u64) -> Result<Inferred, TableError> {
+        let bytes = self.storage.open(&ready.part, None)?;
+        if ready.options.format.is_columnar() {
+            return bytes.check(infer_columnar(ready.options.format, bytes.source()?));
+        }
+        let (head, is_whole) = read_sample(Arc::new(bytes.source()?).reader(), ready.options, rows)?;
+        let mut inferred = infer_bytes(&head, is_whole, ready.options)?;
+        let TableUse { words, reads_all, .. } = &self.usage;
+        if ready.options.format == TableFormat::Ndjson && (*reads_all || words.iter().any(|word| word.contains('.'))) {
+            inferred.add_nested(&head, &|name| *reads_all || words.contains(name));
+        }
+        Ok(inferred)
+    }
+
+    /// The same, but none for an empty file, as writers of datasets leave them.
+    pub(super) fn infer_unless_empty(&self, ready: &ReadyPart, rows: u64) -> Result<Option<Inferred>, Failure> {
+        match self.infer(ready, rows) {
+            Err(TableError::NoHeader | TableError::NoRecords) => Ok(None),
+            inferred => inferred.map(Some).map_err(|error| table_failure(&error.in_part(&ready.part.name))),
+        }
+    }
+
+    /// The table's format: as given, by its first bytes, or by the file's ending.
+    fn form(&self, name: &str, head: &[u8], delimiter: Option<u8>) -> Result<InferOptions, Failure> {
+        let ending = |path: &Path| path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
+        let mut last = ending(Path::new(name));
+        if matches!(last.as_str(), "gz" | "zst" | "xz" | "bz2") {
+            last = Path::new(name).file_stem().map(|inner| ending(Path::new(inner))).unwrap_or_default();
+        }
+        let text = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).trim_ascii_start();
+        let format = match (self.args.input_format, last.as_str()) {
+            (Some(InputFormat::Csv), _) => TableFormat::Csv,
+            (Some(InputFormat::Ndjson), _) => TableFormat::Ndjson,
+            (Some(InputFormat::Parquet), _) => TableFormat::Parquet,
+            (Some(InputFormat::Arrow), _) => TableFormat::Arrow,
+            _ if head.starts_with(b"PAR1") => TableFormat::Parquet,
+            _ if head.starts_with(b"ARROW1") => TableFormat::Arrow,
+            _ if text.starts_with(b"{\"") => TableFormat::Ndjson,
+            (None, ending) => match (other_kind(head), ending) {
+                (Some(kind), _) => return Err(Failure::new(Exit::Data, format!("{name} is {kind}"))),
+                (_, "csv" | "tsv") => TableFormat::Csv,
+                (_, "ndjson" | "jsonl" | "json") => TableFormat::Ndjson,
+                (_, "parquet" | "pq") => TableFormat::Parquet,
+                (_, "arrow" | "ipc" | "feather") => TableFormat::Arrow,
+                _ if text.starts_with(b"{") => TableFormat::Ndjson,
+                _ => TableFormat::Csv,
+            },
+        };
+        let found = || if last == "tsv" { b'\t' } else { delimiter_of(head, (head.len() as u64) < HEAD_BYTES, None) };
+        let delimiter = if format == TableFormat::Csv { delimiter.unwrap_or_else(found) } else { b',' };
+        Ok(InferOptions { format, delimiter })
+    }
+}
+
+/// What a file is that begins so, if it is known to be no table.
+fn other_kind(head: &[u8]) -> Option<&'static str> {
+    let has = |at: usize, mark: &[u8]| head.get(at..at + mark.len()).is_some_and(|own| own.eq_ignore_ascii_case(mark));
+    let known = OTHER_KINDS.iter().find(|(at, mark, _)| has(*at, mark)).map(|(.., kind)| *kind);
+    let is_binary = || head.iter().take_while(|byte| **byte != b'\n').any(|byte| *byte == 0);
+    known
+        .or_else(|| is_binary().then_some("no text and no table in columns; if it is UTF-16, give --encoding utf-16le"))
+}

@@ -1,0 +1,215 @@
+//! Tables in many files, workbooks and nested JSON; what is told of a table and of its failed rows.
+
+use crate::support::Cluster;
+use crate::support::command::{Ran, finish, quipu};
+use arrow_array::{ArrayRef, Int32Array, Int64Array, LargeStringArray, RecordBatch, StringArray};
+use serde_json::{Value, json};
+use std::fs;
+use std::io::Write;
+use std::sync::Arc;
+
+pub struct Files(pub tempfile::TempDir);
+
+impl Files {
+    pub fn of(files: &[(&str, &str)]) -> Self {
+        let folder = Self(tempfile::tempdir().unwrap());
+        files.iter().for_each(|(name, text)| folder.write(name, text));
+        folder
+    }
+
+    pub fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
+        let path = self.0.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+
+    pub fn read(&self, name: &str) -> Vec<u8> {
+        fs::read(self.0.path().join(name)).unwrap()
+    }
+
+    /// Runs a line as a shell would, with variables in front of it.
+    pub fn run(&self, line: &str) -> Ran {
+        let words = shlex::split(line).unwrap();
+        let (variables, args) = words.split_at(words.iter().take_while(|word| word.starts_with("QUIPU_")).count());
+        let variables = variables.iter().filter_map(|variable| variable.split_once('='));
+        finish(quipu(&[]).args(args).envs(variables).current_dir(self.0.path()).spawn().unwrap(), Vec::new())
+    }
+
+    pub fn run_on(&self, cluster: &Cluster, line: &str) -> Ran {
+        let words = shlex::split(line).unwrap();
+        let mut command = cluster.client(&words.iter().map(String::as_str).collect::<Vec<_>>());
+        let output = command.current_dir(self.0.path()).output().unwrap();
+        let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+        Ran { code: output.status.code(), out, err }
+    }
+
+    fn write_parquet(&self, name: &str, columns: Vec<(&str, ArrayRef)>) {
+        let batch = RecordBatch::try_from_iter(columns).unwrap();
+        let mut writer = parquet::arrow::ArrowWriter::try_new(Vec::new(), batch.schema(), None).unwrap();
+        writer.write(&batch).unwrap();
+        self.write(name, writer.into_inner().unwrap());
+    }
+}
+
+#[track_caller]
+pub fn says(text: String, parts: &[&str]) {
+    assert!(parts.iter().all(|part| text.contains(part)), "{parts:?} in {text}");
+}
+
+pub fn rows(ids: std::ops::Range<u32>) -> String {
+    let rows = ids.map(|id| format!("{id},{:?},\"n,{}\"\n", 1e6 / f64::from(id + 3), id % 7));
+    "id,x,name\n".to_owned() + &rows.collect::<String>()
+}
+
+fn gzip(text: &str) -> Vec<u8> {
+    let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    packed.write_all(text.as_bytes()).unwrap();
+    packed.finish().unwrap()
+}
+
+#[test]
+fn many_files_give_the_bits_of_one_here_and_on_a_cluster() {
+    let files = Files::of(&[("all.csv", &rows(0..21_000))]);
+    // Files end within blocks, at their ends, and right behind these.
+    for (number, ends) in [0, 1, 4096, 4097, 4097, 17_000, 21_000].windows(2).enumerate() {
+        files.write(&format!("csv/{number}.csv"), rows(ends[0]..ends[1]).trim_end());
+        for form in ["ndjson", "parquet", "arrow"] {
+            files.write(&format!("{form}/_SUCCESS"), "no table");
+            let types = "--types id=int,x=float --select id,x,name";
+            files.run(&format!("map csv/{number}.csv --set y=1 {types} -o {form}/{number}.{form}")).ok();
+        }
+    }
+    let cluster = Cluster::start(2);
+    for options in ["--reduce sum,variance,argmin", "--where 'id % 3 == 0' -O ndjson"] {
+        let expected = files.run(&format!("map 'x * 1.1' all.csv {options}")).ok();
+        for input in ["csv", "'ndjson/*'", "'**/*.parquet'", "arrow/5.arrow 'arrow/[0-5].*'"] {
+            let line = format!("map 'x * 1.1' {input} {options}");
+            assert!(files.run(&line).ok() == expected, "{line}");
+            assert!(files.run_on(&cluster, &line).ok() == expected, "on a cluster: {line}");
+        }
+    }
+    files.run("map x parquet -o one.pq --slots 1").ok();
+    files.run_on(&cluster, "map x parquet -o other.pq").ok();
+    assert!(files.read("one.pq") == files.read("other.pq"));
+    says(files.run_on(&cluster, "map '1 / (id - 9000)' csv --reduce sum").fails(1), &["row 9001: csv/4.csv:4905: "]);
+    says(files.run("map '1 / (id - 9000)' parquet").fails(1), &["parquet/4.parquet, record 4904: "]);
+    says(files.run("map '1 / (id - 9000)' all.csv").fails(1), &["row 9001: all.csv:9002: "]);
+    says(files.run_on(&cluster, "map x csv --shared").fails(77), &["cluster.shared_paths"]);
+    says(files.run("QUIPU_LIMITS__TABLE_FILES_MAX=5 map x csv").fails(65), &["limits.table_files_max"]);
+    says(files.run("map x 'csv/*.tsv'").fails(66), &["csv/*.tsv"]);
+    says(files.run("map csv/0.csv csv/2.csv --reduce 'n=sum(id)'").ok(), &["4096"]);
+}
+
+#[test]
+fn partitions_are_columns_and_those_that_are_not_wanted_are_not_opened() {
+    let files = Files::of(&[
+        ("s/month=03/city=New%20York/a.csv", "x\n1\n2\n"),
+        ("s/month=11/city=__HIVE_DEFAULT_PARTITION__/a.csv", "month,x\n11,3\n"),
+        ("s/month=12/city=Oslo/a.csv", "%PDF-"),
+        ("j/k=1/a.json", "{\"k\":1,\"x\":1.50}\n{}\n"),
+    ]);
+    let out = files.run("map 'x * month' s --where 'x > 1 && (month < last && true)' -v last=12").ok();
+    assert_eq!(out, "x,month,city,result\n2,3,New York,6\n3,11,,33\n");
+    assert_eq!(files.run("map x s --where 'month > 12'").ok(), "x,month,city,result\n");
+    assert_eq!(files.run(r#"map x s --where 'city == "?"' --null-as 'city="?"' -O plain"#).ok(), "3\n");
+    for condition in ["month < 12 && x > 1 || x == 0", "!(month < 12 && x > 1)", "try(x > 0, false)"] {
+        says(files.run(&format!("map x s --where '{condition}'")).fails(65), &["Oslo/a.csv is a PDF"]);
+    }
+    let out = files.run("map k j --file-column f -O ndjson").ok();
+    let values = r#""k":1,"f":"j/k=1/a.json","result":1"#;
+    assert_eq!(out, format!("{{\"x\":1.50,{values}}}\n{{{values}}}\n"));
+    assert_eq!(files.run("map x s/month=03 --no-partitions").ok(), "x,result\n1,1\n2,2\n");
+    says(files.run("map x j --file-column x").fails(2), &["--file-column"]);
+}
+
+#[test]
+fn columns_are_united_by_name_and_a_conflict_names_both_files() {
+    let files =
+        Files::of(&[("t/a.csv", "\u{feff}x,y\r\n1,a\r\n"), ("t/c.csv", ""), ("u.csv", "x\nno\n"), ("a.csv", "x\n\"1")]);
+    files.write("t/b.csv.gz", gzip("z,x\ntrue,2.5\nfalse\n"));
+    let (out, err) = files.run("map x t --on-error skip").ends(0);
+    assert_eq!(out, "x,y,z,result\n1,a,,1.0\n2.5,,true,2.5\n");
+    says(err, &["t/b.csv.gz:3", "missing_cell"]);
+    says(files.run("map x t/a.csv u.csv").fails(65), &["int in t/a.csv", "string in u.csv", "--types x=string"]);
+    assert_eq!(files.run("map x t/a.csv u.csv --types x=string -O plain").ok(), "1\nno\n");
+    says(files.run("map x a.csv t/a.csv").fails(65), &["a.csv", "never closed"]);
+
+    let text: ArrayRef = Arc::new(StringArray::from(vec!["a"]));
+    files.write_parquet("p/k=1/a.parquet", vec![("x", Arc::new(Int32Array::from(vec![1]))), ("s", text.clone())]);
+    let wide: ArrayRef = Arc::new(LargeStringArray::from(vec!["b"]));
+    files.write_parquet(
+        "p/k=2/a.parquet",
+        vec![("t", text.clone()), ("s", wide), ("x", Arc::new(Int64Array::from(vec![2])))],
+    );
+    assert_eq!(files.run("map 'x + k' p").ok(), "x,s,t,k,result\n1,a,,1,2\n2,b,a,2,4\n");
+    assert_eq!(files.run("map k p -O plain").ok(), "1\n2\n");
+    files.write_parquet("q.parquet", vec![("x", text)]);
+    says(files.run("map x p q.parquet").fails(65), &["p/k=1/a.parquet", "Utf8 in q.parquet"]);
+    says(files.run("map x q.parquet u.csv").fails(65), &["one form"]);
+}
+
+#[test]
+fn every_row_that_fails_is_written_with_its_place_and_reason() {
+    let files = Files::of(&[("a.csv", "x,y\n1,\"two\nlines\"\n\n0,b\n2\n"), ("long.csv", &rows(0..20_000))]);
+    let (out, _) = files.run("map '6 / x' a.csv --on-error skip --rejects r.csv --strict-exit -O plain").ends(1);
+    assert_eq!(out, "6\n");
+    let rejects = || csv::Reader::from_reader(&files.read("r.csv")[..]).records().flatten().collect::<Vec<_>>();
+    let told: Vec<_> = rejects().iter().map(|row| [0, 1, 2, 3, 5].map(|field| &row[field]).join(" ")).collect();
+    assert_eq!(told, ["a.csv 5 2 division_by_zero 0,b", "a.csv 6 3 missing_cell 2"]);
+    files.run("map '1 / (id % 2)' long.csv --reduce sum --on-error null --rejects r.csv").ends(0);
+    assert_eq!(rejects().iter().filter(|row| &row[3] == "division_by_zero").count(), 10_000);
+    files.run("map id long.csv --reduce sum --on-error null --rejects r.csv --strict-exit").ok();
+    assert!(rejects().is_empty());
+    says(files.run("map x a.csv --rejects r.csv").fails(2), &["--on-error"]);
+}
+
+#[test]
+fn a_description_names_the_options_that_read_a_table_better() {
+    let files =
+        Files::of(&[("a.csv", "n;day;ok\n10;2024-02-29;yes\n9;;0\nNA;2023-01-01;\n"), ("long.csv", &rows(0..40_000))]);
+    let describe =
+        |line: &str| serde_json::from_str::<Value>(&files.run(&format!("describe {line} -O json")).ok()).unwrap();
+    let facts =
+        |of: &Value, column: usize| json!(["type", "nulls", "min", "max"].map(|key| &of["columns"][column][key]));
+    assert_eq!(describe("a.csv")["options"], json!(["--null=NA", "--types=day=date"]));
+    let better = describe("a.csv --null=NA --types=day=date,ok=boolean");
+    assert_eq!(json!([better["delimiter"], better["rows"], better["options"]]), json!([";", 3, []]));
+    assert_eq!(facts(&better, 0), json!(["int", 1, 9, 10]));
+    assert_eq!(facts(&better, 1), json!(["date", 1, "2023-01-01", "2024-02-29"]));
+    assert_eq!(facts(&better, 2), json!(["boolean", 1, false, true]));
+    files.run("map id long.csv -o long.parquet").ok();
+    for long in ["long.csv", "long.parquet"] {
+        assert_eq!(facts(&describe(long), 0), json!(["int", 0, 0, 39_999]));
+    }
+    says(files.run("map 'n * 2' a.csv").err, &["row 3 holds \"NA\"; --null NA reads it as missing"]);
+    says(files.run("map day a.csv --delimiter ,").fails(65), &["--delimiter ';'"]);
+}
+
+#[test]
+fn nested_values_of_json_have_dotted_names() {
+    let first = r#"{"geo":{"lat":1.5},"tags":["a",{"n":2}]"#;
+    let files = Files::of(&[("a.json", &format!("\u{feff}[{first}}},\n{{\"geo\":null,\"tags\":[]}}]"))]);
+    let out = files.run("map a.json --set 'y=geo.lat * tags.1.n' --select tags.0,y").ok();
+    assert_eq!(out, "tags.0,y\na,3.0\n,\n");
+    assert!(files.run("map geo.lat a.json -O ndjson").ok().starts_with(&format!("{first},\"result\":1.5}}\n")));
+    says(files.run("describe a.json -O csv").ok(), &["geo,-,", "geo.lat,float,1,1.5,1.5,1.5"]);
+}
+
+#[test]
+fn workbooks_are_read_by_sheet_and_nothing_unpacks_without_bounds() {
+    let files = Files::of(&[("page.csv", "<!DOCTYPE html>\n<p>404")]);
+    for name in ["book.xlsx", "book.ods", "repeats.ods"] {
+        files.write(name, fs::read(format!("{}/fuzz/seeds/sheet/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap());
+    }
+    for book in ["book.xlsx", "book.ods"] {
+        let out = files.run(&format!("map 'price * 2' {book}")).ok();
+        assert_eq!(out, "item,price,day,result\n\"a, \"\"b\"\"\",1.5,2024-02-29,3.0\n007,2,,4.0\n", "{book}");
+        assert_eq!(files.run(&format!("map ok {book} --sheet Other --skip-lines 2 -O plain")).ok(), "true\n");
+        says(files.run(&format!("map x {book} --sheet 3")).fails(65), &["Sales, Other"]);
+        says(files.run(&format!("QUIPU_LIMITS__SHEET_BYTES_MAX=500 map x {book}")).fails(65), &["sheet_bytes_max"]);
+    }
+    says(files.run("map x repeats.ods").fails(65), &["limits.sheet_bytes_max"]);
+    files.write("a.gz", gzip(&"x\n".repeat(100_000)));
+    says(files.run("QUIPU_LIMITS__TABLE_COPY_BYTES_MAX=100000 map x a.gz").fails(65), &["table_copy_bytes_max"]);
+    says(files.run("map x page.csv").fails(65), &["a web page"]);
+}

@@ -1,0 +1,104 @@
+//! Tables on a web server of the test's own, which misbehaves as it is told. `scripts/objects` tries real stores.
+
+use super::datasets::{Files, rows, says};
+use crate::support::{Cluster, Node};
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+
+#[derive(Clone, Copy, PartialEq)]
+enum Manner {
+    Proper,
+    /// Of three requests one is throttled and one is cut off.
+    Flaky,
+    WithoutRanges,
+    /// It has another version, and ignores conditions.
+    Changed,
+    Redirecting,
+}
+
+/// Serves the files until the process ends; gives its port, and its manner to change.
+fn serve(files: &Arc<Files>) -> (u16, Arc<Mutex<Manner>>) {
+    let (listener, manner) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(Mutex::new(Manner::Proper)));
+    let (port, files, told) = (listener.local_addr().unwrap().port(), Arc::downgrade(files), Arc::clone(&manner));
+    std::thread::spawn(move || {
+        for (number, stream) in listener.incoming().flatten().enumerate() {
+            let manner = *told.lock().unwrap();
+            files.upgrade().and_then(|files| answer(stream, &files, manner, number));
+        }
+    });
+    (port, manner)
+}
+
+fn answer(mut stream: TcpStream, files: &Files, manner: Manner, number: usize) -> Option<()> {
+    let head: Vec<_> =
+        BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    let path = head.first()?.split(' ').nth(1)?;
+    let name = path.rsplit('/').next()?;
+    let all = files.read(name);
+    let range = head.iter().find_map(|line| line.strip_prefix("range: bytes=")?.split_once('-'));
+    let (status, mut body) = match (manner, range) {
+        (Manner::Flaky, _) if number.is_multiple_of(3) => ("503 Slow Down".to_owned(), &all[..0]),
+        (Manner::Redirecting, _) if path.starts_with("/open") => (format!("302 Found\r\nLocation: /{name}"), &all[..0]),
+        (Manner::WithoutRanges, _) | (_, None) => ("200 OK".to_owned(), &all[..]),
+        (_, Some((first, last))) => (
+            format!("206 Partial Content\r\nContent-Range: bytes {first}-{last}/{}", all.len()),
+            &all[first.parse().ok()?..=last.parse().ok()?],
+        ),
+    };
+    let (etag, len) = (manner == Manner::Changed && range.is_some(), body.len());
+    write!(stream, "HTTP/1.1 {status}\r\nETag: \"{etag}\"\r\nContent-Length: {len}\r\nConnection: close\r\n\r\n")
+        .ok()?;
+    if manner == Manner::Flaky && number % 3 == 1 {
+        body = &body[..len / 2];
+    }
+    stream.write_all(if head[0].starts_with("HEAD") { &[] } else { body }).ok()
+}
+
+#[test]
+fn objects_are_read_in_one_version_whatever_their_server_does() {
+    let files = Arc::new(Files::of(&[("a.csv", &rows(0..40_000))]));
+    files.run("map id a.csv --as y -o a.parquet").ok();
+    let (expected, (port, manner)) = (files.run("map x a.csv --reduce sum").ok(), serve(&files));
+    for name in ["a.csv", "a.parquet"] {
+        let line = format!("map x http://127.0.0.1:{port}/open/{name} --reduce sum");
+        for now in [Manner::Proper, Manner::Flaky, Manner::WithoutRanges, Manner::Redirecting] {
+            *manner.lock().unwrap() = now;
+            assert_eq!(files.run(&line).ok(), expected);
+        }
+        *manner.lock().unwrap() = Manner::Changed;
+        says(files.run(&line).fails(65), &[name, "written to"]);
+    }
+    for url in ["http://me:hush@localhost/a.csv", "http://localhost/a.csv?key=hush", "s3://me:hush@lake/a.csv"] {
+        assert!(!files.run(&format!("map x {url}")).fails(2).contains("hush"));
+    }
+}
+
+#[test]
+fn nodes_read_only_what_an_operator_lists_and_no_private_address_by_default() {
+    let files = Arc::new(Files::of(&["a.csv", "b.csv", "c.csv"].map(|name| (name, "x\n1\n2\n"))));
+    let (port, manner) = serve(&files);
+    let urls = format!("shared_urls = ['http://127.0.0.1:{port}/open', 'http://localhost:{port}/open']");
+    files.write("node.toml", format!("[namespaces.b]\nshared_urls = []\n[cluster]\n{urls}\n"));
+    let configured = |mut command: std::process::Command, networks: &str| {
+        command.env("QUIPU_CONFIG", files.0.path().join("node.toml")).env("QUIPU_CLUSTER__SHARED_NETWORKS", networks);
+        command
+    };
+    let cluster = Cluster::master_on("127.0.0.1:0", |command| configured(command, "10.0.0.0/8"));
+    for host in ["127.0.0.1", "localhost"] {
+        let ran = files.run_on(&cluster, &format!("map x http://{host}:{port}/open/a.csv"));
+        says(ran.fails(65), &["cluster.shared_networks"]);
+    }
+
+    let mut cluster = Cluster::master_on("127.0.0.1:0", |command| configured(command, "127.0.0.1"));
+    let worker = configured(cluster.worker_command(&cluster.master.address("gossip")), "127.0.0.1");
+    cluster.workers.push(Node::start(worker, cluster.folder.path().join("one")));
+    cluster.wait_for_workers(1);
+    let map = |rest: &str| files.run_on(&cluster, &format!("map x -O plain http://127.0.0.1:{port}/{rest}"));
+    assert_eq!(map("open/a.csv b.csv").ok(), "1\n2\n1\n2\n");
+    for refused in ["a.csv", "opened/a.csv", "open/../a.csv", "open/%2e%2e/a.csv", "open/a.csv --namespace b"] {
+        says(map(refused).fails(77), &["cluster.shared_urls"]);
+    }
+    *manner.lock().unwrap() = Manner::Redirecting;
+    says(map("open/c.csv").fails(65), &["302"]);
+}

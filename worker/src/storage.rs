@@ -1,0 +1,40 @@
+//! The files and objects that a worker opens itself: those that its own configuration allows, whatever a master asks for.
+
+use quipu_calc::table::TableError;
+use quipu_calc::table::dataset::{PartBytes, PartOpener};
+use quipu_node::config::LimitsConfig;
+use quipu_node::files::SharedFolders;
+use quipu_node::objects::ObjectStores;
+use quipu_spec::dataset::{PartPlace, TablePart};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+#[derive(Clone, Debug)]
+pub struct SharedStorage {
+    pub folders: SharedFolders,
+    pub stores: Arc<ObjectStores>,
+}
+
+impl SharedStorage {
+    /// All that the user of a command reaches.
+    pub fn of_user(limits: &LimitsConfig) -> Self {
+        Self { folders: SharedFolders::Any, stores: Arc::new(ObjectStores::of_user(limits)) }
+    }
+}
+
+impl PartOpener for SharedStorage {
+    fn open(&self, part: &TablePart, folder: Option<&str>) -> Result<PartBytes, TableError> {
+        match &part.place {
+            PartPlace::Shared { path, version } => {
+                let file = self.folders.open(folder.map(Path::new), Path::new(path));
+                PartBytes::of_file(file.map_err(io::Error::other)?, *version)
+            }
+            PartPlace::Object(object) => {
+                self.stores.inputs.check(&object.url, "cluster.shared_urls of this worker").map_err(io::Error::from)?;
+                Ok(PartBytes::Ranges(self.stores.open(object)))
+            }
+            PartPlace::Uploaded { .. } => Err(TableError::Parts("its bytes did not come with the shard".into())),
+        }
+    }
+}
