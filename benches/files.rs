@@ -94,9 +94,50 @@ fn compare(what: &str, rows: u64, input: &Path, folder: &Path, with_awk: bool) {
     println!("{what}: outputs of one and two threads are {}", if same { "the same bytes" } else { "DIFFERENT" });
 }
 
+/// The same rows in 1,000 files and in one: summed, and mapped.
+fn many_files(folder: &Path) {
+    let run = |words: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
+        seconds(command.args(words).args(["--slots", THREADS, "-q"]).current_dir(folder)).expect("quipu runs")
+    };
+    for form in ["csv", "parquet"] {
+        let (small, one) = (format!("small.{form}"), format!("one.{form}"));
+        run(&[
+            "sample",
+            "x * 2.0",
+            "--as",
+            "y",
+            "-n",
+            "25000",
+            "--seed",
+            "1",
+            "--draw",
+            "x=uniform(0,1)",
+            "-o",
+            &small,
+        ]);
+        std::fs::create_dir(folder.join(form)).expect("folder");
+        for number in 0..1000 {
+            std::fs::copy(folder.join(&small), folder.join(format!("{form}/{number}.{form}"))).expect("copied");
+        }
+        run(&["map", form, "--set", "z=1", "--select", "x,y", "-o", &one]);
+        for (what, options) in [("sum", &["--reduce", "sum"][..]), ("map", &["-O", form, "-o", "/dev/null"])] {
+            let once = |input| run(&[&["map", "x * y", input], options].concat());
+            let [many, one] = [form, &one].map(|input| once(input).min(once(input)));
+            println!("{what}/{form}/25 Mrows: 1,000 files {many:.2} s, one file {one:.2} s, ratio {:.2}", many / one);
+        }
+    }
+}
+
 fn main() {
     let chosen: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
     let wants = |name: &str| chosen.is_empty() || chosen.iter().any(|chosen| chosen == name);
+    if wants("many") {
+        many_files(tempfile::tempdir().expect("folder").path());
+    }
+    if chosen == ["many"] {
+        return;
+    }
     let folder = tempfile::tempdir().expect("folder");
     let csv: PathBuf = folder.path().join("orders.csv");
     let rows = write_csv(&csv);

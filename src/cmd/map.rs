@@ -1,6 +1,7 @@
 //! `quipu map`: a formula over each row of a table.
 
 use crate::cmd::args::{OutputArgs, RowJobArgs};
+use crate::cmd::dataset::DatasetArgs;
 use crate::cmd::input::{InputArgs, InputTable, TableUse, names_files};
 use crate::cmd::rejects::RejectArgs;
 use crate::cmd::rows::RowsPlan;
@@ -39,6 +40,8 @@ pub(crate) struct MapArgs {
     rejects: RejectArgs,
     #[command(flatten)]
     pub(super) output: OutputArgs,
+    #[command(flatten)]
+    dataset: DatasetArgs,
 }
 
 /// What is mapped.
@@ -66,7 +69,7 @@ impl MapArgs {
     pub(crate) async fn run(mut self, context: &Context) -> Result<(), Failure> {
         self.job.settle_arguments()?;
         self.rejects.check(self.job.common.rows.on_error())?;
-        let plan = RowsPlan::new(context, &self.job.common, self.output)?;
+        let plan = RowsPlan::new(context, &self.job.common, self.output)?.staged(context, self.dataset)?;
         let session = Session::open(context).await?;
         // The table may be a temporary file, so it lives until the job has ended.
         let (spec, table) = self.job.spec(context, &session, plan.rows()).await?;

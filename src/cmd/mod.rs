@@ -7,6 +7,7 @@ mod command;
 mod completions;
 mod config;
 mod context;
+mod dataset;
 mod describe;
 mod eval;
 mod explain;
@@ -252,6 +253,8 @@ enum Command {
     Map(map::MapArgs),
     /// Show a table's form, columns and types
     Describe(describe::DescribeArgs),
+    #[command(subcommand)]
+    Dataset(dataset::DatasetCommand),
     /// Compute a formula for each point of a grid
     Sweep(sweep::SweepArgs),
     /// Compute a formula for many random draws
@@ -317,6 +320,7 @@ impl Command {
             Self::Eval(args) => args.run(context).await,
             Self::Map(args) => args.run(context).await,
             Self::Describe(args) => args.run(context).await,
+            Self::Dataset(command) => command.run(context),
             Self::Sweep(args) => args.run(context).await,
             Self::Sample(args) => args.run(context).await,
             Self::Explain(args) => args.run(context).await,
@@ -352,6 +356,7 @@ impl Command {
             Self::Map(_) => "map",
             Self::Plot(_) => "plot",
             Self::Describe(_) => "describe",
+            Self::Dataset(_) => "dataset",
             Self::Sweep(_) => "sweep",
             Self::Sample(_) => "sample",
             Self::Explain(_) => "explain",

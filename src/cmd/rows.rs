@@ -1,13 +1,14 @@
 //! Shared by `map`, `sweep` and `sample`: writes rows or their reductions to the output.
 
 use crate::cmd::args::{JobArgs, OutputArgs, RowJobArgs};
+use crate::cmd::dataset::{DatasetArgs, StagedOutput};
 use crate::cmd::runner::{self, Submission};
 use crate::cmd::{Context, Session};
 use crate::failure::Failure;
 use crate::output::Format;
 use crate::output::chart::ChartEncoder;
 use crate::output::destination::Destination;
-use crate::output::encoder::for_rows;
+use crate::output::encoder::{Verbatim, for_rows};
 use crate::output::reductions::for_reductions;
 use quipu_api::service::JobView;
 use quipu_spec::job::{JobSpec, RowFormat};
@@ -15,6 +16,9 @@ use quipu_spec::job::{JobSpec, RowFormat};
 pub(crate) struct RowsPlan {
     format: Format,
     output: OutputArgs,
+    /// Whether the output is rows, and not one document.
+    has_rows: bool,
+    staged: Option<StagedOutput>,
 }
 
 impl RowsPlan {
@@ -35,7 +39,13 @@ impl RowsPlan {
         if format.rows().is_columnar() && output.file().is_none() && context.ui.stdout_terminal {
             return Err(Failure::usage("a file in columns is not for a terminal").hint("name a file with --output"));
         }
-        Ok(Self { format, output })
+        Ok(Self { format, output, has_rows: !reduced, staged: None })
+    }
+
+    /// Lets the output be a folder, or be in an object store.
+    pub(crate) fn staged(self, context: &Context, args: DatasetArgs) -> Result<Self, Failure> {
+        let rows = self.has_rows.then_some(self.format);
+        Ok(Self { staged: StagedOutput::of(self.output.file(), args, rows, &context.config().limits)?, ..self })
     }
 
     /// The format in which the job renders its rows.
@@ -49,19 +59,28 @@ impl RowsPlan {
 
     /// Runs the job. A file of output appears complete or not at all.
     pub(crate) async fn run_to_end(self, session: &Session, spec: JobSpec, job: &JobArgs) -> Result<JobView, Failure> {
-        let Self { format, output } = self;
+        let Self { format, output, staged, .. } = self;
         let reduced = spec.reduces() && spec.by.is_empty();
         let mut encoder = match reduced {
             true => for_reductions(format),
             false if format.is_chart() => ChartEncoder::of(format, &spec),
             false => for_rows(format),
         };
-        let mut out = Destination::open(output.output.as_deref())?;
+        if staged.as_ref().is_some_and(StagedOutput::takes_results) {
+            encoder = Box::new(Verbatim);
+        }
+        let (mut out, staging) = match staged {
+            Some(staged) => staged.start(&spec).await.map(|(out, staging)| (out, Some(staging)))?,
+            None => (Destination::open(output.output.as_deref())?, None),
+        };
         session.signals.leftover(out.temporary());
         let progress = session.ui.progress(!reduced && out.is_stdout());
         let submission = Submission { spec, key: job.key(1), no_wait: job.no_wait };
-        let job = runner::run(session, submission, encoder.as_mut(), &mut out, progress).await?;
-        out.commit()?;
-        Ok(job)
+        let ran = runner::run(session, submission, encoder.as_mut(), &mut out, progress).await;
+        let ran = ran.and_then(|job| out.commit().map(|()| job));
+        match staging {
+            Some(staging) => staging.end(ran).await,
+            None => ran,
+        }
     }
 }

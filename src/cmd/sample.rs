@@ -1,6 +1,7 @@
 //! `quipu sample`: a formula over random draws.
 
 use crate::cmd::args::{OutputArgs, RowJobArgs};
+use crate::cmd::dataset::DatasetArgs;
 use crate::cmd::rows::RowsPlan;
 use crate::cmd::{Context, Session, argv, parse};
 use crate::failure::Failure;
@@ -26,6 +27,8 @@ pub(crate) struct SampleArgs {
     job: SampleJob,
     #[command(flatten)]
     pub(super) output: OutputArgs,
+    #[command(flatten)]
+    dataset: DatasetArgs,
 }
 
 /// What is drawn.
@@ -102,7 +105,7 @@ impl From<Method> for SampleMethod {
 
 impl SampleArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let plan = RowsPlan::new(context, &self.job.common, self.output)?;
+        let plan = RowsPlan::new(context, &self.job.common, self.output)?.staged(context, self.dataset)?;
         let spec = self.job.spec(context, plan.rows())?;
         let session = Session::open(context).await?;
         plan.run(&session, spec, &self.job.common.job).await

@@ -1,6 +1,7 @@
 //! `quipu sweep`: a formula over the cartesian product of axes.
 
 use crate::cmd::args::{OutputArgs, RowJobArgs};
+use crate::cmd::dataset::DatasetArgs;
 use crate::cmd::rows::RowsPlan;
 use crate::cmd::{Context, Session, argv, parse};
 use crate::failure::Failure;
@@ -25,6 +26,8 @@ pub(crate) struct SweepArgs {
     job: SweepJob,
     #[command(flatten)]
     pub(super) output: OutputArgs,
+    #[command(flatten)]
+    dataset: DatasetArgs,
 }
 
 /// What is swept.
@@ -50,7 +53,7 @@ pub(crate) struct SweepJob {
 
 impl SweepArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let plan = RowsPlan::new(context, &self.job.common, self.output)?;
+        let plan = RowsPlan::new(context, &self.job.common, self.output)?.staged(context, self.dataset)?;
         let spec = self.job.spec(context, plan.rows())?;
         let session = Session::open(context).await?;
         plan.run(&session, spec, &self.job.common.job).await

@@ -11,6 +11,7 @@ pub mod disk;
 pub mod environment;
 pub mod hosts;
 pub mod http;
+pub mod tables;
 
 pub use environment::quipu;
 

@@ -1,18 +1,21 @@
 //! The files that inputs stand for: folders and patterns are listed, here or in a store, and paths tell of partitions.
 
+use crate::cmd::dataset::{CommittedFiles, dataset_folders};
 use crate::failure::{Exit, Failure};
 use globset::{GlobBuilder, GlobMatcher};
 use percent_encoding::percent_decode_str;
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectUrl, is_url};
 use quipu_spec::dataset::PinnedObject;
+use std::collections::HashSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use walkdir::WalkDir;
 
 const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
 /// What Hive and those who follow it write for a partition without a value.
-const NO_VALUE: [&str; 2] = ["__HIVE_DEFAULT_PARTITION__", ""];
+pub(crate) const NO_VALUE: &str = "__HIVE_DEFAULT_PARTITION__";
 /// How many times `limits.table_files_max` may be listed: a condition may leave most of them out.
 const LISTED_FACTOR: usize = 20;
 
@@ -44,7 +47,7 @@ impl FoundFile {
         let decoded = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into);
         let folders = self.name.rsplit_once('/').unwrap_or_default().0.split('/');
         let pairs = folders.filter_map(|folder| folder.split_once('=')).filter(|(key, _)| !key.is_empty());
-        pairs.map(|(key, value)| (decoded(key), (!NO_VALUE.contains(&value)).then(|| decoded(value)))).collect()
+        pairs.map(|(key, value)| (decoded(key), (![NO_VALUE, ""].contains(&value)).then(|| decoded(value)))).collect()
     }
 }
 
@@ -140,6 +143,42 @@ pub(crate) fn object_failure(url: &str, error: &ObjectError) -> Failure {
     Failure::new(exit, format!("{url}: {error}"))
 }
 
+pub(super) fn object_error(error: &io::Error) -> Option<&ObjectError> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// The same, if an error of reading or writing is that of a store.
+pub(crate) fn store_failure(url: &str, error: &io::Error) -> Option<Failure> {
+    object_error(error).map(|error| object_failure(url, error))
+}
+
+/// Of the files that runs of Quipu have written, keeps those that are committed. A dataset that is named by its folder must have
+/// all of these.
+fn committed(input: &Path, found: Vec<FoundFile>, stores: &Arc<ObjectStores>) -> Result<Vec<FoundFile>, Failure> {
+    let (of_runs, mut kept): (Vec<_>, Vec<_>) =
+        found.into_iter().partition(|file| !dataset_folders(&file.name).is_empty());
+    if of_runs.is_empty() {
+        return Ok(kept);
+    }
+    let mut manifests = CommittedFiles::new(stores);
+    for file in of_runs {
+        let unfinished = || {
+            Failure::new(Exit::Data, format!("{} is of a dataset without a manifest: its run has not ended", file.name))
+                .hint("wait for it, or name the files one by one; `quipu dataset clean` removes them")
+        };
+        if manifests.has(&file.name)?.ok_or_else(unfinished)? {
+            kept.push(file);
+        }
+    }
+    let root = FilePattern::folder(&input.to_string_lossy()).folder;
+    let there: HashSet<&str> = kept.iter().filter_map(|file| file.name.strip_prefix(&root)).collect();
+    let named = if there.is_empty() { None } else { manifests.of(&root)? };
+    match named.into_iter().flatten().find(|path| !there.contains(path.as_str())) {
+        Some(path) => Err(Failure::new(Exit::NoInput, format!("{root}{path} is in the manifest, and is missing"))),
+        None => Ok(kept),
+    }
+}
+
 /// The files of one input, and whether it names one itself.
 fn files_of(input: &Path, stores: &ObjectStores, count_max: usize) -> Result<(Vec<FoundFile>, bool), Failure> {
     let text = input.to_string_lossy();
@@ -174,22 +213,23 @@ pub(super) fn too_many_files(files_max: usize) -> Failure {
 /// The files of all inputs, each once and in the order of the bytes of their names; and whether that is one named file.
 pub(super) fn find(
     inputs: &[PathBuf],
-    stores: &ObjectStores,
+    stores: &Arc<ObjectStores>,
     files_max: usize,
 ) -> Result<(Vec<FoundFile>, bool), Failure> {
     let (mut files, mut is_one) = (Vec::new(), inputs.len() == 1);
     let count_max = files_max.saturating_mul(LISTED_FACTOR);
     for input in inputs {
         let (found, is_named) = files_of(input, stores, count_max)?;
+        if files.len() + found.len() >= count_max {
+            return Err(too_many_files(files_max));
+        }
+        let found = if is_named { found } else { committed(input, found, stores)? };
         if found.is_empty() {
             return Err(Failure::new(Exit::NoInput, format!("no file is in or matches {}", input.display()))
                 .hint("* stays within a folder and ** goes into all; names that begin with . or _ are left out"));
         }
         is_one &= is_named;
         files.extend(found);
-        if files.len() >= count_max {
-            return Err(too_many_files(files_max));
-        }
     }
     files.sort_by(|one, other| one.name.trim_start_matches("./").cmp(other.name.trim_start_matches("./")));
     // Names that are not UTF-8 may look the same.

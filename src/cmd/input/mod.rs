@@ -8,7 +8,7 @@ mod many;
 mod part;
 mod sheet;
 
-pub(crate) use find::names_files;
+pub(crate) use find::{NO_VALUE, names_files, object_failure, store_failure};
 pub(crate) use local::LocalTable;
 
 use crate::cmd::signals::Signals;

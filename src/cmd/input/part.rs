@@ -1,6 +1,6 @@
 //! One file of a table: brought into a form that the cluster reads, and looked at.
 
-use super::find::{FileOrigin, FoundFile, object_failure};
+use super::find::{FileOrigin, FoundFile, object_error, store_failure};
 use super::sheet::sheet_to_csv;
 use super::{InputArgs, InputFormat, TableUse, table_failure};
 use crate::cmd::signals::Signals;
@@ -25,6 +25,8 @@ use tempfile::TempPath;
 const HEAD_BYTES: u64 = 64 * 1024;
 /// Bytes of an object that are asked for at once while it is copied.
 const COPIED_AT_ONCE: usize = 8 * 1024 * 1024;
+/// Elements of an array of JSON that become columns although no formula names them.
+const ELEMENTS_SHOWN: u32 = 3;
 const ZIP: &[u8] = b"PK\x03\x04";
 
 /// Files that are no tables, or none that is read: their marks with the offsets of these, and what to do.
@@ -93,10 +95,6 @@ fn head_of(source: impl Read) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-fn object_error(error: &io::Error) -> Option<&ObjectError> {
-    error.get_ref()?.downcast_ref()
-}
-
 /// The path as other nodes find the file. Links stay: the next run of a schedule may find another file behind them.
 fn shared_path(path: &Path) -> io::Result<PathBuf> {
     let absolute = std::path::absolute(path)?;
@@ -147,7 +145,7 @@ impl PartReader {
     /// Makes a file readable for the cluster, with a copy if need be, and finds its form.
     pub(super) fn prepare(&self, file: &FoundFile, values: Vec<Option<String>>) -> Result<ReadyPart, Failure> {
         let name = file.name.clone();
-        let of_store = |error: &io::Error| object_error(error).map(|error| object_failure(&file.name, error));
+        let of_store = |error: &io::Error| store_failure(&file.name, error);
         let read = |error: io::Error| of_store(&error).unwrap_or_else(|| Failure::read(&error, &file.name));
         let (head, rest, place) = self.begin(&file.origin).map_err(read)?;
         let is_workbook = head.starts_with(ZIP);
@@ -210,7 +208,9 @@ impl PartReader {
         let mut inferred = infer_bytes(&head, is_whole, ready.options)?;
         let TableUse { words, reads_all, .. } = &self.usage;
         if ready.options.format == TableFormat::Ndjson && (*reads_all || words.iter().any(|word| word.contains('.'))) {
-            inferred.add_nested(&head, &|name| *reads_all || words.contains(name));
+            let is_first =
+                |name: &str| name.split('.').filter_map(|part| part.parse::<u32>().ok()).all(|at| at < ELEMENTS_SHOWN);
+            inferred.add_nested(&head, &|name| (*reads_all && is_first(name)) || words.contains(name));
         }
         Ok(inferred)
     }

@@ -89,7 +89,7 @@ fn expanded_bytes(content: impl Read) -> io::Result<u64> {
         let (Event::Start(tag) | Event::Empty(tag)) = &event else {
             match event {
                 Event::Eof => return Ok((bytes + height * width * CELL_BYTES as f64) as u64),
-                Event::End(tag) if tag.name().as_ref() == "table:table" => {
+                Event::End(tag) if tag.name().0 == "table:table" => {
                     bytes += height * width * CELL_BYTES as f64;
                     [row, across, height, width] = [0.0; 4];
                 }
@@ -98,7 +98,7 @@ fn expanded_bytes(content: impl Read) -> io::Result<u64> {
             }
             continue;
         };
-        match tag.name().as_ref() {
+        match tag.name().0 {
             "table:table-row" => {
                 down = count(tag, "table:number-rows-repeated")?.max(1.0);
                 (row, column, across) = (row + down, 0.0, 0.0);

@@ -213,3 +213,50 @@ fn workbooks_are_read_by_sheet_and_nothing_unpacks_without_bounds() {
     says(files.run("QUIPU_LIMITS__TABLE_COPY_BYTES_MAX=100000 map x a.gz").fails(65), &["table_copy_bytes_max"]);
     says(files.run("map x page.csv").fails(65), &["a web page"]);
 }
+
+#[test]
+fn a_folder_of_output_holds_the_rows_of_committed_runs_and_no_others() {
+    let files = Files::of(&[("a.csv", "id,city\n1,a/b\n2,\n3,a/b\n"), ("long.csv", &rows(0..9_000))]);
+    for form in ["parquet", "csv", "ndjson"] {
+        let write = |more: &str| files.run(&format!("map id a.csv -o {form}/ -O {form} --partition-by city {more}"));
+        let read = || files.run(&format!("map {form} --reduce 's=sum(result)' --by city"));
+        write("").ok();
+        assert_eq!(read().ok(), "city,s\na/b,4\n,2\n");
+        says(write("").fails(65), &["--overwrite"]);
+        write("--append").ok();
+        assert_eq!(read().ok(), "city,s\na/b,8\n,4\n");
+        write("--overwrite --where 'id == 1'").ok();
+        says(write("--overwrite --partition-by nothing").fails(65), &["no column nothing"]);
+        let left = format!("{form}/city=x/quipu-{:032}-0.{form}", 7);
+        files.write(&left, "half a file");
+        assert_eq!(read().ok(), "city,s\na/b,1\n");
+        assert_eq!(files.run(&format!("dataset clean {form}")).ok(), "", "it is young");
+        assert_eq!(files.run(&format!("dataset clean {form} --older-than 1ms")).ok().trim(), left);
+        assert_eq!(read().ok(), "city,s\na/b,1\n");
+    }
+    files.run("map '1 / (8999 - id)' long.csv -o out/ -O csv --file-rows 2000").fails(1);
+    files.run("map id out").fails(66);
+    for line in ["-o whole/", "-o out/ -O csv --file-rows 2000"] {
+        files.run(&format!("map id long.csv --as y {line}")).ok();
+    }
+    assert!(files.run("map x out").ok() == files.run("map x whole").ok());
+    let written = crate::support::command::names(&files.0.path().join("out"));
+    assert_eq!(written.len(), 1 + 5, "{written:?}");
+    fs::remove_file(files.0.path().join("out").join(&written[2])).unwrap();
+    says(files.run("map x out").fails(66), &[&written[2], "is missing"]);
+}
+
+#[test]
+fn damaged_parts_give_errors_and_nothing_worse() {
+    use crate::support::tables::read_dataset;
+    for form in ["csv", "json", "parquet", "arrow"] {
+        let seed = fs::read(format!("{}/fuzz/seeds/dataset/{form}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        read_dataset(&seed).unwrap();
+        let others: &[u8] = if seed.is_ascii() { b"\",\n\r{}k \xef" } else { b"\x01\xff" };
+        for (place, other) in (0..seed.len()).flat_map(|place| others.iter().map(move |other| (place, other))) {
+            let mut damaged = seed.clone();
+            damaged[place] = *other;
+            let _ = read_dataset(&damaged);
+        }
+    }
+}

@@ -33,7 +33,7 @@ fn the_nearest_definition_of_a_name_counts() {
     assert_eq!(ran(&[&["eval", "a(0) + 10 * b(0) + 100 * c2(0) + 1000 * c(0)"], &own[..]].concat()).ok(), "5321\n");
     assert_eq!(ran(&["map", "a(x) + x", "table.csv", "--where", "d(x) > x + 2", "-O", "plain"]).ok(), "2\n");
     let error = ran(&["eval", "broken(1)"]).fails(65);
-    assert!(error.contains("in the function broken (at column 13): unknown variable y"), "{error}");
+    assert!(error.contains("in the function broken (at character 13): unknown variable y"), "{error}");
     let error = ran(&["eval", "1", "--functions-from", "none.txt"]).fails(2);
     assert!(error.contains("none.txt"), "{error}");
 }
@@ -42,7 +42,7 @@ fn the_nearest_definition_of_a_name_counts() {
 fn errors_show_the_call_and_say_where_in_the_function() {
     let error = run(&["eval", "1 + inverse(0)", "--define", "inverse(x) = 1 / x"]).fails(1);
     assert!(
-        error.contains("in the function inverse (at column 16)") && error.contains(" | 1 + inverse(0)\n"),
+        error.contains("in the function inverse (at character 16)") && error.contains(" | 1 + inverse(0)\n"),
         "{error}"
     );
     let error =

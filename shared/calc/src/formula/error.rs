@@ -26,8 +26,8 @@ pub struct FormulaError {
 /// The place as the end of a message.
 fn place(error: &FormulaError) -> String {
     match (error.line, error.column) {
-        (Some(1), Some(column)) => format!(" (at column {column})"),
-        (Some(line), Some(column)) => format!(" (at line {line}, column {column})"),
+        (Some(1), Some(column)) => format!(" (at character {column})"),
+        (Some(line), Some(column)) => format!(" (at line {line}, character {column})"),
         _ => String::new(),
     }
 }

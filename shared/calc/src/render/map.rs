@@ -8,7 +8,7 @@ use super::{
     Cell, OutputCell, OutputLayout, RowText, end_csv_line, json_escape_bytes, write_csv_text, write_json_text,
 };
 use crate::table::cell::{parse_flag, parse_float, parse_int, trim};
-use crate::table::{CsvCursor, Field, KeySink, nested_value, scan_object};
+use crate::table::{CsvCursor, Field, KeySink, NestedNames, scan_object};
 use quipu_spec::block::{Block, Values};
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, RowFormat, TableFormat, TableSchema};
@@ -29,6 +29,7 @@ pub struct MapRenderer {
     name_keys: Vec<Vec<u8>>,
     /// Columns by key, for objects whose values are looked for.
     by_key: HashMap<String, usize>,
+    nested: NestedNames,
     fields: Vec<Field>,
 }
 
@@ -55,7 +56,8 @@ impl MapRenderer {
         let name_keys = layout.names().iter().map(name_key).collect();
         let by_key = schema.columns.iter().enumerate().map(|(index, column)| (column.name.clone(), index)).collect();
         let (schema, layout) = (schema.clone(), layout.clone());
-        Self { schema, layout, format, keys, name_keys, by_key, fields: Vec::new() }
+        let nested = NestedNames::among(schema.columns.iter().map(|column| column.name.as_str()));
+        Self { schema, layout, format, keys, name_keys, by_key, nested, fields: Vec::new() }
     }
 
     /// The first bytes of the whole output.
@@ -252,9 +254,8 @@ impl MapRenderer {
         let mut row = Row { by_key: &self.by_key, values: vec![None; self.schema.columns.len()] };
         if fault == Some(Code::BadRecord) || scan_object(record, &mut row).is_err() {
             row.values.fill(None);
-        }
-        for (value, column) in row.values.iter_mut().zip(&self.schema.columns) {
-            *value = value.or_else(|| nested_value(record, &column.name));
+        } else {
+            self.nested.fill(record, &mut row.values);
         }
         row.values
     }

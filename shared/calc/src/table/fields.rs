@@ -1,47 +1,87 @@
 //! Values within the objects and arrays of JSON-lines, by dotted names: `geo.lat`, `tags.0`.
 
-use super::json_record::members;
+use super::VARIABLE_BYTES_MAX;
+use super::json_record::each_member;
+use serde::de::{Deserializer as _, SeqAccess, Visitor};
 use serde_json::value::RawValue;
+use std::collections::{HashMap, HashSet};
+use std::fmt;
 
 /// Levels that a dotted name reaches; each one reads its part of the record again.
 const DEPTH_MAX: usize = 16;
 
-/// The members of an object, or the elements of an array under their numbers.
-fn children(json: &[u8]) -> Vec<(String, &str)> {
-    match json.first() {
-        Some(b'{') => members(json).unwrap_or_default(),
-        Some(b'[') => {
-            let elements: Vec<&RawValue> = serde_json::from_slice(json).unwrap_or_default();
-            elements.into_iter().enumerate().map(|(number, json)| (number.to_string(), json.get())).collect()
+/// Tells each element of an array under its number.
+struct Elements<'t, 'r>(&'t mut dyn FnMut(&str, &'r str));
+
+impl<'r> Visitor<'r> for Elements<'_, 'r> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'r>>(self, mut elements: A) -> Result<(), A::Error> {
+        let mut number = 0_u64;
+        while let Some(json) = elements.next_element::<&'r RawValue>()? {
+            (self.0)(itoa::Buffer::new().format(number), json.get());
+            number += 1;
         }
-        _ => Vec::new(),
+        Ok(())
     }
 }
 
-/// The JSON text of the value that a dotted name leads to.
-pub(crate) fn nested_value<'r>(record: &'r [u8], name: &str) -> Option<&'r str> {
-    name.contains('.').then(|| descend(record, name, DEPTH_MAX))?
+/// Tells the dotted name and the text of each value of a record, and goes into those for which `enters` says so. What is no JSON
+/// ends the walk; the reader of the row reports it.
+pub(super) fn walk<'r>(record: &'r [u8], enters: &mut dyn FnMut(&str, &'r str) -> bool) {
+    descend(record, &mut String::new(), DEPTH_MAX, enters);
 }
 
-fn descend<'r>(json: &'r [u8], name: &str, depth: usize) -> Option<&'r str> {
-    // Of a key that an object has twice, the last value counts; and a key may have dots itself.
-    children(json).into_iter().rev().find_map(|(key, value)| match name.strip_prefix(&key)? {
-        "" => Some(value),
-        rest => descend(value.as_bytes(), rest.strip_prefix('.')?, depth.checked_sub(1)?),
-    })
+fn descend<'r>(json: &'r [u8], name: &mut String, depth: usize, enters: &mut dyn FnMut(&str, &'r str) -> bool) {
+    let outer = name.len();
+    let mut tell = |key: &str, value: &'r str| {
+        name.truncate(outer);
+        name.push_str(key);
+        if name.len() <= VARIABLE_BYTES_MAX && enters(name, value) && depth > 0 {
+            name.push('.');
+            descend(value.as_bytes(), name, depth - 1, enters);
+        }
+    };
+    let _is_json = match json.first() {
+        Some(b'{') => each_member(json, &mut tell),
+        Some(b'[') => serde_json::Deserializer::from_slice(json).deserialize_seq(Elements(&mut tell)).is_ok(),
+        _ => true,
+    };
 }
 
-/// Tells the dotted name and the text of each value within `json` that holds no others, as far as its name is `wanted`.
-pub(super) fn each_leaf(name: &str, json: &str, wanted: &dyn Fn(&str) -> bool, tell: &mut dyn FnMut(&str, &str)) {
-    if name.len() > super::VARIABLE_BYTES_MAX || name.matches('.').count() >= DEPTH_MAX {
-        return;
+/// The dotted ones among the names of some columns.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NestedNames {
+    places: HashMap<String, usize>,
+    /// Names of the objects and arrays that they lead through.
+    outer: HashSet<String>,
+}
+
+impl NestedNames {
+    pub(crate) fn among<'n>(names: impl Iterator<Item = &'n str>) -> Self {
+        let mut nested = Self::default();
+        for (place, name) in
+            names.enumerate().filter(|(_, name)| name.len() <= VARIABLE_BYTES_MAX && name.contains('.'))
+        {
+            nested.places.insert(name.to_owned(), place);
+            nested.outer.extend(name.match_indices('.').map(|(dot, _)| name[..dot].to_owned()));
+        }
+        nested
     }
-    for (key, value) in children(json.as_bytes()) {
-        let name = format!("{name}.{key}");
-        if value.starts_with(['{', '[']) {
-            each_leaf(&name, value, wanted, tell);
-        } else if wanted(&name) {
-            tell(&name, value);
+
+    /// Sets the values of these columns, unless the record's own keys have given all of them one.
+    pub(crate) fn fill<'r>(&self, record: &'r [u8], values: &mut [Option<&'r str>]) {
+        if self.places.values().any(|place| values[*place].is_none()) {
+            walk(record, &mut |name, json| {
+                if let Some(place) = self.places.get(name) {
+                    values[*place] = Some(json);
+                }
+                self.outer.contains(name)
+            });
         }
     }
 }

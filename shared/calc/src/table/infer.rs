@@ -1,8 +1,7 @@
 //! The schema of a table, guessed from its first records.
 
 use super::cell::{CellKind, EXACT_INT_MAX, classify, is_long_int, null_hint, parse_int};
-use super::fields::each_leaf;
-use super::json_record::members;
+use super::fields::walk;
 use super::{
     BOM, COLUMNS_MAX, CsvCursor, Field, HEADER_BYTES_MAX, INFER_BYTES_MAX, INFER_ROWS_MAX, JsonCursor, KeySink,
     NOTES_MAX, RecordIndexer, TableError, check_delimiter, columnar, names, scan_object, shorten,
@@ -74,13 +73,17 @@ impl Inferred {
         let head = head.strip_prefix(BOM).unwrap_or(head);
         let (mut cursor, mut keys) = (JsonCursor::new(head), Keys::default());
         for (row, record) in (1..=INFER_ROWS_MAX).zip(std::iter::from_fn(|| cursor.next_record())) {
-            for (key, json) in members(&head[record]).unwrap_or_default() {
-                each_leaf(&key, json, wanted, &mut |name, json| {
-                    if let Some(slot) = keys.key(name) {
-                        keys.seen[slot].json(json, row);
-                    }
-                });
-            }
+            walk(&head[record], &mut |name, json| {
+                let holds_others = json.starts_with(['{', '[']);
+                if !holds_others
+                    && name.contains('.')
+                    && wanted(name)
+                    && let Some(slot) = keys.key(name)
+                {
+                    keys.seen[slot].json(json, row);
+                }
+                holds_others
+            });
         }
         let columns = &mut self.schema.columns;
         for (name, seen) in keys.headers.into_iter().zip(keys.seen) {

@@ -110,20 +110,24 @@ impl<'a, S: KeySink<'a>> Visitor<'a> for KeySeed<'_, S> {
     }
 }
 
-/// The keys of an object with the texts of their values; none of what is no object.
-pub(super) fn members(record: &[u8]) -> Option<Vec<(String, &str)>> {
-    let mut members = Vec::new();
-    scan_object(record, &mut members).ok().map(|()| members)
+/// Tells the key and the value's text of each member; false where the record turns out to be no object.
+pub(super) fn each_member<'a>(record: &'a [u8], tell: &mut dyn FnMut(&str, &'a str)) -> bool {
+    scan_object(record, &mut Members { key: String::new(), tell }).is_ok()
 }
 
-impl<'a> KeySink<'a> for Vec<(String, &'a str)> {
+struct Members<'t, 'a> {
+    key: String,
+    tell: &'t mut dyn FnMut(&str, &'a str),
+}
+
+impl<'a> KeySink<'a> for Members<'_, 'a> {
     fn key(&mut self, key: &str) -> Option<usize> {
-        self.push((key.to_owned(), ""));
-        Some(self.len() - 1)
+        key.clone_into(&mut self.key);
+        Some(0)
     }
 
-    fn value(&mut self, slot: usize, json: &'a str) {
-        self[slot].1 = json;
+    fn value(&mut self, _slot: usize, json: &'a str) {
+        (self.tell)(&self.key, json);
     }
 }
 

@@ -34,7 +34,7 @@ pub use types::{apply_types, check_name, check_output_name, check_schema, column
 
 pub(crate) use csv_record::{CsvCursor, Field};
 pub(crate) use error::shorten;
-pub(crate) use fields::nested_value;
+pub(crate) use fields::NestedNames;
 pub(crate) use json_record::{JsonCursor, KeySink, scan_object};
 
 use quipu_spec::job::{TableFormat, TableSchema};

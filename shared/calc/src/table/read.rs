@@ -6,8 +6,8 @@ use super::cell::{
 };
 use super::columnar::{become_type, format_name};
 use super::{
-    CsvCursor, Field, JsonCursor, KeySink, RECORD_BYTES_MAX, STRING_CELL_BYTES_MAX, TableError, check_delimiter,
-    nested_value, scan_object, shorten,
+    CsvCursor, Field, JsonCursor, KeySink, NestedNames, RECORD_BYTES_MAX, STRING_CELL_BYTES_MAX, TableError,
+    check_delimiter, scan_object, shorten,
 };
 use crate::calendar::{parse_date, parse_timestamp};
 use quipu_spec::BLOCK_ROWS;
@@ -147,9 +147,7 @@ impl<'a> TableReader<'a> {
                 let Some(range) = cursor.next_record() else { return Ok(None) };
                 let mut fault = keys.scan(&self.bytes[range.clone()]);
                 for (slot, wanted) in self.wanted.iter().enumerate() {
-                    let nested = || nested_value(&self.bytes[range.clone()], &wanted.column.name);
-                    let result =
-                        set_json(&mut block.columns[slot], row, &wanted.column, keys.values[slot].or_else(nested));
+                    let result = set_json(&mut block.columns[slot], row, &wanted.column, keys.values[slot]);
                     note_cell(result, &mut block.nulls[slot], row, &mut fault);
                 }
                 (range, fault)
@@ -402,6 +400,7 @@ struct Keys<'a> {
     slots: HashMap<String, Option<usize>>,
     /// JSON text of the wanted values of the record at hand.
     values: Vec<Option<&'a str>>,
+    nested: Box<NestedNames>,
     refuse_new: bool,
     output_names: HashSet<String>,
     /// The first key of the record at hand that spoils the output.
@@ -415,7 +414,15 @@ impl<'a> Keys<'a> {
         for (slot, wanted) in wanted.iter().enumerate() {
             slots.insert(wanted.column.name.clone(), Some(slot));
         }
-        Self { slots, values: vec![None; wanted.len()], refuse_new: false, output_names: HashSet::new(), refused: None }
+        let nested = Box::new(NestedNames::among(wanted.iter().map(|wanted| wanted.column.name.as_str())));
+        Self {
+            slots,
+            nested,
+            values: vec![None; wanted.len()],
+            refuse_new: false,
+            output_names: HashSet::new(),
+            refused: None,
+        }
     }
 
     /// Reads an object's wanted values, or says what is wrong with it.
@@ -426,6 +433,7 @@ impl<'a> Keys<'a> {
             self.values.fill(None);
             return Some(RowFault { code: Code::BadRecord, message: format!("it is no JSON object: {reason}") });
         }
+        self.nested.fill(record, &mut self.values);
         let (code, key) = self.refused.take()?;
         let message = if code == Code::NameTaken {
             format!("it has a key {} already; choose another name for the result with --as", shorten(key.as_bytes()))

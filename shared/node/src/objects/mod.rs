@@ -6,8 +6,10 @@
 mod read;
 mod url;
 mod web;
+mod write;
 
 pub use url::{ObjectUrl, SharedUrls, is_url};
+pub use write::{ObjectVersion, StagedObject};
 
 use crate::config::{LimitsConfig, Network};
 use futures_util::StreamExt;

@@ -78,7 +78,7 @@ fn functions_see_their_parameters_and_nothing_else() {
     assert_eq!(code, ErrorCode::UnknownVariable);
     assert_eq!(
         message,
-        "in the function tax (at column 14): unknown variable rate: a function sees its parameters only"
+        "in the function tax (at character 14): unknown variable rate: a function sees its parameters only"
     );
 }
 
@@ -105,12 +105,12 @@ fn a_call_is_computed_as_the_formula_would_be() {
 fn errors_name_the_function_and_the_place_in_it() {
     let error = eval("1 + bmi(3, 0)").unwrap_err();
     assert_eq!(error.code, ErrorCode::DivisionByZero);
-    assert!(error.message.starts_with("in the function bmi (at column 17): "), "{error}");
+    assert!(error.message.starts_with("in the function bmi (at character 17): "), "{error}");
     assert_eq!((error.column, error.range.clone()), (Some(5), Some(4..7)));
-    assert!(error.to_string().ends_with(" (at column 5)"), "{error}");
+    assert!(error.to_string().ends_with(" (at character 5)"), "{error}");
     // The function that fails, and the call in the formula.
     let error = parse("2 * area(\"a\")", &LIBRARY).unwrap().check(&Symbols::default()).unwrap_err();
-    assert!(error.message.starts_with("in the function square (at column 15): * takes a number"), "{error}");
+    assert!(error.message.starts_with("in the function square (at character 15): * takes a number"), "{error}");
     assert_eq!(error.column, Some(5));
     let error = eval("bmi(3)").unwrap_err();
     assert_eq!((error.code, error.column), (ErrorCode::WrongArgumentCount, Some(1)));
@@ -127,7 +127,7 @@ fn errors_name_the_function_and_the_place_in_it() {
     assert_eq!(check("bmi(1, 2)", &LIBRARY), Ok(()));
     let error = check("root(2)", &["root(x) = sqrt(x)"]).unwrap_err();
     assert_eq!(error.code, ErrorCode::FunctionNotAllowed);
-    assert!(error.message.starts_with("in the function root (at column 11): sqrt is not allowed"), "{error}");
+    assert!(error.message.starts_with("in the function root (at character 11): sqrt is not allowed"), "{error}");
 }
 
 #[test]
@@ -141,9 +141,9 @@ fn definitions_that_are_none_are_refused() {
         ("f(x, x) = 3", ErrorCode::BadFunction, "two parameters x"),
         ("f(x) =", ErrorCode::BadFunction, "no formula"),
         ("min(x) = x", ErrorCode::BadFunction, "built-in"),
-        ("f(x) = x +", ErrorCode::UnexpectedEnd, "in the function f (at column 11): "),
-        ("f(x) = (x", ErrorCode::UnmatchedParenthesis, "in the function f (at column 8): "),
-        ("f(x) = \"a", ErrorCode::UnmatchedQuote, "in the function f (at column 8): "),
+        ("f(x) = x +", ErrorCode::UnexpectedEnd, "in the function f (at character 11): "),
+        ("f(x) = (x", ErrorCode::UnmatchedParenthesis, "in the function f (at character 8): "),
+        ("f(x) = \"a", ErrorCode::UnmatchedQuote, "in the function f (at character 8): "),
         ("f(value) = valeu", ErrorCode::UnknownVariable, "did you mean value?"),
         ("f(x) = averge(x, 1)", ErrorCode::UnknownFunction, "unknown function averge"),
         ("f(x) = t = 1; g(x)", ErrorCode::UnknownFunction, "unknown function g"),

@@ -233,7 +233,7 @@ impl DatasetIndex {
         }
         match indexer.open_quote() {
             // It would go on in the next file.
-            Some(line) if number + 1 < self.parts.len() && !self.is_stopped() => {
+            Some(line) if self.parts.len() > 1 && !self.is_stopped() => {
                 Err(TableError::Parts(format!("a quote of the row at line {line} is never closed")))
             }
             _ => Ok(indexer.records()),

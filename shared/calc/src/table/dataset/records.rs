@@ -4,7 +4,7 @@ use super::pieces::Piece;
 use super::schema::places_in_part;
 use crate::render::{write_csv_field, write_json};
 use crate::table::infer::csv_headers;
-use crate::table::json_record::members;
+use crate::table::json_record::each_member;
 use crate::table::read::scalar_of;
 use crate::table::{BOM, CsvCursor, JsonCursor, TableError};
 use quipu_spec::job::{Scalar, TableColumn, TableFormat, TableSchema};
@@ -133,10 +133,16 @@ impl<'p> RecordWriter<'p> {
         let [b'{', inner @ .., b'}'] = record else { return out.extend_from_slice(record) };
         let start = out.len();
         let may_have = |column: &TableColumn| memchr::memmem::find(inner, column.name.as_bytes()).is_some();
-        if let Some(own) = self.constants.iter().any(may_have).then(|| members(record)).flatten() {
-            for (key, value) in own.iter().filter(|(key, _)| self.constants.iter().all(|column| column.name != *key)) {
-                write_key(out, key);
-                out.extend_from_slice(value.as_bytes());
+        if self.constants.iter().any(may_have) {
+            let is_object = each_member(record, &mut |key, value| {
+                if self.constants.iter().all(|column| column.name != key) {
+                    write_key(out, key);
+                    out.extend_from_slice(value.as_bytes());
+                }
+            });
+            if !is_object {
+                out.truncate(start);
+                return out.extend_from_slice(record);
             }
         } else if !inner.trim_ascii().is_empty() {
             out.push(b',');

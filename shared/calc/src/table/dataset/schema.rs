@@ -12,6 +12,8 @@ use std::collections::HashMap;
 
 /// Longest name of a part: that of a path.
 const NAME_BYTES_MAX: usize = 4096;
+/// Values of a part: more than any path has partitions.
+const VALUES_MAX: usize = 64;
 
 /// A column whose values are in the paths of parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -214,8 +216,8 @@ pub fn check_dataset(dataset: &Dataset, schema: &TableSchema) -> Result<(), Tabl
         let first = schema.columns.len().checked_sub(part.values.len());
         let first = first.ok_or_else(|| bad("a part has more values than the table has columns"))?;
         let value_bytes: usize = part.values.iter().flatten().map(String::len).sum();
-        if part.name.len() > NAME_BYTES_MAX || value_bytes > STRING_CELL_BYTES_MAX {
-            return Err(bad("the name or the values of a part are too long"));
+        if part.name.len() > NAME_BYTES_MAX || part.values.len() > VALUES_MAX || value_bytes > STRING_CELL_BYTES_MAX {
+            return Err(bad("the name or the values of a part are too many or too long"));
         }
         for (column, text) in schema.columns[first..].iter().zip(&part.values) {
             scalar_of(column, text.as_deref()).map_err(|error| error.in_part(&part.name))?;

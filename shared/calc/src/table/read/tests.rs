@@ -59,7 +59,7 @@ fn wanted_columns_come_in_the_order_asked_for() {
 #[test]
 fn cells_that_do_not_fit_name_row_column_and_types() {
     let schema = schema(TableFormat::Csv, "i:int f:float b:boolean");
-    let text = "1.5,1,true\n007,1,true\nabc,x,maybe\n1,1e400,true\n1,1,1\n";
+    let text = "1.5,1,true\n007,1,true\nabc,x,maybe\n1,1e400,true\n1,1,2\n";
     let (block, records) = read(&schema, &[0, 1, 2], text.as_bytes());
     assert_eq!(records.len(), 5);
     assert_eq!(
@@ -69,7 +69,7 @@ fn cells_that_do_not_fit_name_row_column_and_types() {
             "column \"i\" holds \"007\", which is no int; --types i=string reads it",
             "column \"i\" holds \"abc\", which is no int; --types i=string reads it",
             "column \"f\" holds \"1e400\", which is no float; --types f=string reads it",
-            "column \"b\" holds \"1\", which is no boolean; --types b=string reads it",
+            "column \"b\" holds \"2\", which is no boolean; --types b=string reads it",
         ]
     );
     assert!(faults(&block).iter().all(|(_, code)| *code == "cell_type"));

@@ -1,0 +1,10 @@
+//! Any bytes as a workbook: `cargo +nightly fuzz run sheet fuzz/corpus/sheet fuzz/seeds/sheet`.
+
+#![no_main]
+
+#[path = "../../src/cmd/input/sheet.rs"]
+mod sheet;
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    let _ = sheet::sheet_to_csv(std::io::Cursor::new(bytes), None, 16 << 20, &mut vec![0_u8; 1 << 20][..]);
+});

@@ -1,0 +1,101 @@
+//! Writes objects: whole, in parts, and on a condition.
+
+use super::{ObjectError, ObjectStores, wait};
+use object_store::{MultipartUpload, ObjectStoreExt, PutMode, UpdateVersion};
+use std::io::{self, Read};
+use std::sync::Arc;
+
+/// Bytes of a part of an upload. Stores take 10,000 parts, so each thousand of them has parts that are larger by this.
+const PART_BYTES: u64 = 8 * 1024 * 1024;
+
+/// What a store tells one version of an object from the next by.
+#[derive(Clone, Debug)]
+pub struct ObjectVersion(UpdateVersion);
+
+/// An object that nobody sees before [`Self::finish`]. If it is dropped, the store forgets its parts.
+pub struct StagedObject {
+    stores: Arc<ObjectStores>,
+    url: String,
+    parts: Option<Box<dyn MultipartUpload>>,
+    /// All its bytes, where it has no parts.
+    whole: Vec<u8>,
+}
+
+impl ObjectStores {
+    /// Sends all that `source` has, with one part in memory at a time.
+    pub fn stage(self: &Arc<Self>, url: &str, mut source: impl Read) -> io::Result<StagedObject> {
+        let mut staged = StagedObject { stores: Arc::clone(self), url: url.to_owned(), parts: None, whole: Vec::new() };
+        for number in 0_u64.. {
+            let len = source.by_ref().take(PART_BYTES * (1 + number / 1000)).read_to_end(&mut staged.whole)? as u64;
+            let parts = match &mut staged.parts {
+                None if len < PART_BYTES => break,
+                Some(_) if len == 0 => break,
+                Some(parts) => parts,
+                none => none.insert(self.ask(url, |store, key| async move { Ok(store.put_multipart(&key).await?) })?),
+            };
+            let sent = parts.put_part(std::mem::take(&mut staged.whole).into());
+            wait(url, async { Ok(sent.await?) })?;
+        }
+        Ok(staged)
+    }
+
+    /// A small object with its version.
+    pub fn get(&self, url: &str, bytes_max: u64) -> Result<(Vec<u8>, ObjectVersion), ObjectError> {
+        self.ask(url, |store, key| async move {
+            let answer = store.get(&key).await?;
+            if answer.meta.size > bytes_max {
+                return Err(ObjectError::Unavailable(format!("the object has more than {bytes_max} bytes")));
+            }
+            let version = UpdateVersion { e_tag: answer.meta.e_tag.clone(), version: answer.meta.version.clone() };
+            Ok((answer.bytes().await?.into(), ObjectVersion(version)))
+        })
+    }
+
+    /// Writes an object if it has this version, or is not there; fails with [`ObjectError::Changed`] otherwise.
+    pub fn put_if(&self, url: &str, bytes: Vec<u8>, version: Option<ObjectVersion>) -> Result<(), ObjectError> {
+        let mode = version.map_or(PutMode::Create, |ObjectVersion(version)| PutMode::Update(version));
+        self.ask(url, |store, key| async move { Ok(store.put_opts(&key, bytes.into(), mode.into()).await.map(drop)?) })
+    }
+
+    pub fn delete(&self, url: &str) -> Result<(), ObjectError> {
+        self.ask(url, |store, key| async move { Ok(store.delete(&key).await?) })
+    }
+
+    /// Whether the store keeps to both conditions of [`Self::put_if`], tried at a URL that nobody else uses.
+    pub fn keeps_conditions(&self, url: &str) -> Result<bool, ObjectError> {
+        let refuses = |byte: u8, version| match self.put_if(url, vec![byte], version) {
+            Err(ObjectError::Changed) => Ok(true),
+            written => written.map(|()| false),
+        };
+        refuses(0, None)?;
+        let (_, first) = self.get(url, 1)?;
+        refuses(1, Some(first.clone()))?;
+        let keeps = refuses(2, None)? && refuses(3, Some(first))?;
+        // Who may not delete may still write a dataset.
+        let _ = self.delete(url);
+        Ok(keeps)
+    }
+}
+
+impl StagedObject {
+    /// Makes it appear, in the place of what was there.
+    pub fn finish(mut self) -> Result<(), ObjectError> {
+        let (parts, whole) = (self.parts.take(), std::mem::take(&mut self.whole));
+        self.stores.ask(&self.url, |store, key| async move {
+            match parts {
+                Some(mut parts) => parts.complete().await?,
+                None => store.put(&key, whole.into()).await?,
+            };
+            Ok(())
+        })
+    }
+}
+
+impl Drop for StagedObject {
+    fn drop(&mut self) {
+        if let Some(mut parts) = self.parts.take() {
+            // What has ended the upload is the error that is told.
+            let _ = wait(&self.url, async move { Ok(parts.abort().await?) });
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The folder of a dataset, on this machine or in a store, and its manifest. Everything here blocks.
+//!
+//! Each run writes files under names of its own. They count once the manifest names them, which is replaced in one step and only
+//! if it is still the one that was read.
+
+use crate::cmd::input::{object_failure, store_failure};
+use crate::failure::{Exit, Failure};
+use crate::output::destination::Destination;
+use quipu_node::objects::{ObjectError, ObjectStores, ObjectVersion, is_url};
+use quipu_spec::job::RowFormat;
+use serde::{Deserialize, Serialize};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use uuid::Uuid;
+
+const MANIFEST: &str = "_quipu/manifest.json";
+/// Enough for a million files.
+const MANIFEST_BYTES_MAX: u64 = 256 << 20;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub(super) format: RowFormat,
+    pub(super) partition_by: Vec<String>,
+    pub(super) runs: Vec<DatasetRun>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct DatasetRun {
+    pub(super) id: String,
+    /// The version that wrote it.
+    pub(super) quipu: String,
+    pub(super) formulas: Vec<String>,
+    pub(super) files: Vec<DatasetFile>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct DatasetFile {
+    /// Below the folder.
+    pub(super) path: String,
+    pub(super) rows: u64,
+    pub(super) bytes: u64,
+    pub(super) blake3: String,
+}
+
+impl Manifest {
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &str> {
+        self.runs.iter().flat_map(|run| &run.files).map(|file| file.path.as_str())
+    }
+}
+
+/// A manifest as it was read, with the version that a store gives it.
+pub(super) type SeenManifest = Option<(Manifest, Option<ObjectVersion>)>;
+
+/// The id of a new run: later ones come later in the order of names, and so do their rows.
+pub(super) fn new_run_id() -> String {
+    format!("{:012x}{:020x}", jiff::Timestamp::now().as_millisecond(), Uuid::new_v4().as_u128() >> 48)
+}
+
+pub(super) fn file_name(run: &str, number: u64, ending: &str) -> String {
+    format!("quipu-{run}-{number:08}.{ending}")
+}
+
+/// If a run has written the file at this path: the folders that may be that of its dataset, innermost first, each with its slash.
+pub(crate) fn dataset_folders(path: &str) -> Vec<&str> {
+    fn folder_of(path: &str) -> (&str, &str) {
+        path.split_at(path.trim_end_matches('/').rfind('/').map_or(0, |slash| slash + 1))
+    }
+    let (folder, name) = folder_of(path);
+    let run = name.strip_prefix("quipu-").and_then(|rest| rest.split_once('-'));
+    let first = run.filter(|(run, _)| Uuid::try_parse(run).is_ok()).map(|_| folder);
+    std::iter::successors(first, |inner| Some(folder_of(inner)).filter(|(_, name)| name.contains('=')).map(|of| of.0))
+        .collect()
+}
+
+#[derive(Clone)]
+pub(crate) struct DatasetFolder {
+    /// A path or a URL with a slash at its end, or empty.
+    pub(crate) root: String,
+    pub(crate) stores: Arc<ObjectStores>,
+}
+
+impl DatasetFolder {
+    pub(super) fn at(&self, path: &str) -> String {
+        format!("{}{path}", self.root)
+    }
+
+    pub(super) fn put(&self, path: &str, bytes: &[u8]) -> Result<(), Failure> {
+        let whole = self.at(path);
+        let failure =
+            |error: io::Error| store_failure(&whole, &error).unwrap_or_else(|| Failure::write(&error, &whole));
+        if is_url(&whole) {
+            return self.stores.stage(&whole, bytes).and_then(|staged| Ok(staged.finish()?)).map_err(failure);
+        }
+        Path::new(&whole).parent().map_or(Ok(()), make_folders).map_err(failure)?;
+        let mut out = Destination::open(Some(Path::new(&whole)))?;
+        out.write_all(bytes).map_err(failure)?;
+        out.commit()
+    }
+
+    /// Removes a file of a run, and no other: a manifest may name anything.
+    pub(super) fn remove(&self, path: &str) -> Result<(), Failure> {
+        let whole = self.at(path);
+        if !dataset_folders(path).contains(&"") {
+            return Ok(());
+        }
+        if is_url(&whole) {
+            return self.stores.delete(&whole).map_err(|error| object_failure(&whole, &error));
+        }
+        match fs::remove_file(&whole) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Failure::write(&error, &whole)),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn manifest(&self) -> Result<SeenManifest, Failure> {
+        let whole = self.at(MANIFEST);
+        let (bytes, version) = match is_url(&whole).then(|| self.stores.get(&whole, MANIFEST_BYTES_MAX)) {
+            Some(Err(ObjectError::NotFound)) => return Ok(None),
+            Some(Err(error)) => return Err(object_failure(&whole, &error)),
+            Some(Ok((bytes, version))) => (bytes, Some(version)),
+            None => match fs::read(&whole) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+                read => (read.map_err(|error| Failure::read(&error, &whole))?, None),
+            },
+        };
+        let damaged = |error| Failure::new(Exit::Data, format!("{whole} is no manifest: {error}"));
+        Ok(Some((serde_json::from_slice(&bytes).map_err(damaged)?, version)))
+    }
+
+    /// Writes the manifest, unless another one than `seen` is there by now.
+    pub(super) fn replace_manifest(&self, seen: &SeenManifest, new: &Manifest) -> Result<bool, Failure> {
+        let whole = self.at(MANIFEST);
+        let failure = |error: io::Error| Failure::write(&error, &whole);
+        let bytes = serde_json::to_vec_pretty(new).map_err(|error| failure(error.into()))?;
+        let (old, version) = seen.clone().unzip();
+        if is_url(&whole) {
+            return match self.stores.put_if(&whole, bytes, version.flatten()) {
+                Err(ObjectError::Changed) => Ok(false),
+                written => written.map(|()| true).map_err(|error| object_failure(&whole, &error)),
+            };
+        }
+        make_folders(Path::new(&self.at("_quipu"))).map_err(failure)?;
+        let lock = File::create(self.at("_quipu/lock")).map_err(failure)?;
+        lock.lock().map_err(failure)?;
+        if self.manifest()?.map(|(now, _)| now) == old { self.put(MANIFEST, &bytes).map(|()| true) } else { Ok(false) }
+    }
+
+    /// Refuses a store in which two runs could both believe that they have committed.
+    pub(super) fn probe(&self, run: &str) -> Result<(), Failure> {
+        let keeps = || self.stores.keeps_conditions(&self.at(&format!("_quipu/probe-{run}")));
+        if !is_url(&self.root) || keeps().map_err(|error| object_failure(&self.root, &error))? {
+            return Ok(());
+        }
+        Err(Failure::new(Exit::Data, format!("the store of {} ignores conditions on writes", self.root))
+            .hint("of two runs at the same time one could be lost; if there is only one, give --unsafe-commit"))
+    }
+
+    /// The files of runs below the folder, with the times at which they were written.
+    pub(super) fn files_of_runs(&self) -> Result<Vec<(String, SystemTime)>, Failure> {
+        let all: Vec<(String, SystemTime)> = if is_url(&self.root) {
+            let listed = self.stores.list(&self.root, usize::MAX, |url| !dataset_folders(url).is_empty());
+            let listed = listed.map_err(|error| object_failure(&self.root, &error))?.into_iter();
+            let time = |ms: i64| SystemTime::UNIX_EPOCH + Duration::from_millis(ms.max(0).unsigned_abs());
+            listed.map(|listed| (listed.object.url, time(listed.modified_ms))).collect()
+        } else {
+            let dated = |entry: walkdir::Result<walkdir::DirEntry>| -> io::Result<_> {
+                let entry = entry?;
+                Ok((entry.path().display().to_string(), entry.metadata()?.modified()?))
+            };
+            let entries = walkdir::WalkDir::new(&self.root).into_iter().map(dated).collect::<io::Result<_>>();
+            entries.map_err(|error| Failure::read(&error, &self.root))?
+        };
+        let own = all.into_iter().filter(|(path, _)| dataset_folders(path).contains(&self.root.as_str()));
+        Ok(own.collect())
+    }
+}
+
+/// Makes a folder with those above it, so that they outlast a loss of power.
+fn make_folders(folder: &Path) -> io::Result<()> {
+    let folder = std::path::absolute(folder)?;
+    let missing = folder.ancestors().take_while(|folder| !folder.exists()).count();
+    fs::create_dir_all(&folder)?;
+    folder.ancestors().skip(1).take(missing).try_for_each(|above| File::open(above)?.sync_all())
+}
+
+/// Tells which files of runs are committed; it reads each manifest once.
+pub(crate) struct CommittedFiles {
+    stores: Arc<ObjectStores>,
+    by_folder: std::collections::HashMap<String, Option<std::collections::BTreeSet<String>>>,
+}
+
+impl CommittedFiles {
+    pub(crate) fn new(stores: &Arc<ObjectStores>) -> Self {
+        Self { stores: Arc::clone(stores), by_folder: Default::default() }
+    }
+
+    /// The paths below a folder that its manifest names, if it has one.
+    pub(crate) fn of(&mut self, root: &str) -> Result<Option<&std::collections::BTreeSet<String>>, Failure> {
+        if !self.by_folder.contains_key(root) {
+            let seen = DatasetFolder { root: root.to_owned(), stores: Arc::clone(&self.stores) }.manifest()?;
+            self.by_folder
+                .insert(root.to_owned(), seen.map(|(manifest, _)| manifest.paths().map(Into::into).collect()));
+        }
+        Ok(self.by_folder[root].as_ref())
+    }
+
+    /// Whether a manifest names a file of a run; none where there is no manifest.
+    pub(crate) fn has(&mut self, path: &str) -> Result<Option<bool>, Failure> {
+        let whole = || std::path::absolute(path).map_or_else(|_| path.to_owned(), |whole| whole.display().to_string());
+        let (path, mut found) = (if is_url(path) { path.to_owned() } else { whole() }, None);
+        for root in dataset_folders(&path).into_iter().rev() {
+            found = self.of(root)?.map(|paths| paths.contains(&path[root.len()..])).or(found);
+            if found == Some(true) {
+                break;
+            }
+        }
+        Ok(found)
+    }
+}

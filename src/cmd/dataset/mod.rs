@@ -1,0 +1,68 @@
+//! `quipu dataset`, and how the rows of a job become a dataset: files in a folder, and a manifest that names them.
+
+mod folder;
+mod split;
+mod write;
+
+pub(crate) use folder::{CommittedFiles, dataset_folders};
+pub(crate) use write::{DatasetArgs, StagedOutput, is_folder};
+
+use crate::cmd::{Context, parse};
+use crate::failure::Failure;
+use crate::output::destination::Destination;
+use clap::{Args, Subcommand};
+use folder::DatasetFolder;
+use quipu_node::objects::ObjectStores;
+use std::io::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Look after folders of files that -o FOLDER/ has written
+#[derive(Debug, Subcommand)]
+pub(crate) enum DatasetCommand {
+    /// Remove the files that runs have left which never ended, and print their names
+    ///
+    /// Only files that Quipu has written and that no manifest names are removed.
+    #[command(after_long_help = "\
+Examples:
+  quipu dataset clean s3://lake/revenue/ --dry-run
+  quipu dataset clean revenue/ --older-than 2h")]
+    Clean(CleanArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CleanArgs {
+    /// The dataset: a path or a URL
+    folder: String,
+
+    /// Leave younger files alone; it must be longer than any run that is under way
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse::duration)]
+    older_than: Duration,
+
+    /// Print the names, and remove nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl DatasetCommand {
+    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+        let Self::Clean(CleanArgs { folder, older_than, dry_run }) = self;
+        if folder.is_empty() {
+            return Err(Failure::usage("the name of the folder is empty"));
+        }
+        let stores = Arc::new(ObjectStores::of_user(&context.config().limits));
+        let mut committed = CommittedFiles::new(&stores);
+        let folder = DatasetFolder { root: format!("{}/", folder.trim_end_matches('/')), stores };
+        let mut out = Destination::open(None)?;
+        // Manifests are read after the listing, so that they know of all runs that were committed by then.
+        for (path, written) in folder.files_of_runs()? {
+            if written.elapsed().is_ok_and(|age| age >= older_than) && committed.has(&path)? != Some(true) {
+                if !dry_run {
+                    folder.remove(&path[folder.root.len()..])?;
+                }
+                writeln!(out, "{path}").map_err(|error| out.failure(&error))?;
+            }
+        }
+        out.commit()
+    }
+}

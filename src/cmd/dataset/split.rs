@@ -1,0 +1,262 @@
+//! Cuts the results of a job into files: by rows, and by the values of some columns.
+//!
+//! Results are the same bytes whatever computes them, so the files are too.
+
+use crate::cmd::input::NO_VALUE;
+use crate::output::fields::{Fields, text};
+use arrow_array::cast::AsArray;
+use arrow_array::types::Date32Type;
+use arrow_array::{Array, RecordBatch, UInt32Array, downcast_integer_array};
+use arrow_schema::DataType;
+use bytes::Bytes;
+use parquet::arrow::ArrowWriter;
+use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use parquet::file::properties::WriterProperties;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use quipu_calc::render::{ParquetJoiner, write_plain};
+use quipu_spec::job::{RowFormat, Scalar};
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, Read};
+
+/// Rows are held until they have so many bytes, and then written.
+const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// Files that the rows which are held at once may go to: more would have a few rows each.
+const PARTITIONS_MAX: usize = 1024;
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+
+/// Takes a file: its folders, each with a slash, its bytes and the number of its rows.
+pub(super) type FileSink<'s> = &'s mut dyn FnMut(&str, &[u8], u64) -> io::Result<()>;
+
+pub(super) struct Splitter {
+    pub(super) format: RowFormat,
+    pub(super) delimiter: u8,
+    pub(super) partition_by: Vec<String>,
+    pub(super) file_rows: u64,
+}
+
+/// Rows that are not written yet, by their folders.
+struct HeldRows<T> {
+    partitions: BTreeMap<String, (Vec<T>, u64)>,
+    rows: u64,
+    bytes: usize,
+}
+
+impl<T> HeldRows<T> {
+    fn new() -> Self {
+        Self { partitions: BTreeMap::new(), rows: 0, bytes: 0 }
+    }
+
+    fn add(&mut self, folders: String, items: impl IntoIterator<Item = T>, rows: u64, bytes: usize) {
+        let (held, count) = self.partitions.entry(folders).or_default();
+        held.extend(items);
+        (*count, self.rows, self.bytes) = (*count + rows, self.rows + rows, self.bytes + bytes);
+    }
+}
+
+impl Splitter {
+    pub(super) fn split(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
+        match self.format {
+            RowFormat::Csv => self.split_csv(results, sink),
+            RowFormat::Parquet => self.split_parquet(results, sink),
+            _ => self.split_json(results, sink),
+        }
+    }
+
+    /// Has `next` add rows until it says that there are no more, and writes the files that `encode` makes of them. Without a row
+    /// there is one file, `empty`, so that the dataset has columns.
+    fn write_files<T>(
+        &self,
+        mut next: impl FnMut(&mut HeldRows<T>) -> io::Result<bool>,
+        encode: impl Fn(Vec<T>) -> io::Result<Vec<u8>>,
+        empty: &[u8],
+        sink: FileSink<'_>,
+    ) -> io::Result<()> {
+        let (mut goes_on, mut has_rows) = (true, false);
+        while goes_on {
+            let mut held = HeldRows::new();
+            while goes_on && held.rows < self.file_rows && held.bytes < HELD_BYTES_MAX {
+                goes_on = next(&mut held)?;
+                if held.partitions.len() > PARTITIONS_MAX {
+                    return Err(io::Error::other(format!(
+                        "--partition-by: {} rows are of more than {PARTITIONS_MAX} partitions; choose columns with fewer values, or lower --file-rows",
+                        held.rows
+                    )));
+                }
+            }
+            has_rows |= held.rows > 0;
+            for (folders, (items, rows)) in held.partitions {
+                sink(&folders, &encode(items)?, rows)?;
+            }
+        }
+        if has_rows || empty.is_empty() { Ok(()) } else { sink("", empty, 0) }
+    }
+
+    fn folders<V: AsRef<[u8]>>(&self, values: impl IntoIterator<Item = V>) -> String {
+        let folder = |(name, value): (&String, V)| {
+            let value = Some(value.as_ref()).filter(|value| !value.is_empty()).unwrap_or(NO_VALUE.as_bytes());
+            format!("{}={}/", percent_encode(name.as_bytes(), ESCAPED), percent_encode(value, ESCAPED))
+        };
+        self.partition_by.iter().zip(values).map(folder).collect()
+    }
+
+    /// The places of the columns that go into paths, and of those that stay in the files.
+    fn places(&self, names: &[&str]) -> io::Result<(Vec<usize>, Vec<usize>)> {
+        let place = |wanted: &String| {
+            let unknown = || format!("--partition-by: the output has no column {wanted}; it has {}", names.join(", "));
+            names.iter().position(|name| name == wanted).ok_or_else(|| io::Error::other(unknown()))
+        };
+        let keys = self.partition_by.iter().map(place).collect::<io::Result<Vec<_>>>()?;
+        let others: Vec<usize> = (0..names.len()).filter(|place| !keys.contains(place)).collect();
+        if others.is_empty() {
+            Err(io::Error::other("--partition-by leaves no column for the files"))
+        } else {
+            Ok((keys, others))
+        }
+    }
+
+    fn split_csv(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
+        let mut reader = csv::ReaderBuilder::new().delimiter(self.delimiter).from_reader(results);
+        let names = reader.headers()?.clone();
+        let (keys, others) = self.places(&names.iter().collect::<Vec<_>>())?;
+        let line = |record: &csv::ByteRecord, places: &[usize]| -> io::Result<Vec<u8>> {
+            let mut options = csv::WriterBuilder::new();
+            let mut writer = options.delimiter(self.delimiter).buffer_capacity(256).from_writer(Vec::new());
+            writer.write_record(places.iter().map(|place| &record[*place]))?;
+            writer.into_inner().map_err(csv::IntoInnerError::into_error)
+        };
+        let (header, mut record) = (line(names.as_byte_record(), &others)?, csv::ByteRecord::new());
+        let next = |held: &mut HeldRows<u8>| {
+            let is_row = reader.read_byte_record(&mut record)?;
+            if is_row {
+                let (folders, line) = (self.folders(keys.iter().map(|key| &record[*key])), line(&record, &others)?);
+                held.add(folders, line.iter().copied(), 1, line.len());
+            }
+            Ok(is_row)
+        };
+        let empty = line(names.as_byte_record(), &Vec::from_iter(0..names.len()))?;
+        self.write_files(next, |rows| Ok([&header[..], &rows].concat()), &empty, sink)
+    }
+
+    fn split_json(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
+        let (mut lines, mut seen) = (results.split(b'\n'), vec![false; self.partition_by.len()]);
+        let mut has_rows = false;
+        let next = |held: &mut HeldRows<u8>| {
+            let Some(line) = lines.next().transpose()? else { return Ok(false) };
+            // Objects keep their bytes, and so the members that are in their paths too.
+            let object: Option<Fields> = (!seen.is_empty()).then(|| serde_json::from_slice(&line)).transpose()?;
+            let values = self.partition_by.iter().zip(&mut seen).map(|(name, seen)| {
+                let value = object.as_ref().and_then(|object| object.get(name));
+                *seen |= value.is_some();
+                value.map(text).unwrap_or_default()
+            });
+            held.add(self.folders(values), line.iter().chain(b"\n").copied(), 1, line.len());
+            has_rows = true;
+            Ok(true)
+        };
+        self.write_files(next, Ok, &[], sink)?;
+        match self.partition_by.iter().zip(seen).find(|(_, seen)| has_rows && !seen) {
+            Some((name, _)) => Err(io::Error::other(format!("--partition-by: the output has no column {name}"))),
+            None => Ok(()),
+        }
+    }
+
+    fn split_parquet(&self, mut results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
+        let header = next_group(&mut results)?.ok_or(io::ErrorKind::UnexpectedEof)?;
+        if self.partition_by.is_empty() {
+            // Row groups stay as the workers have encoded them.
+            let next = |held: &mut HeldRows<Bytes>| {
+                let Some(group) = next_group(&mut results)? else { return Ok(false) };
+                let rows =
+                    ParquetRecordBatchReaderBuilder::try_new(group.clone())?.metadata().file_metadata().num_rows();
+                held.add(String::new(), [group.clone()], rows.cast_unsigned(), group.len());
+                Ok(true)
+            };
+            return self.write_files(next, |groups| joined(&header, &groups), &header, sink);
+        }
+        let schema = ParquetRecordBatchReaderBuilder::try_new(header.clone())?.schema().clone();
+        let (keys, others) =
+            self.places(&schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>())?;
+        let codec = std::cell::Cell::new(parquet::basic::Compression::SNAPPY);
+        let next = |held: &mut HeldRows<RecordBatch>| {
+            let Some(group) = next_group(&mut results)? else { return Ok(false) };
+            let reader = ParquetRecordBatchReaderBuilder::try_new(group)?;
+            if let Some(chunk) = reader.metadata().row_groups().iter().flat_map(|group| group.columns()).next() {
+                codec.set(chunk.compression());
+            }
+            for batch in reader.with_batch_size(usize::MAX).build()? {
+                self.scatter(&batch.map_err(io::Error::other)?, (&keys, &others), held)?;
+            }
+            Ok(true)
+        };
+        let encode = |batches: Vec<RecordBatch>| {
+            let properties = WriterProperties::builder().set_compression(codec.get()).build();
+            let mut writer = ArrowWriter::try_new(Vec::new(), batches[0].schema(), Some(properties))?;
+            batches.iter().try_for_each(|batch| writer.write(batch))?;
+            Ok(writer.into_inner()?)
+        };
+        self.write_files(next, encode, &header, sink)
+    }
+
+    fn scatter(
+        &self,
+        batch: &RecordBatch,
+        (keys, others): (&[usize], &[usize]),
+        held: &mut HeldRows<RecordBatch>,
+    ) -> io::Result<()> {
+        let mut rows_of: BTreeMap<Vec<Vec<u8>>, Vec<u32>> = BTreeMap::new();
+        for row in 0..batch.num_rows() {
+            let values = keys.iter().map(|key| key_text(batch.column(*key), row)).collect::<io::Result<_>>()?;
+            rows_of.entry(values).or_default().push(row as u32);
+        }
+        let kept = batch.project(others).map_err(io::Error::other)?;
+        // One too many is enough for the error.
+        for (values, rows) in rows_of.into_iter().take(PARTITIONS_MAX + 1) {
+            let taken =
+                arrow_select::take::take_record_batch(&kept, &UInt32Array::from(rows)).map_err(io::Error::other)?;
+            let (rows, bytes) = (taken.num_rows(), kept.get_array_memory_size() / kept.num_rows() * taken.num_rows());
+            held.add(self.folders(values), [taken], rows as u64, bytes);
+        }
+        Ok(())
+    }
+}
+
+/// The next part of results in Parquet: a small file.
+fn next_group(results: &mut impl BufRead) -> io::Result<Option<Bytes>> {
+    if results.fill_buf()?.is_empty() {
+        return Ok(None);
+    }
+    let (mut len, mut group) = ([0; 8], Vec::new());
+    results.read_exact(&mut len)?;
+    results.take(u64::from_le_bytes(len)).read_to_end(&mut group)?;
+    Ok(Some(group.into()))
+}
+
+fn joined(header: &Bytes, groups: &[Bytes]) -> io::Result<Vec<u8>> {
+    let (mut joiner, mut file) = (ParquetJoiner::default(), Vec::new());
+    for part in std::iter::once(header).chain(groups) {
+        file.extend(joiner.push(&(part.len() as u64).to_le_bytes())?);
+        file.extend(joiner.push(part)?);
+    }
+    file.extend(joiner.finish()?);
+    Ok(file)
+}
+
+fn key_text(array: &dyn Array, row: usize) -> io::Result<Vec<u8>> {
+    if array.is_null(row) {
+        return Ok(Vec::new());
+    }
+    Ok(downcast_integer_array!(
+        array => array.value(row).to_string().into_bytes(),
+        DataType::Utf8 => array.as_string::<i32>().value(row).into(),
+        DataType::LargeUtf8 => array.as_string::<i64>().value(row).into(),
+        DataType::Utf8View => array.as_string_view().value(row).into(),
+        DataType::Boolean => array.as_boolean().value(row).to_string().into_bytes(),
+        DataType::Date32 => {
+            let (days, mut text) = (array.as_primitive::<Date32Type>().value(row).into(), Vec::new());
+            let is_date = quipu_spec::calendar::DATES.contains(&days);
+            write_plain(&mut text, &if is_date { Scalar::Date(days) } else { Scalar::Int(days) });
+            text
+        }
+        other => return Err(io::Error::other(format!("--partition-by takes ints, texts, booleans and dates, and no {other}")))
+    ))
+}
