@@ -1,15 +1,18 @@
 //! Notes on surprising results of formulas: `7 / 2` is 3.
 
 use crate::cmd::Session;
+use quipu_calc::formula::Formula;
 use quipu_calc::program::JobProgram;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::JobSpec;
 
-/// Tells what surprises people in the formula of a job, where that is welcome.
+/// Tells what surprises people in the formula of a job; without a terminal only what leaves it empty or cuts it.
 pub(crate) fn tell(session: &Session, spec: &JobSpec) {
-    if session.ui.takes_notes() {
+    if !session.ui.quiet {
         for note in notes(spec, &session.formula_limits) {
-            session.note(format_args!("note: {note}"));
+            if session.ui.takes_notes() || Formula::is_warning(&note) {
+                session.ui.say(format_args!("note: {note}"));
+            }
         }
     }
 }

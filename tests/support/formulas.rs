@@ -146,7 +146,9 @@ const FLOAT_FUNCTIONS: [&str; 36] = [
 ];
 
 /// Functions of one's own for each type.
-const DEFINITIONS: [&str; 3] = [
+const DEFINITIONS: [&str; 4] = [
+    // Divides, which may trap, after it has written to its memory; adds what it has found there.
+    "module(int, int) -> int = wasm AGFzbQEAAAABBwFgAn5+AX4DAgEABQMBAAEHCgEGbW9kdWxlAAAKFgEUAEEAKQMAQQAgADcDACAAIAF/fAs=",
     "own_float(a, b) = t = a * b; if(own_test(t, b), t - 0.5, coalesce(a, b))",
     "own_int(a, b) = if(a == 0, b, (a = b / a; a + 1))",
     "own_test(a, b) = is_null(a) || a > b",
@@ -192,6 +194,9 @@ fn expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
         return leaf(choices, ty);
     }
     let below = depth - 1;
+    if choices.one_in(12) {
+        return of_any_type(choices, ty, below);
+    }
     let own = match ty {
         Type::Float => Some(("own_float", Type::Float)),
         Type::Int => Some(("own_int", Type::Int)),
@@ -319,6 +324,34 @@ fn expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
                 format!("{test}({})", expression(choices, Type::Float, below))
             }
         },
+    }
+}
+
+/// What the engine computes by cases, by calls, or with the help of evalexpr.
+fn of_any_type(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
+    let (a, b, int) =
+        (expression(choices, ty, depth), expression(choices, ty, depth), expression(choices, Type::Int, depth));
+    match (ty, choices.below(12)) {
+        (Type::Float, 0..4) => {
+            format!("{}({a}, {int})", choices.pick(&["min", "max", "coalesce", "nullif", "try", "round"]))
+        }
+        (Type::Float, 4 | 5) => format!("if({}, {int}, {a})", expression(choices, Type::Boolean, depth)),
+        (Type::Float, 6) => format!("clamp({a}, 0, {int})"),
+        (Type::Float, 7) => format!("lookup({int}, (0, 1), (1, {a}), {int})"),
+        (Type::Float, 8) => format!("interpolate({a}, (-1, 1e308), ({b}, -1e308), (9, number(0)))"),
+        (Type::Float, 9) => {
+            let family = choices.pick(&["gamma", "student", "poisson", "beta", "binomial"]);
+            let first = if family.starts_with('b') { "7, " } else { "" };
+            format!("{family}_{}({a}, {first}{b})", choices.pick(&["cdf", "inv"]))
+        }
+        (Type::Float, 10) => format!("beta({a}, {int})"),
+        (Type::Int, 0..6) => format!("module({a}, {b})"),
+        (Type::Boolean, 0..3) => format!("bool({int})"),
+        (Type::Boolean, 3) => "ends_with(s, \"b\")".into(),
+        (Type::Decimal, 0..4) => format!("{}({a}, {b})", choices.pick(&["mod", "floor_div"])),
+        (Type::Decimal, 4 | 5) => format!("({a} % {b})"),
+        (Type::Decimal, 6 | 7) => format!("sum({int}, sign({a}), {b})"),
+        _ => format!("try({a}, {b})"),
     }
 }
 
@@ -535,7 +568,7 @@ pub fn compare(choices: &mut Choices<'_>, block: &Block) -> usize {
     let bindings = [("bound".to_owned(), Scalar::Float(-1.25))];
     let plans = [TierChoice::Interpreter, TierChoice::Jit]
         .map(|choice| (choice, Arc::new(Plan::new(&formula, &columns, &bindings, &limits, choice))));
-    if plans[0].1.typed().is_err() {
+    if plans[0].1.vectorised().is_none() {
         return 0;
     }
     let on_error = choices.pick(&[OnError::Fail, OnError::Null, OnError::Skip]);
@@ -586,6 +619,13 @@ fn compare_values(ours: &Values, theirs: &Values, what: &str, block: &Block) {
         (Column::Boolean(a), Column::Boolean(b)) => {
             let differs = valid().find(|row| a[*row] != b[*row]);
             assert!(differs.is_none(), "{what}: {:?}", differs.map(|row| (a[row], b[row], inputs(row))));
+        }
+        (Column::Mixed(a), Column::Mixed(b)) => {
+            let differs = valid().find(|row| match (&a[*row], &b[*row]) {
+                (Scalar::Float(a), Scalar::Float(b)) => a.to_bits() != b.to_bits(),
+                (a, b) => a != b,
+            });
+            assert!(differs.is_none(), "{what}: {:?}", differs.map(|row| (&a[row], &b[row], inputs(row))));
         }
         _ => panic!("{what}: a value of another type"),
     }

@@ -162,13 +162,13 @@ impl Precision {
     }
 
     /// What does not exist, as an input may hold, is the nearest that does.
-    #[inline]
+    #[inline(always)]
     fn nearest(self, value: i64) -> i64 {
         value.clamp(*self.range().start(), *self.range().end())
     }
 
     /// A value's day and what has passed of it. In a time zone the day can be one beyond [`DATES`].
-    #[inline]
+    #[inline(always)]
     fn split(self, value: i64) -> (i64, i64) {
         let value = self.nearest(value);
         let value = match self {
@@ -180,7 +180,7 @@ impl Precision {
     }
 
     /// The inverse of [`Precision::split`], if it is in the range.
-    #[inline]
+    #[inline(always)]
     fn join(self, days: i64, rest: i64) -> Option<i64> {
         let value = match self {
             Self::Day => days,
@@ -249,7 +249,7 @@ fn days_of(year: i64, month: i64, day: i64) -> i64 {
 
 impl DateFunction {
     /// Its value for a date or timestamp.
-    #[inline]
+    #[inline(always)]
     pub fn of(self, precision: Precision, value: i64) -> Option<i64> {
         let (days, rest) = precision.split(value);
         match self {
@@ -289,12 +289,6 @@ impl DateField {
         precision != Precision::Day || !matches!(self, Self::Hour | Self::Minute | Self::Second)
     }
 
-    /// Its value for a date.
-    #[inline(always)]
-    pub(crate) fn of_date(self, days: i64) -> i64 {
-        self.of(Precision::Day.nearest(days), 0)
-    }
-
     #[inline(always)]
     fn of(self, days: i64, rest: i64) -> i64 {
         match self {
@@ -318,7 +312,7 @@ impl DateField {
 
 impl DatePair {
     /// Its value for a date or timestamp and another operand.
-    #[inline]
+    #[inline(always)]
     pub fn of(self, precision: Precision, a: i64, b: i64) -> Option<i64> {
         match self {
             Self::Add(unit) => add(precision, a, b, unit),
@@ -337,6 +331,7 @@ impl DatePair {
     }
 }
 
+#[inline(always)]
 fn add(precision: Precision, value: i64, count: i64, unit: DateUnit) -> Option<i64> {
     let value = precision.nearest(value);
     // A time that there is twice stays the one that it is.
@@ -365,11 +360,13 @@ fn add(precision: Precision, value: i64, count: i64, unit: DateUnit) -> Option<i
     }
 }
 
+#[inline(always)]
 fn difference(precision: Precision, from: i64, to: i64, unit: DateUnit) -> i64 {
     let ((from_days, from_rest), (to_days, to_rest)) = (precision.split(from), precision.split(to));
     match unit.length() {
         // What passes is the same in every zone.
         Length::Microseconds(length) => (precision.nearest(to) - precision.nearest(from)) / length,
+        Length::Days(length) if precision == Precision::Day => (to_days - from_days) / length,
         Length::Days(length) => {
             ((to_days - from_days) * MICROSECONDS_A_DAY + to_rest - from_rest) / (length * MICROSECONDS_A_DAY)
         }

@@ -61,7 +61,8 @@ fn days_of(date: Date) -> Result<i64, String> {
 
 fn parse(pattern: &str, text: &str) -> Result<BrokenDownTime, String> {
     check(pattern)?;
-    let parts = strtime::parse(pattern, text).map_err(|error| error.to_string())?;
+    // The error may hold all of the text.
+    let parts = strtime::parse(pattern, text).map_err(|error| format!("{:.300}", error.to_string()))?;
     // `%Y` would take 24 for a year of the Romans.
     let is_short = parts.year().is_some_and(|year| (0..1000).contains(&year) && !text.contains(&format!("{year:04}")));
     if is_short && pattern.contains("%Y") {

@@ -3,7 +3,7 @@
 //! Values are 64 bits for each row; booleans are 0 and 1. Every loop gives the results that
 //! `crate::formula::typed::apply_unary` and `apply_binary` define, whatever its width.
 
-use crate::calendar::{DateField, DateFunction, Precision};
+use crate::calendar::{DateField, DateFunction, DatePair, DateUnit, Precision};
 use crate::formula::typed::{BinaryOperation, Comparison, UnaryOperation};
 use crate::math::{self, Argument, TWO_63};
 use multiversion::multiversion;
@@ -145,6 +145,13 @@ impl Lanes<'_> {
         }
     }
 
+    pub(super) fn write(self, out: &mut [u64]) {
+        match self {
+            Self::Each(values) => out.copy_from_slice(values),
+            Self::All(value) => out.fill(value),
+        }
+    }
+
     /// Bits of the greatest magnitude: 0 to 63.
     #[inline(always)]
     fn magnitude_bits(self) -> u32 {
@@ -198,17 +205,76 @@ pub(super) fn binary(
     }
 }
 
-/// A loop for each part: only so do they run in vectors.
-#[inline(always)]
-fn parts_of_dates(field: DateField, a: Lanes<'_>, out: &mut [u64]) {
-    macro_rules! loops {
-        ($($part:ident)+) => {
-            match field {
-                $(DateField::$part => each(a, out, |a| DateField::$part.of_date(a as i64) as u64),)+
-            }
+/// A loop for each of these variants, in which `$known` is a constant: only so are divisors known, and loops run in vectors.
+macro_rules! loops {
+    ($value:expr, $ty:ident: $($variant:ident)+, |$known:ident| $body:expr) => {
+        $(if $value == $ty::$variant {
+            const $known: $ty = $ty::$variant;
+            return $body;
+        })+
+    };
+}
+
+#[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
+fn date_loop(
+    precision: Precision,
+    function: DateFunction,
+    a: Lanes<'_>,
+    out: &mut [u64],
+    checks: RowChecks<'_>,
+) -> bool {
+    /// Without a time zone none of these fails.
+    #[inline(always)]
+    fn of(precision: Precision, function: DateFunction, a: &[u64], out: &mut [u64]) -> bool {
+        for (out, a) in out.iter_mut().zip(a) {
+            *out = function.of(precision, *a as i64).unwrap_or_default() as u64;
+        }
+        false
+    }
+    use DateFunction::{Convert, Field, Truncate};
+    use Precision::{Day, Microsecond};
+    match (precision, function, a) {
+        (Day, Field(field), Lanes::Each(a)) => {
+            loops!(field, DateField: Year Quarter Month Week Day Weekday YearDay, |F| of(Day, Field(F), a, out));
+        }
+        (Microsecond, Field(field), Lanes::Each(a)) => {
+            loops!(field, DateField: Year Month Day Weekday Hour Minute Second, |F| of(Microsecond, Field(F), a, out));
+        }
+        (Day, Truncate(unit), Lanes::Each(a)) => {
+            loops!(unit, DateUnit: Week Month Quarter Year, |U| of(Day, Truncate(U), a, out));
+        }
+        (Microsecond, Truncate(unit), Lanes::Each(a)) => {
+            loops!(unit, DateUnit: Minute Hour Day Month, |U| of(Microsecond, Truncate(U), a, out));
+        }
+        (Day, Convert, Lanes::Each(a)) => return of(Day, Convert, a, out),
+        (Microsecond, Convert, Lanes::Each(a)) => return of(Microsecond, Convert, a, out),
+        _ => {}
+    }
+    checked(a, Lanes::All(0), out, checks, |a, _| or_failed(function.of(precision, a as i64)))
+}
+
+fn date_pair_loop(
+    precision: Precision,
+    function: DatePair,
+    [a, b]: [Lanes<'_>; 2],
+    out: &mut [u64],
+    checks: RowChecks<'_>,
+) -> bool {
+    macro_rules! of {
+        ($precision:expr, $function:expr) => {
+            checked(a, b, out, checks, |a, b| or_failed($function.of($precision, a as i64, b as i64)))
         };
     }
-    loops!(Year Quarter Month Week Day Weekday YearDay Hour Minute Second);
+    match (precision, function) {
+        (Precision::Day, DatePair::Add(unit)) => {
+            loops!(unit, DateUnit: Day Month, |U| of!(Precision::Day, DatePair::Add(U)));
+        }
+        (Precision::Day, DatePair::Difference(unit)) => {
+            loops!(unit, DateUnit: Day Month Year, |U| of!(Precision::Day, DatePair::Difference(U)));
+        }
+        _ => {}
+    }
+    of!(precision, function)
 }
 
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
@@ -248,10 +314,7 @@ fn unary_loop(operation: UnaryOperation, a: Lanes<'_>, out: &mut [u64], checks: 
         U::IsInfinite => each(a, out, |a| (magnitude(a) == EXPONENT << 52).into()),
         U::IsNormal => each(a, out, |a| u64::from(exponent(a) != EXPONENT) & u64::from(exponent(a) != 0)),
         U::BitNot => each(a, out, |a| !a),
-        U::Date(Precision::Day, DateFunction::Field(field)) => parts_of_dates(field, a, out),
-        U::Date(precision, function) => {
-            return checked(a, Lanes::All(0), out, checks, |a, _| or_failed(function.of(precision, a as i64)));
-        }
+        U::Date(precision, function) => return date_loop(precision, function, a, out, checks),
         U::Math(function) => each(a, out, |a| function.of(float(a)).to_bits()),
         // `wide` has their loops.
         U::IntToDecimal | U::FloatToDecimal | U::DecimalToInt | U::DecimalToFloat | U::Decimal(_) => {}
@@ -360,10 +423,15 @@ fn binary_loop(operation: BinaryOperation, a: Lanes<'_>, b: Lanes<'_>, out: &mut
         B::Whole(function) => {
             return checked(a, b, out, checks, |a, b| or_failed(function.of(a as i64, b as i64)));
         }
-        B::Date(precision, function) => {
-            return checked(a, b, out, checks, |a, b| or_failed(function.of(precision, a as i64, b as i64)));
-        }
-        B::MulInt | B::DivInt | B::RemInt | B::Math(_) | B::CompareDecimal(_) | B::Decimal(_) => {}
+        B::Date(precision, function) => return date_pair_loop(precision, function, [a, b], out, checks),
+        B::MulInt
+        | B::DivInt
+        | B::RemInt
+        | B::Math(_)
+        | B::CompareDecimal(_)
+        | B::Decimal(_)
+        | B::Argument
+        | B::Call(_) => {}
     }
     false
 }

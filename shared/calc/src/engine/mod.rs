@@ -8,11 +8,13 @@
 //!
 //! A [`Plan`] is made once a process and formula and is shared; an [`Engine`] belongs to one executor.
 
+mod calls;
 pub mod interpreter;
 #[cfg(feature = "jit")]
 pub mod jit;
 mod joined;
 mod lanes;
+mod mixed;
 mod plan;
 mod ranges;
 mod row;
@@ -36,7 +38,7 @@ use quipu_spec::block::{Block, Column, RowError, RowState, Values};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::error::{Code, CodeText};
 use quipu_spec::evaluation::EvalTier;
-use quipu_spec::job::{ColumnType, OnError};
+use quipu_spec::job::{ColumnType, OnError, Scalar};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use wide::{BlockInputs, Interpreted, ResultSlots};
@@ -98,10 +100,12 @@ impl Trial {
 impl Engine {
     /// For one executor and shard.
     pub fn new(plan: &Arc<Plan>) -> Self {
+        let mut registers = Registers::default();
+        registers.wide.calls = plan.call_context();
         Self {
             plan: Arc::clone(plan),
             evaluator: plan.evaluator(),
-            registers: Registers::default(),
+            registers,
             #[cfg(feature = "jit")]
             scratch: jit::Scratch::default(),
             widened: Vec::new(),
@@ -122,6 +126,7 @@ impl Engine {
         self.evaluator.charge_values(ValueCharge::new(memory)?);
         self.evaluator.end_with(control);
         self.explains_all = control.keeps_errors();
+        self.registers.wide.calls.control = Some(Arc::clone(control));
         Ok(self)
     }
 
@@ -151,8 +156,8 @@ impl Engine {
     pub fn evaluate(&mut self, block: &Block, selected: Option<&[bool]>, on_error: OnError, values: &mut Values) {
         let plan = Arc::clone(&self.plan);
         let tier = plan.tier(block.len);
-        let by = match plan.typed() {
-            Ok(typed) if tier != EvalTier::Evalexpr && fits(&plan, typed, block) => {
+        let by = match plan.vectorised() {
+            Some(typed) if tier != EvalTier::Evalexpr && fits(&plan, typed, block) => {
                 self.evaluate_typed(&plan, typed, tier, block, selected, on_error, values);
                 tier
             }
@@ -182,11 +187,32 @@ impl Engine {
         values.errors.clear();
         values.states.clear();
         values.states.resize(rows, RowState::Valid);
+        let failed_state = match on_error {
+            OnError::Null => RowState::Null,
+            OnError::Skip | OnError::Fail => RowState::Hole,
+        };
+        set_states(typed, block, selected, failed_state, values);
+        if typed.defers() {
+            // No function is called in a row that is marked.
+            self.marks.clear();
+            self.marks.extend(values.states.iter().map(|state| u64::from(*state != RowState::Valid)));
+        }
         self.widen(typed, block);
-        let wants_proof = self.trial.wants_proof();
+        let wants_proof = self.trial.wants_proof() && !typed.defers();
         let start = Instant::now();
         let proven = !typed.can_fail() || (wants_proof && self.proven(typed, block));
         let failed = match typed.result_type() {
+            _ if typed.is_mixed() => {
+                let mut wide = std::mem::take(&mut self.wide);
+                wide.resize(3 * rows, 0);
+                let (floats, rest) = wide.split_at_mut(rows);
+                let (ints, are_ints) = rest.split_at_mut(rows);
+                let failed =
+                    self.compute(plan, typed, tier, proven, block, ResultSlots::Bits(&mut [floats, ints, are_ints]));
+                mixed::write(floats, ints, are_ints, &mut values.column);
+                self.wide = wide;
+                failed
+            }
             ty @ (RegisterType::Int | RegisterType::Date | RegisterType::Timestamp) => {
                 let out = bytemuck::cast_slice_mut(ints(values, ty, rows));
                 self.compute(plan, typed, tier, proven, block, ResultSlots::Bits(&mut [out]))
@@ -209,20 +235,16 @@ impl Engine {
             }
         };
         self.trial.note(wants_proof, start.elapsed());
-        let failed_state = match on_error {
-            OnError::Null => RowState::Null,
-            OnError::Skip | OnError::Fail => RowState::Hole,
-        };
-        if failed {
+        if failed && !typed.defers() {
             self.mark_failed(plan, typed, block);
         }
-        set_states(typed, block, selected, failed_state, values);
         if failed {
-            self.explain_failed(block, failed_state, values);
+            self.explain_failed(block, typed.defers(), failed_state, values);
         }
         if let (Some(typed), Some(program)) = (typed.nulls(), plan.nulls()) {
             self.mark_nulls(typed, program, block, values);
         }
+        mixed::narrow(values);
     }
 
     /// Finds the rows that are null although the formula could be computed.
@@ -235,7 +257,12 @@ impl Engine {
         self.wide.resize(block.len, 0);
         let inputs = inputs(typed, block, &self.widened);
         // A row whose operations fail here has failed before.
-        program.run(&mut self.registers, &inputs, ResultSlots::Bits(&mut [&mut self.wide]), RowChecks::Proven);
+        let checks = if typed.defers() { RowChecks::Mark(&mut self.marks) } else { RowChecks::Proven };
+        program.run(&mut self.registers, &inputs, ResultSlots::Bits(&mut [&mut self.wide]), checks);
+        if typed.defers() {
+            // Evalexpr has decided the rows that are marked.
+            self.wide.iter_mut().zip(&self.marks).for_each(|(null, mark)| *null &= u64::from(*mark == 0));
+        }
         for (state, null) in values.states.iter_mut().zip(&self.wide) {
             if *null != 0 && *state == RowState::Valid {
                 *state = RowState::Null;
@@ -296,7 +323,11 @@ impl Engine {
             out => out,
         };
         let _ = tier;
-        let checks = if proven { RowChecks::Proven } else { RowChecks::Any };
+        let checks = match proven {
+            _ if typed.defers() => RowChecks::Mark(&mut self.marks),
+            true => RowChecks::Proven,
+            false => RowChecks::Any,
+        };
         plan.interpreter().is_some_and(|program| program.run(&mut self.registers, &inputs, out, checks))
     }
 
@@ -316,18 +347,31 @@ impl Engine {
         }
     }
 
-    /// Runs the marked rows that have a value again on evalexpr, which says why they fail.
-    fn explain_failed(&mut self, block: &Block, failed_state: RowState, values: &mut Values) {
+    /// Runs the marked rows that have a value again on evalexpr, which says why they fail, or, where the typed form
+    /// `defers` to it, what they are.
+    fn explain_failed(&mut self, block: &Block, defers: bool, failed_state: RowState, values: &mut Values) {
         let marked = self.marks.iter().enumerate().filter(|(_, mark)| **mark != 0).map(|(index, _)| index);
         let before = values.errors.len();
         for index in marked.filter(|index| values.states[*index] == RowState::Valid).collect::<Vec<_>>() {
             let row = block.first_row + index as u64;
             values.states[index] = failed_state;
-            let explained = self.explains_all || self.explained < EXPLAINED_ROWS_MAX;
+            let explained = if defers {
+                !self.evaluator.is_over()
+            } else {
+                self.explains_all || self.explained < EXPLAINED_ROWS_MAX
+            };
             let (code, message) = if explained {
                 self.explained += 1;
                 match self.evaluator.evaluate_row(block, index) {
                     Err(error) => (error.code.into(), error.to_string()),
+                    Ok(Scalar::Empty) if defers => {
+                        values.states[index] = RowState::Null;
+                        continue;
+                    }
+                    Ok(value) if defers && set_value(&mut values.column, index, &value) => {
+                        values.states[index] = RowState::Valid;
+                        continue;
+                    }
                     // The tiers are tested to agree; if they ever do not, no value is better than a wrong one.
                     Ok(_) => (
                         Code::TiersDisagree.into(),
@@ -343,6 +387,21 @@ impl Engine {
             values.errors.sort_by_key(|error| error.row);
         }
     }
+}
+
+/// Sets a row of a column, if the value is of its type.
+fn set_value(column: &mut Column, index: usize, value: &Scalar) -> bool {
+    match (column, value) {
+        (Column::Int(all), Scalar::Int(value))
+        | (Column::Date(all), Scalar::Date(value))
+        | (Column::Timestamp(all), Scalar::Timestamp(value)) => all[index] = *value,
+        (Column::Float(all), Scalar::Float(value)) => all[index] = *value,
+        (Column::Boolean(all), Scalar::Boolean(value)) => all[index] = *value,
+        (Column::Decimal(all), Scalar::Decimal(value)) => all[index] = *value,
+        (Column::Mixed(all), value) => all[index] = value.clone(),
+        _ => return false,
+    }
+    true
 }
 
 /// Answers a test for each text.

@@ -1,6 +1,7 @@
 //! How a formula of a job is evaluated in this process: made once, shared by executors.
 
 use super::FEW_ROWS;
+use super::calls::CallContext;
 use super::interpreter::REGISTERS_MAX;
 #[cfg(feature = "jit")]
 use super::jit::{Checks, Compiled};
@@ -12,6 +13,7 @@ use quipu_spec::job::{ColumnType, Scalar};
 #[cfg(feature = "jit")]
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 
 /// Rows of a formula that a process interprets before it compiles it: compiling a short formula costs 0.15 to
 /// 0.3 ms, which that many rows take too, so a run is never much more expensive than with the better choice.
@@ -102,13 +104,26 @@ impl Plan {
     pub(crate) fn joinable(&self) -> Option<&TypedFormula> {
         let typed = self.typed.as_ref().ok().filter(|_| matches!(self.interpreter, Some(Interpreted::Bits(_))))?;
         let has_int_functions = typed.instructions().iter().any(|step| step.operation.is_int_function());
-        let is_plain = typed.tests().is_empty() && !has_int_functions;
+        let is_plain = typed.tests().is_empty() && !has_int_functions && !typed.defers() && !typed.is_mixed();
         (self.choice != TierChoice::Evalexpr && !typed.makes_nulls() && is_plain).then_some(typed)
     }
 
-    /// The typed form, or why there is none.
+    /// The typed form, whose value has one type; or why there is none.
     pub fn typed(&self) -> Result<&TypedFormula, &Untyped> {
-        self.typed.as_ref()
+        static MIXED: LazyLock<Untyped> =
+            LazyLock::new(|| Untyped { reason: "its type depends on the row: int or float".into(), character: None });
+        self.typed.as_ref().and_then(|typed| if typed.is_mixed() { Err(&*MIXED) } else { Ok(typed) })
+    }
+
+    /// The typed form, also where its value is an int in some rows and a float in others.
+    pub fn vectorised(&self) -> Option<&TypedFormula> {
+        self.typed.as_ref().ok()
+    }
+
+    pub(super) fn call_context(&self) -> CallContext {
+        let calls = self.vectorised().map_or(0, TypedFormula::calls).max(1);
+        let functions = Arc::clone(self.formula.custom_functions());
+        CallContext { functions, units: self.limits.effective().fuel_max / calls, control: None }
     }
 
     /// The formula.
@@ -120,7 +135,7 @@ impl Plan {
     pub fn form(&self) -> FormulaFacts {
         let typed = self.typed.as_ref().ok();
         FormulaFacts {
-            result_type: typed.map(TypedFormula::column_type),
+            result_type: self.typed().ok().map(TypedFormula::column_type),
             cost_ns: typed
                 .filter(|_| self.interpreter.is_some() && self.choice != TierChoice::Evalexpr)
                 .map_or_else(|| self.formula.tree_cost_ns(), TypedFormula::cost_ns),
@@ -193,7 +208,11 @@ impl Plan {
     /// Machine code; without checks where no row can fail.
     #[cfg(feature = "jit")]
     pub(super) fn compiled(&self, proven: bool) -> Option<&Compiled> {
-        let typed = self.typed.as_ref().ok().filter(|_| !matches!(self.interpreter, Some(Interpreted::Wide(_))))?;
+        let typed = self
+            .typed
+            .as_ref()
+            .ok()
+            .filter(|typed| !typed.defers() && !matches!(self.interpreter, Some(Interpreted::Wide(_))))?;
         let unchecked = proven && typed.can_fail();
         let cell = &self.compiled[usize::from(unchecked)];
         let checks = if unchecked { Checks::Proven } else { Checks::Checked };

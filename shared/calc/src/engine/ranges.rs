@@ -66,7 +66,7 @@ fn binary(operation: B, a: Range, b: Range) -> Option<Range> {
             (!by_zero && !overflows).then_some((least, most))
         }
         B::Whole(IntFunction::Gcd) => (a.0 > i64::MIN && b.0 > i64::MIN).then_some((0, i64::MAX)),
-        B::Whole(_) | B::Decimal(_) => None,
+        B::Whole(_) | B::Decimal(_) | B::Call(_) => None,
         B::Date(_, function) => (!function.can_fail()).then_some(ANY),
         B::ShiftLeft | B::ShiftRight => (b.0 >= 0 && b.1 <= 63).then_some(ANY),
         B::MinInt => Some((a.0.min(b.0), a.1.min(b.1))),

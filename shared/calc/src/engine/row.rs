@@ -48,7 +48,7 @@ struct RowStep {
 impl RowProgram {
     /// Compiles a formula for the columns, by name and type, that it was typed for; none for one of decimals or texts.
     pub(crate) fn new(typed: &TypedFormula, columns: &[(String, ColumnType)]) -> Option<Self> {
-        if typed.has_decimals() || !typed.tests().is_empty() {
+        if typed.has_decimals() || typed.defers() || !typed.tests().is_empty() {
             return None;
         }
         let read = |(index, read): (usize, &ReadColumn)| ColumnRead {

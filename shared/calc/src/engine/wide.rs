@@ -1,8 +1,10 @@
-//! The interpreter of typed formulas that have decimals, for which registers of 64 bits are too narrow.
+//! The interpreter of typed formulas that have decimals, for which registers of 64 bits are too narrow, or calls of
+//! expensive functions, which have any number of operands.
 //!
 //! As [`super::interpreter`] it runs one operation at a time over a chunk of rows, and what is no decimal runs on the same
 //! loops. Such formulas are not compiled.
 
+use super::calls::CallContext;
 use super::interpreter::{REGISTERS_MAX, RegisterProgram, Registers};
 use super::lanes::{self, Lanes, RowChecks};
 use crate::decimal::{self, DecimalPair};
@@ -26,7 +28,7 @@ pub(super) enum Interpreted {
 pub(super) struct WideProgram {
     instructions: Vec<Instruction>,
     decimals: Vec<Decimal>,
-    result: Register,
+    results: Vec<Register>,
 }
 
 /// One register for each instruction; they only grow.
@@ -34,6 +36,7 @@ pub(super) struct WideProgram {
 pub(super) struct WideRegisters {
     bits: Vec<Vec<u64>>,
     decimals: Vec<Vec<Decimal>>,
+    pub(super) calls: CallContext,
 }
 
 /// The inputs of a formula: for each its bits or its decimals, and nothing in the other list.
@@ -60,13 +63,13 @@ impl Interpreted {
     /// Makes a program; `None` where it would need too many registers.
     pub(super) fn new(formula: &TypedFormula) -> Option<Self> {
         let instructions = formula.instructions();
-        if instructions.iter().all(|instruction| instruction.ty != RegisterType::Decimal) {
+        if formula.calls() == 0 && instructions.iter().all(|instruction| instruction.ty != RegisterType::Decimal) {
             return RegisterProgram::new(formula).map(Self::Bits);
         }
         let program = WideProgram {
             instructions: instructions.to_vec(),
             decimals: formula.decimals().to_vec(),
-            result: formula.result(),
+            results: formula.results().to_vec(),
         };
         (instructions.len() <= REGISTERS_MAX).then_some(Self::Wide(program))
     }
@@ -113,21 +116,20 @@ impl WideProgram {
                 };
                 any |= self.step(index, registers, inputs, &rows, checks);
             }
-            let ty = self.instructions[self.result as usize].ty;
+            let ty = self.instructions[self.results[0] as usize].ty;
             match &mut out {
-                ResultSlots::Bits([out]) if ty != RegisterType::Decimal => {
-                    let out = &mut out[rows.clone()];
-                    match self.bits(self.result, registers, inputs, &rows) {
-                        Lanes::Each(values) => out.copy_from_slice(values),
-                        Lanes::All(value) => out.fill(value),
-                    }
-                    if ty == RegisterType::Float {
-                        lanes::make_canonical(out);
+                ResultSlots::Bits(outs) if ty != RegisterType::Decimal => {
+                    for (result, out) in self.results.iter().zip(outs.iter_mut()) {
+                        let out = &mut out[rows.clone()];
+                        self.bits(*result, registers, inputs, &rows).write(out);
+                        if self.instructions[*result as usize].ty == RegisterType::Float {
+                            lanes::make_canonical(out);
+                        }
                     }
                 }
                 ResultSlots::Decimals(out) if ty == RegisterType::Decimal => {
                     let out = &mut out[rows.clone()];
-                    match self.decimals(self.result, registers, inputs, &rows) {
+                    match self.decimals(self.results[0], registers, inputs, &rows) {
                         DecimalLanes::Each(values) => out.copy_from_slice(values),
                         DecimalLanes::All(value) => out.fill(value),
                     }
@@ -260,6 +262,15 @@ impl WideProgram {
             Operation::Binary(BinaryOperation::CompareDecimal(comparison), a, b) => {
                 let (a, b) = (decimals(a), decimals(b));
                 each(to, checks, |row| Some(comparison.holds(Some(decimal::order(a.at(row), b.at(row)))).into()))
+            }
+            Operation::Binary(BinaryOperation::Call(function), mut list, taken) => {
+                let RowChecks::Mark(marks) = checks else { unreachable!("the rows of formulas with calls are marked") };
+                let mut arguments = Vec::new();
+                while let Operation::Binary(_, before, last) = self.instructions[list as usize].operation {
+                    arguments.insert(0, bits(last));
+                    list = before;
+                }
+                registers.calls.call(function, &arguments, bits(taken), to, marks)
             }
             Operation::Unary(operation, a) => lanes::unary(operation, bits(a), to, checks),
             Operation::Binary(operation, a, b) => lanes::binary(operation, bits(a), bits(b), to, checks),

@@ -107,6 +107,20 @@ impl CustomFunction {
         Ok(Self { name: name.into(), arguments, types, result, body: CustomBody::Module(Arc::new(function)) })
     }
 
+    /// The function of a module that it is.
+    #[cfg(feature = "wasm")]
+    pub(crate) fn module(&self) -> Option<&WasmFunction> {
+        match &self.body {
+            CustomBody::Module(function) => Some(function),
+            CustomBody::Program(_) => None,
+        }
+    }
+
+    /// The types of its parameters and of its value, which only a function of a module says.
+    pub(super) fn signature(&self) -> Option<(&[ColumnType], ColumnType)> {
+        self.types.as_deref().zip(self.result)
+    }
+
     /// Bytes of memory that it takes, about.
     pub(super) fn memory_bytes(&self) -> usize {
         match &self.body {
@@ -160,15 +174,23 @@ impl CustomFunction {
             CustomBody::Program(body) => body(&arguments).map_err(failed)?,
             #[cfg(feature = "wasm")]
             CustomBody::Module(function) => {
-                let (called, units) = function.call(&arguments, meter.left());
+                let bits = |argument: &Scalar| match argument {
+                    Scalar::Int(int) => int.cast_unsigned(),
+                    Scalar::Float(float) => float.to_bits(),
+                    other => (*other == Scalar::Boolean(true)).into(),
+                };
+                let arguments: Vec<u64> = arguments.iter().map(bits).collect();
+                let (called, units) = function.call(&arguments, meter.left(), meter.control.as_ref());
                 meter.spend(units);
-                called.map_err(|failure| match failure {
+                let bits = called.map_err(|failure| match failure {
                     CallFailure::Trapped(why) => failed(why),
-                    CallFailure::OutOfFuel => {
-                        let message = format!("{} needs more work units than a row has (fuel_max)", self.name);
-                        ValueFailure::new(ErrorCode::TooMuchWork, message)
-                    }
-                })?
+                    CallFailure::OutOfFuel | CallFailure::Interrupted => ValueFailure::out_of_fuel(&self.name),
+                })?;
+                match function.result() {
+                    ColumnType::Int => Scalar::Int(bits.cast_signed()),
+                    ColumnType::Float => Scalar::Float(f64::from_bits(bits)),
+                    _ => Scalar::Boolean(bits != 0),
+                }
             }
         };
         let result = from_scalar(&result);

@@ -44,8 +44,6 @@ pub struct Evaluator {
     known: Vec<String>,
     /// The charge for the values of a block.
     charge: Option<ValueCharge>,
-    /// Whose end also ends a block.
-    control: Option<Arc<RunControl>>,
 }
 
 /// The memory of a block's texts and tuples, which is charged while they are made.
@@ -120,7 +118,7 @@ impl Evaluator {
         let assigned = names.assigned.iter().filter_map(|name| names.slot(name)).collect();
         let row = Row::new(bound.clone(), &limits.effective(), formula.custom_functions());
         let known = variables.iter().chain(bindings.iter().map(|(name, _)| name)).cloned().collect();
-        Self { formula: formula.clone(), row, inputs, bound, assigned, known, charge: None, control: None }
+        Self { formula: formula.clone(), row, inputs, bound, assigned, known, charge: None }
     }
 
     /// The formula.
@@ -135,7 +133,12 @@ impl Evaluator {
 
     /// Leaves out the rest of a block when the run is over, whose caller then has no use for the values.
     pub(crate) fn end_with(&mut self, control: &Arc<RunControl>) {
-        self.control = Some(Arc::clone(control));
+        self.row.meter.control = Some(Arc::clone(control));
+    }
+
+    /// Whether its run is over.
+    pub(crate) fn is_over(&self) -> bool {
+        self.row.meter.control.as_ref().is_some_and(|control| control.check().is_err())
     }
 
     /// Fails if there was no memory for the values of the last block, which are then incomplete.
@@ -250,11 +253,8 @@ impl Evaluator {
             .filter(|input| input.strict)
             .filter_map(|input| block.nulls.get(input.column)?.as_deref())
             .collect();
-        // A call of a function in WebAssembly may take all of a row's time, and its loops are cheap to write.
-        let unchecked = if self.formula.definitions().modules().is_empty() { ROWS_UNCHECKED } else { 1 };
         for index in 0..block.len {
-            if index.is_multiple_of(unchecked) && self.control.as_ref().is_some_and(|control| control.check().is_err())
-            {
+            if index.is_multiple_of(ROWS_UNCHECKED) && self.is_over() {
                 results.leave_out(block.len - index);
                 break;
             }

@@ -4,10 +4,11 @@ use super::calls;
 use super::dates;
 use super::error::ErrorCode;
 use super::meter::{Meter, ValueFailure};
+use super::numbers;
 use super::table::FUNCTIONS;
 use super::value::Value;
 use crate::calendar::DateField;
-use crate::math::{Function1, Function2};
+use crate::math::{DistributionFunction, Function1, Function2};
 use quipu_spec::job::ColumnType;
 
 /// How many arguments a function takes.
@@ -46,7 +47,7 @@ pub struct FunctionInfo {
     pub nulls: &'static str,
     /// Errors of arguments that have the right types.
     pub errors: &'static [ErrorCode],
-    /// Whether its result is a number or boolean wherever its arguments are.
+    /// Whether its result is a number or boolean wherever its arguments are, for no fuel.
     pub(super) from_scalars: bool,
     /// Whether tuples that stand in a call are arguments, as pairs are, and no values.
     pub(super) takes_tables: bool,
@@ -63,6 +64,7 @@ pub(super) enum FunctionBody {
     Int(fn(i64) -> i64),
     IntPair(fn(i64, i64) -> i64),
     DateField(DateField),
+    Distribution(DistributionFunction),
     General(fn(&FunctionInfo, &Value, &Meter) -> Result<Value, ValueFailure>),
 }
 
@@ -105,7 +107,9 @@ pub(super) const fn function(
         example,
         nulls: NULL_IN_NULL_OUT,
         errors: &[],
-        from_scalars: !ends_with(bytes, b"-> string") && !ends_with(bytes, b"-> tuple"),
+        from_scalars: !ends_with(bytes, b"-> string")
+            && !ends_with(bytes, b"-> tuple")
+            && !matches!(body, FunctionBody::Distribution(_)),
         takes_tables: false,
         body,
     }
@@ -247,9 +251,11 @@ impl FunctionInfo {
     /// The type of each argument, where that is the same for all of them; an int is taken for a float.
     pub(super) fn takes(&self) -> Option<ColumnType> {
         match self.body {
-            FunctionBody::Float(_) | FunctionBody::Test(_) | FunctionBody::Math(_) | FunctionBody::MathPair(_) => {
-                Some(ColumnType::Float)
-            }
+            FunctionBody::Float(_)
+            | FunctionBody::Test(_)
+            | FunctionBody::Math(_)
+            | FunctionBody::MathPair(_)
+            | FunctionBody::Distribution(_) => Some(ColumnType::Float),
             FunctionBody::Int(_) | FunctionBody::IntPair(_) => Some(ColumnType::Int),
             FunctionBody::DateField(_) | FunctionBody::General(_) => None,
         }
@@ -265,6 +271,14 @@ impl FunctionInfo {
     /// Whether it takes or gives dates, timestamps or decimals.
     pub(super) fn says_its_types(&self) -> bool {
         ["date", "timestamp", "decimal"].iter().any(|name| self.signature.contains(name))
+    }
+
+    /// The function of a distribution that it is.
+    pub(super) fn distribution_function(&self) -> Option<DistributionFunction> {
+        match self.body {
+            FunctionBody::Distribution(function) => Some(function),
+            _ => None,
+        }
     }
 
     /// The part of a date that it gives.
@@ -291,6 +305,7 @@ impl FunctionInfo {
                 Ok(Value::Int(body(calls::int(self, a)?, calls::int(self, b)?)))
             }
             FunctionBody::DateField(field) => dates::field(self, argument, field),
+            FunctionBody::Distribution(body) => numbers::of_distribution(self, body, argument, meter),
             FunctionBody::General(body) => body(self, argument, meter),
         }
     }

@@ -2,8 +2,10 @@
 
 use super::error::ErrorCode;
 use super::value::Value;
+use crate::program::RunControl;
 use quipu_spec::evaluation::FormulaLimits;
 use std::cell::Cell;
+use std::sync::Arc;
 
 /// Bytes that an element of a tuple counts beside those of its strings: the size of evalexpr's value in memory.
 pub(super) const ELEMENT_BYTES: usize = 32;
@@ -20,6 +22,11 @@ impl ValueFailure {
         Self { code, message: message.into() }
     }
 
+    /// Of a call that needs more than [`Meter::left`].
+    pub(super) fn out_of_fuel(function: &str) -> Self {
+        Self::new(ErrorCode::TooMuchWork, format!("{function} needs more work units than a row has (fuel_max)"))
+    }
+
     /// Whether other values of the same types, and as large, might not fail: what `try` catches.
     pub(super) fn depends_on_values(&self) -> bool {
         !matches!(self.code, ErrorCode::WrongType | ErrorCode::WrongArgumentCount | ErrorCode::TooMuchWork)
@@ -28,6 +35,10 @@ impl ValueFailure {
 
 pub(super) struct Meter {
     fuel: Cell<u64>,
+    /// The fuel of expensive calls. It is apart from that of texts, so that the typed form can share it out.
+    call_fuel: Cell<u64>,
+    /// The run whose end also ends a block, and a call in it.
+    pub(super) control: Option<Arc<RunControl>>,
     fuel_max: u64,
     value_bytes_max: usize,
     value_depth_max: usize,
@@ -37,6 +48,8 @@ impl Meter {
     pub(super) fn new(limits: &FormulaLimits) -> Self {
         Self {
             fuel: Cell::new(limits.fuel_max),
+            call_fuel: Cell::new(limits.fuel_max),
+            control: None,
             fuel_max: limits.fuel_max,
             value_bytes_max: limits.value_bytes_max,
             value_depth_max: limits.value_depth_max,
@@ -45,18 +58,17 @@ impl Meter {
 
     pub(super) fn refill(&self) {
         self.fuel.set(self.fuel_max);
+        self.call_fuel.set(self.fuel_max);
     }
 
-    /// Work units that the row has left.
-    #[cfg(feature = "wasm")]
+    /// Work units that the row has left for expensive calls.
     pub(super) fn left(&self) -> u64 {
-        self.fuel.get()
+        self.call_fuel.get()
     }
 
-    /// Takes units for work that was done within what was left.
-    #[cfg(feature = "wasm")]
+    /// Takes some of them.
     pub(super) fn spend(&self, units: u64) {
-        self.fuel.set(self.fuel.get().saturating_sub(units));
+        self.call_fuel.set(self.left().saturating_sub(units));
     }
 
     /// Pays for work before it is done.

@@ -8,7 +8,7 @@ use super::meter::{Meter, ValueFailure};
 use super::operators;
 use super::value::Value;
 use crate::decimal::Rounding;
-use crate::math::{self, Function2, IntFunction, PLACES_MAX};
+use crate::math::{self, DistributionFunction, Function2, IntFunction, PLACES_MAX};
 use quipu_spec::decimal::Decimal;
 use std::slice;
 
@@ -161,4 +161,25 @@ pub(super) fn factorial(info: &FunctionInfo, argument: &Value, _: &Meter) -> Out
         let message = format!("takes an int of 0 to 20, not {n}: math::gamma(n + 1.0) is its value as a float");
         out_of_range(info, &message)
     })
+}
+
+pub(super) fn of_distribution(
+    info: &FunctionInfo,
+    function: DistributionFunction,
+    argument: &Value,
+    meter: &Meter,
+) -> Outcome {
+    let given = floats(info, argument)?;
+    if given.len() != function.arguments() {
+        return Err(wrong_count(info, argument));
+    }
+    let numbers = std::array::from_fn(|place| given.get(place).copied().unwrap_or_default());
+    let refuse = || out_of_range(info, &format!("takes {}, not {given:?}", function.domain()));
+    let units = function.units(numbers).ok_or_else(refuse)?;
+    if units > meter.left() {
+        return Err(ValueFailure::out_of_fuel(info.name));
+    }
+    meter.spend(units);
+    let value = function.of(numbers);
+    Ok(if function.gives_counts() { Value::Int(value as i64) } else { Value::Float(value) })
 }

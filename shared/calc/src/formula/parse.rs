@@ -11,6 +11,7 @@ use super::stack::with_levels;
 use super::tree::{Form, Tree, arity, assigns, form, is_null, walk};
 use evalexpr::{EvalexprError, Node, Operator, Value};
 use quipu_spec::evaluation::FormulaLimits;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -143,7 +144,7 @@ impl Formula {
     }
 
     /// Functions of the caller's own that the formula may call.
-    pub(super) fn custom_functions(&self) -> &Arc<[CustomFunction]> {
+    pub(crate) fn custom_functions(&self) -> &Arc<[CustomFunction]> {
         &self.inner.functions
     }
 
@@ -238,6 +239,7 @@ impl Names {
         // What a variable holds may be asked for later.
         let asks = tokens.iter().any(|token| matches!(token.name.as_str(), "is_null" | "coalesce" | "try"));
         let mut loose = 0_usize;
+        let mut flow = NullFlow::default();
         // Variables that are assigned in every row by now, and where in them each branch begins.
         let mut surely: Vec<&str> = Vec::new();
         let (mut begins, mut ended) = (Vec::new(), Vec::new());
@@ -248,11 +250,15 @@ impl Names {
                     match node.operator() {
                         Operator::FunctionIdentifier { identifier } => note(&mut names.functions, identifier),
                         operator if is_null(operator) => {}
-                        Operator::VariableIdentifierRead { identifier } => names.read(identifier, &surely, loose == 0),
+                        Operator::VariableIdentifierRead { identifier } => {
+                            let is_input = names.read(identifier, &surely);
+                            flow.read(identifier, is_input, loose == 0);
+                        }
                         Operator::VariableIdentifierWrite { identifier } => note(&mut names.slots, identifier),
                         _ => {}
                     }
                     steps.push(Step::Leave(node));
+                    flow.open.extend(target(node).map(|_| BTreeSet::new()));
                     let branch = |node| [Step::EndBranch, Step::Enter(node), Step::BeginBranch];
                     let loosely = |node| [Step::EndLoose, Step::Enter(node), Step::BeginLoose];
                     match (node.operator(), node.children(), form(node)) {
@@ -296,8 +302,10 @@ impl Names {
                 Step::Leave(node) => {
                     if let Some(target) = target(node) {
                         if node.operator() != &Operator::Assign {
-                            names.read(target, &surely, loose == 0 && !asks);
+                            let is_input = names.read(target, &surely);
+                            flow.read(target, is_input, loose == 0 && !asks);
                         }
+                        flow.assign(target);
                         note(&mut names.assigned, target);
                         if !surely.contains(&target) {
                             surely.push(target);
@@ -321,17 +329,18 @@ impl Names {
                 Step::DropOne => drop(ended.pop()),
             }
         }
+        names.strict = flow.strict.into_iter().map(str::to_owned).collect();
         names
     }
 
-    fn read(&mut self, name: &str, assigned: &[&str], is_strict: bool) {
+    /// Gives whether it is an input.
+    fn read(&mut self, name: &str, assigned: &[&str]) -> bool {
         note(&mut self.slots, name);
-        if !assigned.contains(&name) {
+        let is_input = !assigned.contains(&name);
+        if is_input {
             note(&mut self.inputs, name);
-            if is_strict {
-                note(&mut self.strict, name);
-            }
         }
+        is_input
     }
 
     /// Whether the variable of a slot is read before it is assigned.
@@ -341,6 +350,32 @@ impl Names {
 
     pub(super) fn slot(&self, name: &str) -> Option<usize> {
         self.slots.iter().position(|slot| slot == name)
+    }
+}
+
+/// Follows nulls through assignments: an input that is assigned to a variable makes the row null only if that variable does.
+#[derive(Default)]
+struct NullFlow<'t> {
+    /// The inputs whose null makes the row null.
+    strict: BTreeSet<&'t str>,
+    /// The same for the value of each assignment that has begun.
+    open: Vec<BTreeSet<&'t str>>,
+    /// The same for each variable.
+    carried: HashMap<&'t str, BTreeSet<&'t str>>,
+}
+
+impl<'t> NullFlow<'t> {
+    fn read(&mut self, name: &'t str, is_input: bool, is_strict: bool) {
+        let reached = self.open.last_mut().unwrap_or(&mut self.strict);
+        match self.carried.get(name) {
+            _ if !is_strict => {}
+            Some(inputs) => reached.extend(inputs),
+            None => reached.extend(is_input.then_some(name)),
+        }
+    }
+
+    fn assign(&mut self, name: &'t str) {
+        self.carried.insert(name, self.open.pop().unwrap_or_default());
     }
 }
 

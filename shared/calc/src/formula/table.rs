@@ -16,6 +16,8 @@ use super::patterns;
 use super::tables;
 use super::text;
 use crate::calendar::DateField;
+use crate::math::DistributionFamily::{Beta, Binomial, Gamma, Poisson, Student};
+use crate::math::DistributionFunction::{self, Cdf, Quantile};
 use crate::math::{Function1, Function2};
 use std::ops::{BitAnd, BitOr, BitXor, Not};
 
@@ -26,6 +28,16 @@ const fn math(
     example: (&'static str, &'static str),
 ) -> FunctionInfo {
     function(name, "x: number -> float", FunctionBody::Math(body), summary, example)
+}
+
+const fn distribution(
+    name: &'static str,
+    signature: &'static str,
+    body: DistributionFunction,
+    summary: &'static str,
+    example: (&'static str, &'static str),
+) -> FunctionInfo {
+    function(name, signature, FunctionBody::Distribution(body), summary, example).fails(&[ArgumentOutOfRange])
 }
 
 const OF_DATES: &str = "d: date or timestamp, zone: string = \"UTC\" -> int";
@@ -424,6 +436,17 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         ("norm_cdf(0)", "0.5"),
     ),
     math("math::norm_inv", Function1::NormInv, "the value with probability `x` below it", ("norm_inv(0.5)", "0.0")),
+distribution("math::beta", "a: number, b: number -> float", DistributionFunction::Beta, "the beta function: `gamma(a) * gamma(b) / gamma(a + b)`", ("round(beta(2, 4), 9)", "0.05")),
+distribution("math::beta_cdf", "x: number, a: number, b: number -> float", Cdf(Beta), "the probability that a beta variable of two shapes is at most `x`", ("round(beta_cdf(0.5, 2, 1), 3)", "0.25")),
+distribution("math::beta_inv", "p: number, a: number, b: number -> float", Quantile(Beta), "the least `x` for which `beta_cdf` is at least `p`", ("round(beta_inv(0.25, 2, 1), 3)", "0.5")),
+distribution("math::gamma_cdf", "x: number, shape: number -> float", Cdf(Gamma), "the probability that a gamma variable of scale 1 is at most `x`", ("round(gamma_cdf(1, 1), 3)", "0.632")),
+distribution("math::gamma_inv", "p: number, shape: number -> float", Quantile(Gamma), "the least `x` for which `gamma_cdf` is at least `p`", ("round(gamma_inv(0.5, 1), 3)", "0.693")),
+distribution("math::student_cdf", "x: number, df: number -> float", Cdf(Student), "the probability that a variable of Student's t distribution is at most `x`", ("round(student_cdf(1, 1), 3)", "0.75")),
+distribution("math::student_inv", "p: number, df: number -> float", Quantile(Student), "the least `x` for which `student_cdf` is at least `p`", ("round(student_inv(0.975, 10), 3)", "2.228")),
+distribution("math::poisson_cdf", "x: number, mean: number -> float", Cdf(Poisson), "the probability that a Poisson count is at most `x`", ("round(poisson_cdf(2, 3), 3)", "0.423")),
+distribution("math::poisson_inv", "p: number, mean: number -> int", Quantile(Poisson), "the least `x` for which `poisson_cdf` is at least `p`", ("poisson_inv(0.5, 3)", "3")),
+distribution("math::binomial_cdf", "x: number, trials: number, chance: number -> float", Cdf(Binomial), "the probability that the number of successes is at most `x`", ("round(binomial_cdf(1, 3, 0.5), 3)", "0.5")),
+distribution("math::binomial_inv", "p: number, trials: number, chance: number -> int", Quantile(Binomial), "the least `x` for which `binomial_cdf` is at least `p`", ("binomial_inv(0.9, 10, 0.5)", "7")),
     function(
         "math::is_nan",
         "x: number -> boolean",

@@ -68,14 +68,16 @@ pub(super) fn interpolate(info: &FunctionInfo, argument: &Value, _: &Meter) -> O
     for pair in line.windows(2) {
         let [(from, low), (to, high)] = [pair[0], pair[1]];
         if x >= from {
-            value = low + (x - from) * ((high - low) / (to - from));
+            let (slope, share) = ((high - low) / (to - from), (x - from) / (to - from));
+            // The slope between large values overflows, and their weighted mean does not.
+            value = if slope.is_finite() { low + (x - from) * slope } else { low * (1.0 - share) + high * share };
         }
     }
     Ok(Value::Float(if x >= *last { *level } else { value }))
 }
 
 /// Whether a point may stand behind another one: finite steps only.
-pub(super) fn rises(from: f64, to: f64) -> bool {
+fn rises(from: f64, to: f64) -> bool {
     from < to && (to - from).is_finite()
 }
 

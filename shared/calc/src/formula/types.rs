@@ -24,6 +24,11 @@ const NOTES_MAX: usize = 3;
 /// Errors of types that are collected: to find the place of each costs a look at the text before it.
 const ERRORS_MAX: usize = 16;
 
+const COMMENT_NOTE: &str = "// begins a comment: write floor_div(a, b) for the whole part of a quotient";
+const COMMA_NOTE: &str = "a comma separates values, also between digits: write 1000 for 1,000";
+const SEMICOLON_NOTE: &str = "a formula that ends with ; has no value: leave that out";
+const ASSIGNMENT_NOTE: &str = "= assigns and has no value: write == to compare";
+
 /// The types that a value may have; none for a value that is never there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Types(u16);
@@ -106,6 +111,11 @@ impl BitOr for Types {
 }
 
 impl Formula {
+    /// Whether one of [`Formula::notes`] says that a formula is empty or cut, which hardly anybody means.
+    pub fn is_warning(note: &str) -> bool {
+        [COMMENT_NOTE, COMMA_NOTE, SEMICOLON_NOTE, ASSIGNMENT_NOTE].iter().any(|warning| note.ends_with(warning))
+    }
+
     /// A few lines for people about what the formula does and may not be meant to: integer division, chained `^`,
     /// columns that a literal hides.
     pub fn notes(&self, symbols: &Symbols) -> Vec<String> {
@@ -118,21 +128,53 @@ impl Formula {
                 ));
             }
         }
-        if self.divides_by_comment() {
-            findings.note("// begins a comment: write floor_div(a, b) for the whole part of a quotient".into());
+        if self.divides_by_comment(symbols) {
+            findings.note(COMMENT_NOTE.into());
         }
-        findings.visit_all();
+        if self.groups_thousands() {
+            findings.note(COMMA_NOTE.into());
+        }
+        let last = self.given_tokens().last().map(|token| token.kind);
+        if findings.visit_all() == Types::EMPTY {
+            let note = if last == Some(scan::Kind::Semicolon) {
+                Some(SEMICOLON_NOTE)
+            } else {
+                self.assigns().then_some(ASSIGNMENT_NOTE)
+            };
+            findings.notes.splice(..0, note.map(String::from));
+            findings.notes.truncate(NOTES_MAX);
+        }
         findings.notes
     }
 
+    /// Whether a comma stands as in `1,000`: before three digits that begin with 0, or that are outside all parentheses.
+    fn groups_thousands(&self) -> bool {
+        let source = |token: &scan::FormulaToken| self.text().get(token.start..token.end).unwrap_or_default();
+        let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit()).then_some(text.len());
+        let mut open = 0;
+        self.given_tokens().array_windows().any(|[before, comma, after]| {
+            open += i32::from(before.kind == scan::Kind::Open) - i32::from(before.kind == scan::Kind::Close);
+            let group = source(after).split('.').next().unwrap_or_default();
+            comma.kind == scan::Kind::Comma
+                && after.start == before.end + 1
+                && matches!((digits(source(before)), digits(group)), (Some(1..=3), Some(3)))
+                && (open == 0 || group.starts_with('0'))
+        })
+    }
+
     /// Whether a comment begins as the second half of a division does.
-    fn divides_by_comment(&self) -> bool {
+    fn divides_by_comment(&self, symbols: &Symbols) -> bool {
         let (text, tokens) = (self.text(), self.given_tokens());
         let ends = tokens.iter().skip(1).map(|token| token.start).chain([text.len()]);
         let mut gaps = tokens.iter().zip(ends).filter_map(|(token, end)| text.get(token.end..end));
         gaps.any(|gap| {
             let comment = gap.trim_start().strip_prefix("//").map(str::trim_start);
-            comment.is_some_and(|comment| comment.starts_with(|c: char| c.is_ascii_digit() || c == '('))
+            comment.is_some_and(|comment| {
+                let word = comment.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
+                let is_prose = comment[word.len()..].trim_start().starts_with(char::is_alphabetic);
+                let is_variable = !is_prose && symbols.variables.iter().any(|(name, _)| name == word);
+                is_variable || comment.starts_with(|c: char| c.is_ascii_digit() || c == '(')
+            })
         })
     }
 

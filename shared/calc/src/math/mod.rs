@@ -11,6 +11,7 @@
 //! serve arguments beyond 26 million, and its error and gamma functions all arguments.
 
 mod blocks;
+mod distributions;
 mod exp;
 mod hyperbolic;
 mod inverse;
@@ -28,6 +29,8 @@ mod tests;
 mod trig;
 mod whole;
 
+pub(crate) use distributions::{COUNT_VARIANCE_MAX, TRIALS_MAX, is_shape};
+pub use distributions::{DistributionFamily, DistributionFunction};
 pub(crate) use round::PLACES_MAX;
 pub(crate) use whole::TWO_63;
 pub use whole::{IntFunction, factorial, float_to_int};

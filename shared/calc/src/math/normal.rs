@@ -117,13 +117,13 @@ pub(crate) trait Probability: Copy {
 impl Probability for u64 {
     #[inline(always)]
     fn above_half(self) -> f64 {
-        ((self >> 12) as i64 as f64 - (HALF_OF_STEPS - 0.5)) * STEP
+        // As the fraction of a float from 1 to 2: only the widest vectors convert ints. Nothing is rounded.
+        (f64::from_bits(1.0_f64.to_bits() | self >> 12) - 1.5) + STEP / 2.0
     }
 }
 
-/// 2^-52, and half of how many there are of it.
+/// 2^-52.
 const STEP: f64 = 1.0 / 4_503_599_627_370_496.0;
-const HALF_OF_STEPS: f64 = 2_251_799_813_685_248.0;
 
 /// Writes the values of a normal distribution that have these probabilities below them.
 ///

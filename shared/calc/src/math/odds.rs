@@ -57,6 +57,11 @@ impl LogOdds {
         Self::beta(shape, GAMMA)
     }
 
+    /// The logarithm of the beta function of its shapes.
+    pub(super) fn ln_beta(self) -> f64 {
+        -self.a * log1p(self.b / self.a) - self.b * log1p(self.a / self.b) - self.top
+    }
+
     /// With both sides exchanged.
     fn mirrored(self) -> Self {
         Self { a: self.b, b: self.a, x: self.y, y: self.x, top: self.top }
@@ -136,6 +141,10 @@ impl LogOdds {
 /// The beta variable's lower tail at `x` by the density of its logarithmic odds; `left` is a - (a + b) x.
 fn fraction(a: f64, b: f64, x: f64, left: f64) -> f64 {
     let mut value = a * (left + 1.0) / (a + 1.0);
+    // It is a divisor below, and 0 where the tails meet. Any number that is too small to count will do (Lentz).
+    if value == 0.0 {
+        value = 1e-150;
+    }
     let (mut c, mut d) = (value, 0.0);
     let mut k = 1.0;
     for _ in 0..TERMS_MAX {

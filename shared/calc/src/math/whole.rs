@@ -57,8 +57,17 @@ pub fn float_to_int(x: f64) -> Option<i64> {
 }
 
 /// The product of all ints from 1 to `n`; `None` below 0 and above 20, where it does not fit.
+#[inline]
 pub fn factorial(n: i64) -> Option<i64> {
-    (0..=20).contains(&n).then(|| (1..=n).product())
+    const ALL: [i64; 21] = {
+        let (mut all, mut n) = ([1; 21], 1);
+        while n < all.len() {
+            all[n] = all[n - 1] * n as i64;
+            n += 1;
+        }
+        all
+    };
+    ALL.get(usize::try_from(n).ok()?).copied()
 }
 
 #[test]

@@ -463,13 +463,14 @@ impl JobProgram {
         Some((plan.form(), columns))
     }
 
-    /// Notes on surprising parts of its formulas; for an `eval`, of the first formula that has any.
+    /// Notes on surprising parts of its formulas; for an `eval`, of the first formula that has a warning, or any.
     pub fn notes(&self) -> Vec<String> {
         let Some(formulas) = &self.formulas else {
             let symbols = self.symbols();
             let parse = |text: &String| Formula::parse_with(text, &self.limits, &self.definitions).ok();
             let parsed = self.batch.1.iter().filter_map(parse);
-            return parsed.map(|formula| formula.notes(&symbols)).find(|notes| !notes.is_empty()).unwrap_or_default();
+            let noted = parsed.map(|formula| formula.notes(&symbols)).filter(|notes| !notes.is_empty());
+            return noted.min_by_key(|notes| !notes.iter().any(|note| Formula::is_warning(note))).unwrap_or_default();
         };
         if let Some(plan) = formulas.only() {
             return plan.formula().notes(&self.symbols());

@@ -221,11 +221,14 @@ fn run_eval(task: &ShardRun<'_>, prepared: &JobProgram, formulas: &[String]) -> 
     let mut failed = 0;
     let mut errors = Vec::new();
     for (row, text) in (task.range.start..).zip(formulas) {
-        task.control.check()?;
         let result = Formula::parse_with(text, &prepared.limits, &prepared.definitions).and_then(|formula| {
             formula.check(&symbols)?;
-            Evaluator::new(&formula, &[], &spec.bindings, &prepared.limits).evaluate_once()
+            let mut evaluator = Evaluator::new(&formula, &[], &spec.bindings, &prepared.limits);
+            evaluator.end_with(task.control);
+            evaluator.evaluate_once()
         });
+        // A call that was interrupted has no result.
+        task.control.check()?;
         if let Err(error) = &result {
             failed += 1;
             if errors.len() < ERRORS_KEPT_MAX {

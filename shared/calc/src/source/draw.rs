@@ -1,11 +1,11 @@
 //! Draws: `u=uniform(0,1)`, `n=normal(0,1)`, `k=integer(1,6)`, `c=choice("a","b")` and others, as [`KNOWN`] lists them.
 
+use super::dependent::dependent;
 use super::error::SourceError;
 use super::quantile::{Bounds, Quantile, Tail};
 use super::sample::Law;
 use super::text::{LIST_LEN_MAX, check_name, list, list_type, literal, split, split_name};
-use crate::formula::{Formula, FormulaLimits};
-use crate::reduce::split_list;
+use crate::math::{COUNT_VARIANCE_MAX, TRIALS_MAX, is_shape};
 use quipu_spec::job::{ColumnType, Distribution, Draw, Scalar};
 
 /// How distributions are written.
@@ -16,13 +16,6 @@ const KNOWN: &str = "uniform(a,b) normal(mean,sd) lognormal(mean,sd) exponential
 
 /// Values of a list in an error.
 const VALUES_SHOWN_MAX: usize = 8;
-/// Shapes of beta and gamma distributions: between them, tables are as exact as they say.
-const SHAPE_MIN: f64 = 0.05;
-const SHAPE_MAX: f64 = 1e9;
-/// Variance of counts, whose probabilities are listed: some 17 standard deviations of them.
-const COUNT_VARIANCE_MAX: f64 = 1e6;
-/// Trials of a binomial distribution.
-const TRIALS_MAX: u64 = 1_000_000_000_000;
 /// The least probability of a geometric distribution: the greatest draw is 37 times its inverse, and an exact float.
 const GEOMETRIC_MIN: f64 = 1e-14;
 
@@ -45,49 +38,6 @@ pub fn parse_draw(text: &str) -> Result<Draw, SourceError> {
     };
     Law::new(&draw).map_err(fail)?;
     Ok(draw)
-}
-
-/// A distribution whose parameters are formulas, made of one that has none; `None` where all are literals.
-fn dependent(variable: &str, text: &str) -> Option<Result<(Distribution, String), String>> {
-    let (name, arguments) = text.strip_suffix(')')?.split_once('(')?;
-    let arguments = split_list(arguments).ok()?;
-    let limits = FormulaLimits::default();
-    let formulas: Vec<Formula> =
-        arguments.iter().map(|argument| Formula::parse(argument, &limits)).collect::<Result<_, _>>().ok()?;
-    if arguments.iter().all(|argument| literal(argument).is_ok()) {
-        return None;
-    }
-    if formulas.iter().any(|formula| formula.variables().iter().any(|read| read == variable)) {
-        return Some(Err(format!("{variable} can't be a parameter of itself")));
-    }
-    let x = variable;
-    let uniform = Distribution::Uniform(0.0, 1.0);
-    let normal = Distribution::Normal(0.0, 1.0);
-    let exponential = Distribution::Exponential(1.0);
-    Some(Ok(match (name.trim(), &arguments[..]) {
-        ("uniform", [a, b]) => (uniform, format!("({a}) + (({b}) - ({a})) * {x}")),
-        ("normal", [mean, sd]) => (normal, format!("({mean}) + ({sd}) * {x}")),
-        ("lognormal", [mean, sd]) => (normal, format!("math::exp(({mean}) + ({sd}) * {x})")),
-        ("exponential", [rate]) => (exponential, format!("{x} / ({rate})")),
-        ("weibull", [shape, scale]) => (exponential, format!("({scale}) * {x} ^ (1.0 / ({shape}))")),
-        ("triangular", [lo, mode, hi]) => {
-            let (width, rise) = (format!("(({hi}) - ({lo}))"), format!("(({mode}) - ({lo}))"));
-            let up = format!("({lo}) + math::sqrt({x} * {width} * {rise})");
-            let down = format!("({hi}) - math::sqrt((1.0 - {x}) * {width} * (({hi}) - ({mode})))");
-            (uniform, format!("if({x} * {width} < {rise}, {up}, {down})"))
-        }
-        ("bernoulli", [p]) => (uniform, format!("{x} < ({p})")),
-        ("geometric", [p]) => (exponential, format!("1 + int({x} / -math::log1p(-({p})))")),
-        ("integer", [lo, hi]) => (uniform, format!("({lo}) + int({x} * (({hi}) - ({lo}) + 1))")),
-        ("student" | "gamma" | "beta" | "pert" | "poisson" | "binomial", _) => {
-            return Some(Err(format!(
-                "{} takes numbers, for which its draws are computed ahead; formulas are taken by uniform, normal, lognormal, \
-                 exponential, weibull, triangular, bernoulli, geometric and integer",
-                name.trim()
-            )));
-        }
-        _ => return None,
-    }))
 }
 
 /// A distribution with its bounds, where it has any.
@@ -397,10 +347,6 @@ pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, String> {
 }
 
 const SHAPES: &str = "shapes must be from 0.05 to 1e9";
-
-fn is_shape(shape: &f64) -> bool {
-    (SHAPE_MIN..=SHAPE_MAX).contains(shape)
-}
 
 fn is_above_0(x: &f64) -> bool {
     *x > 0.0 && x.is_finite()

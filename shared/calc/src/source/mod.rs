@@ -6,6 +6,7 @@
 
 mod axis;
 mod correlation;
+mod dependent;
 mod draw;
 mod error;
 mod philox;

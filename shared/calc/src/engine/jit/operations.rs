@@ -148,7 +148,15 @@ fn binary(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Register, b: R
     use BinaryOperation as B;
     let by_one = match operation {
         B::CompareMixed(comparison) => return LaneRows::Vector(compare_mixed(body, comparison, a, b)),
-        B::MulInt | B::DivInt | B::RemInt | B::Whole(_) | B::Date(..) | B::CompareDecimal(_) | B::Decimal(_) => true,
+        B::MulInt
+        | B::DivInt
+        | B::RemInt
+        | B::Whole(_)
+        | B::Date(..)
+        | B::CompareDecimal(_)
+        | B::Decimal(_)
+        | B::Argument
+        | B::Call(_) => true,
         B::ShiftLeft | B::ShiftRight => {
             let constant = body.shape.constant(b).filter(|by| *by < 64);
             match constant {

@@ -72,7 +72,7 @@ fn nulls_that_are_read_give_null() {
     assert_eq!(evaluate("a + b", &["a", "b"], &block).states, [RowState::Null, RowState::Valid]);
     assert_eq!(evaluate("a + 1", &["a", "b"], &block).states, [RowState::Valid, RowState::Valid]);
     assert_eq!(evaluate("b = 3; a + b", &["a", "b"], &block).states, [RowState::Valid, RowState::Valid]);
-    assert_eq!(evaluate("b += 3; a", &["a", "b"], &block).states, [RowState::Null, RowState::Valid]);
+    assert_eq!(evaluate("b += 3; a + b", &["a", "b"], &block).states, [RowState::Null, RowState::Valid]);
 }
 
 #[test]

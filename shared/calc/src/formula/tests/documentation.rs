@@ -2,7 +2,7 @@
 
 use super::{eval, eval_with};
 use crate::calendar::{date_text, timestamp_text};
-use crate::formula::functions::NULL_IN_NULL_OUT;
+use crate::formula::functions::{NULL_IN_NULL_OUT, find};
 use crate::formula::{Arguments, ErrorCode, FUNCTIONS, FormulaLimits};
 use quipu_spec::job::{ColumnType, Scalar};
 use std::fmt::Write as _;
@@ -142,6 +142,17 @@ fn every_error_code_is_documented() {
     let documented: Vec<&str> = rows.iter().map(|row| code(&row[0])).collect();
     let (_, codes) = ErrorCode::SECTIONS.iter().find(|(section, _)| *section == "Formulas").expect("a section");
     assert_eq!(documented, codes.iter().map(|code| code.as_str()).collect::<Vec<_>>());
+}
+
+#[test]
+fn every_function_has_one_largest_cost() {
+    let rows = table("Costs");
+    let names = rows.iter().flat_map(|row| row[0].split(' ')).map(code);
+    let mut named: Vec<&str> = names.map(|name| find(name).unwrap_or_else(|| panic!("{name}")).name).collect();
+    let mut all: Vec<&str> = FUNCTIONS.iter().map(|info| info.name).collect();
+    named.sort_unstable();
+    all.sort_unstable();
+    assert_eq!(named, all);
 }
 
 #[test]

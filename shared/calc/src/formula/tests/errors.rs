@@ -183,10 +183,29 @@ fn notes_tell_what_surprises() {
     assert!(notes("i / (i + 1)").iter().any(|note| note.contains("divides two ints")));
     assert!(notes("n = 7; n / 2").iter().any(|note| note.contains("divides two ints")));
     assert!(notes("2 ^ 3 ^ 2").iter().any(|note| note.contains("from the left")));
+    for (text, word) in [
+        ("i = 5", "=="),
+        ("i + 1;", "ends with ;"),
+        ("f * 1,250.5", "comma"),
+        ("max(f, 1,000)", "comma"),
+        ("f // i", "floor_div"),
+    ] {
+        assert!(notes(text).iter().any(|note| note.contains(word)), "{text}");
+    }
     assert!(notes("inf + 1").iter().any(|note| note.contains("literal")));
-    for text in
-        ["f / 2", "u / 2", "i / 2.0", "2 ^ (3 ^ 2)", "(2 ^ 3) ^ 2", "i == 1", "i < 1.0", "i + 1", "u = i; u * 2"]
-    {
+    for text in [
+        "f / 2",
+        "clamp(i,0,255)",
+        "f // i is left out",
+        "u / 2",
+        "i / 2.0",
+        "2 ^ (3 ^ 2)",
+        "(2 ^ 3) ^ 2",
+        "i == 1",
+        "i < 1.0",
+        "i + 1",
+        "u = i; u * 2",
+    ] {
         assert_eq!(notes(text), Vec::<String>::new(), "{text}");
     }
     assert!(notes("1/2 + 1/2 + 1/2 + 1/2 + 1/2").len() <= 3);

@@ -1,7 +1,7 @@
 //! Every formula that is known to hurt evalexpr gives a clear error or a bounded value, soon.
 
 use super::{code, eval, eval_with};
-use crate::formula::{ErrorCode, Evaluator, Formula, FormulaError, FormulaLimits, hostile};
+use crate::formula::{Arguments, ErrorCode, Evaluator, FUNCTIONS, Formula, FormulaError, FormulaLimits, hostile};
 use quipu_spec::job::Scalar;
 use std::time::{Duration, Instant};
 
@@ -175,4 +175,54 @@ fn bound_values_are_bounded_too() {
     assert_eq!(eval_with("1", &[("s", large)]), Ok(Scalar::Int(1)));
     let deep = (0..40).fold(Scalar::Int(1), |inner, _| Scalar::Tuple(vec![inner]));
     assert_eq!(eval_with("len(t)", &[("t", deep)]).map_err(|error| error.code), Err(ErrorCode::ValueTooDeep));
+}
+
+/// The worst values of a type, as signatures name it.
+fn worst(ty: &str) -> Vec<Scalar> {
+    let text = |text: &str| Scalar::String(text.repeat(32_768 / text.len()));
+    match ty {
+        "int" => [i64::MIN, 0, i64::MAX].map(Scalar::Int).to_vec(),
+        "number" => {
+            [f64::NAN, 5e-324, 0.05, 1e6, 1e9, f64::MAX].map(Scalar::Float).into_iter().chain(worst("int")).collect()
+        }
+        "string" => vec![Scalar::String(String::new()), Scalar::String("year".into()), text("a"), text("[%B{0}")],
+        "tuple" => vec![Scalar::Tuple(vec![Scalar::Int(1); 1_024]), Scalar::Tuple(vec![Scalar::Float(f64::MAX); 2])],
+        "date" => vec![Scalar::Date(*quipu_spec::calendar::DATES.start())],
+        "timestamp" => vec![Scalar::Timestamp(*quipu_spec::calendar::TIMESTAMPS.end())],
+        "boolean" => vec![Scalar::Boolean(true)],
+        _ => vec![text("9"), Scalar::Float(f64::MAX), Scalar::Tuple(vec![Scalar::Float(f64::MIN); 1_024])],
+    }
+}
+
+#[test]
+fn every_function_ends_soon_with_its_worst_arguments() {
+    for info in FUNCTIONS {
+        let count = match info.arguments {
+            Arguments::One | Arguments::Any => 1,
+            Arguments::Exactly(count) | Arguments::Between(_, count) | Arguments::AtLeast(count) => count,
+        };
+        let names = &["a", "b", "c", "d"][..count];
+        let call = format!("{}({})", info.name, names.join(", "));
+        let mut rows = vec![Vec::new()];
+        for (place, name) in names.iter().enumerate() {
+            let types = info.parameter(place).map_or("any", |(_, types)| types);
+            let values = || types.split(" or ").flat_map(worst);
+            rows = rows
+                .iter()
+                .flat_map(|row| values().map(|value| [row.clone(), vec![(*name, value)]].concat()))
+                .collect();
+        }
+        for row in rows {
+            let begun = Instant::now();
+            match eval_with(&call, &row) {
+                Ok(Scalar::String(text)) => assert!(text.len() <= 32_768, "{call}: {} bytes", text.len()),
+                Ok(Scalar::Float(value)) if info.distribution_function().is_some() => {
+                    assert!(!value.is_nan(), "{call} {row:?}")
+                }
+                Ok(_) => {}
+                Err(error) => assert!(error.message.len() < 1_000, "{call}: {} bytes", error.message.len()),
+            }
+            assert!(begun.elapsed() < 5 * CASE_MAX, "{call}");
+        }
+    }
 }

@@ -3,10 +3,12 @@
 use super::super::modules::{define_module, shown_definition};
 use super::super::{Definitions, Evaluator, Formula, FormulaError, Symbols};
 use crate::budget::ByteBudget;
+use crate::engine::{Engine, Plan};
 use crate::memory::RunMemory;
 use crate::program::{JobProgram, ProgramInput, RunControl};
+use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{JobSpec, Scalar};
+use quipu_spec::job::{ColumnType, JobSpec, OnError, Scalar};
 use std::sync::Arc;
 
 /// Defines a function of a module that is given as text.
@@ -99,6 +101,37 @@ fn what_a_call_may_cost_is_the_same_everywhere_and_an_error_of_the_row() {
 }
 
 #[test]
+fn rows_share_their_fuel_and_catch_their_traps_alike_on_every_tier() {
+    // Passes through a loop as often as its argument says, without end for 0; traps for 7.
+    let body = "(local $n i64) (loop $again (br_if $again (i64.ne (local.get 0) (local.tee $n (i64.add (local.get $n) (i64.const 1))))))
+        (i64.div_s (i64.const 1000000) (i64.sub (local.get 0) (i64.const 7)))";
+    let rows = vec![1, 7, 0, 50_000, 100_000, 130_000, 2, 7, 9];
+    let block = Block { len: rows.len(), columns: vec![Column::Int(rows)], nulls: vec![None], ..Block::default() };
+    let limits = FormulaLimits::default();
+    let definitions = Definitions::parse(&[of_body(body)], &limits, &[]).expect("a module");
+    for (text, failed) in [
+        ("f(x)", 4),
+        ("f(x) + f(1)", 4),
+        ("f(x) + f(x)", 5),
+        ("try(f(x), null)", 2),
+        ("if(x > 0, try(f(x), 0.5), 3)", 1),
+        ("nullif(f(x), 10) + f(1)", 4),
+    ] {
+        let formula = Formula::parse_with(text, &limits, &definitions).expect(text);
+        let [tree, vectorised] = [TierChoice::Evalexpr, TierChoice::Auto].map(|tier| {
+            let plan = Plan::new(&formula, &[("x".into(), ColumnType::Int)], &[], &limits, tier);
+            assert_eq!(plan.form().because, None);
+            let mut values = Values::default();
+            Engine::new(&Arc::new(plan)).evaluate(&block, None, OnError::Null, &mut values);
+            let value = |row: usize| (values.states[row] == RowState::Valid).then(|| values.column.get(row));
+            ((0..block.len).map(value).collect::<Vec<_>>(), values.errors)
+        });
+        assert_eq!(vectorised, tree, "{text}");
+        assert_eq!(tree.1.len(), failed, "{text}");
+    }
+}
+
+#[test]
 fn traps_are_errors_of_the_row_that_say_why() {
     for (body, why) in [
         ("(i64.div_s (i64.const 1) (i64.const 0))", "integer divide by zero"),
@@ -123,6 +156,7 @@ fn modules_that_could_do_more_are_refused_by_name() {
         (format!("(module (memory 65536) {export})"), "memory"),
         (format!("(module (table 1000000000 funcref) {export})"), "table"),
         (format!("(module {many} {export})"), "functions"),
+        (format!("(module {} {export})", "(func)".repeat(100_000)), "may be"),
         ("(module (func (export \"g\")))".into(), "exports no function \"f\", but g"),
         ("(module (func (export \"f\") (param i32) (result i64) (i64.const 0)))".into(), "an int is i64"),
         (format!("(module (memory 1) (data (i32.const 0) \"{}\") {export})", "x".repeat(300_000)), "may be"),

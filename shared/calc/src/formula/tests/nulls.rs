@@ -63,7 +63,8 @@ fn null_is_made() {
 
 #[test]
 fn everything_else_is_null_in_null_out() {
-    for text in ["a + b", "min(a, b)", "a == b", "len((a, b))", "(a, b); 1", "t = a; u = b; 1", "a > 1 && b > 1; a; b"]
+    for text in
+        ["a + b", "min(a, b)", "a == b", "len((a, b))", "(a, b); 1", "t = a; u = b; t + u", "a > 1 && b > 1; a; b"]
     {
         assert_eq!(rows(text)[1..], [None, None, None], "{text}");
     }
@@ -99,4 +100,11 @@ fn null_is_a_literal() {
     assert_eq!(check("if(a > 1, a, null)"), Ok(()));
     let error = check("a == null").expect_err("it is never true");
     assert!(error.message.contains("is_null"), "{error}");
+}
+
+#[test]
+fn a_null_in_a_variable_counts_only_where_that_is_read() {
+    assert_eq!(rows("t = b; a"), rows("a"));
+    assert_eq!(rows("t = b; u = t + 1; u += a; u"), rows("a + b + 1"));
+    assert_eq!(rows("t = b; if(a > 5, t, a)"), rows("if(a > 5, b, a)"));
 }

@@ -100,3 +100,17 @@ fn a_variable_wins_over_a_constant_of_its_name() {
     let formula = Formula::parse("e * radius", &FormulaLimits::default()).expect("the formula parses");
     assert_eq!(formula.check(&Symbols::default()).map_err(|error| error.column), Err(Some(5)));
 }
+
+/// `scripts/distributions` writes the values, which are those of mpmath.
+#[test]
+fn functions_of_distributions_have_eleven_digits() {
+    for line in include_str!("distributions.txt").lines() {
+        let (call, exact) = line.split_once(" = ").expect("a call and its value");
+        let exact: f64 = exact.parse().expect("a number");
+        let found = super::eval(&format!("float({call})"));
+        assert!(
+            matches!(found, Ok(Scalar::Float(found)) if (found - exact).abs() <= 1e-11 * exact.abs()),
+            "{line}: {found:?}"
+        );
+    }
+}

@@ -76,8 +76,15 @@ fn tables_of_numbers_have_a_typed_form() {
         Plan::new(&formula, &columns, &[], &FormulaLimits::default(), TierChoice::Auto)
     };
     for text in [&set(3), "interpolate(y, (0, 1), (x, 2), (3, 4))", "lookup(x, (1, 2), (2, 2.5), 0)"] {
-        assert_eq!(plan(text).typed().is_ok(), text.starts_with("contains"), "{text}");
+        assert_eq!(plan(text).form().because, None, "{text}");
     }
     // As fast as comparisons: nothing else is in it.
     assert!(plan(&set(3)).form().cost_ns < 1.0, "{:?}", plan(&set(3)).form());
+}
+
+#[test]
+fn a_line_between_huge_values_does_not_overflow() {
+    for (x, y) in [(0.0, 1e308), (0.5, 0.0), (1.0, -1e308)] {
+        assert_eq!(super::eval(&format!("interpolate({x}, (0, 1e308), (1, -1e308))")), Ok(Scalar::Float(y)));
+    }
 }

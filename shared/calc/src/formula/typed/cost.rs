@@ -1,6 +1,6 @@
 //! An estimate of a typed formula's cost for a row: enough to choose a tier, to size shards and to tell users.
 
-use super::{BinaryOperation, Operation, TypedFormula, UnaryOperation};
+use super::{BinaryOperation, ExpensiveFunction, Operation, TypedFormula, UnaryOperation};
 use crate::formula::parse::Formula;
 use crate::math::{Function1, Function2};
 
@@ -16,6 +16,9 @@ const SPECIAL_NS: f64 = 15.0;
 const INT_FUNCTION_NS: f64 = 30.0;
 const DATE_NS: f64 = 5.0;
 const DECIMAL_NS: f64 = 4.0;
+const DISTRIBUTION_NS: f64 = 500.0;
+/// What a module does is not known.
+const MODULE_NS: f64 = 100.0;
 const TEXT_TEST_NS: f64 = 4.0;
 /// Nanoseconds of one node of evalexpr's tree.
 const TREE_NODE_NS: f64 = 25.0;
@@ -39,7 +42,9 @@ fn cost_of(operation: Operation) -> f64 {
     use BinaryOperation as B;
     use UnaryOperation as U;
     match operation {
-        Operation::Constant(_) => 0.0,
+        Operation::Constant(_) | Operation::Binary(B::Argument, ..) => 0.0,
+        Operation::Binary(B::Call(ExpensiveFunction::Module(_)), ..) => MODULE_NS,
+        Operation::Binary(B::Call(ExpensiveFunction::Distribution(_)), ..) => DISTRIBUTION_NS,
         Operation::Unary(
             U::Math(
                 Function1::Erf

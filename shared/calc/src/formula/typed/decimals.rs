@@ -82,7 +82,7 @@ impl Lowerer<'_> {
             Operator::Sub => self.of_decimals(DecimalPair::Subtract, a, b, "-"),
             Operator::Mul => self.of_decimals(DecimalPair::Multiply, a, b, "*"),
             Operator::Div => untyped("/ of decimals fails in every row"),
-            Operator::Mod => untyped("it has % of decimals"),
+            Operator::Mod => self.quotient(DecimalPair::Remainder, a, b),
             _ => return None,
         })
     }
@@ -142,11 +142,9 @@ impl Lowerer<'_> {
             ("math::abs", [a]) => self.of_decimal(DecimalFunction::Abs, *a),
             ("min", [first, rest @ ..]) => self.fold_decimals(DecimalPair::Min, *first, rest, "min"),
             ("max", [first, rest @ ..]) => self.fold_decimals(DecimalPair::Max, *first, rest, "max"),
-            // The first sums may be of other numbers.
-            ("sum", [first, _, ..]) if self.is_decimal(*first) => {
-                self.fold_decimals(DecimalPair::Add, *first, &arguments[1..], "sum")
-            }
-            ("sum", [a]) => Ok(*a),
+            ("sign", [a]) => self.decimal_sign(*a).and_then(|sign| self.beside(sign, "sign")),
+            ("floor_div", [a, b]) => self.quotient(DecimalPair::Divide(0, Rounding::Floor), *a, *b),
+            ("mod", [a, b]) => self.decimal_modulo(*a, *b),
             ("int", [a]) => self.unary(UnaryOperation::DecimalToInt, *a, Int),
             ("bool", [a]) => {
                 let zero = self.decimal(Decimal::ZERO);
@@ -154,7 +152,7 @@ impl Lowerer<'_> {
                     self.binary(BinaryOperation::CompareDecimal(Comparison::NotEqual), *a, zero, Boolean)
                 })
             }
-            ("sign" | "mod" | "floor_div" | "sum" | "number", _) => untyped(format!("{} of decimals", info.name)),
+            ("number", _) => untyped(format!("{} of decimals", info.name)),
             _ => return None,
         })
     }
@@ -191,6 +189,32 @@ impl Lowerer<'_> {
 
     fn divide(&mut self, rounding: Rounding, a: Register, b: Register, places: Register) -> Lowered<Register> {
         let places = self.places(places, 0)?;
+        self.quotient(DecimalPair::Divide(places.unsigned_abs(), rounding), a, b)
+    }
+
+    /// As an int.
+    fn decimal_sign(&mut self, a: Register) -> Lowered<Register> {
+        let zero = self.constant(0, RegisterType::Int)?;
+        [(Comparison::Less, -1_i64), (Comparison::Greater, 1)].into_iter().try_fold(zero, |sign, (side, unit)| {
+            let (is_there, unit) =
+                (self.comparison(side, a, zero)?, self.constant(unit.cast_unsigned(), RegisterType::Int)?);
+            self.select(is_there, unit, sign)
+        })
+    }
+
+    fn decimal_modulo(&mut self, a: Register, b: Register) -> Lowered<Register> {
+        let (b, zero) = (self.beside(b, "mod")?, self.decimal(Decimal::ZERO)?);
+        let rest = self.quotient(DecimalPair::Remainder, a, b)?;
+        let (of_rest, of_divisor) = (self.decimal_sign(rest)?, self.decimal_sign(b)?);
+        let differ = self.comparison(Comparison::NotEqual, of_rest, of_divisor)?;
+        let is_rest = self.comparison(Comparison::NotEqual, rest, zero)?;
+        let is_other_side = self.both(differ, is_rest)?;
+        let more = self.select(is_other_side, b, zero)?;
+        self.of_decimals(DecimalPair::Add, rest, more, "mod")
+    }
+
+    /// A quotient or a remainder.
+    fn quotient(&mut self, pair: DecimalPair, a: Register, b: Register) -> Lowered<Register> {
         let (mut a, mut b) = (self.beside(a, "divide")?, self.beside(b, "divide")?);
         // In a branch that is not taken, 0 is divided by 1: no divisor is harmless for all numbers.
         let guard = self.guard.take();
@@ -198,7 +222,7 @@ impl Lowerer<'_> {
             let (zero, one) = (self.decimal(Decimal::ZERO)?, self.decimal(Decimal::ONE)?);
             (a, b) = (self.select(guard, a, zero)?, self.select(guard, b, one)?);
         }
-        let quotient = self.of_decimals(DecimalPair::Divide(places.unsigned_abs(), rounding), a, b, "divide");
+        let quotient = self.of_decimals(pair, a, b, "divide");
         self.guard = guard;
         quotient
     }

@@ -69,6 +69,6 @@ pub fn apply_binary(operation: BinaryOperation, a: u64, b: u64) -> Option<u64> {
         B::ShiftRight => (i >> bits()?) as u64,
         B::Whole(function) => function.of(i, j)? as u64,
         B::Date(precision, function) => function.of(precision, i, j)? as u64,
-        B::CompareDecimal(_) | B::Decimal(_) => return None,
+        B::CompareDecimal(_) | B::Decimal(_) | B::Argument | B::Call(_) => return None,
     })
 }

@@ -69,7 +69,20 @@ impl Join {
         let Self { inputs, instructions, .. } = self;
         let (reads, nulls, makes_nulls) = (Vec::new(), None, false);
         let (decimals, tests, places) = (Vec::new(), Vec::new(), None);
-        let joined = TypedFormula { inputs, instructions, decimals, tests, results, places, reads, nulls, makes_nulls };
+        let joined = TypedFormula {
+            inputs,
+            instructions,
+            decimals,
+            tests,
+            results,
+            places,
+            reads,
+            nulls,
+            makes_nulls,
+            calls: 0,
+            defers: false,
+            is_mixed: false,
+        };
         (!joined.results.is_empty()).then_some(joined)
     }
 }

@@ -10,7 +10,6 @@ use crate::formula::definitions::plain_name;
 use crate::formula::functions;
 use crate::formula::parse::Formula;
 use crate::formula::stack::with_levels;
-use crate::formula::tables;
 use crate::formula::tree::{Form, Places, form, is_null, unwrapped};
 use crate::math::{self, Function2, IntFunction, PLACES_MAX};
 use evalexpr::{Node, Operator, Value};
@@ -62,6 +61,8 @@ impl TypedFormula {
             branches: 0,
             undo: Vec::new(),
             makes_nulls: false,
+            calls: 0,
+            defers: false,
         };
         let tree = formula.tree();
         let result = with_levels(tree.depth(), || lowerer.value(tree.root()))?;
@@ -92,6 +93,8 @@ pub(super) struct Lowerer<'a> {
     undo: Vec<(String, Option<Assigned>)>,
     /// Whether a row can be null although its inputs are not.
     makes_nulls: bool,
+    pub(super) calls: u64,
+    pub(super) defers: bool,
 }
 
 /// A value, which is arbitrary in rows where it is null.
@@ -113,11 +116,14 @@ impl Lowerer<'_> {
     fn finish(&self, result: Register, fails: bool, nulls: Option<Box<TypedFormula>>) -> TypedFormula {
         let count = self.instructions.len();
         let mut used = vec![false; count];
-        used[result as usize] = true;
+        let cases = self.cases(result);
+        let results = cases.map_or(vec![result], |[is_int, int, float]| vec![float, int, is_int]);
+        results.iter().for_each(|result| used[*result as usize] = true);
         for index in (0..count).rev() {
             let operation = self.instructions[index].operation;
             used[index] |= fails && operation.can_fail();
             if used[index] {
+                debug_assert!(self.cases(index as Register).is_none(), "an operand is an int or a float by row");
                 let (operands, n) = operation.operands();
                 for operand in &operands[..n] {
                     used[*operand as usize] = true;
@@ -152,11 +158,25 @@ impl Lowerer<'_> {
         let makes_nulls = self.makes_nulls;
         let (decimals, tests) = (self.decimals.clone(), self.tests.clone());
         let places = self.most_places(result);
-        let results = vec![renamed[result as usize]];
-        TypedFormula { inputs, instructions, decimals, tests, results, places, reads, nulls, makes_nulls }
+        let results = results.iter().map(|result| renamed[*result as usize]).collect();
+        let (calls, defers, is_mixed) = (self.calls, self.defers, cases.is_some());
+        TypedFormula {
+            inputs,
+            instructions,
+            decimals,
+            tests,
+            results,
+            places,
+            reads,
+            nulls,
+            makes_nulls,
+            calls,
+            defers,
+            is_mixed,
+        }
     }
 
-    fn emit(&mut self, operation: Operation, ty: RegisterType) -> Lowered<Register> {
+    pub(super) fn emit(&mut self, operation: Operation, ty: RegisterType) -> Lowered<Register> {
         let instruction = Instruction { operation, ty };
         if let Some(register) = self.known.get(&instruction) {
             return Ok(*register);
@@ -233,8 +253,12 @@ impl Lowerer<'_> {
         let Some(caught) = self.caught.take() else { return Ok(self.guard) };
         // What finds out whether it fails can't fail itself.
         let guard = self.guard.take();
-        let mut fails = self.fails(operation)?;
+        let fails = self.fails(operation)?;
         self.guard = guard;
+        let Some(mut fails) = fails else {
+            (self.caught, self.defers) = (Some(caught), true);
+            return Ok(guard);
+        };
         if let Some(guard) = guard {
             fails = self.both(guard, fails)?;
         }
@@ -243,13 +267,13 @@ impl Lowerer<'_> {
         self.within(works).map(Some)
     }
 
-    /// Whether an operation that can fail does.
-    fn fails(&mut self, operation: Operation) -> Lowered<Register> {
+    /// Whether an operation that can fail does; none where only computing it shows that.
+    fn fails(&mut self, operation: Operation) -> Lowered<Option<Register>> {
         use BinaryOperation as B;
         use RegisterType::{Boolean, Float, Int};
         let int = |this: &mut Self, value: i64| this.constant(value.cast_unsigned(), Int);
         let (least, greatest, zero) = (int(self, i64::MIN)?, int(self, i64::MAX)?, int(self, 0)?);
-        match operation {
+        let fails = match operation {
             Operation::Unary(UnaryOperation::NegateInt | UnaryOperation::AbsInt, a) => {
                 self.comparison(Comparison::Equal, a, least)
             }
@@ -301,8 +325,16 @@ impl Lowerer<'_> {
                 let is_outside = self.is_outside(a, low, high)?;
                 self.either(overflows, is_outside)
             }
-            _ => untyped("within try it calls a function whose failures are not computed beside it"),
-        }
+            _ => return Ok(None),
+        };
+        fails.map(Some)
+    }
+
+    /// Makes the rows fail where a condition holds, by a shift that is too far.
+    fn fail_where(&mut self, condition: Register) -> Lowered<()> {
+        let (zero, far) = (self.constant(0, RegisterType::Int)?, self.constant(64, RegisterType::Int)?);
+        let by = self.select(condition, far, zero)?;
+        self.binary(BinaryOperation::ShiftLeft, zero, by, RegisterType::Int).map(drop)
     }
 
     /// Whether an int is below `low` or above `high`.
@@ -312,16 +344,8 @@ impl Lowerer<'_> {
         self.either(is_below, is_above)
     }
 
-    pub(super) fn select(&mut self, condition: Register, yes: Register, no: Register) -> Lowered<Register> {
-        match self.bits(condition) {
-            Some(condition) => Ok(if condition == 0 { no } else { yes }),
-            None if yes == no => Ok(yes),
-            None => self.emit(Operation::Select(condition, yes, no), self.ty(yes)),
-        }
-    }
-
     /// The condition under which a part counts that is evaluated only where `when` holds.
-    fn within(&mut self, when: Register) -> Lowered<Register> {
+    pub(super) fn within(&mut self, when: Register) -> Lowered<Register> {
         match self.guard {
             None => Ok(when),
             Some(outer) => self.both(outer, when),
@@ -336,7 +360,7 @@ impl Lowerer<'_> {
         }
     }
 
-    fn both(&mut self, a: Register, b: Register) -> Lowered<Register> {
+    pub(super) fn both(&mut self, a: Register, b: Register) -> Lowered<Register> {
         match (self.bits(a), self.bits(b)) {
             (Some(0), _) | (_, Some(1)) => Ok(a),
             (_, Some(0)) | (Some(_), _) => Ok(b),
@@ -344,7 +368,7 @@ impl Lowerer<'_> {
         }
     }
 
-    fn not(&mut self, a: Register) -> Lowered<Register> {
+    pub(super) fn not(&mut self, a: Register) -> Lowered<Register> {
         self.unary(UnaryOperation::Not, a, RegisterType::Boolean)
     }
 
@@ -364,7 +388,7 @@ impl Lowerer<'_> {
     pub(super) fn strictly(
         &mut self,
         operands: &[Term],
-        operation: impl FnOnce(&mut Self, &[Register]) -> Lowered<Register>,
+        operation: impl Fn(&mut Self, &[Register]) -> Lowered<Register>,
     ) -> Lowered<Term> {
         let null = self.any_null(operands)?;
         let outer = self.guard;
@@ -373,7 +397,7 @@ impl Lowerer<'_> {
             self.guard = Some(self.within(there)?);
         }
         let registers: Vec<Register> = operands.iter().map(|operand| operand.register).collect();
-        let register = operation(self, &registers)?;
+        let register = self.by_cases(&registers, &operation)?;
         self.guard = outer;
         Ok(Term { register, null })
     }
@@ -452,10 +476,7 @@ impl Lowerer<'_> {
             (None, Some(b)) => (self.null(self.ty(b.register))?, b),
             (None, None) => return untyped(format!("{name} is null in every row")),
         };
-        let (first, second) = (self.ty(a.register), self.ty(b.register));
-        if first != second {
-            return untyped(format!("the type of {name} depends on the row: {} or {}", first.name(), second.name()));
-        }
+        self.check_alike(name, a.register, b.register)?;
         Ok((a, b))
     }
 
@@ -477,7 +498,7 @@ impl Lowerer<'_> {
         self.instructions[register as usize].ty
     }
 
-    fn float(&mut self, register: Register, what: &str) -> Lowered<Register> {
+    pub(super) fn float(&mut self, register: Register, what: &str) -> Lowered<Register> {
         match self.ty(register) {
             RegisterType::Float => Ok(register),
             RegisterType::Int => self.unary(UnaryOperation::IntToFloat, register, RegisterType::Float),
@@ -564,7 +585,7 @@ impl Lowerer<'_> {
             (Operator::Neg, [operand]) => {
                 let token = self.places.take(node.operator());
                 let a = self.value(operand)?;
-                let negated = self.strictly(&[a], |this, registers| match this.ty(a.register) {
+                let negated = self.strictly(&[a], |this, registers| match this.ty(registers[0]) {
                     RegisterType::Int => this.unary(UnaryOperation::NegateInt, registers[0], RegisterType::Int),
                     RegisterType::Float => this.unary(UnaryOperation::NegateFloat, registers[0], RegisterType::Float),
                     RegisterType::Decimal => this.of_decimal(DecimalFunction::Negate, registers[0]),
@@ -621,6 +642,11 @@ impl Lowerer<'_> {
                 self.strictly(&[current, right], |this, registers| this.operator(&applied, registers[0], registers[1]))?
             }
         };
+        let held = self.assigned.get(name).copied().flatten();
+        if self.type_of(name)?.is_some() && held.iter().chain([&value]).any(|term| self.cases(term.register).is_some())
+        {
+            return untyped(format!("whether {} keeps its type depends on the row", plain_name(name)));
+        }
         if let Some(current) = self.type_of(name)?
             && current != self.ty(value.register)
         {
@@ -735,7 +761,7 @@ impl Lowerer<'_> {
         }
     }
 
-    fn operator(&mut self, operator: &Operator, a: Register, b: Register) -> Lowered<Register> {
+    pub(super) fn operator(&mut self, operator: &Operator, a: Register, b: Register) -> Lowered<Register> {
         use BinaryOperation as B;
         if let Some(days) = self.days(operator, a, b) {
             return days;
@@ -861,7 +887,11 @@ impl Lowerer<'_> {
         let never = self.constant(0, RegisterType::Boolean)?;
         let outer = self.caught.replace(never);
         let (value, assigned) = self.branch(always, value)?;
-        let fails = std::mem::replace(&mut self.caught, outer).unwrap_or(never);
+        let mut fails = std::mem::replace(&mut self.caught, outer).unwrap_or(never);
+        if self.defers && fails == never {
+            // A false that is not folded: evalexpr may still take the other value, whose type counts.
+            fails = self.emit(Operation::Binary(BinaryOperation::And, never, never), RegisterType::Boolean)?;
+        }
         let works = self.not(fails)?;
         self.join(Term { register: works, null: None }, &assigned, &BTreeMap::new())?;
         let (otherwise, assigned) = self.branch(fails, otherwise)?;
@@ -873,7 +903,9 @@ impl Lowerer<'_> {
     fn null_if(&mut self, [value, other]: [&Node; 2]) -> Lowered<Term> {
         let (value, other) = (self.value(value)?, self.value(other)?);
         self.makes_nulls = true;
-        let mut is_equal = self.comparison(Comparison::Equal, value.register, other.register)?;
+        let mut is_equal = self.by_cases(&[value.register, other.register], &|this, both| {
+            this.comparison(Comparison::Equal, both[0], both[1])
+        })?;
         if let Some(null) = other.null {
             let there = self.not(null)?;
             is_equal = self.both(there, is_equal)?;
@@ -902,7 +934,7 @@ impl Lowerer<'_> {
         self.binary(BinaryOperation::Math(function), a, b, RegisterType::Float)
     }
 
-    fn comparison(&mut self, comparison: Comparison, a: Register, b: Register) -> Lowered<Register> {
+    pub(super) fn comparison(&mut self, comparison: Comparison, a: Register, b: Register) -> Lowered<Register> {
         use RegisterType::{Boolean, Date, Float, Int, Timestamp};
         if let Some(compared) = self.decimal_comparison(comparison, a, b) {
             return compared;
@@ -968,10 +1000,13 @@ impl Lowerer<'_> {
         self.strictly(&arguments, |this, registers| this.function(name, registers))
     }
 
-    fn function(&mut self, name: &str, arguments: &[Register]) -> Lowered<Register> {
+    pub(super) fn function(&mut self, name: &str, arguments: &[Register]) -> Lowered<Register> {
         use BinaryOperation as B;
         use RegisterType::{Boolean, Float, Int};
         use UnaryOperation as U;
+        if let Some(called) = self.expensive_call(name, arguments) {
+            return called;
+        }
         let info = self.formula.function(name);
         let name = info.map_or(name, |info| info.name);
         if let Some(function) = info.and_then(functions::FunctionInfo::math_function) {
@@ -1042,13 +1077,13 @@ impl Lowerer<'_> {
             ("sign", [a]) => self.sign(*a),
             ("clamp", [a, low, high]) => {
                 let raised = self.function("max", &[*a, *low])?;
-                self.function("min", &[raised, *high])
+                self.by_cases(&[raised, *high], &|this, both| this.function("min", both))
             }
             ("mod", [a, b]) => self.modulo(*a, *b),
             ("floor_div", [a, b]) => self.floor_div(*a, *b),
             ("sum", [first, rest @ ..]) => {
-                self.number(*first, name)?;
-                rest.iter().try_fold(*first, |sum, next| self.arithmetic(name, B::AddInt, B::AddFloat, sum, *next))
+                arguments.iter().try_for_each(|argument| self.number(*argument, name))?;
+                rest.iter().try_fold(*first, |sum, next| self.operator(&Operator::Add, sum, *next))
             }
             ("mean", [first, rest @ ..]) => {
                 let first = self.float(*first, name)?;
@@ -1080,7 +1115,7 @@ impl Lowerer<'_> {
                     return untyped(format!("{name} of a boolean fails in every row"));
                 }
                 if arguments.iter().any(|argument| self.ty(*argument) != ty) {
-                    return untyped(format!("the type of {name} depends on the row: it has ints and floats"));
+                    return self.mixed_extreme(name, arguments);
                 }
                 let operation = match (name, ty) {
                     ("min", Float) => B::MinFloat,
@@ -1125,7 +1160,7 @@ fn held(name: &str, assigned: Assigned) -> Lowered<Term> {
 impl Lowerer<'_> {
     fn number(&self, register: Register, what: &str) -> Lowered<()> {
         match self.ty(register) {
-            RegisterType::Int | RegisterType::Float => Ok(()),
+            RegisterType::Int | RegisterType::Float | RegisterType::Decimal => Ok(()),
             other => untyped(format!("{what} of a {} fails in every row", other.name())),
         }
     }
@@ -1153,9 +1188,15 @@ impl Lowerer<'_> {
     fn round(&mut self, function: Function2, name: &str, a: Register, places: Register) -> Lowered<Register> {
         self.all(&[places], RegisterType::Int, name)?;
         match self.bits(places).map(|bits| bits as i64) {
-            Some(constant) if constant.abs() <= PLACES_MAX => self.pair(function, name, a, places),
+            Some(constant) if (-PLACES_MAX..=PLACES_MAX).contains(&constant) => self.pair(function, name, a, places),
             Some(_) => untyped(format!("{name} to so many decimal places fails in every row")),
-            None => untyped(format!("{name} has decimal places that depend on the row")),
+            None => {
+                let least = self.constant((-PLACES_MAX).cast_unsigned(), RegisterType::Int)?;
+                let most = self.constant(PLACES_MAX.cast_unsigned(), RegisterType::Int)?;
+                let is_outside = self.is_outside(places, least, most)?;
+                self.fail_where(is_outside)?;
+                self.pair(function, name, a, places)
+            }
         }
     }
 
@@ -1289,12 +1330,8 @@ impl Lowerer<'_> {
         entries: impl Iterator<Item = &'e [Register; 2]>,
         mut found: Register,
     ) -> Lowered<Register> {
-        let ty = self.ty(found);
         for [key, value] in entries {
-            if self.ty(*value) != ty {
-                let other = self.ty(*value);
-                return untyped(format!("the type of {name} depends on the row: {} or {}", ty.name(), other.name()));
-            }
+            self.check_alike(name, found, *value)?;
             let is_there = self.comparison(comparison, *key, x)?;
             found = self.select(is_there, *value, found)?;
         }
@@ -1310,13 +1347,12 @@ impl Lowerer<'_> {
             line.push([self.float(*x, "interpolate")?, self.float(*y, "interpolate")?]);
         }
         for pair in line.windows(2) {
-            match [pair[0][0], pair[1][0]].map(|x| self.bits(x).map(f64::from_bits)) {
-                [Some(from), Some(to)] if tables::rises(from, to) => {}
-                [Some(_), Some(_)] => {
-                    return untyped("the points of interpolate are in no order, which fails in every row");
-                }
-                _ => return untyped("interpolate has points whose first number depends on the row"),
-            }
+            let run = self.binary(SubFloat, pair[1][0], pair[0][0], Float)?;
+            let is_finite = self.unary(UnaryOperation::IsFinite, run, Boolean)?;
+            let is_right = self.comparison(Comparison::Less, pair[0][0], pair[1][0])?;
+            let rises = self.both(is_finite, is_right)?;
+            let falls = self.not(rises)?;
+            self.fail_where(falls)?;
         }
         let ([[first, _], ..], [.., [last, level]]) = (&line[..], &line[..]) else {
             return untyped("interpolate has no points");
@@ -1332,7 +1368,16 @@ impl Lowerer<'_> {
             let slope = self.binary(DivFloat, rise, run, Float)?;
             let way = self.binary(SubFloat, x, from, Float)?;
             let more = self.binary(MulFloat, way, slope, Float)?;
-            let there = self.binary(AddFloat, low, more, Float)?;
+            let mut there = self.binary(AddFloat, low, more, Float)?;
+            let is_finite = self.unary(UnaryOperation::IsFinite, slope, Boolean)?;
+            if self.bits(is_finite) != Some(1) {
+                let (share, one) = (self.binary(DivFloat, way, run, Float)?, self.constant(1.0_f64.to_bits(), Float)?);
+                let rest = self.binary(SubFloat, one, share, Float)?;
+                let (low, high) =
+                    (self.binary(MulFloat, low, rest, Float)?, self.binary(MulFloat, high, share, Float)?);
+                let mean = self.binary(AddFloat, low, high, Float)?;
+                there = self.select(is_finite, there, mean)?;
+            }
             let is_there = self.binary(CompareFloat(Comparison::GreaterEqual), x, from, Boolean)?;
             value = self.select(is_there, there, value)?;
         }

@@ -5,14 +5,16 @@
 //! type; equal operations share one; constants are bound. Nothing is rewritten that could change a bit, and no operation
 //! that can fail is removed: a row fails in this form exactly where it fails in evalexpr, which then gives its error.
 //! Of texts it has what compares a column with constants. Other formulas (with other strings, tuples as values, or a
-//! type that depends on data) are [`Untyped`], with the reason.
+//! type that depends on data and is not just int or float) are [`Untyped`], with the reason.
 
+mod calls;
 mod cost;
 mod dates;
 mod decimals;
 mod fold;
 mod join;
 mod lower;
+mod mixed;
 #[cfg(test)]
 mod tests;
 mod texts;
@@ -25,7 +27,7 @@ pub use texts::TextTest;
 pub use crate::calendar::{DateFunction, DatePair, Precision};
 use crate::calendar::{date_text, timestamp_text};
 use crate::decimal::{DecimalFunction, DecimalPair};
-use crate::math::{Function1, Function2, IntFunction};
+use crate::math::{DistributionFunction, Function1, Function2, IntFunction};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::ColumnType;
 use std::cmp::Ordering;
@@ -196,6 +198,20 @@ pub enum BinaryOperation {
     CompareDecimal(Comparison),
     /// A function of two decimals; fails where it has no value.
     Decimal(DecimalPair),
+    /// A list of arguments with one more at its end. It has no value: a call reads the arguments themselves.
+    Argument,
+    /// A call with such a list, in the rows where the second operand is true; fails where it has no value or needs more than
+    /// its share of the row's fuel.
+    Call(ExpensiveFunction),
+}
+
+/// A function of any number of arguments that takes fuel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum ExpensiveFunction {
+    /// One in WebAssembly, by its place among the formula's own functions.
+    Module(u32),
+    /// One of a distribution.
+    Distribution(DistributionFunction),
 }
 
 /// How two numbers compare.
@@ -250,6 +266,9 @@ pub struct TypedFormula {
     reads: Vec<ReadColumn>,
     nulls: Option<Box<TypedFormula>>,
     makes_nulls: bool,
+    calls: u64,
+    defers: bool,
+    is_mixed: bool,
 }
 
 impl TypedFormula {
@@ -322,6 +341,23 @@ impl TypedFormula {
         self.makes_nulls
     }
 
+    /// The most calls of expensive functions that a row makes.
+    pub fn calls(&self) -> u64 {
+        self.calls
+    }
+
+    /// Whether a row that fails here may have a value, which evalexpr then gives: `try` may catch the failure, and a call may
+    /// need more than its share of fuel.
+    pub fn defers(&self) -> bool {
+        self.defers
+    }
+
+    /// Whether its value is an int in some rows and a float in others. Its results are then the float, the int, and whether it
+    /// is the int.
+    pub fn is_mixed(&self) -> bool {
+        self.is_mixed
+    }
+
     /// Whether a row can fail.
     pub fn can_fail(&self) -> bool {
         self.instructions.iter().any(|instruction| instruction.operation.can_fail())
@@ -329,12 +365,12 @@ impl TypedFormula {
 }
 
 impl Operation {
-    /// Whether it is a function of ints or dates that takes many steps: those are not compiled.
+    /// Whether it is a function that takes many steps, as those of ints and dates do: those are not compiled.
     pub fn is_int_function(self) -> bool {
         matches!(
             self,
             Self::Unary(UnaryOperation::Factorial | UnaryOperation::Date(..), _)
-                | Self::Binary(BinaryOperation::Whole(_) | BinaryOperation::Date(..), ..)
+                | Self::Binary(BinaryOperation::Whole(_) | BinaryOperation::Date(..) | BinaryOperation::Call(_), ..)
         )
     }
 
@@ -366,6 +402,7 @@ impl Operation {
                     | BinaryOperation::ShiftRight
                     | BinaryOperation::Whole(_)
                     | BinaryOperation::Decimal(_)
+                    | BinaryOperation::Call(_)
             ),
             Self::Input(_) | Self::Constant(_) | Self::Select(..) => false,
         }

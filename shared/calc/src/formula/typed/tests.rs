@@ -84,7 +84,7 @@ fn assignments_become_registers() {
     assert_eq!(shown("x = y; x"), shown("y"));
     assert_eq!(typed("x = 1.0; x + y").unwrap().inputs().len(), 1);
     assert_eq!(shown("if(b, (u = x * y; u + u), x)"), shown("if(b, x * y + x * y, x)"));
-    assert_eq!(shown("if(b, (y = x; 0), 0); x; y"), shown("b; x; y; if(b, x, y)"));
+    assert_eq!(shown("if(b, (y = x; 0), 0); x; y"), shown("b; x; if(b, x, y)"));
 }
 
 #[test]
@@ -111,8 +111,8 @@ fn what_it_does_not_take_has_a_reason_and_a_place() {
         ("s == t + \"a\"", "the column s is text at character 1"),
         ("x + len(s)", "the column s is text at character 9"),
         ("t", "it reads text at character 1"),
-        ("if(b, 1, 2.0)", "the type of if depends on the row: int or float at character 1"),
-        ("1.0 + min(i, x)", "the type of min depends on the row: it has ints and floats at character 7"),
+        ("if(b, 1, true)", "the type of if depends on the row: int or boolean at character 1"),
+        ("x = min(i, x); x", "whether x keeps its type depends on the row at character 3"),
         ("(x, y)", "its value is a tuple"),
         ("x + b", "+ of a boolean fails in every row at character 3"),
         ("b && i", "&& takes booleans: with ints it fails in every row at character 3"),

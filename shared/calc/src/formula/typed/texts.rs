@@ -141,9 +141,7 @@ impl Lowerer<'_> {
             let (answers, values) = registers.split_at(pairs.len());
             let mut found = values[pairs.len()];
             for (answer, value) in answers.iter().zip(values).rev() {
-                if this.ty(*value) != this.ty(found) {
-                    return untyped("the type of lookup depends on the row");
-                }
+                this.check_alike("lookup", found, *value)?;
                 found = this.select(*answer, *value, found)?;
             }
             Ok(found)

@@ -384,8 +384,7 @@ fn draws_are_read() {
         ("x=truncated(choice(1,2),1,1)", "only distributions of numbers can be truncated"),
         ("k=gamm(1,1)", "unknown distribution \"gamm\"; did you mean gamma?"),
         ("x=normal(x,1)", "x can't be a parameter of itself"),
-        ("x=gamma(m,1)", "gamma takes numbers, for which its draws are computed ahead"),
-        ("x=truncated(normal(m,1),0,1)", "\"m\" is not a finite number"),
+        ("x=truncated(gamma(m,1),x,)", "x can't be a parameter of itself"),
     ];
     for (text, problem) in refused {
         match parse_draw(text) {

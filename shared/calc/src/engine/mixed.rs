@@ -1,0 +1,33 @@
+//! Results that are ints in some rows and floats in others, in the column that evalexpr makes of them.
+
+use quipu_spec::block::{Column, RowState, Values};
+use quipu_spec::job::Scalar;
+
+pub(super) fn write(floats: &[u64], ints: &[u64], are_ints: &[u64], column: &mut Column) {
+    let mut values = if let Column::Mixed(values) = column { std::mem::take(values) } else { Vec::new() };
+    values.resize(floats.len(), Scalar::Empty);
+    for (((slot, float), int), is_int) in values.iter_mut().zip(floats).zip(ints).zip(are_ints) {
+        // No machine can predict which it is: this way it needs no branch.
+        let bits = std::hint::select_unpredictable(*is_int == 0, *float, *int);
+        let value = if *is_int == 0 { Scalar::Float(f64::from_bits(bits)) } else { Scalar::Int(bits.cast_signed()) };
+        if matches!(slot, Scalar::Int(_) | Scalar::Float(_)) {
+            // A number owns nothing, and the drop of any scalar is a call.
+            std::mem::forget(std::mem::replace(slot, value));
+        } else {
+            *slot = value;
+        }
+    }
+    *column = Column::Mixed(values);
+}
+
+/// Makes it a column of one type where all rows with a value have the same.
+pub(super) fn narrow(values: &mut Values) {
+    let Column::Mixed(all) = &values.column else { return };
+    let valid = || all.iter().zip(&values.states).filter(|(_, state)| **state == RowState::Valid);
+    if valid().all(|(value, _)| matches!(value, Scalar::Float(_))) {
+        values.column =
+            Column::Float(all.iter().map(|value| if let Scalar::Float(x) = value { *x } else { 0.0 }).collect());
+    } else if valid().all(|(value, _)| matches!(value, Scalar::Int(_))) {
+        values.column = Column::Int(all.iter().map(|value| if let Scalar::Int(x) = value { *x } else { 0 }).collect());
+    }
+}

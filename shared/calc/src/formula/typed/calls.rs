@@ -1,0 +1,45 @@
+//! Calls of expensive functions in the typed form; `engine::calls` computes them.
+
+use super::lower::{Lowered, Lowerer, untyped};
+use super::{BinaryOperation, ExpensiveFunction, Operation, Register, RegisterType};
+use quipu_spec::job::ColumnType;
+
+impl Lowerer<'_> {
+    /// A call of a function of a module or of a distribution; `None` for others.
+    pub(super) fn expensive_call(&mut self, name: &str, arguments: &[Register]) -> Option<Lowered<Register>> {
+        let formula = self.formula;
+        let (function, (parameters, result)) = match formula.function(name) {
+            Some(info) => {
+                let function = info.distribution_function()?;
+                let parameters = &[ColumnType::Float; 3][..function.arguments()];
+                (ExpensiveFunction::Distribution(function), (parameters, info.result?))
+            }
+            None => {
+                let (place, own) = (0..).zip(formula.custom_functions().iter()).find(|(_, own)| own.name() == name)?;
+                (ExpensiveFunction::Module(place), own.signature()?)
+            }
+        };
+        let result = RegisterType::of_column(result)?;
+        (self.calls, self.defers) = (self.calls + 1, true);
+        Some(self.argument_list(name, parameters, arguments).and_then(|list| {
+            let always = self.constant(1, RegisterType::Boolean)?;
+            self.emit(Operation::Binary(BinaryOperation::Call(function), list, self.guard.unwrap_or(always)), result)
+        }))
+    }
+
+    fn argument_list(&mut self, name: &str, parameters: &[ColumnType], arguments: &[Register]) -> Lowered<Register> {
+        if parameters.len() != arguments.len() {
+            return untyped(format!("{name} has the wrong number of arguments"));
+        }
+        let mut list = self.constant(0, RegisterType::Boolean)?;
+        for (wanted, argument) in parameters.iter().zip(arguments) {
+            let argument = match (self.ty(*argument).column_type(), *wanted) {
+                (ColumnType::Int, ColumnType::Float) => self.float(*argument, name)?,
+                (given, wanted) if given == wanted => *argument,
+                (given, wanted) => return untyped(format!("{name} has a {} for a {}", given.name(), wanted.name())),
+            };
+            list = self.emit(Operation::Binary(BinaryOperation::Argument, list, argument), RegisterType::Boolean)?;
+        }
+        Ok(list)
+    }
+}

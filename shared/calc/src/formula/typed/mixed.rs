@@ -1,0 +1,98 @@
+//! Numbers that are an int in some rows and a float in others, as `max(x, 0)` and `coalesce(price, 0)` of floats are.
+//!
+//! While a formula is lowered, such a number is a `Select` between an int and a float. No finished form has one: what reads it
+//! is lowered once for each of the two, as if it stood in both branches of an `if`.
+
+use super::lower::{Lowered, Lowerer, untyped};
+use super::{Comparison, Operation, Register, RegisterType};
+
+/// Operands of one operation that are such numbers: each doubles the cases.
+const MIXED_OPERANDS_MAX: usize = 4;
+/// All its operands, where there is one.
+const OPERANDS_MAX: usize = 64;
+
+/// Lowers an operation of some operands.
+pub(super) type Lowering<'f, 'a> = &'f dyn Fn(&mut Lowerer<'a>, &[Register]) -> Lowered<Register>;
+
+impl<'a> Lowerer<'a> {
+    /// Of such a number: whether it is the int, the int and the float.
+    pub(super) fn cases(&self, register: Register) -> Option<[Register; 3]> {
+        match self.instructions[register as usize].operation {
+            Operation::Select(is_int, int, float) if self.ty(int) != self.ty(float) => Some([is_int, int, float]),
+            _ => None,
+        }
+    }
+
+    /// Refuses values between which [`Self::select`] can't choose.
+    pub(super) fn check_alike(&self, name: &str, a: Register, b: Register) -> Lowered<()> {
+        use RegisterType::{Float, Int};
+        match (self.ty(a), self.ty(b)) {
+            (Int, Float) | (Float, Int) => Ok(()),
+            (a, b) if a == b => Ok(()),
+            (a, b) => untyped(format!("the type of {name} depends on the row: {} or {}", a.name(), b.name())),
+        }
+    }
+
+    pub(super) fn select(&mut self, condition: Register, yes: Register, no: Register) -> Lowered<Register> {
+        let is_plain = self.ty(yes) == self.ty(no) && self.cases(yes).or(self.cases(no)).is_none();
+        match self.bits(condition) {
+            Some(condition) => Ok(if condition == 0 { no } else { yes }),
+            None if yes == no => Ok(yes),
+            None if is_plain => self.emit(Operation::Select(condition, yes, no), self.ty(yes)),
+            None => {
+                let (yes, no) = (self.parts(yes)?, self.parts(no)?);
+                let mut part = |place: usize| match (yes[place], no[place]) {
+                    (Some(yes), Some(no)) if place == 0 && (self.bits(yes), self.bits(no)) == (Some(1), Some(0)) => {
+                        Ok(condition)
+                    }
+                    (Some(yes), Some(no)) => self.select(condition, yes, no),
+                    (yes, no) => Ok(yes.or(no).expect("one may be an int, and one a float")),
+                };
+                let chosen = Operation::Select(part(0)?, part(1)?, part(2)?);
+                self.emit(chosen, RegisterType::Float)
+            }
+        }
+    }
+
+    /// The cases of any number, without the one that it never is.
+    fn parts(&mut self, number: Register) -> Lowered<[Option<Register>; 3]> {
+        let is_int = self.ty(number) == RegisterType::Int;
+        let always = self.constant(is_int.into(), RegisterType::Boolean)?;
+        let plain = [Some(always), is_int.then_some(number), (!is_int).then_some(number)];
+        Ok(self.cases(number).map_or(plain, |cases| cases.map(Some)))
+    }
+
+    /// Lowers an operation for each type that its operands can have.
+    pub(super) fn by_cases(&mut self, operands: &[Register], operation: Lowering<'_, 'a>) -> Lowered<Register> {
+        let mut mixed = operands.iter().filter_map(|operand| Some((*operand, self.cases(*operand)?)));
+        let Some((first, [is_int, int, float])) = mixed.next() else { return operation(self, operands) };
+        if mixed.count() >= MIXED_OPERANDS_MAX || operands.len() > OPERANDS_MAX {
+            return untyped("too many of its arguments are ints in some rows and floats in others");
+        }
+        let (outer, is_float) = (self.guard, self.not(is_int)?);
+        let mut case = |when: Register, value: Register| {
+            self.guard = Some(self.within(when)?);
+            let operands: Vec<Register> =
+                operands.iter().map(|other| if *other == first { value } else { *other }).collect();
+            let lowered = self.by_cases(&operands, operation);
+            self.guard = outer;
+            lowered
+        };
+        let (of_int, of_float) = (case(is_int, int)?, case(is_float, float)?);
+        self.check_alike("a value", of_int, of_float)?;
+        self.select(is_int, of_int, of_float)
+    }
+
+    /// `min` or `max` of ints and floats: the best float wins a tie with the best int, and a NaN loses.
+    pub(super) fn mixed_extreme(&mut self, name: &str, arguments: &[Register]) -> Lowered<Register> {
+        let (ints, floats): (Vec<_>, Vec<_>) =
+            arguments.iter().partition(|number| self.ty(**number) == RegisterType::Int);
+        self.all(&floats, RegisterType::Float, name)?;
+        let mut best = |all: &[Register]| if let [only] = all { Ok(*only) } else { self.function(name, all) };
+        let (int, float) = (best(&ints)?, best(&floats)?);
+        let loses = if name == "min" { Comparison::GreaterEqual } else { Comparison::LessEqual };
+        let is_float = self.comparison(loses, int, float)?;
+        let is_int = self.not(is_float)?;
+        self.select(is_int, int, float)
+    }
+}
