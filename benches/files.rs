@@ -42,15 +42,7 @@ fn quipu(input: &Path, output: &Path, slots: &str) -> Option<f64> {
 
 /// As the peer measures it: without the start of Python.
 fn peer(name: &str, input: &Path, output: &Path) -> Option<f64> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/peers/files.py");
-    let output = Command::new("python3")
-        .args([script, name, THREADS])
-        .arg(input)
-        .arg(output)
-        .stderr(Stdio::null())
-        .output()
-        .ok()?;
-    String::from_utf8_lossy(&output.stdout).trim().parse().ok()
+    peer_of("files.py", &[name, THREADS, input.to_str()?], output)
 }
 
 fn awk(input: &Path, output: &Path) -> Option<f64> {
@@ -129,6 +121,35 @@ fn many_files(folder: &Path) {
     }
 }
 
+/// Sums over two columns of floats, for each kind of page and two sizes of row groups.
+fn sums(folder: &Path) {
+    let path = folder.join("sums.parquet");
+    println!("| sum over 20 million rows of Parquet | Quipu | DuckDB | polars |\n|---|---|---|---|");
+    for pages in ["plain", "dictionary", "snappy"] {
+        for group_rows in ["122880", "1048576"] {
+            if peer_of("parquet_sums.py", &["write", pages, group_rows], &path).is_none() {
+                return println!("not measured: pyarrow and numpy are not here to write the input");
+            }
+            let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
+            command.args(["map", "x * y", "--reduce", "sum", "--slots", THREADS, "-q"]).arg(&path);
+            let ours = (0..TURNS).map(|_| seconds(&mut command).expect("a sum")).fold(f64::INFINITY, f64::min);
+            let cell = |name| {
+                peer_of("parquet_sums.py", &[name, THREADS], &path)
+                    .map(|time| format!("{time:.3} s ({:.2})", time / ours))
+            };
+            let peers = ["duckdb", "polars"].map(|name| cell(name).unwrap_or_default()).join(" | ");
+            println!("| {pages}, groups of {group_rows} | {ours:.3} s | {peers} |");
+        }
+    }
+}
+
+/// The seconds that a script prints.
+fn peer_of(script: &str, arguments: &[&str], file: &Path) -> Option<f64> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/peers").join(script);
+    let output = Command::new("python3").arg(script).args(arguments).arg(file).stderr(Stdio::null()).output().ok()?;
+    String::from_utf8_lossy(&output.stdout).trim().parse().ok()
+}
+
 fn main() {
     let chosen: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
     let wants = |name: &str| chosen.is_empty() || chosen.iter().any(|chosen| chosen == name);
@@ -139,6 +160,12 @@ fn main() {
         return;
     }
     let folder = tempfile::tempdir().expect("folder");
+    if wants("sums") {
+        sums(folder.path());
+    }
+    if chosen == ["sums"] {
+        return;
+    }
     let csv: PathBuf = folder.path().join("orders.csv");
     let rows = write_csv(&csv);
     if wants("csv") {

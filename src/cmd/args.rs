@@ -6,6 +6,7 @@ use crate::output::Format;
 use clap::{Args, ValueEnum};
 use quipu_calc::formula::{FunctionLibrary, add_needed, defined_name};
 use quipu_calc::reduce::plain_reductions;
+use quipu_calc::table::columnar::Codec;
 use quipu_spec::job::{
     Aggregate, ColumnType, FunctionSet, JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SymbolPolicy,
 };
@@ -341,9 +342,32 @@ pub(crate) struct OutputArgs {
     /// and for reductions table on a terminal and json elsewhere.
     #[arg(short = 'O', long, value_name = "FORM")]
     pub(crate) format: Option<Format>,
+
+    /// Compress the output
+    ///
+    /// Parquet takes all codecs, and has snappy without this; Arrow takes lz4 and zstd; text takes gzip and zstd, which the
+    /// endings .gz and .zst of --output choose too.
+    #[arg(long, value_name = "CODEC", value_parser = Codec::NAMES.map(|(name, _)| name))]
+    compression: Option<String>,
+}
+
+/// The codec that the ending of a file of text names.
+fn codec_of_file(path: &Path) -> Option<Codec> {
+    match path.extension()?.to_str()? {
+        _ if Format::of_file(&path.with_extension("")).is_ok_and(|format| format.rows().is_columnar()) => None,
+        "gz" => Some(Codec::Gzip),
+        "zst" => Some(Codec::Zstd),
+        _ => None,
+    }
 }
 
 impl OutputArgs {
+    /// The codec: as given, or by the file's ending.
+    pub(crate) fn codec(&self) -> Option<Codec> {
+        let given = Codec::NAMES.into_iter().find(|(name, _)| Some(*name) == self.compression.as_deref());
+        given.map(|(_, codec)| codec).or_else(|| codec_of_file(self.file()?))
+    }
+
     /// The output format: as given, by the file's ending, as configured, or `otherwise`.
     pub(crate) fn format_or(&self, context: &Context, otherwise: Format) -> Result<Format, Failure> {
         self.format_or_rendered(context.config().client.output.map_or(otherwise, Format::from))
@@ -354,6 +378,7 @@ impl OutputArgs {
         match (&self.format, self.file()) {
             (Some(format), _) => Ok(*format),
             (None, Some(path)) if super::dataset::is_folder(path) => Ok(Format::Parquet),
+            (None, Some(path)) if codec_of_file(path).is_some() => Format::of_file(&path.with_extension("")),
             (None, Some(path)) if is_ordinary(path) => Format::of_file(path),
             (None, _) => Ok(rendered),
         }

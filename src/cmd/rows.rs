@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::output::Format;
 use crate::output::chart::ChartEncoder;
 use crate::output::destination::Destination;
-use crate::output::encoder::{Verbatim, for_rows};
+use crate::output::encoder::{Verbatim, compressed, for_rows};
 use crate::output::reductions::for_reductions;
 use quipu_api::service::JobView;
 use quipu_spec::job::{JobSpec, RowFormat};
@@ -66,7 +66,11 @@ impl RowsPlan {
             false if format.is_chart() => ChartEncoder::of(format, &spec),
             false => for_rows(format),
         };
+        encoder = compressed(encoder, format, output.codec())?;
         if staged.as_ref().is_some_and(StagedOutput::takes_results) {
+            if output.codec().is_some() {
+                return Err(Failure::usage("--compression is for one file, and not for a folder of them"));
+            }
             encoder = Box::new(Verbatim);
         }
         let (mut out, staging) = match staged {

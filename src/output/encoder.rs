@@ -1,10 +1,12 @@
 //! Converts the service's rendering into the output format, piece by piece.
 
+use crate::failure::Failure;
 use crate::output::Format;
 use crate::output::chart::ChartEncoder;
 use crate::output::fields::{Fields, text};
 use crate::output::table::TextTable;
 use quipu_calc::render::{IpcJoiner, ParquetJoiner};
+use quipu_calc::table::columnar::Codec;
 use quipu_spec::job::ResultFormat;
 use std::io::{self, Write};
 
@@ -23,6 +25,45 @@ pub(crate) fn for_rows(format: Format) -> Box<dyn Encoder> {
         Format::Chart | Format::Svg => Box::new(ChartEncoder::new(format, ResultFormat::Ndjson)),
         Format::Parquet => Box::new(Joined(Some(ParquetJoiner::default()))),
         Format::Arrow => Box::new(Joined(Some(IpcJoiner::default()))),
+    }
+}
+
+/// Text that is compressed at once. A fixed length keeps the file's bytes independent of how results arrive.
+const MEMBER_BYTES: usize = 1 << 20;
+
+/// The encoder of a format with a codec, in place of the `plain` one.
+pub(crate) fn compressed(
+    plain: Box<dyn Encoder>,
+    format: Format,
+    codec: Option<Codec>,
+) -> Result<Box<dyn Encoder>, Failure> {
+    let refuse = |what: &str| Failure::usage(format!("--compression of {what}"));
+    Ok(match (format, codec) {
+        (Format::Parquet, Some(codec)) => Box::new(Joined(Some(ParquetJoiner::with_codec(codec)))),
+        (_, None | Some(Codec::None)) => plain,
+        (Format::Arrow, Some(codec)) => {
+            Box::new(Joined(Some(IpcJoiner::with_codec(codec).ok_or_else(|| refuse("Arrow is none, lz4 or zstd"))?)))
+        }
+        (_, Some(codec @ (Codec::Gzip | Codec::Zstd))) => Box::new(CompressedText { plain, codec, text: Vec::new() }),
+        (_, Some(_)) => return Err(refuse("text is none, gzip or zstd")),
+    })
+}
+
+struct CompressedText {
+    plain: Box<dyn Encoder>,
+    codec: Codec,
+    text: Vec<u8>,
+}
+
+impl Encoder for CompressedText {
+    fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        self.plain.push(bytes, &mut self.text)?;
+        let whole = self.text.drain(..self.text.len() / MEMBER_BYTES * MEMBER_BYTES);
+        whole.as_slice().chunks(MEMBER_BYTES).try_for_each(|member| out.write_all(&self.codec.compress(member)?))
+    }
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        self.plain.finish(&mut self.text)?;
+        out.write_all(&self.codec.compress(&self.text)?)
     }
 }
 

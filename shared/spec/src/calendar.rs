@@ -83,8 +83,14 @@ fn write_two(out: &mut Vec<u8>, number: i64) {
 
 /// Appends `13:05:00`, with as many digits of the fraction as `per_second` has zeros, where it is not 0.
 pub fn write_time(out: &mut Vec<u8>, units: i64, per_second: i64) {
-    let (seconds, fraction) = (units.div_euclid(per_second), units.rem_euclid(per_second));
-    write_two(out, seconds / 3600);
+    let (seconds, fraction) = (units / per_second, (units % per_second).abs());
+    let (hours, seconds) = ((seconds / 3600).abs(), (seconds % 3600).abs());
+    // A file may hold any number as a time of day.
+    out.extend((units < 0).then_some(b'-'));
+    if hours >= 100 {
+        out.extend_from_slice((hours / 100).to_string().as_bytes());
+    }
+    write_two(out, hours % 100);
     out.push(b':');
     write_two(out, seconds / 60 % 60);
     out.push(b':');

@@ -186,7 +186,11 @@ impl DialectArgs {
         let mut written = None;
         if self.rewrites_cells() {
             let first = head.iter().find(|byte| !byte.is_ascii_whitespace());
-            if first == Some(&b'{') || is_json_array(&head) || head.starts_with(b"PAR1") || head.starts_with(b"ARROW1")
+            if first == Some(&b'{')
+                || is_json_array(&head)
+                || head.starts_with(b"PAR1")
+                || head.starts_with(b"ARROW1")
+                || head.starts_with(&[0xff; 4])
             {
                 let options = "--no-header, --names, --comment, --quote, --pad, --null, --decimal and --thousands";
                 return Err(io::Error::other(format!("it is no CSV table, and {options} are for those")));

@@ -237,7 +237,7 @@ impl PartReader {
             (Some(InputFormat::Parquet), _) => TableFormat::Parquet,
             (Some(InputFormat::Arrow), _) => TableFormat::Arrow,
             _ if head.starts_with(b"PAR1") => TableFormat::Parquet,
-            _ if head.starts_with(b"ARROW1") => TableFormat::Arrow,
+            _ if head.starts_with(b"ARROW1") || head.starts_with(&[0xff; 4]) => TableFormat::Arrow,
             _ if text.starts_with(b"{\"") => TableFormat::Ndjson,
             (None, ending) => match (other_kind(head), ending) {
                 (Some(kind), _) => return Err(Failure::new(Exit::Data, format!("{name} is {kind}"))),

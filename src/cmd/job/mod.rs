@@ -16,7 +16,7 @@ use crate::failure::{Exit, Failure, sanitise};
 use crate::output::Format;
 use crate::output::chart::ChartEncoder;
 use crate::output::destination::Destination;
-use crate::output::encoder::for_rows;
+use crate::output::encoder::{compressed, for_rows};
 use crate::output::reductions::for_reductions;
 use clap::{Args, Subcommand};
 use futures_util::StreamExt;
@@ -412,7 +412,7 @@ async fn result(session: &Session, args: &ResultArgs) -> Result<(), Failure> {
         ResultFormat::Arrow => Format::Arrow,
     };
     let format = args.output.format_or_rendered(as_rendered)?;
-    let mut encoder = match rendered {
+    let encoder = match rendered {
         ResultFormat::Json | ResultFormat::Csv | ResultFormat::Ndjson if format.is_chart() => {
             ChartEncoder::of(format, &session.service.job_detail(id).await?.spec)
         }
@@ -432,6 +432,7 @@ async fn result(session: &Session, args: &ResultArgs) -> Result<(), Failure> {
             .hint("rows as ndjson can be written as ndjson, json or table; other forms stay what they are"));
         }
     };
+    let mut encoder = compressed(encoder, format, args.output.codec())?;
     let mut out = Destination::open(args.output.output.as_deref())?;
     session.signals.leftover(out.temporary());
     let progress = session.ui.progress(out.is_stdout());

@@ -138,3 +138,54 @@ fn pages_that_are_broken_end_the_job_with_their_reason() {
     let (out, err) = run(&["map", "id + 1", "t.parquet", "--as", "r"]).ends(70);
     assert!(out.is_empty() && err.contains("t.parquet: the table is no valid Parquet"), "{err}");
 }
+
+#[test]
+fn every_codec_of_the_output_reads_back() {
+    let folder = folder(5_000);
+    let run = |args: &[&str]| run_in(folder.path(), args);
+    let write = |file: &str, more: &[&str]| {
+        run(&[&["map", "x * 2.0", "in.csv", "-o", file], more].concat()).ok();
+        (fs::metadata(folder.path().join(file)).unwrap().len(), run(&["map", "id", file, "--as", "again"]).ok())
+    };
+    for (file, codecs) in
+        [("o.parquet", "snappy gzip brotli lz4 zstd"), ("o.arrow", "lz4 zstd"), ("o.csv", "gzip zstd")]
+    {
+        let (plain_bytes, expected) = write(file, &["--compression", "none"]);
+        for codec in codecs.split(' ') {
+            let (bytes, rows) = write(file, &["--compression", codec]);
+            assert!(bytes < plain_bytes && rows == expected, "{file} {codec}");
+        }
+    }
+    assert!(write("o.csv.gz", &[]) == write("o.csv", &["--compression", "gzip"]));
+    assert!(run(&["map", "x", "in.csv", "-o", "o.arrow", "--compression", "gzip"]).fails(2).contains("lz4 or zstd"));
+}
+
+#[test]
+fn values_within_structs_and_lists_have_dotted_names() {
+    use arrow_array::types::Int64Type;
+    use arrow_array::{ArrayRef, Float64Array, ListArray, RecordBatch, StringArray, StructArray};
+    use std::sync::Arc;
+    let tags = [Some(vec![Some(1), Some(2)]), Some(vec![Some(3), Some(4)]), Some(vec![Some(5)]), None];
+    let tags: ArrayRef = Arc::new(ListArray::from_iter_primitive::<Int64Type, _, _>(tags));
+    let lat: ArrayRef = Arc::new(Float64Array::from(vec![0.5, 1.5, 2.5, 3.5]));
+    let city: ArrayRef = Arc::new(StringArray::from(vec!["a", "b", "a", "c"]));
+    let (fields, columns, _) =
+        StructArray::try_from(vec![("lat", lat), ("city", city), ("tags", tags.clone())]).unwrap().into_parts();
+    let geo: ArrayRef = Arc::new(StructArray::new(fields, columns, Some(vec![true, false, true, true].into())));
+    let batch = RecordBatch::try_from_iter([("geo", geo), ("tags", tags)]).unwrap();
+    let mut stream = arrow_ipc::writer::StreamWriter::try_new(Vec::new(), &batch.schema()).unwrap();
+    stream.write(&batch).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("stream"), stream.into_inner().unwrap()).unwrap();
+    let run = |args: &[&str]| run_in(folder.path(), args);
+    run(&["map", "tags.0", "stream", "--as", "first", "-o", "in.parquet"]).ok();
+    assert!(run(&["map", "geo.lat", "in.parquet"]).ok().starts_with("geo,tags,first,result\n"));
+    for file in ["stream", "in.parquet"] {
+        let columns =
+            ["--set", "a=geo.lat + tags.0", "--set", "b=tags.1", "--set", "c=geo.tags.1", "--select", "a,b,c"];
+        assert_eq!(run(&[&["map", file], &columns[..]].concat()).ok(), "a,b,c\n1.5,2,2\n,4,\n7.5,,\n,,\n");
+        let groups = run(&["map", file, "--where", "geo.lat > 0", "--by", "geo.city", "--reduce", "s=sum(geo.lat)"]);
+        assert_eq!(groups.ok(), "geo.city,s\na,3.0\nc,3.5\n");
+        assert!(run(&["map", "geo.lon", file]).fails(65).contains("geo.lon"));
+    }
+}

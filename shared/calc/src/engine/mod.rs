@@ -23,6 +23,7 @@ mod tests;
 mod wide;
 
 pub(crate) use joined::no_column;
+pub(crate) use lanes::make_canonical;
 pub use plan::{FormulaFacts, JIT_ROWS_MIN, Plan};
 pub(crate) use row::RowProgram;
 

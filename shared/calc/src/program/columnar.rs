@@ -116,6 +116,7 @@ impl ColumnarRows {
         let (path, reader) = prepared.file.reader(input, schema, request, memory)?;
         let renderer = ColumnsRenderer::new(schema, &prepared.layout, &decoded, spec.format);
         let writer = ChargedWriter::of(prepared, memory)?;
+        let reader = reader.for_variables(&prepared.columns);
         let folds = reduces && prepared.reducers.as_ref().is_some_and(|reducers| !reducers.wants_rows());
         Ok(Self { path: path.to_owned(), reader, renderer, writer, batch: None, folds })
     }

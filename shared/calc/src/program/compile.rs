@@ -13,7 +13,7 @@ use crate::render::{
     unit_rows as unit_rows_of,
 };
 use crate::source::{RowSource, SampleSource, SweepSource};
-use crate::table::columnar::{Decode, RowsRequest};
+use crate::table::columnar::{Decode, RowsRequest, nested_variables};
 use crate::table::{check_formula_inputs, check_output_name, check_schema, check_text_output};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
@@ -85,6 +85,10 @@ pub struct JobProgram {
     pub(super) columns: Vec<(String, ColumnType)>,
     /// For a table: the indexes of these columns.
     pub(super) wanted: Vec<usize>,
+    /// For each of the last variables, which name values within columns of a table: that column.
+    nested: Vec<usize>,
+    /// The column of the table that each wanted variable is read from.
+    wanted_columns: Vec<usize>,
     /// For an output in columns: its columns.
     pub(super) output: Option<OutputColumns>,
     /// For a table in columns: its file.
@@ -125,6 +129,8 @@ impl JobProgram {
             derived: Vec::new(),
             columns: Vec::new(),
             wanted: Vec::new(),
+            nested: Vec::new(),
+            wanted_columns: Vec::new(),
             output: None,
             file: OpenFile::default(),
             variables: Vec::new(),
@@ -159,6 +165,13 @@ impl JobProgram {
             JobKind::Map { formula, condition, name, schema, .. } => {
                 check_schema(schema).map_err(|error| refuse(Code::BadSchema)(&error))?;
                 job.variables = schema.columns.iter().map(|column| (column.variable.clone(), column.ty)).collect();
+                let nested =
+                    nested_variables(schema, spec.formulas()).map_err(|error| refuse(Code::BadSchema)(&error))?;
+                let is_formula = |name: &str| spec.set.contains_key(name) || spec.lets.contains_key(name);
+                for (name, (column, ty)) in nested.into_iter().filter(|(name, _)| !is_formula(name)) {
+                    job.variables.push((name.to_owned(), ty));
+                    job.nested.push(column);
+                }
                 job.take_formulas(formula, name, condition.as_deref(), tier)?;
             }
         }
@@ -248,11 +261,16 @@ impl JobProgram {
         };
         let read = self.variables.iter().enumerate().filter(|(_, (variable, _))| is_read(variable));
         let read = read.map(|(place, _)| place).collect();
-        self.layout = OutputLayout::all(self.variables.len(), vec![(0, name.to_owned())]);
+        self.layout = OutputLayout::all(self.own_columns(), vec![(0, name.to_owned())]);
         self.take_columns(&read)?;
         let plan = |formula: &Formula| Plan::new(formula, &self.columns, &spec.bindings, &self.limits, tier);
         self.formulas = Some(FormulaSet::of_one(plan(&formula), condition.as_ref().map(plan)));
         Ok(())
+    }
+
+    /// How many of the variables are whole columns of the source.
+    pub(super) fn own_columns(&self) -> usize {
+        self.variables.len() - self.nested.len()
     }
 
     /// Refuses a name that an input has, or that would spoil the output.
@@ -284,6 +302,8 @@ impl JobProgram {
         let needs_kept = spec.format.is_columnar() && has_rows && !schema.format.is_columnar();
         let is_wanted = |place: &usize| read.contains(place) || (needs_kept && kept.contains(place));
         self.wanted = (0..self.variables.len()).filter(is_wanted).collect();
+        let column = |place: &usize| place.checked_sub(self.own_columns()).map_or(*place, |nested| self.nested[nested]);
+        self.wanted_columns = self.wanted.iter().map(column).collect();
         self.columns = self.wanted.iter().map(|place| self.variables[*place].clone()).collect();
         Ok(())
     }
@@ -332,7 +352,7 @@ impl JobProgram {
             RowFormat::Arrow => Decode::AllTyped,
         };
         let kept = (!self.layout.keeps_inputs()).then(|| self.layout.inputs().collect());
-        RowsRequest { wanted: &self.wanted, decode, kept, whole_blocks: self.needs_whole_blocks(), rows }
+        RowsRequest { wanted: &self.wanted_columns, decode, kept, whole_blocks: self.needs_whole_blocks(), rows }
     }
 
     /// Refuses values for inputs that can't have them.

@@ -324,7 +324,7 @@ impl JobProgram {
                 set.iter().filter_map(|(name, _)| Some((sheet.place(name)?, (*name).to_owned()))).collect();
             // Formulas of a sheet are in the order of their names.
             computed.sort_unstable();
-            return Ok(OutputLayout::all(self.variables.len(), computed));
+            return Ok(OutputLayout::all(self.own_columns(), computed));
         }
         let headers: Vec<&str> = match &self.spec.kind {
             JobKind::Map { schema, .. } => schema.columns.iter().map(|column| column.name.as_str()).collect(),
@@ -334,7 +334,7 @@ impl JobProgram {
         let mut seen = HashSet::new();
         for name in &self.spec.select {
             let formula = sheet.place(name).filter(|_| !name.is_empty());
-            let input = || self.variables.iter().position(|(variable, _)| variable == name);
+            let input = || self.variables[..self.own_columns()].iter().position(|(variable, _)| variable == name);
             let header = || headers.iter().position(|header| header == name);
             let cell = match formula {
                 Some(formula) => {
@@ -355,7 +355,8 @@ impl JobProgram {
     #[cold]
     fn no_column(&self, name: &str, sheet: &Sheet) -> CompileError {
         let computed = sheet.formulas.iter().map(|formula| formula.name.as_str()).filter(|name| !name.is_empty());
-        let names: Vec<&str> = self.variables.iter().map(|(name, _)| name.as_str()).chain(computed).collect();
+        let names: Vec<&str> =
+            self.variables[..self.own_columns()].iter().map(|(name, _)| name.as_str()).chain(computed).collect();
         let mut known = names.iter().take(NAMES_SHOWN_MAX).copied().collect::<Vec<_>>().join(", ");
         if names.len() > NAMES_SHOWN_MAX {
             known.push_str(&format!(" and {} more", names.len() - NAMES_SHOWN_MAX));

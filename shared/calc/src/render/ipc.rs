@@ -2,10 +2,12 @@
 //! block of rows; whoever writes a file makes the file format of them.
 
 use super::parquet::Written;
+use crate::table::columnar::Codec;
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
+use arrow_ipc::CompressionType;
 use arrow_ipc::reader::StreamDecoder;
-use arrow_ipc::writer::{FileWriter, StreamWriter};
+use arrow_ipc::writer::{FileWriter, IpcWriteOptions, StreamWriter};
 use arrow_schema::{ArrowError, SchemaRef};
 use std::io;
 
@@ -43,11 +45,23 @@ impl IpcBatches {
 #[derive(Default)]
 pub struct IpcJoiner {
     decoder: StreamDecoder,
+    options: IpcWriteOptions,
     file: Option<FileWriter<Written>>,
     written: Written,
 }
 
 impl IpcJoiner {
+    /// For a file with this codec, if the format has it.
+    pub fn with_codec(codec: Codec) -> Option<Self> {
+        let compression = match codec {
+            Codec::None => None,
+            Codec::Lz4 => Some(CompressionType::LZ4_FRAME),
+            Codec::Zstd => Some(CompressionType::ZSTD),
+            Codec::Snappy | Codec::Gzip | Codec::Brotli => return None,
+        };
+        Some(Self { options: IpcWriteOptions::default().try_with_compression(compression).ok()?, ..Self::default() })
+    }
+
     /// Takes the next bytes of a result, in pieces of any size; gives the next bytes of the file.
     ///
     /// # Errors
@@ -66,7 +80,10 @@ impl IpcJoiner {
 
     fn begin(&mut self) -> io::Result<()> {
         if let (None, Some(schema)) = (&self.file, self.decoder.schema()) {
-            self.file = Some(FileWriter::try_new(self.written.clone(), &schema).map_err(broken)?);
+            self.file = Some(
+                FileWriter::try_new_with_options(self.written.clone(), &schema, self.options.clone())
+                    .map_err(broken)?,
+            );
         }
         Ok(())
     }

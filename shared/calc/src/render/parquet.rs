@@ -4,16 +4,19 @@
 //! does not depend on shards. On its way it is a small Parquet file of its own with its length in front; a file without
 //! rows comes first and names the columns.
 
+use crate::table::columnar::Codec;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use bytes::Bytes;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
+use parquet::column::page::{CompressedPage, Page, PageWriter};
 use parquet::column::writer::ColumnCloseResult;
 use parquet::errors::{ParquetError, Result};
-use parquet::file::metadata::ParquetMetaDataReader;
+use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaDataReader};
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
-use parquet::file::writer::SerializedFileWriter;
+use parquet::file::serialized_reader::SerializedPageReader;
+use parquet::file::writer::{SerializedFileWriter, SerializedPageWriter, TrackedWrite};
 use quipu_spec::BLOCK_ROWS;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -108,6 +111,8 @@ fn write_part(writer: ArrowWriter<Vec<u8>>, out: &mut Vec<u8>) -> Result<()> {
 #[derive(Default)]
 pub struct ParquetJoiner {
     partial: Vec<u8>,
+    /// That of the file, where it is not that of the parts.
+    codec: Option<Codec>,
     file: Option<SerializedFileWriter<Written>>,
     written: Written,
 }
@@ -134,6 +139,11 @@ impl Write for Written {
 }
 
 impl ParquetJoiner {
+    /// For a file with this codec.
+    pub fn with_codec(codec: Codec) -> Self {
+        Self { codec: (codec != Codec::Snappy).then_some(codec), ..Self::default() }
+    }
+
     /// Takes the next bytes of a result, in pieces of any size; gives the next bytes of the file.
     ///
     /// # Errors
@@ -149,7 +159,7 @@ impl ParquetJoiner {
             let start = at + LENGTH_BYTES;
             let end = start + len as usize;
             let Some(part) = self.partial.get(start..end) else { break };
-            append(&mut self.file, &self.written, Bytes::copy_from_slice(part)).map_err(broken)?;
+            append(&mut self.file, &self.written, Bytes::copy_from_slice(part), self.codec).map_err(broken)?;
             at = end;
         }
         self.partial.drain(..at);
@@ -173,7 +183,12 @@ fn broken(error: ParquetError) -> io::Error {
 }
 
 /// Appends the row groups of a part; the first part begins the file.
-fn append(file: &mut Option<SerializedFileWriter<Written>>, written: &Written, part: Bytes) -> Result<()> {
+fn append(
+    file: &mut Option<SerializedFileWriter<Written>>,
+    written: &Written,
+    part: Bytes,
+    codec: Option<Codec>,
+) -> Result<()> {
     let metadata = ParquetMetaDataReader::new().parse_and_finish(&part)?;
     let of_part = metadata.file_metadata();
     let file = match file {
@@ -187,17 +202,53 @@ fn append(file: &mut Option<SerializedFileWriter<Written>>, written: &Written, p
     for group in metadata.row_groups() {
         let mut next = file.next_row_group()?;
         for column in group.columns() {
+            let (bytes, column) = match codec {
+                Some(codec) => recompressed(&part, column, group.num_rows() as usize, codec)?,
+                None => (part.clone(), column.clone()),
+            };
             let closed = ColumnCloseResult {
                 bytes_written: column.compressed_size().cast_unsigned(),
                 rows_written: group.num_rows().cast_unsigned(),
-                metadata: column.clone(),
+                metadata: column,
                 bloom_filter: None,
                 column_index: None,
                 offset_index: None,
             };
-            next.append_column(&part, closed)?;
+            next.append_column(&bytes, closed)?;
         }
         next.close()?;
     }
     Ok(())
+}
+
+/// A column of a part with another codec: its pages are unpacked and packed, and no value is decoded.
+fn recompressed(
+    part: &Bytes,
+    column: &ColumnChunkMetaData,
+    rows: usize,
+    codec: Codec,
+) -> Result<(Bytes, ColumnChunkMetaData)> {
+    let mut out = TrackedWrite::new(Vec::new());
+    let (mut data_at, mut unpacked) = (None, 0);
+    for page in SerializedPageReader::new(Arc::new(part.clone()), column, rows, None)? {
+        let mut page = page?;
+        if matches!(page, Page::DataPage { .. }) {
+            data_at.get_or_insert(out.bytes_written());
+        }
+        let (Page::DataPage { buf, .. } | Page::DictionaryPage { buf, .. }) = &mut page else {
+            return Err(ParquetError::General("a part has a page of version 2".into()));
+        };
+        let len = buf.len();
+        *buf = codec.compress(buf)?.into();
+        unpacked += SerializedPageWriter::new(&mut out).write_page(CompressedPage::new(page, len))?.uncompressed_size;
+    }
+    let metadata = column
+        .clone()
+        .into_builder()
+        .set_compression(codec.of_parquet())
+        .set_dictionary_page_offset(column.dictionary_page_offset().map(|_| 0))
+        .set_data_page_offset(data_at.unwrap_or_default() as i64)
+        .set_total_compressed_size(out.bytes_written() as i64)
+        .set_total_uncompressed_size(unpacked as i64);
+    Ok((out.into_inner()?.into(), metadata.build()?))
 }

@@ -1,6 +1,7 @@
 //! Columns of a file as columns of a block.
 
 use crate::decimal::{nearest_float, of_float, with_places};
+use crate::engine::make_canonical;
 use crate::math::canonical;
 use crate::table::STRING_CELL_BYTES_MAX;
 use arrow_array::cast::AsArray;
@@ -191,7 +192,10 @@ impl Cells<'_> {
             };
         }
         match self.array.data_type() {
-            DataType::Float64 => values.extend(self.primitive::<Float64Type>().iter().map(|value| canonical(*value))),
+            DataType::Float64 => {
+                values.extend_from_slice(self.primitive::<Float64Type>());
+                make_canonical(bytemuck::cast_slice_mut(values));
+            }
             DataType::Float32 => {
                 values.extend(self.primitive::<Float32Type>().iter().map(|value| canonical(f64::from(*value))));
             }

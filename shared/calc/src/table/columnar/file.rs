@@ -2,7 +2,8 @@
 
 use super::cells::fill;
 use super::guard::invalid;
-use super::ipc_file::{IpcFile, IpcRows};
+use super::ipc_file::{IpcFile, IpcRows, STREAM_INDEX_BYTES_MAX, is_stream};
+use super::nested::values_of;
 use super::packed::Packing;
 use super::parquet_file::{ParquetFile, ParquetRows};
 use super::retype::retyped;
@@ -18,7 +19,7 @@ use arrow_schema::{DataType, Schema, SchemaRef};
 use arrow_select::take::take_record_batch;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column};
-use quipu_spec::job::{TableColumn, TableFormat, TableSchema};
+use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -63,6 +64,9 @@ impl ColumnarFile {
     /// # Errors
     /// It can't be read.
     pub fn opened_bytes(format: TableFormat, source: &Source) -> std::io::Result<u64> {
+        if format == TableFormat::Arrow && is_stream(source) {
+            return Ok(source.len().min(STREAM_INDEX_BYTES_MAX));
+        }
         let magic: u64 = if format == TableFormat::Arrow { 6 } else { 4 };
         let length_at = source.len().saturating_sub(magic + 4);
         let length = source.read_up_to(length_at, 4)?;
@@ -208,7 +212,8 @@ pub enum Decode {
 pub struct ColumnarReader {
     format: TableFormat,
     batches: Batches,
-    /// The columns that formulas read: where they are in a batch, and what they are.
+    /// The columns that formulas read: where they are in a batch, and what they are. The name of a value within a column is
+    /// its path there.
     wanted: Vec<(usize, TableColumn)>,
     /// The wanted types of a batch's columns, if they matter.
     types: Option<SchemaRef>,
@@ -302,6 +307,16 @@ impl ColumnarReader {
         typed.map(Some).map_err(|error| invalid(self.format, error))
     }
 
+    /// Says which variable each wanted column is read for: the column's own, or a dotted name of a value within it.
+    pub(crate) fn for_variables(mut self, variables: &[(String, ColumnType)]) -> Self {
+        for ((_, column), (variable, ty)) in self.wanted.iter_mut().zip(variables) {
+            if let Some(path) = variable.strip_prefix(&column.variable).filter(|path| !path.is_empty()) {
+                *column = TableColumn { name: path.into(), variable: variable.clone(), ty: *ty };
+            }
+        }
+        self
+    }
+
     /// If the last block has only distinct rows: for each decoded row its index in the block.
     pub fn repeats(&self) -> Option<&[usize]> {
         self.repeats.as_deref()
@@ -339,8 +354,7 @@ impl ColumnarReader {
 
     /// Fills the block with the rows of a batch.
     fn fill(&mut self, batch: &RecordBatch, first_row: u64, block: &mut Block) -> Result<(), TableError> {
-        let wanted = self.wanted.iter().filter_map(|(slot, _)| batch.columns().get(*slot));
-        self.memory.resize(&mut self.texts, wanted.map(copied_bytes).sum())?;
+        self.memory.resize(&mut self.texts, 0)?;
         block.first_row = first_row;
         block.len = batch.num_rows();
         block.bad_rows.clear();
@@ -349,6 +363,8 @@ impl ColumnarReader {
         let mut faults = Vec::new();
         for (index, (slot, column)) in self.wanted.iter().enumerate() {
             let array = batch.columns().get(*slot).ok_or_else(|| invalid(self.format, "it misses a column"))?;
+            let array = &values_of(array, &column.name).map_err(|error| invalid(self.format, error))?;
+            self.memory.grow(&mut self.texts, copied_bytes(array))?;
             let (values, nulls) = (&mut block.columns[index], &mut block.nulls[index]);
             fill(array, column, block.first_row, values, nulls, &mut faults);
         }

@@ -1,4 +1,4 @@
-//! An Arrow IPC file's footer, checked, and its record batches.
+//! An Arrow IPC file's footer, checked, and its record batches. A stream has no footer: its messages are walked instead.
 
 use super::guard::{guarded, invalid};
 use super::kept::{Decoded, KeptPages};
@@ -16,8 +16,10 @@ use arrow_ipc::{Block, MetadataVersion};
 use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef};
 use arrow_select::concat::concat_batches;
 use arrow_select::take::take;
+use bytes::{Buf, Bytes};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::TableFormat;
+use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
@@ -30,6 +32,10 @@ const TAIL_BYTES: u64 = 10;
 const VIEW_BYTES: u64 = 16;
 /// The first bytes of a message.
 const CONTINUATION: [u8; 4] = [0xff; 4];
+/// Messages of a stream.
+const MESSAGES_MAX: usize = 500_000;
+/// The most memory that their places and first rows take.
+pub(super) const STREAM_INDEX_BYTES_MAX: u64 = (MESSAGES_MAX * (size_of::<Block>() + size_of::<u64>())) as u64;
 
 pub(super) struct IpcFile {
     source: Source,
@@ -57,32 +63,84 @@ fn bad(reason: &str) -> TableError {
     invalid(FORMAT, reason)
 }
 
+/// Where a file or a stream has what.
+struct IpcLayout {
+    schema: Schema,
+    version: MetadataVersion,
+    dictionaries: Vec<Block>,
+    batches: Vec<Block>,
+    data_end: u64,
+}
+
+pub(super) fn is_stream(source: &Source) -> bool {
+    source.read(0, CONTINUATION.len()).is_ok_and(|head| *head == CONTINUATION)
+}
+
+fn read_footer(source: &Source) -> Result<IpcLayout, TableError> {
+    let read = |offset, len| source.read(offset, len).map_err(|error| invalid(FORMAT, error));
+    let tail_at = source.len().checked_sub(TAIL_BYTES).ok_or_else(|| bad("it is too short"))?;
+    let tail = read(tail_at, TAIL_BYTES as usize)?;
+    if read(0, MAGIC.len())? != MAGIC || !tail.ends_with(MAGIC) {
+        return Err(bad("it does not begin and end as such files do; is it cut off?"));
+    }
+    let footer_bytes = u64::from(u32::from_le_bytes([tail[0], tail[1], tail[2], tail[3]]));
+    if footer_bytes > FOOTER_BYTES_MAX {
+        return Err(invalid(FORMAT, format_args!("its footer has {footer_bytes} bytes, over {FOOTER_BYTES_MAX}")));
+    }
+    let footer_at = tail_at.checked_sub(footer_bytes).ok_or_else(|| bad("its footer is longer than the file"))?;
+    let footer = read(footer_at, footer_bytes as usize)?;
+    let (schema, version, dictionaries, batches) = guarded(FORMAT, || {
+        let footer = arrow_ipc::root_as_footer(&footer).map_err(|error| error.to_string())?;
+        let schema = footer.schema().ok_or("its footer has no schema")?;
+        let schema = arrow_ipc::convert::try_fb_to_schema(schema).map_err(|error| error.to_string())?;
+        let blocks = |list: Option<_>| list.into_iter().flatten().copied().collect::<Vec<Block>>();
+        let found = (blocks(footer.dictionaries()), blocks(footer.recordBatches()));
+        Ok::<_, String>((schema, footer.version(), found.0, found.1))
+    })?;
+    Ok(IpcLayout { schema, version, dictionaries, batches, data_end: footer_at })
+}
+
+/// Reads the head of each message, and no body.
+fn walk_stream(source: &Source) -> Result<IpcLayout, String> {
+    let cut_off = |_| "the stream is cut off".to_owned();
+    let (mut first, mut dictionaries, mut batches, mut ids) = (None, Vec::new(), Vec::new(), HashSet::new());
+    let mut at = 0;
+    while at != source.len() {
+        let prefix = source.read(at, 8).map_err(cut_off)?;
+        let len = 8 + u64::from(u32::from_le_bytes([prefix[4], prefix[5], prefix[6], prefix[7]]));
+        if len == 8 && at + len == source.len() {
+            break;
+        }
+        if !prefix.starts_with(&CONTINUATION) || len == 8 || len > FOOTER_BYTES_MAX {
+            return Err(format!("the stream has no message at byte {at}, and does not end there"));
+        }
+        let head = source.read(at, len as usize).map_err(cut_off)?;
+        let message = message_of(&head)?;
+        let block = Block::new(at.cast_signed(), len as i32, message.bodyLength());
+        match (message.header_as_schema(), message.header_as_dictionary_batch()) {
+            (Some(schema), _) if at == 0 => {
+                let schema = arrow_ipc::convert::try_fb_to_schema(schema).map_err(|error| error.to_string())?;
+                first = Some((schema, message.version()));
+            }
+            (_, Some(dictionary)) if ids.insert(dictionary.id()) || dictionary.isDelta() => dictionaries.push(block),
+            (_, Some(_)) => {
+                return Err("the stream replaces a dictionary, which is not read; unify its dictionaries".into());
+            }
+            _ => batches.push(block),
+        }
+        if dictionaries.len() + batches.len() > MESSAGES_MAX {
+            return Err(format!("the stream has more than {MESSAGES_MAX} messages; write larger record batches"));
+        }
+        at = (at + len).saturating_add(message.bodyLength().cast_unsigned());
+    }
+    let (schema, version) = first.ok_or("the stream does not begin with a schema")?;
+    Ok(IpcLayout { schema, version, dictionaries, batches, data_end: at })
+}
+
 impl IpcFile {
     pub(super) fn open(source: Source) -> Result<Self, TableError> {
-        let read = |offset, len| source.read(offset, len).map_err(|error| invalid(FORMAT, error));
-        let head = source.read_up_to(0, 8).map_err(|error| invalid(FORMAT, error))?;
-        if head.starts_with(&CONTINUATION) {
-            return Err(bad("it is a stream, and only the file format is read"));
-        }
-        let tail_at = source.len().checked_sub(TAIL_BYTES).ok_or_else(|| bad("it is too short"))?;
-        let tail = read(tail_at, TAIL_BYTES as usize)?;
-        if !head.starts_with(MAGIC) || !tail.ends_with(MAGIC) {
-            return Err(bad("it does not begin and end as such files do; is it cut off?"));
-        }
-        let footer_bytes = u64::from(u32::from_le_bytes([tail[0], tail[1], tail[2], tail[3]]));
-        if footer_bytes > FOOTER_BYTES_MAX {
-            return Err(invalid(FORMAT, format_args!("its footer has {footer_bytes} bytes, over {FOOTER_BYTES_MAX}")));
-        }
-        let footer_at = tail_at.checked_sub(footer_bytes).ok_or_else(|| bad("its footer is longer than the file"))?;
-        let footer = read(footer_at, footer_bytes as usize)?;
-        let (schema, version, dictionaries, batches) = guarded(FORMAT, || {
-            let footer = arrow_ipc::root_as_footer(&footer).map_err(|error| error.to_string())?;
-            let schema = footer.schema().ok_or("its footer has no schema")?;
-            let schema = arrow_ipc::convert::try_fb_to_schema(schema).map_err(|error| error.to_string())?;
-            let blocks = |list: Option<_>| list.into_iter().flatten().copied().collect::<Vec<Block>>();
-            let found = (blocks(footer.dictionaries()), blocks(footer.recordBatches()));
-            Ok::<_, String>((schema, footer.version(), found.0, found.1))
-        })?;
+        let IpcLayout { schema, version, dictionaries, batches, data_end } =
+            if is_stream(&source) { guarded(FORMAT, || walk_stream(&source))? } else { read_footer(&source)? };
         if let Some(field) = schema.fields().iter().find(|field| has_odd_dictionary(field.data_type(), true)) {
             return Err(invalid(
                 FORMAT,
@@ -90,7 +148,7 @@ impl IpcFile {
             ));
         }
         for block in dictionaries.iter().chain(&batches) {
-            check_block(block, footer_at)?;
+            check_block(block, data_end)?;
         }
         let mut starts = vec![0_u64];
         let mut next = 0_u64;
@@ -101,11 +159,15 @@ impl IpcFile {
         }
         let types = Arc::new(without_dictionaries(&schema));
         let stored = Arc::new(schema);
-        let held: i64 = dictionaries.iter().map(Block::bodyLength).fold(0, i64::saturating_add);
-        if held > BATCH_BYTES_MAX.cast_signed() {
+        let mut dictionary_bytes = 0_u64;
+        for block in &dictionaries {
+            let unpacked = guarded(FORMAT, || unpacked_bytes(&source, block))?;
+            dictionary_bytes = dictionary_bytes.saturating_add(unpacked + block.bodyLength().cast_unsigned());
+        }
+        if dictionary_bytes > BATCH_BYTES_MAX {
             return Err(invalid(FORMAT, format_args!("its dictionaries take more than {BATCH_BYTES_MAX} bytes")));
         }
-        let (decoder, dictionary_bytes) = (OnceLock::new(), held.cast_unsigned());
+        let decoder = OnceLock::new();
         Ok(Self { source, decoder, version, dictionaries, stored, types, batches, starts, dictionary_bytes })
     }
 
@@ -117,7 +179,7 @@ impl IpcFile {
         let mut decoder = FileDecoder::new(Arc::clone(&self.stored), self.version);
         for block in &self.dictionaries {
             let bytes = block_bytes(&self.source, block)?;
-            guarded(FORMAT, || decoder.read_dictionary(block, &bytes))?;
+            guarded(FORMAT, || decoder.read_dictionary(block, &Buffer::from(bytes)))?;
         }
         Ok(self.decoder.get_or_init(|| decoder))
     }
@@ -173,8 +235,10 @@ impl IpcFile {
         let len = i64::from(block.metaDataLength()) + block.bodyLength();
         let mut charge = memory.charge(len.cast_unsigned())?;
         let bytes = block_bytes(&self.source, block)?;
+        let read = Source::Parts { parts: vec![(offset, bytes.clone())], len: self.bytes() };
+        memory.grow(&mut charge, guarded(FORMAT, || unpacked_bytes(&read, block))?)?;
         let decoder = self.decoder()?;
-        let batch = guarded(FORMAT, || decoder.read_record_batch(block, &bytes))?;
+        let batch = guarded(FORMAT, || decoder.read_record_batch(block, &Buffer::from(bytes)))?;
         let rows = self.starts[number + 1] - self.starts[number];
         let batch = batch.filter(|batch| batch.num_rows() as u64 == rows);
         let batch = batch.ok_or_else(|| bad("a record batch has other rows than its header says"))?;
@@ -298,23 +362,47 @@ fn check_block(block: &Block, data_end: u64) -> Result<(), TableError> {
     }
 }
 
-fn block_bytes(source: &Source, block: &Block) -> Result<Buffer, TableError> {
+fn block_bytes(source: &Source, block: &Block) -> Result<Bytes, TableError> {
     let len = i64::from(block.metaDataLength()) + block.bodyLength();
     let bytes = source.read(block.offset().cast_unsigned(), usize::try_from(len).unwrap_or(usize::MAX));
-    Ok(Buffer::from(bytes.map_err(|error| invalid(FORMAT, error))?))
+    bytes.map_err(|error| invalid(FORMAT, error))
+}
+
+fn head_of(source: &Source, block: &Block) -> Result<Bytes, String> {
+    let len = usize::try_from(block.metaDataLength()).map_err(|error| error.to_string())?;
+    source.read(block.offset().cast_unsigned(), len).map_err(|error| error.to_string())
+}
+
+fn message_of(head: &[u8]) -> Result<arrow_ipc::Message<'_>, String> {
+    let skipped = if head.starts_with(&CONTINUATION) { 8 } else { 4 };
+    arrow_ipc::root_as_message(head.get(skipped..).ok_or("a message is cut off")?).map_err(|error| error.to_string())
+}
+
+/// The bytes that the compressed buffers of a record batch or dictionary say they come to: the decoder takes so many, and no more.
+fn unpacked_bytes(source: &Source, block: &Block) -> Result<u64, String> {
+    let head = head_of(source, block)?;
+    let message = message_of(&head)?;
+    let batch = message.header_as_record_batch().or_else(|| message.header_as_dictionary_batch()?.data());
+    let buffers = batch.filter(|batch| batch.compression().is_some()).and_then(|batch| batch.buffers());
+    let body = block.offset().cast_unsigned() + head.len() as u64;
+    let mut bytes = 0;
+    for buffer in buffers.into_iter().flatten().filter(|buffer| buffer.length() != 0) {
+        let length = source.read(body.saturating_add(buffer.offset().cast_unsigned()), 8);
+        // A buffer that is stored as it is says -1.
+        bytes += length.map_err(|error| error.to_string())?.get_i64_le().max(0).cast_unsigned();
+        if bytes > BATCH_BYTES_MAX {
+            return Err(format!(
+                "a record batch has more than {BATCH_BYTES_MAX} bytes when it is unpacked; write smaller ones"
+            ));
+        }
+    }
+    Ok(bytes)
 }
 
 /// The number of rows that a record batch's header tells.
 fn rows_of_block(source: &Source, block: &Block) -> Result<u64, String> {
-    let head = usize::try_from(block.metaDataLength()).map_err(|error| error.to_string())?;
-    let bytes = source.read(block.offset().cast_unsigned(), head).map_err(|error| error.to_string())?;
-    let skipped = if bytes.starts_with(&CONTINUATION) { 8 } else { 4 };
-    let message = bytes.get(skipped..).ok_or("a message is cut off")?;
-    let message = arrow_ipc::root_as_message(message).map_err(|error| error.to_string())?;
-    let batch = message.header_as_record_batch().ok_or("a message is no record batch")?;
-    if batch.compression().is_some() {
-        return Err("its record batches are compressed, which is not read; write them without compression".into());
-    }
+    let head = head_of(source, block)?;
+    let batch = message_of(&head)?.header_as_record_batch().ok_or("a message is no record batch")?;
     u64::try_from(batch.length()).map_err(|_| "a record batch has less than no rows".into())
 }
 

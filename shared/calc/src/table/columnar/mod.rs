@@ -7,12 +7,15 @@
 //! Files come from anywhere. Before anything is allocated for a declared size, it is checked against the limits here
 //! and the existing bytes; a panic of a decoder is caught in one place ([`guard`]) and becomes an error of the table.
 
+mod buffers;
 mod cells;
+mod codecs;
 mod file;
 mod guard;
 mod ipc_file;
 mod kept;
 mod levels;
+mod nested;
 mod packed;
 mod pages;
 mod parquet_file;
@@ -21,11 +24,14 @@ mod schema;
 mod source;
 mod thrift;
 
+pub use codecs::Codec;
 pub use file::{ColumnarFile, ColumnarReader, Decode, RowsRequest};
 pub use kept::KeptPages;
 pub use packed::{Packing, unpack};
 pub use schema::{arrow_schema, check_formula_inputs, check_text_output, infer_columnar};
 pub use source::Source;
+
+pub(crate) use nested::nested_variables;
 
 pub(crate) use cells::{become_type, fill};
 pub(crate) use file::unfolded_bytes;

@@ -5,6 +5,8 @@
 //! says of its own content is checked once it is decompressed, where the decoders would allocate as it says.
 
 use super::PAGE_HEADER_BYTES_MAX;
+use super::buffers::filled;
+use super::codecs::decompress;
 use super::kept::{Decoded, KeptPages};
 use super::levels::{longest_record, longest_text};
 use super::source::SharedSource;
@@ -12,7 +14,7 @@ use super::thrift::{PageHeader, Trouble};
 use crate::budget::{Charge, OverBudget};
 use crate::memory::RunMemory;
 use bytes::Bytes;
-use parquet::basic::{Encoding, Type};
+use parquet::basic::{Compression, Encoding, Type};
 use parquet::column::page::{Page, PageMetadata, PageReader};
 use parquet::errors::{ParquetError, Result};
 use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
@@ -29,6 +31,8 @@ const HEADER_BYTES_GUESS: usize = 512;
 const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// Bytes of the two levels of a value of a nested column.
 const LEVEL_BYTES: u64 = 4;
+/// Julian days of an INT96 timestamp whose microseconds fit into 64 bits, whatever its time of day is.
+const INT96_DAYS_MAX: u32 = 104_000_000;
 /// Bytes of a view of a text.
 const VIEW_BYTES: u64 = 16;
 /// Bytes that are held for each page before it is read.
@@ -187,7 +191,12 @@ pub(super) fn value_bytes(column: &ColumnDescriptor) -> u64 {
 }
 
 pub(super) struct CheckedPages {
+    /// It takes the pages for uncompressed ones.
     inner: SerializedPageReader<SharedSource>,
+    codec: Compression,
+    is_int96: bool,
+    /// Whether another shard may have rows of its row group.
+    is_shared: bool,
     /// Highest repetition and definition level.
     levels: [i16; 2],
     value_bytes: u64,
@@ -207,6 +216,7 @@ impl CheckedPages {
         source: &SharedSource,
         group: &RowGroupMetaData,
         column: usize,
+        is_shared: bool,
         charges: Arc<PageCharges>,
     ) -> Result<Self> {
         let chunk = group.columns().get(column).ok_or_else(|| general("there is no such column"))?;
@@ -215,11 +225,15 @@ impl CheckedPages {
         let rows = usize::try_from(group.num_rows()).map_err(|error| general(error.to_string()))?;
         // In a nested column only the levels tell which rows a page holds.
         let locations = (descriptor.max_rep_level() == 0).then(|| locations(&ahead)).transpose()?;
-        let inner = SerializedPageReader::new(Arc::new(source.clone()), chunk, rows, locations)?;
+        let packed = chunk.clone().into_builder().set_compression(Compression::UNCOMPRESSED).build()?;
+        let inner = SerializedPageReader::new(Arc::new(source.clone()), &packed, rows, locations)?;
         let levels = [descriptor.max_rep_level(), descriptor.max_def_level()];
         let value_bytes = value_bytes(descriptor);
         Ok(Self {
             inner,
+            codec: chunk.compression(),
+            is_int96: descriptor.physical_type() == Type::INT96,
+            is_shared,
             levels,
             value_bytes,
             charges,
@@ -257,6 +271,7 @@ impl CheckedPages {
         let taken = bytes.saturating_add(decoded);
         let mut charge = charges.granted(charges.memory.charge(taken.saturating_add(facts.size.into())))?;
         let Some(page) = read(&mut self.inner)? else { return Ok(None) };
+        let page = self.unpacked(page, facts.uncompressed as usize)?;
         // Without compression nobody has checked the size in the header.
         charge.shrink_to(decoded.saturating_add(bytes.max(page.buffer().len() as u64)));
         let expanded = self.check(&page)?;
@@ -265,10 +280,40 @@ impl CheckedPages {
         let page = with_charge(page, &charge);
         self.hold(facts, Arc::clone(&charge));
         // An uncompressed page is no slower to read again, and may keep the whole input of a shard alive.
-        if bytes >= KEPT_BYTES_MIN && u64::from(facts.size) < bytes {
+        if self.is_shared && bytes >= KEPT_BYTES_MIN && u64::from(facts.size) < bytes {
             charges.kept.keep(facts.offset, Decoded::Page(page.clone(), charge));
         }
         Ok(Some(page))
+    }
+
+    fn unpacked(&self, mut page: Page, len: usize) -> Result<Page> {
+        // In version 2 the levels are never compressed.
+        let (buf, plain) = match &mut page {
+            _ if self.codec == Compression::UNCOMPRESSED => return Ok(page),
+            Page::DataPageV2 { is_compressed: false, .. } => return Ok(page),
+            Page::DataPageV2 { buf, def_levels_byte_len, rep_levels_byte_len, .. } => {
+                (buf, *def_levels_byte_len as usize + *rep_levels_byte_len as usize)
+            }
+            Page::DataPage { buf, .. } | Page::DictionaryPage { buf, .. } => (buf, 0),
+        };
+        if plain > len.min(buf.len()) {
+            return Err(general("a page is shorter than its levels"));
+        }
+        let unpacked = filled(len, |out| {
+            out[..plain].copy_from_slice(&buf[..plain]);
+            decompress(self.codec, &buf[plain..], &mut out[plain..])
+        });
+        *buf = unpacked.map_err(|error| general(format!("a page can't be unpacked: {error}")))?;
+        Ok(page)
+    }
+
+    /// Refuses INT96 timestamps, as they stand in plain pages and dictionaries, that the decoder would wrap.
+    fn check_int96(&self, values: &[u8]) -> Result<()> {
+        let is_far = |[.., a, b, c, d]: &[u8; 12]| i32::from_le_bytes([*a, *b, *c, *d]).unsigned_abs() > INT96_DAYS_MAX;
+        if self.is_int96 && values.as_chunks().0.iter().any(is_far) {
+            return Err(general("a column of INT96 holds a timestamp that is more than 270,000 years away"));
+        }
+        Ok(())
     }
 
     /// Checks a decompressed page. Returns the additional bytes that decoding its rows needs.
@@ -279,7 +324,7 @@ impl CheckedPages {
                 if *num_values as usize > buf.len() {
                     return Err(general("a dictionary has fewer bytes than values"));
                 }
-                Ok(0)
+                self.check_int96(buf).map(|()| 0)
             }
             Page::DataPage { buf, num_values, encoding, .. } => {
                 let values = after_levels(buf, self.levels)?;
@@ -302,6 +347,9 @@ impl CheckedPages {
     /// The largest size of values that are decoded together and are not a part of the page's bytes: values of nested
     /// columns, and texts that are stored as their difference from the previous one.
     fn expanded(&self, encoding: Encoding, repetition: &[u8], values: &[u8], count: u32) -> Result<u64> {
+        if encoding == Encoding::PLAIN {
+            self.check_int96(values)?;
+        }
         let (count, rows) = (u64::from(count), self.charges.batch_rows);
         let at_once = match self.levels[0] {
             0 => count.min(rows),

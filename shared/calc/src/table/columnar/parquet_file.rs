@@ -9,18 +9,20 @@ use super::{FOOTER_BYTES_MAX, KeptPages, NESTED_VALUES_AT_ONCE, NESTED_VALUES_MA
 use crate::budget::Charge;
 use crate::memory::RunMemory;
 use crate::table::TableError;
-use arrow_schema::{DataType, SchemaRef};
+use arrow_schema::{DataType, FieldRef, Schema, SchemaRef, TimeUnit};
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, RowSelection, RowSelector};
 use parquet::arrow::{ProjectionMask, parquet_to_arrow_field_levels, parquet_to_arrow_schema};
+use parquet::basic::{Compression, Type};
 use parquet::bloom_filter::Sbbf;
 use parquet::column::page::PageReader;
 use parquet::errors::Result as ParquetResult;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataBuilder, ParquetMetaDataReader, RowGroupMetaData};
 use parquet::file::reader::{FileReader, RowGroupReader};
 use parquet::record::reader::RowIter;
-use parquet::schema::types::Type as SchemaType;
+use parquet::schema::types::{SchemaDescriptor, Type as SchemaType};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::TableFormat;
+use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -72,7 +74,7 @@ impl ParquetFile {
         let starts = check_groups(&metadata, footer_at)?;
         let file = metadata.file_metadata();
         let stored = guarded(FORMAT, || parquet_to_arrow_schema(file.schema_descr(), file.key_value_metadata()))?;
-        let types = without_dictionaries(&stored);
+        let types = with_int96_as_microseconds(&without_dictionaries(&stored), file.schema_descr());
         let decoded = map_types(&types, &|ty| match ty {
             DataType::Utf8 | DataType::LargeUtf8 => Some(DataType::Utf8View),
             DataType::Binary | DataType::LargeBinary => Some(DataType::BinaryView),
@@ -160,6 +162,26 @@ impl ParquetFile {
     }
 }
 
+/// INT96 has any date, as Spark's end of time 9999-12-31, and nanoseconds in 64 bits would wrap outside of 1677 to 2262.
+fn with_int96_as_microseconds(types: &Schema, leaves: &SchemaDescriptor) -> Schema {
+    fn visit(types: &Schema, leaves: &SchemaDescriptor, next: &Cell<usize>) -> Schema {
+        let within = |field: &FieldRef| Arc::clone(&visit(&Schema::new([Arc::clone(field)]), leaves, next).fields()[0]);
+        map_types(types, &|ty| match ty {
+            // `map_types` does not go into these.
+            DataType::ListView(field) => Some(DataType::ListView(within(field))),
+            DataType::LargeListView(field) => Some(DataType::LargeListView(within(field))),
+            ty if ty.is_nested() => None,
+            ty => match (leaves.columns().get(next.replace(next.get() + 1))?.physical_type(), ty) {
+                (Type::INT96, DataType::Timestamp(_, zone)) => {
+                    Some(DataType::Timestamp(TimeUnit::Microsecond, zone.clone()))
+                }
+                _ => None,
+            },
+        })
+    }
+    visit(types, leaves, &Cell::new(0))
+}
+
 /// The number of rows that have [`NESTED_VALUES_AT_ONCE`] values of a nested column on average.
 fn rows_at_once(groups: &[RowGroupMetaData], leaves: &[usize]) -> u64 {
     let of_chunk = |group: &RowGroupMetaData, leaf: usize| {
@@ -213,6 +235,9 @@ fn check_groups(metadata: &ParquetMetaData, data_end: u64) -> Result<Vec<u64>, T
             if !within || chunk.file_path().is_some() {
                 return Err(bad(format!("column {name:?} does not lie in this file")));
             }
+            if chunk.compression() == Compression::LZO {
+                return Err(bad(format!("column {name:?} is compressed with LZO, which is not read")));
+            }
             let nested = chunk.column_descr().max_rep_level() > 0;
             if nested && chunk.num_values() > NESTED_VALUES_MAX {
                 let values = chunk.num_values();
@@ -247,8 +272,9 @@ impl FileReader for GroupWindow {
     }
 
     fn get_row_group(&self, group: usize) -> ParquetResult<Box<dyn RowGroupReader + '_>> {
+        let is_outer = group == 0 || group + 1 == self.num_row_groups();
         let group = self.metadata.row_groups().get(group).ok_or_else(|| general("there is no such row group"))?;
-        Ok(Box::new(Group { window: self, group }))
+        Ok(Box::new(Group { window: self, group, is_outer }))
     }
 
     fn get_row_iter(&self, _projection: Option<SchemaType>) -> ParquetResult<RowIter<'_>> {
@@ -260,6 +286,8 @@ impl FileReader for GroupWindow {
 struct Group<'a> {
     window: &'a GroupWindow,
     group: &'a RowGroupMetaData,
+    /// Whether it is the first or the last one.
+    is_outer: bool,
 }
 
 impl RowGroupReader for Group<'_> {
@@ -272,7 +300,13 @@ impl RowGroupReader for Group<'_> {
     }
 
     fn get_column_page_reader(&self, column: usize) -> ParquetResult<Box<dyn PageReader>> {
-        let pages = CheckedPages::open(&self.window.source, self.group, column, Arc::clone(&self.window.charges))?;
+        let pages = CheckedPages::open(
+            &self.window.source,
+            self.group,
+            column,
+            self.is_outer,
+            Arc::clone(&self.window.charges),
+        )?;
         Ok(Box::new(pages))
     }
 

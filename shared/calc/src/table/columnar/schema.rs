@@ -38,7 +38,15 @@ pub(crate) fn infer_file(format: TableFormat, file: &ColumnarFile) -> Result<Inf
         if name.trim() != variable {
             notes.push(format!("column {} {}: formulas call it {variable}", index + 1, shorten(name.as_bytes())));
         }
-        if default_type(field.data_type()).is_none() {
+        if matches!(
+            field.data_type(),
+            DataType::Struct(_) | DataType::List(_) | DataType::LargeList(_) | DataType::FixedSizeList(..)
+        ) {
+            notes.push(format!(
+                "column {variable:?} is {}: a formula reads its parts, as {variable}.NAME or {variable}.0",
+                field.data_type()
+            ));
+        } else if default_type(field.data_type()).is_none() {
             notes.push(format!("column {variable:?} is {}, which a formula can't read", field.data_type()));
         }
         let ty = default_type(field.data_type()).unwrap_or(ColumnType::String);

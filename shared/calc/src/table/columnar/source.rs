@@ -77,9 +77,8 @@ impl Source {
         let end = end.ok_or_else(out)?;
         match self {
             Self::File { file, .. } => {
-                let mut bytes = vec![0; len];
-                file.read_exact_at(&mut bytes, offset)?;
-                Ok(bytes.into())
+                // All bytes are written, or it fails.
+                super::buffers::filled(len, |bytes| file.read_exact_at(bytes, offset))
             }
             Self::Ranges(ranges) => ranges.read(offset, len).map(Bytes::from),
             Self::Parts { parts, .. } => {

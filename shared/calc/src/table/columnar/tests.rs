@@ -12,6 +12,7 @@ use arrow_array::{
     Int64Array, LargeStringArray, ListArray, NullArray, RecordBatch, StringArray, TimestampMicrosecondArray,
     UInt64Array,
 };
+use arrow_ipc::CompressionType;
 use bytes::Bytes;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::{Compression, Encoding};
@@ -89,6 +90,12 @@ fn ways(group_rows: usize) -> Vec<WriterProperties> {
             .set_offset_index_disabled(true)
             .build(),
         builder().set_compression(Compression::LZ4_RAW).set_data_page_size_limit(3_000).build(),
+        builder()
+            .set_compression(Compression::GZIP(Default::default()))
+            .set_writer_version(WriterVersion::PARQUET_2_0)
+            .set_column_compression("x".into(), Compression::BROTLI(Default::default()))
+            .set_column_compression("text".into(), Compression::LZ4)
+            .build(),
     ]
 }
 
@@ -212,12 +219,16 @@ fn arrow_files_of_any_batches_give_the_rows_of_parquet() {
     let parquet = written(&batch, WriterProperties::default());
     let of_parquet = schema(&parquet);
     let expected = read(&parquet, &of_parquet, &wanted, Decode::Wanted, 0, rows as u64);
-    for batch_rows in [1_000, 4_096, 9_999, 10_000] {
+    for batch_rows in [1_000, 1_001, 4_096, 5_000, 9_999, 10_000] {
         let batches: Vec<_> = (0..rows as usize)
             .step_by(batch_rows)
             .map(|first| batch.slice(first, batch_rows.min(rows as usize - first)))
             .collect();
-        let file = arrow_file(&batches);
+        let file = match batch_rows {
+            1_001 => arrow_stream(&batches, CompressionType::LZ4_FRAME),
+            5_000 => arrow_stream(&batches, CompressionType::ZSTD),
+            _ => arrow_file(&batches),
+        };
         let schema = infer_columnar(TableFormat::Arrow, Source::bytes(file.clone())).unwrap().schema;
         assert_eq!(schema.columns, of_parquet.columns);
         for (decode, shard_rows) in [(Decode::Wanted, BLOCK_ROWS), (Decode::AllTyped, 2 * BLOCK_ROWS)] {
@@ -234,12 +245,13 @@ fn arrow_files_of_any_batches_give_the_rows_of_parquet() {
 
 #[test]
 fn broken_arrow_files_are_errors_and_nothing_worse() {
-    let file = arrow_file(&[table(400), table(300)]);
-    assert!(survives(TableFormat::Arrow, file.clone()));
+    let batches = [table(400), table(300)];
+    let files = [arrow_file(&batches), arrow_stream(&batches, CompressionType::LZ4_FRAME)];
+    assert!(files.iter().all(|file| survives(TableFormat::Arrow, file.clone())));
     let mut random = random();
     let mut broken = 0;
     for round in 0..2_000 {
-        let mut bytes = file.to_vec();
+        let mut bytes = files[round % 2].to_vec();
         if round % 3 == 0 {
             bytes.truncate(random(bytes.len()));
         } else {
@@ -489,4 +501,72 @@ fn long_lists_come_row_by_row() {
     };
     assert_eq!(read(false).unwrap(), [1; 8]);
     assert!(matches!(read(true), Err(TableError::Memory(_))), "64 MB of values, and half as much for their levels");
+}
+
+fn arrow_stream(batches: &[RecordBatch], codec: CompressionType) -> Bytes {
+    let options = arrow_ipc::writer::IpcWriteOptions::default().try_with_compression(Some(codec)).unwrap();
+    let mut writer =
+        arrow_ipc::writer::StreamWriter::try_new_with_options(Vec::new(), &batches[0].schema(), options).unwrap();
+    batches.iter().for_each(|batch| writer.write(batch).unwrap());
+    writer.into_inner().unwrap().into()
+}
+
+#[test]
+fn a_compressed_record_batch_is_charged_before_it_is_unpacked() {
+    let zeros: ArrayRef = Arc::new(Int64Array::from(vec![0; 1_000_000]));
+    let stream = arrow_stream(&[RecordBatch::try_from_iter([("n", zeros)]).unwrap()], CompressionType::ZSTD);
+    let refusal = |bytes: Bytes| {
+        let schema = infer_columnar(TableFormat::Arrow, Source::bytes(bytes.clone())).unwrap().schema;
+        let file = ColumnarFile::open(TableFormat::Arrow, Source::bytes(bytes)).unwrap();
+        let request = RowsRequest { wanted: &[0], decode: Decode::Wanted, kept: None, whole_blocks: true, rows: 0..9 };
+        let reader = file.read(&schema, request, &RunMemory::new(ByteBudget::new("little", 4 << 20)), &Arc::default());
+        reader.unwrap().next_block(&mut Block::default(), false).unwrap_err()
+    };
+    assert!(matches!(refusal(stream.clone()), TableError::Memory(_)));
+    let mut lying = stream.to_vec();
+    lying[memchr::memmem::rfind(&stream, &8_000_000_u64.to_le_bytes()).unwrap() + 6] = 1;
+    assert!(refusal(lying.into()).to_string().contains("when it is unpacked"));
+}
+
+#[test]
+fn a_stream_that_replaces_a_dictionary_is_refused() {
+    let batches = ["a", "b"].map(|text| {
+        let texts: ArrayRef = Arc::new(DictionaryArray::<Int32Type>::from_iter([text]));
+        RecordBatch::try_from_iter([("t", texts)]).unwrap()
+    });
+    let opened = ColumnarFile::open(TableFormat::Arrow, Source::bytes(arrow_stream(&batches, CompressionType::ZSTD)));
+    assert!(opened.unwrap_err().to_string().contains("replaces a dictionary"));
+}
+
+#[test]
+fn int96_timestamps_never_wrap() {
+    use parquet::data_type::{Int96, Int96Type};
+    let file = |days: [u32; 2]| {
+        let types = parquet::schema::parser::parse_message_type("message m { required int96 t; }").unwrap();
+        let mut writer =
+            parquet::file::writer::SerializedFileWriter::new(Vec::new(), types.into(), Arc::default()).unwrap();
+        let mut group = writer.next_row_group().unwrap();
+        let mut column = group.next_column().unwrap().unwrap();
+        column.typed::<Int96Type>().write_batch(&days.map(|day| Int96::from(vec![0, 0, day])), None, None).unwrap();
+        column.close().unwrap();
+        group.close().unwrap();
+        Bytes::from(writer.into_inner().unwrap())
+    };
+    let ends = file([1_721_426, 5_373_484]);
+    let found = cells(&read(&ends, &schema(&ends), &[0], Decode::All, 0, 2), 0);
+    assert_eq!(found, [Some("0001-01-01T00:00:00Z".into()), Some("9999-12-31T00:00:00Z".into())]);
+    // Its microseconds would wrap to 1970.
+    assert!(!survives(TableFormat::Parquet, file([1_721_426, 215_944_571])));
+}
+
+#[test]
+fn times_of_any_size_are_written_as_they_are() {
+    use quipu_spec::calendar::{write_time, write_timestamp};
+    let mut out = Vec::new();
+    write_time(&mut out, -1_500, 1_000);
+    write_time(&mut out, i64::from(i32::MIN), 1);
+    write_timestamp(&mut out, i64::MAX, 1, false);
+    write_timestamp(&mut out, i64::MIN, 1_000, false);
+    let expected = ["-00:00:01.500", "-596523:14:08", "+292277026596-12-04T15:30:07", "-292275055-05-16T16:47:04.192"];
+    assert_eq!(String::from_utf8(out).unwrap(), expected.concat());
 }

@@ -1,0 +1,135 @@
+//! The codecs of Parquet's pages.
+//!
+//! The `parquet` crate inflates gzip, Brotli and LZ4 frames to whatever length they come to, and looks at that afterwards. Here a
+//! page is unpacked into as many bytes as its header says, which were checked and charged.
+
+use parquet::basic::Compression;
+use std::io::{self, Read, Write};
+
+/// The first bytes of an LZ4 frame.
+const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
+/// The first byte of Brotli's extension for windows of up to 1 GiB, which Parquet does not have.
+const BROTLI_LARGE_WINDOW: u8 = 0x11;
+const BROTLI_BUFFER_BYTES: usize = 32 * 1024;
+/// Of 0 to 11; the higher ones write a megabyte a second.
+const BROTLI_QUALITY: u32 = 4;
+const BROTLI_WINDOW_BITS: u32 = 22;
+
+/// How an output is compressed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Codec {
+    None,
+    Snappy,
+    Gzip,
+    Brotli,
+    Lz4,
+    Zstd,
+}
+
+impl Codec {
+    /// Each with its name.
+    pub const NAMES: [(&'static str, Self); 6] = [
+        ("none", Self::None),
+        ("snappy", Self::Snappy),
+        ("gzip", Self::Gzip),
+        ("brotli", Self::Brotli),
+        ("lz4", Self::Lz4),
+        ("zstd", Self::Zstd),
+    ];
+
+    pub(crate) fn of_parquet(self) -> Compression {
+        match self {
+            Self::None => Compression::UNCOMPRESSED,
+            Self::Snappy => Compression::SNAPPY,
+            Self::Gzip => Compression::GZIP(Default::default()),
+            Self::Brotli => Compression::BROTLI(Default::default()),
+            Self::Lz4 => Compression::LZ4_RAW,
+            Self::Zstd => Compression::ZSTD(Default::default()),
+        }
+    }
+
+    /// A page of Parquet; for gzip that is a member, and for Zstandard a frame, of which a file may have any number.
+    ///
+    /// # Errors
+    /// The codec does not take so many bytes.
+    pub fn compress(self, bytes: &[u8]) -> io::Result<Vec<u8>> {
+        match self {
+            Self::None => Ok(bytes.to_vec()),
+            Self::Snappy => Ok(snap::raw::Encoder::new().compress_vec(bytes)?),
+            Self::Lz4 => Ok(lz4_flex::block::compress(bytes)),
+            Self::Zstd => zstd::bulk::compress(bytes, zstd::DEFAULT_COMPRESSION_LEVEL),
+            Self::Gzip => {
+                let mut packer = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+                packer.write_all(bytes).and_then(|()| packer.finish())
+            }
+            Self::Brotli => {
+                let mut packer =
+                    brotli::CompressorWriter::new(Vec::new(), BROTLI_BUFFER_BYTES, BROTLI_QUALITY, BROTLI_WINDOW_BITS);
+                packer.write_all(bytes).map(|()| packer.into_inner())
+            }
+        }
+    }
+}
+
+/// Unpacks a page into all of `out`.
+pub(super) fn decompress(codec: Compression, packed: &[u8], out: &mut [u8]) -> io::Result<()> {
+    let len = match codec {
+        _ if out.is_empty() => 0,
+        Compression::SNAPPY => snap::raw::Decoder::new().decompress(packed, out)?,
+        Compression::ZSTD(_) => zstd::bulk::decompress_to_buffer(packed, out)?,
+        Compression::GZIP(_) => read_into(flate2::bufread::MultiGzDecoder::new(packed), out)?,
+        Compression::BROTLI(_) if packed.first() != Some(&BROTLI_LARGE_WINDOW) => {
+            read_into(brotli::Decompressor::new(packed, BROTLI_BUFFER_BYTES), out)?
+        }
+        // Writers have meant three things by the legacy LZ4.
+        Compression::LZ4 if hadoop_lz4(packed, out).is_some() => out.len(),
+        Compression::LZ4 if packed.starts_with(&LZ4_MAGIC) => {
+            read_into(lz4_flex::frame::FrameDecoder::new(packed), out)?
+        }
+        Compression::LZ4 | Compression::LZ4_RAW => lz4_block(packed, out)?,
+        _ => return Err(io::Error::other("its codec is not read")),
+    };
+    if len == out.len() { Ok(()) } else { Err(io::Error::other("it has another length than its header says")) }
+}
+
+/// Gives more than the length of `out` where there is more.
+fn read_into(mut reader: impl Read, out: &mut [u8]) -> io::Result<usize> {
+    reader.read_exact(out)?;
+    Ok(out.len() + reader.read(&mut [0])?)
+}
+
+fn lz4_block(packed: &[u8], out: &mut [u8]) -> io::Result<usize> {
+    // Decoders of LZ4 have let damaged blocks copy what a buffer held before.
+    out.fill(0);
+    lz4_flex::block::decompress_into(packed, out).map_err(io::Error::other)
+}
+
+/// Blocks that begin with their lengths, unpacked and packed.
+fn hadoop_lz4(mut packed: &[u8], mut out: &mut [u8]) -> Option<()> {
+    while !packed.is_empty() {
+        let mut length = || Some(u32::from_be_bytes(packed.split_off(..4)?.try_into().ok()?) as usize);
+        let (unpacked, len) = (length()?, length()?);
+        lz4_block(packed.split_off(..len)?, out.split_off_mut(..unpacked)?)
+            .ok()
+            .filter(|written| *written == unpacked)?;
+    }
+    out.is_empty().then_some(())
+}
+
+#[test]
+fn a_page_has_exactly_the_length_that_its_header_says() {
+    let page = vec![7; 100_000];
+    let mut frame = lz4_flex::frame::FrameEncoder::new(Vec::new());
+    frame.write_all(&page).unwrap();
+    let legacy =
+        [frame.finish().unwrap(), Codec::Lz4.compress(&page).unwrap()].map(|packed| (Compression::LZ4, packed));
+    let all = Codec::NAMES[1..].iter().map(|(_, codec)| (codec.of_parquet(), codec.compress(&page).unwrap()));
+    for (codec, packed) in all.chain(legacy) {
+        for len in [10, page.len(), page.len() + 1] {
+            let mut out = vec![1; len];
+            let unpacked = decompress(codec, &packed, &mut out).ok().map(|()| &out);
+            assert!(unpacked == (len == page.len()).then_some(&page), "{codec} {len}");
+        }
+    }
+}
