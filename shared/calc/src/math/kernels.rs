@@ -51,6 +51,29 @@ macro_rules! plain2 {
     )+};
 }
 
+/// Functions of two floats and their exact remainder, for which machines have no instruction.
+macro_rules! of_remainder {
+    ($($name:ident = $function:path),+ $(,)?) => {$(
+        pub(super) struct $name;
+
+        impl Kernel2 for $name {
+            #[inline(always)]
+            fn fast(x: f64, y: f64) -> f64 {
+                $function(x, y, round::near_remainder(x, y))
+            }
+
+            #[inline(always)]
+            fn is_hard(x: f64, y: f64) -> bool {
+                !round::are_near(x, y)
+            }
+
+            fn slow(x: f64, y: f64) -> f64 {
+                $function(x, y, x % y)
+            }
+        }
+    )+};
+}
+
 plain1!(
     Cbrt = root::cbrt,
     Exp = exp::exp,
@@ -92,17 +115,11 @@ plain2!(
     Log = power::log,
     Atan2 = inverse::atan2,
     Hypot = root::hypot,
-    Rem = rem,
-    Mod = round::modulo,
-    FloorDiv = round::floor_div,
     RoundTo = round::half_away,
     RoundEven = round::half_even,
 );
 
-/// Exact, as IEEE 754 defines it; machines have no instruction for it.
-fn rem(x: f64, y: f64) -> f64 {
-    super::parts::settle(x % y)
-}
+of_remainder!(Rem = round::remainder, Mod = round::modulo, FloorDiv = round::floor_div);
 
 pub(super) struct Pow;
 

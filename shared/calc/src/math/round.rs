@@ -1,6 +1,6 @@
 //! Rounding to decimal places, and division that rounds down.
 
-use super::parts::{select, settle};
+use super::parts::{Pair, select, settle};
 
 /// Most decimal places before or after the point: the powers of ten up to this one are exact.
 pub(crate) const PLACES_MAX: i64 = 22;
@@ -10,6 +10,8 @@ const POWERS_OF_TEN: [f64; PLACES_MAX as usize + 1] = [
 ];
 /// 2^52: floats from there on are whole numbers.
 const INTEGERS: f64 = 4_503_599_627_370_496.0;
+/// 2^25: [`Pair::product`] of a whole number up to it is exact.
+const QUOTIENT_MAX: f64 = 33_554_432.0;
 
 /// `x` rounded to `places` after the point, or before it where that is negative. A float stands for the shortest decimal
 /// number that reads as it, so 2.675 becomes 2.68 though the float is a little less: it is a half if the decimal number
@@ -40,15 +42,36 @@ pub(super) fn half_even(x: f64, places: f64) -> f64 {
     select(places.is_nan(), f64::NAN, to_places(x, places, |whole| (whole * 0.5).floor() != whole * 0.5))
 }
 
+/// Whether [`near_remainder`] takes them: the quotient is small, and no part of a product is too large or too small.
+#[inline(always)]
+pub(super) fn are_near(x: f64, y: f64) -> bool {
+    (y.abs() > 1e-100) & (y.abs() < 1e100) & (x.abs() < y.abs() * QUOTIENT_MAX)
+}
+
+/// `x % y` without a loop. The rounded quotient is right or 1 too large, and what its exact product leaves of `x` is a float.
+#[inline(always)]
+pub(super) fn near_remainder(x: f64, y: f64) -> f64 {
+    let taken = Pair::product((x / y).abs().floor(), y.abs());
+    let rest = (x.abs() - taken.hi) - taken.lo;
+    select(rest < 0.0, rest + y.abs(), rest).copysign(x)
+}
+
+/// The remainder with the sign of `x`, which is `rest`.
+#[inline(always)]
+pub(super) fn remainder(_x: f64, _y: f64, rest: f64) -> f64 {
+    settle(rest)
+}
+
 /// The remainder with the sign of `y`.
-pub(super) fn modulo(x: f64, y: f64) -> f64 {
-    let rest = x % y;
+#[inline(always)]
+pub(super) fn modulo(_x: f64, y: f64, rest: f64) -> f64 {
     let rest = if rest == 0.0 { rest.copysign(y) } else { rest };
     settle(if rest * y.signum() < 0.0 { rest + y } else { rest })
 }
 
 /// The greatest whole number not above x / y, found from the exact remainder.
-pub(super) fn floor_div(x: f64, y: f64) -> f64 {
+#[inline(always)]
+pub(super) fn floor_div(x: f64, y: f64, rest: f64) -> f64 {
     let quotient = x / y;
     if !quotient.is_finite() {
         return settle(quotient.floor());
@@ -56,7 +79,7 @@ pub(super) fn floor_div(x: f64, y: f64) -> f64 {
     if y.is_infinite() {
         return if x * y.signum() < 0.0 { -1.0 } else { quotient };
     }
-    let whole = ((x - modulo(x, y)) / y).round();
+    let whole = ((x - modulo(x, y, rest)) / y).round();
     settle(if whole == 0.0 { whole.copysign(quotient) } else { whole })
 }
 
@@ -85,6 +108,17 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn near_remainders_are_those_of_ieee_754(y in 0.5_f64..1.0, scale in -330..330, times in any::<u64>()) {
+            let y = y * 2_f64.powi(scale);
+            for multiple in (11..64).map(|shift| (times >> shift) as f64 * y) {
+                for x in [multiple, multiple.next_down(), -multiple.next_up(), multiple * 0.7, -0.0] {
+                    let found = if super::are_near(x, y) { super::near_remainder(x, -y) } else { x % y };
+                    prop_assert_eq!(found.to_bits(), (x % y).to_bits(), "{} % {}", x, y);
+                }
+            }
+        }
+
         #[test]
         fn rounding_is_that_of_the_decimal_number(cents in -10_000_000_i64..10_000_000, wide in any::<f64>(), places in -6_i64..=12) {
             let wide = wide % 1e9;
