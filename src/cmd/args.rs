@@ -362,6 +362,14 @@ fn codec_of_file(path: &Path) -> Option<Codec> {
 }
 
 impl OutputArgs {
+    /// For outputs that are never compressed.
+    pub(crate) fn refuse_codec(&self, what: &str) -> Result<(), Failure> {
+        match self.codec() {
+            None => Ok(()),
+            Some(_) => Err(Failure::usage(format!("{what} are not compressed")).hint("pipe them to gzip or zstd")),
+        }
+    }
+
     /// The codec: as given, or by the file's ending.
     pub(crate) fn codec(&self) -> Option<Codec> {
         let given = Codec::NAMES.into_iter().find(|(name, _)| Some(*name) == self.compression.as_deref());

@@ -67,6 +67,7 @@ struct DescribedColumn {
 impl DescribeArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let format = self.output.format_or(context, Format::Table)?.for_text("descriptions")?;
+        self.output.refuse_codec("descriptions")?;
         let signals =
             Signals::listen().map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
         let usage = TableUse { reads_all: true, ..TableUse::default() };

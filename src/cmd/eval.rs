@@ -64,9 +64,7 @@ pub(crate) struct EvalJob {
 impl EvalArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let format = self.output.format_or(context, Format::Plain)?.for_text("values of formulas")?;
-        if self.output.codec().is_some() {
-            return Err(Failure::usage("values of formulas are not compressed").hint("pipe them to gzip or zstd"));
-        }
+        self.output.refuse_codec("values of formulas")?;
         self.job.check()?;
         let alone = self.job.formulas.len() == 1;
         let mut batch = self.job.batch()?;

@@ -68,13 +68,13 @@ impl RowsPlan {
         };
         encoder = compressed(encoder, format, output.codec())?;
         if staged.as_ref().is_some_and(StagedOutput::takes_results) {
-            if output.codec().is_some() {
-                return Err(Failure::usage("--compression is for one file, and not for a folder of them"));
+            if output.codec().is_some() && format != Format::Parquet {
+                return Err(Failure::usage("--compression of a folder is for Parquet"));
             }
             encoder = Box::new(Verbatim);
         }
         let (mut out, staging) = match staged {
-            Some(staged) => staged.start(&spec).await.map(|(out, staging)| (out, Some(staging)))?,
+            Some(staged) => staged.start(&spec, output.codec()).await.map(|(out, staging)| (out, Some(staging)))?,
             None => (Destination::open(output.output.as_deref())?, None),
         };
         session.signals.leftover(out.temporary());

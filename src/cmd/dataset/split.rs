@@ -14,6 +14,7 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use parquet::file::properties::WriterProperties;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use quipu_calc::render::{ParquetJoiner, write_plain};
+use quipu_calc::table::columnar::Codec;
 use quipu_spec::job::{RowFormat, Scalar};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read};
@@ -32,6 +33,8 @@ pub(super) struct Splitter {
     pub(super) delimiter: u8,
     pub(super) partition_by: Vec<String>,
     pub(super) file_rows: u64,
+    /// Of Parquet.
+    pub(super) codec: Codec,
 }
 
 /// Rows that are not written yet, by their folders.
@@ -171,25 +174,21 @@ impl Splitter {
                 held.add(String::new(), [group.clone()], rows.cast_unsigned(), group.len());
                 Ok(true)
             };
-            return self.write_files(next, |groups| joined(&header, &groups), &header, sink);
+            return self.write_files(next, |groups| joined(&header, &groups, self.codec), &header, sink);
         }
         let schema = ParquetRecordBatchReaderBuilder::try_new(header.clone())?.schema().clone();
         let (keys, others) =
             self.places(&schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>())?;
-        let codec = std::cell::Cell::new(parquet::basic::Compression::SNAPPY);
         let next = |held: &mut HeldRows<RecordBatch>| {
             let Some(group) = next_group(&mut results)? else { return Ok(false) };
             let reader = ParquetRecordBatchReaderBuilder::try_new(group)?;
-            if let Some(chunk) = reader.metadata().row_groups().iter().flat_map(|group| group.columns()).next() {
-                codec.set(chunk.compression());
-            }
             for batch in reader.with_batch_size(usize::MAX).build()? {
                 self.scatter(&batch.map_err(io::Error::other)?, (&keys, &others), held)?;
             }
             Ok(true)
         };
         let encode = |batches: Vec<RecordBatch>| {
-            let properties = WriterProperties::builder().set_compression(codec.get()).build();
+            let properties = WriterProperties::builder().set_compression(self.codec.of_parquet()).build();
             let mut writer = ArrowWriter::try_new(Vec::new(), batches[0].schema(), Some(properties))?;
             batches.iter().try_for_each(|batch| writer.write(batch))?;
             Ok(writer.into_inner()?)
@@ -231,8 +230,8 @@ fn next_group(results: &mut impl BufRead) -> io::Result<Option<Bytes>> {
     Ok(Some(group.into()))
 }
 
-fn joined(header: &Bytes, groups: &[Bytes]) -> io::Result<Vec<u8>> {
-    let (mut joiner, mut file) = (ParquetJoiner::default(), Vec::new());
+fn joined(header: &Bytes, groups: &[Bytes], codec: Codec) -> io::Result<Vec<u8>> {
+    let (mut joiner, mut file) = (ParquetJoiner::with_codec(codec), Vec::new());
     for part in std::iter::once(header).chain(groups) {
         file.extend(joiner.push(&(part.len() as u64).to_le_bytes())?);
         file.extend(joiner.push(part)?);

@@ -8,6 +8,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::output::destination::Destination;
 use clap::Args;
+use quipu_calc::table::columnar::Codec;
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
 use quipu_spec::job::{JobKind, JobSpec, TableFormat};
@@ -103,13 +104,13 @@ impl StagedOutput {
     }
 
     /// Checks that it may be written, and starts its thread.
-    pub(crate) async fn start(self, spec: &JobSpec) -> Result<(Destination, Staging), Failure> {
+    pub(crate) async fn start(self, spec: &JobSpec, codec: Option<Codec>) -> Result<(Destination, Staging), Failure> {
         let (results, pipe) = io::pipe().map_err(|error| Failure::write(&error, &self.target))?;
         let out = Destination::Stream { file: BufWriter::new(OwnedFd::from(pipe).into()), path: (&self.target).into() };
         if !self.takes_results() {
             return Ok((out, Staging(tokio::task::spawn_blocking(move || self.stage_object(results)))));
         }
-        let writer = RunWriter::new(self, spec);
+        let writer = RunWriter::new(self, spec, codec.unwrap_or(Codec::Snappy));
         let writer = ended(tokio::task::spawn_blocking(move || writer.check().map(|()| writer))).await?;
         Ok((out, Staging(tokio::task::spawn_blocking(move || writer.stage(results)))))
     }
@@ -146,13 +147,13 @@ struct RunWriter {
 }
 
 impl RunWriter {
-    fn new(StagedOutput { target, args, stores }: StagedOutput, spec: &JobSpec) -> Self {
+    fn new(StagedOutput { target, args, stores }: StagedOutput, spec: &JobSpec, codec: Codec) -> Self {
         let delimiter = match &spec.kind {
             JobKind::Map { schema, .. } if schema.format == TableFormat::Csv && !spec.reduces() => schema.delimiter,
             _ => b',',
         };
         let (partition_by, file_rows) = (args.partition_by.clone(), args.file_rows.unwrap_or(FILE_ROWS));
-        let splitter = Splitter { format: spec.format, delimiter, partition_by, file_rows };
+        let splitter = Splitter { format: spec.format, delimiter, partition_by, file_rows, codec };
         let formulas = spec.formulas().filter(|formula| !formula.is_empty()).map(str::to_owned).collect();
         let run = DatasetRun { id: new_run_id(), quipu: env!("CARGO_PKG_VERSION").into(), formulas, files: Vec::new() };
         Self { folder: DatasetFolder { root: target, stores }, args, splitter, run, may_count: false }

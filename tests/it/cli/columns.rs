@@ -156,6 +156,14 @@ fn every_codec_of_the_output_reads_back() {
             assert!(bytes < plain_bytes && rows == expected, "{file} {codec}");
         }
     }
+    for (target, more) in [("all/", &[][..]), ("parts/", &["--partition-by", "flag"][..])] {
+        let bytes = |codec: &str| {
+            run(&[&["map", "x", "in.csv", "-o", target, "--overwrite", "--compression", codec], more].concat()).ok();
+            let files = walkdir::WalkDir::new(folder.path().join(target)).into_iter();
+            files.map(|file| file.unwrap().metadata().unwrap().len()).sum::<u64>()
+        };
+        assert!(bytes("zstd") + 10_000 < bytes("none"), "{target}");
+    }
     assert!(write("o.csv.gz", &[]) == write("o.csv", &["--compression", "gzip"]));
     assert!(run(&["map", "x", "in.csv", "-o", "o.arrow", "--compression", "gzip"]).fails(2).contains("lz4 or zstd"));
 }

@@ -14,7 +14,7 @@ const NUMBER_BYTES: usize = 8;
 
 /// Whether a formula can have the character in an identifier: evalexpr takes for one whatever is no blank, quote or
 /// operator. Control characters, which it would take too, only make names that look alike.
-pub(super) fn is_name_char(c: char) -> bool {
+fn is_name_char(c: char) -> bool {
     !(c.is_whitespace() || c.is_control() || "+-*/%^(),;=!><&|\"".contains(c))
 }
 

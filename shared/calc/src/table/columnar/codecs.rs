@@ -38,7 +38,8 @@ impl Codec {
         ("zstd", Self::Zstd),
     ];
 
-    pub(crate) fn of_parquet(self) -> Compression {
+    /// As the `parquet` crate names it.
+    pub fn of_parquet(self) -> Compression {
         match self {
             Self::None => Compression::UNCOMPRESSED,
             Self::Snappy => Compression::SNAPPY,

@@ -2,7 +2,7 @@
 
 use super::schema::{arrow_schema, default_type};
 use crate::table::TableError;
-use crate::table::names::is_name_char;
+use crate::table::names::words;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, OffsetSizeTrait, UInt64Array};
 use arrow_schema::{ArrowError, DataType};
@@ -27,7 +27,7 @@ pub(crate) fn nested_variables<'f>(
         let (_, ty) = steps(types.field(column).data_type(), path)?;
         Some((word, (column, default_type(ty)?)))
     };
-    let found: BTreeMap<_, _> = formulas.flat_map(|text| text.split(|c| !is_name_char(c))).filter_map(within).collect();
+    let found: BTreeMap<_, _> = formulas.flat_map(words).filter_map(within).collect();
     if found.len() > NAMES_MAX {
         return Err(TableError::BadSchema {
             reason: format!("formulas name more than {NAMES_MAX} values within columns"),
