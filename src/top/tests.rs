@@ -135,8 +135,8 @@ fn picture_at_80_by_24() {
     let expected = [
         "quipu top  http://127.0.0.1:7402  workers 1 up, 1 down  2/4 slots busy",
         "250.0 k rows/s  1 running  1 waiting  1 failed",
-        "█",
-        "█",
+        " 250.0 k rows/s ┤█",
+        "              0 ┤█",
         "  nodes (3)",
         "NODE                  STATE    SLOTS          ROWS/S   SHARDS   ZONE     VERSION",
         "master-1              up       master                           rack-1   0.1.0",

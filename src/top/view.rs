@@ -18,6 +18,8 @@ const BOTH_PANES_LINES_MIN: u16 = 18;
 const BARS_LINES_MIN: u16 = 14;
 /// With fewer columns tables leave out the less important ones.
 const WIDE_COLUMNS_MIN: u16 = 72;
+/// The width of the chart's scale.
+const AXIS_COLUMNS: u16 = 17;
 const ROW_ERRORS_MAX: usize = 5;
 
 pub(super) fn draw(frame: &mut Frame<'_>, app: &App) {
@@ -28,7 +30,10 @@ pub(super) fn draw(frame: &mut Frame<'_>, app: &App) {
             .areas(area);
     draw_head(frame, app, head);
     if bars > 0 {
+        let [axis, chart] = Layout::horizontal([Constraint::Length(AXIS_COLUMNS), Constraint::Min(1)]).areas(chart);
         let history = app.meter.history(chart.width.into());
+        let top = rate(history.iter().max().map_or(0.0, |top| *top as f64));
+        frame.render_widget(Paragraph::new(format!("{top} rows/s ┤\n0 ┤")).right_aligned(), axis);
         let rates = Sparkline::default().data(history).style(style(app, Color::Cyan));
         frame.render_widget(rates, chart);
     }
