@@ -1,13 +1,13 @@
 //! Opens the cluster of a command.
 
-use crate::cmd::{Terminal, secret};
+use crate::cmd::{Terminal, secret, serve};
 use crate::failure::{Exit, Failure};
 use quipu::Cluster;
 use quipu::client::ClientConfig;
 use quipu_net::trust::{Authority, ClusterSecret};
-use quipu_node::config::Config;
+use quipu_node::config::{Config, parse_ip};
 use quipu_spec::trace::TraceParent;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -34,9 +34,19 @@ pub(crate) async fn open(settings: &Config, ui: Terminal, trace: TraceParent) ->
     }
 }
 
+/// The secret that is given; else that of this user's nodes, whose token is never sent to another machine unasked.
+fn secret_file(settings: &Config) -> Option<PathBuf> {
+    let is_loopback = |host: &str| host == "localhost" || parse_ip(host).is_some_and(|ip| ip.is_loopback());
+    let is_here = |url: &str| reqwest::Url::parse(url).is_ok_and(|url| url.host_str().is_some_and(is_loopback));
+    let client = &settings.client;
+    let takes_local =
+        client.token_file.is_none() && client.cluster.as_ref().is_some_and(|urls| urls.split(',').all(is_here));
+    settings.cluster.secret_file.clone().or_else(|| serve::local_secret(&settings.cluster).filter(|_| takes_local))
+}
+
 /// Reads token and CA from their files, and derives missing ones from the secret.
 fn trust(settings: &Config, config: &mut ClientConfig) -> Result<(), Failure> {
-    if let Some(path) = &settings.cluster.secret_file {
+    if let Some(path) = &secret_file(settings) {
         let secret = ClusterSecret::read(path).map_err(|error| secret::failure(&error))?;
         let derived = |error| Failure::new(Exit::Internal, format!("derive the CA: {error}"));
         let authorities = Authority::derive_all(&secret, &settings.cluster.id).map_err(derived)?;

@@ -1,16 +1,33 @@
-//! `quipu completions`: scripts with which shells complete the command line.
+//! Completion of the command line. The script of `quipu completions` calls this program at each Tab, which asks the
+//! cluster where a job, a node, a schedule or a token is wanted.
 
+use super::{Cli, Terminal, cluster};
 use crate::failure::Failure;
-use clap::Args;
-use clap_complete::Shell;
-use std::io::{self, Write};
+use clap::{Arg, Args, Command, CommandFactory, Parser};
+use clap_complete::env::Shells;
+use clap_complete::{ArgValueCandidates, CompleteEnv, CompletionCandidate, Shell};
+use quipu_api::service::{JobQuery, JobService, JobState, NodeState, ServiceError};
+use quipu_calc::formula::FUNCTIONS;
+use quipu_node::config::{Contexts, Surroundings};
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+/// Set by the script, to the name of its shell.
+const VARIABLE: &str = "_QUIPU_COMPLETE";
+/// How long a Tab waits for the cluster.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// The newest jobs are offered.
+const JOBS_MAX: usize = 30;
 
 /// Print a completion script for a shell
+///
+/// It completes commands, options and their values, and asks the cluster for its jobs, nodes, schedules and tokens.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
   quipu completions bash > ~/.local/share/bash-completion/completions/quipu
-  quipu completions zsh > ~/.zfunc/_quipu
+  echo 'source <(quipu completions zsh)' >> ~/.zshrc
   quipu completions fish > ~/.config/fish/completions/quipu.fish")]
 pub(crate) struct CompletionsArgs {
     /// The shell
@@ -18,9 +35,111 @@ pub(crate) struct CompletionsArgs {
 }
 
 impl CompletionsArgs {
-    pub(crate) fn run(self, command: &mut clap::Command) -> Result<(), Failure> {
-        let mut script = Vec::new();
-        clap_complete::generate(self.shell, command, "quipu", &mut script);
-        io::stdout().write_all(&script).map_err(|error| Failure::write(&error, &"standard output"))
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let shells = Shells::builtins();
+        let shell = shells.completer(&self.shell.to_string());
+        let shell = shell.ok_or_else(|| Failure::usage(format!("there are no completions for {}", self.shell)))?;
+        shell
+            .write_registration(VARIABLE, "quipu", "quipu", "quipu", &mut io::stdout())
+            .map_err(|error| Failure::write(&error, &"standard output"))
     }
+}
+
+/// Answers the shell and ends the process, if a completion script has started it. No other thread may run yet.
+pub(super) fn answer_shell() {
+    CompleteEnv::with_factory(|| with_candidates(Cli::command(), "")).var(VARIABLE).complete();
+}
+
+/// `family` is the command at the top that this one belongs to.
+fn with_candidates(command: Command, family: &str) -> Command {
+    command.mut_args(|option| offer(option, family)).mut_subcommands(|inner| {
+        let family = if family.is_empty() { inner.get_name() } else { family }.to_owned();
+        with_candidates(inner, &family)
+    })
+}
+
+fn offer(option: Arg, family: &str) -> Arg {
+    let value = option.get_value_names().and_then(<[_]>::first).map_or("", |name| name.trim_end_matches(",.."));
+    let list: fn() -> Vec<String> = match (family, option.get_id().as_str(), value) {
+        (_, _, "JOB") => || [words(["last", "all"]), ask(jobs)].concat(),
+        (_, _, "SCHEDULE") => || ask(schedules),
+        (_, _, "NODE") => || ask(async |of| Ok(of.nodes().await?.iter().map(|node| node.id.to_string()).collect())),
+        (_, _, "TOKEN") => || ask(async |of| Ok(of.tokens().await?.iter().map(|one| one.id.to_string()).collect())),
+        ("function", "name", _) => {
+            || ask(async |of| Ok(of.functions(None).await?.into_iter().map(|function| function.name).collect()))
+        }
+        ("functions", "name", _) => || words(FUNCTIONS.iter().map(|function| function.name)),
+        ("node", _, "STATE") => || words(NodeState::ALL.map(NodeState::name)),
+        (_, _, "STATE") => || words(JobState::ALL.map(JobState::name)),
+        (_, _, "ROLE") if option.get_possible_values().is_empty() => || words(["read", "submit", "operate"]),
+        (_, _, "LEVEL") => || words(["off", "error", "warn", "info", "debug", "trace"]),
+        (_, "profile", _) => || words(["dev", "prod"]),
+        (_, "context", _) | ("context", "name", _) => {
+            || Contexts::of(&Surroundings::of_process()).map(|contexts| contexts.names()).unwrap_or_default()
+        }
+        (_, "reduce", _) => {
+            // The second paragraph of its help lists them.
+            let help = option.get_long_help().map(ToString::to_string).unwrap_or_default();
+            let calls = help.split("\n\n").nth(1).unwrap_or_default().split_whitespace();
+            let names = words(calls.filter_map(|call| call.split('(').next()));
+            return option.value_delimiter(',').add(ArgValueCandidates::new(move || candidates(names.clone())));
+        }
+        _ => return option,
+    };
+    option.add(ArgValueCandidates::new(move || candidates(list())))
+}
+
+fn words<'w>(words: impl IntoIterator<Item = &'w str>) -> Vec<String> {
+    words.into_iter().map(str::to_owned).collect()
+}
+
+/// Each word once. Other people have chosen the names, and a shell inserts them unquoted, so only plain ones are offered.
+fn candidates(words: Vec<String>) -> Vec<CompletionCandidate> {
+    let is_plain = |word: &String| {
+        word.starts_with(char::is_alphanumeric) && word.chars().all(|c| c.is_alphanumeric() || "-_.:".contains(c))
+    };
+    let mut seen = BTreeSet::new();
+    words.into_iter().filter(|word| is_plain(word) && seen.insert(word.clone())).map(Into::into).collect()
+}
+
+type Words = Result<Vec<String>, ServiceError>;
+
+async fn jobs(service: &dyn JobService) -> Words {
+    let jobs = service.jobs(JobQuery { limit: JOBS_MAX, newest_first: true, ..JobQuery::default() }).await?;
+    Ok(jobs.into_iter().flat_map(|job| [Some(job.id.to_string()), job.name]).flatten().collect())
+}
+
+async fn schedules(service: &dyn JobService) -> Words {
+    let schedules = service.schedules(None).await?;
+    Ok(schedules.into_iter().flat_map(|one| [Some(one.id.to_string()), one.spec.job.name]).flatten().collect())
+}
+
+/// Asks the cluster that the line being typed would use. Whatever goes wrong, there are no candidates and no message.
+fn ask(question: impl AsyncFnOnce(&dyn JobService) -> Words) -> Vec<String> {
+    let answer = async {
+        let cli = Cli::try_parse_from([words(["quipu", "status", "--quiet"]), typed_globals()].concat()).ok()?;
+        let config = cli.globals.load(&cli.command).ok()?.1.config;
+        config.client.cluster.as_ref()?;
+        let trace = quipu_node::telemetry::new_trace(0.0);
+        let cluster = cluster::open(&config, Terminal::detect(&cli.globals), trace).await.ok()?;
+        tokio::time::timeout(PATIENCE, question(&**cluster.service())).await.ok()?.ok()
+    };
+    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return Vec::new() };
+    let words = runtime.block_on(answer);
+    runtime.shutdown_background();
+    words.unwrap_or_default()
+}
+
+/// The global options of the line being typed, with their values.
+fn typed_globals() -> Vec<String> {
+    // Bash makes words of their own of the colons in a URL, and of an equals sign.
+    let line: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    let line = line.join("\0").replace("\0:\0", ":").replace("\0=\0", "=");
+    let root = Cli::command();
+    let globals = root.get_arguments().filter(|option| option.get_action().takes_values()).filter_map(Arg::get_long);
+    let typed = |name: &str| {
+        let (_, rest) = ['\0', '='].iter().find_map(|sign| line.split_once(&format!("\0--{name}{sign}")))?;
+        Some(format!("--{name}={}", rest.split('\0').next()?))
+    };
+    globals.filter_map(typed).collect()
 }

@@ -19,9 +19,11 @@ use std::io::{self, Write};
 Examples:
   quipu context add prod --cluster https://10.0.0.1:7402 --token-file client.token --ca-file client.pem
   quipu context use prod
+  quipu context list
   quipu status
   quipu --context local job list
-  quipu context use --none")]
+  quipu context use --none
+  quipu context remove prod")]
 pub(crate) enum ContextCommand {
     /// Name the cluster of --cluster, with the files and the namespace that are given
     Add {

@@ -30,7 +30,7 @@ Examples:
   quipu eval 'math::sqrt(a*a + b*b)' -v a=3.0 -v b=4.0
   quipu eval -O ndjson -f formulas.txt
   printf '1 + 1\\n7 / 2\\n' | quipu eval -f -
-  quipu eval -- '--x' -v x=3
+  quipu eval -v x=3 -- '--x'
   quipu eval 'bmi(80.0, 1.8)' --define 'bmi(kg, m) = kg / (m * m)'
 
 With -O ndjson a line is {\"index\":0,\"type\":\"int\",\"value\":16} or

@@ -33,8 +33,11 @@ Examples:
   quipu master
   quipu master --http 0.0.0.0:7402 --rpc 0.0.0.0:7401 --gossip 0.0.0.0:7400 --advertise 10.0.0.1 \\
       --secret-file /etc/quipu/secret --data-dir /var/lib/quipu
-  quipu master --join --seed 10.0.0.1 .. --peers 0.0.0.0 --advertise 10.0.0.2 --data-dir /var/lib/quipu
+  quipu master --http 10.0.0.2 --rpc 10.0.0.2 --gossip 10.0.0.2 --peers 10.0.0.2 \\
+      --join --seed 10.0.0.1:7400 --secret-file /etc/quipu/secret --data-dir /var/lib/quipu
   quipu master list
+  quipu master transfer master-2
+  quipu master remove master-3
 
 Without --secret-file a secret is made in the state folder. Beyond loopback HTTP is served over TLS. The data folder
 holds jobs, results and uploads: a master that is started on it again goes on with them. Without --data-dir they go with

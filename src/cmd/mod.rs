@@ -17,6 +17,8 @@ mod function;
 mod functions;
 #[cfg(test)]
 mod harness;
+mod health;
+mod help;
 mod input;
 mod job;
 mod join;
@@ -58,6 +60,7 @@ use self::reload::Sources;
 use crate::failure::{self, Exit, Failure};
 use crate::init;
 use crate::output::progress::{ProgressDisplay, ProgressMode};
+use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 use nix::sys::stat::{Mode, umask};
 use quipu::Cluster;
@@ -310,8 +313,9 @@ enum Command {
     /// Make, list and revoke tokens of a cluster
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// Print a completion script for a shell
     Completions(completions::CompletionsArgs),
+    Man(help::ManArgs),
+    Health(health::HealthArgs),
 }
 
 impl Command {
@@ -345,7 +349,9 @@ impl Command {
             Self::Context(command) => command.run(context),
             Self::Secret(command) => command.run(context.config()),
             Self::Token(command) => command.run(context).await,
-            Self::Completions(args) => args.run(&mut Cli::command()),
+            Self::Completions(args) => args.run(),
+            Self::Man(args) => args.run(),
+            Self::Health(args) => args.run().await,
         }
     }
 
@@ -378,6 +384,8 @@ impl Command {
             Self::Context(_) => "context",
             Self::Secret(_) => "secret",
             Self::Completions(_) => "completions",
+            Self::Man(_) => "man",
+            Self::Health(_) => "health",
             Self::Token(_) => "token",
             #[cfg(feature = "top")]
             Self::Top(_) => "top",
@@ -427,6 +435,8 @@ impl Command {
                 | Self::Context(_)
                 | Self::Secret(_)
                 | Self::Completions(_)
+                | Self::Man(_)
+                | Self::Health(_)
         )
     }
 }
@@ -438,11 +448,13 @@ const LOG_LEVEL: &str = "error";
 
 /// Runs the command line.
 pub(crate) fn main() -> ExitCode {
-    let cli = match Cli::try_parse_from(argv::mark_formulas(std::env::args_os(), &Cli::command())) {
+    completions::answer_shell();
+    let arguments = argv::mark_formulas(std::env::args_os(), &Cli::command());
+    let cli = match Cli::try_parse_from(&arguments) {
         Ok(cli) => cli,
         Err(error) => {
             // Help and version are also errors of clap. If the reader has gone, there is nothing to do.
-            let _ = error.print();
+            let _ = if error.kind() == ErrorKind::DisplayHelp { help::print(arguments) } else { error.print() };
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Exit::Usage as u8));
         }
     };
@@ -513,6 +525,11 @@ fn start_log(loaded: &Loaded, is_node: bool, has_file: bool) -> Result<(), Failu
     telemetry::init(&log, level).map_err(|error| Failure::new(Exit::Config, error.to_string()))
 }
 
+fn wants_colour() -> bool {
+    std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+        && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
+}
+
 /// The abilities of the terminal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terminal {
@@ -526,12 +543,10 @@ pub(crate) struct Terminal {
 impl Terminal {
     fn detect(globals: &Globals) -> Self {
         let stderr_terminal = io::stderr().is_terminal();
-        let set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-        let dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
         Self {
             stdout_terminal: io::stdout().is_terminal(),
             stderr_terminal,
-            colour: stderr_terminal && !set("NO_COLOR") && !dumb,
+            colour: stderr_terminal && wants_colour(),
             quiet: globals.quiet,
             progress: globals.progress,
         }

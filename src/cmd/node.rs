@@ -18,8 +18,9 @@ use std::io::{self, Write};
 Examples:
   quipu node list
   quipu node list --state up,draining -O json
-  quipu node drain worker-1a2b3c4d
-  quipu node forget worker-1a2b3c4d
+  quipu node show worker-1
+  quipu node drain worker-1
+  quipu node forget worker-2
   quipu node revoke worker-1a2b3c4d")]
 pub(crate) enum NodeCommand {
     /// List nodes

@@ -23,9 +23,11 @@ use uuid::Uuid;
 Examples:
   quipu submit eval '1 + 1' --cron '30 6 * * MON-FRI' --tz Europe/Paris
   quipu schedule list
+  quipu schedule show nightly
   quipu schedule run-now 3 --wait
   quipu schedule edit 3 --cron @hourly --overlap queue
   quipu schedule pause 3
+  quipu schedule resume 3
   quipu schedule remove 3 4")]
 pub(crate) enum ScheduleCommand {
     /// List schedules
@@ -58,9 +60,9 @@ pub(crate) struct ListArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// A schedule, by number
+    /// A schedule, by number or name
     #[arg(value_name = "SCHEDULE")]
-    schedule: u64,
+    schedule: String,
     /// Form of the output: table or json
     #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
     format: Format,
@@ -68,9 +70,9 @@ pub(crate) struct ShowArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
-    /// A schedule, by number
+    /// A schedule, by number or name
     #[arg(value_name = "SCHEDULE")]
-    schedule: u64,
+    schedule: String,
     /// Wait for the job's end; the exit code is then that of the job
     #[arg(long)]
     wait: bool,
@@ -78,9 +80,9 @@ pub(crate) struct RunArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct EditArgs {
-    /// A schedule, by number
+    /// A schedule, by number or name
     #[arg(value_name = "SCHEDULE")]
-    schedule: u64,
+    schedule: String,
     #[command(flatten)]
     changes: Changes,
 }
@@ -117,12 +119,12 @@ struct Changes {
 
 #[derive(Debug, Args)]
 pub(crate) struct IdsArgs {
-    /// Schedules, by number
+    /// Schedules, by number or name
     #[arg(required = true, value_name = "SCHEDULE")]
-    schedules: Vec<u64>,
+    schedules: Vec<String>,
 }
 
-const HEADER: [&str; 8] = ["schedule", "cron", "zone", "next", "last job", "outcome", "runs", "name"];
+const HEADER: [&str; 9] = ["schedule", "cron", "zone", "next", "last job", "outcome", "runs", "name", "namespace"];
 
 impl ScheduleCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
@@ -135,12 +137,12 @@ impl ScheduleCommand {
                     .map_err(|error| Failure::write(&error, &"standard output"))
             }
             Self::Show(args) => {
-                let found = session.service.schedule(ScheduleId(args.schedule)).await?;
+                let found = session.service.schedule(resolve(&session, &args.schedule).await?).await?;
                 show(args.format, &found, &mut io::stdout().lock())
                     .map_err(|error| Failure::write(&error, &"standard output"))
             }
             Self::RunNow(args) => {
-                let (schedule, key) = (ScheduleId(args.schedule), Uuid::new_v4().to_string());
+                let (schedule, key) = (resolve(&session, &args.schedule).await?, Uuid::new_v4().to_string());
                 let mut patience = Patience::new(&session, false);
                 let job =
                     patience.call(async |service| service.run_schedule(schedule, Some(key.clone())).await).await?.id;
@@ -148,7 +150,7 @@ impl ScheduleCommand {
                 if args.wait { job::wait_all(&session, &[job], async |_| Ok(())).await } else { Ok(()) }
             }
             Self::Edit(args) => {
-                let id = ScheduleId(args.schedule);
+                let id = resolve(&session, &args.schedule).await?;
                 let mut spec = session.service.schedule(id).await?.spec;
                 args.changes.apply(&mut spec)?;
                 let view = session.service.edit_schedule(id, spec).await?;
@@ -160,6 +162,21 @@ impl ScheduleCommand {
             Self::Remove(args) => change(&session, args, ScheduleChange::Remove).await,
         }
     }
+}
+
+/// The schedule of this number, or the only one of this name.
+async fn resolve(session: &Session, text: &str) -> Result<ScheduleId, Failure> {
+    if let Ok(number) = text.parse() {
+        return Ok(ScheduleId(number));
+    }
+    let mut named = session.service.schedules(None).await?;
+    named.retain(|view| view.spec.job.name.as_deref() == Some(text));
+    let failure = match &named[..] {
+        [only] => return Ok(only.id),
+        [] => Failure::new(Exit::NoInput, format!("there is no schedule named {text:?}")),
+        several => Failure::usage(format!("{} schedules are named {text:?}", several.len())),
+    };
+    Err(failure.hint("quipu schedule list has their names and numbers"))
 }
 
 impl Changes {
@@ -202,7 +219,8 @@ fn read_spec(file: &Path) -> Result<ScheduleSpec, Failure> {
 
 async fn change(session: &Session, args: IdsArgs, change: ScheduleChange) -> Result<(), Failure> {
     for schedule in args.schedules {
-        let view = session.service.change_schedule(ScheduleId(schedule), change).await?;
+        let schedule = resolve(session, &schedule).await?;
+        let view = session.service.change_schedule(schedule, change).await?;
         match (change, view.next_at_ms) {
             (ScheduleChange::Pause, _) => session.note(format_args!("schedule {schedule} is paused")),
             (ScheduleChange::Resume, Some(at)) => {
@@ -246,6 +264,7 @@ fn cells(view: &ScheduleView) -> Vec<String> {
         outcome(view),
         view.runs.to_string(),
         view.spec.job.name.clone().unwrap_or_default(),
+        view.spec.job.queue.namespace.to_string(),
     ]
 }
 
@@ -351,7 +370,10 @@ mod tests {
 
     #[test]
     fn a_schedule_is_a_row_and_a_page() {
-        assert_eq!(cells(&view()), ["3", "@daily", "Asia/Tokyo", "2027-01-15T08:00:00Z", "17", "succeeded", "2", "n"]);
+        assert_eq!(
+            cells(&view()),
+            ["3", "@daily", "Asia/Tokyo", "2027-01-15T08:00:00Z", "17", "succeeded", "2", "n", "default"]
+        );
         assert_eq!(cells(&ScheduleView { paused: true, ..view() })[3], "paused");
         assert_eq!(cells(&ScheduleView { next_at_ms: None, ..view() })[3], "never");
         let mut out = Vec::new();

@@ -1,5 +1,6 @@
 //! `quipu secret`: the cluster's secret, and what clients need of it.
 
+use super::serve::local_secret;
 use crate::failure::{Exit, Failure};
 use clap::Subcommand;
 use quipu_net::trust::{Authority, ClusterSecret, SecretError};
@@ -8,12 +9,14 @@ use std::io::{self, ErrorKind, Write};
 
 /// Make the cluster's secret, and what clients need of it
 ///
-/// Whoever holds the secret is the whole cluster: nodes need it, clients need only the token and the CA.
+/// Whoever holds the secret is the whole cluster: nodes need it, clients need only the token and the CA. Without
+/// --secret-file, the secret is the one that nodes of this user have made in the state folder.
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
   (umask 077; quipu secret new > cluster.secret)
-  quipu secret token --secret-file cluster.secret > client.token
+  (umask 077; quipu secret token --secret-file cluster.secret > client.token)
+  quipu secret webhook --secret-file cluster.secret --namespace team-a
   quipu secret ca --secret-file cluster.secret > client.pem
   quipu status --cluster https://10.0.0.1:7402 --token-file client.token --ca-file client.pem")]
 pub(crate) enum SecretCommand {
@@ -53,10 +56,10 @@ impl SecretCommand {
 }
 
 fn read(config: &Config) -> Result<ClusterSecret, Failure> {
-    let path = config.cluster.secret_file.as_ref().ok_or_else(|| {
+    let path = config.cluster.secret_file.clone().or_else(|| local_secret(&config.cluster)).ok_or_else(|| {
         Failure::usage("no secret is given").hint("give --secret-file FILE; `quipu secret new` makes a secret")
     })?;
-    ClusterSecret::read(path).map_err(|error| failure(&error))
+    ClusterSecret::read(&path).map_err(|error| failure(&error))
 }
 
 pub(crate) fn failure(error: &SecretError) -> Failure {

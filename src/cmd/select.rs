@@ -1,4 +1,4 @@
-//! Selects the jobs of a command: `17`, `3-9`, `last`, `last:5`, `all`, lists of these, and filters.
+//! Selects the jobs of a command: `17`, `3-9`, `last`, `last:5`, `all`, a name, lists of these, and filters.
 
 use crate::cmd::{Session, parse};
 use crate::failure::{Exit, Failure};
@@ -13,11 +13,49 @@ use std::sync::Arc;
 /// Jobs of one request.
 const PAGE: usize = 1_000;
 /// A list of selectors, as one value for clap.
-pub(crate) type Selectors = Arc<[Selector]>;
+pub(crate) type Selectors = Arc<[JobChoice]>;
 
-/// `17,3-9,last:5`.
+/// A selector as people write it.
+#[derive(Clone, Debug)]
+pub(crate) enum JobChoice {
+    Numbered(Selector),
+    /// The newest job of this name.
+    Named(String),
+}
+
+/// `17,3-9,last:5,nightly`.
 pub(crate) fn selectors(text: &str) -> Result<Selectors, String> {
-    Selector::list(text).map(Into::into)
+    let mut choices = Vec::new();
+    for part in text.split(',').map(str::trim) {
+        match Selector::list(part) {
+            Ok(numbered) => choices.extend(numbered.into_iter().map(JobChoice::Numbered)),
+            Err(_) if part.starts_with(char::is_alphabetic) && !part.starts_with("last:") => {
+                choices.push(JobChoice::Named(part.to_owned()));
+            }
+            Err(problem) => return Err(problem),
+        }
+    }
+    Ok(choices.into())
+}
+
+/// The selectors with a number in the place of each name.
+pub(crate) async fn numbered(
+    session: &Session,
+    selections: &[Selectors],
+    filter: &FilterArgs,
+) -> Result<Vec<Selector>, Failure> {
+    let mut selectors = Vec::new();
+    for choice in selections.iter().flat_map(|choices| choices.iter()) {
+        selectors.push(match choice {
+            JobChoice::Numbered(selector) => *selector,
+            JobChoice::Named(name) => {
+                let query = JobQuery { name: Some(name.clone()), newest_first: true, ..filter.query(1)? };
+                let newest = session.service.jobs(query).await?.pop();
+                Selector::One(newest.ok_or_else(|| no_job(&format!("named {name:?}"), filter))?.id.0)
+            }
+        });
+    }
+    Ok(selectors)
 }
 
 /// A state of a job on the command line.
@@ -43,8 +81,8 @@ pub(crate) struct FilterArgs {
     /// Only jobs of this name
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
-    /// Only jobs that this schedule has submitted
-    #[arg(long, value_name = "SCHEDULE")]
+    /// Only jobs that the schedule of this number has submitted
+    #[arg(long, value_name = "N")]
     schedule: Option<u64>,
 }
 
@@ -88,7 +126,8 @@ pub(crate) async fn resolve(
 ) -> Result<Vec<JobId>, Failure> {
     let plain = filter.is_plain();
     let mut found = Vec::new();
-    for selector in selections.iter().flat_map(|selectors| selectors.iter()) {
+    let selectors = numbered(session, selections, filter).await?;
+    for selector in &selectors {
         match *selector {
             Selector::One(job) if plain => found.push(JobId(job)),
             Selector::One(job) => {
@@ -111,7 +150,6 @@ pub(crate) async fn resolve(
     }
     let mut seen = HashSet::new();
     found.retain(|job| seen.insert(*job));
-    let selectors: Vec<Selector> = selections.iter().flat_map(|selectors| selectors.iter().copied()).collect();
     if found.is_empty() { none_found(&selectors, filter).map(|()| found) } else { Ok(found) }
 }
 
@@ -121,8 +159,12 @@ pub(crate) fn none_found(selectors: &[Selector], filter: &FilterArgs) -> Result<
         return Ok(());
     }
     let names: Vec<String> = selectors.iter().map(ToString::to_string).collect();
-    let problem = format!("there is no job {}{}", names.join(","), if filter.is_plain() { "" } else { " that fits" });
-    Err(Failure::new(Exit::NoInput, problem).hint("quipu job list names them"))
+    Err(no_job(&names.join(","), filter))
+}
+
+fn no_job(which: &str, filter: &FilterArgs) -> Failure {
+    let problem = format!("there is no job {which}{}", if filter.is_plain() { "" } else { " that fits" });
+    Failure::new(Exit::NoInput, problem).hint("quipu job list names them")
 }
 
 /// The only selected job.

@@ -201,6 +201,11 @@ pub(crate) fn stdin_until_blank_line() -> Result<Zeroizing<Vec<u8>>, Failure> {
     }
 }
 
+/// The secret that a node of this user has made because it was given none, if there is one.
+pub(crate) fn local_secret(config: &ClusterConfig) -> Option<PathBuf> {
+    Some(state_folder(config).ok()?.join(SECRET)).filter(|path| !config.strict && path.is_file())
+}
+
 /// The folder for files that a node creates itself.
 pub(crate) fn state_folder(config: &ClusterConfig) -> Result<PathBuf, Failure> {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);

@@ -21,6 +21,9 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
+  quipu store stats --data-dir /var/lib/quipu
+  quipu store compact --data-dir /var/lib/quipu
+  quipu store recover --data-dir /var/lib/quipu
   quipu store verify --data-dir /var/lib/quipu
   quipu store export backup.tar --data-dir /var/lib/quipu
   quipu store import backup.tar --data-dir /var/lib/quipu-restored

@@ -403,8 +403,10 @@ fn announce(context: &Context, up: &Up, (masters, workers): (usize, usize), secr
         return;
     }
     if is_local {
+        let dashboard = up.http.as_deref().and_then(|urls| urls.split(',').next()).unwrap_or_default();
         context.ui.say_unless_quiet(format_args!(
-            "the cluster is up with {masters} and {workers} workers; to use it:\n  quipu status\n  quipu --context local COMMAND"
+            "the cluster is up with {masters} and {workers} workers; to use it:\n  quipu status\n  quipu --context local COMMAND\n  \
+             {dashboard} in a browser, with the token of `quipu token new me --role operate`"
         ));
         return;
     }

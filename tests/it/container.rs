@@ -1,6 +1,6 @@
 //! A node as the first process of a container, here of a pid namespace; where none can be made, the test says so.
 
-use crate::support::environment::copy_environment;
+use crate::support::environment::{copy_environment, quipu};
 use crate::support::{Cluster, START_PATIENCE, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -39,6 +39,16 @@ fn first_process_of_a_container_waits_for_orphans_and_obeys_signals() {
     });
     let first = children_of(cluster.master.pid())[0];
     wait_for("the end of the orphan", START_PATIENCE, || (children_of(first).len() == 1).then_some(()));
+    let health = |command: &mut Command| command.arg("health").output().expect("it runs").status.code();
+    let mut inside = Command::new("nsenter");
+    inside.args(["--pid", "--target", &first.to_string()]).arg(quipu().get_program());
+    copy_environment(&quipu(), &mut inside);
+    assert_eq!(health(&mut inside), Some(0));
+    assert_eq!(
+        health(Command::new("unshare").args(CONTAINER).arg(quipu().get_program())),
+        Some(69),
+        "another container"
+    );
     kill(first, Signal::SIGTERM).expect("the process is there");
     assert_eq!(cluster.master.wait(START_PATIENCE).code(), Some(0), "{}", cluster.master.logged());
     assert!(cluster.master.logged().contains("stopped"));

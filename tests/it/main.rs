@@ -14,6 +14,7 @@ mod documents;
 mod formulas;
 mod grpc;
 mod harness;
+mod help;
 mod joining;
 mod library;
 mod masters;

@@ -9,7 +9,7 @@ use crate::cmd::args::OutputArgs;
 use crate::cmd::on_end::OnEnd;
 use crate::cmd::patience::Patience;
 use crate::cmd::runner::{self, OnInterrupt};
-use crate::cmd::select::{self, FilterArgs, Selector, Selectors, resolve, resolve_one};
+use crate::cmd::select::{self, FilterArgs, JobChoice, Selector, Selectors, resolve, resolve_one};
 use crate::cmd::waiting::warn_without_workers;
 use crate::cmd::{Context, Session, parse};
 use crate::failure::{Exit, Failure, sanitise};
@@ -29,17 +29,19 @@ use std::io::{self, Write};
 
 /// List, watch and end jobs of a cluster
 ///
-/// A JOB is a number (17), a range (3-9), last, last:5 for the newest five, all, or a list of these (3,7-9,last).
+/// A JOB is a number (17), a range (3-9), last, last:5 for the newest five, all, a name for the newest job that
+/// has it, or a list of these (3,7-9,last).
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
   quipu job list --state queued,running --newest -n 20
   quipu job wait last && quipu job result last -o result.csv
+  quipu job show nightly
   quipu job explain 17
   quipu job cancel all --label team=pricing
-  quipu job pause last && quipu job resume last
-  quipu job set 17 --priority 50
-  quipu job retry 100-200 --state failed
+  quipu job pause 16 && quipu job resume 16
+  quipu job set 16 --priority 50
+  quipu job retry 1-20 --state failed
   quipu job retry --with-dependents 17
   quipu job verify 17 --share 0.01 -O json > 17.statement
   quipu job forget all --state succeeded")]
@@ -91,7 +93,7 @@ pub(crate) enum JobCommand {
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
     /// Only jobs that come after this one in the list
-    #[arg(long, value_name = "JOB")]
+    #[arg(long, value_name = "N")]
     after: Option<u64>,
     /// At most this many
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
@@ -128,7 +130,7 @@ pub(crate) struct ResultArgs {
 /// Some jobs.
 #[derive(Debug, Args)]
 pub(crate) struct SelectArgs {
-    /// Jobs: 17, 3-9, last, last:5, all, or lists of these
+    /// Jobs: 17, 3-9, last, last:5, all, a name, or lists of these
     #[arg(required = true, value_name = "JOB", value_parser = select::selectors)]
     jobs: Vec<Selectors>,
     #[command(flatten)]
@@ -164,7 +166,11 @@ pub(crate) struct WaitArgs {
 impl SelectArgs {
     /// The selected jobs: those that are named by number, and others in `states` unless the user has chosen states.
     async fn resolve(self, session: &Session, states: &[JobState]) -> Result<Selected, Failure> {
-        let several = self.jobs.iter().flat_map(|s| s.iter()).any(|s| !matches!(s, Selector::One(_)));
+        let several = self
+            .jobs
+            .iter()
+            .flat_map(|s| s.iter())
+            .any(|s| !matches!(s, JobChoice::Numbered(Selector::One(_)) | JobChoice::Named(_)));
         let filter = if several { self.filter.or_states(states) } else { self.filter };
         let jobs = resolve(session, &self.jobs, &filter).await?;
         Ok(Selected { several: several || jobs.len() > 1, jobs })
@@ -257,7 +263,7 @@ fn write(text: &str) -> Result<(), Failure> {
 
 /// Changes all selected jobs; one that it can't be done with does not stop the others.
 async fn change(session: &Session, args: &SelectArgs, change: JobChange, done: &str) -> Result<(), Failure> {
-    let selectors: Vec<Selector> = args.jobs.iter().flat_map(|selectors| selectors.iter().copied()).collect();
+    let selectors = select::numbered(session, &args.jobs, &args.filter).await?;
     let several = !matches!(selectors[..], [Selector::One(_)]);
     let (mut all, mut worst) = (ChangedJobs::default(), None);
     for selectors in selectors.chunks(REQUEST_SELECTORS_MAX) {

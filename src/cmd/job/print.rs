@@ -9,7 +9,8 @@ use quipu_master::calendar::rfc3339;
 use quipu_spec::job::{Dependency, DependencyEnd};
 use std::io::{self, Write};
 
-const HEADER: [&str; 8] = ["job", "kind", "state", "priority", "rows", "failed", "seconds", "name"];
+const HEADER: [&str; 11] =
+    ["job", "kind", "state", "priority", "rows", "failed", "seconds", "name", "submitted", "namespace", "labels"];
 
 pub(super) fn jobs(format: Format, jobs: &[JobView], out: &mut dyn Write) -> io::Result<()> {
     print_list(format, jobs, &HEADER, list_cells, out)
@@ -30,7 +31,14 @@ fn list_cells(job: &JobView) -> Vec<String> {
         job.rows_failed.to_string(),
         seconds(job.elapsed_ms),
         job.name.clone().unwrap_or_default(),
+        rfc3339(job.submitted_at_ms / 1000 * 1000),
+        job.namespace.to_string(),
+        labels(job),
     ]
+}
+
+fn labels(job: &JobView) -> String {
+    job.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")
 }
 
 /// Prints a list as JSON objects for programs and as rows for people.
@@ -81,7 +89,8 @@ pub(super) fn job(format: Format, job: &JobView, out: &mut dyn Write) -> io::Res
         ("name", job.name.clone().unwrap_or_default()),
         ("state", state(job)),
         ("priority", job.priority.to_string()),
-        ("labels", job.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")),
+        ("namespace", job.namespace.to_string()),
+        ("labels", labels(job)),
         ("submitted", rfc3339(job.submitted_at_ms)),
         ("not before", job.not_before_ms.map(rfc3339).unwrap_or_default()),
         ("after", job.after.iter().map(dependency).collect::<Vec<_>>().join(", ")),

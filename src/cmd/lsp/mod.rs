@@ -22,7 +22,9 @@ use std::collections::HashMap;
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  quipu lsp          the command that an editor is to start for *.rules and *.formula; docs/FORMULAS.md has settings")]
+  quipu lsp
+
+An editor starts it for *.rules and *.formula; docs/FORMULAS.md has settings.")]
 pub(crate) struct LspArgs {}
 
 impl LspArgs {

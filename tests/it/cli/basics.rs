@@ -1,4 +1,4 @@
-//! What needs no cluster: help, version, completions, secrets, and wrong command lines.
+//! What needs no cluster: help, version, secrets, and wrong command lines.
 
 use crate::support::command::{run, run_in};
 use std::os::unix::fs::PermissionsExt;
@@ -47,16 +47,6 @@ fn wrong_command_lines_end_with_2() {
         let ran = run(args);
         assert_eq!((ran.code, ran.out.as_str()), (Some(2), ""), "{args:?} {ran:?}");
         assert!(!ran.err.is_empty() && !ran.err.contains("panicked"), "{args:?} {ran:?}");
-    }
-}
-
-#[test]
-fn completions_know_the_commands() {
-    for shell in ["bash", "zsh", "fish"] {
-        let script = run(&["completions", shell]).ok();
-        for word in ["sweep", "reduce", "cluster"] {
-            assert!(script.contains(word), "{shell}: {word}");
-        }
     }
 }
 

@@ -1,0 +1,137 @@
+//! Help and manual pages, made from the declarations of the commands.
+//!
+//! A nested command without examples of its own shows those of its parent that name it. None of this costs a command
+//! that runs: the command line is parsed a second time when it asks for help.
+
+use super::Cli;
+use crate::failure::Failure;
+use clap::{Args, Command, CommandFactory};
+use clap_mangen::Man;
+use clap_mangen::roff::{Roff, roman};
+use std::ffi::OsString;
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+
+const EXAMPLES: &str = "Examples:\n";
+/// Stands for a space while clap wraps the help, which breaks lines at spaces alone.
+const UNBREAKABLE: &str = "\u{2007}";
+/// A line of prose that is at least this long was wrapped by hand.
+const WRAPPED_CHARS_MIN: usize = 80;
+const SHORT_EXAMPLES_MAX: usize = 3;
+
+/// Prints the help that a command line asks for.
+pub(super) fn print(arguments: Vec<OsString>) -> io::Result<()> {
+    let Err(help) = for_terminal(documented()).try_get_matches_from(arguments) else { return Ok(()) };
+    let colour = io::stdout().is_terminal() && super::wants_colour();
+    let text = if colour { help.render().ansi().to_string() } else { help.render().to_string() };
+    io::stdout().write_all(text.replace(UNBREAKABLE, " ").as_bytes())
+}
+
+/// All commands, each with its examples.
+fn documented() -> Command {
+    Cli::command().mut_subcommands(|parent| {
+        let (name, all) = (parent.get_name().to_owned(), examples(&parent));
+        parent.mut_subcommands(|command| {
+            let call = format!("quipu {name} {} ", command.get_name());
+            let own = all.iter().filter(|example| example.replace('\n', " ").contains(&call));
+            let own: String = own.map(String::as_str).collect();
+            match command.get_after_long_help().is_none() && !own.is_empty() {
+                true => command.after_long_help(format!("{EXAMPLES}{}", own.trim_end())),
+                false => command,
+            }
+        })
+    })
+}
+
+/// The examples of a command, each with the lines that continue it and a final line end.
+fn examples(command: &Command) -> Vec<String> {
+    let text = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();
+    let lines = text.split_once(EXAMPLES).map_or("", |(_, rest)| rest).lines();
+    let mut examples: Vec<String> = Vec::new();
+    for line in lines.take_while(|line| !line.is_empty()) {
+        match examples.last_mut().filter(|example| example.ends_with("\\\n")) {
+            Some(example) => example.extend([line, "\n"]),
+            None => examples.push(format!("{line}\n")),
+        }
+    }
+    examples
+}
+
+fn for_terminal(command: Command) -> Command {
+    let first: String = examples(&command).into_iter().take(SHORT_EXAMPLES_MAX).collect();
+    let short = format!("{EXAMPLES}{first}\n--help says more, and lists the global options, such as --cluster.");
+    let long = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();
+    let command = command.after_help(reflow(&short)).after_long_help(reflow(&long));
+    command.mut_subcommands(for_terminal).mut_args(|option| match option.get_long_help().map(ToString::to_string) {
+        _ if option.is_global_set() => option.hide_short_help(true),
+        Some(text) => option.long_help(reflow(&text)),
+        None => option,
+    })
+}
+
+/// Whether a line is an example or part of a table.
+fn is_laid_out(line: &str) -> bool {
+    line.contains("  ")
+}
+
+/// Joins prose that was wrapped by hand, and keeps the lines of examples and tables whole.
+fn reflow(text: &str) -> String {
+    let mut flowed = String::new();
+    let mut goes_on = false;
+    for line in text.lines() {
+        let is_prose = !line.is_empty() && !is_laid_out(line);
+        if !flowed.is_empty() {
+            flowed.push(if goes_on && is_prose { ' ' } else { '\n' });
+        }
+        flowed.push_str(&line.replace(' ', if is_prose { " " } else { UNBREAKABLE }));
+        goes_on = is_prose && line.len() >= WRAPPED_CHARS_MIN;
+    }
+    flowed
+}
+
+/// Write the manual pages, one for each command
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  quipu man ~/.local/share/man/man1")]
+pub(crate) struct ManArgs {
+    /// The folder for them; it is made if it is missing
+    #[arg(value_name = "DIR")]
+    folder: PathBuf,
+}
+
+impl ManArgs {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let mut root = documented().disable_help_subcommand(true);
+        root.build();
+        std::fs::create_dir_all(&self.folder)
+            .and_then(|()| write_pages(&root, &self.folder))
+            .map_err(|error| Failure::write(&error, &self.folder.display()))
+    }
+}
+
+fn write_pages(command: &Command, folder: &Path) -> io::Result<()> {
+    let man = Man::new(command.clone()).source(concat!("Quipu ", env!("CARGO_PKG_VERSION")));
+    let mut page = Vec::new();
+    man.render_title(&mut page)?;
+    man.render_name_section(&mut page)?;
+    man.render_synopsis_section(&mut page)?;
+    man.render_description_section(&mut page)?;
+    // The library's own section would fill the examples into one paragraph.
+    let mut roff = Roff::new();
+    roff.control("SH", ["EXAMPLES"]);
+    let text = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();
+    for line in text.trim_start_matches(EXAMPLES).lines() {
+        match is_laid_out(line) {
+            true => roff.control("nf", []).text([roman(line)]).control("fi", []),
+            false => roff.text([roman(line)]),
+        };
+    }
+    roff.to_writer(&mut page)?;
+    if command.has_subcommands() {
+        man.render_subcommands_section(&mut page)?;
+    }
+    man.render_options_section(&mut page)?;
+    std::fs::write(folder.join(man.get_filename()), page)?;
+    command.get_subcommands().try_for_each(|inner| write_pages(inner, folder))
+}

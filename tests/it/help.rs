@@ -1,0 +1,97 @@
+//! What helps at the command line: help, manual pages, completions, names in place of numbers, the local secret.
+
+use crate::support::Cluster;
+use crate::support::command::{Ran, finish, quipu, run};
+use std::ffi::OsStr;
+use std::fs;
+use std::process::Command;
+
+fn ran(command: &mut Command) -> Ran {
+    finish(command.spawn().expect("start quipu"), Vec::new())
+}
+
+#[test]
+fn a_narrow_terminal_wraps_prose_and_no_example() {
+    let help = ran(quipu(&["up", "--help"]).env("COLUMNS", "60")).ok();
+    let example = help.lines().find(|line| line.starts_with("  quipu up --hosts")).expect("an example");
+    assert!(example.ends_with("--remote-quipu /opt/quipu/bin/quipu"), "{help}");
+    let prose: Vec<&str> = help.lines().skip_while(|line| !line.starts_with("port is that")).take(4).collect();
+    assert!(prose.len() == 4 && prose.iter().all(|line| (45..=60).contains(&line.len())), "{help}");
+}
+
+#[test]
+fn short_help_has_the_examples_of_its_command_and_no_global_options() {
+    let short = run(&["token", "revoke", "-h"]).ok();
+    assert!(short.contains("  quipu token revoke 3\n") && !short.contains("token list"), "{short}");
+    assert!(!short.contains("--otlp-endpoint"), "{short}");
+    assert!(run(&["token", "revoke", "--help"]).ok().contains("--otlp-endpoint"));
+}
+
+#[test]
+fn nested_commands_have_manual_pages_with_examples() {
+    let folder = tempfile::tempdir().unwrap();
+    ran(quipu(&["man"]).arg(folder.path().join("man1"))).ok();
+    let page = fs::read_to_string(folder.path().join("man1/quipu-token-revoke.1")).unwrap();
+    assert!(page.contains(".SH EXAMPLES\n.nf\n  quipu token revoke 3\n"), "{page}");
+}
+
+/// What fish is offered for the last word.
+fn offered(options: &[&OsStr], words: &[&str]) -> Vec<String> {
+    let lines = ran(quipu(&["--", "quipu"]).args(options).args(words).env("_QUIPU_COMPLETE", "fish")).ok();
+    lines.lines().filter_map(|line| line.split('\t').next()).map(str::to_owned).collect()
+}
+
+#[test]
+fn completions_know_commands_options_and_values() {
+    for shell in ["bash", "zsh", "fish"] {
+        assert!(run(&["completions", shell]).ok().contains("_QUIPU_COMPLETE"), "{shell}");
+    }
+    for (words, candidate) in [
+        (&["swe"][..], "sweep"),
+        (&["sweep", "x", "--red"], "--reduce"),
+        (&["sweep", "x", "--reduce", "sum,std"], "sum,stddev"),
+        (&["job", "list", "--state", "fa"], "failed"),
+        (&["node", "list", "--state", "dr"], "draining"),
+        (&["job", "show", "la"], "last"),
+    ] {
+        assert_eq!(offered(&[], words), [candidate]);
+    }
+}
+
+#[test]
+fn names_select_jobs_and_schedules_and_are_completed() {
+    let cluster = Cluster::start(1);
+    for (formula, name) in [("1", "nightly"), ("22", "nightly"), ("3", "n;reboot")] {
+        cluster.output(&["submit", "eval", formula, "--name", name, "--label", "team=a"]);
+    }
+    assert!(cluster.output(&["job", "result", "nightly"]).contains("22"), "the newest of that name");
+    assert!(cluster.output(&["job", "list", "-O", "csv"]).ends_with("Z,default,team=a\n"));
+    for name in ["yearly", "twice", "twice"] {
+        cluster.output(&["submit", "eval", "1", "--cron", "@yearly", "--name", name]);
+    }
+    let client = cluster.client(&[]);
+    let options: Vec<&OsStr> = client.get_args().collect();
+    assert_eq!(offered(&options, &["job", "show", "n"]), ["nightly"], "no name that a shell would run");
+    assert_eq!(offered(&options, &["schedule", "show", "y"]), ["yearly"]);
+    assert_eq!(offered(&options, &["node", "drain", "w"]).len(), 1);
+    let code = |args: &[&str]| cluster.client(args).output().unwrap().status.code();
+    let removed = ["yearly", "yearly", "twice"].map(|name| code(&["schedule", "remove", name]));
+    assert_eq!(removed, [0, 66, 2].map(Some));
+    assert_eq!(code(&["job", "cancel", "nobody"]), Some(66));
+}
+
+#[test]
+fn clients_take_the_local_secret_for_loopback_alone() {
+    let state = tempfile::tempdir().unwrap();
+    fs::create_dir(state.path().join("quipu")).unwrap();
+    // A client that reads this file says so before it connects.
+    fs::write(state.path().join("quipu/secret"), "no secret").unwrap();
+    let reads = |args: &[&str]| {
+        let mut command = quipu(args);
+        ran(command.args(["--ca-file", "missing"]).env("XDG_STATE_HOME", state.path())).err.contains("quipu/secret")
+    };
+    assert!(reads(&["secret", "token"]));
+    assert!(reads(&["status", "--cluster", "http://127.0.0.1:1,http://[::1]:1,http://localhost:1"]));
+    assert!(!reads(&["status", "--cluster", "http://127.0.0.1:1,https://192.0.2.1:1"]));
+    assert!(!reads(&["status", "--cluster", "http://127.0.0.1:1", "--token-file", "missing"]));
+}
