@@ -40,6 +40,7 @@ pub(crate) struct SweepJob {
     /// Let a variable run over values; repeats
     ///
     /// x=START:STOP:STEP   START, START+STEP, .. below STOP; integers where all three are
+    /// x=START:STOP        integers with a step of 1
     /// x=START:STOP/COUNT  COUNT evenly spaced floats with both ends
     /// x=a,b,c             these values, all of one type
     ///

@@ -524,7 +524,9 @@ impl FormulaSurroundings<'_> {
                 columns.iter().any(|(known, _)| known == name) || self.bindings.iter().any(|(known, _)| known == name);
             let given = self.types.iter().find(|(known, _)| known == name);
             if !is_known && (given.is_some() || constant(name).is_none()) {
-                columns.push((name.clone(), given.map_or(ColumnType::Float, |(_, ty)| *ty)));
+                let declared = self.symbols.vars_only.iter().flatten().find(|(known, _)| known == name);
+                let ty = given.map(|(_, ty)| *ty).or_else(|| declared?.1);
+                columns.push((name.clone(), ty.unwrap_or(ColumnType::Float)));
             }
         }
         columns

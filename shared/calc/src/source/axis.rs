@@ -36,6 +36,9 @@ fn values(text: &str) -> Result<AxisValues, String> {
                 Ok(AxisValues::FloatRange { start: as_float(start)?, stop: as_float(stop)?, step: as_float(step)? })
             }
         },
+        [start, stop] if [start, stop].iter().all(|end| matches!(number(end), Ok(Scalar::Int(_)))) => {
+            values(&format!("{text}:1"))
+        }
         [start, rest] => {
             let [stop, count] = split(rest, '/')[..] else {
                 return Err(format!(

@@ -78,8 +78,8 @@ fn refused_axes_name_the_fix() {
     let cases = [
         ("x", "write a name, = and values, as in x=0:10:1, x=0:1/11 or x=1,2,3"),
         (
-            "x=0:10",
-            "\"0:10\" has no step and no count; write 0:10:STEP for START + i*STEP below STOP, or 0:10/COUNT for COUNT points with both ends",
+            "x=0:1.5",
+            "\"0:1.5\" has no step and no count; write 0:1.5:STEP for START + i*STEP below STOP, or 0:1.5/COUNT for COUNT points with both ends",
         ),
         ("x=0:10:0", "the step is 0; write another one, or START:STOP/COUNT"),
         ("x=0:10:-1", "it has no points: the step goes down, but 10 does not lie there; write a positive step"),
