@@ -243,6 +243,7 @@ impl MasterNode {
             metrics: metrics.dispatch.clone(),
         };
         let nodes = Arc::clone(&args.nodes);
+        config.http.pages.uploads.clone_from(&opener.uploads);
         let http_limits = Live::new(config.http.limits.clone());
         config.http.live = Some(http_limits.clone());
         let (tunables, admission) = (args.tunables.clone(), opener.admission.clone());

@@ -229,6 +229,9 @@ impl MasterArgs {
         let session_keys = Live::new(secret.get().session_keys(&config.cluster.id));
         http.session_keys = session_keys.clone();
         http.cors_origins.clone_from(&config.master.cors_origins);
+        let settings = Live::new(context.loaded.show());
+        http.pages.settings = settings.clone();
+        http.pages.documents = super::documents::file;
         http.base_path.clone_from(&config.master.base_path);
         http.trusted_proxies.clone_from(&config.master.trusted_proxies);
         http.eval = EvalEngine::new(EvalConfig { limits: config.limits.clone(), threads: config.master.eval_threads });
@@ -296,7 +299,7 @@ impl MasterArgs {
         .await
         .map_err(failure)?;
         let tuner = node.tuner();
-        let follower = Follower::new(Role::Master, context.sources.clone(), context.loaded.clone());
+        let follower = Follower::new(Role::Master, context.sources.clone(), context.loaded.clone()).showing(settings);
         let mut follower = follower.watch(certificate_files(config), move || trust.renew());
         if let Some(file) = secret_file(&config.cluster) {
             let cluster_id = config.cluster.id.clone();

@@ -9,6 +9,7 @@ mod config;
 mod context;
 mod dataset;
 mod describe;
+mod documents;
 mod eval;
 mod explain;
 mod fmt;

@@ -5,7 +5,8 @@
 //! key that differs is logged with both values, and is either applied or reported to need a restart.
 
 use super::service_manager;
-use quipu_node::config::{Change, Config, ConfigError, Loaded, Overrides, Surroundings, changes};
+use quipu_node::config::{Change, Config, ConfigError, Loaded, Overrides, Shown, Surroundings, changes, is_live};
+use quipu_node::live::Live;
 use quipu_node::telemetry;
 use quipu_spec::ids::Role;
 use std::path::{Path, PathBuf};
@@ -46,6 +47,7 @@ pub(crate) struct Follower {
     current: Loaded,
     looks: Vec<Look>,
     watched: Vec<WatchedFiles>,
+    in_force: Live<Vec<Shown>>,
 }
 
 /// Files that the configuration names, and what reads them again.
@@ -66,7 +68,12 @@ impl Follower {
     pub(crate) fn new(role: Role, sources: Sources, current: Loaded) -> Self {
         // Before the first check, every change since the start counts.
         let looks = look_all(&current.files);
-        Self { role, sources, current, looks, watched: Vec::new() }
+        Self { role, sources, current, looks, watched: Vec::new(), in_force: Live::default() }
+    }
+
+    /// Keeps the live keys of this list up to date; the others stay as the node was started.
+    pub(crate) fn showing(self, in_force: Live<Vec<Shown>>) -> Self {
+        Self { in_force, ..self }
     }
 
     /// Calls `read` when one of these files has changed, and on SIGHUP.
@@ -157,6 +164,11 @@ impl Follower {
         }
         if changes.iter().any(|change| change.is_live) {
             apply(&self.current.config);
+            let mut in_force = self.in_force.get().to_vec();
+            in_force.retain(|setting| !is_live(&setting.key));
+            in_force.extend(self.current.show().into_iter().filter(|setting| is_live(&setting.key)));
+            in_force.sort_by(|one, other| one.key.cmp(&other.key));
+            self.in_force.set(in_force);
         }
     }
 }

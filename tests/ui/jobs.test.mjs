@@ -20,7 +20,7 @@ after(async () => {
 
 async function confirm(word) {
   await page.getByRole('button', { name: word }).click();
-  await page.getByRole('dialog').getByRole('button', { name: 'Yes' }).click();
+  await page.getByRole('dialog').getByRole('button', { name: `${word} job` }).click();
 }
 
 test('a job is watched to its end without a reload', async () => {
@@ -90,7 +90,7 @@ test('a job is cancelled, run again and forgotten', async () => {
   await page.locator('#head .state.running').waitFor();
   // Whoever says no changes nothing.
   await page.getByRole('button', { name: 'Cancel' }).click();
-  await page.getByRole('dialog').getByRole('button', { name: 'No' }).click();
+  await page.getByRole('dialog').getByRole('button', { name: 'Keep running' }).click();
   assert.equal((await cluster.job(id)).state, 'running');
   await confirm('Cancel');
   await page.locator('#head .state.cancelled').waitFor();
@@ -122,9 +122,9 @@ test('the list is filtered, and its rows go on by themselves', async () => {
   await page.getByRole('link', { name: 'Cancelled' }).click();
   await page.locator(`tr[data-key="job-${id}"]`).waitFor();
   assert.equal(await page.locator('tbody .state:not(.cancelled)').count(), 0);
-  await page.getByLabel('Name of the job').fill('listed');
+  await page.getByLabel('Text').fill('listed');
   await page.getByRole('button', { name: 'Find' }).click();
-  await page.waitForURL(/name=listed/);
+  await page.waitForURL(/q=listed/);
   assert.equal(await page.locator('tbody tr').count(), 1);
   await page.goto('/jobs?name=nobody');
   await page.getByText('No job fits.').waitFor();

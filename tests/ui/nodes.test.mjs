@@ -61,7 +61,7 @@ test('a worker is drained: it finishes what it has, and is gone without being re
   await page.goto('/nodes/worker-3');
   await page.locator('#attempts .state.o-running').first().waitFor();
   await page.getByRole('button', { name: 'Drain' }).click();
-  await page.getByRole('dialog').getByRole('button', { name: 'Yes' }).click();
+  await page.getByRole('dialog').getByRole('button', { name: 'Drain worker' }).click();
   await page.getByRole('button', { name: 'Drain' }).waitFor({ state: 'detached' });
   await cluster.ended('worker-3');
   await page.locator('#head .state.left').waitFor();

@@ -19,28 +19,32 @@ before(async () => {
   await cluster.until(many, 'failed');
   await cluster.kill('worker-3');
   paths = ['/', '/jobs', `/jobs/${endless}`, `/jobs/${ended}`, `/jobs/${many}`, '/nodes/worker-1', '/nodes/worker-3', '/try', '/jobs?name=nobody'];
+  await cluster.cli('submit', 'eval', '1', '--cron', '@yearly');
+  await cluster.newToken('reports', 'read');
+  paths.push('/schedules', ...['uploads', 'tokens', 'audit', 'config'].map((name) => `/admin/${name}`), '/docs', '/docs/', '/docs/?q=lease', '/docs/DASHBOARD.html');
 });
 after(async () => {
   await browser?.close();
   await cluster?.stop();
 });
 
-/** What axe finds that is serious. */
+/** What axe finds. */
 async function violations(page) {
   // Not with a script element, which the page's policy rightly refuses.
   await page.evaluate(axe);
   const { violations } = await page.evaluate(() => globalThis.axe.run(document, { resultTypes: ['violations'] }));
-  return violations.filter(({ impact }) => impact === 'serious' || impact === 'critical').map(({ id, nodes }) => `${id}: ${nodes.slice(0, 3).map((node) => `${node.target} ${node.any?.[0]?.message ?? ''}`).join(' | ')}`);
+  return violations.map(({ id, nodes }) => `${id}: ${nodes.slice(0, 3).map((node) => `${node.target} ${node.any?.[0]?.message ?? ''}`).join(' | ')}`);
 }
 
 for (const colorScheme of ['light', 'dark']) {
-  test(`no page has a serious barrier, ${colorScheme}`, async () => {
+  test(`no page has a barrier, ${colorScheme}`, async () => {
     const visitor = await Visitor.open(browser, cluster.origin, { colorScheme, reducedMotion: 'reduce' });
     await visitor.page.goto('/login');
     assert.deepEqual(await violations(visitor.page), [], '/login');
     await visitor.logIn(cluster.token);
     for (const path of paths) {
       await visitor.page.goto(path);
+      if (path === '/docs') await visitor.page.getByText('/v1/eval', { exact: true }).click();
       if (path === '/try') {
         await visitor.page.getByRole('button', { name: 'A curve' }).click();
         await visitor.page.getByRole('button', { name: 'Sweep' }).click();
@@ -136,7 +140,7 @@ test('everything can be done by keyboard', async () => {
   assert.equal(await focused(), 'Cancel');
   await page.keyboard.press('Enter');
   await page.getByRole('dialog').waitFor();
-  await tabTo(/^Yes$/);
+  await tabTo(/^Cancel job$/);
   await page.keyboard.press('Enter');
   await page.locator('#head .state.cancelled').waitFor();
   await visitor.close();
@@ -169,10 +173,10 @@ test('the page of the API shows it, and asks it', async () => {
   await visitor.logIn(cluster.token);
   const { page } = visitor;
   await page.getByRole('link', { name: 'API' }).click();
-  const operation = page.locator('.opblock-get').filter({ hasText: '/v1/version' });
-  await operation.locator('.opblock-summary-control').click();
-  await operation.getByRole('button', { name: 'Try it out' }).click();
-  await operation.getByRole('button', { name: 'Execute' }).click();
-  await operation.locator('.live-responses-table .response-col_status').filter({ hasText: '200' }).waitFor();
+  const operation = page.locator('.operation').filter({ hasText: '/v1/eval' });
+  await operation.locator('summary').click();
+  await operation.getByLabel('Body').fill('{"formula": "6 * 7"}');
+  await operation.getByRole('button', { name: 'Send' }).click();
+  await operation.locator('.answer', { hasText: /^200[^]*"value":42/ }).waitFor();
   await visitor.close();
 });

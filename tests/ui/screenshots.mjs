@@ -65,7 +65,7 @@ try {
   await visitors.light.page.goto(`/jobs/${histogram}`);
   await shoot(visitors.light.page, 'results-light', 1300);
   await visitors.light.page.goto('/jobs');
-  await shoot(visitors.light.page, 'jobs-light', 700);
+  await shoot(visitors.light.page, 'jobs-light', 900);
   for (const [name, visitor] of [['light', visitors.light], ['dark', visitors.dark], ['phone', visitors.phone]]) {
     const { page } = visitor;
     await page.goto('/try');

@@ -13,12 +13,16 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::sync::Arc;
+use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::sync::mpsc;
 
 /// Files that are kept beside the current one.
 const FILES_KEPT: usize = 7;
 /// Entries that wait for the writer.
 const QUEUE: usize = 1024;
+/// How much of the file's end is read for its latest entries.
+const LATEST_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct AuditEntry {
@@ -69,7 +73,10 @@ impl AuditEntry {
 }
 
 #[derive(Clone)]
-pub struct AuditLog(mpsc::Sender<AuditEntry>);
+pub struct AuditLog {
+    sender: mpsc::Sender<AuditEntry>,
+    path: Arc<Path>,
+}
 
 impl AuditLog {
     /// Writes to `path`, and begins another file after `bytes_max`. Fails where the thread can't be started or the file
@@ -92,11 +99,22 @@ impl AuditLog {
                 }
             }
         })?;
-        Ok(Self(sender))
+        Ok(Self { sender, path: path.into() })
+    }
+
+    /// The last entries of the current file, the newest first.
+    pub async fn latest(&self, max: usize) -> io::Result<Vec<serde_json::Value>> {
+        let mut file = tokio::fs::File::open(&self.path).await?;
+        let start = file.metadata().await?.len().saturating_sub(LATEST_BYTES_MAX);
+        file.seek(io::SeekFrom::Start(start)).await?;
+        let mut tail = Vec::new();
+        file.take(LATEST_BYTES_MAX).read_to_end(&mut tail).await?;
+        // A line that is cut, at either end, is no JSON.
+        Ok(tail.rsplit(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok()).take(max).collect())
     }
 
     pub async fn write(&self, entry: AuditEntry) {
-        if self.0.send(entry).await.is_err() {
+        if self.sender.send(entry).await.is_err() {
             tracing::error!("audit entry not written, its thread has ended");
         }
     }

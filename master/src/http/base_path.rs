@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 /// Where streams of the dashboard are, whose events have HTML.
 const LIVE: &str = "/live/";
-/// Scripts that name paths. Swagger UI's own names none.
-const SCRIPTS: [&str; 2] = ["/ui/", "/docs/start.js"];
+/// Scripts that name paths.
+const SCRIPTS: &str = "/ui/";
 
 #[derive(Debug)]
 pub(super) struct BasePath {
@@ -117,7 +117,7 @@ impl BasePath {
         let kind = match media_type.split(|byte| *byte == b';').next().unwrap_or_default() {
             b"text/html" => Text::Markup,
             b"text/event-stream" if path.starts_with(LIVE) => Text::Markup,
-            b"text/javascript" if SCRIPTS.iter().any(|script| path.starts_with(script)) => Text::Script,
+            b"text/javascript" if path.starts_with(SCRIPTS) => Text::Script,
             _ => return response,
         };
         response.headers_mut().remove(header::CONTENT_LENGTH);

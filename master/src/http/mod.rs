@@ -51,6 +51,7 @@ use crate::access::sessions::Sessions;
 use crate::access::tokens::TokenTable;
 use crate::eval::{EvalConfig, EvalEngine};
 use crate::feed::ClusterFeed;
+use crate::input::uploads::Uploads;
 use crate::memory::MemoryLedger;
 use crate::metrics::Metrics;
 use crate::profile::Profiler;
@@ -69,9 +70,10 @@ use pacing::{Logins, Pacing};
 use quipu_api::api::{IDEMPOTENCY_KEY_HEADER, TRACEPARENT_HEADER};
 use quipu_api::service::JobService;
 use quipu_net::trust::SessionKeys;
-use quipu_node::config::{LimitsConfig, Network};
+use quipu_node::config::{LimitsConfig, Network, Shown};
 use quipu_node::live::Live;
 use relay::Relay;
+use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -87,6 +89,18 @@ pub type TokenVerifier = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 pub type RelativeToken = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
 /// Returns whether the master takes jobs now, for `/readyz`.
 pub type ReadyProbe = Arc<dyn Fn() -> bool + Send + Sync>;
+
+/// Returns a file of `docs/` by its path there.
+pub type DocumentFiles = fn(&str) -> Option<Cow<'static, [u8]>>;
+
+/// What the dashboard shows beside what the service knows.
+#[derive(Clone)]
+pub struct PageSources {
+    pub documents: DocumentFiles,
+    /// The configuration in force.
+    pub settings: Live<Vec<Shown>>,
+    pub uploads: Option<Arc<Uploads>>,
+}
 
 #[derive(Clone)]
 pub struct HttpConfig {
@@ -116,6 +130,7 @@ pub struct HttpConfig {
     pub cors_origins: Vec<String>,
     /// The path under which a reverse proxy serves it; empty for none.
     pub base_path: String,
+    pub pages: PageSources,
     /// Proxies that are believed whom they say that they ask for.
     pub trusted_proxies: Vec<Network>,
     /// The service's engine for formulas at once: its figures are among the metrics.
@@ -148,6 +163,7 @@ impl HttpConfig {
             allowed_hosts: Vec::new(),
             cors_origins: Vec::new(),
             base_path: String::new(),
+            pages: PageSources { documents: |_| None, settings: Live::default(), uploads: None },
             trusted_proxies: Vec::new(),
             eval: EvalEngine::new(EvalConfig::default()),
             limits: LimitsConfig::default(),
@@ -225,6 +241,7 @@ struct Api {
     allowed_hosts: Vec<String>,
     cors_origins: Vec<String>,
     base: Option<Arc<BasePath>>,
+    pages: PageSources,
     /// The OpenAPI document, which is written when somebody first asks for it.
     document: OnceLock<Bytes>,
     trusted_proxies: Vec<Network>,
@@ -255,6 +272,9 @@ impl Api {
             service: Arc::clone(&self.service),
             feed: Arc::clone(&self.feed),
             streams: Arc::clone(&self.streams),
+            sources: self.pages.clone(),
+            audit: self.audit.clone(),
+            chapters: OnceLock::new(),
             keep_alive: self.protocol.keep_alive_interval,
             stop: self.stop.clone(),
         }

@@ -67,6 +67,22 @@ impl Uploads {
         (matches!(parse_name(digest), Some((_, None))) && path.is_file()).then_some(path)
     }
 
+    /// Up to `max` uploads of a namespace or of all, each with its Unix time and its owner, the newest first. Blocks on the
+    /// disk.
+    pub fn list(&self, namespace: Option<&Namespace>, max: usize) -> Vec<(u64, Namespace, Upload)> {
+        let is_asked = |(_, owner): &&(String, Namespace)| namespace.is_none_or(|namespace| namespace == owner);
+        let owned: Vec<_> = self.owned().keys().filter(is_asked).take(max).cloned().collect();
+        let described = |(digest, owner): (String, Namespace)| {
+            let bytes = std::fs::metadata(self.folder.join(&digest)).ok()?.len();
+            // The time of the bytes would tell when another namespace has sent the same ones.
+            let sent = std::fs::metadata(self.folder.join(format!("{digest}.{owner}"))).ok()?.modified().ok()?;
+            Some((sent.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs() * 1000, owner, Upload { digest, bytes }))
+        };
+        let mut listed: Vec<_> = owned.into_iter().filter_map(described).collect();
+        listed.sort_by_key(|(at_ms, ..)| std::cmp::Reverse(*at_ms));
+        listed
+    }
+
     /// Whether a namespace has sent these bytes.
     pub fn is_owned(&self, digest: &str, namespace: &Namespace) -> bool {
         self.owned().contains_key(&(digest.to_owned(), namespace.clone()))

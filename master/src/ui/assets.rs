@@ -9,9 +9,12 @@ use std::sync::LazyLock;
 const CSS: &str = "text/css; charset=utf-8";
 const JS: &str = "text/javascript; charset=utf-8";
 
-const FILES: [(&str, &str, &str); 7] = [
+const FILES: &[(&str, &str, &str)] = &[
     ("style.css", CSS, include_str!("assets/style.css")),
     ("parts.css", CSS, include_str!("assets/parts.css")),
+    ("admin.js", JS, include_str!("assets/admin.js")),
+    ("api.js", JS, include_str!("assets/api.js")),
+    ("jobs.js", JS, include_str!("assets/jobs.js")),
     ("page.js", JS, include_str!("assets/page.js")),
     ("live.js", JS, include_str!("assets/live.js")),
     ("morph.js", JS, include_str!("assets/morph.js")),

@@ -16,6 +16,11 @@ pub(super) fn count(value: u64) -> String {
     grouped
 }
 
+/// A count with its noun: `1 slot`, `2 slots`.
+pub(super) fn counted(value: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count(value), if value == 1 { "" } else { "s" })
+}
+
 /// A large number in three digits and a letter: `12.3 M`.
 pub(super) fn short(value: f64) -> String {
     if !value.is_finite() {

@@ -11,7 +11,7 @@ const STEPS: u64 = 8;
 pub(super) fn grid(view: &JobView, map: &ShardMap) -> Markup {
     let counts = &view.shards;
     html! {
-        (legend(counts))
+        (legend(counts, map.cells.iter().any(|cell| cell.retried > 0)))
         @if map.cells.is_empty() {
             p.note {
                 @if map.rows == 0 { "How many rows there are is not known yet." }
@@ -24,20 +24,24 @@ pub(super) fn grid(view: &JobView, map: &ShardMap) -> Markup {
                 }
             }
             p.note {
-                "Each cell is " (format::count(map.rows_per_cell.min(map.rows))) " rows of " (format::count(map.rows))
+                "Each cell is " (format::counted(map.rows_per_cell.min(map.rows), "row")) " of " (format::count(map.rows))
                 ". Shards are cut as they are leased."
             }
         }
     }
 }
 
-fn legend(counts: &ShardCounts) -> Markup {
+fn legend(counts: &ShardCounts, has_corners: bool) -> Markup {
     html! {
         ul.legend {
             li { i.cell.d8 {} (format::count(counts.done)) " done" }
             li { i.cell.leased {} (format::count(counts.leased)) " leased" }
             li { i.cell.queued {} (format::count(counts.queued)) " queued again" }
-            li { i.cell.d8.retried {} (format::count(counts.retried)) " further attempts" }
+            li {
+                i.cell.d8.retried {}
+                // The record of an ended job does not have their number.
+                @if has_corners && counts.retried == 0 { "had further attempts" } @else { (format::counted(counts.retried, "further attempt")) }
+            }
             @if counts.speculative > 0 { li { (format::count(counts.speculative)) " of them speculative" } }
         }
     }

@@ -81,7 +81,9 @@ pub(super) fn job_state(state: JobState) -> Markup {
 /// The state of a job, and whether it is paused.
 pub(super) fn job(job: &JobView) -> Markup {
     html! {
-        (job_state(job.state))
+        @if job.state == JobState::Succeeded && job.rows_failed > 0 {
+            span.state.succeeded.partly { (icon(HALF)) "succeeded, " (super::format::count(job.rows_failed)) " failed" }
+        } @else { (job_state(job.state)) }
         @if job.paused { " " span.state.waiting { (icon(PAUSE)) "paused" } }
     }
 }

@@ -46,6 +46,9 @@ async fn content(ui: &Ui, caller: &Caller, id: &str, frame: &mut Frame<'_>) -> R
             @match (id, head) {
                 ("summary", _) => { p.visually-hidden id="summary" aria-live="polite" { (part) } }
                 (id, None) => { div id=(id) { (part) } }
+                ("shards" | "attempts", Some(head)) => {
+                    details.fold open[!view.state.is_final()] { summary { h2 { (head) } } div id=(id) { (part) } }
+                }
                 (id, Some(head)) => {
                     section aria-labelledby={ (id) "-title" } hidden[part.0.is_empty()] {
                         h2 id={ (id) "-title" } { (head) }
@@ -53,8 +56,8 @@ async fn content(ui: &Ui, caller: &Caller, id: &str, frame: &mut Frame<'_>) -> R
                     }
                 }
             }
-            // The formula comes before the progress.
-            @if id == "progress" {
+            // The formula comes after what came out of it.
+            @if id == "errors" {
                 section aria-labelledby="formula-title" {
                     h2 id="formula-title" { "Formula" }
                     (job_parts::detail(&view, &detail))
@@ -76,6 +79,7 @@ pub(super) async fn parts(
     let mut parts: Parts = vec![
         ("summary", None, summary(view)),
         ("head", None, head(view, caller.role >= AccessRole::Submit)),
+        ("why", None, explained(&lines, view.state != JobState::Running && !view.state.is_final())),
         ("progress", None, progress(view, rows_per_s)),
     ];
     let results = if view.has_results() { results::preview(ui, view).await } else { Markup::default() };
@@ -83,7 +87,7 @@ pub(super) async fn parts(
     parts.push(("errors", Some("Failed rows"), errors(view)));
     parts.push(("shards", Some("Shards"), grid::grid(view, &shards)));
     parts.push(("attempts", Some("Attempts"), timeline::timeline(&attempts, view.submitted_at_ms, unix_ms())));
-    parts.push(("explain", Some("Why it stands where it stands"), explained(&lines)));
+    parts.push(("explain", Some("Why it stands where it stands"), explained(&lines, view.state == JobState::Running)));
     Ok(parts)
 }
 
@@ -113,13 +117,15 @@ fn head(view: &JobView, may_change: bool) -> Markup {
                     @if view.state.is_final() {
                         button type="button" data-key="retry" data-action="POST" data-path={ (path) ":retry" } data-follow="/jobs/" { "Run again" }
                         button.danger type="button" data-key="forget" data-action="DELETE" data-path=(path) data-next="/jobs"
-                            data-confirm={ "Forget job " (view.id) " and its results? This can't be undone." } { "Forget" }
+                            data-confirm={ "Forget job " (view.id) " and its results? This can't be undone." }
+                            data-yes="Forget job" data-no="Keep job" { "Forget" }
                     } @else {
                         @let (action, word) = if view.paused { ("resume", "Resume") } else { ("pause", "Pause") };
                         button type="button" data-key=(action) data-action="POST" data-path={ (path) ":" (action) }
                             data-next={ "/jobs/" (view.id) } { (word) }
                         button.danger type="button" data-key="cancel" data-action="POST" data-path={ (path) ":cancel" }
                             data-confirm={ "Cancel job " (view.id) "? What it has done so far is lost." }
+                            data-yes="Cancel job" data-no="Keep running"
                             data-done={ "Job " (view.id) " is being cancelled" } { "Cancel" }
                     }
                 }
@@ -127,7 +133,7 @@ fn head(view: &JobView, may_change: bool) -> Markup {
         }
         @if let Some(error) = &view.error {
             @if view.state != JobState::Cancelled {
-                p.error { strong { (error.code) } " " (error.message) }
+                p.error { (words::sentence(&error.message)) " " code { (error.code) } }
             }
         }
     }
@@ -145,7 +151,9 @@ fn progress(view: &JobView, rows_per_s: f64) -> Markup {
                     dt { "Rows" }
                     dd { (format::count(view.rows_done)) @if let Some(total) = view.rows_total { span.of { " of " (format::count(total)) } } }
                 }
-                div { dt { @if view.state.is_final() { "Average rate" } @else { "Rate" } } dd { (format::rate(rows_per_s)) } }
+                @if matches!(view.state, JobState::Running | JobState::Succeeded) {
+                    div { dt { @if view.state.is_final() { "Average rate" } @else { "Rate" } } dd { (format::rate(rows_per_s)) } }
+                }
                 div { dt { "Time" } dd { (format::duration(view.elapsed_ms)) } }
                 @if let Some(ms) = left_ms { div { dt { "About" } dd { (format::duration(ms)) " left" } } }
                 div { dt { "Failed rows" } dd.bad[view.rows_failed > 0] { (format::count(view.rows_failed)) } }
@@ -160,7 +168,12 @@ fn progress(view: &JobView, rows_per_s: f64) -> Markup {
 }
 
 fn errors(view: &JobView) -> Markup {
-    if view.row_errors.is_empty() {
+    // The row that failed the job stands in the banner.
+    let is_told = view.state == JobState::Failed
+        && !view.has_results()
+        && view.row_errors.len() == 1
+        && view.error.as_ref().is_some_and(|error| error.message.contains(&view.row_errors[0].message));
+    if view.row_errors.is_empty() || is_told {
         return Markup::default();
     }
     let shown = view.row_errors.len() as u64;
@@ -184,9 +197,9 @@ fn errors(view: &JobView) -> Markup {
     }
 }
 
-fn explained(lines: &[String]) -> Markup {
+fn explained(lines: &[String], is_shown: bool) -> Markup {
     html! {
-        @if lines.is_empty() { p.note { "There is nothing to say." } } @else {
+        @if is_shown && !lines.is_empty() {
             ul.plain { @for line in lines { li { (line) } } }
         }
     }

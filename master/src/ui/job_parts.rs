@@ -35,7 +35,7 @@ pub(super) fn detail(view: &JobView, detail: &JobDetail) -> Markup {
 }
 
 fn code(formula: &str) -> Markup {
-    html! { pre.formula tabindex="0" role="region" aria-label="Formula" { code { (formula) } } }
+    html! { pre.formula { code { (formula) } } }
 }
 
 /// The formulas of a job with those that have names: columns first.
@@ -109,9 +109,8 @@ fn settings(view: &JobView, spec: &JobSpec) -> Markup {
                         TableInput::Uploaded { digest } => html! { "upload " code { (digest.get(..12).unwrap_or(digest)) "…" } },
                     }))
                     (setting("Columns", html! {
-                        @for (at, column) in schema.columns.iter().enumerate() {
-                            @if at > 0 { ", " }
-                            code { (column.variable) ": " (column.ty.name()) }
+                        ul.columns {
+                            @for column in &schema.columns { li { code { (column.variable) } " " span.tag { (column.ty.name()) } } }
                         }
                     }))
                     @if !formula.is_empty() { (setting("Result", html! { code { (name) } })) }
@@ -192,7 +191,7 @@ fn settings(view: &JobView, spec: &JobSpec) -> Markup {
             @if let Some(schedule) = view.schedule { (setting("Schedule", html! { a href={ "/jobs?schedule=" (schedule) } { (schedule) } })) }
             @if !view.namespace.is_default() { (setting("Namespace", html! { code { (view.namespace) } })) }
             @let trace = trace_id_of(view.traceparent.as_deref());
-            @if !trace.is_empty() { (setting("Trace", html! { code { (trace) } })) }
+            @if !trace.is_empty() { (setting("Trace", html! { code.trace { (trace) } })) }
         }
     }
 }

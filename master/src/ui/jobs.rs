@@ -1,76 +1,134 @@
 //! The list of jobs, newest first.
 
 use super::layout::{self, Frame, Section};
-use super::{UiState, Who, format, icons, overview, words};
+use super::{Ui, UiState, Who, format, icons, overview, words};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Extension, Query, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
 use maud::{Markup, html};
-use quipu_api::service::{JobQuery, JobState, JobView};
-use quipu_spec::access::Caller;
+use quipu_api::service::{JobQuery, JobState, JobView, ServiceError};
+use quipu_spec::access::{AccessRole, Caller};
 use quipu_spec::ids::{JobId, ScheduleId};
 use serde::Deserialize;
 
 const PAGE_JOBS: usize = 25;
+const WORDS_MAX: usize = 8;
+/// Jobs that one request searches for a text or a kind, which no index has; the next page goes on from there.
+const SEARCHED_MAX: usize = 1_000;
 
 /// The parameters of the page; invalid ones are ignored.
 #[derive(Debug, Default, Deserialize)]
+#[serde(default)]
 pub(super) struct Asked {
-    #[serde(default)]
     state: String,
-    #[serde(default)]
+    /// Words that a job's number, name or labels must have.
+    q: String,
     name: String,
-    #[serde(default)]
+    /// `KEY=VALUE`.
+    label: String,
+    kind: String,
+    namespace: String,
     schedule: String,
-    #[serde(default)]
     before: String,
 }
 
 impl Asked {
-    fn states(&self) -> Vec<JobState> {
-        match self.state.as_str() {
-            "waiting" => vec![JobState::Scheduled, JobState::Waiting, JobState::Queued],
-            name => JobState::ALL.into_iter().filter(|state| state.name() == name).collect(),
-        }
-    }
-
     fn query(&self, caller: &Caller) -> JobQuery {
+        let label = self.label.trim().split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let is_search = !(self.q.is_empty() && self.kind.is_empty());
         JobQuery {
             after: self.before.parse().ok().map(JobId),
             // One more than is shown, to know whether there is another page.
-            limit: PAGE_JOBS + 1,
+            limit: if is_search { SEARCHED_MAX } else { PAGE_JOBS + 1 },
             newest_first: true,
-            states: self.states(),
+            states: JobState::ALL.into_iter().filter(|state| state.name() == self.state).collect(),
             name: Some(self.name.trim().to_owned()).filter(|name| !name.is_empty()),
-            namespace: caller.namespace.clone(),
+            labels: label.into_iter().collect(),
+            namespace: caller.namespace.clone().or_else(|| self.namespace.trim().parse().ok()),
             schedule: self.schedule.parse().ok().map(ScheduleId),
             ..JobQuery::default()
         }
     }
 
+    /// The jobs of the page, and the job after which the next page begins.
+    async fn find(&self, ui: &Ui, caller: &Caller) -> Result<(Vec<JobView>, Option<JobId>), ServiceError> {
+        let query = self.query(caller);
+        let limit = query.limit;
+        let mut jobs = ui.service.jobs(query).await?;
+        let searched_to = jobs.get(limit - 1).map(|job| job.id);
+        let words: Vec<String> = self.q.split_whitespace().take(WORDS_MAX).map(str::to_lowercase).collect();
+        jobs.retain(|job| {
+            let text = format!("#{} {} {}", job.id, words::title(job), labels(job)).to_lowercase();
+            (self.kind.is_empty() || job.kind == self.kind) && words.iter().all(|word| text.contains(word))
+        });
+        let next = if jobs.len() > PAGE_JOBS { Some(jobs[PAGE_JOBS - 1].id) } else { searched_to };
+        jobs.truncate(PAGE_JOBS);
+        Ok((jobs, next))
+    }
+
     fn link(&self, state: &str, before: Option<JobId>) -> String {
-        let mut members = Vec::new();
-        if !state.is_empty() {
-            members.push(format!("state={state}"));
+        let before = before.map(|job| job.to_string()).unwrap_or_default();
+        let members: [(&str, &str); 8] = [
+            ("state", state),
+            ("q", &self.q),
+            ("name", &self.name),
+            ("label", &self.label),
+            ("kind", &self.kind),
+            ("namespace", &self.namespace),
+            ("schedule", &self.schedule),
+            ("before", &before),
+        ];
+        let given = members.into_iter().filter(|(_, value)| !value.is_empty());
+        let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
+        if query.is_empty() { "/jobs".into() } else { format!("/jobs?{query}") }
+    }
+
+    fn form(&self, caller: &Caller) -> Markup {
+        html! {
+            form method="get" action="/jobs" role="search" autocomplete="off" {
+                @for (name, value) in [("state", &self.state), ("name", &self.name), ("schedule", &self.schedule)] {
+                    @if !value.is_empty() { input type="hidden" name=(name) value=(value); }
+                }
+                input name="q" type="search" value=(self.q) aria-label="Text" placeholder="Name, number, label";
+                input name="label" type="search" value=(self.label) aria-label="Label" placeholder="label=value" pattern=".+=.*";
+                @if caller.namespace.is_none() {
+                    input name="namespace" type="search" value=(self.namespace) aria-label="Namespace" placeholder="Namespace";
+                }
+                select name="kind" aria-label="Kind" {
+                    option value="" { "Any kind" }
+                    @for kind in ["eval", "map", "sweep", "sample"] { option selected[self.kind == kind] { (kind) } }
+                }
+                button type="submit" { "Find" }
+            }
         }
-        if !self.name.is_empty() {
-            let name: String = form_urlencoded::byte_serialize(self.name.as_bytes()).collect();
-            members.push(format!("name={name}"));
-        }
-        if let Ok(schedule) = self.schedule.parse::<u64>() {
-            members.push(format!("schedule={schedule}"));
-        }
-        members.extend(before.map(|job| format!("before={job}")));
-        if members.is_empty() { "/jobs".into() } else { format!("/jobs?{}", members.join("&")) }
     }
 }
 
-/// The filters, each with the states that its address names.
-const FILTERS: [(&str, &str); 6] = [
+fn labels(job: &JobView) -> String {
+    job.labels.iter().map(|(key, value)| format!("{key}={value} ")).collect()
+}
+
+/// What can be done with the jobs that are ticked; the page's script shows it.
+fn bulk() -> Markup {
+    html! {
+        div.actions id="bulk" hidden {
+            label { input id="all" type="checkbox"; " All on this page" }
+            button type="button" data-change="pause" data-done="paused" { "Pause" }
+            button type="button" data-change="resume" data-done="resumed" { "Resume" }
+            button.danger type="button" data-change="cancel" data-done="cancelled" data-warning="What is done so far is lost." { "Cancel" }
+            button.danger type="button" data-change="forget" data-done="forgotten" data-warning="Results go too, for good." { "Forget" }
+        }
+    }
+}
+
+/// The filters, each with the state that its address names.
+const FILTERS: [(&str, &str); 8] = [
     ("", "All"),
     ("running", "Running"),
+    ("queued", "Queued"),
     ("waiting", "Waiting"),
+    ("scheduled", "Scheduled"),
     ("succeeded", "Succeeded"),
     ("failed", "Failed"),
     ("cancelled", "Cancelled"),
@@ -83,15 +141,11 @@ pub(super) async fn page(
     asked: Result<Query<Asked>, QueryRejection>,
 ) -> Response {
     let asked = asked.map(|Query(asked)| asked).unwrap_or_default();
-    let mut frame =
-        Frame { caller: &caller, headers: &headers, section: Section::Jobs, title: "Jobs", live: None, script: None };
-    let mut jobs = match ui.service.jobs(asked.query(&caller)).await {
-        Ok(jobs) => jobs,
+    let mut frame = Frame { script: Some("jobs.js"), ..Frame::plain(&caller, &headers, Section::Jobs, "Jobs") };
+    let (jobs, next) = match asked.find(&ui, &caller).await {
+        Ok(found) => found,
         Err(error) => return layout::trouble(&frame, &error),
     };
-    let more = jobs.len() > PAGE_JOBS;
-    jobs.truncate(PAGE_JOBS);
-    let next = jobs.last().map(|job| job.id).filter(|_| more);
     let ids: Vec<String> = jobs.iter().map(|job| job.id.to_string()).collect();
     let newest = match asked.before.is_empty() {
         true => {
@@ -115,27 +169,21 @@ pub(super) async fn page(
                     }
                 }
             }
-            form method="get" action="/jobs" role="search" {
-                @if !asked.state.is_empty() { input type="hidden" name="state" value=(asked.state); }
-                @if !asked.schedule.is_empty() { input type="hidden" name="schedule" value=(asked.schedule); }
-                label.visually-hidden for="name" { "Name of the job" }
-                input id="name" name="name" type="search" value=(asked.name) placeholder="Exact name" autocomplete="off";
-                button type="submit" { "Find" }
-            }
+            (asked.form(&caller))
         }
         div id="newer" aria-live="polite" {}
         @if jobs.is_empty() {
             div.empty {
-                @if asked.state.is_empty() && asked.name.is_empty() && asked.schedule.is_empty() && asked.before.is_empty() {
+                @if asked.link(&asked.state, None) == "/jobs" && asked.before.is_empty() {
                     p { "No job has been submitted yet." }
                     p { a href="/try" { "Try a formula" } ", or use the command line: " code { "quipu submit eval '1 + 2'" } "." }
                 } @else {
-                    p { "No job fits." }
+                    p { "No job fits." @if next.is_some() { " Older ones have not been searched yet." } }
                     p { a href="/jobs" { "Show all jobs" } }
                 }
             }
         } @else {
-            div id="list" { (table(&jobs)) }
+            section { @if caller.role >= AccessRole::Submit { (bulk()) } div id="list" { (table(&jobs)) } }
         }
         @if next.is_some() || !asked.before.is_empty() {
             nav.pages aria-label="Pages of jobs" {
@@ -171,8 +219,13 @@ fn row(job: &JobView) -> Markup {
     html! {
         tr data-key={ "job-" (job.id) } {
             th scope="row" {
+                input.pick type="checkbox" value=(job.id) aria-label={ "Select job " (job.id) };
                 a.name href={ "/jobs/" (job.id) } { (words::title(job)) }
-                span.sub { span.kind { (job.kind) } " #" (job.id) }
+                span.sub.wrap {
+                    span.kind { (job.kind) } " #" (job.id)
+                    @if !job.namespace.is_default() { " in " (job.namespace) }
+                    " " (labels(job))
+                }
             }
             td data-label="State" { (icons::job(job)) }
             td.wide data-label="Progress" { div.bar { (overview::progress(job)) span.num { (words::done(job)) } } }

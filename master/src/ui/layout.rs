@@ -1,6 +1,6 @@
 //! The frame of every page.
 
-use super::{assets, icons};
+use super::{assets, icons, words};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
@@ -21,6 +21,8 @@ pub(super) enum Section {
     Schedules,
     Try,
     Elsewhere,
+    Admin,
+    Documents,
 }
 
 pub(super) struct Frame<'a> {
@@ -32,6 +34,13 @@ pub(super) struct Frame<'a> {
     /// The stream with the changes.
     pub(super) live: Option<String>,
     pub(super) script: Option<&'static str>,
+}
+
+impl<'a> Frame<'a> {
+    /// Of a page that does not change, and has no script of its own.
+    pub(super) fn plain(caller: &'a Caller, headers: &'a HeaderMap, section: Section, title: &'a str) -> Self {
+        Self { caller, headers, section, title, live: None, script: None }
+    }
 }
 
 fn theme(headers: &HeaderMap) -> Option<&'static str> {
@@ -73,6 +82,8 @@ pub(super) fn page(frame: &Frame<'_>, content: &Markup) -> Response {
                         (link(Section::Jobs, "/jobs", "Jobs"))
                         (link(Section::Schedules, "/schedules", "Schedules"))
                         (link(Section::Try, "/try", "Try"))
+                        (link(Section::Admin, "/admin/uploads", "Admin"))
+                        (link(Section::Documents, "/docs/", "Docs"))
                     }
                     div.tools {
                         @if frame.live.is_some() {
@@ -120,15 +131,15 @@ pub(super) fn respond(status: StatusCode, markup: &Markup, policy: &str) -> Resp
 
 pub(super) fn trouble(frame: &Frame<'_>, error: &ServiceError) -> Response {
     let head = match error.kind {
-        ErrorKind::NotFound => "There is no such thing",
+        ErrorKind::NotFound => "Not found",
         ErrorKind::Busy => "Too much at once",
         _ => "That did not work",
     };
     let content = html! {
         div.empty {
             h1 { (head) }
-            p { (error.message) "." }
-            p { a.button href="/" { "To the overview" } }
+            p { (words::sentence(&error.message)) }
+            div.actions { a.button href="/" { "To the overview" } a.button href="/jobs" { "All jobs" } }
         }
     };
     let mut response = page(frame, &content);

@@ -5,9 +5,11 @@
 //! replaces them. So there is one template for each thing, most of it works without the script, and everything is
 //! escaped in the same way. Changes are requests to the API, like those of any other client, with the session's cookie.
 
+mod admin;
 mod assets;
 mod format;
 mod grid;
+mod handbook;
 mod icons;
 mod job;
 mod job_parts;
@@ -19,6 +21,7 @@ mod node;
 mod overview;
 mod plot;
 mod results;
+mod rows;
 mod schedules;
 #[cfg(test)]
 mod tests;
@@ -26,16 +29,19 @@ mod timeline;
 mod tryout;
 mod words;
 
+use crate::access::audit::AuditLog;
 use crate::feed::ClusterFeed;
+use crate::http::PageSources;
 use crate::web::endpoint::{Access, Endpoint};
 use crate::web::places::StreamPlaces;
 use axum::extract::{Extension, FromRef, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
+use quipu_api::api::DOCS_PATH;
 use quipu_api::service::{Code, JobService, JobView, NodeView, ServiceError};
 use quipu_spec::access::Caller;
 use quipu_spec::ids::JobId;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -44,6 +50,10 @@ pub(crate) struct Ui {
     pub(crate) feed: Arc<ClusterFeed>,
     /// Places of those who watch.
     pub(crate) streams: Arc<StreamPlaces>,
+    pub(crate) sources: PageSources,
+    pub(crate) audit: Option<AuditLog>,
+    /// The documents, which are rendered when somebody first asks for one.
+    pub(crate) chapters: OnceLock<Vec<handbook::Chapter>>,
     pub(crate) keep_alive: Duration,
     pub(crate) stop: CancellationToken,
 }
@@ -59,6 +69,14 @@ where
     let read = Access::READ;
     vec![
         Endpoint::get("/", read, overview::page),
+        Endpoint::get("/admin/uploads", read, admin::uploads),
+        Endpoint::get("/admin/tokens", Access::OPERATE, admin::tokens),
+        Endpoint::get("/admin/audit", Access::OPERATE, admin::audit).anywhere(),
+        Endpoint::get("/admin/config", Access::OPERATE, admin::config).anywhere(),
+        Endpoint::get(DOCS_PATH, read, handbook::api).anywhere(),
+        Endpoint::get("/docs/", read, handbook::index).anywhere(),
+        Endpoint::get("/docs/{file}", read, handbook::page).anywhere(),
+        Endpoint::get("/docs/images/{file}", read, handbook::image).anywhere(),
         Endpoint::get("/jobs", read, jobs::page),
         Endpoint::get("/jobs/{job}", read, job::page),
         Endpoint::get("/nodes/{node}", read, node::page),

@@ -72,7 +72,7 @@ pub(super) async fn parts(
 }
 
 /// Draining a node affects all namespaces, so a caller that is limited to one namespace may not do it.
-fn may_drain(caller: &Caller) -> bool {
+pub(super) fn may_drain(caller: &Caller) -> bool {
     caller.role >= AccessRole::Operate && caller.namespace.is_none()
 }
 
@@ -83,10 +83,11 @@ fn head(node: &NodeView, may_drain: bool) -> Markup {
             @if may_drain && node.role == Role::Worker && node.state == NodeState::Up {
                 button type="button" data-key="drain" data-action="POST" data-path={ "/v1/nodes/" (node.id) ":drain" }
                     data-confirm={ "Drain " (node.id) "? It finishes what it has, takes nothing new, and leaves." }
+                    data-yes="Drain worker" data-no="Keep working"
                     data-done={ (node.id) " drains" } { "Drain" }
             }
         }
-        @if node.state.is_gone() { p.note { "since " (format::moment(node.since_ms)) } }
+        @if node.state.is_gone() { p.note { "since " (super::jobs::time(node.since_ms)) } }
         @if let Some(note) = &node.note { p.note.wrap { (note) } }
     }
 }
@@ -119,6 +120,8 @@ fn latest(node: &NodeView, attempts: &[NodeAttempt]) -> Markup {
             div.empty {
                 @if node.role == Role::Master {
                     p { "A master runs no shards; it leases them to workers." }
+                } @else if node.shards_done > 0 {
+                    p { "Its attempts are no longer kept, or belong to jobs of other namespaces." }
                 } @else {
                     p { "Nothing was leased to this node since the master was started." }
                 }

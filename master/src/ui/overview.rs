@@ -112,7 +112,7 @@ fn summary(view: &ClusterView) -> Markup {
     let lost = view.nodes.iter().filter(|node| node.state == NodeState::Lost);
     let lost: Vec<&str> = lost.map(|node| node.id.as_str()).take(3).collect();
     html! {
-        (totals.up) " of " (totals.workers) " workers up"
+        (totals.up) " of " (format::counted(totals.workers as u64, "worker")) " up"
         @if totals.draining > 0 { ", " (totals.draining) " draining" }
         @if !lost.is_empty() { ", lost: " (lost.join(", ")) }
         "; jobs that run: " (view.jobs_running) "."
@@ -126,7 +126,7 @@ fn tiles(view: &ClusterView) -> Markup {
     let waiting = view.jobs_pending.saturating_sub(view.jobs_running);
     html! {
         div.tile {
-            h3 { "Workers up" }
+            h2 { "Workers up" }
             p.figure { (totals.up) span.of { " of " (totals.workers) } }
             p.note {
                 @if totals.lost > 0 { span.bad { (totals.lost) " lost" } }
@@ -138,17 +138,17 @@ fn tiles(view: &ClusterView) -> Markup {
             }
         }
         div.tile {
-            h3 { "Slots busy" }
+            h2 { "Slots busy" }
             p.figure { (totals.busy) span.of { " of " (totals.slots) } }
             progress max=(totals.slots.max(1)) value=(totals.busy) aria-label="Slots that are busy" {}
         }
         div.tile data-spark=(format!("{rate:.0}")) {
-            h3 { "Rows a second" }
+            h2 { "Rows a second" }
             p.figure { (format::short(rate)) }
             div.spark data-keep {}
         }
         div.tile {
-            h3 { "Jobs running" }
+            h2 { "Jobs running" }
             p.figure { (format::count(view.jobs_running)) }
             p.note {
                 @if waiting > 0 { (format::count(waiting)) " waiting" } @else { "none waiting" }
@@ -174,7 +174,7 @@ fn disk(storage: &StorageView, free: u64) -> Markup {
     let stored = storage.result_bytes + storage.upload_bytes;
     html! {
         div.tile {
-            h3 { "Disk free" }
+            h2 { "Disk free" }
             p.figure { (format::short(free as f64)) span.of { " bytes" } }
             p.note {
                 @if storage.jobs_held > 0 {
@@ -208,7 +208,7 @@ fn nodes(view: &ClusterView) -> Markup {
     let workers = view.nodes.iter().any(|node| node.role == Role::Worker);
     html! {
         div.zone data-key="masters" {
-            h3 { "Master" }
+            h3 { @if masters.len() > 1 { "Masters" } @else { "Master" } }
             ul.nodes.small[small] { @for node in masters { (card(node)) } }
         }
         @for (zone, nodes) in &zones {
@@ -253,7 +253,7 @@ fn card(node: &NodeView) -> Markup {
                     div { dt { "shards" } dd { (format::count(node.shards_done)) } }
                 }
             }
-            @if node.state.is_gone() { p.note { "since " (format::moment(node.since_ms)) } }
+            @if node.state.is_gone() { p.note { "since " (super::jobs::time(node.since_ms)) } }
             @if let Some(note) = &node.note { p.note.wrap { (note) } }
         }
     }
@@ -271,8 +271,8 @@ pub(super) fn pips(node: &NodeView) -> Markup {
                 }
             }
             span.note {
-                @if away { (node.slots) " slots" } @else {
-                    (busy) " of " (node.slots) " slots busy"
+                @if away { (format::counted(node.slots.into(), "slot")) } @else {
+                    (busy) " of " (format::counted(node.slots.into(), "slot")) " busy"
                     @if waiting > 0 { ", " (waiting) " waiting" }
                 }
             }
@@ -314,7 +314,7 @@ fn row(job: &RunningJob) -> Markup {
                 div { dt { "done" } dd { (done(view)) } }
                 div { dt { "rows" } dd { (format::count(view.rows_done)) } }
                 div { dt { "rate" } dd { (format::rate(job.rows_per_s)) } }
-                div { dt { "leased" } dd { (view.shards.leased) " shards" } }
+                div { dt { "leased" } dd { (format::counted(view.shards.leased, "shard")) } }
                 @if view.rows_failed > 0 { div { dt { "failed" } dd.bad { (format::count(view.rows_failed)) } } }
                 div { dt { "time" } dd { (format::duration(view.elapsed_ms)) } }
             }

@@ -120,8 +120,10 @@ fn first_lines(text: &str, whole: bool, header: bool) -> Markup {
     let more = !whole || lines.len() > max;
     html! {
         @if lines.is_empty() { p.note { "There are no rows." } } @else {
-            pre.listing tabindex="0" role="region" aria-label="First rows" {
-                code { (lines[..lines.len().min(max)].join("\n")) }
+            @if header { (super::rows::of_csv(&lines.join("\n"), ROWS_SHOWN_MAX)) } @else {
+                pre.listing tabindex="0" role="region" aria-label="First rows" {
+                    code { (lines[..lines.len().min(max)].join("\n")) }
+                }
             }
             @if more { p.note { "The first " (ROWS_SHOWN_MAX) " rows." } }
         }
@@ -138,14 +140,12 @@ fn objects(text: &str, whole: bool) -> Markup {
             names.push(name);
         }
     }
+    let typed =
+        |value: Option<&Value>| value.map(|value| (cell(value), super::rows::type_of(value))).unwrap_or_default();
+    let rows: Vec<Vec<_>> = rows.iter().map(|row| names.iter().map(|name| typed(row.get(*name))).collect()).collect();
     html! {
         @if rows.is_empty() { p.note { "There are no rows." } } @else {
-            div.scroll tabindex="0" role="region" aria-label="First rows" {
-                table.data {
-                    thead { tr { @for name in &names { th scope="col" { (name) } } } }
-                    tbody { @for row in &rows { tr { @for name in &names { td.num { (row.get(*name).map_or_else(String::new, cell)) } } } } }
-                }
-            }
+            (super::rows::table(&names, &rows))
             @if !whole || lines.len() > ROWS_SHOWN_MAX { p.note { "The first " (rows.len()) " rows." } }
         }
     }

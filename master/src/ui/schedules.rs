@@ -1,12 +1,13 @@
 //! The page of recurring jobs: how each went last, and when it runs next.
 
-use super::{UiState, Who, icons, job, jobs, layout};
+use super::{UiState, Who, icons, job, jobs, layout, words};
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use layout::{Frame, Section};
 use maud::{Markup, html};
 use quipu_api::service::ScheduleView;
+use quipu_spec::access::AccessRole;
 
 /// Schedules of the page, those that fail first.
 const SHOWN_MAX: usize = 500;
@@ -27,7 +28,7 @@ pub(super) async fn page(State(ui): UiState, axum::Extension(caller): Who, heade
                 p { "Make one on the command line: " code { "quipu submit eval '1 + 2' --cron @daily" } "." }
             }
         } @else {
-            (table(&schedules[..schedules.len().min(SHOWN_MAX)]))
+            (table(&schedules[..schedules.len().min(SHOWN_MAX)], caller.role >= AccessRole::Submit))
             @if schedules.len() > SHOWN_MAX {
                 p { "There are " (schedules.len()) "; " code { "quipu schedule list" } " has all of them." }
             }
@@ -36,7 +37,7 @@ pub(super) async fn page(State(ui): UiState, axum::Extension(caller): Who, heade
     layout::page(&frame, &content)
 }
 
-pub(super) fn table(schedules: &[ScheduleView]) -> Markup {
+pub(super) fn table(schedules: &[ScheduleView], may_change: bool) -> Markup {
     html! {
         table.jobs {
             caption.visually-hidden { "Schedules, those that fail first" }
@@ -47,14 +48,15 @@ pub(super) fn table(schedules: &[ScheduleView]) -> Markup {
                     th scope="col" { "Next run" }
                     th.num scope="col" { "Runs" }
                     th.num scope="col" { "Left out" }
+                    @if may_change { th scope="col" { "Actions" } }
                 }
             }
-            tbody { @for schedule in schedules { (row(schedule)) } }
+            tbody { @for schedule in schedules { (row(schedule, may_change)) } }
         }
     }
 }
 
-fn row(schedule: &ScheduleView) -> Markup {
+fn row(schedule: &ScheduleView, may_change: bool) -> Markup {
     let ScheduleView { id, spec, refused, last_end, .. } = schedule;
     html! {
         tr {
@@ -67,7 +69,7 @@ fn row(schedule: &ScheduleView) -> Markup {
                     span.bad { "refused: " (run.error.message) }
                 } @else if let Some(end) = last_end {
                     (icons::job_state(end.state)) " " (job::link(end.job))
-                    @if let Some(error) = &end.error { span.sub { (error.message) } }
+                    @if let Some(error) = &end.error { span.sub { (words::sentence(&error.message)) } }
                 } @else { "–" }
                 @if schedule.failures_in_a_row > 1 { span.sub { (schedule.failures_in_a_row) " failures in a row" } }
             }
@@ -78,6 +80,21 @@ fn row(schedule: &ScheduleView) -> Markup {
             }
             td.num data-label="Runs" { (schedule.runs) }
             td.num data-label="Left out" { (schedule.missed) }
+            @if may_change { td.wide { (actions(schedule)) } }
+        }
+    }
+}
+
+fn actions(schedule: &ScheduleView) -> Markup {
+    let path = format!("/v1/schedules/{}", schedule.id);
+    let (action, word) = if schedule.paused { ("resume", "Resume") } else { ("pause", "Pause") };
+    html! {
+        div.actions {
+            button type="button" data-action="POST" data-path={ (path) ":run" } data-follow="/jobs/" { "Run now" }
+            button type="button" data-action="POST" data-path={ (path) ":" (action) } data-next="/schedules" { (word) }
+            button.danger type="button" data-action="DELETE" data-path=(path) data-next="/schedules"
+                data-confirm={ "Remove schedule " (schedule.id) "? Its jobs stay." }
+                data-yes="Remove schedule" data-no="Keep schedule" { "Remove" }
         }
     }
 }

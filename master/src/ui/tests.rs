@@ -104,7 +104,7 @@ fn what_users_wrote_is_text_on_the_overview_and_in_lists() {
     let schedule = serde_json::json!({ "id": 3, "paused": false, "runs": 1, "missed": 0, "failures_in_a_row": 2,
         "spec": { "cron": HOSTILE, "time_zone": HOSTILE, "job": { "name": HOSTILE, "kind": { "eval": { "formulas": ["1"] } } } },
         "last_end": { "job": 7, "state": "failed", "at_ms": 1, "error": error } });
-    let html = schedules::table(&[serde_json::from_value(schedule).unwrap()]).into_string();
+    let html = schedules::table(&[serde_json::from_value(schedule).unwrap()], true).into_string();
     assert_harmless(&html);
     assert!(html.contains("2 failures in a row") && html.contains("/jobs?schedule=3"), "{html}");
 }

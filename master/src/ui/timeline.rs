@@ -36,7 +36,8 @@ pub(super) fn timeline(list: &AttemptList, submitted_at_ms: u64, now_ms: u64) ->
     let wrong: Vec<&AttemptView> = list.attempts.iter().rev().filter(|attempt| attempt.outcome.went_wrong()).collect();
     html! {
         div.lines role="img" aria-label={
-            (drawn.len()) " attempts on " (lines.len()) " workers over " (format::duration(span)) "; the table below has them"
+            (format::counted(drawn.len() as u64, "attempt")) " on " (format::counted(lines.len() as u64, "worker"))
+            " over " (format::duration(span)) "; the table below has them"
         } {
             @for (node, attempts) in &lines {
                 div.line data-key={ "line-" (node) } {
@@ -59,14 +60,14 @@ pub(super) fn timeline(list: &AttemptList, submitted_at_ms: u64, now_ms: u64) ->
             li { i.swatch.o-failed {} "failed, lost or expired" }
         }
         @if !wrong.is_empty() {
-            details open {
-                summary { (wrong.len()) " attempts that failed, were lost, rejected or expired" }
+            details data-key="wrong" {
+                summary { (format::counted(wrong.len() as u64, "attempt")) " failed, lost, rejected or expired" }
                 (table(wrong.into_iter(), submitted_at_ms))
             }
         }
-        details open {
+        details data-key="last" {
             summary {
-                "The last " (shown) " attempts"
+                @if shown == 1 { "The last attempt" } @else { "The last " (shown) " attempts" }
                 @if list.total > shown as u64 { " of " (format::count(list.total)) }
             }
             (table(list.attempts.iter().rev().take(ROWS_MAX), submitted_at_ms))

@@ -8,6 +8,7 @@ use axum::extract::{Extension, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
 use maud::{Markup, html};
+use quipu_calc::formula::FUNCTIONS;
 use quipu_spec::access::AccessRole;
 
 /// Example formulas, each with how it is to be run.
@@ -49,6 +50,14 @@ fn content(may_run: bool) -> Markup {
                 ul.examples aria-label="Examples" {
                     @for (kind, formula, text) in EXAMPLES {
                         li { button.quiet type="button" data-kind=(kind) data-formula=(formula) { (text) } }
+                    }
+                }
+                details {
+                    summary { "Functions" }
+                    ul.functions {
+                        @for function in FUNCTIONS.iter() {
+                            li { button.quiet.mono type="button" data-function=(function.name) { (function.name) } span.note { (function.summary) } }
+                        }
                     }
                 }
                 details id="typed" hidden {

@@ -24,3 +24,12 @@ pub(super) fn title(view: &JobView) -> String {
 pub(super) fn done(view: &JobView) -> String {
     view.rows_total.map_or_else(|| "–".into(), |total| format::percent(view.rows_done, total))
 }
+
+/// An error's message as a sentence, without its advice for the command line.
+pub(super) fn sentence(message: &str) -> String {
+    let is_for_terminal = |advice: &str| advice.contains("`quipu ") || advice.contains(" --");
+    let said =
+        message.rsplit_once("; ").filter(|(_, advice)| is_for_terminal(advice)).map_or(message, |(said, _)| said);
+    let mut letters = said.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
+}

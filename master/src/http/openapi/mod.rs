@@ -1,8 +1,6 @@
-//! The OpenAPI document of the API, made from the request and answer types and from the endpoints' declarations, and a
-//! page to browse it.
+//! The OpenAPI document of the API, made from the request and answer types and from the endpoints' declarations.
 
 mod generators;
-mod page;
 #[cfg(test)]
 mod tests;
 
@@ -39,14 +37,12 @@ const TAGS: [(&str, &str); 9] = [
 ];
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
-    let mut endpoints = page::endpoints();
-    endpoints.push(
+    vec![
         Endpoint::get(DOCUMENT_PATH, Access::READ, document)
             .anywhere()
             .entry("document", "Documentation", "This document")
             .gives_content(200, "OpenAPI 3.1.", [(JSON, ContentBuilder::new().build())]),
-    );
-    endpoints
+    ]
 }
 
 async fn document(State(api): ApiState) -> Response {

@@ -70,6 +70,7 @@ fn lawful(method: &Method, path: &str) -> Access {
         }
         _ if path.starts_with("/v1/queue:") => Access::OPERATE,
         _ if path.starts_with("/v1/tokens") || path == "/v1/join-tokens" => Access::OPERATE,
+        "/admin/tokens" | "/admin/audit" | "/admin/config" => Access::OPERATE,
         _ if path.starts_with("/debug/") => Access::OPERATE,
         // A namespace may have an operator of its own.
         _ if path.starts_with("/v1/library") && !reads => Access::OperateNamespace,
@@ -441,6 +442,8 @@ async fn every_page_and_part_of_one_has_a_policy() {
         "/ui/jobs/1/results",
         "/login",
         "/docs",
+        "/docs/",
+        "/admin/config",
     ] {
         let page = server.ask("GET", path, &[("Accept", "text/html")], "").await;
         assert!(page.header("content-type").is_some_and(|kind| kind.starts_with("text/html")), "{path}: {page:?}");

@@ -14,7 +14,7 @@ async fn every_endpoint_of_the_api_is_documented() {
     for endpoint in Endpoints::new(endpoints::all()).iter() {
         let method = endpoint.method.as_str().to_lowercase();
         let is_documented = document["paths"][&endpoint.path].get(&method).is_some();
-        let is_page = ["/docs", "/ui", "/live", "/jobs", "/nodes", "/schedules", "/try"]
+        let is_page = ["/admin", "/docs", "/ui", "/live", "/jobs", "/nodes", "/schedules", "/try"]
             .iter()
             .any(|at| endpoint.path.starts_with(at));
         let is_call = endpoint.handler.is_none();
@@ -106,16 +106,16 @@ async fn the_page_loads_from_this_server_alone() {
     let policy = page.header("content-security-policy").unwrap();
     assert!(policy.starts_with("default-src 'none'; script-src 'self';"), "{policy}");
     let text = page.text();
-    assert!(!text.contains("http:") && !text.contains("https:") && !text.contains("<script>"), "{text}");
+    assert!(!text.contains("=\"http") && !text.contains("<script>"), "{text}");
     let mut files = 0;
-    for part in text.split(['"']).filter(|part| part.starts_with("/docs/")) {
+    for part in text.split(['"']).filter(|part| part.starts_with("/ui/")) {
         let file = server.get(part).await;
         assert_eq!(file.status, 200, "{part}");
-        assert!(file.header("content-security-policy").is_some() && !file.body.is_empty());
+        assert!(!file.body.is_empty());
         files += 1;
     }
     assert!(files >= 4, "{text}");
-    for path in ["/docs/nothing.js", "/docs/index.html", "/docs/swagger-initializer.js"] {
+    for path in ["/docs/nothing.js", "/docs/images/nothing.png"] {
         assert_eq!(server.get(path).await.status, 404, "{path}");
     }
 }
@@ -123,7 +123,7 @@ async fn the_page_loads_from_this_server_alone() {
 #[tokio::test]
 async fn nobody_reads_them_without_a_token() {
     let server = start(|_| ()).await;
-    for path in ["/openapi.json", "/docs", "/docs/swagger-ui-bundle.js"] {
+    for path in ["/openapi.json", "/docs", "/docs/"] {
         let asked = request("GET", path, &[], "").replace("Authorization", "X-Nothing");
         let answer = super::exchange(server.address, &asked).await;
         assert_eq!(answer.status, 401, "{path}");

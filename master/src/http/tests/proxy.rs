@@ -142,8 +142,8 @@ async fn all_that_leads_back_keeps_to_the_base_path() {
     assert_eq!((made.status, made.header("location")), (202, Some("/quipu/v1/jobs/2")));
     let document = server.get("/quipu/openapi.json").await.json();
     assert_eq!(document["servers"], serde_json::json!([{ "url": "/quipu" }]));
-    let script = server.get("/quipu/docs/start.js").await;
-    assert!(script.text().contains("'/quipu/openapi.json'"), "{}", script.text());
+    let script = server.get("/quipu/ui/0/admin.js").await;
+    assert!(script.text().contains("'/quipu/v1/tokens'"), "{}", script.text());
 }
 
 #[tokio::test]

@@ -12,14 +12,14 @@ export function notice(text, bad = false) {
   setTimeout(() => line.remove(), NOTICE_MS);
 }
 
-/** Moments in the reader's own time and manner. */
+/** Moments in the reader's time zone, which their title names. */
 export function localTimes(root) {
-  const manner = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium', timeStyle: 'medium' });
+  const { timeZone } = new Intl.DateTimeFormat().resolvedOptions();
   for (const time of root.querySelectorAll('time')) {
     const moment = new Date(time.dateTime);
     if (Number.isNaN(moment.getTime())) continue;
-    time.title = time.dateTime;
-    time.textContent = manner.format(moment);
+    time.title = `${timeZone}; ${time.dateTime}`;
+    time.textContent = new Date(moment - moment.getTimezoneOffset() * 60_000).toISOString().slice(0, -5).replace('T', ' ');
   }
 }
 
@@ -33,7 +33,8 @@ export async function trouble(answer) {
   }
 }
 
-function confirmed(text) {
+/** Asks a question whose buttons say what they do. */
+export function confirmed(text, yes, no) {
   if (!text) return Promise.resolve(true);
   return new Promise((resolve) => {
     const dialog = document.createElement('dialog');
@@ -43,7 +44,7 @@ function confirmed(text) {
     const form = document.createElement('form');
     form.method = 'dialog';
     form.className = 'actions';
-    for (const [value, word, style] of [['no', 'No', ''], ['yes', 'Yes', 'primary']]) {
+    for (const [value, word, style] of [['no', no, ''], ['yes', yes, 'primary']]) {
       const button = document.createElement('button');
       button.value = value;
       button.textContent = word;
@@ -61,21 +62,26 @@ function confirmed(text) {
   });
 }
 
-async function act(button) {
-  const { action, path, confirm, done, follow, next } = button.dataset;
-  if (!(await confirmed(confirm))) return button.focus();
-  button.disabled = true;
+/** Asks the API. Gives the answer if it is a success; otherwise it says why not, and gives nothing. */
+export async function request(method, path, body) {
   try {
-    const answer = await fetch(path, { method: action });
-    if (!answer.ok) return notice(await trouble(answer), true);
-    if (follow) return location.assign(follow + (await answer.json()).id);
-    if (next) return location.assign(next);
-    notice(done ?? 'done');
+    const answer = await fetch(path, { method, ...(body && { headers: { 'content-type': 'application/json' }, body: JSON.stringify(body) }) });
+    return answer.ok ? answer : notice(await trouble(answer), true);
   } catch {
-    notice('The master does not answer.', true);
-  } finally {
-    button.disabled = false;
+    return notice('The master does not answer.', true);
   }
+}
+
+async function act(button) {
+  const { action, path, confirm, yes, no, done, follow, next } = button.dataset;
+  if (!(await confirmed(confirm, yes, no))) return button.focus();
+  button.disabled = true;
+  const answer = await request(action, path);
+  button.disabled = false;
+  if (!answer) return;
+  if (follow) return location.assign(follow + (await answer.json()).id);
+  if (next) return location.assign(next);
+  notice(done ?? 'done');
 }
 
 document.addEventListener('click', (event) => {

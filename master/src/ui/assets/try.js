@@ -7,6 +7,8 @@ const CHECK_PAUSE_MS = 200;
 const PILOT_ROWS = 10_000;
 const ROWS_MAX = 1_000_000_000;
 const NAME_CHARS_MAX = 60;
+const SAMPLING = ['rows', 'seed', 'method', 'correlations', 'bins'];
+const VARIABLE = 'v.';
 const SMALL_PRIORITY = 10;
 
 const $ = (id) => document.getElementById(id);
@@ -113,6 +115,8 @@ async function check() {
   const text = formula.value;
   const turn = ++latest;
   checked = null;
+  remember();
+  offer();
   if (text.trim() === '') {
     formula.removeAttribute('aria-invalid');
     mark();
@@ -141,11 +145,26 @@ async function check() {
     // Types of new variables are known only now.
     if (changed && found.valid && names.length > 0) return check();
   }
+  offer();
   if (found.valid) fine(found);
   else wrong(found.errors);
   $('notes').replaceChildren(...(found.notes ?? []).map((note) => Object.assign(document.createElement('li'), { textContent: note })));
   $('typed').hidden = !found.typed_form;
   $('form').textContent = (found.typed_form ?? []).join('\n');
+}
+
+/** Only a formula that may work can be run. */
+function offer() {
+  if ($('run')) $('run').disabled = formula.value.trim() === '' || checked?.valid === false || answer.ariaBusy === 'true';
+}
+
+/** Writes what is typed into the address, so that it can be passed on. */
+function remember() {
+  const values = columns.filter((name) => typed[kind()].has(name)).map((name) => [VARIABLE + name, typed[kind()].get(name)]);
+  const settings = kind() === 'sample' ? SAMPLING.map((id) => [id, $(id).value]) : [];
+  // In the fragment, which no request carries to a log.
+  const link = new URLSearchParams([['kind', kind()], ['formula', formula.value], ...values, ...settings]);
+  history.replaceState(null, '', formula.value ? `${location.pathname}#${link}` : location.pathname);
 }
 
 function soon() {
@@ -352,8 +371,8 @@ async function run() {
   } catch (error) {
     show(said(error instanceof BadInput ? error.message : 'The master does not answer.'));
   } finally {
-    $('run').disabled = false;
     answer.setAttribute('aria-busy', 'false');
+    offer();
   }
 }
 
@@ -380,6 +399,15 @@ inputs?.addEventListener('input', ({ target }) => {
   typed[kind()].set(target.dataset.name, target.value);
   soon();
 });
+$('sampling')?.addEventListener('input', soon);
+for (const button of form.querySelectorAll('[data-function]')) {
+  button.addEventListener('click', () => {
+    formula.setRangeText(`${button.dataset.function}()`, formula.selectionStart, formula.selectionEnd, 'end');
+    formula.selectionEnd -= 1;
+    formula.focus();
+    check();
+  });
+}
 for (const example of form.querySelectorAll('[data-formula]')) {
   example.addEventListener('click', () => {
     formula.value = example.dataset.formula;
@@ -392,9 +420,14 @@ for (const example of form.querySelectorAll('[data-formula]')) {
 }
 
 // A formula may come with the address, so that it can be passed on.
-const asked = new URLSearchParams(location.search);
+const asked = new URLSearchParams(location.hash.includes('=') ? location.hash.slice(1) : location.search);
 if (asked.has('formula')) formula.value = asked.get('formula');
 const choice = form.querySelector(`input[name="kind"][value="${CSS.escape(asked.get('kind') ?? '')}"]`);
 if (choice) choice.checked = true;
+for (const [key, value] of asked) {
+  if (key.startsWith(VARIABLE)) typed[kind()].set(key.slice(VARIABLE.length), value);
+  else if (SAMPLING.includes(key) && $(key)) $(key).value = value;
+}
+addEventListener('hashchange', () => location.hash.includes('=') && location.reload());
 drawInputs();
 check();
