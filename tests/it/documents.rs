@@ -169,21 +169,10 @@ fn crates_with_unsafe_code_or_build_scripts_are_trusted_by_name() {
     assert!(new.is_empty(), "look at them, and say in docs/DEPENDENCIES.md why they are trusted: {new:?}");
 }
 
+/// The quick part of `scripts/doc-test`; `scripts/check documents` also runs the commands.
 #[test]
-fn links_between_documents_lead_somewhere() {
-    let mut broken = Vec::new();
-    let documents =
-        ["README", "CONTRIBUTING", "docs/BENCHMARKS", "docs/CLUSTER", "docs/DEPENDENCIES", "examples/README"];
-    for document in documents.map(|name| format!("{name}.md")) {
-        let folder = root().join(&document);
-        let folder = folder.parent().expect("a file is in a folder");
-        let text = text(&document);
-        for target in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            let file = target.split('#').next().unwrap_or_default();
-            if !target.contains("://") && !file.is_empty() && !folder.join(file).exists() {
-                broken.push(format!("{document}: {target}"));
-            }
-        }
-    }
-    assert!(broken.is_empty(), "{broken:#?}");
+fn documents_are_listed_their_links_lead_somewhere_and_their_commands_parse() {
+    let mut script = Command::new(root().join("scripts/doc-test"));
+    let output = script.arg("--syntax").env("QUIPU_BIN", quipu().get_program()).output().expect("python3 runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

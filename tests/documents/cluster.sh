@@ -1,0 +1,73 @@
+# The world that the examples of documents and help speak of. scripts/doc-test sources it in namespaces of its own, with a
+# temporary $HOME that also stands for the root folder.
+
+[ $$ = 1 ] || { echo "this is for the sandbox of scripts/doc-test" >&2; exit 1; }
+
+network() {
+    ip link set lo up
+    for host in 1 2 3; do ip address add "10.0.0.$host/32" dev lo; done
+    ip route add default dev lo src 10.0.0.1
+}
+export -f network
+network
+
+umask 077
+mkdir -p ~/{var/lib,etc/{quipu,prometheus},srv/tables,backup,data,run/secrets}
+mkdir -p ~/.local/{share/bash-completion/completions,state/quipu} ~/.config/fish/completions
+quipu secret new | tee secret ~/etc/quipu/secret ~/run/secrets/quipu ~/.local/state/quipu/secret >cluster.secret
+tee ~/data/sales.csv <sales.csv >~/srv/tables/sales.csv
+gzip <sales.csv >sales.csv.gz
+printf 'x\n1\n2\n' | gzip >big.csv.gz
+cp examples/modules/steps.wasm .
+quipu map 1 sales.csv -o sales.parquet --as one
+quipu map 1 log.ndjson --types at=timestamp -o log.parquet --as one
+
+# Starts a node and waits for its first line; sets $node.
+launch() {
+    local ready
+    ready=$(mktemp)
+    "$@" >"$ready" &
+    node=$!
+    for _ in {1..1500}; do
+        [ ! -s "$ready" ] || return 0
+        kill -0 $node || break
+        sleep 0.02
+    done
+    return 1
+}
+
+# A master gets a network and a data folder of its own, so that its ports are free; a worker joins the cluster.
+until_ready() {
+    local line=${1//$HOME\/var\/lib\/quipu/$(mktemp -d)/quipu}
+    case $line in
+        "quipu worker"*) launch bash -c "exec $line" ;;
+        *) launch unshare --net bash -c "network; exec $line" ;;
+    esac && kill $node && wait $node
+}
+
+# Job 16 is scheduled, 15 has failed, the others up to 18 have succeeded. There are schedules and tokens 1 to 4, a worker-2 that
+# has left, and the store of a master that is stopped.
+start_cluster() {
+    launch quipu master --data-dir ~/var/lib/quipu --secret-file secret && kill $node && wait $node
+    QUIPU_CLUSTER__SHARED_PATHS="[\"$HOME\"]" launch quipu up --workers 1 --advertise 10.0.0.1 \
+        --http 10.0.0.1:7402 --rpc 10.0.0.1:7401 --gossip 10.0.0.1:7400 --data-dir ~/cluster || return
+    until_ready 'quipu worker --master 10.0.0.1:7401 --node-id worker-2'
+    quipu secret token >client.token
+    quipu secret ca >client.pem
+    { seq 14; echo '1 / 0'; } | quipu submit eval -f - --each
+    quipu submit eval 1 --after 1h
+    for name in first nightly; do quipu submit sweep x --over x=0:10 --name $name --wait; done
+    for name in nightly second third fourth; do
+        quipu submit eval 1 --cron @yearly --name $name
+        quipu token new $name --role read
+    done
+    quipu token join >join.token
+}
+
+with_cluster() {
+    [ -e ~/cluster.log ] || start_cluster >~/cluster.log 2>&1 || { cat ~/cluster.log >&2; exit 1; }
+    export QUIPU_CONTEXT=local QUIPU_SECRET_FILE=~/etc/quipu/secret CURL_CA_BUNDLE=$PWD/client.pem
+    TOKEN=$(<client.token)
+}
+
+without_cluster() { unset QUIPU_CONTEXT; }
