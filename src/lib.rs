@@ -45,5 +45,6 @@ pub use library::error::Error;
 pub use library::jobs::{Job, Sample, Sweep};
 pub use library::output::Output;
 pub use quipu_api::service;
+pub use quipu_api::workbook::{WorkbookInput, WorkbookRequest};
 pub use quipu_calc::render::{EvalFailure, EvalOutcome, EvalResult};
 pub use quipu_spec::job as spec;

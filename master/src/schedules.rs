@@ -4,7 +4,7 @@ use crate::calendar::CronPattern;
 use crate::store::record::ScheduleRecord;
 use quipu_api::service::{Code, ServiceError};
 use quipu_spec::access::Namespace;
-use quipu_spec::job::{JobKind, MissedRuns, Overlap, ScheduleSpec};
+use quipu_spec::job::{MissedRuns, Overlap, ScheduleSpec};
 use std::collections::BTreeSet;
 
 /// A run that is decided later than this after its time is late: the master was down, or the schedule was paused.
@@ -121,11 +121,10 @@ pub struct ScheduledUploads(BTreeSet<(String, Namespace)>);
 
 impl ScheduledUploads {
     pub fn of<'a>(specs: impl IntoIterator<Item = &'a ScheduleSpec>) -> Self {
-        let upload = |spec: &ScheduleSpec| match &spec.job.kind {
-            JobKind::Map { input, .. } => Some((input.upload()?.clone(), spec.job.queue.namespace.clone())),
-            _ => None,
+        let uploads = |spec: &'a ScheduleSpec| {
+            spec.job.uploads().map(|digest| (digest.to_owned(), spec.job.queue.namespace.clone()))
         };
-        Self(specs.into_iter().filter_map(upload).collect())
+        Self(specs.into_iter().flat_map(uploads).collect())
     }
 
     /// Whether a schedule reads this upload: one of a namespace, or any.

@@ -1,5 +1,6 @@
 //! Options that several commands share.
 
+use crate::cmd::lookup::LookupArgs;
 use crate::cmd::{Context, parse};
 use crate::failure::Failure;
 use crate::output::Format;
@@ -165,6 +166,9 @@ impl JobArgs {
 pub(crate) struct RowJobArgs {
     #[command(flatten)]
     pub(crate) columns: ColumnArgs,
+
+    #[command(flatten)]
+    pub(crate) lookups: LookupArgs,
     #[command(flatten)]
     pub(crate) rows: RowArgs,
     #[command(flatten)]
@@ -176,13 +180,13 @@ pub(crate) struct RowJobArgs {
 impl RowJobArgs {
     pub(crate) fn check(&self) -> Result<(), Failure> {
         self.formula.bindings()?;
-        self.columns.named()?;
+        self.columns.named(&self.rows.column)?;
         self.job.queue().map(drop)
     }
 
     /// The spec of the job over these rows, rendered in this format.
     pub(crate) fn spec(&self, context: &Context, kind: JobKind, format: RowFormat) -> Result<JobSpec, Failure> {
-        let (set, lets) = self.columns.named()?;
+        let (set, lets) = self.columns.named(&self.rows.column)?;
         let (reductions, aggregates) = plain_reductions(self.rows.aggregates());
         let mut spec = JobSpec {
             bindings: self.formula.bindings()?,
@@ -197,11 +201,14 @@ impl RowJobArgs {
             queue: self.job.queue()?,
             set,
             lets,
+            lookups: Default::default(),
+            over: Vec::new(),
+            draws: None,
             select: self.columns.select.clone(),
             aggregates,
             by: self.rows.by(),
         };
-        spec.symbols = self.formula.symbols(context, spec.formulas());
+        spec.symbols = self.formula.symbols(context, spec.formulas().chain(self.lookups.formulas()));
         Ok(spec)
     }
 }
@@ -224,6 +231,13 @@ pub(crate) struct ColumnArgs {
     #[arg(long = "let", value_name = "NAME=FORMULA", value_parser = parse::named_formula)]
     lets: Vec<(String, String)>,
 
+    /// Read formulas from a file, in place of FORMULA; repeats
+    ///
+    /// Each is a line `NAME = FORMULA` as for --set, or `let NAME = FORMULA`. A line that begins with white space belongs to
+    /// the one before it; one that begins with // is left out. A file named *.formula is one formula without a name.
+    #[arg(short = 'f', long, value_name = "FILE", value_parser = parse::formula_file)]
+    file: Vec<parse::FormulaFile>,
+
     /// Write these columns alone, in this order
     ///
     /// What no selected column needs is neither computed nor read.
@@ -232,15 +246,25 @@ pub(crate) struct ColumnArgs {
 }
 
 impl ColumnArgs {
-    /// The formulas of columns, and the others.
-    fn named(&self) -> Result<(Named, Named), Failure> {
+    /// The formulas of columns, and the others. `unnamed` is the column of a formula without a name.
+    fn named(&self, unnamed: &str) -> Result<(Named, Named), Failure> {
+        let (mut set, mut lets) = (self.set.clone(), self.lets.clone());
+        for file in &self.file {
+            set.extend(file.set.iter().cloned().chain(file.unnamed.clone().map(|text| (unnamed.to_owned(), text))));
+            lets.extend(file.lets.iter().cloned());
+        }
         let mut seen = BTreeSet::new();
-        for (name, _) in self.set.iter().chain(&self.lets) {
+        for (name, _) in set.iter().chain(&lets) {
             if !seen.insert(name) {
                 return Err(Failure::usage(format!("the name {name} is given to two formulas")));
             }
         }
-        Ok((self.set.iter().cloned().collect(), self.lets.iter().cloned().collect()))
+        Ok((set.into_iter().collect(), lets.into_iter().collect()))
+    }
+
+    /// Whether a job needs no FORMULA beside these; `has_none` says that no argument could be one.
+    pub(crate) fn may_stand_alone(&self, has_none: bool) -> bool {
+        !self.file.is_empty() || (has_none && !self.select.is_empty())
     }
 
     /// The names of columns.
@@ -326,7 +350,7 @@ impl RowArgs {
 }
 
 /// Where output goes and in which form.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Output")]
 pub(crate) struct OutputArgs {
     /// Write to this file instead of standard output

@@ -2,6 +2,7 @@
 //! known here.
 
 use crate::cmd::args::FormulaArgs;
+use crate::cmd::workbook::{self, OpenBook};
 use crate::cmd::{Context, Session, argv, parse};
 use crate::failure::{Exit, Failure};
 use clap::{Args, ValueEnum};
@@ -24,11 +25,16 @@ use std::io::{self, Write as _};
 Examples:
   quipu explain 'a * x * x + b' --types a=float,x=float -v b=2.5
   quipu explain 'if(n > 3, n / 2, 0)' --types n=int
-  quipu explain 'len(name) > 3' --types name=string -O json")]
+  quipu explain 'len(name) > 3' --types name=string -O json
+  quipu explain sales.toml -O dot | dot -Tsvg > sales.svg")]
 pub(crate) struct ExplainArgs {
-    /// The formula
+    /// The formula; or a workbook (*.toml), whose cells and passes are shown
     #[arg(value_parser = argv::formula)]
     formula: String,
+
+    /// For a workbook: the table, in place of its own
+    #[arg(value_name = "INPUT")]
+    inputs: Vec<std::path::PathBuf>,
 
     /// Set types of columns: int, float, boolean, string, date or timestamp; repeats [default: float]
     #[arg(long, value_name = "NAME=TYPE,..", value_parser = parse::types)]
@@ -46,13 +52,22 @@ pub(crate) struct ExplainArgs {
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum ExplainFormat {
     /// For people
+    #[value(alias = "table")]
     Plain,
+    /// The cells of a workbook as a graph for Graphviz
+    Dot,
     /// One JSON document
     Json,
 }
 
 impl ExplainArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        if self.formula.ends_with(".toml") {
+            return self.of_workbook(context).await;
+        }
+        if !self.inputs.is_empty() {
+            return Err(Failure::usage("only a workbook (*.toml) has an INPUT").hint("put quotes around the formula"));
+        }
         let formula = || [self.formula.as_str()].into_iter();
         let mut symbols = self.common.symbols(context, formula());
         let mut program = self.compile(context, &symbols)?;
@@ -72,9 +87,27 @@ impl ExplainArgs {
         })?;
         let text = match self.format {
             ExplainFormat::Plain => plain(&program),
+            ExplainFormat::Dot => return Err(Failure::usage("only a workbook (*.toml) is a graph")),
             ExplainFormat::Json => document(&program),
         };
         io::stdout().write_all(text.as_bytes()).map_err(|error| Failure::write(&error, &"standard output"))
+    }
+
+    async fn of_workbook(&self, context: &Context) -> Result<(), Failure> {
+        let session = Session::open(context).await?;
+        let mut open = OpenBook::read(context, &session, self.formula.as_ref(), &self.common.bindings()?).await?;
+        open.open_tables(&session, &self.inputs).await?;
+        let plan = open.plan(&session, None);
+        workbook::require_sound(&session, &plan)?;
+        let mut out = io::BufWriter::new(io::stdout());
+        let written = match self.format {
+            ExplainFormat::Plain => workbook::as_table(&plan, &mut out),
+            ExplainFormat::Dot => workbook::as_dot(&plan, &mut out),
+            ExplainFormat::Json => {
+                writeln!(out, "{}", json!({ "version": 1, "cells": plan.cells, "passes": plan.passes }))
+            }
+        };
+        written.and_then(|()| out.flush()).map_err(|error| Failure::write(&error, &"standard output"))
     }
 
     fn compile(

@@ -89,5 +89,17 @@ pub(crate) fn session(cluster: Arc<Fake>) -> (watch::Sender<bool>, Session) {
     };
     let traceparent = quipu_node::telemetry::new_trace(1.0).to_string();
     let formula_limits = FormulaLimits::default();
-    (interrupt, Session { service: cluster, _cluster: None, remote: false, ui, signals, traceparent, formula_limits })
+    (
+        interrupt,
+        Session {
+            service: cluster,
+            _cluster: None,
+            remote: false,
+            ui,
+            signals,
+            traceparent,
+            formula_limits,
+            table_limits: Default::default(),
+        },
+    )
 }

@@ -11,7 +11,7 @@ use clap::Args;
 use quipu_calc::program::JobProgram;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{
-    ColumnType, JobKind, JobSpec, Reduction, RowFormat, Scalar, TableFormat, TableInput, TableSchema,
+    ColumnType, Draw, JobKind, JobSpec, Reduction, RowDraws, RowFormat, Scalar, TableFormat, TableInput, TableSchema,
 };
 use std::path::Path;
 
@@ -59,6 +59,14 @@ pub(crate) struct MapJob {
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse::binding)]
     null_as: Vec<(String, Scalar)>,
 
+    /// Give each row a random variable, as `quipu sample` draws it; parameters may read columns; repeats
+    #[arg(long = "draw", value_name = "DRAW", value_parser = parse::draw)]
+    draws: Vec<Draw>,
+
+    /// Seed of the draws
+    #[arg(long, value_name = "S", default_value_t = 0, requires = "draws")]
+    seed: u64,
+
     #[command(flatten)]
     input: InputArgs,
     #[command(flatten)]
@@ -72,8 +80,8 @@ impl MapArgs {
         let plan = RowsPlan::new(context, &self.job.common, self.output)?.staged(context, self.dataset)?;
         let session = Session::open(context).await?;
         // The table may be a temporary file, so it lives until the job has ended.
-        let (spec, table) = self.job.spec(context, &session, plan.rows()).await?;
-        self.rejects.run((context, &session), plan, (spec, &table), &self.job.common.job).await
+        let (spec, tables) = self.job.spec(context, &session, plan.rows()).await?;
+        self.rejects.run((context, &session), plan, (spec, &tables[0], &tables[1..]), &self.job.common.job).await
     }
 }
 
@@ -83,7 +91,9 @@ impl MapJob {
         let (has_columns, reduced) = (self.common.columns.names().next().is_some(), self.common.rows.aggregates());
         let is_only = self.input.paths.is_empty();
         let say_what = reduced.iter().all(|one| one.of.is_some() || one.reduction == Reduction::Count);
-        let needs_none = has_columns || (!reduced.is_empty() && (say_what || is_only));
+        let needs_none = has_columns
+            || self.common.columns.may_stand_alone(is_only)
+            || (!reduced.is_empty() && (say_what || is_only));
         match self.formula.take_if(|first| needs_none && (is_only || names_files(first))) {
             Some(first) => self.input.paths.insert(0, first.into()),
             None if is_only => return Err(Failure::usage("a formula and a table are required: map FORMULA INPUT..")),
@@ -101,13 +111,13 @@ impl MapJob {
         self.input.copied()
     }
 
-    /// The job with its rows in this format, and its table.
+    /// The job with its rows in this format, and its tables: its own, then those of its lookups.
     pub(crate) async fn spec(
         &self,
         context: &Context,
         session: &Session,
         format: RowFormat,
-    ) -> Result<(JobSpec, InputTable), Failure> {
+    ) -> Result<(JobSpec, Vec<InputTable>), Failure> {
         let column = &self.common.rows.column;
         let names = match self.formula {
             Some(_) => vec![column.clone()],
@@ -123,6 +133,8 @@ impl MapJob {
             input: TableInput::Shared { path: String::new(), version: None },
         };
         let mut spec = self.common.spec(context, kind, format)?;
+        spec.draws = (!self.draws.is_empty()).then(|| RowDraws { seed: self.seed, variables: self.draws.clone() });
+        let mut tables = self.common.lookups.attach(session, &mut spec).await?;
         let (limits, replaced_nulls) = (&context.config().limits, self.null_as.iter().map(|(name, _)| name.clone()));
         let usage =
             TableUse { computed: names, replaced_nulls: replaced_nulls.collect(), ..TableUse::of(&spec, limits) };
@@ -145,7 +157,8 @@ impl MapJob {
         if let JobKind::Map { input, .. } = &mut spec.kind {
             *input = table.hand_over(session).await?;
         }
-        Ok((spec, table))
+        tables.insert(0, table);
+        Ok((spec, tables))
     }
 }
 

@@ -23,6 +23,7 @@ mod help;
 mod input;
 mod job;
 mod join;
+mod lookup;
 mod lsp;
 mod map;
 mod master;
@@ -55,6 +56,7 @@ mod token;
 mod top;
 mod up;
 mod waiting;
+mod workbook;
 mod worker;
 
 use self::reload::Sources;
@@ -263,6 +265,8 @@ enum Command {
     Sweep(sweep::SweepArgs),
     /// Compute a formula for many random draws
     Sample(sample::SampleArgs),
+    Run(workbook::RunArgs),
+    Check(workbook::CheckArgs),
     /// Show how a formula is evaluated, and what it costs
     Explain(explain::ExplainArgs),
     #[command(subcommand)]
@@ -328,6 +332,8 @@ impl Command {
             Self::Dataset(command) => command.run(context),
             Self::Sweep(args) => args.run(context).await,
             Self::Sample(args) => args.run(context).await,
+            Self::Run(args) => args.run(context).await,
+            Self::Check(args) => args.run(context).await,
             Self::Explain(args) => args.run(context).await,
             Self::Functions(args) => args.run(),
             Self::Plot(command) => command.run(context).await,
@@ -366,6 +372,8 @@ impl Command {
             Self::Dataset(_) => "dataset",
             Self::Sweep(_) => "sweep",
             Self::Sample(_) => "sample",
+            Self::Run(_) => "run",
+            Self::Check(_) => "check",
             Self::Explain(_) => "explain",
             Self::Functions(_) => "functions",
             Self::Function(_) => "function",
@@ -598,6 +606,8 @@ pub(crate) struct Session {
     traceparent: String,
     /// Under which this side reads formulas.
     formula_limits: FormulaLimits,
+    /// Under which it reads tables.
+    table_limits: quipu_node::config::LimitsConfig,
 }
 
 impl Session {
@@ -612,6 +622,7 @@ impl Session {
             ui: context.ui,
             signals,
             traceparent: context.trace.to_string(),
+            table_limits: context.config().limits.clone(),
             formula_limits: context.config().limits.formula.clone(),
         })
     }

@@ -32,6 +32,30 @@ pub(crate) fn named_formula(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// The formulas of a file of `-f`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FormulaFile {
+    pub(crate) unnamed: Option<String>,
+    pub(crate) set: Vec<(String, String)>,
+    pub(crate) lets: Vec<(String, String)>,
+}
+
+pub(crate) fn formula_file(path: &str) -> Result<FormulaFile, String> {
+    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+    let mut file = FormulaFile::default();
+    if path.ends_with(".formula") {
+        return Ok(FormulaFile { unnamed: Some(text), ..file });
+    }
+    for entry in formula::split_definitions(&text) {
+        let (name, formula) = named_formula(&entry).map_err(|error| format!("{entry:.60}: {error}"))?;
+        match name.strip_prefix("let ") {
+            Some(name) => file.lets.push((name.trim().to_owned(), formula)),
+            None => file.set.push((name, formula)),
+        }
+    }
+    Ok(file)
+}
+
 /// An address to listen on, with the usual port if it has none.
 pub(crate) fn address<const PORT: u16>(text: &str) -> Result<SocketAddr, String> {
     parse_address(text, PORT)

@@ -6,11 +6,12 @@
 use crate::cmd::args::JobArgs;
 use crate::cmd::input::{InputTable, LocalTable, blocking, table_failure, words_of};
 use crate::cmd::rows::RowsPlan;
-use crate::cmd::{Context, Session, runner};
+use crate::cmd::{Context, Session, lookup, runner};
 use crate::failure::{Exit, Failure};
 use crate::output::destination::Destination;
 use clap::Args;
 use quipu_api::service::JobView;
+use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{JobProgram, ProgramInput, RunControl};
 use quipu_calc::table::dataset::RowPlace;
 use quipu_spec::BLOCK_ROWS;
@@ -49,7 +50,7 @@ impl RejectArgs {
         &self,
         (context, session): (&Context, &Session),
         plan: RowsPlan,
-        (spec, table): (JobSpec, &InputTable),
+        (spec, table, lookups): (JobSpec, &InputTable, &[InputTable]),
         args: &JobArgs,
     ) -> Result<(), Failure> {
         let out = self.rejects.as_deref().map(|path| Destination::open(Some(path))).transpose()?;
@@ -62,7 +63,10 @@ impl RejectArgs {
         let is_failure = self.strict_exit && job.rows_failed > 0;
         if let Some(out) = out {
             let (table, limits) = (table.local(context.config()), session.formula_limits.clone());
-            blocking(&session.signals, move || write_rejects(&table, (&spec, &job), &limits, out)).await?;
+            let lookups =
+                spec.lookups.values().zip(lookups).map(|(own, table)| lookup::load(session, table, &own.join));
+            let lookups = lookups.collect::<Result<Vec<_>, _>>()?;
+            blocking(&session.signals, move || write_rejects(&table, &lookups, (&spec, &job), &limits, out)).await?;
         }
         if is_failure { Err(Failure::silent(Exit::Evaluation)) } else { Ok(()) }
     }
@@ -95,6 +99,7 @@ fn internal(error: impl std::fmt::Display) -> Failure {
 /// Writes the failed rows of a job as CSV; blocks.
 fn write_rejects(
     table: &LocalTable,
+    lookups: &[Arc<LoadedLookup>],
     (spec, job): (&JobSpec, &JobView),
     limits: &FormulaLimits,
     mut out: Destination,
@@ -109,7 +114,7 @@ fn write_rejects(
             let shard = next..rows.min((next / LocalTable::SHARD_ROWS + 1) * LocalTable::SHARD_ROWS);
             let pieces = table.pieces(&shard)?;
             let input = ProgramInput::Pieces(Arc::clone(&pieces));
-            let output = program.run(shard.clone(), &input, &control, &table.memory).map_err(internal)?;
+            let output = program.run_with(shard.clone(), &input, lookups, &control, &table.memory).map_err(internal)?;
             let failed: Vec<u64> = output.errors.iter().map(|error| error.row - shard.start).collect();
             let places = pieces.places(&table.schema, &failed).map_err(|error| table_failure(&error))?;
             for (error, place) in output.errors.iter().zip(places) {

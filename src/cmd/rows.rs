@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::output::Format;
 use crate::output::chart::ChartEncoder;
 use crate::output::destination::Destination;
-use crate::output::encoder::{Verbatim, compressed, for_rows};
+use crate::output::encoder::{Encoder, Verbatim, compressed, for_rows};
 use crate::output::reductions::for_reductions;
 use quipu_api::service::JobView;
 use quipu_spec::job::{JobSpec, RowFormat};
@@ -24,12 +24,20 @@ pub(crate) struct RowsPlan {
 impl RowsPlan {
     pub(crate) fn new(context: &Context, job: &RowJobArgs, output: OutputArgs) -> Result<Self, Failure> {
         job.check()?;
-        let (is_reduced, by) = (!job.rows.aggregates().is_empty(), job.rows.by());
-        let reduced = is_reduced && by.is_empty();
+        Self::of(context, !job.rows.aggregates().is_empty(), !job.rows.by().is_empty(), output)
+    }
+
+    pub(crate) fn of(
+        context: &Context,
+        is_reduced: bool,
+        has_groups: bool,
+        output: OutputArgs,
+    ) -> Result<Self, Failure> {
+        let reduced = is_reduced && !has_groups;
         let otherwise = match (is_reduced, context.ui.stdout_terminal && output.file().is_none()) {
             (false, _) => Format::Csv,
             (true, true) => Format::Table,
-            (true, false) if by.is_empty() => Format::Json,
+            (true, false) if !has_groups => Format::Json,
             (true, false) => Format::Csv,
         };
         let mut format = output.format_or(context, otherwise)?;
@@ -53,20 +61,31 @@ impl RowsPlan {
         self.format.rows()
     }
 
+    fn encoder(&self, spec: &JobSpec) -> Result<Box<dyn Encoder>, Failure> {
+        let encoder = match self.has_rows {
+            false => for_reductions(self.format),
+            true if self.format.is_chart() => ChartEncoder::of(self.format, spec),
+            true => for_rows(self.format),
+        };
+        compressed(encoder, self.format, self.output.codec())
+    }
+
+    /// Opens an output that is not staged, for a caller that commits it later.
+    pub(crate) fn open(&self, session: &Session, spec: &JobSpec) -> Result<(Box<dyn Encoder>, Destination), Failure> {
+        let (encoder, out) = (self.encoder(spec)?, Destination::open(self.output.output.as_deref())?);
+        session.signals.leftover(out.temporary());
+        Ok((encoder, out))
+    }
+
     pub(crate) async fn run(self, session: &Session, spec: JobSpec, job: &JobArgs) -> Result<(), Failure> {
         runner::verdict(session, &self.run_to_end(session, spec, job).await?)
     }
 
     /// Runs the job. A file of output appears complete or not at all.
     pub(crate) async fn run_to_end(self, session: &Session, spec: JobSpec, job: &JobArgs) -> Result<JobView, Failure> {
+        let mut encoder = self.encoder(&spec)?;
         let Self { format, output, staged, .. } = self;
         let reduced = spec.reduces() && spec.by.is_empty();
-        let mut encoder = match reduced {
-            true => for_reductions(format),
-            false if format.is_chart() => ChartEncoder::of(format, &spec),
-            false => for_rows(format),
-        };
-        encoder = compressed(encoder, format, output.codec())?;
         if staged.as_ref().is_some_and(StagedOutput::takes_results) {
             if output.codec().is_some() && format != Format::Parquet {
                 return Err(Failure::usage("--compression of a folder is for Parquet"));

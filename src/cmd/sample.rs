@@ -2,11 +2,12 @@
 
 use crate::cmd::args::{OutputArgs, RowJobArgs};
 use crate::cmd::dataset::DatasetArgs;
+use crate::cmd::input::InputTable;
 use crate::cmd::rows::RowsPlan;
 use crate::cmd::{Context, Session, argv, parse};
 use crate::failure::Failure;
 use clap::{Args, ValueEnum};
-use quipu_spec::job::{Correlation, Draw, JobKind, JobSpec, RowFormat, SampleMethod};
+use quipu_spec::job::{Axis, Correlation, Draw, JobKind, JobSpec, RowFormat, SampleMethod};
 
 /// Compute a formula for many random draws
 ///
@@ -35,7 +36,7 @@ pub(crate) struct SampleArgs {
 #[derive(Debug, Args)]
 pub(crate) struct SampleJob {
     /// Computed for each draw
-    #[arg(value_parser = argv::formula, required_unless_present_any = ["set", "reduce"], conflicts_with = "set")]
+    #[arg(value_parser = argv::formula, required_unless_present_any = ["set", "reduce", "file", "select"], conflicts_with = "set")]
     formula: Option<String>,
 
     /// How many draws
@@ -69,6 +70,10 @@ pub(crate) struct SampleJob {
     /// variables behind them.
     #[arg(long = "correlate", value_name = "A,B=R", value_parser = parse::correlation)]
     correlations: Vec<Correlation>,
+
+    /// Make the same draws at each point of an axis, as `quipu sweep` takes it; repeats
+    #[arg(long, value_name = "AXIS", value_parser = parse::axis)]
+    over: Vec<Axis>,
 
     /// How the draws are spread
     #[arg(long, value_enum, default_value_t = Method::Random)]
@@ -106,14 +111,20 @@ impl From<Method> for SampleMethod {
 impl SampleArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let plan = RowsPlan::new(context, &self.job.common, self.output)?.staged(context, self.dataset)?;
-        let spec = self.job.spec(context, plan.rows())?;
         let session = Session::open(context).await?;
+        let (spec, _tables) = self.job.spec(context, &session, plan.rows()).await?;
         plan.run(&session, spec, &self.job.common.job).await
     }
 }
 
 impl SampleJob {
-    pub(crate) fn spec(&self, context: &Context, format: RowFormat) -> Result<JobSpec, Failure> {
+    /// The job with its rows in this format, and its tables.
+    pub(crate) async fn spec(
+        &self,
+        context: &Context,
+        session: &Session,
+        format: RowFormat,
+    ) -> Result<(JobSpec, Vec<InputTable>), Failure> {
         let kind = JobKind::Sample {
             formula: self.formula.clone().unwrap_or_default(),
             name: self.common.rows.column.clone(),
@@ -123,6 +134,8 @@ impl SampleJob {
             correlations: self.correlations.clone(),
             method: self.method.into(),
         };
-        self.common.spec(context, kind, format)
+        let mut spec = JobSpec { over: self.over.clone(), ..self.common.spec(context, kind, format)? };
+        let tables = self.common.lookups.attach(session, &mut spec).await?;
+        Ok((spec, tables))
     }
 }

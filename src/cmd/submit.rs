@@ -179,16 +179,16 @@ impl SubmitCommand {
                 args.job.common.check()?;
                 args.queue.check()?;
                 args.answer.check()?;
-                let spec = args.job.spec(context, args.rows_as.into())?;
                 let session = Session::open(context).await?;
+                let (spec, _tables) = args.job.spec(context, &session, args.rows_as.into()).await?;
                 submit_one(&session, spec, &args.job.common.job, &args.queue, &args.answer).await
             }
             Self::Sample(args) => {
                 args.job.common.check()?;
                 args.queue.check()?;
                 args.answer.check()?;
-                let spec = args.job.spec(context, args.rows_as.into())?;
                 let session = Session::open(context).await?;
+                let (spec, _tables) = args.job.spec(context, &session, args.rows_as.into()).await?;
                 submit_one(&session, spec, &args.job.common.job, &args.queue, &args.answer).await
             }
             Self::Map(mut args) => {

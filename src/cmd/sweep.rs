@@ -2,11 +2,13 @@
 
 use crate::cmd::args::{OutputArgs, RowJobArgs};
 use crate::cmd::dataset::DatasetArgs;
+use crate::cmd::input::InputTable;
 use crate::cmd::rows::RowsPlan;
-use crate::cmd::{Context, Session, argv, parse};
+use crate::cmd::{Context, Session, argv, lookup, parse};
 use crate::failure::Failure;
 use clap::Args;
 use quipu_spec::job::{Axis, JobKind, JobSpec, RowFormat};
+use std::path::PathBuf;
 
 /// Compute a formula for each point of a grid
 ///
@@ -34,7 +36,7 @@ pub(crate) struct SweepArgs {
 #[derive(Debug, Args)]
 pub(crate) struct SweepJob {
     /// Computed for each point
-    #[arg(value_parser = argv::formula, required_unless_present_any = ["set", "reduce"], conflicts_with = "set")]
+    #[arg(value_parser = argv::formula, required_unless_present_any = ["set", "reduce", "file", "select"], conflicts_with = "set")]
     formula: Option<String>,
 
     /// Let a variable run over values; repeats
@@ -45,8 +47,12 @@ pub(crate) struct SweepJob {
     /// x=a,b,c             these values, all of one type
     ///
     /// Points are computed in decimals: x=0:1:0.1 has 0.3 exactly as a formula has it.
-    #[arg(long = "over", value_name = "AXIS", required = true, value_parser = parse::axis, verbatim_doc_comment)]
+    #[arg(long = "over", value_name = "AXIS", required_unless_present = "from", value_parser = parse::axis, verbatim_doc_comment)]
     axes: Vec<Axis>,
+
+    /// Take the points from a table, in place of a grid: a column for each variable, a row for each point
+    #[arg(long, value_name = "FILE", conflicts_with = "axes")]
+    from: Option<PathBuf>,
 
     #[command(flatten)]
     pub(crate) common: RowJobArgs,
@@ -55,15 +61,32 @@ pub(crate) struct SweepJob {
 impl SweepArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let plan = RowsPlan::new(context, &self.job.common, self.output)?.staged(context, self.dataset)?;
-        let spec = self.job.spec(context, plan.rows())?;
         let session = Session::open(context).await?;
+        let (spec, _tables) = self.job.spec(context, &session, plan.rows()).await?;
         plan.run(&session, spec, &self.job.common.job).await
     }
 }
 
 impl SweepJob {
-    pub(crate) fn spec(&self, context: &Context, format: RowFormat) -> Result<JobSpec, Failure> {
+    /// The job with its rows in this format, and its tables.
+    pub(crate) async fn spec(
+        &self,
+        context: &Context,
+        session: &Session,
+        format: RowFormat,
+    ) -> Result<(JobSpec, Vec<InputTable>), Failure> {
         let (formula, name) = (self.formula.clone().unwrap_or_default(), self.common.rows.column.clone());
-        self.common.spec(context, JobKind::Sweep { formula, name, axes: self.axes.clone() }, format)
+        let (kind, points) = match &self.from {
+            None => (JobKind::Sweep { formula, name, axes: self.axes.clone() }, None),
+            Some(file) => {
+                let points = lookup::open_table(session, &[], std::slice::from_ref(file), Default::default()).await?;
+                let (schema, input) = (points.schema.clone(), points.hand_over(session).await?);
+                (JobKind::Map { formula, condition: None, name, schema, input }, Some(points))
+            }
+        };
+        let mut spec = self.common.spec(context, kind, format)?;
+        let mut tables = self.common.lookups.attach(session, &mut spec).await?;
+        tables.extend(points);
+        Ok((spec, tables))
     }
 }

@@ -9,10 +9,14 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use quipu_api::eval::evaluate_at_once;
 use quipu_api::service::{JobService, JobView, ServiceError, SubmitRequest};
+use quipu_api::workbook::{WorkbookRequest, WorkbookRun};
+use quipu_calc::formula::{FunctionLibrary, add_needed};
 use quipu_calc::render::EvalOutcome;
 use quipu_node::config::{LimitsConfig, WorkerConfig};
+use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat, SymbolPolicy};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A cluster that runs jobs. Cheap to clone.
@@ -79,6 +83,27 @@ impl Cluster {
         };
         let id = self.service.submit(request).await?.id;
         Ok(Running { id, service: Arc::clone(&self.service) })
+    }
+
+    /// Runs the passes of a workbook, and keeps its results in memory by their names.
+    pub async fn run_workbook(&self, request: WorkbookRequest) -> Result<BTreeMap<String, Output>, Error> {
+        let namespace = request.namespace.clone();
+        let functions = self.service.functions(Some(&namespace)).await?;
+        let library: FunctionLibrary = functions.into_iter().map(|function| function.definition).collect();
+        // The cluster holds each pass to its own limits.
+        let (plan, tables) = request.plan(&FormulaLimits::CEILING, |book| {
+            book.complete(|symbols, formulas| add_needed(&mut symbols.definitions, &[&library], formulas));
+        });
+        let mut run = WorkbookRun::start(Arc::clone(&self.service), namespace, &plan, tables).await?;
+        let mut results = BTreeMap::new();
+        for pass in plan.passes {
+            let output = self.run(run.job(&pass)).await?;
+            if pass.is_read {
+                run.keep(&pass, output.text().into()).await?;
+            }
+            results.extend(pass.is_wanted.then_some((pass.result, output)));
+        }
+        Ok(results)
     }
 
     /// Runs a job to its end and keeps its whole output in memory.

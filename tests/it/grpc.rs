@@ -5,7 +5,8 @@ use futures_util::{StreamExt, stream};
 use quipu_master::http::grpc::proto::evaluate_response::Outcome;
 use quipu_master::http::grpc::proto::quipu_client::QuipuClient;
 use quipu_master::http::grpc::proto::{
-    EvaluateRequest, Formulas, JobState, ResultsRequest, SubmitRequest, Value, WatchRequest, submit_request, value,
+    EvaluateRequest, Formulas, JobState, ResultsRequest, SubmitRequest, Value, WatchRequest, WorkbookCall,
+    submit_request, value,
 };
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -90,4 +91,19 @@ async fn ask_without_reading(mut client: QuipuClient<Channel>, token: &str) {
         read += 1;
     }
     assert_eq!(read, given);
+}
+
+#[test]
+fn a_workbook_is_checked_and_run() {
+    let cluster = Cluster::start(1);
+    let book = "input.paths = 'a.csv'\nset.share = 'x / total'\nreduce.total = 'sum(x)'";
+    let request = serde_json::json!({ "workbook": book, "files": { "a.csv": "x\n1.0\n3.0\n" }, "format": "csv" });
+    let call = WorkbookCall { request_json: request.to_string(), idempotency_key: String::new() };
+    within(&cluster, |mut client, token| async move {
+        let plan = client.check_workbook(with(&token, call.clone())).await.expect("a plan").into_inner().json;
+        assert!(plan.starts_with(r#"{"errors":[],"#), "{plan}");
+        let events: Vec<_> = client.run_workbook(with(&token, call)).await.expect("runs").into_inner().collect().await;
+        assert_eq!(events.last().expect("an end").as_ref().expect("no error").json, r#"{"done":{"rows":2}}"#);
+    });
+    assert_eq!(cluster.output(&["job", "results", "2"]), "x,share\n1.0,0.25\n3.0,0.75\n");
 }

@@ -130,3 +130,16 @@ test('examples fill the form, and a formula may come with the address', async ()
 });
 
 test('nothing went wrong in the browser', () => visitor.close());
+
+test('a workbook is checked as one types, drawn, and run pass by pass', async () => {
+  await page.goto('/try');
+  await page.getByRole('link', { name: 'Try a workbook' }).click();
+  await page.locator('#verdict', { hasText: 'Passes over the table: 3' }).waitFor();
+  assert.match(await page.locator('[data-cell="region.total"]').textContent(), /reduce · float/);
+  await page.getByRole('button', { name: 'Run' }).click();
+  await page.locator('#verdict', { hasText: 'Done' }).waitFor();
+  assert.equal(await page.locator('#passes li', { hasText: 'succeeded, 3 rows' }).count(), 3);
+  assert.equal(await page.locator('.cells .done[width="0"]').count(), 0);
+  await page.getByLabel('Text').fill("input.paths = 'sales.csv'\nset.a = 'prize'");
+  await page.locator('#verdict', { hasText: 'workbook:2:10: a: unknown variable prize' }).waitFor();
+});

@@ -62,7 +62,7 @@ impl AgentState {
                 CoreEffect::Execute { slot, task } => {
                     if let Some(executor) = &self.executors[slot] {
                         // An executor that is gone is restarted, and its new start reports this attempt as failed.
-                        let _ = executor.cast(ExecutorMessage::Execute(task));
+                        let _ = executor.cast(ExecutorMessage::Execute(Box::new(task)));
                     }
                 }
                 CoreEffect::Leave => {

@@ -1,6 +1,7 @@
 //! The work of an executor: one attempt at one shard.
 
 use bytes::Bytes;
+use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{CompileError, JobProgram, ProgramInput, RunControl, RunError};
 use quipu_net::wire::{FileRange, Lease};
 use quipu_spec::error::Code;
@@ -40,6 +41,10 @@ impl OpenJob {
         self.start.get_or_init(|| start.clone());
     }
 
+    pub fn lookup_bytes_max(&self) -> u64 {
+        self.limits.effective().lookup_bytes_max
+    }
+
     pub fn trace_id(&self) -> String {
         trace_id_of(self.traceparent.as_deref())
     }
@@ -71,6 +76,8 @@ pub struct ShardTask {
     pub first_row: u64,
     pub rows: u64,
     pub input: TaskInput,
+    /// The tables of its job's lookups, as far as they are here; it waits for the others.
+    pub lookups: Vec<Arc<LoadedLookup>>,
     /// The span of the lease, where it is exported.
     pub trace: Option<TraceParent>,
     pub control: Arc<RunControl>,

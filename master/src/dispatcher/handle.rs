@@ -85,6 +85,7 @@ impl DispatcherHandle {
             WorkerEvent::OutputDelivered { lease, offset, bytes } => {
                 self.transfers.output_delivered(worker, lease, offset, bytes);
             }
+            WorkerEvent::LookupWanted { lease, offset } if self.transfers.lookup_wanted(worker, lease, offset) => {}
             WorkerEvent::InputWanted { lease, offset } if self.transfers.input_wanted(worker, lease, offset) => {}
             event => self.tell(DispatcherMessage::WorkerSaid(worker, event)),
         }

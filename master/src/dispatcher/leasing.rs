@@ -57,6 +57,7 @@ impl Leasing<'_> {
         let span = self.spans.lease(lease, &node, first_row, rows, speculative);
         let trace = span.as_ref().and_then(|span| span.context());
         self.offer_input(entry, worker, lease, range);
+        self.offer_lookups(entry, worker, lease);
         self.peers.send(worker, WorkerCommand::LeaseShard { lease, first_row, rows, input, deadline_ms, trace });
         let phase = AttemptPhase::Offered { since: Instant::now() };
         let now_ms = unix_ms();
@@ -94,6 +95,14 @@ impl Leasing<'_> {
             span: None,
         });
         self.peers.send(worker, WorkerCommand::AdoptShard { held, lease });
+    }
+
+    fn offer_lookups(&self, entry: &JobEntry, worker: WorkerId, lease: Lease) {
+        if let Some(peer) = self.peers.get(worker).filter(|_| !entry.admitted.spec.lookups.is_empty()) {
+            let to = TransferPeer { worker, link: Arc::clone(&peer.link), lease };
+            let files = Arc::clone(&entry.lookups);
+            self.transfers.offer_lookups(to, Arc::new(move |offset, len| files.read(offset, len)));
+        }
     }
 
     fn input_of(&self, entry: &JobEntry, range: RowRange) -> Option<ShardInput> {

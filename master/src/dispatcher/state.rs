@@ -361,6 +361,9 @@ impl DispatcherState {
             WorkerEvent::InputWanted { lease, offset } => {
                 self.peers.send(worker, WorkerCommand::DeliverInput { lease, offset, bytes: Bytes::new() });
             }
+            WorkerEvent::LookupWanted { lease, offset } => {
+                self.peers.send(worker, WorkerCommand::DeliverLookup { lease, offset, bytes: Bytes::new() });
+            }
             // Goes to the transfers.
             WorkerEvent::OutputDelivered { .. } => {}
             WorkerEvent::DrainStarted { returned } => {

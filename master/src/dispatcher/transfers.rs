@@ -148,6 +148,7 @@ struct Pull {
 #[derive(Default)]
 struct OpenTransfers {
     inputs: BTreeMap<Lease, Input>,
+    lookups: BTreeMap<Lease, Input>,
     pulls: BTreeMap<Lease, Pull>,
     last_pull: u64,
 }
@@ -167,10 +168,17 @@ impl Transfers {
         self.lock().inputs.insert(to.lease, Input { to, read, reading: Arc::default() });
     }
 
+    /// The same for the tables of its job's lookups.
+    pub(super) fn offer_lookups(&self, to: TransferPeer, read: ReadInput) {
+        self.lock().lookups.insert(to.lease, Input { to, read, reading: Arc::default() });
+    }
+
     /// An attempt has ended: its input is not read any more. A pull of its output continues, because the output may
     /// still count.
     pub(super) fn end_input(&self, lease: &Lease) {
-        self.lock().inputs.remove(lease);
+        let mut inner = self.lock();
+        inner.inputs.remove(lease);
+        inner.lookups.remove(lease);
     }
 
     pub(super) fn end_job(&self, epoch: Epoch, job: JobId) {
@@ -179,6 +187,7 @@ impl Transfers {
         let mut inner = self.lock();
         let inputs: Vec<Lease> = inner.inputs.range(first..=last).map(|(lease, _)| *lease).collect();
         let pulls: Vec<Lease> = inner.pulls.range(first..=last).map(|(lease, _)| *lease).collect();
+        inner.lookups.retain(|lease, _| !(first..=last).contains(lease));
         inputs.iter().for_each(|lease| drop(inner.inputs.remove(lease)));
         pulls.iter().for_each(|lease| drop(inner.pulls.remove(lease)));
     }
@@ -186,15 +195,32 @@ impl Transfers {
     pub(super) fn end_worker(&self, worker: WorkerId) {
         let mut inner = self.lock();
         inner.inputs.retain(|_, input| input.to.worker != worker);
+        inner.lookups.retain(|_, input| input.to.worker != worker);
         inner.pulls.retain(|_, pull| pull.worker != worker);
     }
 
     /// Reads a requested chunk of input on a thread that may block, and sends it from there. False if the attempt has
     /// no input.
     pub(super) fn input_wanted(&self, worker: WorkerId, lease: Lease, offset: u64) -> bool {
-        let (link, read, reading) = match self.lock().inputs.get(&lease) {
+        let deliver = move |bytes| WorkerCommand::DeliverInput { lease, offset, bytes };
+        Self::send_chunk(self.lock().inputs.get(&lease), worker, offset, deliver)
+    }
+
+    /// The same for a chunk of a lookup.
+    pub(super) fn lookup_wanted(&self, worker: WorkerId, lease: Lease, offset: u64) -> bool {
+        let deliver = move |bytes| WorkerCommand::DeliverLookup { lease, offset, bytes };
+        Self::send_chunk(self.lock().lookups.get(&lease), worker, offset, deliver)
+    }
+
+    fn send_chunk(
+        input: Option<&Input>,
+        worker: WorkerId,
+        offset: u64,
+        deliver: impl FnOnce(Bytes) -> WorkerCommand + Send + 'static,
+    ) -> bool {
+        let (lease, link, read, reading) = match input {
             Some(input) if input.to.worker == worker => {
-                (Arc::clone(&input.to.link), Arc::clone(&input.read), Arc::clone(&input.reading))
+                (input.to.lease, Arc::clone(&input.to.link), Arc::clone(&input.read), Arc::clone(&input.reading))
             }
             _ => return false,
         };
@@ -210,7 +236,7 @@ impl Transfers {
             });
             // Before it is sent: the answer asks for the next one.
             reading.fetch_sub(1, Ordering::Relaxed);
-            link.send(WorkerCommand::DeliverInput { lease, offset, bytes: bytes.into() });
+            link.send(deliver(bytes.into()));
         });
         true
     }

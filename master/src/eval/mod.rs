@@ -197,6 +197,17 @@ impl EvalEngine {
             .await
     }
 
+    /// Does other work on formulas in the pool, within the same deadline.
+    pub async fn once<T: Send + 'static>(
+        self: &Arc<Self>,
+        payer: Payer<'_>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ServiceError> {
+        let deadline = Instant::now() + Duration::from_millis(self.config.limits.eval_deadline_ms);
+        let mut work = Some(work);
+        self.in_pool(payer, deadline, move |_, _| work.take().map(|work| work())).await
+    }
+
     pub fn stats(&self) -> EvalStats {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let Counters {

@@ -41,6 +41,7 @@ mod strict_lines;
 pub(crate) mod tests;
 mod tokens;
 mod trace;
+mod workbooks;
 
 pub use relay::{MasterPeers, PROTOCOL};
 pub use server::{HttpError, serve};

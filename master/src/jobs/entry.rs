@@ -6,6 +6,7 @@ use crate::input::dataset::RowIndex;
 use crate::jobs::admission::{Admission, AdmittedJob};
 use crate::jobs::attempts::AttemptTable;
 use crate::jobs::index::{Index, JobCounts, Opener};
+use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::Recheck;
 use crate::jobs::results::ResultLog;
 use crate::jobs::view::view_of;
@@ -82,6 +83,7 @@ pub struct JobEntry {
     pub is_held: AtomicBool,
     /// Set where it executes shards of another job again.
     pub recheck: Option<Recheck>,
+    pub lookups: Arc<LookupFiles>,
     recorded: Mutex<Recorded>,
     /// For what it keeps in memory.
     memory: Mutex<Option<Charge>>,
@@ -115,6 +117,7 @@ impl JobEntry {
             index,
             is_held: AtomicBool::new(false),
             recheck: None,
+            lookups: Arc::default(),
             recorded: Mutex::new(recorded),
             memory: Mutex::default(),
             view,

@@ -227,11 +227,13 @@ impl Index {
                 self.retries.remove(&(earlier, job));
             }
             if let (Some(upload), Some(old)) = (self.uploads.remove(&job), before) {
-                let use_of = (upload, old.namespace);
-                if let Some(uses) = self.upload_uses.get_mut(&use_of) {
-                    *uses -= 1;
-                    if *uses == 0 {
-                        self.upload_uses.remove(&use_of);
+                for digest in upload.split(' ') {
+                    let use_of = (Arc::from(digest), old.namespace);
+                    if let Some(uses) = self.upload_uses.get_mut(&use_of) {
+                        *uses -= 1;
+                        if *uses == 0 {
+                            self.upload_uses.remove(&use_of);
+                        }
                     }
                 }
             }
@@ -252,7 +254,9 @@ impl Index {
         {
             let upload: Arc<str> = upload.as_str().into();
             let namespace = self.namespace_number(&record.fixed.namespace);
-            *self.upload_uses.entry((Arc::clone(&upload), namespace)).or_default() += 1;
+            for digest in upload.split(' ') {
+                *self.upload_uses.entry((digest.into(), namespace)).or_default() += 1;
+            }
             self.uploads.insert(job, upload);
         }
         // A verification names its job there, too, but nobody can wait for it in place of that job.

@@ -5,6 +5,7 @@ pub(crate) mod attempts;
 pub mod entry;
 mod history;
 pub mod index;
+pub mod lookups;
 pub mod named_limits;
 pub mod opening;
 pub mod recheck;

@@ -6,6 +6,7 @@ use crate::input::uploads::Uploads;
 use crate::jobs::admission::{Admission, AdmittedJob};
 use crate::jobs::entry::{JobEntry, JobTable, Recorded};
 use crate::jobs::index::Opener;
+use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::{Recheck, SignBytes};
 use crate::jobs::results::{DiskResults, ResultLog};
 use crate::ledger::ByteLedger;
@@ -90,6 +91,7 @@ impl JobOpener {
         let age = Duration::from_millis(unix_ms().saturating_sub(record.fixed.submitted_at_ms));
         let mut entry = JobEntry::new(job, &record, age, admitted, recorded, Arc::new(results), index);
         entry.recheck = recheck;
+        entry.lookups = Arc::new(LookupFiles::open(self, &entry.admitted.spec)?);
         Ok(entry)
     }
 
@@ -252,6 +254,7 @@ impl JobOpener {
     /// Checks that a job may read its table: an upload belongs to the namespaces that have sent it, and to all others
     /// it is not there. Errors: [`Code::UnknownUpload`]
     pub fn check_input(&self, spec: &JobSpec) -> Result<(), ServiceError> {
+        LookupFiles::find(self, spec)?;
         let JobKind::Map { input, .. } = &spec.kind else { return Ok(()) };
         let Some(digest) = input.upload() else { return Ok(()) };
         match &self.uploads {
@@ -350,10 +353,7 @@ fn new_job(
         idempotency_key: None,
         spec_bytes: json.len() as u64,
         rows_total: admitted.plan.rows_final.then_some(admitted.plan.rows_known),
-        upload: match &spec.kind {
-            JobKind::Map { input, .. } => input.upload().cloned(),
-            _ => None,
-        },
+        upload: Some(spec.uploads().collect::<Vec<_>>().join(" ")).filter(|digests| !digests.is_empty()),
         retry_of: None,
         schedule: None,
     };

@@ -81,7 +81,7 @@ impl Recheck {
             submitted_at_ms: record.fixed.submitted_at_ms,
             ended_at_ms: record.ended_at_ms.unwrap_or_default(),
             program: program_digest(opener.spec(job)?)?,
-            inputs: record.fixed.upload.into_iter().collect(),
+            inputs: record.fixed.upload.iter().flat_map(|all| all.split(' ')).map(str::to_owned).collect(),
             result: result.to_hex().to_string(),
             result_bytes,
             numerics: quipu_calc::NUMERICS_VERSION,

@@ -37,7 +37,9 @@ use quipu_api::service::{
     Code, JobQuery, JobService, JobState, JobView, MasterChange, MasterView, NO_WORKER, NodeView, ScheduleChange,
     ScheduleView, ServiceError, SubmitRequest, Upload,
 };
+use quipu_api::workbook::{WorkbookRequest, WorkbookTables};
 use quipu_calc::budget::Charge;
+use quipu_calc::workbook::BookPlan;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 use quipu_spec::access::{Caller, IssuedJoinToken, IssuedToken, Namespace, NewJoinToken, NewToken, TokenView};
 use quipu_spec::ids::{JobId, NodeId, ScheduleId, TokenId};
@@ -398,6 +400,20 @@ impl JobService for MasterService {
         let formula = [request.formula.as_str()].into_iter();
         self.admission().complete(&request.namespace, &mut request.symbols, formula);
         self.eval.check(self.payer(caller), request).await
+    }
+
+    async fn plan_workbook(
+        &self,
+        caller: &Caller,
+        request: WorkbookRequest,
+    ) -> Result<(BookPlan, WorkbookTables), ServiceError> {
+        let (admission, namespace) = (self.admission(), request.namespace.clone());
+        let plan = move || {
+            request.plan(&admission.limits.formula, |book| {
+                book.complete(|symbols, formulas| admission.complete(&namespace, symbols, formulas));
+            })
+        };
+        self.eval.once(self.payer(caller), plan).await
     }
 
     async fn submit(&self, request: SubmitRequest) -> Result<JobView, ServiceError> {

@@ -224,7 +224,7 @@ pub struct JobFacts {
     pub spec_bytes: u64,
     /// Rows in all, where that is known from the start.
     pub rows_total: Option<u64>,
-    /// Digest of the upload that it reads.
+    /// Digests of the uploads that it reads, with a space between two.
     pub upload: Option<String>,
     /// The job whose spec it repeats.
     pub retry_of: Option<JobId>,

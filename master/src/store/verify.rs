@@ -97,7 +97,8 @@ pub fn verify(data_dir: &Path, accept_loss: bool) -> Result<StoreReport, StoreEr
         if job.0 > opened.meta.last_job {
             report.problem(format!("job {job} is above the last number, {}", opened.meta.last_job));
         }
-        if let Some(digest) = record.fixed.upload.as_ref().filter(|digest| !uploads.contains(*digest))
+        if let Some(digest) =
+            record.fixed.upload.iter().flat_map(|all| all.split(' ')).find(|digest| !uploads.contains(*digest))
             && !record.state.is_final()
         {
             report.problem(format!("job {job}: the upload {digest} that it reads is missing or damaged"));

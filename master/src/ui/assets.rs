@@ -19,6 +19,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("live.js", JS, include_str!("assets/live.js")),
     ("morph.js", JS, include_str!("assets/morph.js")),
     ("literal.js", JS, include_str!("assets/literal.js")),
+    ("workbook.js", JS, include_str!("assets/workbook.js")),
     ("try.js", JS, include_str!("assets/try.js")),
 ];
 

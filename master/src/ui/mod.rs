@@ -28,6 +28,7 @@ mod tests;
 mod timeline;
 mod tryout;
 mod words;
+mod workbook;
 
 use crate::access::audit::AuditLog;
 use crate::feed::ClusterFeed;
@@ -82,6 +83,7 @@ where
         Endpoint::get("/nodes/{node}", read, node::page),
         Endpoint::get("/schedules", read, schedules::page),
         Endpoint::get("/try", read, tryout::page),
+        Endpoint::get("/try/workbook", read, workbook::page),
         Endpoint::get("/ui/{build}/{file}", read, assets::file).anywhere(),
         Endpoint::get("/ui/jobs/{job}/results", read, results::fragment),
         Endpoint::get("/live/overview", read, live::overview),

@@ -33,7 +33,7 @@ pub(super) async fn page(State(_): UiState, Extension(caller): Who, headers: Hea
 
 fn content(may_run: bool) -> Markup {
     html! {
-        div.heading { h1 { "Try a formula" } }
+        div.heading { h1 { "Try a formula" } a.button href="/try/workbook" { "Try a workbook" } }
         noscript { p.error { "Formulas are tried with a script, and this browser runs none." } }
         form.try id="try" autocomplete="off" data-points=(PLOT_ROWS_MAX) {
             div.card {

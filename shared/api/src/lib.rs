@@ -17,3 +17,4 @@ pub mod library;
 pub mod selection;
 pub mod service;
 pub mod statement;
+pub mod workbook;

@@ -7,10 +7,12 @@ use crate::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, 
 use crate::eval::{CheckAnswer, CheckRequest, EvalRequest, Outcome};
 use crate::library::{FunctionView, NewFunctions};
 use crate::selection::{ChangedJobs, JobChange, JobSelection};
+use crate::workbook::{WorkbookRequest, WorkbookTables};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
+use quipu_calc::workbook::BookPlan;
 use quipu_spec::access::{Caller, IssuedJoinToken, IssuedToken, Namespace, NewJoinToken, NewToken, TokenView};
 use quipu_spec::block::RowError;
 pub use quipu_spec::error::{Code, CodeText, ErrorKind, Place, ServiceError};
@@ -39,6 +41,16 @@ pub trait JobService: Send + Sync + 'static {
     /// Says what is known of a formula without evaluating it. The same rules and the same payer as in
     /// [`Self::evaluate`].
     async fn check(&self, caller: &Caller, request: CheckRequest) -> Result<CheckAnswer, ServiceError>;
+    /// Checks a workbook and plans its passes. A master does that under its own limits and with the functions of the
+    /// namespace; the same payer as in [`Self::evaluate`].
+    async fn plan_workbook(
+        &self,
+        _caller: &Caller,
+        request: WorkbookRequest,
+    ) -> Result<(BookPlan, WorkbookTables), ServiceError> {
+        Ok(request.plan(&Default::default(), |_| {}))
+    }
+
     /// Accepts a job and gives it as it is, or says why not: an error means that there is no new job. Formulas of
     /// one-formula jobs are checked here; those of `eval` fail one by one.
     async fn submit(&self, request: SubmitRequest) -> Result<JobView, ServiceError>;

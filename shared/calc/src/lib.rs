@@ -21,6 +21,7 @@ pub mod decimal;
 pub mod engine;
 mod expression;
 pub mod formula;
+pub mod lookup;
 pub mod math;
 pub mod memory;
 pub mod program;
@@ -30,6 +31,7 @@ pub mod source;
 pub mod table;
 #[cfg(feature = "wasm")]
 mod wasm;
+pub mod workbook;
 
 pub use expression::{
     ColumnError, ColumnEvaluator, ColumnRef, ColumnResult, CompileErrors, Compiler, Expression, Reducer, RowEvaluator,

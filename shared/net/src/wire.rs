@@ -153,6 +153,8 @@ pub enum WorkerCommand {
     DrainWorker,
     /// Follows [`Self::OpenJob`] where the job's rows are read once more: each shard begins with this partial.
     BeginPass { job: JobId, start: Bytes },
+    /// The answer to [`WorkerEvent::LookupWanted`]: a chunk of one table, empty if the master no longer has it.
+    DeliverLookup { lease: Lease, offset: u64, bytes: Bytes },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -225,6 +227,12 @@ pub enum WorkerEvent {
     DrainStarted {
         returned: Vec<Lease>,
     },
+    /// A shard waits for a table of its job's lookups.
+    LookupWanted {
+        lease: Lease,
+        /// Byte offset within all of these tables, in the order of their names.
+        offset: u64,
+    },
 }
 
 impl WorkerEvent {
@@ -238,6 +246,7 @@ impl WorkerEvent {
             | Self::ShardCompleted { lease, .. }
             | Self::ShardFailed { lease, .. }
             | Self::InputWanted { lease, .. }
+            | Self::LookupWanted { lease, .. }
             | Self::OutputDelivered { lease, .. } => std::slice::from_ref(lease),
             Self::DrainStarted { returned } => returned,
         }

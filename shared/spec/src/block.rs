@@ -5,7 +5,7 @@
 
 use crate::decimal::Decimal;
 use crate::error::{Code, CodeText};
-use crate::job::Scalar;
+use crate::job::{ColumnType, Scalar};
 use std::fmt;
 
 /// A column of a block.
@@ -30,6 +30,37 @@ pub enum Column {
 }
 
 impl Column {
+    /// A column of this type without a value.
+    pub fn of_type(ty: ColumnType) -> Self {
+        match ty {
+            ColumnType::Int => Self::Int(Vec::new()),
+            ColumnType::Float => Self::Float(Vec::new()),
+            ColumnType::Boolean => Self::Boolean(Vec::new()),
+            ColumnType::String => Self::String(Vec::new()),
+            ColumnType::Date => Self::Date(Vec::new()),
+            ColumnType::Timestamp => Self::Timestamp(Vec::new()),
+            ColumnType::Decimal(_) => Self::Decimal(Vec::new()),
+        }
+    }
+
+    /// Moves the values of another column to the end of this one, which is mixed afterwards if their types differ.
+    pub fn append(&mut self, other: &mut Self) {
+        match (self, other) {
+            (Self::Int(all), Self::Int(more))
+            | (Self::Date(all), Self::Date(more))
+            | (Self::Timestamp(all), Self::Timestamp(more)) => all.append(more),
+            (Self::Float(all), Self::Float(more)) => all.append(more),
+            (Self::Boolean(all), Self::Boolean(more)) => all.append(more),
+            (Self::String(all), Self::String(more)) => all.append(more),
+            (Self::Decimal(all), Self::Decimal(more)) => all.append(more),
+            (all, more) => {
+                let both = [&*all, &*more].into_iter();
+                *all = Self::Mixed(both.flat_map(|column| (0..column.len()).map(|row| column.get(row))).collect());
+                *more = Self::Mixed(Vec::new());
+            }
+        }
+    }
+
     /// Number of values.
     pub fn len(&self) -> usize {
         match self {

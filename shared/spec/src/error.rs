@@ -217,6 +217,10 @@ codes! {
         NameTooLong, "name_too_long", Usage, "The name of a job is too long.", "Choose a shorter name.";
         BoundTwice, "bound_twice", Usage, "A variable has a value twice.", "Drop one of both.";
         FormulaCycle, "formula_cycle", Usage, "Formulas of a job read each other in a circle.", "Write one of them without the others.";
+        BadLookup, "bad_lookup", Usage, "A lookup names a column that its table lacks, or a key of another type.", "Correct the lookup that the message names.";
+        DuplicateKey, "duplicate_key", Invalid, "Two rows of a lookup have the same key, or ranges that overlap.", "Remove one of both, or add a column to the key.";
+        LookupTooLarge, "lookup_too_large", TooLarge, "The lookups of a job take more than `limits.formula.lookup_bytes_max`.", "Leave out rows or columns of their tables.";
+        BadWorkbook, "bad_workbook", Invalid, "A workbook is no TOML, or says something that a workbook can't.", "`quipu check` lists every error with its place.";
         BadAxis, "bad_axis", Usage, "An axis of a sweep has no values, or none that can be counted.", "Correct the axis that the message names.";
         BadDraw, "bad_draw", Usage, "A distribution of a sample has parameters that it can't have.", "Correct the draw that the message names.";
         BadVariableName, "bad_variable_name", Usage, "The name of an axis, a draw or a column is none that a formula can read.", "Choose a name of letters, digits and underscores.";
@@ -335,6 +339,7 @@ codes! {
         BadRecord, "bad_record", Evaluation, "A line is no JSON object.", "Correct the line.";
         NewKey, "new_key", Evaluation, "An object has a key that the output has no column for.", "Declare it with `--types NAME=TYPE`, leave it out, or write NDJSON.";
         NameTaken, "name_taken", Evaluation, "An object has a key with the name of the result.", "Choose another name with `--name`.";
+        MissingKey, "missing_key", Evaluation, "A row finds nothing in a lookup whose missing keys are errors.", "Add the key to the table of the lookup, or take nulls.";
         ConditionNotBoolean, "condition_not_boolean", Evaluation, "The condition of a row gives no boolean.", "Compare something.";
         TiersDisagree, "internal", Evaluation, "The tiers of the engine disagree about a row, which is a defect.", "Report it with the formula and the row.";
         RepeatedRows, "repeated_rows", Evaluation, "A reduction met the same rows twice.", "Report it with the log of the worker.";

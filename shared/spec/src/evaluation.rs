@@ -28,6 +28,10 @@ pub struct FormulaLimits {
     pub value_depth_max: usize,
     /// Work units a row: about a byte copied or two scalars compared. Bounds what strings and tuples cost.
     pub fuel_max: u64,
+    /// Bytes of all lookups of a job: those of their files, and once more those of their rows in a worker's memory.
+    pub lookup_bytes_max: u64,
+    /// Bytes of the text of a workbook, with the files that it includes.
+    pub workbook_bytes_max: usize,
     /// Nodes of the parsed trees of all formulas of a job together, where it has several.
     pub job_nodes_max: usize,
     /// Groups of a job that reduces by group. On a master they must also fit into `limits.job_memory_bytes_max`.
@@ -46,6 +50,8 @@ impl Default for FormulaLimits {
             value_bytes_max: 32 * 1024,
             value_depth_max: 32,
             fuel_max: 1_000_000,
+            lookup_bytes_max: 256 << 20,
+            workbook_bytes_max: 1 << 20,
             job_nodes_max: 100_000,
             groups_max: 10_000_000,
         }
@@ -64,6 +70,8 @@ impl FormulaLimits {
         value_bytes_max: 1024 * 1024,
         value_depth_max: 64,
         fuel_max: 1_000_000_000,
+        lookup_bytes_max: 1 << 30,
+        workbook_bytes_max: 16 << 20,
         job_nodes_max: 1_000_000,
         groups_max: 100_000_000,
     };
@@ -81,6 +89,8 @@ impl FormulaLimits {
             value_bytes_max: self.value_bytes_max.min(ceiling.value_bytes_max),
             value_depth_max: self.value_depth_max.min(ceiling.value_depth_max),
             fuel_max: self.fuel_max.min(ceiling.fuel_max),
+            lookup_bytes_max: self.lookup_bytes_max.min(ceiling.lookup_bytes_max),
+            workbook_bytes_max: self.workbook_bytes_max.min(ceiling.workbook_bytes_max),
             job_nodes_max: self.job_nodes_max.min(ceiling.job_nodes_max),
             groups_max: self.groups_max.min(ceiling.groups_max),
         }

@@ -10,6 +10,7 @@ use crate::calendar;
 use crate::dataset::{Dataset, PartPlace};
 use crate::decimal::{DIGITS_MAX, Decimal};
 use crate::ids::JobId;
+use crate::lookup::JobLookup;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
@@ -55,6 +56,15 @@ pub struct JobSpec {
     /// Formulas that the others may read, by name; they are no columns of the output.
     #[serde(default, rename = "let")]
     pub lets: BTreeMap<String, String>,
+    /// Small tables by name, whose columns formulas read as `NAME.column`.
+    #[serde(default)]
+    pub lookups: BTreeMap<String, JobLookup>,
+    /// For a `sample`: axes, at each point of which the same draws are made.
+    #[serde(default)]
+    pub over: Vec<Axis>,
+    /// For a `map`: random variables of its rows.
+    #[serde(default)]
+    pub draws: Option<RowDraws>,
     /// The columns of the output, in this order; empty for all, the computed ones last and by name.
     #[serde(default)]
     pub select: Vec<String>,
@@ -224,10 +234,23 @@ impl JobSpec {
             queue: QueueOptions::default(),
             set: BTreeMap::new(),
             lets: BTreeMap::new(),
+            lookups: BTreeMap::new(),
+            over: Vec::new(),
+            draws: None,
             select: Vec::new(),
             aggregates: Vec::new(),
             by: Vec::new(),
         }
+    }
+
+    /// Digests of the uploads that it reads.
+    pub fn uploads(&self) -> impl Iterator<Item = &str> {
+        let table = match &self.kind {
+            JobKind::Map { input, .. } => input.upload(),
+            _ => None,
+        };
+        let lookups = self.lookups.values().map(|lookup| &lookup.table).filter(|table| table.path.is_none());
+        table.into_iter().chain(lookups.map(|table| &table.digest)).map(String::as_str)
     }
 
     /// Whether its rows are reduced.
@@ -237,7 +260,9 @@ impl JobSpec {
 
     /// The text of each of its formulas, with that of a condition.
     pub fn formulas(&self) -> impl Iterator<Item = &str> {
-        let named = self.set.values().chain(self.lets.values()).chain(&self.by);
+        let keys = self.lookups.values().flat_map(|lookup| lookup.join.compared()).map(|key| &key.on);
+        let drawn = self.draws.iter().flat_map(|draws| &draws.variables).filter_map(|draw| draw.formula.as_ref());
+        let named = self.set.values().chain(self.lets.values()).chain(&self.by).chain(keys).chain(drawn);
         let reduced = self.aggregates.iter().flat_map(Aggregate::formulas);
         self.kind.formulas().chain(named.chain(reduced).map(String::as_str))
     }
@@ -796,6 +821,18 @@ pub struct Draw {
     /// and of other variables. Without one it is what is drawn.
     #[serde(default)]
     pub formula: Option<String>,
+}
+
+/// Random variables of the rows of a table: row i has draw i of a sample with this seed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RowDraws {
+    /// Seed of every stream.
+    #[serde(default)]
+    pub seed: u64,
+    /// The variables; their formulas may read columns.
+    pub variables: Vec<Draw>,
 }
 
 /// How much two random variables depend on each other.

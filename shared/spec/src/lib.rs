@@ -43,6 +43,7 @@ pub mod error;
 pub mod evaluation;
 pub mod ids;
 pub mod job;
+pub mod lookup;
 pub mod trace;
 
 /// Rows of a block: the unit of evaluation, of reduction and of cancellation. Shard boundaries are multiples of it.

@@ -267,6 +267,11 @@ impl InputTable {
         }
     }
 
+    /// Its files and objects, as messages name them.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.parts.iter().map(|part| part.name.as_str())
+    }
+
     /// Makes the table readable for the cluster.
     pub(crate) async fn hand_over(&self, session: &Session) -> Result<TableInput, Failure> {
         let mut parts = self.parts.clone();

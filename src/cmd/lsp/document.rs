@@ -1,10 +1,12 @@
 //! A file with formulas as an editor sees it: what is wrong where, and what a word means.
 
 use crate::cmd::parse;
+use crate::cmd::workbook::BookFolder;
 use quipu_calc::formula::{
     CONSTANTS, Definitions, ErrorCode, FUNCTIONS, Formula, FormulaError, Symbols, defined_name, function_named,
     module_file, shown_definition,
 };
+use quipu_calc::workbook::{BookCell, BookError, BookPlan};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{ColumnType, SymbolPolicy};
 use reqwest::Url;
@@ -24,6 +26,8 @@ const ERRORS_EACH_MAX: usize = 16;
 pub(super) struct Document {
     text: String,
     pieces: Vec<Piece>,
+    /// Of a workbook, which has no pieces.
+    plan: Option<BookPlan>,
     /// Functions that the text defines, or why they are none.
     definitions: Result<Arc<Definitions>, FormulaError>,
 }
@@ -72,6 +76,10 @@ pub(super) struct TextRange {
 impl Document {
     pub(super) fn new(uri: &str, text: &str, limits: &FormulaLimits) -> Self {
         let text = if text.len() > TEXT_BYTES_MAX { "" } else { text };
+        if let Some(name) = uri.rsplit('/').next().filter(|name| name.ends_with(".toml")) {
+            let plan = Some(super::workbook::plan(&BookFolder(folder_of(uri)), name, text, limits));
+            return Self { text: text.to_owned(), pieces: Vec::new(), plan, definitions: Ok(Arc::default()) };
+        }
         let lines = lines(text);
         let defines = |line: &str| head(line).is_some();
         let first = lines.iter().map(|(_, line)| *line).find(|line| !line.trim().is_empty() && !line.starts_with("//"));
@@ -92,11 +100,19 @@ impl Document {
             let parsed = Formula::parse_with(&text, limits, &known);
             Piece { start, text, function, parsed }
         });
-        Self { text: text.to_owned(), pieces: pieces.collect(), definitions }
+        Self { text: text.to_owned(), pieces: pieces.collect(), plan: None, definitions }
     }
 
     /// Everything that is wrong, in the order of the text.
     pub(super) fn findings(&self) -> Vec<Finding> {
+        if let Some(plan) = &self.plan {
+            let finding = |error: &BookError| Finding {
+                range: self.range(error.bytes.clone()),
+                code: error.code.parse().unwrap_or(ErrorCode::BadWorkbook).as_str(),
+                message: error.message.clone(),
+            };
+            return plan.errors.iter().map(finding).collect();
+        }
         let names: BTreeSet<&str> = self.functions().map(|function| defined_name(&function.text)).collect();
         let mut found: Vec<Finding> = self.pieces.iter().flat_map(|piece| self.of_piece(piece, &names)).collect();
         if let Err(error) = &self.definitions
@@ -155,6 +171,11 @@ impl Document {
         Symbols { variables, policy: SymbolPolicy::default() }
     }
 
+    /// The cells of a workbook that formulas can name.
+    fn cells(&self) -> impl Iterator<Item = &BookCell> {
+        self.plan.iter().flat_map(|plan| &plan.cells).filter(|cell| !cell.name.starts_with('('))
+    }
+
     fn functions(&self) -> impl Iterator<Item = &Function> {
         self.pieces.iter().filter_map(|piece| piece.function.as_ref())
     }
@@ -162,13 +183,17 @@ impl Document {
     /// The meaning of the word at a place, and the type of the formula there.
     pub(super) fn about(&self, (line, character): (usize, usize)) -> Option<String> {
         let at = self.byte(line, character)?;
-        let is_word = |letter: char| letter.is_alphanumeric() || matches!(letter, '_' | ':');
+        let is_word = |letter: char| letter.is_alphanumeric() || matches!(letter, '_' | ':' | '.');
         let start = self.text[..at]
             .rfind(|letter| !is_word(letter))
             .map_or(0, |before| before + self.text[before..].chars().next().map_or(0, char::len_utf8));
         let end = self.text[at..].find(|letter| !is_word(letter)).map_or(self.text.len(), |after| at + after);
         let word = &self.text[start..end];
         let mut parts = Vec::new();
+        if let Some(cell) = self.cells().find(|cell| cell.name == word) {
+            let ty = cell.ty.map_or("of no known type", ColumnType::name);
+            parts.push(format!("```\n{word}: {ty}, from [{}]\n{}\n```", cell.kind, cell.formula));
+        }
         if let Some(function) = self.functions().find(|function| defined_name(&function.text) == word) {
             parts.push(format!("```\n{}\n```", shown_definition(&function.text)));
         } else if let Ok(info) = function_named(word) {
@@ -201,7 +226,7 @@ impl Document {
             let (name, text) = (defined_name(&function.text), shown_definition(&function.text));
             json!({ "label": name, "kind": FUNCTION, "detail": text })
         });
-        let mut variables = BTreeSet::new();
+        let mut variables: BTreeSet<String> = self.cells().map(|cell| cell.name.clone()).collect();
         for piece in &self.pieces {
             variables.extend(piece.function.iter().flat_map(|function| function.parameters.iter().cloned()));
             variables.extend(piece.parsed.iter().flat_map(|formula| formula.variables().iter().cloned()));

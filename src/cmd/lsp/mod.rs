@@ -4,6 +4,7 @@
 //! what stands at a place and what could be written there. [`document`] knows the formulas; here are the messages.
 
 mod document;
+mod workbook;
 
 use crate::cmd::Context;
 use crate::failure::{Exit, Failure};
@@ -16,7 +17,7 @@ use std::collections::HashMap;
 
 /// Serve editors that speak the language server protocol
 ///
-/// For files with a formula a line (as for `quipu eval -f`), with one formula (*.formula), and with definitions of functions
+/// For workbooks (*.toml), files with a formula a line (as for `quipu eval -f`), with one formula (*.formula), and with definitions of functions
 /// (as for --functions-from): errors while you type, the meaning of what the cursor is on, and completion. An editor starts it
 /// and talks to it over standard input and output.
 #[derive(Debug, Args)]

@@ -135,3 +135,19 @@ fn definitions_are_checked_together() {
     drop(to);
     server.wait().expect("ends");
 }
+
+#[test]
+fn a_workbook_is_checked_against_its_table() {
+    let folder = tempfile::tempdir().expect("a folder");
+    fs::write(folder.path().join("a.csv"), "region,price\nn,1.5\n").expect("written");
+    let uri = format!("file://{}/book.toml", folder.path().display());
+    let text = "input.paths = 'a.csv'\nset.a = 'prize / region.all'\ngroup.region.all = 'sum(price)'\n";
+    let mut editor = Editor::start();
+    let found = editor.open(&uri, text);
+    assert_eq!((found.len(), &found[0]["code"]), (1, &json!("unknown_variable")), "{found:?}");
+    assert_eq!(found[0]["range"]["start"], json!({ "line": 1, "character": 9 }));
+    assert!(editor.at("textDocument/hover", &uri, 1, 20).to_string().contains("region.all: float"));
+    assert!(editor.at("textDocument/completion", &uri, 1, 9).to_string().contains(r#""label":"price""#));
+    drop(editor.to);
+    editor.server.wait().expect("ends");
+}

@@ -66,3 +66,32 @@ fn what_does_not_go_together_is_refused() {
         assert!(error.contains(part), "{options:?}: {error}");
     }
 }
+
+#[test]
+fn formulas_and_points_come_from_files() {
+    let folder = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+    write("a.txt", "// Areas.\nlet side = x + 1\narea = side\n  * side\n");
+    write("b.formula", "y = x * 2;\ny + 1\n");
+    write("points.csv", "x\n1\n4\n");
+    let run = |line: &str| run_in(folder.path(), &line.split(' ').collect::<Vec<_>>()).ok();
+    for rows in ["sweep --over x=1,4", "sweep --from points.csv", "map points.csv"] {
+        assert_eq!(run(&format!("{rows} -f a.txt")), "x,area\n1,4\n4,25\n");
+        assert_eq!(run(&format!("{rows} -f b.formula --as z")), "x,z\n1,3\n4,9\n");
+    }
+}
+
+#[test]
+fn every_point_and_every_table_has_the_draws_of_the_sample() {
+    let run = |line: &str| run(&line.split(' ').collect::<Vec<_>>()).ok();
+    for method in ["random", "sobol", "latin"] {
+        let sample = format!("sample x -n 3001 --seed 5 --draw x=normal(m,2) -O plain --method {method}");
+        let each: String = ["1.5", "3.0", "7.0"].map(|m| run(&format!("{sample} -v m={m}"))).concat();
+        assert!(run(&format!("{sample} --over m=1.5,3.0,7.0")) == each, "{method}");
+    }
+    let drawn =
+        run("sample x+u -n 3 --seed 5 --draw x=normal(m,2) --draw u=uniform(0,1) --over m=1.5,3.0,7.0 -O plain");
+    let options = "--set y=x+u --draw x=normal(price,2) --draw u=uniform(0,1) --seed 5 --select y -O plain";
+    let mapped = map(&options.split(' ').collect::<Vec<_>>()).ok();
+    assert_eq!(mapped.lines().collect::<Vec<_>>(), drawn.lines().step_by(4).collect::<Vec<_>>());
+}

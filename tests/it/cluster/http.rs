@@ -184,3 +184,24 @@ fn examples_of_the_document_work() {
     }
     assert!(scripts >= 4);
 }
+
+#[test]
+fn a_workbook_with_the_same_key_makes_no_further_jobs() {
+    let cluster = Cluster::start(1);
+    let mut client = client(&cluster);
+    let mut run = |formula: &str, key: &str| {
+        let book = format!("input.paths = 'a.csv'\nset.y = '{formula}'\ngroup.k.total = 'sum(x)'");
+        let body = serde_json::json!({ "workbook": book, "files": { "a.csv": "k,x\na,1\nb,0\na,3\n" } }).to_string();
+        let headers = [("content-type", "application/json"), ("idempotency-key", key)];
+        let answer = client.ask("POST", "/v1/workbooks:run", &headers, body.as_bytes()).expect("answered");
+        (answer.status, String::from_utf8_lossy(&answer.body).trim().lines().last().expect("a line").to_owned())
+    };
+    for _ in 0..2 {
+        assert_eq!(run("k.total - x", "a"), (200, r#"data: {"done":{"rows":2}}"#.into()));
+    }
+    assert!(cluster.output(&["job", "results", "2"]).starts_with(r#"{"k":"a","x":1,"y":3}"#));
+    let (_, failed) = run("x / k.total", "b");
+    assert!(failed.starts_with(r#"data: {"error":"#) && failed.contains("row 2"), "{failed}");
+    let (status, refused) = run("z", "c");
+    assert!(status == 422 && refused.contains("workbook:2:10"), "{status} {refused}");
+}

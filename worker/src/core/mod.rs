@@ -8,6 +8,7 @@
 //! announced in `Hello` and wait for its answer: they continue under a new lease, or are dropped. With another store
 //! they are dropped at once, because equal ids mean other jobs there.
 
+mod lookups;
 mod outputs;
 
 pub use outputs::UNACKNOWLEDGED_BYTES_MAX;
@@ -164,6 +165,7 @@ pub struct WorkerCore {
     queue: VecDeque<Queued>,
     slots: Vec<SlotState>,
     outputs: Outputs,
+    lookups: lookups::LookupCache,
 }
 
 impl WorkerCore {
@@ -190,6 +192,7 @@ impl WorkerCore {
             queue: VecDeque::new(),
             slots,
             outputs: Outputs::default(),
+            lookups: lookups::LookupCache::default(),
         }
     }
 
@@ -227,6 +230,7 @@ impl WorkerCore {
             }
             CoreEvent::DrainRequested => self.drain(effects),
         }
+        self.fetch_lookups(effects);
         self.fill_slots(now, effects);
         let owes = self.connected && !self.outputs.is_empty();
         if self.draining && !self.left && self.busy_slots() == 0 && !owes && self.queue.is_empty() {
@@ -334,6 +338,7 @@ impl WorkerCore {
                 self.send(WorkerEvent::OutputDelivered { lease, offset, bytes }, effects);
             }
             WorkerCommand::DeliverInput { lease, offset, bytes } => self.take_input(lease, offset, bytes, effects),
+            WorkerCommand::DeliverLookup { lease, offset, bytes } => self.take_lookup(lease, offset, &bytes, effects),
             WorkerCommand::DrainWorker if self.draining => self.drain_is_known = true,
             WorkerCommand::DrainWorker => self.drain(effects),
         }
@@ -437,7 +442,7 @@ impl WorkerCore {
             ),
         };
         let control = Arc::new(RunControl::new(deadline));
-        Ok((ShardTask { lease, job, first_row, rows, input, trace: None, control }, transfer))
+        Ok((ShardTask { lease, job, first_row, rows, input, lookups: Vec::new(), trace: None, control }, transfer))
     }
 
     /// Asks for chunks of a queued lease's input, as many as may be in flight.
@@ -451,6 +456,21 @@ impl WorkerCore {
             }
             transfer.asked += CHUNK_BYTES as u64;
         }
+    }
+
+    /// Gives queued shards the tables of their lookups, and asks for those that are not here.
+    fn fetch_lookups(&mut self, effects: &mut Vec<CoreEffect>) {
+        self.lookups.retain_fetches(|lease| self.queue.iter().any(|queued| queued.task.lease == lease));
+        let requests = self.queue.iter_mut().filter_map(|queued| self.lookups.supply(&mut queued.task));
+        effects.extend(requests.map(CoreEffect::Send));
+    }
+
+    fn take_lookup(&mut self, lease: Lease, offset: u64, bytes: &[u8], effects: &mut Vec<CoreEffect>) {
+        let Some(answer) = self.lookups.take(lease, offset, bytes) else { return };
+        if matches!(answer, WorkerEvent::ShardFailed { .. }) {
+            self.queue.retain(|queued| queued.task.lease != lease);
+        }
+        self.send(answer, effects);
     }
 
     fn transfer_mut(&mut self, lease: Lease) -> Option<&mut Transfer> {
@@ -616,7 +636,10 @@ impl WorkerCore {
             let has_none = |queued: &Queued| {
                 self.running().all(|running| running.namespace != queued.task.job.spec.queue.namespace)
             };
-            let may_run = |queued: &Queued| queued.transfer.is_none() && (!is_spare || has_none(queued));
+            let has_lookups = |task: &ShardTask| task.lookups.len() == task.job.spec.lookups.len();
+            let may_run = |queued: &Queued| {
+                queued.transfer.is_none() && has_lookups(&queued.task) && (!is_spare || has_none(queued))
+            };
             let Some(next) = self.queue.iter().position(may_run) else { return };
             let Some(Queued { task, .. }) = self.queue.remove(next) else { return };
             let ShardTask { lease, first_row, rows, .. } = task;

@@ -36,7 +36,7 @@ pub struct ExecutorArgs {
 }
 
 pub enum ExecutorMessage {
-    Execute(ShardTask),
+    Execute(Box<ShardTask>),
     /// The agent was restarted: report to this one from now on.
     ServeAgent(ActorRef<AgentMessage>),
 }
@@ -112,10 +112,10 @@ fn run(task: &ShardTask, memory: &Arc<RunMemory>, storage: &Arc<SharedStorage>) 
     match &task.input {
         TaskInput::Here(ProgramInput::Records(pulled)) if is_dataset => {
             let pieces = Pieces::parse(pulled, storage.clone()).map_err(|error| RunError::Input(error.to_string()))?;
-            program.run(range, &ProgramInput::Pieces(Arc::new(pieces)), &task.control, memory)
+            program.run_with(range, &ProgramInput::Pieces(Arc::new(pieces)), &task.lookups, &task.control, memory)
         }
-        TaskInput::Here(input) => program.run(range, input, &task.control, memory),
-        TaskInput::File(file) => program.run(range, &open(file, storage)?, &task.control, memory),
+        TaskInput::Here(input) => program.run_with(range, input, &task.lookups, &task.control, memory),
+        TaskInput::File(file) => program.run_with(range, &open(file, storage)?, &task.lookups, &task.control, memory),
     }
 }
 

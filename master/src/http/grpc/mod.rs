@@ -56,6 +56,8 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     vec![
         Endpoint::call("/quipu.v1.Quipu/Submit", Access::SUBMIT),
         Endpoint::call("/quipu.v1.Quipu/Cancel", Access::SUBMIT),
+        Endpoint::call("/quipu.v1.Quipu/CheckWorkbook", Access::SUBMIT),
+        Endpoint::call("/quipu.v1.Quipu/RunWorkbook", Access::SUBMIT),
         Endpoint::call("/quipu.v1.Quipu/GetJob", Access::READ).not_audited(),
         Endpoint::call("/quipu.v1.Quipu/Watch", Access::READ).not_audited(),
         Endpoint::call("/quipu.v1.Quipu/Results", Access::READ).not_audited(),

@@ -3,14 +3,15 @@
 use super::super::body::{parse_apart, parse_json};
 use super::super::memory::{CallMemory, no_memory};
 use super::super::streams::{changes, results_interrupted};
-use super::super::{Api, callers};
+use super::super::{Api, callers, workbooks};
 use super::convert::{
     check_request, check_response, eval_request, eval_response, evaluated, evaluation, job, status_of,
 };
 use super::proto::quipu_server::Quipu;
 use super::proto::{
     CancelRequest, CheckRequest, CheckResponse, EvalRequest, EvalResponse, EvaluateRequest, EvaluateResponse, Formulas,
-    GetJobRequest, Job, ResultChunk, ResultsRequest, SubmitRequest, WatchRequest, submit_request,
+    GetJobRequest, Job, ResultChunk, ResultsRequest, SubmitRequest, WatchRequest, WorkbookAnswer, WorkbookCall,
+    submit_request,
 };
 use super::{CallDeadline, deadline_passed};
 use crate::web::places::{StreamKind, StreamPlace, stopping};
@@ -21,6 +22,7 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use prost::Message;
 use quipu_api::api::{TRACEPARENT_HEADER, check_idempotency_key, is_traceparent};
 use quipu_api::service::{self, JobView};
+use quipu_api::workbook::WorkbookRequest;
 use quipu_spec::access::Caller;
 use quipu_spec::ids::{JobId, TokenId};
 use quipu_spec::job::{JobKind, JobSpec};
@@ -132,6 +134,29 @@ impl Quipu for Calls {
         Ok(Response::new(check_response(answer)))
     }
 
+    async fn check_workbook(&self, request: Request<WorkbookCall>) -> Result<Response<WorkbookAnswer>, Status> {
+        let (caller, memory) = (caller(request.extensions())?, memory(request.extensions())?);
+        let mut request = workbook(request.into_inner().request_json).await?;
+        callers::place(&caller, &mut request.namespace).map_err(refused)?;
+        let (plan, _) = self.api.service.plan_workbook(&caller, request).await.map_err(|error| status_of(&error))?;
+        let json = serde_json::json!(plan).to_string();
+        memory.grow(json.len()).map_err(refused)?;
+        Ok(Response::new(WorkbookAnswer { json }))
+    }
+
+    type RunWorkbookStream = Answers<WorkbookAnswer>;
+
+    async fn run_workbook(&self, request: Request<WorkbookCall>) -> Result<Response<Self::RunWorkbookStream>, Status> {
+        let (_, extensions, WorkbookCall { request_json, idempotency_key }) = request.into_parts();
+        let key = Some(idempotency_key).filter(|key| !key.is_empty());
+        key.as_deref().map(check_idempotency_key).transpose().map_err(|error| status_of(&error))?;
+        let (caller, place) = (caller(&extensions)?, stream_place(&self.api, StreamKind::Results, &extensions)?);
+        let events =
+            workbooks::run(&self.api, caller, workbook(request_json).await?, key, place).await.map_err(refused)?;
+        let answers = events.map(|event| event.map(|json| WorkbookAnswer { json }).map_err(|error| status_of(&error)));
+        Ok(timely(answers, &extensions))
+    }
+
     type EvaluateStream = Answers<EvaluateResponse>;
 
     /// Takes requests as long as fewer than `evaluations_in_flight_max` are being evaluated and the client reads the
@@ -185,6 +210,10 @@ impl Quipu for Calls {
         let answers = answers.chain(cut.filter_map(std::future::ready)).boxed();
         Ok(timely(place.hold(answers, pending().boxed(), |error| status_of(&error)), &extensions))
     }
+}
+
+async fn workbook(json: String) -> Result<WorkbookRequest, Status> {
+    parse_apart(json.len(), move || parse_json(json.as_bytes())).await.map_err(refused)
 }
 
 /// About the most bytes that a formula's value has: it grows with the formula.

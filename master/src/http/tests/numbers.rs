@@ -109,6 +109,7 @@ fn bodies() -> Vec<(&'static str, Value)> {
     };
     let queue = json!({ "priority": 1, "after": [{ "job": 1, "on": "any" }], "not_before_ms": 1, "retries": 1, "retention_ms": 1, "verify_permille": 1, "limits": { "license": 1 } });
     let histogram = json!([{ "histogram": { "lo": 0.0, "hi": 1.0, "bins": 2 } }, { "top": 1 }, { "bottom": 1 }]);
+    let lookup = json!({ "schema": table, "digest": "d", "bytes": 1, "path": file });
     let ints = |int: i64| json!([{ "int": int }]);
     let jobs = vec![
         with(
@@ -129,6 +130,12 @@ fn bodies() -> Vec<(&'static str, Value)> {
         draw(json!({ "integer": [-1, -1] })),
         draw(json!({ "choice": ints(1) })),
         draw(json!({ "binomial": { "n": 1, "p": 0.0 } })),
+        with(
+            map.clone(),
+            "draws",
+            json!({ "seed": 1, "variables": [{ "name": "x", "distribution": { "bernoulli": 0.5 } }] }),
+        ),
+        with(map.clone(), "lookups", json!({ "l": { "table": lookup, "join": {} } })),
         map,
         of_part(json!({ "shared": shared })),
         of_part(json!({ "uploaded": { "offset": 0, "bytes": 1 } })),

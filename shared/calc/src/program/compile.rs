@@ -12,7 +12,7 @@ use crate::render::{
     MapRenderer, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, ResultColumn, RowRenderer, columnar_header,
     unit_rows as unit_rows_of,
 };
-use crate::source::{RowSource, SampleSource, SweepSource};
+use crate::source::{RowSource, SampleSource, SweepSource, SweptSample};
 use crate::table::columnar::{Decode, RowsRequest, nested_variables};
 use crate::table::{check_formula_inputs, check_output_name, check_schema, check_text_output};
 use quipu_spec::error::Code;
@@ -53,6 +53,27 @@ pub enum CompileError {
         /// For people.
         message: String,
     },
+}
+
+impl CompileError {
+    /// For programs.
+    pub fn code(&self) -> Code {
+        match self {
+            Self::Formula { error, .. } => error.code,
+            Self::Spec { code, .. } => *code,
+        }
+    }
+}
+
+/// Refuses fields that a job of another kind has.
+fn check_fields(spec: &JobSpec) -> Result<(), CompileError> {
+    let message = match spec.kind.name() {
+        "eval" if !spec.lookups.is_empty() => "eval has no rows; lookups are for map, sweep and sample",
+        kind if kind != "sample" && !spec.over.is_empty() => "only a sample is swept with over",
+        kind if kind != "map" && spec.draws.is_some() => "only a map has draws beside its rows",
+        _ => return Ok(()),
+    };
+    Err(refuse(Code::BadField)(&message))
 }
 
 pub(super) fn refuse(code: Code) -> impl Fn(&dyn Display) -> CompileError {
@@ -115,6 +136,7 @@ impl JobProgram {
     /// # Errors
     /// The first thing that is wrong with the spec.
     pub fn compile(spec: &JobSpec, limits: &FormulaLimits, tier: TierChoice) -> Result<Self, CompileError> {
+        check_fields(spec)?;
         let definitions = Definitions::parse(&spec.symbols.definitions, limits, &[])
             .map_err(|error| refuse(error.code)(&error.message))?;
         let mut job = Self {
@@ -158,7 +180,10 @@ impl JobProgram {
                 let source = SampleSource::new(draws, *rows, *seed)
                     .and_then(|source| source.spread(*method).correlate(correlations))
                     .map_err(|error| refuse(Code::BadDraw)(&error))?;
-                job.take_source(Box::new(source));
+                job.take_source(match &spec.over[..] {
+                    [] => Box::new(source),
+                    axes => Box::new(SweptSample::new(axes, source).map_err(|error| refuse(Code::BadAxis)(&error))?),
+                });
                 job.take_derived(draws, tier)?;
                 job.take_formulas(formula, name, None, tier)?;
             }
@@ -195,8 +220,9 @@ impl JobProgram {
 
     /// Draws that are made of others. In whatever order they are given, each is computed behind those that it reads.
     fn take_derived(&mut self, draws: &[Draw], tier: TierChoice) -> Result<(), CompileError> {
-        let derived =
-            draws.iter().enumerate().filter_map(|(column, draw)| Some((column, draw, draw.formula.as_ref()?)));
+        let derived = (self.spec.over.len()..)
+            .zip(draws)
+            .filter_map(|(column, draw)| Some((column, draw, draw.formula.as_ref()?)));
         let derived: Vec<(usize, &Draw, &String)> = derived.collect();
         let places: HashMap<&str, usize> =
             derived.iter().enumerate().map(|(place, (_, draw, _))| (draw.name.as_str(), place)).collect();
@@ -249,6 +275,7 @@ impl JobProgram {
         self.check_bindings()?;
         let is_one = spec.set.is_empty() && spec.lets.is_empty() && spec.select.is_empty();
         let is_plain = spec.aggregates.is_empty() && spec.by.is_empty() && !(text.is_empty() && spec.reduces());
+        let is_plain = is_plain && spec.lookups.is_empty() && spec.draws.is_none();
         if !(is_one && is_plain) || spec.reductions.iter().any(|reduction| reduction.takes_two()) {
             return self.take_sheet((name, text), condition, tier);
         }
@@ -629,6 +656,9 @@ fn lean(spec: &JobSpec) -> JobSpec {
         queue: QueueOptions { namespace: spec.queue.namespace.clone(), ..QueueOptions::default() },
         set: spec.set.clone(),
         lets: spec.lets.clone(),
+        lookups: spec.lookups.clone(),
+        over: spec.over.clone(),
+        draws: spec.draws.clone(),
         select: spec.select.clone(),
         aggregates: spec.aggregates.clone(),
         by: spec.by.clone(),

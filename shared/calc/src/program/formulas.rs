@@ -7,6 +7,7 @@
 use super::RunControl;
 use super::run::StepError;
 use super::sheet::{Sheet, SheetFormula, ValueSource, formulas_of};
+use super::supplied::{Supplied, SupplyRun};
 use crate::budget::Charge;
 use crate::engine::{Engine, FormulaFacts, Plan, no_column};
 use crate::formula::Symbols;
@@ -59,6 +60,7 @@ pub(super) struct SetFormula {
     pub(super) plan: Arc<Plan>,
     pub(super) variables: Vec<(String, ColumnType)>,
     reads: Reads,
+    supplied: Option<Arc<Supplied>>,
 }
 
 /// Where the columns of a plan are.
@@ -101,7 +103,7 @@ impl FormulaSet {
     /// The only formula of a job and a condition, both over the columns of the block.
     pub(super) fn of_one(plan: Plan, condition: Option<Plan>) -> Self {
         let variables = Vec::new();
-        let formula = SetFormula { name: None, plan: Arc::new(plan), variables, reads: Reads::Block };
+        let formula = SetFormula { name: None, plan: Arc::new(plan), variables, reads: Reads::Block, supplied: None };
         Self {
             formulas: vec![formula],
             stages: vec![Stage { formulas: 0..1, joined: None }],
@@ -139,7 +141,13 @@ impl FormulaSet {
                 let formula = &sheet.formulas[*place];
                 let (plan, variables) = (Arc::clone(&formula.plan), formula.variables.clone());
                 let reads = Reads::Chosen(reads(&formula.reads));
-                SetFormula { name: Some(formula.name.clone()), plan, variables, reads }
+                SetFormula {
+                    name: Some(formula.name.clone()),
+                    plan,
+                    variables,
+                    reads,
+                    supplied: formula.supplied.clone(),
+                }
             })
             .collect();
         let condition = condition.map(|condition| Condition {
@@ -247,7 +255,10 @@ impl Reads {
 
 /// Puts formulas into groups, each after those that it reads, so that as many as may be are joined.
 fn group(sheet: &Sheet, members: &[bool]) -> Vec<Vec<usize>> {
-    let joinable = |place: usize| sheet.formulas[place].plan.joinable().map(|typed| typed.instructions().len());
+    let joinable = |place: usize| {
+        let formula = &sheet.formulas[place];
+        formula.plan.joinable().filter(|_| formula.supplied.is_none()).map(|typed| typed.instructions().len())
+    };
     let mut readers: Vec<Vec<usize>> = vec![Vec::new(); members.len()];
     let mut waiting = vec![0_usize; members.len()];
     let (mut plain, mut alone) = (BTreeSet::new(), BTreeSet::new());
@@ -338,6 +349,7 @@ fn join(formulas: &[SetFormula], range: Range<usize>, kept: &[bool]) -> Option<J
 /// The formulas of a job while a shard is run.
 pub(super) struct FormulaRun<'a> {
     set: &'a FormulaSet,
+    supplies: SupplyRun<'a>,
     memory: &'a Arc<RunMemory>,
     control: &'a Arc<RunControl>,
     /// Made when they are first needed: one a formula, one a stage, one for the condition.
@@ -361,12 +373,14 @@ pub(super) struct FormulaRun<'a> {
 impl<'a> FormulaRun<'a> {
     pub(super) fn new(
         set: &'a FormulaSet,
+        supplies: SupplyRun<'a>,
         memory: &'a Arc<RunMemory>,
         control: &'a Arc<RunControl>,
     ) -> Result<Self, StepError> {
         let counted = set.formulas.len().saturating_sub(FORMULAS_FREE) as u64;
         Ok(Self {
             set,
+            supplies,
             memory,
             control,
             engines: set.formulas.iter().map(|_| None).collect(),
@@ -497,6 +511,9 @@ impl<'a> FormulaRun<'a> {
             reads => {
                 lend(reads, block, values, &mut self.view);
                 engine.evaluate(&self.view, selected, on_error, &mut own);
+                if let Some(supplied) = &formula.supplied {
+                    self.supplies.fill(place, supplied, &self.view, on_error, &mut own)?;
+                }
                 give_back(reads, block, values, &mut self.view);
             }
         }

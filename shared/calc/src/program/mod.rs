@@ -6,6 +6,7 @@ mod formulas;
 mod output;
 mod run;
 mod sheet;
+mod supplied;
 
 pub use compile::{CompileError, FormulaProgram, FormulaSurroundings, JobProgram, RefusedFormula};
 pub use run::RunError;

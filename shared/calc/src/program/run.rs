@@ -8,10 +8,12 @@ use super::columnar::{ColumnarRows, RowsInColumns};
 use super::formulas::{FormulaRun, Reduced};
 use super::output::ShardText;
 use super::sheet::ValueSource;
+use super::supplied::SupplyRun;
 use super::{CompileError, JobProgram, ProgramInput, ProgramOutput, RunControl};
 use crate::budget::{Charge, OverBudget};
 use crate::engine::Engine;
 use crate::formula::{Evaluator, Formula, Symbols};
+use crate::lookup::LoadedLookup;
 use crate::memory::RunMemory;
 use crate::reduce::{JobReducers, KeyColumn, ReduceError};
 use crate::render::{EvalFailure, MapRenderer, RESULT_BYTES_GUESS, RowRenderer, write_eval_line};
@@ -56,6 +58,9 @@ pub enum RunError {
     /// It has more groups than a job may have.
     #[error("{0}")]
     Groups(ReduceError),
+    /// The table of a lookup is not one.
+    #[error("{0}")]
+    Lookup(CompileError),
     /// The input can't be read.
     #[error("{0}")]
     Input(String),
@@ -73,6 +78,7 @@ impl RunError {
         match self {
             Self::Memory { .. } => Some(Code::WorkerMemory),
             Self::Table(_) => Some(Code::UnreadableTable),
+            Self::Lookup(error) => Some(error.code()),
             Self::Changed(_) => Some(Code::TableChanged),
             Self::Groups(error) => Some(error.code()),
             Self::Cancelled | Self::DeadlinePassed | Self::Compile(_) | Self::Input(_) => None,
@@ -126,8 +132,23 @@ impl JobProgram {
         control: &Arc<RunControl>,
         memory: &Arc<RunMemory>,
     ) -> Result<ProgramOutput, RunError> {
+        self.run_with(range, input, &[], control, memory)
+    }
+
+    /// The same for a job that may have lookups: their tables, in the order of their names.
+    ///
+    /// # Errors
+    /// As [`Self::run`], and for a table that has a key twice.
+    pub fn run_with(
+        &self,
+        range: Range<u64>,
+        input: &ProgramInput,
+        lookups: &[Arc<LoadedLookup>],
+        control: &Arc<RunControl>,
+        memory: &Arc<RunMemory>,
+    ) -> Result<ProgramOutput, RunError> {
         let first = range.start + 1;
-        let task = ShardRun { range, input, control, memory };
+        let task = ShardRun { range, input, lookups, control, memory };
         let beside_others = {
             let _entered = memory.enter();
             run_shard(&task, self)
@@ -156,6 +177,7 @@ impl JobProgram {
 struct ShardRun<'a> {
     range: Range<u64>,
     input: &'a ProgramInput,
+    lookups: &'a [Arc<LoadedLookup>],
     control: &'a Arc<RunControl>,
     memory: &'a Arc<RunMemory>,
 }
@@ -388,7 +410,12 @@ impl<'a> Shard<'a> {
         Ok(Self {
             task,
             spec: &prepared.spec,
-            formulas: FormulaRun::new(formulas, task.memory, task.control)?,
+            formulas: FormulaRun::new(
+                formulas,
+                SupplyRun::new(prepared, task.lookups, task.memory)?,
+                task.memory,
+                task.control,
+            )?,
             reduced: &prepared.reduced,
             charge: task.memory.charge(0)?,
             reducers: prepared.reducers.clone(),

@@ -2,6 +2,7 @@
 
 use super::compile::refuse;
 use super::formulas::{FormulaSet, Reduced};
+use super::supplied::{Supplied, Supplies, drawn_name};
 use super::{CompileError, JobProgram};
 use crate::engine::Plan;
 use crate::formula::{Definitions, Formula, FormulaError, FormulaLimits, Symbols, constant};
@@ -41,6 +42,8 @@ pub(super) struct SheetFormula {
     pub(super) variables: Vec<(String, ColumnType)>,
     /// The type of its value; none where that depends on the row.
     ty: Option<ColumnType>,
+    /// Where its values come from, if the plan does not compute them.
+    pub(super) supplied: Option<Arc<Supplied>>,
 }
 
 /// What formulas of a job may name.
@@ -51,6 +54,20 @@ pub(super) struct SheetSurroundings<'a> {
     pub(super) definitions: &'a Arc<Definitions>,
     pub(super) limits: &'a FormulaLimits,
     pub(super) tier: TierChoice,
+    pub(super) supplied: &'a HashMap<String, Arc<Supplied>>,
+}
+
+impl SheetSurroundings<'_> {
+    /// The names that a formula reads.
+    fn reads<'f>(&'f self, name: &str, formula: &'f Formula) -> &'f [String] {
+        self.supplied.get(name).map_or(formula.variables(), |supplied| &supplied.reads)
+    }
+}
+
+/// The place of what the formula `reader` reads. In the formula of a draw, its own name is what is drawn.
+fn place_of(formulas: &HashMap<String, usize>, reader: &str, read: &str) -> Option<usize> {
+    let drawn = if reader == read { formulas.get(&drawn_name(read)) } else { None };
+    drawn.or_else(|| formulas.get(read)).copied()
 }
 
 /// The formulas of a job, by place.
@@ -93,7 +110,7 @@ impl Sheet {
                     format!("the formulas of the job have more than {max} nodes (limits.formula.job_nodes_max)");
                 return Err(refuse(Code::TooManyNodes)(&message));
             }
-            let needs = formula.variables().iter().filter_map(|name| by_name.get(name).copied()).collect();
+            let needs = around.reads(name, &formula).iter().filter_map(|read| place_of(&by_name, name, read)).collect();
             parsed.push(Parsed { name, formula, needs });
         }
         let order = order_of(&parsed)?;
@@ -163,6 +180,10 @@ impl JobProgram {
                 return Err(refuse(Code::BoundTwice)(&message));
             }
         }
+        let inputs = self.variables.iter().map(|(name, _)| name.as_str());
+        let taken: HashSet<&str> = formulas.iter().map(|(name, _)| *name).chain(inputs).collect();
+        let supplies = Supplies::of(self, |name| taken.contains(name))?;
+        formulas.extend(supplies.formulas.iter().map(|(name, text)| (&**name, &**text)));
         formulas.push(WITNESS);
         // What is reduced, and by what, are formulas of their own, unless they are names of others.
         let aggregates = self.aggregates()?;
@@ -180,6 +201,7 @@ impl JobProgram {
             policy: &spec.symbols,
             definitions: &self.definitions,
             limits: &self.limits,
+            supplied: &supplies.values,
             tier,
         };
         let sheet = Sheet::new(&formulas, &around)?;
@@ -408,7 +430,7 @@ impl SheetReduction {
 }
 
 /// The name of a formula that is given where another one is needed: none that a formula could read.
-fn own_name(text: &str) -> String {
+pub(super) fn own_name(text: &str) -> String {
     format!("({})", text.trim())
 }
 
@@ -495,7 +517,7 @@ fn check(
     type_of: impl Fn(usize) -> Option<ColumnType>,
 ) -> Result<SheetFormula, CompileError> {
     let refused = |error| of_formula(name, formula.text(), error);
-    let read = formula.variables();
+    let read = around.reads(name, formula);
     let bindings: Vec<(String, Scalar)> =
         around.bindings.iter().filter(|(bound, _)| read.contains(bound)).cloned().collect();
     let (mut reads, mut variables) = (Vec::new(), Vec::new());
@@ -504,8 +526,8 @@ fn check(
         if let Some(place) = inputs.get(variable.as_str()) {
             reads.push(ValueSource::Input(*place));
             variables.push((variable.clone(), around.inputs[*place].1));
-        } else if let Some(place) = formulas.get(variable) {
-            let Some(ty) = type_of(*place) else {
+        } else if let Some(place) = place_of(formulas, name, variable) {
+            let Some(ty) = type_of(place) else {
                 let message = format!(
                     "{}{variable} can't be read by another formula: its type depends on the row; write float(..), int(..) or \
                      a function of text around what it gives",
@@ -513,7 +535,7 @@ fn check(
                 );
                 return Err(refuse(Code::WrongType)(&message));
             };
-            reads.push(ValueSource::Formula(*place));
+            reads.push(ValueSource::Formula(place));
             variables.push((variable.clone(), ty));
         } else {
             is_known &= bindings.iter().any(|(bound, _)| bound == variable) || constant(variable).is_some();
@@ -530,11 +552,14 @@ fn check(
     }
     formula.check(&symbols).map_err(refused)?;
     let plan = Plan::new(formula, &variables, &bindings, around.limits, around.tier);
+    let supplied = around.supplied.get(name).cloned();
+    supplied.iter().try_for_each(|supplied| supplied.check(name, &variables))?;
     let ty = match plan.typed() {
+        _ if supplied.is_some() => supplied.as_ref().map(|supplied| supplied.ty),
         Ok(typed) => Some(typed.column_type()),
         Err(_) => formula.result_type(&symbols),
     };
-    Ok(SheetFormula { name: name.to_owned(), plan: Arc::new(plan), reads, variables, ty })
+    Ok(SheetFormula { name: name.to_owned(), plan: Arc::new(plan), reads, variables, ty, supplied })
 }
 
 /// The policy for a formula: what narrows variables narrows inputs, and no formula.

@@ -14,6 +14,7 @@ mod quantile;
 mod sample;
 mod spread;
 mod sweep;
+mod swept;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -24,6 +25,7 @@ pub use draw::{draw_text, parse_draw};
 pub use error::SourceError;
 pub use sample::SampleSource;
 pub use sweep::SweepSource;
+pub use swept::SweptSample;
 pub use text::{LIST_BYTES_MAX, LIST_LEN_MAX};
 
 use quipu_spec::block::{Block, Column};

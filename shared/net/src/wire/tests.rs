@@ -48,6 +48,9 @@ fn spec(kind: JobKind) -> JobSpec {
         queue: QueueOptions::default(),
         set: [("s".to_owned(), "1".to_owned())].into(),
         lets: [("l".to_owned(), "2".to_owned())].into(),
+        lookups: Default::default(),
+        over: Vec::new(),
+        draws: None,
         select: vec!["s".into()],
         aggregates: vec![Aggregate {
             reduction: Reduction::Sum,
@@ -209,6 +212,7 @@ fn commands() -> Vec<WorkerCommand> {
         WorkerCommand::DeliverInput { lease: LEASE, offset: 300, bytes: Bytes::from_static(b"rows") },
         WorkerCommand::DrainWorker,
         WorkerCommand::BeginPass { job: JobId(300), start: Bytes::from_static(b"start") },
+        WorkerCommand::DeliverLookup { lease: LEASE, offset: 300, bytes: Bytes::from_static(b"rows") },
     ]);
     commands
 }
@@ -255,6 +259,7 @@ fn events() -> Vec<WorkerEvent> {
         WorkerEvent::OutputDelivered { lease: LEASE, offset: 300, bytes: Bytes::from_static(b"rows") },
         WorkerEvent::HostReported(HostLoad { cpu_pressure: 1, memory_pressure: 2, memory_available_bytes: Some(300) }),
         WorkerEvent::DrainStarted { returned: vec![LEASE] },
+        WorkerEvent::LookupWanted { lease: LEASE, offset: 300 },
     ]
 }
 

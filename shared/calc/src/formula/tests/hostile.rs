@@ -94,6 +94,8 @@ fn ceiling() -> FormulaLimits {
         fuel_max: u64::MAX,
         job_nodes_max: usize::MAX,
         groups_max: usize::MAX,
+        lookup_bytes_max: u64::MAX,
+        workbook_bytes_max: usize::MAX,
     }
 }
 

@@ -134,6 +134,8 @@ fn nothing_raises_a_limit_above_its_ceiling() {
         fuel_max: u64::MAX,
         job_nodes_max: usize::MAX,
         groups_max: usize::MAX,
+        lookup_bytes_max: u64::MAX,
+        workbook_bytes_max: usize::MAX,
     };
     assert_eq!(all.effective(), FormulaLimits::CEILING);
     assert_eq!(FormulaLimits::default().effective(), FormulaLimits::default());

@@ -1,0 +1,75 @@
+//! The files of a job's lookups. Workers read them through the master as one run of bytes, in the order of their names.
+
+use crate::jobs::admission::shared_file_error;
+use crate::jobs::opening::{JobOpener, no_uploads, unknown_upload};
+use quipu_api::service::{Code, ServiceError};
+use quipu_node::files::SharedFolders;
+use quipu_spec::job::JobSpec;
+use quipu_spec::lookup::LookupTable;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+#[derive(Debug, Default)]
+pub struct LookupFiles(Vec<LookupFile>);
+
+#[derive(Debug)]
+struct LookupFile {
+    path: PathBuf,
+    /// The folder that links on the way must not leave.
+    folder: Option<PathBuf>,
+    bytes: u64,
+}
+
+impl LookupFile {
+    fn open(&self) -> Result<File, ServiceError> {
+        let folders = self.folder.clone().map_or(SharedFolders::Any, |folder| SharedFolders::Below(vec![folder]));
+        folders.open(None, &self.path).map_err(|error| shared_file_error(&error))
+    }
+}
+
+impl LookupFiles {
+    /// Finds the files. Fails for an upload of another namespace, and for a path that this one may not open.
+    pub fn find(opener: &JobOpener, spec: &JobSpec) -> Result<Self, ServiceError> {
+        let namespace = &spec.queue.namespace;
+        let find = |LookupTable { digest, bytes, path, .. }: &LookupTable| {
+            let (path, folder) = match (path, &opener.uploads) {
+                (Some(path), _) => (path.into(), opener.admission.get().folder_of(namespace, path)?),
+                (None, Some(uploads)) => {
+                    let owned = uploads.path(digest).filter(|_| uploads.is_owned(digest, namespace));
+                    (owned.ok_or_else(|| unknown_upload(digest))?, None)
+                }
+                (None, None) => return Err(no_uploads()),
+            };
+            Ok(LookupFile { path, folder, bytes: *bytes })
+        };
+        spec.lookups.values().map(|lookup| find(&lookup.table)).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// The same, and checks that they are as long as the job says; workers check their digests. Blocks on the disk.
+    pub fn open(opener: &JobOpener, spec: &JobSpec) -> Result<Self, ServiceError> {
+        let files = Self::find(opener, spec)?;
+        for (name, file) in spec.lookups.keys().zip(&files.0) {
+            if !file.open()?.metadata().is_ok_and(|found| found.len() == file.bytes) {
+                let message =
+                    format!("lookup {name}: its table does not have the {} bytes that the job says", file.bytes);
+                return Err(ServiceError::new(Code::TableChanged, message));
+            }
+        }
+        Ok(files)
+    }
+
+    /// At most `len` bytes of one of the tables; none behind the last.
+    pub fn read(&self, mut offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        for file in &self.0 {
+            if offset < file.bytes {
+                let mut bytes = vec![0; (file.bytes - offset).min(len as u64) as usize];
+                file.open().map_err(io::Error::other)?.read_exact_at(&mut bytes, offset)?;
+                return Ok(bytes);
+            }
+            offset -= file.bytes;
+        }
+        Ok(Vec::new())
+    }
+}

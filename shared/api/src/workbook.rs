@@ -1,0 +1,210 @@
+//! Workbooks on a cluster: a request with all that one reads, and the tables that go from one pass to the next.
+
+use crate::eval::Variables;
+use crate::service::{Code, JobService, JobView, ServiceError};
+use futures_util::{StreamExt, stream};
+use quipu_calc::lookup::describe_table;
+use quipu_calc::table::{InferOptions, apply_types, delimiter_of, infer_bytes};
+use quipu_calc::workbook::{BookPass, BookPlan, BookSchemas, BookTable, Workbook};
+use quipu_spec::access::Namespace;
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::job::{JobSpec, RowFormat, TableFormat, TableInput, TableSchema};
+use quipu_spec::lookup::LookupTable;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::sync::Arc;
+use tempfile::NamedTempFile;
+use utoipa::ToSchema;
+
+/// A workbook with what it reads. No path in it is opened.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WorkbookRequest {
+    /// Its TOML.
+    pub workbook: String,
+    /// Texts by the paths that it names: files that it includes, and small tables as CSV or JSON lines.
+    #[serde(default)]
+    pub files: BTreeMap<String, String>,
+    /// Its table, where that is not among `files`.
+    #[serde(default)]
+    pub input: Option<WorkbookInput>,
+    /// The tables of lookups that are not among `files`, by the names of the lookups.
+    #[serde(default)]
+    pub lookups: BTreeMap<String, LookupTable>,
+    /// Values in place of the defaults of its variables.
+    #[serde(default)]
+    pub variables: Variables,
+    /// The results to make: `rows`, `reduce`, names of groups. Without them, those that have a file, or else the main one.
+    #[serde(default)]
+    pub results: Vec<String>,
+    /// The form of the result `rows`; JSON lines unless it is said, as groups always are.
+    #[serde(default)]
+    pub format: Option<RowFormat>,
+    /// The namespace of its jobs.
+    #[serde(default)]
+    pub namespace: Namespace,
+}
+
+/// The table of a workbook, as a `map` job has it.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WorkbookInput {
+    /// Its types and form.
+    pub schema: TableSchema,
+    /// Where its bytes are.
+    pub input: TableInput,
+}
+
+/// What is told of a workbook that runs. The last event is `done` or `error`.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum WorkbookEvent {
+    Plan(BookPlan),
+    /// The job of a pass, at its start and at each change.
+    Pass {
+        number: usize,
+        job: Box<JobView>,
+    },
+    /// The job that has each result.
+    Done(BTreeMap<String, quipu_spec::ids::JobId>),
+    Error(ServiceError),
+}
+
+/// The tables of a workbook: those that the cluster can read, and texts that it has yet to get.
+#[derive(Debug, Default)]
+pub struct WorkbookTables {
+    pub schemas: BookSchemas,
+    pub input: Option<TableInput>,
+    pub lookups: BTreeMap<String, LookupTable>,
+    /// By the name of the lookup; the input has none.
+    pub texts: Vec<(Option<String>, TableSchema, String)>,
+}
+
+impl WorkbookTables {
+    /// Takes the text of a lookup, or of the input, with those types of `table` for which it has a column.
+    pub fn add_text(&mut self, lookup: Option<&str>, table: &BookTable, text: String) -> Result<(), String> {
+        let format = if text.trim_start().starts_with('{') { TableFormat::Ndjson } else { TableFormat::Csv };
+        let options = InferOptions { format, delimiter: delimiter_of(text.as_bytes(), true, None) };
+        let mut schema = infer_bytes(text.as_bytes(), true, options).map_err(|error| error.to_string())?.schema;
+        let mut table = table.clone();
+        table.types.retain(|name, _| schema.columns.iter().any(|own| own.name == *name || own.variable == *name));
+        apply_types(&mut schema, &table.types_text()).map_err(|error| error.to_string())?;
+        self.schemas.insert(lookup, schema.clone());
+        self.texts.push((lookup.map(str::to_owned), schema, text));
+        Ok(())
+    }
+}
+
+impl WorkbookRequest {
+    /// Reads and plans the workbook; `complete` gives it the functions of its namespace.
+    pub fn plan(self, limits: &FormulaLimits, complete: impl FnOnce(&mut Workbook)) -> (BookPlan, WorkbookTables) {
+        let read = |path: &str| self.files.get(path).cloned().ok_or_else(|| "it is not among the files".to_owned());
+        let mut book = Workbook::read("workbook", &self.workbook, limits, &read);
+        complete(&mut book);
+        for (name, value) in self.variables.0 {
+            if let Err(message) = book.set_variable(&name, value) {
+                book.refuse(&Default::default(), Code::BadWorkbook, message);
+            }
+        }
+        let (schema, input) = self.input.map(|given| (given.schema, given.input)).unzip();
+        let lookups = self.lookups.iter().map(|(name, table)| (name.clone(), table.schema.clone())).collect();
+        let schemas = BookSchemas { input: schema, lookups };
+        let mut tables = WorkbookTables { schemas, input, lookups: self.lookups, texts: Vec::new() };
+        // A text that many lookups name is kept once for each.
+        let mut room = 2 * self.files.values().map(String::len).sum::<usize>() + limits.workbook_bytes_max;
+        for (name, table) in book.tables() {
+            let is_given = name.as_ref().map_or(tables.input.is_some(), |name| tables.lookups.contains_key(name));
+            let Some(text) = table.paths.first().and_then(|path| self.files.get(path)).filter(|_| !is_given) else {
+                continue;
+            };
+            room = room.saturating_sub(text.len());
+            let added = match table.paths.len() == 1 && table.dialect.is_empty() {
+                true if room == 0 => Err("too many lookups name the same text; upload it".into()),
+                true => tables.add_text(name.as_deref(), &table, text.clone()),
+                false => Err("a table among the files is one text, with no options but types".into()),
+            };
+            if let Err(message) = added {
+                book.refuse(&table.at, Code::UnreadableTable, message);
+            }
+        }
+        let wanted = if self.results.is_empty() { book.default_results() } else { self.results };
+        let mut plan = book.plan(&tables.schemas, &wanted, limits);
+        plan.passes.iter_mut().for_each(|pass| pass.render_rows(self.format.unwrap_or(RowFormat::Ndjson)));
+        (plan, tables)
+    }
+}
+
+/// A workbook between its passes. Its caller runs [`Self::job`] of each pass in turn, and gives the output of those that are
+/// read to [`Self::keep`].
+pub struct WorkbookRun {
+    service: Arc<dyn JobService>,
+    namespace: Namespace,
+    input: TableInput,
+    lookups: BTreeMap<String, LookupTable>,
+    /// In place of uploads, which an embedded cluster does not take.
+    files: Vec<NamedTempFile>,
+}
+
+impl WorkbookRun {
+    /// Gives the cluster the tables that are texts. Fails for a plan that can't be run.
+    pub async fn start(
+        service: Arc<dyn JobService>,
+        namespace: Namespace,
+        plan: &BookPlan,
+        tables: WorkbookTables,
+    ) -> Result<Self, ServiceError> {
+        if plan.passes.is_empty() {
+            let errors = plan.errors.iter().map(ToString::to_string).reduce(|all, next| format!("{all}\n{next}"));
+            let lacks = || "the workbook's table, or that of a lookup, is not given".to_owned();
+            return Err(ServiceError::new(Code::BadWorkbook, errors.unwrap_or_else(lacks)));
+        }
+        let input = tables.input.unwrap_or(TableInput::Uploaded { digest: String::new() });
+        let mut run = Self { service, namespace, input, lookups: tables.lookups, files: Vec::new() };
+        for (name, schema, text) in tables.texts {
+            let table = run.store(schema, text.into_bytes()).await?;
+            match name {
+                Some(name) => drop(run.lookups.insert(name, table)),
+                None => run.input = input_of(table),
+            }
+        }
+        Ok(run)
+    }
+
+    pub fn job(&self, pass: &BookPass) -> JobSpec {
+        let mut spec = pass.job(&self.input, &self.lookups);
+        spec.queue.namespace = self.namespace.clone();
+        spec
+    }
+
+    /// Makes the output of a pass a table that later jobs can read.
+    pub async fn keep(&mut self, pass: &BookPass, output: Vec<u8>) -> Result<TableInput, ServiceError> {
+        let unreadable = |error| ServiceError::new(Code::BadPartial, format!("read pass {}: {error}", pass.number));
+        let table = self.store(pass.schema.clone(), pass.rows_of(output).map_err(unreadable)?).await?;
+        self.lookups.insert(pass.lookup_name(), table.clone());
+        Ok(input_of(table))
+    }
+
+    async fn store(&mut self, schema: TableSchema, bytes: Vec<u8>) -> Result<LookupTable, ServiceError> {
+        let bytes = bytes::Bytes::from(bytes);
+        match self.service.upload(&self.namespace, stream::iter([Ok(bytes.clone())]).boxed()).await {
+            Ok(upload) => Ok(LookupTable { schema, digest: upload.digest, bytes: upload.bytes, path: None }),
+            Err(error) if error.known_code() == Some(Code::NoUploads) => self
+                .write_file(schema, &bytes)
+                .map_err(|error| ServiceError::new(Code::SpoolWrite, format!("write a temporary table: {error}"))),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn write_file(&mut self, schema: TableSchema, bytes: &[u8]) -> io::Result<LookupTable> {
+        let mut file = NamedTempFile::with_prefix("quipu-pass-")?;
+        file.write_all(bytes)?;
+        let path = Some(file.path().to_string_lossy().into_owned());
+        self.files.push(file);
+        Ok(LookupTable { path, ..describe_table(schema, bytes)? })
+    }
+}
+
+fn input_of(table: LookupTable) -> TableInput {
+    table.path.map_or(TableInput::Uploaded { digest: table.digest }, |path| TableInput::Shared { path, version: None })
+}

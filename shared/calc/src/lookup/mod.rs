@@ -1,0 +1,188 @@
+//! Lookups: a small table is read whole and indexed by its keys, and each row of a job finds at most one row of it.
+
+mod index;
+mod keys;
+
+pub(crate) use index::LookupIndex;
+
+use crate::memory::RunMemory;
+use crate::program::CompileError;
+use crate::table::{check_formula_inputs, check_schema, column_of};
+use bytes::Bytes;
+use quipu_spec::error::Code;
+use quipu_spec::job::{ColumnType, TableSchema};
+use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
+use std::io::{self, Read};
+use std::sync::OnceLock;
+
+/// Lookups of one job, and keys of one lookup.
+pub const LOOKUPS_MAX: usize = 64;
+/// The key of the configuration that bounds the lookups of a job.
+const LIMIT: &str = "limits.formula.lookup_bytes_max";
+
+/// The bytes of a lookup's table, and their index once a shard has needed it.
+#[derive(Debug)]
+pub struct LoadedLookup {
+    lookup: JobLookup,
+    bytes: Bytes,
+    index: OnceLock<Result<LookupIndex, CompileError>>,
+}
+
+impl LoadedLookup {
+    /// The lookup with the bytes of its table.
+    pub fn new(lookup: JobLookup, bytes: Bytes) -> Self {
+        Self { lookup, bytes, index: OnceLock::new() }
+    }
+
+    /// What it was loaded for.
+    pub fn lookup(&self) -> &JobLookup {
+        &self.lookup
+    }
+
+    /// The bytes of its table.
+    pub fn bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    /// About the memory that it takes now.
+    pub fn memory_bytes(&self) -> u64 {
+        let index = self.index.get().and_then(|index| index.as_ref().ok());
+        self.bytes.len() as u64 + index.map_or(0, LookupIndex::memory_bytes)
+    }
+
+    /// Reads the whole table, as the first shard of a job does.
+    ///
+    /// # Errors
+    /// A cell does not fit its type, two rows have the same key, or the index takes more than `bytes_max`.
+    pub fn check(&self, name: &str, bytes_max: u64) -> Result<(), CompileError> {
+        self.index(name, bytes_max).map(drop)
+    }
+
+    pub(crate) fn index(&self, name: &str, bytes_max: u64) -> Result<&LookupIndex, CompileError> {
+        let built = self.index.get_or_init(|| {
+            let pages = RunMemory::new(crate::budget::ByteBudget::new(LIMIT, bytes_max));
+            LookupIndex::build(&self.lookup, &self.bytes, bytes_max, &pages)
+        });
+        built.as_ref().map_err(|error| of_lookup(name, error))
+    }
+}
+
+/// Describes the bytes of a table by their digest.
+///
+/// # Errors
+/// They can't be read.
+pub fn describe_table(schema: TableSchema, bytes: impl Read) -> io::Result<LookupTable> {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update_reader(bytes)?;
+    Ok(LookupTable { schema, digest: hasher.finalize().to_hex().to_string(), bytes: hasher.count(), path: None })
+}
+
+/// Refuses lookups of more bytes than a job may have.
+///
+/// # Errors
+/// [`Code::LookupTooLarge`].
+pub fn check_size(bytes: u64, bytes_max: u64) -> Result<(), CompileError> {
+    if bytes <= bytes_max {
+        return Ok(());
+    }
+    let message =
+        format!("the lookups of a job take at most {bytes_max} bytes, in their files and in memory ({LIMIT})");
+    Err(CompileError::Spec { code: Code::LookupTooLarge, message })
+}
+
+fn refused(message: impl ToString) -> CompileError {
+    CompileError::Spec { code: Code::BadLookup, message: message.to_string() }
+}
+
+/// An error with the name of its lookup.
+pub(crate) fn of_lookup(name: &str, error: &CompileError) -> CompileError {
+    CompileError::Spec { code: error.code(), message: format!("lookup {name}: {error}") }
+}
+
+/// The columns that a join names, by their places in the table.
+#[derive(Clone, Debug)]
+pub(crate) struct JoinColumns {
+    /// In the order of [`LookupJoin::compared`].
+    pub(crate) compared: Vec<usize>,
+    to: Option<usize>,
+    /// Those that formulas may read.
+    pub(crate) values: Vec<usize>,
+}
+
+impl JoinColumns {
+    pub(crate) fn new(schema: &TableSchema, join: &LookupJoin) -> Result<Self, CompileError> {
+        check_schema(schema).map_err(refused)?;
+        if join.keys.len() > LOOKUPS_MAX || join.columns.len() > schema.columns.len() {
+            return Err(refused(format!("it has more than {LOOKUPS_MAX} keys, or more columns than its table")));
+        }
+        if join.to.is_some() && join.as_of.is_none() {
+            return Err(refused("its ranges have a column for their end, but none for their start"));
+        }
+        let place = |name: &String| {
+            let header = || schema.columns.iter().position(|column| column.name == *name);
+            column_of(schema, name).or_else(header).ok_or_else(|| {
+                let known: Vec<&str> = crate::table::variables(schema).take(LOOKUPS_MAX).collect();
+                refused(format!("its table has no column {name:.80}, only {}", known.join(", ")))
+            })
+        };
+        let compared = join.compared().map(|key| place(&key.column)).collect::<Result<Vec<_>, _>>()?;
+        let to = join.to.as_ref().map(place).transpose()?;
+        if let Some((to, from)) = to.zip(compared.last()) {
+            let [to, from] = [to, *from].map(|place| &schema.columns[place]);
+            if !is_comparable(from.ty, to.ty, true) {
+                return Err(refused(format!(
+                    "{} is {}, but {} is {}",
+                    from.name,
+                    from.ty.name(),
+                    to.name,
+                    to.ty.name()
+                )));
+            }
+        }
+        let mut values = join.columns.iter().map(place).collect::<Result<Vec<_>, _>>()?;
+        if values.is_empty() {
+            values.extend((0..schema.columns.len()).filter(|place| !compared.contains(place) && Some(*place) != to));
+        }
+        let columns = Self { compared, to, values };
+        let read: Vec<String> = columns.read().iter().map(|place| schema.columns[*place].variable.clone()).collect();
+        check_formula_inputs(schema, &read).map_err(refused)?;
+        Ok(columns)
+    }
+
+    /// The types of those that are compared.
+    pub(crate) fn compared_types(&self, schema: &TableSchema) -> Vec<ColumnType> {
+        self.compared.iter().map(|place| schema.columns[*place].ty).collect()
+    }
+
+    /// All of them, each once and in the order of the table.
+    fn read(&self) -> Vec<usize> {
+        let mut read: Vec<usize> = self.compared.iter().chain(&self.to).chain(&self.values).copied().collect();
+        read.sort_unstable();
+        read.dedup();
+        read
+    }
+}
+
+/// Refuses keys that could find no row: `columns` are the types in the table, `given` those of the formulas.
+pub(crate) fn check_keys(join: &LookupJoin, columns: &[ColumnType], given: &[ColumnType]) -> Result<(), CompileError> {
+    for (place, (key, (column, given))) in join.compared().zip(columns.iter().zip(given)).enumerate() {
+        if !is_comparable(*given, *column, place == join.keys.len()) {
+            let (column, given) = (column.name(), given.name());
+            return Err(refused(format!(
+                "its column {} is {column}, but {} is {given}; convert one",
+                key.column, key.on
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Whether values of two types can be matched. A float is hardly ever equal to the decimal that it was written as.
+fn is_comparable(first: ColumnType, second: ColumnType, by_order: bool) -> bool {
+    use ColumnType::{Decimal, Float, Int};
+    match (first, second) {
+        (Float, Decimal(_)) | (Decimal(_), Float) => by_order,
+        (Int | Float | Decimal(_), Int | Float | Decimal(_)) => true,
+        _ => first == second,
+    }
+}

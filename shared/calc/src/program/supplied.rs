@@ -1,0 +1,224 @@
+//! Values that have a name in a sheet and that no formula computes: columns of lookups, and draws for the rows of a table.
+//!
+//! Each stands in the sheet as the formula `true`, which settles which rows are left out or can't be read. Its values are
+//! then put in the place of that formula's. So they are ordered and pruned like all others, and a key may be any formula.
+
+use super::compile::refuse;
+use super::run::{RunError, StepError};
+use super::sheet::own_name;
+use super::{CompileError, JobProgram};
+use crate::budget::Charge;
+use crate::lookup::{JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, check_keys, check_size, of_lookup};
+use crate::memory::RunMemory;
+use crate::source::{ROWS_MAX, RowSource, SampleSource};
+use crate::table::is_identifier;
+use quipu_spec::block::{Block, ERRORS_KEPT_MAX, RowError, RowState, Values};
+use quipu_spec::error::Code;
+use quipu_spec::job::{ColumnType, OnError};
+use quipu_spec::lookup::{JobLookup, LookupJoin, OnMissing};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+/// One such value.
+#[derive(Debug)]
+pub(super) struct Supplied {
+    /// Names of the inputs and formulas that it is found by, each once.
+    pub(super) reads: Vec<String>,
+    pub(super) ty: ColumnType,
+    source: Supplier,
+}
+
+#[derive(Debug)]
+enum Supplier {
+    /// The number of the row that is found in a lookup. `compared` are places among what is read, `wanted` the columns that
+    /// they are compared with.
+    Row {
+        lookup: usize,
+        compared: Vec<usize>,
+        wanted: Vec<ColumnType>,
+        join: LookupJoin,
+    },
+    /// A column of that row.
+    Cell {
+        lookup: usize,
+        column: usize,
+    },
+    Draw(Box<SampleSource>),
+}
+
+/// What lookups and draws add to a sheet.
+#[derive(Debug, Default)]
+pub(super) struct Supplies {
+    /// Texts by name: of the supplied values, and of formulas that they need.
+    pub(super) formulas: BTreeMap<String, String>,
+    pub(super) values: HashMap<String, Arc<Supplied>>,
+}
+
+/// The name of what is drawn for a variable that is a formula of it.
+pub(super) fn drawn_name(name: &str) -> String {
+    format!("draw {name}")
+}
+
+impl Supplies {
+    /// Those of a job; `is_known` tells the names of its inputs and formulas.
+    pub(super) fn of(job: &JobProgram, is_known: impl Fn(&str) -> bool) -> Result<Self, CompileError> {
+        let spec = &job.spec;
+        if spec.lookups.len() > LOOKUPS_MAX {
+            return Err(refuse(Code::BadLookup)(&format!("a job has at most {LOOKUPS_MAX} lookups")));
+        }
+        let bytes = spec.lookups.values().fold(0_u64, |sum, lookup| sum.saturating_add(lookup.table.bytes));
+        check_size(bytes, job.limits.effective().lookup_bytes_max)?;
+        let is_taken = |name: &str| is_known(name) || spec.bindings.iter().any(|(bound, _)| bound == name);
+        let mut supplies = Self::default();
+        supplies.add_draws(job)?;
+        for (place, (name, lookup)) in spec.lookups.iter().enumerate() {
+            supplies.add_lookup(place, name, lookup, &is_known, &is_taken).map_err(|error| of_lookup(name, &error))?;
+        }
+        match supplies.formulas.keys().find(|name| is_taken(name)) {
+            None => Ok(supplies),
+            Some(name) => {
+                let message = format!("{name} is drawn or looked up, and the name of something else too; rename one");
+                Err(refuse(Code::BadName)(&message))
+            }
+        }
+    }
+
+    fn add(&mut self, name: String, reads: Vec<String>, ty: ColumnType, source: Supplier) {
+        self.formulas.insert(name.clone(), "true".into());
+        self.values.insert(name, Arc::new(Supplied { reads, ty, source }));
+    }
+
+    fn add_draws(&mut self, job: &JobProgram) -> Result<(), CompileError> {
+        let Some(drawn) = &job.spec.draws else { return Ok(()) };
+        let source = |draws| SampleSource::new(draws, ROWS_MAX, drawn.seed).map_err(|e| refuse(Code::BadDraw)(&e));
+        // Checks their number and their names.
+        source(&drawn.variables[..])?;
+        for draw in &drawn.variables {
+            let source = source(std::slice::from_ref(draw))?;
+            let name = if draw.formula.is_some() { drawn_name(&draw.name) } else { draw.name.clone() };
+            self.formulas.extend(draw.formula.clone().map(|formula| (draw.name.clone(), formula)));
+            self.add(name, Vec::new(), source.column_types()[0], Supplier::Draw(Box::new(source)));
+        }
+        Ok(())
+    }
+
+    fn add_lookup(
+        &mut self,
+        lookup: usize,
+        name: &str,
+        JobLookup { table, join }: &JobLookup,
+        is_known: &impl Fn(&str) -> bool,
+        is_taken: &impl Fn(&str) -> bool,
+    ) -> Result<(), CompileError> {
+        if !is_identifier(name) || name.contains('.') {
+            return Err(refuse(Code::BadLookup)(&"choose a name of letters, digits and underscores"));
+        }
+        let columns = JoinColumns::new(&table.schema, join)?;
+        let (mut reads, mut compared) = (Vec::new(), Vec::new());
+        for key in join.compared() {
+            let mut read = key.on.trim().to_owned();
+            if !is_known(&read) {
+                read = format!("key {}", own_name(&key.on));
+                self.formulas.insert(read.clone(), key.on.clone());
+            }
+            compared.push(reads.iter().position(|known| *known == read).unwrap_or_else(|| {
+                reads.push(read);
+                reads.len() - 1
+            }));
+        }
+        let named = |place: &usize| (table.schema.columns[*place].variable.clone(), table.schema.columns[*place].ty);
+        let wanted = columns.compared_types(&table.schema);
+        let row = format!("lookup {name}");
+        let source = Supplier::Row { lookup, compared, wanted, join: join.clone() };
+        self.add(row.clone(), reads, ColumnType::Int, source);
+        for (column, (variable, ty)) in columns.values.iter().map(named).enumerate() {
+            self.add(format!("{name}.{variable}"), vec![row.clone()], ty, Supplier::Cell { lookup, column });
+            if columns.values.len() == 1 && !is_taken(name) && !self.formulas.contains_key(name) {
+                self.add(name.to_owned(), vec![row.clone()], ty, Supplier::Cell { lookup, column });
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Supplied {
+    /// Refuses keys that could find no row; `read` are the types of [`Self::reads`].
+    pub(super) fn check(&self, name: &str, read: &[(String, ColumnType)]) -> Result<(), CompileError> {
+        let Supplier::Row { compared, wanted, join, .. } = &self.source else { return Ok(()) };
+        let given: Vec<ColumnType> = compared.iter().map(|place| read[*place].1).collect();
+        check_keys(join, wanted, &given).map_err(|error| refuse(error.code())(&format!("{name}: {error}")))
+    }
+}
+
+/// The lookups of a job while a shard is run.
+pub(super) struct SupplyRun<'a> {
+    indexes: Vec<&'a LookupIndex>,
+    memory: &'a RunMemory,
+    /// The charges of texts that were looked up, by the places of their formulas.
+    texts: BTreeMap<usize, Charge>,
+}
+
+impl<'a> SupplyRun<'a> {
+    /// `loaded` are the job's lookups in the order of their names.
+    pub(super) fn new(
+        job: &JobProgram,
+        loaded: &'a [Arc<LoadedLookup>],
+        memory: &'a RunMemory,
+    ) -> Result<Self, RunError> {
+        if loaded.len() != job.spec.lookups.len() {
+            return Err(RunError::Input("a shard came without the lookups of its job".into()));
+        }
+        let bytes_max = job.limits.effective().lookup_bytes_max;
+        let mut indexes = Vec::with_capacity(loaded.len());
+        for (name, lookup) in job.spec.lookups.keys().zip(loaded) {
+            indexes.push(lookup.index(name, bytes_max).map_err(RunError::Lookup)?);
+            check_size(indexes.iter().map(|index| index.memory_bytes()).sum(), bytes_max).map_err(RunError::Lookup)?;
+        }
+        Ok(Self { indexes, memory, texts: BTreeMap::new() })
+    }
+
+    /// Gives the valid rows of `out` their values. `read` has the columns of [`Supplied::reads`].
+    pub(super) fn fill(
+        &mut self,
+        place: usize,
+        supplied: &Supplied,
+        read: &Block,
+        on_error: OnError,
+        out: &mut Values,
+    ) -> Result<(), StepError> {
+        match &supplied.source {
+            Supplier::Row { lookup, compared, join, .. } => {
+                let rows = self.indexes[*lookup].find(read, compared, out);
+                if join.missing == OnMissing::Error {
+                    fail_rows(&rows, read, compared, on_error, out);
+                }
+            }
+            Supplier::Cell { lookup, column } => {
+                let (rows, text_bytes) = self.indexes[*lookup].cells(*column, read, out);
+                self.texts.remove(&place);
+                self.texts.insert(place, self.memory.charge(text_bytes)?);
+                out.column = self.indexes[*lookup].gather(*column, &rows);
+            }
+            Supplier::Draw(source) => {
+                self.texts.remove(&place);
+                self.texts.insert(place, self.memory.charge(source.text_bytes_max() * read.len as u64)?);
+                let mut block = Block::default();
+                source.fill(read.first_row, read.len, &mut block);
+                out.column = block.columns.swap_remove(0);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn fail_rows(rows: &[usize], read: &Block, compared: &[usize], on_error: OnError, out: &mut Values) {
+    for (count, row) in rows.iter().enumerate() {
+        let key = (count < ERRORS_KEPT_MAX).then(|| LookupIndex::shown_key(read, compared, *row));
+        let message = key.map(|key| format!("its table has no row for {key}")).unwrap_or_default();
+        out.errors.push(RowError::new(read.first_row + *row as u64, Code::MissingKey, message));
+        if on_error != OnError::Null {
+            out.states[*row] = RowState::Hole;
+        }
+    }
+    out.errors.sort_by_key(|error| error.row);
+}

@@ -1,0 +1,391 @@
+//! The cells of a workbook as a graph: what each reads, its type, and how many passes must come before it.
+
+use super::{BookError, BookSchemas, BookSpan, BookText, ERRORS_MAX, REDUCE, Workbook};
+use crate::engine::Plan;
+use crate::formula::{Definitions, Formula, FormulaError, Symbols, constant};
+use crate::lookup::{JoinColumns, check_keys};
+use crate::reduce::result_type;
+use quipu_spec::error::Code;
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::job::{Aggregate, ColumnType, SymbolPolicy};
+use serde::Serialize;
+use std::collections::HashMap;
+
+/// Unknown names that are told of one formula, and the names among which the nearest is looked for.
+const UNKNOWN_MAX: usize = 4;
+const CANDIDATES_MAX: usize = 1_000;
+/// Cells of a circle that its error names.
+const CIRCLE_SHOWN_MAX: usize = 10;
+/// The name of the condition's cell, which no formula can write.
+pub(super) const WHERE: &str = "(where)";
+
+/// Something in a workbook that has a value or that finds one.
+#[derive(Clone, Debug, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct BookCell {
+    /// As formulas read it; in parentheses for what they can't.
+    pub name: String,
+    /// Where it comes from.
+    pub kind: BookCellKind,
+    /// The type of its value, where it has one and that is known.
+    #[serde(rename = "type")]
+    pub ty: Option<ColumnType>,
+    /// Its formula, reduction or keys.
+    pub formula: String,
+    /// Names of the cells that it reads.
+    pub reads: Vec<String>,
+    /// Estimated nanoseconds of its formulas a row, each by itself.
+    pub cost_ns: f64,
+    /// The passes that compute or read it, from 1.
+    pub passes: Vec<usize>,
+}
+
+/// The section of a workbook that a cell comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum BookCellKind {
+    /// A column of the table.
+    Input,
+    /// A variable.
+    Var,
+    /// A formula that is no column.
+    Let,
+    /// A computed column.
+    Set,
+    /// The condition.
+    Where,
+    /// The keys of a lookup, or one of its columns.
+    Lookup,
+    /// The keys of a group.
+    Group,
+    /// A reduction, of all rows or by group.
+    Reduce,
+}
+
+quipu_spec::named!(BookCellKind {
+    Input = "input",
+    Var = "var",
+    Let = "let",
+    Set = "set",
+    Where = "where",
+    Lookup = "lookup",
+    Group = "group",
+    Reduce = "reduce",
+});
+
+/// A cell while the workbook is planned.
+pub(super) struct CellNode<'b> {
+    pub(super) cell: BookCell,
+    at: BookSpan,
+    /// The lookup or group that it belongs to.
+    pub(super) owner: &'b str,
+    pub(super) aggregate: Option<&'b Aggregate>,
+    texts: Vec<BookText>,
+    formulas: Vec<Formula>,
+    /// The type of each formula.
+    pub(super) types: Vec<Option<ColumnType>>,
+    pub(super) reads: Vec<usize>,
+    /// Reductions, one reading the other, that must have ended before it has a value.
+    pub(super) depth: usize,
+    /// Whether it is sound and yet has no one type, so that no formula can read it.
+    is_untyped: bool,
+}
+
+impl CellNode<'_> {
+    /// Nodes of its formulas' trees.
+    pub(super) fn size(&self) -> usize {
+        self.formulas.iter().map(Formula::nodes).sum()
+    }
+}
+
+pub(super) struct CellGraph<'b> {
+    pub(super) book: &'b Workbook,
+    pub(super) schemas: &'b BookSchemas,
+    pub(super) limits: &'b FormulaLimits,
+    pub(super) nodes: Vec<CellNode<'b>>,
+    pub(super) by_name: HashMap<String, usize>,
+    /// Each cell behind those that it reads.
+    pub(super) order: Vec<usize>,
+    pub(super) errors: Vec<BookError>,
+}
+
+/// The name of the cell that has the keys of a group.
+pub(super) fn keys_name(group: &str) -> String {
+    format!("(group {group})")
+}
+
+/// The name by which formulas read a value of a group.
+pub(super) fn value_name(group: &str, value: &str) -> String {
+    if group == REDUCE { value.to_owned() } else { format!("{group}.{value}") }
+}
+
+impl<'b> CellGraph<'b> {
+    pub(super) fn new(book: &'b Workbook, schemas: &'b BookSchemas, limits: &'b FormulaLimits) -> Self {
+        let (nodes, by_name, order, errors) = (Vec::new(), HashMap::new(), Vec::new(), book.errors.clone());
+        let mut graph = Self { book, schemas, limits, nodes, by_name, order, errors };
+        graph.add_formulas();
+        graph.add_groups();
+        graph.add_lookups();
+        if graph.parse() {
+            graph.sort();
+            graph.order.clone().into_iter().for_each(|place| graph.check(place));
+        }
+        graph
+    }
+
+    pub(super) fn refuse(&mut self, at: &BookSpan, code: Code, message: String) {
+        if self.errors.len() < ERRORS_MAX {
+            self.errors.push(self.book.error(at, code, message));
+        }
+    }
+
+    fn refuse_formula(&mut self, place: usize, text: &BookText, error: &FormulaError) {
+        let message = format!("{}: {}", self.nodes[place].cell.name, error.message);
+        self.refuse(&self.book.span_of(text, error), error.code, message);
+    }
+
+    fn add(&mut self, name: &str, kind: BookCellKind, at: &BookSpan, texts: &[BookText]) -> &mut CellNode<'b> {
+        let place = self.nodes.len();
+        let first = *self.by_name.entry(name.to_owned()).or_insert(place);
+        if first != place {
+            let other = self.nodes[first].cell.kind.name();
+            self.refuse(at, Code::BadName, format!("{name} is a name of [{other}] already; rename one of both"));
+        }
+        let formula = texts.iter().map(|text| text.text.trim()).collect::<Vec<_>>().join(", ");
+        let (name, reads, passes) = (name.to_owned(), Vec::new(), Vec::new());
+        self.nodes.push(CellNode {
+            cell: BookCell { name, kind, ty: None, formula, reads, cost_ns: 0.0, passes },
+            at: at.clone(),
+            owner: "",
+            aggregate: None,
+            texts: texts.to_vec(),
+            formulas: Vec::new(),
+            types: Vec::new(),
+            reads: Vec::new(),
+            depth: 0,
+            is_untyped: false,
+        });
+        &mut self.nodes[place]
+    }
+
+    fn add_formulas(&mut self) {
+        let (book, schema) = (self.book, &self.schemas.input);
+        for column in schema.iter().flat_map(|schema| &schema.columns) {
+            self.add(&column.variable, BookCellKind::Input, &book.input.at, &[]).cell.ty = Some(column.ty);
+        }
+        for (name, ty) in book.input.types.iter().filter(|_| schema.is_none()) {
+            self.add(name, BookCellKind::Input, &book.input.at, &[]).cell.ty = ColumnType::named(ty);
+        }
+        for (name, (at, value)) in &book.variables {
+            self.add(name, BookCellKind::Var, at, &[]).cell.ty = value.column_type();
+        }
+        let lets = book.lets.iter().map(|(name, text)| (name.as_str(), BookCellKind::Let, text));
+        let set = book.set.iter().map(|(name, text)| (name.as_str(), BookCellKind::Set, text));
+        let condition = book.condition.iter().map(|text| (WHERE, BookCellKind::Where, text));
+        for (name, kind, text) in condition.chain(lets).chain(set) {
+            self.add(name, kind, &text.at, std::slice::from_ref(text));
+        }
+    }
+
+    fn add_groups(&mut self) {
+        let book = self.book;
+        for (owner, group) in &book.groups {
+            let mut reads = Vec::from_iter(self.by_name.get(WHERE).copied());
+            if !group.by.is_empty() {
+                reads.push(self.nodes.len());
+                self.add(&keys_name(owner), BookCellKind::Group, &group.at, &group.by);
+            }
+            for (name, (text, aggregate)) in &group.values {
+                let of = aggregate.iter().flat_map(Aggregate::formulas);
+                let of: Vec<BookText> = of.map(|of| BookText { text: of.clone(), at: text.at.clone() }).collect();
+                let node = self.add(&value_name(owner, name), BookCellKind::Reduce, &text.at, &of);
+                (node.owner, node.aggregate) = (owner, aggregate.as_ref());
+                (node.cell.formula, node.reads) = (text.text.clone(), reads.clone());
+            }
+        }
+    }
+
+    fn add_lookups(&mut self) {
+        let (book, schemas) = (self.book, self.schemas);
+        for (owner, lookup) in &book.lookups {
+            let (at, keys) = (&lookup.table.at, self.nodes.len());
+            self.add(&format!("(lookup {owner})"), BookCellKind::Lookup, at, &lookup.keys).owner = owner;
+            let Some(schema) = schemas.lookups.get(owner) else { continue };
+            let values = JoinColumns::new(schema, &lookup.join).map(|columns| columns.values).unwrap_or_else(|error| {
+                self.refuse(at, error.code(), format!("lookup {owner}: {error}"));
+                Vec::new()
+            });
+            for column in values.iter().map(|place| &schema.columns[*place]) {
+                let short = (values.len() == 1 && !self.by_name.contains_key(owner)).then(|| owner.clone());
+                for name in short.into_iter().chain([format!("{owner}.{}", column.variable)]) {
+                    let node = self.add(&name, BookCellKind::Lookup, at, &[]);
+                    (node.owner, node.cell.ty, node.reads) = (owner, Some(column.ty), vec![keys]);
+                }
+            }
+        }
+    }
+
+    /// Parses all formulas and finds what they read. False where nothing more can be said of them.
+    fn parse(&mut self) -> bool {
+        let book = self.book;
+        let definitions = Definitions::parse(&book.symbols.definitions, self.limits, &[]);
+        let refused = |error: FormulaError| self.refuse(&book.defined_at, error.code, error.message);
+        let Ok(definitions) = definitions.map_err(refused) else { return false };
+        let mut size = 0;
+        for place in 0..self.nodes.len() {
+            for text in std::mem::take(&mut self.nodes[place].texts) {
+                match Formula::parse_with(&text.text, self.limits, &definitions) {
+                    Ok(formula) => {
+                        size += formula.nodes();
+                        if !self.fits(size, &text.at) {
+                            return false;
+                        }
+                        let node = &mut self.nodes[place];
+                        node.reads.extend(formula.variables().iter().filter_map(|name| self.by_name.get(name)));
+                        node.formulas.push(formula);
+                        node.texts.push(text);
+                    }
+                    Err(error) => self.refuse_formula(place, &text, &error),
+                }
+            }
+            self.nodes[place].reads.sort_unstable();
+            self.nodes[place].reads.dedup();
+        }
+        true
+    }
+
+    /// Whether formulas of so many nodes are within the limit on a whole program.
+    pub(super) fn fits(&mut self, size: usize, at: &BookSpan) -> bool {
+        let max = self.limits.effective().job_nodes_max;
+        if size > max {
+            let message =
+                format!("the formulas of all passes have more than {max} nodes (limits.formula.job_nodes_max)");
+            self.refuse(at, Code::TooManyNodes, message);
+        }
+        size <= max
+    }
+
+    /// Orders the cells depth first, and names each circle that is met on the way.
+    fn sort(&mut self) {
+        let mut is_seen = vec![false; self.nodes.len()];
+        let mut on_path: Vec<Option<usize>> = vec![None; self.nodes.len()];
+        for root in 0..self.nodes.len() {
+            // Cells, each with how many of its reads have been followed.
+            let mut path = Vec::from_iter((!is_seen[root]).then_some((root, 0)));
+            while let Some((place, followed)) = path.pop() {
+                (is_seen[place], on_path[place]) = (true, Some(path.len()));
+                let Some(read) = self.nodes[place].reads.get(followed).copied() else {
+                    on_path[place] = None;
+                    self.order.push(place);
+                    continue;
+                };
+                path.push((place, followed + 1));
+                match on_path[read] {
+                    Some(start) => self.refuse_circle(&path[start..]),
+                    None => path.extend((!is_seen[read]).then_some((read, 0))),
+                }
+            }
+        }
+    }
+
+    fn refuse_circle(&mut self, circle: &[(usize, usize)]) {
+        let name = |(place, _): &(usize, usize)| self.nodes[*place].cell.name.as_str();
+        let names: Vec<&str> = circle.iter().take(CIRCLE_SHOWN_MAX).map(name).collect();
+        let end = if circle.len() > names.len() { ".." } else { names[0] };
+        let message = format!("cells read each other in a circle: {} reads {end}", names.join(" reads "));
+        self.refuse(&self.nodes[circle[0].0].at.clone(), Code::FormulaCycle, message);
+    }
+
+    /// Checks a cell behind those that it reads.
+    fn check(&mut self, place: usize) {
+        if self.errors.len() >= ERRORS_MAX {
+            return;
+        }
+        let types: Vec<_> = (0..self.nodes[place].formulas.len()).map(|at| self.check_formula(place, at)).collect();
+        let read = || self.nodes[place].reads.iter().map(|read| &self.nodes[*read]);
+        let (depth, reads) = (read().map(|node| node.depth).max(), read().map(|node| node.cell.name.clone()).collect());
+        let (node, first) = (&mut self.nodes[place], types.first().copied().flatten());
+        node.depth = depth.unwrap_or_default() + usize::from(node.cell.kind == BookCellKind::Reduce);
+        (node.types, node.cell.reads) = (types, reads);
+        match (node.cell.kind, node.aggregate) {
+            (BookCellKind::Where, _) if first.is_some_and(|ty| ty != ColumnType::Boolean) => {
+                let at = node.at.clone();
+                self.refuse(&at, Code::WrongType, "where must be true or false; compare something".into());
+            }
+            (BookCellKind::Let | BookCellKind::Set | BookCellKind::Where, _) => node.cell.ty = first,
+            (_, Some(aggregate)) => {
+                node.cell.ty = reduced_type(aggregate, first);
+                node.is_untyped = node.cell.ty.is_none() && (node.is_untyped || first.is_some());
+            }
+            (BookCellKind::Lookup, _) if !node.types.is_empty() => self.check_lookup(place),
+            _ => {}
+        }
+    }
+
+    fn check_lookup(&mut self, place: usize) {
+        let node = &self.nodes[place];
+        let (owner, at, join) = (node.owner, node.at.clone(), &self.book.lookups[node.owner].join);
+        let types: Vec<ColumnType> = node.types.iter().flatten().copied().collect();
+        if let Some(schema) = self.schemas.lookups.get(owner).filter(|_| types.len() == join.compared().count())
+            && let Ok(columns) = JoinColumns::new(schema, join)
+            && let Err(error) = check_keys(join, &columns.compared_types(schema), &types)
+        {
+            self.refuse(&at, error.code(), format!("lookup {owner}: {error}"));
+        }
+    }
+
+    /// Whether a name may be a column of a table whose schema is not known.
+    pub(super) fn may_exist(&self, name: &str) -> bool {
+        let lookup = name.split('.').next().unwrap_or_default();
+        let is_unopened = self.book.lookups.contains_key(lookup) && !self.schemas.lookups.contains_key(lookup);
+        self.schemas.input.is_none() || self.book.is_partial || is_unopened
+    }
+
+    /// The type of a formula of a cell; none where it is wrong, or reads something whose type is not known.
+    fn check_formula(&mut self, place: usize, at: usize) -> Option<ColumnType> {
+        let (formula, text) = (self.nodes[place].formulas[at].clone(), self.nodes[place].texts[at].clone());
+        let (mut columns, mut bindings, mut unsure) = (Vec::new(), Vec::new(), Vec::new());
+        let mut has_unknown = false;
+        for name in formula.variables() {
+            let read = self.by_name.get(name).map(|read| (self.nodes[*read].cell.ty, self.nodes[*read].is_untyped));
+            match (self.book.variables.get(name), read) {
+                (Some((_, value)), _) => bindings.push((name.clone(), value.clone())),
+                (_, Some((Some(ty), _))) => columns.push((name.clone(), ty)),
+                (_, Some((None, true))) => {
+                    let message = format!("{name} can't be read by a formula: it is not one value of one type");
+                    self.refuse(&text.at, Code::WrongType, message);
+                    return None;
+                }
+                (_, None) if constant(name).is_some() => {}
+                (_, None) if !self.may_exist(name) => has_unknown = true,
+                _ => unsure.push((name.clone(), None)),
+            }
+        }
+        let policy = SymbolPolicy { functions: self.book.symbols.functions, ..SymbolPolicy::default() };
+        let (mut symbols, is_sure) = (Symbols::new(&columns, &bindings, &policy), unsure.is_empty());
+        symbols.variables.extend(unsure);
+        if has_unknown && self.errors.len() < ERRORS_MAX {
+            let cells = self.nodes.iter().map(|node| &node.cell).filter(|cell| !cell.name.starts_with('('));
+            let others = cells.take(CANDIDATES_MAX).filter(|cell| !formula.variables().contains(&cell.name));
+            symbols.variables.extend(others.map(|cell| (cell.name.clone(), cell.ty)));
+        }
+        let errors = formula.errors(&symbols, UNKNOWN_MAX);
+        errors.iter().for_each(|error| self.refuse_formula(place, &text, error));
+        if !(errors.is_empty() && is_sure) {
+            return None;
+        }
+        let form = Plan::new(&formula, &columns, &bindings, self.limits, TierChoice::Auto).form();
+        let ty = form.result_type.or_else(|| formula.result_type(&symbols));
+        self.nodes[place].cell.cost_ns += form.cost_ns;
+        self.nodes[place].is_untyped |= ty.is_none();
+        ty
+    }
+}
+
+/// The type of a reduction of values of a type; none for one that is more than a value.
+fn reduced_type(aggregate: &Aggregate, of: Option<ColumnType>) -> Option<ColumnType> {
+    let (reduction, of) = (&aggregate.reduction, if aggregate.of.is_none() { ColumnType::Int } else { of? });
+    // Those are JSON, which is text whatever was reduced.
+    (result_type(reduction, ColumnType::Int) != ColumnType::String).then(|| result_type(reduction, of))
+}

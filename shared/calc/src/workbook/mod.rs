@@ -1,0 +1,251 @@
+//! Workbooks: formulas, lookups and reductions that name each other, as a file of TOML.
+//!
+//! Reading order: [`Workbook::read`] (the text, with the place of everything in it), [`Workbook::plan`] (cells, their order and
+//! their types; then the passes over the table), [`BookPass`] (each pass is an ordinary job, and what it has reduced is a lookup
+//! of later ones). Nothing here opens a file or runs a job.
+
+mod cells;
+mod passes;
+mod read;
+mod schema;
+
+pub use cells::{BookCell, BookCellKind};
+pub use passes::{BookPass, BookPlan};
+pub use schema::json_schema;
+
+use crate::formula::{FormulaError, become_type};
+use quipu_spec::error::{Code, CodeText};
+use quipu_spec::job::{Aggregate, OnError, Scalar, SymbolPolicy, TableSchema};
+use quipu_spec::lookup::LookupJoin;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// The name of the result that has a row for each row of the table.
+pub const ROWS: &str = "rows";
+/// The name of the result that has the values of `[reduce]`.
+pub const REDUCE: &str = "reduce";
+/// Errors that are told together: nobody would read more.
+const ERRORS_MAX: usize = 100;
+
+/// What a workbook says, with the files that it includes. All paths are relative to its folder.
+#[derive(Clone, Debug, Default)]
+pub struct Workbook {
+    /// `[input]`.
+    pub input: BookTable,
+    /// `[lookup.NAME]`.
+    pub lookups: BTreeMap<String, BookLookup>,
+    /// `[output]`: the file of each result that has one.
+    pub outputs: BTreeMap<String, BookText>,
+    /// `[test.NAME]`.
+    pub tests: BTreeMap<String, BookTest>,
+    /// What its formulas may name, with the functions of `define`.
+    symbols: SymbolPolicy,
+    variables: BTreeMap<String, (BookSpan, Scalar)>,
+    lets: BTreeMap<String, BookText>,
+    set: BTreeMap<String, BookText>,
+    condition: Option<BookText>,
+    /// `[group.NAME]`, and `[reduce]` as a group without keys.
+    groups: BTreeMap<String, BookGroup>,
+    select: Vec<BookText>,
+    on_error: OnError,
+    exact: bool,
+    defined_at: BookSpan,
+    /// Name and text of each file, the workbook's own first.
+    files: Vec<(String, String)>,
+    errors: Vec<BookError>,
+    /// Whether a file is missing or no TOML, so that unknown names say nothing.
+    is_partial: bool,
+}
+
+/// Bytes of one of the files of a workbook.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BookSpan {
+    file: usize,
+    bytes: Range<usize>,
+}
+
+/// A string of a workbook.
+#[derive(Clone, Debug, Default)]
+pub struct BookText {
+    /// Its value.
+    pub text: String,
+    /// Where it stands.
+    pub at: BookSpan,
+}
+
+/// A table that a workbook reads.
+#[derive(Clone, Debug, Default)]
+pub struct BookTable {
+    /// Its files.
+    pub paths: Vec<String>,
+    /// Types of columns by name.
+    pub types: BTreeMap<String, String>,
+    /// How it is written, as options of `quipu map`: `--delimiter=;`.
+    pub dialect: Vec<String>,
+    /// Where it is described.
+    pub at: BookSpan,
+}
+
+/// A lookup of a workbook.
+#[derive(Clone, Debug, Default)]
+pub struct BookLookup {
+    /// Its table.
+    pub table: BookTable,
+    /// How a row of it is found.
+    pub join: LookupJoin,
+    /// The formulas of the join, with their places.
+    keys: Vec<BookText>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct BookGroup {
+    by: Vec<BookText>,
+    values: BTreeMap<String, (BookText, Option<Aggregate>)>,
+    at: BookSpan,
+}
+
+/// A few rows, and what the workbook must make of them. Tables are CSV.
+#[derive(Clone, Debug, Default)]
+pub struct BookTest {
+    /// In place of the input.
+    pub input: String,
+    /// In place of the files of lookups, by name.
+    pub lookups: BTreeMap<String, String>,
+    /// In place of the defaults of variables.
+    pub variables: Vec<(String, Scalar)>,
+    /// By the name of a result: some or all of its columns.
+    pub expected: BTreeMap<String, BookText>,
+    /// By how much a float may differ from the expected one, as a part of that.
+    pub tolerance: f64,
+}
+
+/// The columns of a workbook's tables. Names that a table may have whose schema is not here are taken on trust.
+#[derive(Clone, Debug, Default)]
+pub struct BookSchemas {
+    /// Of the input.
+    pub input: Option<TableSchema>,
+    /// Of lookups by name.
+    pub lookups: BTreeMap<String, TableSchema>,
+}
+
+/// Something that is wrong in a workbook.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[error("{file}:{line}:{column}: {message}")]
+pub struct BookError {
+    /// The workbook, or a file that it includes.
+    pub file: String,
+    /// From 1.
+    pub line: usize,
+    /// In characters, from 1.
+    pub column: usize,
+    /// For programs.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub code: CodeText,
+    /// For people.
+    pub message: String,
+    /// The bytes of the file that it is about.
+    #[serde(skip)]
+    pub bytes: Range<usize>,
+}
+
+impl BookSchemas {
+    /// Adds the schema of a lookup, or that of the input.
+    pub fn insert(&mut self, lookup: Option<&str>, schema: TableSchema) {
+        match lookup {
+            Some(name) => drop(self.lookups.insert(name.to_owned(), schema)),
+            None => self.input = Some(schema),
+        }
+    }
+}
+
+impl BookTable {
+    /// The types as `--types` takes them.
+    pub fn types_text(&self) -> String {
+        self.types.iter().map(|(name, ty)| format!("{name}={ty}")).collect::<Vec<_>>().join(",")
+    }
+}
+
+impl Workbook {
+    /// Its input, and the table of each lookup with that one's name.
+    pub fn tables(&self) -> Vec<(Option<String>, BookTable)> {
+        let lookups = self.lookups.iter().map(|(name, lookup)| (Some(name.clone()), lookup.table.clone()));
+        [(None, self.input.clone())].into_iter().chain(lookups).collect()
+    }
+
+    /// Gives a variable of `[vars]` another value, of the type of its default.
+    ///
+    /// # Errors
+    /// There is no such variable, or the value has another type.
+    pub fn set_variable(&mut self, name: &str, mut value: Scalar) -> Result<(), String> {
+        let Some((_, own)) = self.variables.get_mut(name) else {
+            return Err(format!("the workbook has no variable {name:.80} under [vars]"));
+        };
+        if let Some(ty) = own.column_type() {
+            become_type(&mut value, ty);
+            if value.column_type() != Some(ty) {
+                return Err(format!("the variable {name} must be {}, as its default is", ty.name()));
+            }
+        }
+        *own = value;
+        Ok(())
+    }
+
+    /// Lets `complete` add the functions that its formulas call, and narrow what they may.
+    pub fn complete(&mut self, complete: impl FnOnce(&mut SymbolPolicy, std::vec::IntoIter<&str>)) {
+        let mut symbols = std::mem::take(&mut self.symbols);
+        complete(&mut symbols, self.formulas().collect::<Vec<_>>().into_iter());
+        self.symbols = symbols;
+    }
+
+    /// The text of each formula, reduction and selected column.
+    pub fn formulas(&self) -> impl Iterator<Item = &str> {
+        let keys = self.lookups.values().flat_map(|lookup| &lookup.keys);
+        let groups = self.groups.values();
+        let reduced = groups.flat_map(|group| group.by.iter().chain(group.values.values().map(|(text, _)| text)));
+        let all = self.lets.values().chain(self.set.values()).chain(&self.condition).chain(keys).chain(reduced);
+        all.chain(&self.select).map(|formula| formula.text.as_str())
+    }
+
+    /// The names of its results, the main one first: rows where it computes or selects columns, `[reduce]`, groups.
+    pub fn results(&self) -> Vec<String> {
+        let has_rows = !(self.set.is_empty() && self.select.is_empty()) || self.groups.is_empty();
+        let mut names: Vec<String> = self.groups.keys().cloned().chain(has_rows.then(|| ROWS.to_owned())).collect();
+        names.sort_by_key(|name| (name != ROWS, name != REDUCE));
+        names
+    }
+
+    /// The results that are made where none is asked for: those of `[output]`, or else the main one.
+    pub fn default_results(&self) -> Vec<String> {
+        match self.outputs.is_empty() {
+            true => self.results().into_iter().take(1).collect(),
+            false => self.outputs.keys().cloned().collect(),
+        }
+    }
+
+    /// Notes an error that its caller has found, such as a table that can't be opened. The plan has it among its own.
+    pub fn refuse(&mut self, at: &BookSpan, code: Code, message: impl Into<String>) {
+        if self.errors.len() < ERRORS_MAX {
+            self.errors.push(self.error(at, code, message));
+        }
+    }
+
+    /// An error at a place.
+    pub fn error(&self, at: &BookSpan, code: Code, message: impl Into<String>) -> BookError {
+        let (file, text) = self.files.get(at.file).map_or(("", ""), |(name, text)| (&**name, &**text));
+        let before = &text[..text.floor_char_boundary(at.bytes.start)];
+        let line = before.bytes().filter(|byte| *byte == b'\n').count() + 1;
+        let column = before.chars().rev().take_while(|letter| *letter != '\n').count() + 1;
+        let bytes = before.len()..text.floor_char_boundary(at.bytes.end.max(before.len()));
+        BookError { file: file.to_owned(), line, column, code: code.into(), message: message.into(), bytes }
+    }
+
+    /// The place of a formula's error in the file; that of its whole string where this has escapes.
+    fn span_of(&self, formula: &BookText, error: &FormulaError) -> BookSpan {
+        let BookSpan { file, bytes } = formula.at.clone();
+        let written = self.files[file].1.get(bytes.clone()).unwrap_or_default();
+        let found = written.rfind(&formula.text).map(|at| bytes.start + at).zip(error.range.as_ref());
+        BookSpan { file, bytes: found.map_or(bytes, |(start, range)| start + range.start..start + range.end) }
+    }
+}

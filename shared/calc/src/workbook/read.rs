@@ -1,0 +1,388 @@
+//! From TOML to a workbook. Reading goes on after an error, so that all of them are told at once.
+
+use super::schema::DIALECT;
+use super::{BookGroup, BookLookup, BookSpan, BookTable, BookTest, BookText, REDUCE, ROWS, Workbook};
+use crate::calendar;
+use crate::lookup::LOOKUPS_MAX;
+use crate::reduce::parse_aggregates;
+use crate::table::is_identifier;
+use quipu_spec::error::Code;
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::job::{Aggregate, ColumnType, OnError, Reduction, Scalar};
+use quipu_spec::lookup::{LookupKey, OnMissing};
+use std::collections::HashMap;
+use toml_edit::{ImDocument, Item, TableLike, Value};
+
+/// Files of one workbook. Reading recurses over them.
+const FILES_MAX: usize = 64;
+
+/// Gives the text of a file by its path in the workbook's folder.
+type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;
+
+impl Workbook {
+    /// Reads the workbook of this name and text; `read` gives the files that it includes. What is wrong is told by
+    /// [`Self::plan`].
+    pub fn read(name: &str, text: &str, limits: &FormulaLimits, read: ReadFile<'_>) -> Self {
+        let bytes_max = limits.effective().workbook_bytes_max;
+        let mut reader = BookReader { book: Self::default(), open: Vec::new(), given: HashMap::new(), bytes_max, read };
+        reader.file(name, text);
+        reader.book
+    }
+}
+
+struct BookReader<'a> {
+    book: Workbook,
+    /// The file that is being read, behind those that include it.
+    open: Vec<usize>,
+    /// The file in which each thing was given that can be given once.
+    given: HashMap<String, usize>,
+    bytes_max: usize,
+    read: ReadFile<'a>,
+}
+
+/// A key of TOML with its value.
+struct TomlEntry<'d> {
+    key: &'d str,
+    at: BookSpan,
+    item: &'d Item,
+}
+
+impl BookReader<'_> {
+    fn file(&mut self, name: &str, text: &str) {
+        self.open.push(self.book.files.len());
+        self.book.files.push((name.to_owned(), text.to_owned()));
+        let parsed = match self.book.files.iter().map(|(_, text)| text.len()).sum::<usize>() <= self.bytes_max {
+            true => ImDocument::parse(text).map_err(|error| (error.span(), error.message().replace('\n', ": "))),
+            false => {
+                let limit = "limits.formula.workbook_bytes_max";
+                Err((None, format!("a workbook and what it includes have at most {} bytes ({limit})", self.bytes_max)))
+            }
+        };
+        match parsed {
+            Ok(document) => self.entries_of(document.as_table()).iter().for_each(|entry| self.top(entry)),
+            Err((bytes, message)) => {
+                self.book.is_partial = true;
+                self.refuse(&self.span(bytes), message);
+            }
+        }
+        self.open.pop();
+    }
+
+    fn top(&mut self, entry: &TomlEntry<'_>) {
+        if matches!(entry.key, "where" | "on_error" | "exact" | "input" | "output") {
+            self.once("", entry);
+        }
+        match entry.key {
+            "include" => self.texts(entry).iter().for_each(|path| self.include(path)),
+            "where" => self.book.condition = self.text(entry),
+            "define" => {
+                let definitions = self.texts(entry).into_iter().map(|definition| definition.text);
+                self.book.symbols.definitions.extend(definitions);
+                self.book.defined_at = entry.at.clone();
+            }
+            "on_error" => {
+                let choices = [("fail", OnError::Fail), ("null", OnError::Null), ("skip", OnError::Skip)];
+                self.book.on_error = self.choice(entry, &choices);
+            }
+            "exact" => self.book.exact = self.expect(entry, entry.item.as_bool(), "true or false").unwrap_or_default(),
+            "input" => self.input(entry),
+            "output" => self.entries(entry).iter().for_each(|entry| self.output(entry)),
+            REDUCE => self.group(entry),
+            "vars" | "let" | "set" | "lookup" | "group" | "test" => {
+                self.entries(entry).iter().for_each(|named| self.named(entry.key, named));
+            }
+            _ => self.unknown(
+                entry,
+                "include, where, define, on_error, exact, vars, input, lookup, let, set, reduce, group, output, test",
+            ),
+        }
+    }
+
+    /// An entry of a section whose keys are names.
+    fn named(&mut self, section: &str, entry: &TomlEntry<'_>) {
+        self.once(section, entry);
+        let name = entry.key.to_owned();
+        match section {
+            "test" => self.test(entry),
+            _ if !self.is_name(entry) => {}
+            "vars" => {
+                let value = self.scalar(entry).unwrap_or(Scalar::Empty);
+                self.book.variables.insert(name, (entry.at.clone(), value));
+            }
+            "lookup" if self.book.lookups.len() >= LOOKUPS_MAX => {
+                self.refuse(&entry.at, format!("a workbook has at most {LOOKUPS_MAX} lookups"));
+            }
+            "lookup" => self.lookup(entry),
+            "group" if [ROWS, REDUCE, "select"].contains(&entry.key) => {
+                self.refuse(&entry.at, format!("{name} has a meaning under [output]; name the group otherwise"));
+            }
+            "group" => self.group(entry),
+            _ => {
+                let formula = self.text(entry).map(|formula| (name, formula));
+                if section == "let" { self.book.lets.extend(formula) } else { self.book.set.extend(formula) }
+            }
+        }
+    }
+
+    fn include(&mut self, written: &BookText) {
+        let Some(path) = self.path(written) else { return };
+        let problem = match self.book.files.iter().position(|(name, _)| *name == path) {
+            Some(file) if self.open.contains(&file) => {
+                let circle = self.open.iter().skip_while(|open| **open != file);
+                let names: Vec<&str> = circle.map(|file| self.book.files[*file].0.as_str()).collect();
+                format!("files include each other in a circle: {} includes {path}", names.join(" includes "))
+            }
+            // Two files may both include a third one.
+            Some(_) => return,
+            None if self.book.files.len() >= FILES_MAX => format!("a workbook has at most {FILES_MAX} files"),
+            None => match (self.read)(&path) {
+                Ok(text) => return self.file(&path, &text),
+                Err(error) => format!("read {path}: {error}"),
+            },
+        };
+        self.book.is_partial = true;
+        self.refuse(&written.at, problem);
+    }
+
+    fn input(&mut self, section: &TomlEntry<'_>) {
+        let mut table = BookTable { at: section.at.clone(), ..BookTable::default() };
+        for entry in self.entries(section) {
+            if entry.key != "paths" {
+                self.table_option(&entry, &mut table, "paths");
+                continue;
+            }
+            for path in self.texts(&entry) {
+                let is_url = ["s3://", "gs://", "az://", "https://"].iter().any(|scheme| path.text.starts_with(scheme));
+                table.paths.extend(if is_url { Some(path.text) } else { self.path(&path) });
+            }
+        }
+        self.book.input = table;
+    }
+
+    /// `others` are the keys that the section has beside those of a table.
+    fn table_option(&mut self, entry: &TomlEntry<'_>, table: &mut BookTable, others: &str) {
+        if entry.key == "types" {
+            for column in self.entries(entry) {
+                let ty = column.item.as_str().filter(|ty| ColumnType::named(ty).is_some());
+                let ty = self.expect(&column, ty, "int, float, boolean, string, date, timestamp or decimal(PLACES)");
+                table.types.extend(ty.map(|ty| (column.key.to_owned(), ty.to_owned())));
+            }
+            return;
+        }
+        if !DIALECT.iter().any(|(key, _)| *key == entry.key) {
+            return self.unknown(entry, &format!("{others}, types, {}", DIALECT.map(|(key, _)| key).join(", ")));
+        }
+        let option = format!("--{}", entry.key.replace('_', "-"));
+        match (entry.item.as_bool(), entry.item.as_integer()) {
+            (Some(is_set), _) => table.dialect.extend(is_set.then_some(option)),
+            (_, Some(number)) => table.dialect.push(format!("{option}={number}")),
+            _ => table.dialect.extend(self.texts(entry).iter().map(|value| format!("{option}={}", value.text))),
+        }
+    }
+
+    fn lookup(&mut self, section: &TomlEntry<'_>) {
+        let mut lookup = BookLookup::default();
+        lookup.table.at = section.at.clone();
+        let (mut keys, mut ordered) = (Vec::new(), Vec::new());
+        for entry in self.entries(section) {
+            match entry.key {
+                "file" => lookup.table.paths.extend(self.text(&entry).and_then(|file| self.path(&file))),
+                "key" => keys = self.texts(&entry),
+                "as_of" | "from" => ordered.extend(self.text(&entry)),
+                "to" => lookup.join.to = self.text(&entry).map(|to| to.text),
+                "columns" => lookup.join.columns = self.texts(&entry).into_iter().map(|name| name.text).collect(),
+                "missing" => {
+                    lookup.join.missing =
+                        self.choice(&entry, &[("null", OnMissing::Null), ("error", OnMissing::Error)]);
+                }
+                _ => self.table_option(&entry, &mut lookup.table, "file, key, as_of, from, to, columns, missing"),
+            }
+        }
+        if section.item.get("file").is_none() || (keys.is_empty() && ordered.is_empty()) || ordered.len() > 1 {
+            self.refuse(&section.at, "a lookup has a `file`, and a `key` or one of `as_of` and `from`".into());
+        }
+        lookup.join.keys = keys.iter().map(|key| LookupKey::parse(&key.text)).collect();
+        lookup.join.as_of = ordered.first().map(|key| LookupKey::parse(&key.text));
+        let placed = lookup.join.compared().zip(keys.into_iter().chain(ordered));
+        lookup.keys = placed.map(|(key, written)| BookText { text: key.on.clone(), at: written.at }).collect();
+        self.book.lookups.insert(section.key.to_owned(), lookup);
+    }
+
+    fn group(&mut self, section: &TomlEntry<'_>) {
+        let has_keys = section.key != REDUCE;
+        let own = BookText { text: section.key.to_owned(), at: section.at.clone() };
+        let new = BookGroup { at: own.at.clone(), by: Vec::from_iter(has_keys.then_some(own)), ..BookGroup::default() };
+        let mut group = self.book.groups.remove(section.key).unwrap_or(new);
+        for entry in self.entries(section) {
+            if has_keys && entry.key == "by" {
+                group.by = self.texts(&entry);
+            } else if let Some(text) = self.text(&entry).filter(|_| self.is_name(&entry)) {
+                self.once(&format!("group.{}", section.key), &entry);
+                let aggregate = aggregate(entry.key, &text.text);
+                let aggregate = aggregate.map_err(|error| self.book.refuse(&text.at, Code::BadReduction, error)).ok();
+                group.values.insert(entry.key.to_owned(), (text, aggregate));
+            }
+        }
+        if has_keys && (group.values.is_empty() || group.by.is_empty()) {
+            self.refuse(&section.at, "a group needs a key and a reduction, such as rows = 'count'".into());
+        } else if !group.values.is_empty() {
+            self.book.groups.insert(section.key.to_owned(), group);
+        }
+    }
+
+    fn output(&mut self, entry: &TomlEntry<'_>) {
+        if entry.key == "select" {
+            self.book.select = self.texts(entry);
+        } else if let Some(text) = self.text(entry).and_then(|file| self.path(&file)) {
+            // Hidden files are the settings of other programs.
+            if text.split('/').any(|part| part.starts_with('.')) {
+                return self.refuse(&entry.at, format!("{text} is hidden, and a workbook writes no hidden files"));
+            }
+            self.book.outputs.insert(entry.key.to_owned(), BookText { text, at: entry.at.clone() });
+        }
+    }
+
+    fn test(&mut self, section: &TomlEntry<'_>) {
+        let mut test = BookTest::default();
+        for entry in self.entries(section) {
+            match entry.key {
+                "input" => test.input = self.text(&entry).unwrap_or_default().text,
+                "tolerance" => test.tolerance = self.expect(&entry, entry.item.as_float(), "a float").unwrap_or(0.0),
+                "vars" | "lookup" | "expect" => {
+                    for named in self.entries(&entry) {
+                        let name = named.key.to_owned();
+                        match entry.key {
+                            "vars" => test.variables.extend(self.scalar(&named).map(|value| (name, value))),
+                            "lookup" => test.lookups.extend(self.text(&named).map(|table| (name, table.text))),
+                            _ => test.expected.extend(self.text(&named).map(|table| (name, table))),
+                        }
+                    }
+                }
+                _ => self.unknown(&entry, "input, lookup, vars, expect, tolerance"),
+            }
+        }
+        if test.input.is_empty() || test.expected.is_empty() {
+            self.refuse(&section.at, "a test has an `input`, and a result to `expect`, such as expect.rows".into());
+        }
+        self.book.tests.insert(section.key.to_owned(), test);
+    }
+
+    /// A path as it is from the workbook's folder, which it must not leave.
+    fn path(&mut self, written: &BookText) -> Option<String> {
+        let mut parts: Vec<&str> = self.book.files[written.at.file].0.split('/').collect();
+        parts.pop();
+        let mut is_within = !written.text.starts_with('/');
+        for part in written.text.split('/') {
+            match part {
+                "" | "." => {}
+                ".." => is_within &= parts.pop().is_some(),
+                part => parts.push(part),
+            }
+        }
+        let path = (is_within && !parts.is_empty()).then(|| parts.join("/"));
+        if path.is_none() {
+            self.refuse(&written.at, format!("{:.200} is not in the folder of the workbook", written.text));
+        }
+        path
+    }
+
+    fn is_name(&mut self, entry: &TomlEntry<'_>) -> bool {
+        let name = entry.key;
+        let problem = match name {
+            "where" => "`where` must stand above the first [section]",
+            _ if !is_identifier(name) || name.contains('.') || name.starts_with('_') => {
+                "a name begins with a letter, and has letters, digits and underscores"
+            }
+            _ => return true,
+        };
+        self.refuse(&entry.at, format!("{name:.80}: {problem}"));
+        false
+    }
+
+    /// Refuses what another file has given already.
+    fn once(&mut self, section: &str, entry: &TomlEntry<'_>) {
+        if let Some(file) = self.given.insert(format!("{section}.{}", entry.key), entry.at.file) {
+            self.refuse(&entry.at, format!("{} is given in {} too", entry.key, self.book.files[file].0));
+        }
+    }
+
+    fn entries<'d>(&mut self, entry: &TomlEntry<'d>) -> Vec<TomlEntry<'d>> {
+        let table = self.expect(entry, entry.item.as_table_like(), "a table");
+        table.map(|table| self.entries_of(table)).unwrap_or_default()
+    }
+
+    fn entries_of<'d>(&self, table: &'d dyn TableLike) -> Vec<TomlEntry<'d>> {
+        let at = |key| self.span(table.key(key).and_then(toml_edit::Key::span));
+        table.iter().map(|(key, item)| TomlEntry { key, at: at(key), item }).collect()
+    }
+
+    fn text_of(&self, value: &Value) -> Option<BookText> {
+        Some(BookText { text: value.as_str()?.to_owned(), at: self.span(value.span()) })
+    }
+
+    fn text(&mut self, entry: &TomlEntry<'_>) -> Option<BookText> {
+        self.expect(entry, entry.item.as_value().and_then(|value| self.text_of(value)), "a string, in quotes")
+    }
+
+    fn texts(&mut self, entry: &TomlEntry<'_>) -> Vec<BookText> {
+        let Some(list) = entry.item.as_array() else { return Vec::from_iter(self.text(entry)) };
+        let texts = list.iter().map(|value| self.text_of(value)).collect();
+        self.expect(entry, texts, "a list of strings").unwrap_or_default()
+    }
+
+    fn scalar(&mut self, entry: &TomlEntry<'_>) -> Option<Scalar> {
+        self.expect(entry, entry.item.as_value().and_then(scalar), "a number, string, boolean, date, or a list of them")
+    }
+
+    fn choice<T: Copy + Default>(&mut self, entry: &TomlEntry<'_>, choices: &[(&str, T)]) -> T {
+        let found = choices.iter().find(|(name, _)| Some(*name) == entry.item.as_str()).map(|(_, value)| *value);
+        let names: Vec<String> = choices.iter().map(|(name, _)| format!("{name:?}")).collect();
+        self.expect(entry, found, &names.join(" or ")).unwrap_or_default()
+    }
+
+    fn expect<T>(&mut self, entry: &TomlEntry<'_>, found: Option<T>, what: &str) -> Option<T> {
+        if found.is_none() {
+            self.refuse(&entry.at, format!("{:.80} must be {what}", entry.key));
+        }
+        found
+    }
+
+    fn unknown(&mut self, entry: &TomlEntry<'_>, known: &str) {
+        self.refuse(&entry.at, format!("unknown key {:.80}; known here: {known}", entry.key));
+    }
+
+    fn span(&self, bytes: Option<std::ops::Range<usize>>) -> BookSpan {
+        BookSpan { file: self.open.last().copied().unwrap_or_default(), bytes: bytes.unwrap_or_default() }
+    }
+
+    fn refuse(&mut self, at: &BookSpan, message: String) {
+        self.book.refuse(at, Code::BadWorkbook, message);
+    }
+}
+
+fn scalar(value: &Value) -> Option<Scalar> {
+    match value {
+        Value::String(text) => Some(text.value().as_str().into()),
+        Value::Integer(int) => Some((*int.value()).into()),
+        Value::Float(float) => Some((*float.value()).into()),
+        Value::Boolean(truth) => Some((*truth.value()).into()),
+        Value::Datetime(moment) => {
+            let text = moment.value().to_string().into_bytes();
+            let timestamp = || calendar::parse_timestamp(&text).map(Scalar::Timestamp);
+            calendar::parse_date(&text).map(Scalar::Date).or_else(timestamp)
+        }
+        Value::Array(values) => values.iter().map(scalar).collect::<Option<_>>().map(Scalar::Tuple),
+        Value::InlineTable(_) => None,
+    }
+}
+
+/// The one reduction of an entry.
+fn aggregate(name: &str, text: &str) -> Result<Aggregate, String> {
+    const USAGE: &str = "write one reduction of a formula, such as sum(price * qty), and compute with it under [let]";
+    match &parse_aggregates(text).map_err(|error| format!("{name}: {error}"))?[..] {
+        [one] if one.name.is_none() && (one.of.is_some() || one.reduction == Reduction::Count) => {
+            Ok(Aggregate { name: Some(name.to_owned()), ..one.clone() })
+        }
+        _ => Err(format!("{name}: {USAGE}")),
+    }
+}

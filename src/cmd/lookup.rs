@@ -1,0 +1,132 @@
+//! `--lookup`: reads its text, and hands the tables of lookups over to the cluster.
+
+use crate::cmd::Session;
+use crate::cmd::input::{InputArgs, InputTable, TableUse};
+use crate::failure::{Exit, Failure};
+use clap::{Args, FromArgMatches};
+use futures_util::StreamExt;
+use quipu_calc::lookup::{LoadedLookup, check_size, describe_table};
+use quipu_calc::reduce::split_list;
+use quipu_spec::access::Namespace;
+use quipu_spec::job::JobSpec;
+use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable, OnMissing};
+use std::ffi::OsString;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio_util::io::ReaderStream;
+
+/// Bytes of one piece of an upload.
+const UPLOAD_BYTES: usize = 256 * 1024;
+
+/// Small tables beside the rows of a job.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Columns")]
+pub(crate) struct LookupArgs {
+    /// Find a row of a small table for each row; formulas read its columns as NAME.column; repeats
+    ///
+    /// rate=rates.csv:currency             by a column that both tables have
+    /// rate=rates.csv:code=currency,year   by several; COLUMN=FORMULA where the row's value has another name
+    /// rate=rates.csv:currency,since<=day  as of: the greatest `since` that is not above `day`
+    /// band=tax.csv:from..to=income        the range that holds `income`; an empty `to` has no end
+    ///
+    /// Where the table has one column beside its keys, NAME alone is that column.
+    #[arg(long = "lookup", value_name = "NAME=FILE:KEY,..", value_parser = lookup, verbatim_doc_comment)]
+    lookups: Vec<(String, PathBuf, LookupJoin)>,
+
+    /// What a row does that finds nothing in a lookup: it has nulls there, or it fails
+    #[arg(long, value_name = "WHAT", default_value = "null", value_parser = ["null", "error"], requires = "lookups")]
+    on_missing: String,
+}
+
+fn lookup(text: &str) -> Result<(String, PathBuf, LookupJoin), String> {
+    let parts = text.split_once('=').and_then(|(name, rest)| Some((name, rest.split_once(':')?)));
+    let usage = "write it as NAME=FILE:KEY, such as rate=rates.csv:currency";
+    let (name, (file, keys)) = parts.ok_or(usage)?;
+    let mut join = LookupJoin::default();
+    for key in split_list(keys).map_err(|_| usage)?.into_iter().map(LookupKey::parse) {
+        let (from, to) = match (key.column.strip_suffix('<'), key.column.split_once("..")) {
+            (Some(from), _) => (from, None),
+            (None, Some((from, to))) => (from, Some(to.trim().to_owned())),
+            (None, None) => {
+                join.keys.push(key);
+                continue;
+            }
+        };
+        join.to = to;
+        if join.as_of.replace(LookupKey { column: from.trim().to_owned(), on: key.on }).is_some() {
+            return Err("only one key of a lookup can be compared by its order".into());
+        }
+    }
+    Ok((name.trim().to_owned(), file.into(), join))
+}
+
+impl LookupArgs {
+    /// Adds the lookups to a job. Gives their tables by name: they may be temporary files, which must outlive it.
+    pub(crate) async fn attach(&self, session: &Session, spec: &mut JobSpec) -> Result<Vec<InputTable>, Failure> {
+        let missing = if self.on_missing == "error" { OnMissing::Error } else { OnMissing::Null };
+        let mut opened = std::collections::BTreeMap::new();
+        for (name, file, join) in &self.lookups {
+            let input = open_table(session, &[], std::slice::from_ref(file), TableUse::default()).await?;
+            let lookup =
+                JobLookup { table: hand_over(session, &input).await?, join: LookupJoin { missing, ..join.clone() } };
+            if spec.lookups.insert(name.clone(), lookup).is_some() {
+                return Err(Failure::usage(format!("the name {name} is given to two lookups")));
+            }
+            opened.insert(name, input);
+        }
+        Ok(opened.into_values().collect())
+    }
+
+    /// The formulas of the keys.
+    pub(crate) fn formulas(&self) -> impl Iterator<Item = &str> {
+        self.lookups.iter().flat_map(|(.., join)| join.compared()).map(|key| key.on.as_str())
+    }
+}
+
+/// Opens a table as `quipu map` does with these options.
+pub(crate) async fn open_table(
+    session: &Session,
+    options: &[String],
+    paths: &[PathBuf],
+    usage: TableUse,
+) -> Result<InputTable, Failure> {
+    let words = options.iter().map(OsString::from).chain(["--".into()]).chain(paths.iter().map(OsString::from));
+    let matches = InputArgs::augment_args(clap::Command::new("input").no_binary_name(true)).try_get_matches_from(words);
+    let args = matches.and_then(|matches| InputArgs::from_arg_matches(&matches)).map_err(|error| {
+        Failure::usage(error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned())
+    })?;
+    InputTable::open_for(&session.signals, &session.table_limits, args, usage).await
+}
+
+/// The file of a lookup, unless it is too large for one.
+pub(crate) fn file_of<'t>(session: &Session, input: &'t InputTable) -> Result<&'t Path, Failure> {
+    let path = input.local_file().ok_or_else(|| Failure::usage("the table of a lookup is one file of this machine"))?;
+    let bytes = path.metadata().map_err(|error| Failure::read(&error, &path.display()))?.len();
+    check_size(bytes, session.formula_limits.effective().lookup_bytes_max)
+        .map_err(|error| Failure::new(Exit::Data, error.to_string()))?;
+    Ok(path)
+}
+
+/// A lookup for this process itself.
+pub(crate) fn load(session: &Session, input: &InputTable, join: &LookupJoin) -> Result<Arc<LoadedLookup>, Failure> {
+    let path = file_of(session, input)?;
+    let unreadable = |error| Failure::read(&error, &path.display());
+    let bytes = std::fs::read(path).map_err(unreadable)?;
+    let table = describe_table(input.schema.clone(), &bytes[..]).map_err(unreadable)?;
+    Ok(Arc::new(LoadedLookup::new(JobLookup { table, join: join.clone() }, bytes.into())))
+}
+
+/// Makes the table of a lookup readable for the master.
+pub(crate) async fn hand_over(session: &Session, input: &InputTable) -> Result<LookupTable, Failure> {
+    let path = file_of(session, input)?;
+    let unreadable = |error| Failure::read(&error, &path.display());
+    let (file, schema) = (File::open(path).map_err(unreadable)?, input.schema.clone());
+    if !session.remote {
+        let path = Some(path.to_string_lossy().into_owned());
+        return Ok(LookupTable { path, ..describe_table(schema, file).map_err(unreadable)? });
+    }
+    let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file), UPLOAD_BYTES).boxed();
+    let upload = session.service.upload(&Namespace::default(), pieces).await?;
+    Ok(LookupTable { schema, digest: upload.digest, bytes: upload.bytes, path: None })
+}

@@ -1,0 +1,48 @@
+//! A workbook as an editor sees it. Of its tables only the heads of plain files are read, so that typing never waits.
+
+use crate::cmd::workbook::BookFolder;
+use quipu_calc::table::columnar::Source;
+use quipu_calc::table::{InferOptions, delimiter_of, infer, infer_columnar};
+use quipu_calc::workbook::{BookPlan, BookSchemas, BookTable};
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::job::{TableFormat, TableSchema};
+use std::fs::File;
+use std::io::Read;
+
+/// Bytes that tell a table's delimiter.
+const HEAD_BYTES: u64 = 64 * 1024;
+
+/// The plan of a workbook. Errors of the files that it includes stand at its start.
+pub(super) fn plan(folder: &BookFolder, name: &str, text: &str, limits: &FormulaLimits) -> BookPlan {
+    let (book, mut schemas) = (folder.read(name, text, limits), BookSchemas::default());
+    for (lookup, table) in book.tables() {
+        if let Some(schema) = schema_of(folder, &table) {
+            schemas.insert(lookup.as_deref(), schema);
+        }
+    }
+    let mut plan = book.plan(&schemas, &book.results(), limits);
+    for error in plan.errors.iter_mut().filter(|error| error.file != name) {
+        (error.message, error.bytes) = (error.to_string(), 0..0);
+    }
+    plan
+}
+
+fn schema_of(folder: &BookFolder, table: &BookTable) -> Option<TableSchema> {
+    let ([path], []) = (&table.paths[..], &table.dialect[..]) else { return None };
+    let path = folder.resolve(path).ok().filter(|path| path.is_file())?;
+    let file = File::open(&path).ok()?;
+    let inferred = match path.extension()?.to_str()? {
+        "parquet" => infer_columnar(TableFormat::Parquet, Source::file(file).ok()?),
+        "ndjson" | "jsonl" => infer(file, InferOptions { format: TableFormat::Ndjson, ..InferOptions::default() }),
+        "csv" | "tsv" => {
+            let mut head = Vec::new();
+            let is_whole = ((&file).take(HEAD_BYTES).read_to_end(&mut head).ok()? as u64) < HEAD_BYTES;
+            let options = InferOptions { delimiter: delimiter_of(&head, is_whole, None), ..InferOptions::default() };
+            infer(head.chain(file), options)
+        }
+        _ => return None,
+    };
+    let mut inferred = inferred.ok()?;
+    inferred.apply_types(&table.types_text()).ok()?;
+    Some(inferred.schema)
+}

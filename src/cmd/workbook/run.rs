@@ -1,0 +1,209 @@
+//! `quipu run`: the passes of a workbook, one job after the other.
+
+use super::{OpenBook, require_sound, trial};
+use crate::cmd::args::{JobArgs, OutputArgs};
+use crate::cmd::rows::RowsPlan;
+use crate::cmd::runner::{self, Submission};
+use crate::cmd::{Context, Session, lookup, parse};
+use crate::failure::{Exit, Failure};
+use crate::output::destination::Destination;
+use crate::output::encoder::Encoder;
+use clap::Args;
+use quipu_api::workbook::{WorkbookRun, WorkbookTables};
+use quipu_calc::lookup::check_size;
+use quipu_calc::workbook::{BookPass, REDUCE, ROWS};
+use quipu_spec::access::Namespace;
+use quipu_spec::job::{JobSpec, RowFormat, Scalar};
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::time::Instant;
+
+/// Run a workbook: formulas, lookups, totals and groups that name each other, in a file of TOML
+///
+/// Its results are `rows`, `reduce` and each group. Those that have a file under `[output]` are written there, once all
+/// passes have succeeded; without any, or with --show, -o or -O, one result is written as `quipu map` would.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  quipu run sales.toml
+  quipu run sales.toml march.csv -v vat=0.11 --show region -O table
+  quipu run sales.toml --test
+
+A workbook (docs/WORKBOOKS.md):
+  input.paths = ['sales.csv']
+  set.revenue = 'price * qty'
+  set.share = 'revenue / region.total'
+  group.region.total = 'sum(revenue)'")]
+pub(crate) struct RunArgs {
+    /// The workbook
+    book: PathBuf,
+
+    /// The table, in place of the workbook's own
+    #[arg(value_name = "INPUT")]
+    inputs: Vec<PathBuf>,
+
+    /// Give a variable of the workbook another value; repeats
+    #[arg(short = 'v', long = "var", value_name = "NAME=VALUE", value_parser = parse::binding)]
+    vars: Vec<(String, Scalar)>,
+
+    /// Make this result alone: rows, reduce, or the name of a group
+    #[arg(long, value_name = "RESULT")]
+    show: Option<String>,
+
+    /// Run the tests of the workbook instead (exit code 1 where one fails)
+    #[arg(long, conflicts_with_all = ["inputs", "show", "output", "format"])]
+    test: bool,
+
+    #[command(flatten)]
+    output: OutputArgs,
+
+    #[command(flatten)]
+    job: JobArgs,
+}
+
+impl RunArgs {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let session = Session::open(context).await?;
+        let mut open = OpenBook::read(context, &session, &self.book, &self.vars).await?;
+        let mut jobs = BookJobs { session: &session, args: &self.job, begun: Instant::now(), count: 0 };
+        if self.test {
+            return trial::run_all(&open, &mut jobs).await;
+        }
+        open.open_tables(&session, &self.inputs).await?;
+        let mut outputs = self.outputs(context, &open)?;
+        let plan = open.plan(&session, Some(outputs.keys().cloned().collect()));
+        require_sound(&session, &plan)?;
+        let tables = open.hand_over(&session).await?;
+        let mut run = WorkbookRun::start(session.service.clone(), Namespace::default(), &plan, tables).await?;
+        let mut written = Vec::new();
+        for pass in &plan.passes {
+            session.note(format_args!("pass {} of {}: {}", pass.number, plan.passes.len(), pass.result));
+            let output = if pass.is_wanted { outputs.remove(&pass.result) } else { None };
+            written.extend(jobs.pass(&mut run, pass, output).await?);
+        }
+        written.into_iter().try_for_each(Destination::commit)
+    }
+
+    /// Where each result goes that is made.
+    fn outputs(&self, context: &Context, open: &OpenBook) -> Result<BTreeMap<String, RowsPlan>, Failure> {
+        let OutputArgs { output, format, .. } = &self.output;
+        let mut files = BTreeMap::new();
+        if self.show.is_some() || output.is_some() || format.is_some() || open.book.outputs.is_empty() {
+            files.insert(self.show.clone().unwrap_or_else(|| open.book.results().remove(0)), output.clone());
+        } else {
+            for (result, file) in &open.book.outputs {
+                let path = open.folder.resolve(&file.text).map_err(|error| Failure::new(Exit::Data, error))?;
+                files.insert(result.clone(), Some(path));
+            }
+        }
+        let plan = |(result, output): (String, Option<PathBuf>)| {
+            let mut args = self.output.clone();
+            args.output = output;
+            let plan = RowsPlan::of(context, result != ROWS, result != ROWS && result != REDUCE, args)?;
+            Ok((result, plan))
+        };
+        files.into_iter().map(plan).collect()
+    }
+}
+
+impl OpenBook {
+    async fn hand_over(&self, session: &Session) -> Result<WorkbookTables, Failure> {
+        if self.schemas.input.is_none() {
+            return Err(Failure::usage("the workbook names no table").hint("give one as INPUT, or as input.paths"));
+        }
+        let mut tables = WorkbookTables::default();
+        for (name, table) in &self.tables {
+            match name {
+                Some(name) => drop(tables.lookups.insert(name.clone(), lookup::hand_over(session, table).await?)),
+                None => tables.input = Some(table.hand_over(session).await?),
+            }
+        }
+        Ok(tables)
+    }
+}
+
+/// The jobs of one command.
+pub(super) struct BookJobs<'a> {
+    pub(super) session: &'a Session,
+    args: &'a JobArgs,
+    begun: Instant,
+    count: u64,
+}
+
+impl BookJobs<'_> {
+    /// Runs a pass. Returns its output, written and not yet committed.
+    async fn pass(
+        &mut self,
+        run: &mut WorkbookRun,
+        pass: &BookPass,
+        output: Option<RowsPlan>,
+    ) -> Result<Option<Destination>, Failure> {
+        let mut spec = run.job(pass);
+        if pass.is_read {
+            let bytes = self.collect(spec.clone()).await?;
+            let table = run.keep(pass, bytes.clone()).await?;
+            if let Some(output) = output.as_ref().filter(|to| pass.result == REDUCE || to.rows() == RowFormat::Ndjson) {
+                let (mut encoder, mut out) = output.open(self.session, &spec)?;
+                let written = encoder.push(&bytes, &mut out).and_then(|()| encoder.finish(&mut out));
+                written.map_err(|error| out.failure(&error))?;
+                return Ok(Some(out));
+            }
+            // The groups are written in another form without reading the table again.
+            spec = pass.copy_job(table);
+        }
+        let Some(output) = output else { return Ok(None) };
+        let (mut encoder, mut out) = output.open(self.session, &spec)?;
+        let shows_rows = out.is_stdout() && pass.result == ROWS;
+        self.run(JobSpec { format: output.rows(), ..spec }, encoder.as_mut(), &mut out, shows_rows).await?;
+        Ok(Some(out))
+    }
+
+    /// Runs a job whose output is small enough for a lookup.
+    pub(super) async fn collect(&mut self, spec: JobSpec) -> Result<Vec<u8>, Failure> {
+        let bytes_max = self.session.formula_limits.effective().lookup_bytes_max;
+        let mut collected = CollectedOutput { bytes: Vec::new(), bytes_max };
+        let ran = self.run(spec, &mut collected, &mut Destination::open(None)?, false).await;
+        collected.check().map_err(|error| Failure::new(Exit::Data, error.to_string()))?;
+        ran.map(|()| collected.bytes)
+    }
+
+    async fn run(
+        &mut self,
+        mut spec: JobSpec,
+        encoder: &mut dyn Encoder,
+        out: &mut Destination,
+        shows_rows: bool,
+    ) -> Result<(), Failure> {
+        let Self { session, args, .. } = *self;
+        self.count += 1;
+        // The deadline is that of the command.
+        spec.deadline_ms = args.deadline_ms().map(|ms| ms.saturating_sub(self.begun.elapsed().as_millis() as u64));
+        (spec.queue, spec.name) = (args.queue()?, args.name().or(spec.name.take()));
+        let submission = Submission { spec, key: args.key(self.count), no_wait: args.no_wait };
+        let job = runner::run(session, submission, encoder, out, session.ui.progress(shows_rows)).await?;
+        runner::verdict(session, &job)
+    }
+}
+
+struct CollectedOutput {
+    bytes: Vec<u8>,
+    bytes_max: u64,
+}
+
+impl CollectedOutput {
+    fn check(&self) -> io::Result<()> {
+        check_size(self.bytes.len() as u64, self.bytes_max).map_err(io::Error::other)
+    }
+}
+
+impl Encoder for CollectedOutput {
+    fn push(&mut self, bytes: &[u8], _out: &mut dyn Write) -> io::Result<()> {
+        self.bytes.extend_from_slice(bytes);
+        self.check()
+    }
+
+    fn finish(&mut self, _out: &mut dyn Write) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,103 @@
+//! `quipu run --test`: a workbook over the rows of its tests, against what these expect.
+
+use super::run::BookJobs;
+use super::{OpenBook, print, require_sound};
+use crate::cmd::lookup;
+use crate::failure::{Exit, Failure, sanitise};
+use quipu_api::workbook::{WorkbookRun, WorkbookTables};
+use quipu_calc::workbook::BookTest;
+use quipu_spec::access::Namespace;
+use quipu_spec::error::Code;
+use serde_json::Value;
+
+pub(super) async fn run_all(open: &OpenBook, jobs: &mut BookJobs<'_>) -> Result<(), Failure> {
+    require_sound(jobs.session, &open.plan(jobs.session, None))?;
+    if open.book.tests.is_empty() {
+        return Err(Failure::new(Exit::Data, "the workbook has no test").hint("add one as [test.NAME]"));
+    }
+    let mut failed = 0;
+    for (name, test) in &open.book.tests {
+        let problems = match run_one(open, test, jobs).await {
+            Err(failure) if matches!(failure.exit, Exit::Evaluation | Exit::Data | Exit::Usage) => {
+                vec![failure.message]
+            }
+            problems => problems?,
+        };
+        failed += usize::from(!problems.is_empty());
+        print(&format_args!("{:<7} {}", if problems.is_empty() { "ok" } else { "FAILED" }, sanitise(name)))?;
+        problems
+            .iter()
+            .flat_map(|text| text.lines())
+            .try_for_each(|line| print(&format_args!("  {}", sanitise(line))))?;
+    }
+    print(&format_args!("{} passed, {failed} failed", open.book.tests.len() - failed))?;
+    if failed == 0 { Ok(()) } else { Err(Failure::silent(Exit::Evaluation)) }
+}
+
+/// What differs from what the test expects.
+async fn run_one(open: &OpenBook, test: &BookTest, jobs: &mut BookJobs<'_>) -> Result<Vec<String>, Failure> {
+    let (session, mut book) = (jobs.session, open.book.clone());
+    for (name, value) in &test.variables {
+        book.set_variable(name, value.clone()).map_err(Failure::usage)?;
+    }
+    if let Some(name) = test.lookups.keys().find(|name| !book.lookups.contains_key(*name)) {
+        return Err(Failure::usage(format!("the workbook has no lookup {name}")));
+    }
+    let (mut tables, mut files) = (WorkbookTables::default(), Vec::new());
+    for (name, table) in book.tables() {
+        if let Some(text) = name.as_ref().map_or(Some(&test.input), |name| test.lookups.get(name)) {
+            tables.add_text(name.as_deref(), &table, text.clone()).map_err(Failure::usage)?;
+            continue;
+        }
+        let file = open.open_table(session, &table, &[]).await?;
+        tables.schemas.insert(name.as_deref(), file.schema.clone());
+        tables.lookups.insert(name.unwrap_or_default(), lookup::hand_over(session, &file).await?);
+        files.push(file);
+    }
+    let wanted: Vec<String> = test.expected.keys().cloned().collect();
+    let plan = book.plan(&tables.schemas, &wanted, &session.formula_limits);
+    let mut run = WorkbookRun::start(session.service.clone(), Namespace::default(), &plan, tables).await?;
+    let mut problems = Vec::new();
+    for pass in &plan.passes {
+        let output = jobs.collect(run.job(pass)).await?;
+        if pass.is_read {
+            run.keep(pass, output.clone()).await?;
+        }
+        let Some(expected) = test.expected.get(&pass.result).filter(|_| pass.is_wanted) else { continue };
+        let rows = pass.rows_of(output).map_err(anyhow::Error::from);
+        let found = rows.and_then(|rows| differences(&expected.text, &rows, test.tolerance));
+        let placed = |text: String| book.error(&expected.at, Code::BadWorkbook, format!("{}: {text}", pass.result));
+        let found = found.unwrap_or_else(|error| vec![error.to_string()]);
+        problems.extend(found.into_iter().map(|text| placed(text).to_string()));
+    }
+    Ok(problems)
+}
+
+/// Compares the columns of a CSV text with those of JSON lines.
+fn differences(expected: &str, found: &[u8], tolerance: f64) -> anyhow::Result<Vec<String>> {
+    let found: Vec<Value> = serde_json::Deserializer::from_slice(found).into_iter().collect::<Result<_, _>>()?;
+    let mut reader = csv::ReaderBuilder::new().trim(csv::Trim::All).from_reader(expected.trim().as_bytes());
+    let names = reader.headers()?.clone();
+    let expected: Vec<csv::StringRecord> = reader.records().collect::<Result<_, _>>()?;
+    anyhow::ensure!(expected.len() == found.len(), "expected {} rows, found {}", expected.len(), found.len());
+    let mut differences = Vec::new();
+    for (row, (expected, found)) in (1..).zip(expected.iter().zip(&found)) {
+        for (name, expected) in names.iter().zip(expected) {
+            let found = found.get(name).ok_or_else(|| anyhow::anyhow!("there is no column {name}"))?;
+            if !is_as_expected(expected, found, tolerance) {
+                let expected = if expected.is_empty() { "null" } else { expected };
+                differences.push(format!("row {row}, {name}: expected {expected}, found {found}"));
+            }
+        }
+    }
+    Ok(differences)
+}
+
+fn is_as_expected(expected: &str, found: &Value, tolerance: f64) -> bool {
+    match (found, found.as_f64().zip(expected.parse::<f64>().ok().filter(|x| x.is_finite()))) {
+        (Value::Null, _) => expected.is_empty(),
+        (Value::String(text), _) => text == expected,
+        (_, Some((x, expected))) if found.is_f64() => (x - expected).abs() <= tolerance * expected.abs(),
+        _ => serde_json::from_str::<Value>(expected).is_ok_and(|expected| expected == *found),
+    }
+}

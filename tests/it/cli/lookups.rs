@@ -1,0 +1,100 @@
+//! `--lookup` end to end.
+
+use crate::support::Cluster;
+use crate::support::command::{Ran, quipu, run_in};
+use std::fmt::Write as _;
+use std::fs;
+
+const FILES: [(&str, &str); 7] = [
+    (
+        "sales.csv",
+        "currency,day,price\nEUR,2024-01-15,10.0\nGBP,2024-02-01,99.5\nEUR,2024-02-01,100.0\nISK,2023-01-01,-1.0\n,,\n",
+    ),
+    ("rates.csv", "currency,rate\nEUR,2.0\nGBP,4.0\n"),
+    ("dated.csv", "code,since,rate,by\nEUR,2024-02-01,3.0,b\nEUR,2024-01-01,2.0,a\nGBP,2024-02-02,4.0,c\n"),
+    ("bands.csv", "from,to,name\n100,,high\n0,10,low\n20,100,middle\n"),
+    ("twice.csv", "currency,rate\nEUR,2.0\nGBP,4.0\nEUR,2.5\n"),
+    ("overlap.csv", "from,to,name\n0,21,low\n20,100,middle\n"),
+    ("pairs.csv", "a,b,v\nx,yz,1\nxy,z,2\n"),
+];
+
+fn folder() -> tempfile::TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    FILES.iter().for_each(|(name, text)| fs::write(folder.path().join(name), text).unwrap());
+    folder
+}
+
+fn map(options: &str) -> Ran {
+    run_in(folder().path(), &format!("map sales.csv -O ndjson --select v {options}").split(' ').collect::<Vec<_>>())
+}
+
+fn values(out: &str) -> String {
+    out.lines().map(|line| &line[5..line.len() - 1]).collect::<Vec<_>>().join(" ").replace('"', "")
+}
+
+#[test]
+fn rows_are_found_by_keys_by_order_and_by_range() {
+    for (options, expected) in [
+        ("--set v=price*rate --lookup rate=rates.csv:currency", "20.0 398.0 200.0 null null"),
+        ("--set v=coalesce(currency.rate,1.0) --lookup currency=rates.csv:currency", "2.0 4.0 2.0 1.0 1.0"),
+        ("--set v=fx.by --lookup fx=dated.csv:code=currency,since<=day", "a null b null null"),
+        ("--set v=fx.by --lookup fx=dated.csv:code=currency,since=day", "null null b null null"),
+        ("--set v=band --lookup band=bands.csv:from..to=price", "null middle high null null"),
+        ("--set v=band.name --lookup band=bands.csv:from=price", "null null high null null"),
+        ("--set v=a --lookup a=bands.csv:from..to=price*z --lookup z=rates.csv:currency", "middle high high null null"),
+        ("--set v=price --where rate>3.0 --lookup rate=rates.csv:currency", "99.5"),
+        ("--set v=p --where price>99.9 --lookup p=pairs.csv:a=\"xy\",b=\"z\"", "2"),
+        ("--set v=rate --where price>0.0 --lookup rate=rates.csv:currency --on-missing error", "2.0 4.0 2.0"),
+    ] {
+        assert_eq!(values(&map(options).ok()), expected, "{options}");
+    }
+}
+
+#[test]
+fn what_is_wrong_with_a_lookup_is_named() {
+    for (lookup, code, part) in [
+        ("twice.csv:currency", 65, "lookup r: rows 1 and 3 have the same key (\"EUR\")"),
+        ("overlap.csv:from..to=price", 65, "rows 1 and 2 overlap (20)"),
+        ("rates.csv:currency --on-missing error", 1, "sales.csv:5: lookup r: its table has no row for \"ISK\""),
+        ("rates.csv:code", 2, "no column code, only currency, rate"),
+        ("rates.csv:currency=price", 2, "its column currency is string, but price is float"),
+        ("bands.csv:from..to=v", 2, "in a circle"),
+        ("rates.csv", 2, "NAME=FILE:KEY"),
+        ("none.csv:currency", 66, "none.csv"),
+    ] {
+        let error = map(&format!("--set v=r --lookup r={lookup}")).fails(code);
+        assert!(error.contains(part), "{lookup}: {error}");
+    }
+    let rejects = "--set v=r --lookup r=rates.csv:currency --on-missing error --on-error skip --rejects -";
+    assert!(map(rejects).ends(0).0.contains("sales.csv,5,4,missing_key"));
+    let (out, warning) = map("--set v=r --lookup r=rates.csv:currency --on-missing error --on-error skip").ends(0);
+    assert!(values(&out) == "2.0 4.0 2.0" && warning.contains("2 of 5 rows failed"), "{out} {warning}");
+}
+
+#[test]
+fn the_limit_bounds_the_file_and_its_rows_in_memory() {
+    let folder = folder();
+    for limit in [10, 100] {
+        fs::write(folder.path().join("small.toml"), format!("limits.formula.lookup_bytes_max = {limit}")).unwrap();
+        let args = ["map", "r", "sales.csv", "--lookup", "r=rates.csv:currency", "--config", "small.toml"];
+        let error = run_in(folder.path(), &args).fails(65);
+        assert!(error.contains("limits.formula.lookup_bytes_max"), "{error}");
+    }
+}
+
+#[test]
+fn workers_fetch_tables_of_many_chunks() {
+    let cluster = Cluster::start(2);
+    let folder = cluster.folder.path();
+    let mut table = String::from("id,next\n");
+    (0..60_000).for_each(|id| writeln!(table, "{id},{}", id * 7 % 60_000).unwrap());
+    fs::write(folder.join("a.csv"), table).unwrap();
+    run_in(folder, &["map", "a.csv", "--set", "square=id * id", "--select", "id,square", "-o", "b.parquet"]).ok();
+    let line = "sweep b --over id=0:70000:1 --lookup a=a.csv:id --lookup b=b.parquet:id=a --reduce sum,count -O plain";
+    let args: Vec<&str> = line.split(' ').collect();
+    let expected = format!("{}\n60000\n", (0..60_000_i64).map(|id| id * id).sum::<i64>());
+    for mut command in [cluster.client(&args), quipu(&args)] {
+        let output = command.current_dir(folder).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{output:?}");
+    }
+}
