@@ -16,6 +16,7 @@ use quipu_node::files::SharedFolders;
 use quipu_node::live::Live;
 use quipu_spec::ids::{Generation, NodeId, Role, WorkerId};
 use quipu_worker::agent::AgentMessage;
+use quipu_worker::cache::ShardCache;
 use quipu_worker::core::{CoreEvent, Retirement, WorkerIdentity};
 use quipu_worker::storage::SharedStorage;
 use quipu_worker::tree::{WorkerTree, WorkerTreeArgs};
@@ -61,7 +62,7 @@ impl Embedded {
         let eval = EvalEngine::new(EvalConfig { limits: limits.clone(), threads: 0 });
         // Nobody shares this master, so the groups of a job may take what the machine has room for.
         let job_bytes_max = limits.job_memory_bytes_max.max(memory_bytes_max().unwrap_or(u64::MAX) / 2);
-        let storage = SharedStorage::of_user(limits);
+        let storage = SharedStorage { cache: ShardCache::of(worker), ..SharedStorage::of_user(limits) };
         let stores = Arc::clone(&storage.stores);
         let limits = Admission { stores, ..Admission::new(limits, &BTreeMap::new(), SharedFolders::Any) };
         let jobs = Arc::new(JobTable::new(u64::MAX, true));

@@ -79,6 +79,13 @@ pub(crate) struct JobArgs {
     #[arg(long, value_name = "KEY", value_parser = parse::idempotency_key)]
     idempotency_key: Option<String>,
 
+    /// Keep the outputs of shards, and don't run those again that an earlier job has kept
+    ///
+    /// A shard is known by its formulas, options and the content of its rows: of a table that has grown, only the end is
+    /// computed. The folder is worker.cache_dir; without a cluster, ~/.cache/quipu unless that is set.
+    #[arg(long)]
+    cache: bool,
+
     /// Don't wait for a place where the cluster has too many jobs (exit code 75)
     #[arg(long)]
     pub(crate) no_wait: bool,
@@ -142,12 +149,17 @@ impl JobArgs {
 
     /// The options for the job's place in the queue.
     pub(crate) fn queue(&self) -> Result<QueueOptions, Failure> {
-        Ok(QueueOptions { labels: parse::labels(&self.labels)?, priority: self.priority, ..QueueOptions::default() })
+        Ok(QueueOptions {
+            labels: parse::labels(&self.labels)?,
+            priority: self.priority,
+            cache: self.cache,
+            ..QueueOptions::default()
+        })
     }
 
     /// Whether the formula can be evaluated without a job: no option needs one.
     pub(crate) fn needs_no_job(&self) -> bool {
-        let Self { deadline, name, labels, priority, idempotency_key, no_wait: _ } = self;
+        let Self { deadline, name, labels, priority, idempotency_key, cache: _, no_wait: _ } = self;
         (deadline.is_none() && name.is_none() && labels.is_empty() && *priority == 0) && idempotency_key.is_none()
     }
 

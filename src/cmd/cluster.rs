@@ -30,7 +30,11 @@ pub(crate) async fn open(settings: &Config, ui: Terminal, trace: TraceParent) ->
             }));
             Ok(Cluster::connect(config)?)
         }
-        None => Ok(Cluster::embedded_within(&settings.worker, &settings.limits).await?),
+        None => {
+            let mut worker = settings.worker.clone();
+            worker.cache_dir = worker.cache_dir.or_else(user_cache);
+            Ok(Cluster::embedded_within(&worker, &settings.limits).await?)
+        }
     }
 }
 
@@ -42,6 +46,12 @@ fn secret_file(settings: &Config) -> Option<PathBuf> {
     let takes_local =
         client.token_file.is_none() && client.cluster.as_ref().is_some_and(|urls| urls.split(',').all(is_here));
     settings.cluster.secret_file.clone().or_else(|| serve::local_secret(&settings.cluster).filter(|_| takes_local))
+}
+
+/// The user's folder for what Quipu can compute again.
+fn user_cache() -> Option<PathBuf> {
+    let folder = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    Some(folder("XDG_CACHE_HOME").or_else(|| Some(folder("HOME")?.join(".cache")))?.join("quipu"))
 }
 
 /// Reads token and CA from their files, and derives missing ones from the secret.

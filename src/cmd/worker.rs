@@ -14,6 +14,7 @@ use quipu_net::membership::probe::{SeedFinding, probe_seed};
 use quipu_net::trust::{NodeTrust, install_crypto_provider};
 use quipu_node::config::Overrides;
 use quipu_spec::ids::{NodeId, Role};
+use quipu_worker::cache::ShardCache;
 use quipu_worker::core::Retirement;
 use quipu_worker::node::{MasterSearch, WorkerNode, WorkerNodeConfig, WorkerNodeError};
 use quipu_worker::storage::SharedStorage;
@@ -189,7 +190,11 @@ impl WorkerArgs {
             tier: config.worker.tier,
             weight: config.worker.weight,
             memory_bytes_max: config.worker.memory_bytes(slots, memory_bytes_max()),
-            storage: SharedStorage { folders: config.shared_folders(), stores: config.worker_stores().into() },
+            storage: SharedStorage {
+                folders: config.shared_folders(),
+                stores: config.worker_stores().into(),
+                cache: ShardCache::of(&config.worker),
+            },
         })
         .await
         .map_err(failure)?;

@@ -5,6 +5,7 @@
 
 pub mod agent;
 pub mod allegiance;
+pub mod cache;
 pub mod core;
 pub mod executor;
 pub mod node;

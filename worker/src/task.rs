@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quipu_calc::lookup::LoadedLookup;
-use quipu_calc::program::{CompileError, JobProgram, ProgramInput, RunControl, RunError};
+use quipu_calc::program::{CompileError, Fingerprints, JobProgram, ProgramInput, RunControl, RunError};
 use quipu_net::wire::{FileRange, Lease};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
@@ -18,6 +18,7 @@ pub struct OpenJob {
     pub spec: Arc<JobSpec>,
     /// W3C trace context of the client's command.
     pub traceparent: Option<String>,
+    pub fingerprints: Fingerprints,
     limits: FormulaLimits,
     tier: TierChoice,
     /// What shards begin with in a further pass.
@@ -33,7 +34,16 @@ impl OpenJob {
         tier: TierChoice,
         traceparent: Option<String>,
     ) -> Self {
-        Self { id, spec, traceparent, limits, tier, start: OnceLock::new(), program: OnceLock::new() }
+        Self {
+            id,
+            spec,
+            traceparent,
+            limits,
+            tier,
+            start: OnceLock::new(),
+            program: OnceLock::new(),
+            fingerprints: Fingerprints::default(),
+        }
     }
 
     /// Makes this a further pass over the job's rows; before its first shard.

@@ -51,6 +51,9 @@ const COLUMNAR_ROWS: u64 = 8 * BLOCK_ROWS;
 /// Rows of a shard of an uploaded table in columns: its row groups are pulled as a whole, and many writers make them of
 /// this size, so that none is pulled twice.
 const PULLED_COLUMNAR_ROWS: u64 = 30 * BLOCK_ROWS;
+/// Rows of a shard whose output is cached, where nothing else bounds them; more where a job would have more shards than these.
+const CACHED_ROWS: u64 = 64 * BLOCK_ROWS;
+const CACHED_SHARDS: u64 = 4_096;
 
 #[derive(Clone, Debug)]
 pub struct Admission {
@@ -105,6 +108,8 @@ impl Admission {
         if let Some(url) = &spec.queue.notify {
             self.webhooks.check(url)?;
         }
+        let verified = self.namespaces.get(&spec.queue.namespace).and_then(|quota| quota.verify_permille);
+        spec.queue.cache &= verified.unwrap_or_default() == 0;
         let mut symbols = std::mem::take(&mut spec.symbols);
         self.complete(&spec.queue.namespace, &mut symbols, spec.formulas());
         spec.symbols = symbols;
@@ -415,6 +420,12 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         JobKind::Map { .. } => target_rows,
         JobKind::Sweep { .. } | JobKind::Sample { .. } if reduces => u64::MAX,
         JobKind::Sweep { .. } | JobKind::Sample { .. } => target_rows,
+    };
+    // A cache knows a shard by its rows, so these must be the same in every run, whatever the workers' rates.
+    let cached_rows = CACHED_ROWS.max(program.rows().unwrap_or_default() / CACHED_SHARDS).min(shard_rows_max);
+    let [granule, initial_rows, shard_rows_max] = match spec.queue.cache {
+        true => [cached_rows.next_multiple_of(granule); 3],
+        false => [granule, initial_rows, shard_rows_max],
     };
     JobPlan {
         granule,

@@ -217,6 +217,8 @@ impl JobOpener {
     ) -> Result<(Command, AdmittedJob), ServiceError> {
         let admission = self.admission.get();
         self.note_version(&mut request.spec)?;
+        // An output from a cache would verify nothing.
+        request.spec.queue.cache &= !matches!(origin, JobOrigin::Recheck { .. });
         let defined = request.spec.symbols.definitions.len();
         let admitted = admission.admit_new(&mut request.spec)?;
         let spec = &request.spec;

@@ -127,6 +127,9 @@ pub struct QueueOptions {
     /// How many shards of a thousand are executed a second time on another worker, to compare their results.
     #[cfg_attr(feature = "openapi", schema(maximum = 1000))]
     pub verify_permille: u32,
+    /// Whether workers that have a cache keep the outputs of its shards there, and take those that they find. Not while it is
+    /// verified.
+    pub cache: bool,
     /// By name, such as `license`: how many jobs of the namespace that have the name may be served at once; 0 holds
     /// them all. At most `limits.labels_max` names.
     pub limits: std::collections::BTreeMap<String, u32>,

@@ -186,6 +186,7 @@ impl<'a> Clients<'a> {
             retries: plan.retries,
             retention_ms: None,
             verify_permille: 0,
+            cache: false,
             limits: BTreeMap::new(),
             notify: None,
         };

@@ -1,6 +1,7 @@
 //! The command line, run to its end on the cluster inside the process; `store` and `submit` meet a real cluster.
 
 mod basics;
+mod cache;
 mod charts;
 mod columns;
 mod datasets;

@@ -109,14 +109,26 @@ fn run(task: &ShardTask, memory: &Arc<RunMemory>, storage: &Arc<SharedStorage>) 
     let range = task.first_row..task.first_row + task.rows;
     let program = task.job.program()?;
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
-    match &task.input {
+    let input = match &task.input {
         TaskInput::Here(ProgramInput::Records(pulled)) if is_dataset => {
             let pieces = Pieces::parse(pulled, storage.clone()).map_err(|error| RunError::Input(error.to_string()))?;
-            program.run_with(range, &ProgramInput::Pieces(Arc::new(pieces)), &task.lookups, &task.control, memory)
+            &ProgramInput::Pieces(Arc::new(pieces))
         }
-        TaskInput::Here(input) => program.run_with(range, input, &task.lookups, &task.control, memory),
-        TaskInput::File(file) => program.run_with(range, &open(file, storage)?, &task.lookups, &task.control, memory),
+        TaskInput::Here(input) => input,
+        TaskInput::File(file) => &open(file, storage)?,
+    };
+    let cache = storage.cache.as_ref().filter(|_| task.job.spec.queue.cache);
+    let entry =
+        cache.and_then(|cache| Some((cache, task.job.fingerprints.of_shard(program, &range, input, &task.control)?)));
+    if let Some(output) = entry.and_then(|(cache, key)| cache.get(&key, memory)) {
+        tracing::debug!(first_row = task.first_row, "shard found in the cache");
+        return Ok(output);
     }
+    let output = program.run_with(range, input, &task.lookups, &task.control, memory)?;
+    if let Some(Err(error)) = entry.map(|(cache, key)| cache.put(&key, &output)) {
+        tracing::error!(error = %error, "write to the cache (worker.cache_dir)");
+    }
+    Ok(output)
 }
 
 fn open(range: &FileRange, storage: &SharedStorage) -> Result<ProgramInput, RunError> {

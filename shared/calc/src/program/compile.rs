@@ -622,8 +622,8 @@ impl FormulaProgram {
     }
 }
 
-/// A spec without the formulas of an `eval`, and without options of the queue but the namespace; its variables of their
-/// declared types.
+/// A spec without the formulas of an `eval`, and without options of the queue but the namespace and the cache; its
+/// variables of their declared types.
 fn lean(spec: &JobSpec) -> JobSpec {
     let mut kind = match &spec.kind {
         JobKind::Eval { .. } => JobKind::Eval { formulas: Vec::new() },
@@ -653,7 +653,11 @@ fn lean(spec: &JobSpec) -> JobSpec {
         deadline_ms: spec.deadline_ms,
         name: spec.name.clone(),
         // Workers share their executors by it.
-        queue: QueueOptions { namespace: spec.queue.namespace.clone(), ..QueueOptions::default() },
+        queue: QueueOptions {
+            namespace: spec.queue.namespace.clone(),
+            cache: spec.queue.cache && spec.queue.verify_permille == 0,
+            ..QueueOptions::default()
+        },
         set: spec.set.clone(),
         lets: spec.lets.clone(),
         lookups: spec.lookups.clone(),

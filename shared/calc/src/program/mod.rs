@@ -2,6 +2,7 @@
 
 mod columnar;
 mod compile;
+mod fingerprint;
 mod formulas;
 mod output;
 mod run;
@@ -9,6 +10,7 @@ mod sheet;
 mod supplied;
 
 pub use compile::{CompileError, FormulaProgram, FormulaSurroundings, JobProgram, RefusedFormula};
+pub use fingerprint::Fingerprints;
 pub use run::RunError;
 
 use crate::budget::Charge;

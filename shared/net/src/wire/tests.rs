@@ -91,6 +91,7 @@ fn specs() -> Vec<JobSpec> {
             retries: 2,
             retention_ms: Some(3),
             verify_permille: 10,
+            cache: true,
             limits: [("license".into(), 5)].into(),
             notify: Some("https://a.example".into()),
         },

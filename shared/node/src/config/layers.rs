@@ -52,7 +52,8 @@ const NAMESPACES: &str = "namespaces";
 
 /// Keys of paths. In a file, a relative one starts at that file's folder, because the working folder of a service is
 /// arbitrary.
-const PATH_KEYS: [&str; 10] = [
+const PATH_KEYS: [&str; 11] = [
+    "worker.cache_dir",
     "log.file",
     "client.token_file",
     "client.ca_file",

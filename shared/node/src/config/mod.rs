@@ -336,6 +336,11 @@ pub struct WorkerConfig {
     pub lifetime_ms: u64,
     /// Who evaluates formulas.
     pub tier: TierChoice,
+    /// Folder for the outputs of shards of jobs with `--cache`; workers may share one. Without it a worker has no cache, and a
+    /// command without a cluster takes `~/.cache/quipu`.
+    pub cache_dir: Option<PathBuf>,
+    /// Bytes of that folder; the outputs that were not used for longest make room.
+    pub cache_bytes_max: u64,
     /// Bytes of decoded pages, texts and output that all slots take together; 0 means 256 MiB, and 64 MiB for each slot
     /// beyond the first, but at most half of the memory that the host or its container has. A job whose rows need more
     /// fails.
@@ -377,6 +382,8 @@ impl Default for WorkerConfig {
             idle_timeout_ms: 0,
             lifetime_ms: 0,
             tier: TierChoice::Auto,
+            cache_dir: None,
+            cache_bytes_max: 4 << 30,
             memory_bytes_max: 0,
         }
     }

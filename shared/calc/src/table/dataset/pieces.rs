@@ -1,12 +1,12 @@
 //! The input of a shard of a dataset: a list of pieces, and behind it the bytes of those that were uploaded.
 
-use super::PartOpener;
 use super::records::{CsvLayout, RecordWriter, each_record};
+use super::{PartBytes, PartOpener};
 use crate::budget::Charge;
 use crate::memory::RunMemory;
 use crate::table::TableError;
 use bytes::Bytes;
-use quipu_spec::dataset::TablePart;
+use quipu_spec::dataset::{PartPlace, TablePart};
 use quipu_spec::job::TableSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -86,6 +86,25 @@ impl Pieces {
             len => Ok((piece, len.map(|len| rest.split_to(len as usize)))),
         };
         Ok(Self { pieces: pieces.into_iter().map(with_bytes).collect::<Result<_, _>>()?, opener })
+    }
+
+    /// A digest of the rows and of how messages name them: objects by their entity tags, files by what `of_file` makes of
+    /// their numbers, bytes and spans of text.
+    pub(crate) fn fingerprint(
+        &self,
+        of_file: impl Fn(usize, &PartBytes, Range<u64>) -> Option<blake3::Hash>,
+    ) -> Option<blake3::Hash> {
+        let mut hasher = blake3::Hasher::new();
+        for (Piece { number, part, folder, rows, text, .. }, sent) in &self.pieces {
+            let content = match (sent, &part.place) {
+                (Some(bytes), _) => blake3::hash(bytes),
+                (None, PartPlace::Object(object)) => blake3::hash(&postcard::to_stdvec(object).ok()?),
+                (None, _) => of_file(*number, &self.opener.open(part, folder.as_deref()).ok()?, text.bytes.clone())?,
+            };
+            let facts = (&part.name, &part.values, part.rewritten, rows, text, content.as_bytes());
+            hasher.update(&postcard::to_stdvec(&facts).ok()?);
+        }
+        Some(hasher.finalize())
     }
 
     fn text(&self, (piece, sent): &(Piece, Option<Bytes>)) -> Result<Bytes, TableError> {

@@ -1,0 +1,83 @@
+//! The fingerprint of a shard: a digest of everything that its output is a function of.
+//!
+//! That is the program, its limits, the versions of Quipu and its numerics, the numbers of the rows and the content of their input.
+//! Where the input lies, and what the job is called, are no part of it.
+
+use super::{JobProgram, ProgramInput, RunControl};
+use crate::table::TableError;
+use crate::table::dataset::PartBytes;
+use blake3::{Hash, Hasher};
+use quipu_spec::job::{JobKind, JobSpec, TableInput};
+use serde::Serialize;
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+/// Bytes of a file that are hashed at once.
+const READ_BYTES: u64 = 256 * 1024;
+
+/// Makes the fingerprints of the shards of one program, and keeps what they share.
+#[derive(Debug, Default)]
+pub struct Fingerprints {
+    program: OnceLock<Option<Hash>>,
+    /// Digests of whole files in columns, by their places in the table.
+    files: Mutex<HashMap<usize, Arc<OnceLock<Option<Hash>>>>>,
+}
+
+impl Fingerprints {
+    /// That of a shard, unless its input can't be read; running the shard then says why.
+    pub fn of_shard(
+        &self,
+        program: &JobProgram,
+        rows: &Range<u64>,
+        input: &ProgramInput,
+        control: &RunControl,
+    ) -> Option<Hash> {
+        let of_program = (*self.program.get_or_init(|| of_program(program)))?;
+        let is_columnar = matches!(&program.spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());
+        // The rows of a table in columns are spread over its file.
+        let of_file = |place: usize, file: &PartBytes, text: Range<u64>| match is_columnar {
+            true => self.of_whole_file(place, file, control),
+            false => of_bytes(file, text, control),
+        };
+        let of_input = match input {
+            ProgramInput::Generated => digest(&())?,
+            ProgramInput::Formulas(formulas) => digest(formulas)?,
+            ProgramInput::Records(bytes) => blake3::hash(bytes),
+            ProgramInput::File { file, offset, len } => {
+                of_file(0, &PartBytes::File(Arc::clone(file)), *offset..offset.saturating_add(*len))?
+            }
+            ProgramInput::Pieces(pieces) => pieces.fingerprint(of_file)?,
+        };
+        digest(&(of_program.as_bytes(), rows, of_input.as_bytes()))
+    }
+
+    fn of_whole_file(&self, place: usize, file: &PartBytes, control: &RunControl) -> Option<Hash> {
+        let known = Arc::clone(self.files.lock().unwrap_or_else(PoisonError::into_inner).entry(place).or_default());
+        *known.get_or_init(|| of_bytes(file, 0..file.source().ok()?.len(), control))
+    }
+}
+
+fn digest(value: &impl Serialize) -> Option<Hash> {
+    postcard::to_stdvec(value).ok().map(|bytes| blake3::hash(&bytes))
+}
+
+fn of_program(program: &JobProgram) -> Option<Hash> {
+    let mut spec = JobSpec { name: None, deadline_ms: None, ..(*program.spec).clone() };
+    if let JobKind::Map { input, .. } = &mut spec.kind {
+        *input = TableInput::Uploaded { digest: String::new() };
+    }
+    spec.lookups.values_mut().for_each(|lookup| lookup.table.path = None);
+    // In a further pass, shards begin with what the earlier ones have found.
+    let start = program.reducers.as_ref().map(|reducers| reducers.to_bytes());
+    digest(&(env!("CARGO_PKG_VERSION"), crate::NUMERICS_VERSION, spec, &program.limits, start))
+}
+
+fn of_bytes(file: &PartBytes, bytes: Range<u64>, control: &RunControl) -> Option<Hash> {
+    let (source, mut hasher) = (file.source().ok()?, Hasher::new());
+    for offset in bytes.clone().step_by(READ_BYTES as usize) {
+        control.check().ok()?;
+        hasher.update(&source.read(offset, READ_BYTES.min(bytes.end - offset) as usize).ok()?);
+    }
+    file.check(Ok::<_, TableError>(hasher.finalize())).ok()
+}

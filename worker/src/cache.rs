@@ -1,0 +1,115 @@
+//! Outputs of shards in a folder, by their fingerprints.
+//!
+//! Nothing depends on it: an entry that is missing, damaged or can't be written means that a shard is run. So nothing is synced,
+//! and processes share a folder without a lock.
+
+use blake3::{Hash, OUT_LEN};
+use bytes::Bytes;
+use quipu_calc::memory::RunMemory;
+use quipu_calc::program::ProgramOutput;
+use quipu_node::config::WorkerConfig;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
+
+/// The ending of entries. Other files of the folder are left alone.
+const ENDING: &str = ".quipu-shard";
+/// What the smallest file takes on a disk.
+const FILE_BYTES_MIN: u64 = 4096;
+/// A sweep frees at least this part of the cache, so that few writes need one.
+const SWEPT_PART: u64 = 8;
+
+#[derive(Debug)]
+pub struct ShardCache {
+    folder: PathBuf,
+    bytes_max: u64,
+    /// Bytes that this process may write before it looks at the folder again.
+    room: Mutex<u64>,
+}
+
+impl ShardCache {
+    /// The cache of a worker, if it has one. Its folder is made with the first entry.
+    pub fn of(config: &WorkerConfig) -> Option<Arc<Self>> {
+        Some(Arc::new(Self {
+            folder: config.cache_dir.clone()?,
+            bytes_max: config.cache_bytes_max,
+            room: Mutex::new(0),
+        }))
+    }
+
+    fn path(&self, key: &Hash) -> PathBuf {
+        self.folder.join(format!("{key}-{}{ENDING}", quipu_net::PROTOCOL_VERSION))
+    }
+
+    pub fn get(&self, key: &Hash, memory: &RunMemory) -> Option<ProgramOutput> {
+        let mut file = File::open(self.path(key)).ok()?;
+        let charge = memory.charge(file.metadata().ok()?.len()).ok()?;
+        let mut entry = Vec::new();
+        file.read_to_end(&mut entry).ok()?;
+        let entry = Bytes::from(entry);
+        let (checksum, body) = entry.split_first_chunk::<OUT_LEN>()?;
+        (blake3::keyed_hash(key.as_bytes(), body) == *checksum).then_some(())?;
+        let ((tier, rows, failed, errors, rows_left), bytes) = postcard::take_from_bytes(body).ok()?;
+        // Only the order of eviction depends on it.
+        let _ = file.set_modified(SystemTime::now());
+        Some(ProgramOutput {
+            tier,
+            rows,
+            failed,
+            errors,
+            bytes: entry.slice_ref(bytes),
+            charge: Some(charge),
+            rows_left,
+        })
+    }
+
+    pub fn put(&self, key: &Hash, output: &ProgramOutput) -> io::Result<()> {
+        let ProgramOutput { tier, rows, failed, errors, bytes, charge: _, rows_left } = output;
+        let head = postcard::to_stdvec(&(tier, rows, failed, errors, rows_left)).map_err(io::Error::other)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
+        if !self.make_room(((OUT_LEN + head.len() + bytes.len()) as u64).max(FILE_BYTES_MIN))? {
+            return Ok(());
+        }
+        let checksum = blake3::Hasher::new_keyed(key.as_bytes()).update(&head).update(bytes).finalize();
+        let mut file = tempfile::Builder::new().suffix(ENDING).tempfile_in(&self.folder)?;
+        [&checksum.as_bytes()[..], &head[..], &bytes[..]].into_iter().try_for_each(|part| file.write_all(part))?;
+        file.persist(self.path(key))?;
+        Ok(())
+    }
+
+    /// Removes the entries that were not used for longest. False for an entry that is larger than the cache.
+    fn make_room(&self, bytes: u64) -> io::Result<bool> {
+        let mut room = self.room.lock().unwrap_or_else(PoisonError::into_inner);
+        if bytes > self.bytes_max {
+            return Ok(false);
+        }
+        if bytes > *room {
+            let wanted = bytes.max(self.bytes_max / SWEPT_PART);
+            let mut used = wanted;
+            for (_, len, path) in self.entries()?.into_iter().rev() {
+                used += len;
+                if used > self.bytes_max {
+                    // Another process may have removed it.
+                    let _ = fs::remove_file(path);
+                }
+            }
+            *room = wanted;
+        }
+        *room -= bytes;
+        Ok(true)
+    }
+
+    /// Last use, bytes and path of each entry, the oldest first.
+    fn entries(&self) -> io::Result<Vec<(SystemTime, u64, PathBuf)>> {
+        let facts = |file: fs::DirEntry| {
+            let facts = file.metadata().ok().filter(|_| file.file_name().to_string_lossy().ends_with(ENDING))?;
+            Some((facts.modified().ok()?, facts.len().max(FILE_BYTES_MIN), file.path()))
+        };
+        let mut entries: Vec<_> = fs::read_dir(&self.folder)?.flatten().filter_map(facts).collect();
+        entries.sort_unstable();
+        Ok(entries)
+    }
+}
