@@ -48,6 +48,29 @@ groups:
           summary: "{{ $labels.instance }} knows no master that leads"
           description: "Most of the masters that share the job log are away, or can't be reached from here: nothing new is accepted there. quipu master list names them once enough are back; docs/CLUSTER.md says what to do where they are gone for good."
 
+      - alert: QuipuMasterUnwell
+        expr: sum without (state) (quipu_masters{state!="well"}) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} sees a master that is away or in trouble"
+          description: "The next failure may stop the cluster. quipu master status says which master it is, and why."
+
+      - alert: QuipuCopiesMissing
+        expr: quipu_copies_missing > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} lacks results or uploads"
+          description: "It has no room for them, or no master has them any more: quipu job retry --lost all computes them again."
+
+      - alert: QuipuLeaderChanges
+        expr: changes(quipu_leader_term[15m]) > 5
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} sees one election after the other"
+          description: "A master is overloaded, or the network between the masters is bad. master.election_ms gives them more time."
+
       - alert: QuipuWorkersLost
         expr: increase(quipu_workers_lost_total[15m]) > 3
         labels: {severity: ticket}

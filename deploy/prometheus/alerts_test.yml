@@ -92,6 +92,38 @@ tests:
               summary: "m knows no master that leads"
               description: "Most of the masters that share the job log are away, or can't be reached from here: nothing new is accepted there. quipu master list names them once enough are back; docs/CLUSTER.md says what to do where they are gone for good."
 
+  - name: one of several masters needs help
+    interval: 1m
+    input_series:
+      - {series: 'quipu_masters{job="quipu", instance="m", state="away"}', values: "0x5 1x25"}
+      - {series: 'quipu_copies_missing{job="quipu", instance="m"}', values: "0x5 3x25"}
+      - {series: 'quipu_leader_term{job="quipu", instance="m"}', values: "1x5 2+1x25"}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: QuipuMasterUnwell, exp_alerts: []}
+      - eval_time: 25m
+        alertname: QuipuMasterUnwell
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: quipu, instance: m}
+            exp_annotations:
+              summary: "m sees a master that is away or in trouble"
+              description: "The next failure may stop the cluster. quipu master status says which master it is, and why."
+      - {eval_time: 8m, alertname: QuipuCopiesMissing, exp_alerts: []}
+      - eval_time: 25m
+        alertname: QuipuCopiesMissing
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: quipu, instance: m}
+            exp_annotations:
+              summary: "m lacks results or uploads"
+              description: "It has no room for them, or no master has them any more: quipu job retry --lost all computes them again."
+      - {eval_time: 8m, alertname: QuipuLeaderChanges, exp_alerts: []}
+      - eval_time: 25m
+        alertname: QuipuLeaderChanges
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: quipu, instance: m}
+            exp_annotations:
+              summary: "m sees one election after the other"
+              description: "A master is overloaded, or the network between the masters is bad. master.election_ms gives them more time."
+
   - name: workers that come and go
     interval: 1m
     input_series:

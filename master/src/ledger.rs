@@ -207,6 +207,14 @@ impl ByteLedger {
         }
     }
 
+    /// The results of a job take so many bytes, whatever was counted before.
+    pub fn results_found(&self, job: JobId, namespace: &Namespace, bytes: u64) {
+        self.results_removed(job);
+        if let Some(charge) = self.found(namespace, StoredKind::Results, bytes) {
+            self.results_written(job, charge);
+        }
+    }
+
     /// The file of a job's results is gone.
     pub fn results_removed(&self, job: JobId) {
         self.lock().results.remove(&job);

@@ -15,20 +15,23 @@ use crate::leadership::Leadership;
 use crate::ledger::{ByteLedger, StoredKind};
 use crate::library::LibraryTable;
 use crate::masters::network::LogNetwork;
+use crate::masters::repair::RepairNotes;
+use crate::masters::replicas::LocalBlobs;
 use crate::masters::{LogPeers, SharedLog};
 use crate::metrics::StoreCollector;
 use crate::metrics::cluster::{CertificateCollector, GossipCollector, LinkCollector, NodesCollector};
 use crate::metrics::jobs::JobsCollector;
+use crate::metrics::masters::MastersCollector;
 use crate::metrics::schedules::SchedulesCollector;
 use crate::nodes::{GossipNode, NodeTable};
 use crate::rivals::{Lookout, Rival};
 use crate::schedules::spec_of;
 use crate::service::MasterService;
-use crate::store::raft::LogMember;
+use crate::store::raft::{LogMember, go_on_alone};
 use crate::store::reads::Reads;
 use crate::store::record::ScheduleRecord;
 use crate::store::sequencer::Observer;
-use crate::store::{Layout, Opened, Store, StoreError};
+use crate::store::{Layout, Opened, Store, StoreError, blobs};
 use crate::tree::{LeadersTree, MasterTree, NodeTree};
 use crate::webhooks::{KeyOf, NoticeCollector, NoticeCounts, Notifier, WebhookHosts};
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
@@ -46,7 +49,7 @@ use quipu_node::files::SharedFolders;
 use quipu_node::live::Live;
 use quipu_node::objects::ObjectStores;
 use quipu_spec::access::Namespace;
-use quipu_spec::ids::{JobId, NodeId, Role, ScheduleId, WorkerId};
+use quipu_spec::ids::{NodeId, Role, ScheduleId, WorkerId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -84,12 +87,17 @@ pub struct MasterNodeConfig {
 }
 
 /// For a master that shares its job log.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct PeersConfig {
     /// The address for the other masters; port 0 picks a free one.
     pub bind: SocketAddr,
     /// Whether it joins others, unless it belongs to them already. Otherwise it begins a log, with the jobs that it has.
     pub join: bool,
+    /// This and the following are as in the section `master` of the configuration.
+    pub standby: bool,
+    pub replace: Option<NodeId>,
+    pub election_ms: u64,
+    pub scrub_ms: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -191,10 +199,11 @@ impl MasterNode {
         let disk = DiskWatch::new(config.data_dir.clone(), limits.disk_free_min_bytes);
         // Unbounded: each is a request of an operator.
         let (expelled, expulsions) = mpsc::unbounded_channel();
+        let election_ms = config.peers.as_ref().map(|peers| peers.election_ms);
         let peers = config.peers.map(|peers| LogPeers::bind(peers, &config.link.trust)).transpose()?;
-        let network = peers.as_ref().map(|peers| peers.network.clone());
+        let network = peers.as_ref().map(|peers| peers.network.clone()).zip(election_ms);
         let opened = Opened::on_disk(&config.data_dir)?.measured_by(&metrics.store).waiting_for(disk.clone());
-        let Followed { store, tokens, library, member } =
+        let Followed { store, tokens, library, member, notes } =
             open_store(opened, &config.data_dir, limits, config.functions, &jobs, expelled, network)?;
         let layout = Layout::new(&config.data_dir);
         let ledger = Arc::new(ByteLedger::new(disk, limits, &config.namespaces));
@@ -204,6 +213,7 @@ impl MasterNode {
         }
         let uploads = Uploads::open(layout.uploads(), limits.upload_bytes_max, Arc::clone(&ledger))
             .map_err(|error| StoreError::io("open the folder of uploads", layout.uploads(), error))?;
+        let uploads = Arc::new(uploads);
         let audit = AuditLog::open(&layout.audit(), limits.audit_bytes_max)
             .map_err(|error| StoreError::io("open the audit log", layout.audit(), error))?;
         (config.http.token_table, config.http.audit) = (Arc::clone(&tokens), Some(audit));
@@ -224,7 +234,7 @@ impl MasterNode {
         let opener = JobOpener {
             store,
             admission: Live::new(admission),
-            uploads: Some(Arc::new(uploads)),
+            uploads: Some(Arc::clone(&uploads)),
             results: ResultStorage::Disk { folder: layout.results(), job_bytes_max: limits.job_spool_bytes_max },
             ledger: Arc::clone(&ledger),
             sign: Some(sign),
@@ -249,7 +259,11 @@ impl MasterNode {
         let (tunables, admission) = (args.tunables.clone(), opener.admission.clone());
         let node_id = config.gossip.identity.node_id.clone();
         let log = match peers.zip(member) {
-            Some((peers, member)) => Some(peers.take_part(member, &node_id, &opener.store).await?),
+            Some((peers, member)) => {
+                let (store, ledger) = (Arc::clone(&opener.store), Arc::clone(&ledger));
+                let local = LocalBlobs { store, results: layout.results(), uploads, ledger };
+                Some(peers.take_part(member, &node_id, local, Arc::clone(&jobs), notes).await?)
+            }
             None => None,
         };
         // All that depends on who leads goes by this.
@@ -263,6 +277,7 @@ impl MasterNode {
             }
         };
         metrics.add(JobsCollector { jobs: Arc::clone(&jobs), admission: opener.admission.clone() });
+        metrics.add(MastersCollector(log.as_ref().map(|log| Arc::downgrade(&log.members)).unwrap_or_default()));
         metrics.add(SchedulesCollector { jobs: Arc::clone(&jobs) });
         metrics.add(NodesCollector { nodes: Arc::clone(&nodes) });
         metrics.add(StoreCollector { store: Arc::downgrade(&opener.store), ledger: Arc::clone(&ledger) });
@@ -280,10 +295,11 @@ impl MasterNode {
             masters: log.as_ref().map(|log| Arc::clone(&log.members)),
             eval: Arc::clone(&config.http.eval),
         });
-        if leadership.is_shared() {
+        if let Some(log) = &log {
             let channel =
                 MasterChannel::new(Arc::clone(&config.link.trust), http::PROTOCOL).map_err(LinkError::from)?;
-            config.http.peers = Some(http::MasterPeers { leadership: leadership.clone(), channel });
+            config.http.peers =
+                Some(http::MasterPeers { leadership: leadership.clone(), channel, patience: log.election() * 3 });
         }
         nodes.follow(node_id, leadership.clone());
         let (led, store) = (leadership.clone(), Arc::clone(&service.opener.store));
@@ -338,7 +354,7 @@ impl MasterNode {
             tokio::spawn(lookout.watch(nodes, leadership)),
         ];
         if let Some(log) = &log {
-            tasks.extend(log.follow(&gossip, store));
+            tasks.extend(log.follow(&gossip));
         }
         tasks.extend(notifier.map(|notifier| tokio::spawn(notifier.run())));
         Ok(Self { tuner, gossip, link, rpc_addr, tree, log, http_addr, http_stop, http_task, tasks })
@@ -400,19 +416,23 @@ struct Followed {
     library: Arc<LibraryTable>,
     /// Set where others share it.
     member: Option<LogMember>,
+    notes: RepairNotes,
 }
 
 /// Starts the job log of a data folder, and puts every job, token and function into its table. From then on the tables
 /// follow the log; `expelled` hears of workers whose links are to be closed.
 fn open_store(
-    opened: Opened,
+    mut opened: Opened,
     data_dir: &std::path::Path,
     limits: &LimitsConfig,
     functions: FunctionLibrary,
     jobs: &Arc<JobTable>,
     expelled: mpsc::UnboundedSender<NodeId>,
-    network: Option<LogNetwork>,
+    network: Option<(LogNetwork, u64)>,
 ) -> Result<Followed, StoreError> {
+    if network.is_none() && opened.is_shared()? {
+        go_on_alone(&mut opened, data_dir)?;
+    }
     let mut count = 0_u64;
     opened.jobs(&mut |job, record| {
         jobs.index(|index| index.apply(job, Some(&record)));
@@ -427,25 +447,27 @@ fn open_store(
     let tokens = Arc::new(TokenTable::new(opened.tokens()?, limits.tokens_max, limits.token_requests_per_s_max));
     let library = Arc::new(LibraryTable::new(functions, opened.functions()?));
     let (job_table, token_table, function_table) = (Arc::clone(jobs), Arc::clone(&tokens), Arc::clone(&library));
+    let notes = RepairNotes::default();
+    let noted = network.is_some().then(|| notes.clone());
     let observer: Observer = Arc::new(move |changes| {
         job_table.apply(changes);
         token_table.apply(changes);
         function_table.apply(changes);
+        noted.iter().for_each(|notes| notes.apply(changes));
         for node in &changes.expelled {
             // Without a receiver the master stops, and with it every link.
             let _ = expelled.send(node.clone());
         }
     });
     let (store, member) = match network {
-        Some(network) => {
-            let (store, member) = LogMember::open(opened, data_dir, network, observer)?;
+        Some((network, election_ms)) => {
+            let (store, member) = LogMember::open(opened, data_dir, network, observer, election_ms)?;
             (store, Some(member))
         }
-        None if opened.is_shared()? => return Err(StoreError::Shared { path: data_dir.to_owned() }),
         None => (opened.start(observer)?, None),
     };
     tracing::info!(jobs = count, store = %store.id(), path = %data_dir.display(), "job log opened");
-    Ok(Followed { store: Arc::new(store), tokens, library, member })
+    Ok(Followed { store: Arc::new(store), tokens, library, member, notes })
 }
 
 /// What a master that begins to lead has to know, and does not hear from the log as it follows it.
@@ -461,13 +483,9 @@ fn read_again(store: &Store, ledger: &ByteLedger, jobs: &JobTable) -> Result<(),
 
 /// Counts the results that are there already.
 fn count_results(results: &std::path::Path, jobs: &JobTable, ledger: &ByteLedger) {
-    let Ok(files) = std::fs::read_dir(results) else { return };
-    for file in files.flatten() {
-        let job = file.file_name().to_str().and_then(|name| name.parse().ok()).map(JobId);
-        let namespace = job.and_then(|job| jobs.index(|index| index.namespace_of(job)));
-        if let (Some(job), Some(namespace), Ok(file)) = (job, namespace, file.metadata()) {
-            let charge = ledger.found(&namespace, StoredKind::Results, file.len());
-            charge.into_iter().for_each(|charge| ledger.results_written(job, charge));
+    for job in blobs::jobs(results) {
+        if let Some(namespace) = jobs.index(|index| index.namespace_of(job)) {
+            ledger.results_found(job, &namespace, blobs::stored_bytes(results, job));
         }
     }
 }

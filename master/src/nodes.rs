@@ -250,6 +250,17 @@ impl NodeTable {
         });
     }
 
+    /// The links of all workers have ended with their dispatcher. Those that live are welcomed by the next one, which may be
+    /// another master's; the others must not be listed as up when this master leads again.
+    pub fn unlink_all(&self) {
+        let is_linked =
+            |node: &&NodeView| node.role == Role::Worker && matches!(node.state, NodeState::Up | NodeState::Draining);
+        let linked: Vec<NodeId> = self.lock().values().filter(is_linked).map(|node| node.id.clone()).collect();
+        for id in linked {
+            self.unlinked(&id, NodeState::Known);
+        }
+    }
+
     pub fn leased(&self, id: &NodeId, leased: u32) {
         self.change(id, |node| node.leased = leased);
     }

@@ -4,7 +4,7 @@ use crate::calendar::CronPattern;
 use crate::store::record::ScheduleRecord;
 use quipu_api::service::{Code, ServiceError};
 use quipu_spec::access::Namespace;
-use quipu_spec::job::{MissedRuns, Overlap, ScheduleSpec};
+use quipu_spec::job::{JobSpec, MissedRuns, Overlap, ScheduleSpec};
 use std::collections::BTreeSet;
 
 /// A run that is decided later than this after its time is late: the master was down, or the schedule was paused.
@@ -121,10 +121,18 @@ pub struct ScheduledUploads(BTreeSet<(String, Namespace)>);
 
 impl ScheduledUploads {
     pub fn of<'a>(specs: impl IntoIterator<Item = &'a ScheduleSpec>) -> Self {
-        let uploads = |spec: &'a ScheduleSpec| {
-            spec.job.uploads().map(|digest| (digest.to_owned(), spec.job.queue.namespace.clone()))
-        };
+        Self::of_jobs(specs.into_iter().map(|spec| &spec.job))
+    }
+
+    pub fn of_jobs<'a>(specs: impl IntoIterator<Item = &'a JobSpec>) -> Self {
+        let uploads =
+            |spec: &'a JobSpec| spec.uploads().map(|digest| (digest.to_owned(), spec.queue.namespace.clone()));
         Self(specs.into_iter().flat_map(uploads).collect())
+    }
+
+    /// By digest and owner.
+    pub fn into_all(self) -> BTreeSet<(String, Namespace)> {
+        self.0
     }
 
     /// Whether a schedule reads this upload: one of a namespace, or any.

@@ -25,7 +25,7 @@ const STOP_PATIENCE: Duration = Duration::from_secs(10);
 /// Pause before a tree is started again that has not come up, or has given up: whoever was just elected waits for word of
 /// the others, and who is deposed may not know yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// So many failures in one term are this master's own fault.
+/// So many failures in a row, while the others follow it, are this master's own fault.
 const FAILURES_MAX: u32 = 50;
 
 /// What a new leader reads again before it begins.
@@ -66,38 +66,53 @@ struct TreeKeeper {
 struct GaveUp;
 
 impl TreeKeeper {
+    /// Runs a tree until the term is over or the master stops; true where it has failed before.
+    async fn lead(&self, term: u64) -> bool {
+        let start = async {
+            (self.before)().map_err(|error| SpawnErr::StartupFailed(error.into()))?;
+            MasterTree::start_as(self.args.clone(), Arc::clone(&self.sender)).await
+        };
+        // Without most of the others, the dispatcher's first entry is never decided.
+        let tree = match self.stop.run_until_cancelled(start).await {
+            Some(Ok(tree)) => tree,
+            Some(Err(error)) => {
+                tracing::debug!(term, %error, "this master does not begin to lead yet");
+                return true;
+            }
+            None => return false,
+        };
+        let lead = Lead::Here { term };
+        let has_failed = tokio::select! {
+            () = self.leadership.over(&lead) => false,
+            () = tree.failed() => true,
+            () = self.stop.cancelled() => false,
+        };
+        self.sender.send_replace(None);
+        tree.stop().await;
+        has_failed
+    }
+
     async fn run(self) -> Result<(), GaveUp> {
-        let (mut last_term, mut failures) = (0, 0);
+        let mut failures = 0;
         loop {
             let term = tokio::select! {
-                term = self.leadership.won() => term,
+                biased;
                 () = self.stop.cancelled() => return Ok(()),
+                term = self.leadership.won() => term,
             };
-            failures = if term == last_term { failures + 1 } else { 0 };
-            last_term = term;
+            let has_failed = self.lead(term).await;
+            self.args.nodes.unlink_all();
+            // The next leader serves them, and this one reads them again if it is that.
+            for job in self.args.jobs.active() {
+                self.args.jobs.stop_serving(job.id, false);
+            }
+            if !has_failed {
+                failures = 0;
+                continue;
+            }
+            failures = if self.args.opener.store.confirm_lead().await.is_ok() { failures + 1 } else { 0 };
             if failures > FAILURES_MAX {
                 return Err(GaveUp);
-            }
-            let started = match (self.before)() {
-                Ok(()) => MasterTree::start_as(self.args.clone(), Arc::clone(&self.sender)).await,
-                Err(error) => Err(SpawnErr::StartupFailed(error.into())),
-            };
-            match started {
-                Ok(tree) => {
-                    let lead = Lead::Here { term };
-                    tokio::select! {
-                        () = self.leadership.over(&lead) => {}
-                        () = tree.failed() => {}
-                        () = self.stop.cancelled() => {}
-                    }
-                    self.sender.send_replace(None);
-                    tree.stop().await;
-                    // The next leader serves them, and this one reads them again if it is that.
-                    for job in self.args.jobs.active() {
-                        self.args.jobs.stop_serving(job.id, false);
-                    }
-                }
-                Err(error) => tracing::debug!(term, %error, "this master does not begin to lead yet"),
             }
             tokio::select! {
                 () = sleep(RETRY_PAUSE) => {}

@@ -32,9 +32,10 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use masters::Masters;
 use quipu_api::api::{
-    CHECK_PATH, CLUSTER_PATH, COUNT_PATH, Explanation, IDEMPOTENCY_KEY_HEADER, JOBS_PATH, JOIN_TOKENS_PATH, JobPage,
-    LIBRARY_PATH, MASTERS_PATH, MasterList, NODES_PATH, NodeList, PAGE_JOBS_MAX, QUEUE_PATH, SCHEDULES_PATH,
-    ScheduleList, TOKENS_PATH, TRACEPARENT_HEADER, TokenList, UPLOADS_PATH, VERSION_PATH, VersionView, is_traceparent,
+    BACKUP_PATH, CHECK_PATH, CLUSTER_PATH, COUNT_PATH, Explanation, IDEMPOTENCY_KEY_HEADER, JOBS_PATH,
+    JOIN_TOKENS_PATH, JobPage, LIBRARY_PATH, MASTERS_PATH, MasterList, NODES_PATH, NodeList, PAGE_JOBS_MAX, QUEUE_PATH,
+    SCHEDULES_PATH, ScheduleList, TOKENS_PATH, TRACEPARENT_HEADER, TokenList, UPLOADS_PATH, VERSION_PATH, VersionView,
+    is_traceparent,
 };
 use quipu_api::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, NodeAttemptList, ShardMap};
 use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, Outcome};
@@ -653,6 +654,16 @@ impl JobService for HttpClient {
 
     async fn masters(&self) -> Result<Vec<MasterView>, ServiceError> {
         Ok(self.get::<MasterList>(MASTERS_PATH).await?.masters)
+    }
+
+    async fn masters_at_hand(&self) -> Result<Vec<MasterView>, ServiceError> {
+        Ok(self.get::<MasterList>(&format!("{MASTERS_PATH}?stale=1")).await?.masters)
+    }
+
+    async fn backup(&self) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
+        let response = self.send(|| self.request(Method::POST, BACKUP_PATH), Busy::Wait).await?;
+        let base = self.base().clone();
+        Ok(response.bytes_stream().map_err(move |error| RequestFailure::from_reqwest(&base, &error).error).boxed())
     }
 
     async fn change_master(&self, master: String, change: MasterChange) -> Result<(), ServiceError> {

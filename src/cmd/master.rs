@@ -8,9 +8,10 @@ use super::{Context, Session, parse};
 use crate::cmd::job::print_list;
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
-use futures_util::FutureExt;
+use crate::output::destination::Destination;
+use futures_util::{FutureExt, StreamExt};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use quipu_api::service::{MasterChange, MasterView};
+use quipu_api::service::{Code, MasterChange, MasterView, ServiceError};
 use quipu_calc::formula::{Definitions, split_definitions};
 use quipu_master::eval::{EvalConfig, EvalEngine};
 use quipu_master::http::{HttpConfig, HttpError};
@@ -22,9 +23,11 @@ use quipu_node::config::{Config, GOSSIP_PORT, HTTP_PORT, Overrides, PEERS_PORT, 
 use quipu_node::live::Live;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{NodeId, Role};
-use std::io;
+use std::fs;
+use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -72,6 +75,12 @@ pub(crate) struct MasterArgs {
     /// With an empty data folder the first time; afterwards it changes nothing. The master is ready when it has a vote.
     #[arg(long)]
     join: bool,
+    /// With --join: follow the log without a vote, until `quipu master add`
+    #[arg(long, conflicts_with = "replace")]
+    standby: bool,
+    /// With --join: take the place of this master, which is removed once the new one has caught up
+    #[arg(long, value_name = "NODE", value_parser = |text: &str| NodeId::try_from(text.to_owned()))]
+    replace: Option<NodeId>,
 
     /// Address to gossip on; port 0 takes a free one
     #[arg(long, value_name = "ADDR", value_parser = parse::address::<GOSSIP_PORT>)]
@@ -136,6 +145,35 @@ pub(crate) enum MasterCommand {
         #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
         format: Format,
     },
+    /// Say whether the masters are well, and what to do if not
+    ///
+    /// The master at hand answers, also while none leads. Exit codes: 0 all are well; 75 one leads, but another is away, in
+    /// trouble or lacks results; 69 none leads.
+    #[command(after_long_help = "Examples:\n  quipu master status\n  quipu master status -O json")]
+    Status {
+        /// Form of the output
+        #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+        format: Format,
+    },
+    /// Give a vote to a master that was started with --join --standby
+    ///
+    /// Waits until it has all jobs, results and uploads.
+    #[command(after_long_help = "Examples:\n  quipu master add master-4")]
+    Add {
+        /// The master's node
+        #[arg(value_name = "NODE")]
+        node: String,
+    },
+    /// Write everything that a running cluster keeps to one file
+    ///
+    /// Jobs, results, uploads, schedules, functions and tokens as of one moment, of one master or several.
+    /// `quipu store import` makes a data folder of the file.
+    #[command(after_long_help = "Examples:\n  quipu master backup backup.tar")]
+    Backup {
+        /// The file, which appears once it is whole; - is standard output
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+    },
     /// Take a master out of them, dead or alive
     ///
     /// A new one can take its place (`quipu master --join`), with an empty data folder.
@@ -152,22 +190,67 @@ pub(crate) enum MasterCommand {
     },
 }
 
-const HEADER: [&str; 6] = ["master", "leads", "votes", "up", "behind", "address"];
+const HEADER: [&str; 8] = ["master", "leads", "votes", "up", "behind", "missing", "version", "address"];
 
 impl MasterCommand {
     async fn run(&self, context: &Context) -> Result<(), Failure> {
         context.require_cluster()?;
         let session = Session::open(context).await?;
         match self {
-            Self::List { format } => {
-                let masters = session.service.masters().await?;
-                print_list(*format, &masters, &HEADER, cells, &mut io::stdout().lock())
-                    .map_err(|error| Failure::write(&error, &"standard output"))?;
+            Self::List { format } => print(*format, &session.service.masters().await?)?,
+            Self::Status { format } => {
+                let masters = session.service.masters_at_hand().await?;
+                print(*format, &masters)?;
+                verdict(&masters)?;
             }
+            Self::Backup { file } => backup(&session, file).await?,
+            Self::Add { node } => session.service.change_master(node.clone(), MasterChange::Add).await?,
             Self::Remove { node } => session.service.change_master(node.clone(), MasterChange::Remove).await?,
             Self::Transfer { node } => session.service.change_master(node.clone(), MasterChange::Lead).await?,
         }
         Ok(())
+    }
+}
+
+fn print(format: Format, masters: &[MasterView]) -> Result<(), Failure> {
+    print_list(format, masters, &HEADER, cells, &mut io::stdout().lock())
+        .map_err(|error| Failure::write(&error, &"standard output"))
+}
+
+/// Fails with what is wrong with these masters.
+fn verdict(masters: &[MasterView]) -> Result<(), Failure> {
+    if !masters.is_empty() && !masters.iter().any(|master| master.leader) {
+        let voters = masters.iter().filter(|master| master.votes);
+        let (all, up) = (voters.clone().count(), voters.filter(|master| master.up).count());
+        let message = format!("no master leads: {up} of {all} that vote are up, and it takes {}", all / 2 + 1);
+        let hint = "start those that are away; if they are gone for good, see `quipu store recover --help`";
+        return Err(Failure::from(ServiceError::new(Code::NoLeader, message)).hint(hint));
+    }
+    let lacks = |master: &MasterView| {
+        let missing = master.missing.filter(|missing| *missing > 0)?;
+        Some(format!("master {} still lacks {missing} outputs or uploads", master.id))
+    };
+    let wrong: Vec<String> = masters.iter().filter_map(|master| master.warning().or_else(|| lacks(master))).collect();
+    if wrong.is_empty() { Ok(()) } else { Err(Failure::new(Exit::TryAgain, wrong.join("; "))) }
+}
+
+async fn backup(session: &Session, file: &Path) -> Result<(), Failure> {
+    let mut out = Destination::open(Some(file))?;
+    session.signals.leftover(out.temporary());
+    if let Some(temporary) = out.temporary() {
+        // It has the data of every namespace.
+        fs::set_permissions(temporary, fs::Permissions::from_mode(0o600)).map_err(|error| out.failure(&error))?;
+    }
+    let copy = async {
+        let mut pieces = session.service.backup().await?;
+        while let Some(piece) = pieces.next().await {
+            out.write_all(&piece?).map_err(|error| out.failure(&error))?;
+        }
+        out.commit()
+    };
+    tokio::select! {
+        copied = copy => copied,
+        () = session.signals.first() => Err(super::runner::interrupted()),
     }
 }
 
@@ -179,6 +262,8 @@ fn cells(master: &MasterView) -> Vec<String> {
         yes(master.votes),
         yes(master.up),
         master.behind.map(|entries| entries.to_string()).unwrap_or_default(),
+        master.missing.map(|blobs| blobs.to_string()).unwrap_or_default(),
+        master.version.clone().unwrap_or_default(),
         master.address.clone().unwrap_or_default(),
     ]
 }
@@ -191,6 +276,8 @@ impl MasterArgs {
             .set("--gossip", "master.gossip", self.gossip)
             .set("--peers", "master.peers", self.peers)
             .set("--join", "master.join", self.join.then_some(true))
+            .set("--standby", "master.standby", self.standby.then_some(true))
+            .set("--replace", "master.replace", self.replace.as_ref())
             .set("--advertise", "gossip.advertise", self.advertise.as_ref())
             .set("--seed", "gossip.seeds", (!self.seeds.is_empty()).then_some(&self.seeds))
             .set("--host-name", "master.host_names", (!self.host_names.is_empty()).then_some(&self.host_names))
@@ -275,7 +362,14 @@ impl MasterArgs {
         link.limits.refusals_logged_per_s_max = config.limits.stranger_logs_per_s_max;
         let join = config.master.join;
         let bind = config.master.peers.or_else(|| join.then(|| (Ipv4Addr::LOCALHOST, PEERS_PORT).into()));
-        let peers = bind.map(|bind| PeersConfig { bind, join });
+        let peers = bind.map(|bind| PeersConfig {
+            bind,
+            join,
+            standby: config.master.standby,
+            replace: config.master.replace.clone(),
+            election_ms: config.master.election_ms,
+            scrub_ms: config.master.scrub_ms,
+        });
         if peers.is_some() && config.cluster.data_dir.is_none() {
             return Err(Failure::new(Exit::Config, "a master that shares its job log needs a data folder".to_owned())
                 .hint("give --data-dir: without it, this master would be a new one at every start"));
@@ -356,7 +450,9 @@ fn failure(error: MasterNodeError) -> Failure {
             StoreError::Locked { .. } | StoreError::Open { .. } | StoreError::Format { .. } | StoreError::Shared { .. },
         ) => Exit::Config,
         MasterNodeError::Gossip(error) if error.is_of_configuration() => Exit::Config,
-        MasterNodeError::Store(StoreError::Truncated { .. } | StoreError::Corrupt { .. }) => Exit::Data,
+        MasterNodeError::Store(
+            StoreError::Truncated { .. } | StoreError::Forgotten { .. } | StoreError::Corrupt { .. },
+        ) => Exit::Data,
         _ => Exit::Internal,
     };
     Failure::new(exit, error.to_string())

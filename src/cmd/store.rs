@@ -48,7 +48,7 @@ pub(crate) enum StoreCommand {
     /// Write jobs, results, uploads and schedules to one file
     ///
     /// The file is a tar archive with a digest of each of its parts. Run `quipu store verify` before: what is damaged
-    /// is exported as it is.
+    /// is exported as it is. `quipu master backup` makes the same file of a master that runs.
     Export(ExportArgs),
     /// Make a data folder of an exported file
     ///
@@ -182,7 +182,7 @@ fn failure(error: &StoreError) -> Failure {
         StoreError::Open { .. } | StoreError::Shared { .. } => Exit::Config,
         StoreError::Missing { .. } => Exit::NoInput,
         StoreError::Exists { .. } => Exit::Usage,
-        StoreError::Elsewhere { .. } => Exit::NoInput,
+        StoreError::OlderMaster { .. } => Exit::Config,
         StoreError::Format { .. }
         | StoreError::Entry(_)
         | StoreError::Truncated { .. }

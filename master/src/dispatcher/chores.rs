@@ -3,16 +3,17 @@
 
 use super::{Context, DispatcherArgs, DispatcherMessage};
 use crate::calendar::CronPattern;
+use crate::input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};
 use crate::jobs::entry::ArrivingJobs;
 use crate::jobs::index::Opener;
 use crate::jobs::opening::{JobOrigin, store_error};
 use crate::metrics::schedules::ScheduleFigures;
 use crate::schedules::{EarlierRuns, RunRules, ScheduleDecision, ScheduledUploads, SkipReason, decide, spec_of};
-use crate::store::Store;
 use crate::store::command::{Command, CommandOutcome, LeftOut};
 use crate::store::reads::Reads;
 use crate::store::record::ScheduleRecord;
 use crate::store::sequencer::unix_ms;
+use crate::store::{Store, StoreError};
 use quipu_api::service::{ServiceError, SubmitRequest};
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 use quipu_spec::ids::{JobId, ScheduleId};
@@ -25,11 +26,6 @@ use tokio::task::AbortHandle;
 const BATCH_MAX: usize = 1_000;
 /// The clock is read at least this often, because somebody may have set it.
 const PERIOD_MAX: Duration = Duration::from_secs(1);
-
-/// Unused uploads are looked for this often.
-const SWEEP_PERIOD: Duration = Duration::from_secs(600);
-/// An upload without a job is kept this long: its job may be on its way.
-const UPLOAD_KEPT_MIN: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(super) struct Chores {
@@ -209,6 +205,10 @@ impl Chores {
             Box::new(move |decided| {
                 // The jobs count themselves now.
                 drop(arriving);
+                if decided.as_ref().is_err_and(StoreError::is_of_leadership) {
+                    // The next dispatcher finds what is due; this one would wait for these chores for ever.
+                    dispatcher.kill();
+                }
                 if let Ok(outcomes) = decided {
                     let refused = |outcome: &&CommandOutcome| {
                         matches!(outcome, CommandOutcome::Unknown | CommandOutcome::KeyReused(_))

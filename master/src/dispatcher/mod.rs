@@ -136,9 +136,12 @@ impl Context {
 
     /// After an error of the store. If another master leads, or is about to, this dispatcher may not know what is done: it
     /// ends, and whoever leads next begins with what is recorded.
-    fn end_if_deposed(&self, error: &StoreError) {
-        if matches!(error, StoreError::NotLeader { .. } | StoreError::Undecided) {
+    fn not_recorded(&self, job: JobId, what: &str, error: &StoreError) {
+        if error.is_of_leadership() {
+            tracing::info!(job_id = %job, %error, "{what} is left to the next leader");
             self.myself.kill();
+        } else {
+            tracing::error!(job_id = %job, %error, "{what} not recorded");
         }
     }
 

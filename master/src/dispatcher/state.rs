@@ -83,6 +83,7 @@ impl DispatcherState {
     pub(super) async fn take_over(&mut self) -> Result<(), ActorProcessingErr> {
         let jobs = Arc::clone(&self.ctx.args.jobs);
         jobs.attempts.lost_all(unix_ms());
+        self.ctx.args.nodes.unlink_all();
         let served = jobs.active();
         let ids: BTreeSet<JobId> = served.iter().map(|entry| entry.id).collect();
         jobs.index(|index| index.keep_active(|job| ids.contains(&job)));
@@ -670,8 +671,7 @@ impl DispatcherState {
                 return tracing::error!(job_id = %job, shard_id = %shard, "another master leads; a completion is left to it");
             }
             Err(error) => {
-                tracing::error!(job_id = %job, shard_id = %shard, error = %error, "completion not recorded");
-                return self.ctx.end_if_deposed(&error);
+                return self.ctx.not_recorded(job, "completion", &error);
             }
             Ok(CommandOutcome::Done) => {
                 self.holding.progressed(job);
@@ -782,6 +782,7 @@ impl DispatcherState {
                 self.spans.begin(&entry);
                 self.schedule(&entry);
             }
+            Err(error) if serving::is_of_masters(&error) => self.ctx.args.jobs.stop_serving(job, false),
             Err(error) => self.end_unserved(job, error),
         }
     }
@@ -846,7 +847,7 @@ impl DispatcherState {
 
     /// An output can't be stored: its job has to wait for room, or fails.
     fn hold_or_fail(&mut self, job: JobId, wanted: u64, error: ServiceError) {
-        if error.known_code() != Some(Code::DiskFull) {
+        if !matches!(error.known_code(), Some(Code::DiskFull | Code::TooFewCopies)) {
             return self.fail_job(job, error);
         }
         if self.ctx.job(job).is_none() || self.endings.is_proposed(job) {
@@ -1012,8 +1013,7 @@ impl DispatcherState {
             Err(cause) => {
                 self.spans.forget(job);
                 // The end of the job is not on disk, so no client may hear of it.
-                tracing::error!(job_id = %job, error = %cause, "end of a job not recorded");
-                return self.ctx.end_if_deposed(&cause);
+                return self.ctx.not_recorded(job, "end of a job", &cause);
             }
         }
         ending.publish(&self.ctx, &mut self.spans, job);

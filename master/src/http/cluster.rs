@@ -6,16 +6,18 @@ use super::jobs::{ListQuery, bad_query};
 use super::relay::{NO_LEADER, Relay};
 use super::{Api, ApiState, HttpState};
 use crate::leadership::Lead;
-use crate::web::endpoint::{Access, Endpoint, text};
+use crate::web::endpoint::{Access, Endpoint, binary, text};
 use crate::web::headers::BUSY_RETRY_AFTER_S;
 use crate::web::refusal::Refusal;
 use axum::Json;
+use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use quipu_api::api::{
-    HEALTH_PATH, MASTERS_PATH, MasterList, NODES_PATH, NodeList, QUEUE_PATH, READY_PATH, VERSION_PATH, VersionView,
+    BACKUP_PATH, HEALTH_PATH, MASTERS_PATH, MasterList, NODES_PATH, NodeList, QUEUE_PATH, READY_PATH, VERSION_PATH,
+    VersionView,
 };
 use quipu_api::service::{Code, MasterChange, NodeState};
 use quipu_spec::access::Namespace;
@@ -26,6 +28,7 @@ use utoipa::openapi::schema::Type;
 use utoipa::openapi::{ArrayBuilder, ObjectBuilder};
 
 pub(super) const TAG: &str = "Cluster";
+const TAR: &str = "application/x-tar";
 const QUEUE_TAG: &str = super::jobs::TAG;
 const PAUSED: &str = "The namespace; without one it is all of them.";
 
@@ -63,6 +66,16 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .entry("list_masters", TAG, "List the masters that share the job log")
             .stale()
             .gives::<MasterList>(200, "The masters; none where one has the log for itself."),
+        Endpoint::post(BACKUP_PATH, Access::OPERATE, backup)
+            .entry("backup", TAG, "Make a backup")
+            .text("Jobs, results, uploads, schedules, functions and tokens as of one moment, while the cluster goes on.")
+            .gives_content(200, "What `quipu store import` takes.", [(TAR, binary())])
+            .refuses(&[409]),
+        Endpoint::post("/v1/masters/{master}:add", Access::OPERATE, add_master)
+            .entry("add_master", TAG, "Give a vote to a master that stands by")
+            .id("master", "The master's node.", NodeId::schema())
+            .gives_content(204, "It has caught up, and votes.", [])
+            .refuses(&[404, 409]),
         Endpoint::post("/v1/masters/{master}:remove", Access::OPERATE, remove_master)
             .entry("remove_master", TAG, "Take a master out of those that share the job log")
             .text("Dead or alive; its data folder is of no more use to the others.")
@@ -131,6 +144,16 @@ async fn forget(State(api): ApiState, PathId(id): PathId) -> Result<StatusCode, 
 
 async fn masters(State(api): ApiState) -> Result<Json<MasterList>, Refusal> {
     Ok(Json(MasterList { masters: api.service.masters().await? }))
+}
+
+async fn backup(State(api): ApiState, version: Version) -> Result<Response, Refusal> {
+    super::streams::check_version(version)?;
+    Ok(([(header::CONTENT_TYPE, TAR)], Body::from_stream(api.service.backup().await?)).into_response())
+}
+
+async fn add_master(State(api): ApiState, PathId(id): PathId) -> Result<StatusCode, Refusal> {
+    api.service.change_master(id, MasterChange::Add).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 async fn remove_master(State(api): ApiState, PathId(id): PathId) -> Result<StatusCode, Refusal> {

@@ -11,7 +11,9 @@ use super::jobs::bad_query;
 use super::{ApiState, streams};
 use crate::access::places::{PlaceUsage, SharedPlaces, client_of};
 use crate::access::shares::Claim;
+use crate::jobs::opening::store_error;
 use crate::leadership::{Lead, Leader, Leadership};
+use crate::store::{Store, StoreError};
 use crate::ui;
 use crate::web::headers::BUSY_RETRY_AFTER_S;
 use crate::web::places::Connection;
@@ -28,18 +30,18 @@ use futures_util::future::BoxFuture;
 use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use quipu_api::api::{APPLIED_HEADER, LEADER_HEADER};
+use quipu_api::api::{APPLIED_HEADER, BATCH_PATH, JOBS_PATH, LEADER_HEADER};
 use quipu_api::service::Code;
 use quipu_net::link::MasterChannel;
 use quipu_spec::access::Caller;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The protocol between masters (ALPN): HTTP/2, at the port that serves clients.
 pub const PROTOCOL: &[u8] = b"quipu-masters/1";
@@ -57,6 +59,8 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const DIAL_PAUSE: Duration = Duration::from_millis(100);
 /// Tries of a request on connections that turn out to have ended before it was sent.
 const TRIES_MAX: u32 = 3;
+/// How long a master that leads no more may take to finish an answer, such as that to the request which deposed it.
+const LAST_ANSWER_PATIENCE: Duration = Duration::from_millis(500);
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -82,6 +86,8 @@ pub struct MasterPeers {
     pub leadership: Leadership,
     /// For [`PROTOCOL`].
     pub channel: MasterChannel,
+    /// How long requests wait for a leader: longer than an election takes.
+    pub patience: Duration,
 }
 
 /// Marks an answer of the leader, which that one's guard has seen to: it is handed back as it is.
@@ -91,6 +97,8 @@ pub(super) struct PassedOn;
 pub(super) struct Relay {
     peers: MasterPeers,
     connections: Mutex<Connections>,
+    /// When a request first found no leader, and when the last one did, unless one has found a leader since.
+    leaderless: std::sync::Mutex<Option<(Instant, Instant)>>,
     places: Arc<SharedPlaces<Option<IpAddr>, ()>>,
     /// Whether this master serves clients over TLS, and so the others, too.
     is_secure: bool,
@@ -174,19 +182,29 @@ pub(super) fn note_applied(response: &mut Response, applied: u64) {
 }
 
 pub(super) async fn pass_on(State(api): ApiState, request: Request, next: Next) -> Response {
-    let (Some(relay), Some(endpoint)) = (&api.relay, request.extensions().get::<Declared>()) else {
+    let (Some(relay), Some(endpoint)) = (&api.relay, request.extensions().get::<Declared>().cloned()) else {
         return next.run(request).await;
     };
-    let lead = relay.peers.leadership.now();
     let caller = request.extensions().get::<Caller>().cloned();
-    match answerer(&lead, endpoint, request.uri(), caller.is_some()) {
+    let (lead, answerer) = relay.find(api.store.as_deref(), &endpoint, request.uri(), caller.is_some()).await;
+    match answerer {
         Answerer::Anyone => next.run(request).await,
-        Answerer::Us => relay.while_leading(next.run(request).await, lead),
+        Answerer::Us => relay.answer(lead, request, next).await,
         Answerer::Leader(leader) => {
             let page = Page::of(&request, caller);
             relay.ask(&lead, &leader, request).await.unwrap_or_else(|refusal| page.refuse(refusal))
         }
         Answerer::Nobody => Page::of(&request, caller).refuse(no_leader(NO_LEADER)),
+    }
+}
+
+/// Whether this master may answer from its tables: another one may have been elected that it has not heard of.
+async fn is_current(store: Option<&Store>, endpoint: &Declared) -> bool {
+    // The log itself refuses the submissions of a deposed leader.
+    let is_submission = endpoint.method == Method::POST && [JOBS_PATH, BATCH_PATH].contains(&endpoint.path.as_str());
+    match store {
+        Some(store) if !is_submission => store.confirm_lead().await.is_ok(),
+        _ => true,
     }
 }
 
@@ -208,7 +226,8 @@ impl Page {
     }
 }
 
-pub(super) const NO_LEADER: &str = "no master leads now: most of them are away, or are about to elect one";
+pub(super) const NO_LEADER: &str =
+    "no master leads now: most of them are away, or are about to elect one (`quipu master status` says which to start)";
 
 fn no_leader(why: &str) -> Refusal {
     Refusal::new(Code::NoLeader, format!("{why}; nothing was done")).retry_after_s(BUSY_RETRY_AFTER_S)
@@ -217,11 +236,62 @@ fn no_leader(why: &str) -> Refusal {
 impl Relay {
     pub(super) fn new(peers: MasterPeers, passed_on_max: usize, is_secure: bool) -> Self {
         let places = SharedPlaces::new(passed_on_max);
-        Self { peers, connections: Mutex::default(), places, is_secure }
+        Self { peers, connections: Mutex::default(), leaderless: Default::default(), places, is_secure }
     }
 
     pub(super) fn lead(&self) -> Lead {
         self.peers.leadership.now()
+    }
+
+    /// Who answers a request. During an election it waits, so that clients need not ask again.
+    async fn find(&self, store: Option<&Store>, endpoint: &Declared, uri: &Uri, has_caller: bool) -> (Lead, Answerer) {
+        let begun = Instant::now();
+        loop {
+            let lead = self.lead();
+            let (answerer, is_there) = match answerer(&lead, endpoint, uri, has_caller) {
+                Answerer::Anyone => return (lead, Answerer::Anyone),
+                Answerer::Us if is_current(store, endpoint).await => (Answerer::Us, true),
+                Answerer::Us | Answerer::Nobody => (Answerer::Nobody, false),
+                Answerer::Leader(leader) => {
+                    let is_there = tokio::select! {
+                        connection = self.connection(leader.http) => connection.is_ok(),
+                        () = self.peers.leadership.over(&lead) => false,
+                    };
+                    (Answerer::Leader(leader), is_there)
+                }
+            };
+            if !self.may_be_electing(is_there) || begun.elapsed() >= self.peers.patience {
+                return (lead, answerer);
+            }
+            // Whichever comes first, the next turn looks again.
+            let _ = timeout(DIAL_PAUSE, self.peers.leadership.over(&lead)).await;
+        }
+    }
+
+    /// Notes whether a request has found a leader. Where none was found for longer than an election takes, requests do not
+    /// wait: they would take the permits of those that need no leader.
+    fn may_be_electing(&self, has_leader: bool) -> bool {
+        let (now, patience) = (Instant::now(), self.peers.patience);
+        let mut leaderless = self.leaderless.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = leaderless.filter(|(_, last)| now - *last < patience).map_or(now, |(since, _)| since);
+        *leaderless = (!has_leader).then_some((since, now));
+        !has_leader && now - since < patience
+    }
+
+    /// Answers as the leader. One that is cut off would wait for the log until the network is mended.
+    async fn answer(&self, lead: Lead, request: Request, next: Next) -> Response {
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        let deposed = self.peers.leadership.over(&lead).then(|()| sleep(LAST_ANSWER_PATIENCE));
+        let response = tokio::select! {
+            biased;
+            response = next.run(request) => Some(response),
+            () = deposed => None,
+        };
+        match response {
+            Some(response) => self.while_leading(response, lead),
+            None if is_read => no_leader("this master leads no more").into_response(),
+            None => Refusal::from(store_error(StoreError::Undecided)).into_response(),
+        }
     }
 
     /// Lets an answer that goes on break off when this master leads no more: what comes after that is not the present any

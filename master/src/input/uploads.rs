@@ -16,6 +16,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
+/// Unused uploads are looked for this often.
+pub const SWEEP_PERIOD: Duration = Duration::from_secs(600);
+/// An upload without a job is kept this long: its job may be on its way.
+pub const UPLOAD_KEPT_MIN: Duration = Duration::from_secs(3600);
+
 #[derive(Debug)]
 pub struct Uploads {
     folder: PathBuf,
@@ -81,6 +86,10 @@ impl Uploads {
         let mut listed: Vec<_> = owned.into_iter().filter_map(described).collect();
         listed.sort_by_key(|(at_ms, ..)| std::cmp::Reverse(*at_ms));
         listed
+    }
+
+    pub fn bytes_max(&self) -> u64 {
+        self.bytes_max
     }
 
     /// Whether a namespace has sent these bytes.

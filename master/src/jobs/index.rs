@@ -640,6 +640,14 @@ impl Index {
         Some(self.namespaces[indexed.namespace as usize].name.clone())
     }
 
+    /// The uploads that jobs read, by digest and owner.
+    pub fn used_uploads(&self) -> Vec<(String, Namespace)> {
+        self.upload_uses
+            .keys()
+            .map(|(digest, place)| (digest.to_string(), self.namespaces[*place as usize].name.clone()))
+            .collect()
+    }
+
     /// Jobs that are being submitted.
     pub fn arriving_count(&self) -> usize {
         self.arriving

@@ -10,6 +10,8 @@ use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::{Recheck, SignBytes};
 use crate::jobs::results::{DiskResults, ResultLog};
 use crate::ledger::ByteLedger;
+use crate::schedules::ScheduledUploads;
+use crate::store::blobs::{self, Blob, OutputBlob};
 use crate::store::command::{Command, NewJob};
 use crate::store::keys::{KeyOwner, scoped_key};
 use crate::store::progress::merge_partial;
@@ -18,6 +20,7 @@ use crate::store::record::{JobFacts, OutputRecord, RecheckRecord};
 use crate::store::sequencer::unix_ms;
 use crate::store::{Store, StoreError};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use quipu_api::service::{Code, JobState, ServiceError, SubmitRequest};
 use quipu_calc::reduce::JobReducers;
 use quipu_calc::table::dataset::DatasetIndex;
@@ -25,6 +28,7 @@ use quipu_node::live::Live;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{Epoch, JobId, ScheduleId};
 use quipu_spec::job::{JobKind, JobSpec, ResultFormat, TableInput, TableSchema};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,6 +74,9 @@ impl JobOpener {
             None => self.admission.get().admit(&self.spec(job)?)?,
         };
         let recorded = self.recorded(job, &admitted)?;
+        if let Some(fetch) = self.fetch_uploads([&*admitted.spec]) {
+            blobs::wait_for(fetch)?;
+        }
         let index = match &admitted.spec.kind {
             JobKind::Map { input, schema, .. } => {
                 Some(Arc::new(self.row_index(&admitted.spec.queue.namespace, input, schema.clone())?))
@@ -95,25 +102,49 @@ impl JobOpener {
         Ok(entry)
     }
 
-    /// Has those rows run again whose outputs are in the files of another master; blocks.
+    /// Fetches the uploads of these jobs that only other masters have; none where nothing is missing.
+    pub fn fetch_uploads<'a>(
+        &self,
+        specs: impl IntoIterator<Item = &'a JobSpec>,
+    ) -> Option<BoxFuture<'static, Result<(), ServiceError>>> {
+        let (replicas, uploads) = (self.store.replicas()?, self.uploads.as_ref()?);
+        let mut missing = ScheduledUploads::of_jobs(specs).into_all();
+        missing.retain(|(digest, owner)| !uploads.is_owned(digest, owner) || uploads.path(digest).is_none());
+        if missing.is_empty() {
+            return None;
+        }
+        Some(Box::pin(async move {
+            for (digest, owner) in missing {
+                // Whoever opens one that nobody has says so.
+                replicas.fetch(Blob::Upload { digest, owner }).await?;
+            }
+            Ok(())
+        }))
+    }
+
+    /// The recorded outputs of a job that no master has; blocks.
+    pub fn lost_outputs(&self, job: JobId) -> Result<Vec<OutputBlob>, ServiceError> {
+        let ResultStorage::Disk { folder, .. } = &self.results else { return Ok(Vec::new()) };
+        let mut missing = blobs::outputs(&self.store, job).map_err(store_error)?;
+        missing.retain(|blob| blobs::locate(&*self.store, folder, blob).is_none());
+        if let Some(replicas) = self.store.replicas().filter(|_| !missing.is_empty()) {
+            let asked = missing.iter().copied().map(Blob::Output).collect();
+            let lost = BTreeSet::from_iter(blobs::wait_for(async move { Ok(replicas.lost(asked).await) })?);
+            missing.retain(|blob| lost.contains(&Blob::Output(*blob)));
+        }
+        Ok(missing)
+    }
+
+    /// Has those rows run again whose outputs no master has; blocks.
     pub fn run_lost_again(&self, job: JobId, epoch: Epoch) -> Result<(), ServiceError> {
-        if !matches!(self.results, ResultStorage::Disk { .. })
-            || self.store.progress(job).map_err(store_error)?.shards == 0
-        {
+        if self.store.progress(job).map_err(store_error)?.shards == 0 {
             return Ok(());
         }
-        let (places, mut shards) = (self.store.places(job).map_err(store_error)?, Vec::new());
-        let read = self.store.shards(job, &mut |first_row, shard| {
-            if matches!(shard.output, OutputRecord::Filed { .. }) && !places.contains_key(&first_row) {
-                shards.push(first_row);
-            }
-            true
-        });
-        read.map_err(store_error)?;
+        let shards: Vec<u64> = self.lost_outputs(job)?.iter().filter_map(|blob| blob.first_row).collect();
         if shards.is_empty() {
             return Ok(());
         }
-        tracing::warn!(job_id = %job, shards = shards.len(), "shards run again: another master had their results");
+        tracing::warn!(job_id = %job, shards = shards.len(), "shards run again: no master has their results");
         let (sender, decided) = std::sync::mpsc::sync_channel(1);
         let tell = move |outcomes| drop(sender.send(outcomes));
         self.store.propose(vec![Command::RunAgain { job, epoch, shards }], Box::new(tell));
@@ -181,12 +212,9 @@ impl JobOpener {
 
     pub fn remove_results(&self, job: JobId) {
         let ResultStorage::Disk { folder, .. } = &self.results else { return };
-        let path = folder.join(job.to_string());
-        match std::fs::remove_file(&path) {
-            Err(cause) if cause.kind() != std::io::ErrorKind::NotFound => {
-                tracing::warn!(job_id = %job, error = %cause, path = %path.display(), "remove results");
-            }
-            _ => self.ledger.results_removed(job),
+        match blobs::remove(folder, job) {
+            Ok(()) => self.ledger.results_removed(job),
+            Err(cause) => tracing::warn!(job_id = %job, error = %cause, "remove results"),
         }
     }
 
@@ -194,8 +222,7 @@ impl JobOpener {
     /// whoever still follows the log does not know every job.
     pub fn sweep_results(&self, jobs: &JobTable) {
         let ResultStorage::Disk { folder, .. } = &self.results else { return };
-        for file in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-            let Some(job) = file.file_name().to_str().and_then(|name| name.parse().ok()).map(JobId) else { continue };
+        for job in blobs::jobs(folder) {
             let is_orphan = match jobs.index(|index| index.state(job)) {
                 None => true,
                 Some(JobState::Failed | JobState::Cancelled) => matches!(self.store.result(job), Ok(None)),
@@ -396,6 +423,7 @@ pub fn store_error(cause: StoreError) -> ServiceError {
         StoreError::Busy { .. } => ServiceError::new(Code::StoreBusy, cause.to_string()).retry_after(1),
         StoreError::NotLeader { .. } => ServiceError::new(Code::NoLeader, cause.to_string()).retry_after(1),
         StoreError::Undecided => ServiceError::new(Code::Undecided, cause.to_string()).retry_after(1),
+        StoreError::OlderMaster { .. } => ServiceError::new(Code::OlderMaster, cause.to_string()),
         StoreError::Stopped(_) => ServiceError::new(Code::StoreStopped, cause.to_string()),
         cause => ServiceError::new(Code::Store, cause.to_string()),
     }

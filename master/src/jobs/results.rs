@@ -7,8 +7,9 @@
 
 use crate::jobs::opening::gone;
 use crate::ledger::{ByteLedger, StorageRoom, StoredKind};
+use crate::store::blobs::{self, Blob, FileRange, OutputBlob};
 use crate::store::reads::Reads;
-use crate::store::record::{OutputRecord, ResultHead, Table};
+use crate::store::record::{OutputRecord, ResultHead};
 use crate::store::{Store, StoreError, files};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -18,7 +19,7 @@ use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Semaphore, watch};
 
@@ -46,6 +47,8 @@ pub enum StoredRows {
         len: u64,
         digest: [u8; 32],
     },
+    /// Under its digest, at this master or at others.
+    Blob(OutputBlob),
 }
 
 #[derive(Clone, Debug)]
@@ -68,6 +71,7 @@ struct ResultParts {
     measured: (u64, u64),
     /// Length of the file so far.
     spooled_bytes: u64,
+    blob_bytes: u64,
     /// Outputs that are being written there.
     writing: usize,
     /// Bytes that went into the shards' records since the master was started.
@@ -116,31 +120,26 @@ impl ResultLog {
     /// Finds the outputs that are recorded, also those of which a dispatcher had not heard before it died.
     pub fn find_recorded(&self) -> Result<(), StoreError> {
         let Storage::Disk(place) = &self.storage else { return Ok(()) };
-        let (mut segments, mut lost) = (BTreeMap::new(), None);
+        let (mut segments, is_shared) = (BTreeMap::new(), place.store.is_shared());
         let places = place.store.places(place.job)?;
         place.store.shards(place.job, &mut |first_row, shard| {
-            let stored = match shard.output {
-                OutputRecord::Inline(_) => StoredRows::Record,
-                OutputRecord::Spooled { offset, len, digest } => StoredRows::Spooled { offset, len, digest },
-                OutputRecord::Filed { len, digest } => match places.get(&first_row) {
-                    Some(place) => StoredRows::Spooled { offset: place.offset, len, digest },
-                    None => {
-                        lost = Some(first_row);
-                        return false;
-                    }
-                },
+            let offset = match shard.output {
+                OutputRecord::Spooled { offset, .. } => Some(offset),
+                OutputRecord::Inline(_) | OutputRecord::Filed { .. } => {
+                    places.get(&first_row).map(|place| place.offset)
+                }
                 OutputRecord::None | OutputRecord::Partial(_) => return true,
+            };
+            let stored = match (OutputBlob::of(place.job, first_row, &shard.output), offset) {
+                (None, _) => StoredRows::Record,
+                (Some(OutputBlob { len, digest, .. }), Some(offset)) if !is_shared => {
+                    StoredRows::Spooled { offset, len, digest }
+                }
+                (Some(blob), _) => StoredRows::Blob(blob),
             };
             segments.insert(first_row, (shard.rows, stored));
             true
         })?;
-        if let Some(row) = lost.filter(|_| place.store.is_shared()) {
-            return Err(StoreError::Elsewhere { job: place.job, row });
-        }
-        if let Some(row) = lost {
-            let problem = format!("it is not recorded where the results of job {} from row {row} on are", place.job);
-            return Err(StoreError::corrupt(Table::Places, problem));
-        }
         self.lock().segments.extend(segments);
         self.changed.send_replace(());
         Ok(())
@@ -209,14 +208,22 @@ impl ResultLog {
         if inner.writing > 0 {
             return false;
         }
-        let ends = inner.segments.values().filter_map(|(_, stored)| match stored {
-            StoredRows::Spooled { offset, len, .. } => Some(offset + len),
-            StoredRows::Memory(_) | StoredRows::Record => None,
-        });
-        let recorded_bytes = ends.max().unwrap_or(0);
-        inner.spooled_bytes = recorded_bytes;
-        if let Storage::Disk(place) = &self.storage {
-            place.ledger.results_cut(place.job, recorded_bytes);
+        let (mut file_end, mut blob_bytes) = (0, 0);
+        for (_, stored) in inner.segments.values() {
+            match stored {
+                StoredRows::Spooled { offset, len, .. } => file_end = file_end.max(offset + len),
+                StoredRows::Blob(blob) => blob_bytes += blob.len,
+                StoredRows::Memory(_) | StoredRows::Record => {}
+            }
+        }
+        (inner.spooled_bytes, inner.blob_bytes) = (file_end, blob_bytes);
+        match &self.storage {
+            // Another master may have led when they were written.
+            Storage::Disk(place) if blob_bytes > 0 => {
+                place.ledger.results_found(place.job, &place.namespace, file_end + blob_bytes);
+            }
+            Storage::Disk(place) => place.ledger.results_cut(place.job, file_end),
+            Storage::Memory(_) => {}
         }
         true
     }
@@ -234,19 +241,14 @@ impl ResultLog {
             }
             Storage::Disk(place) => place,
         };
-        let trouble = |doing: &str, error: &std::io::Error| match error.kind() {
-            std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
-                ServiceError::new(Code::DiskFull, format!("{doing}: {error}"))
-            }
-            _ => ServiceError::new(Code::SpoolWrite, format!("{doing} (results/{}): {error}", place.job)),
-        };
-        let (file, offset) = {
+        let blob = OutputBlob { job: place.job, first_row: None, len, digest: *blake3::hash(&bytes).as_bytes() };
+        let spool = {
             let mut inner = self.lock();
             if let Some(ResultsEnd::Error(error)) = &inner.end {
                 return Err(error.clone());
             }
             let offset = inner.spooled_bytes;
-            if offset + len > place.bytes_max {
+            if offset + inner.blob_bytes + len > place.bytes_max {
                 return Err(ServiceError::new(
                     Code::SpoolFull,
                     format!(
@@ -256,32 +258,37 @@ impl ResultLog {
                 ));
             }
             let file = match &inner.file {
-                Some(file) => Arc::clone(file),
+                _ if place.store.is_shared() => None,
+                Some(file) => Some(Arc::clone(file)),
                 None => {
-                    let file = place.open().map_err(|error| trouble("open the file of results", &error))?;
-                    Arc::clone(inner.file.insert(Arc::new(file)))
+                    let file = place.open().map_err(|error| place.trouble("open the file of results", &error))?;
+                    Some(Arc::clone(inner.file.insert(Arc::new(file))))
                 }
             };
-            inner.spooled_bytes += len;
+            match file {
+                Some(_) => inner.spooled_bytes += len,
+                None => inner.blob_bytes += len,
+            }
             inner.writing += 1;
-            (file, offset)
+            file.map(|file| (file, offset))
         };
-        let written = file.write_all_at(&bytes, offset).and_then(|()| match cfg!(feature = "unsafe-no-sync") {
-            true => Ok(()),
-            false => file.sync_data(),
-        });
+        let digest = blob.digest;
+        let written = match spool {
+            Some((file, offset)) => {
+                place.append(&file, offset, &bytes).map(|()| StoredRows::Spooled { offset, len, digest })
+            }
+            None => place.replicate(blob, &bytes).map(|()| StoredRows::Blob(blob)),
+        };
         let mut inner = self.lock();
         inner.writing -= 1;
-        written.map_err(|error| trouble(&format!("write {len} bytes of results"), &error))?;
+        let stored = written?;
         // The file of a job without a result is removed once its end is noted here, and the charge of the file with it.
         if !matches!(inner.end, Some(ResultsEnd::Error(_)))
             && let Some(charge) = room.written()
         {
             place.ledger.results_written(place.job, charge);
         }
-        drop(inner);
-        let digest = *blake3::hash(&bytes).as_bytes();
-        Ok((StoredRows::Spooled { offset, len, digest }, OutputRecord::Filed { len, digest }))
+        Ok((stored, OutputRecord::Filed { len, digest }))
     }
 
     pub fn commit(&self, first_row: u64, rows: u64, stored: StoredRows) {
@@ -374,7 +381,7 @@ impl ResultLog {
         }
         for (first_row, (_, stored)) in segments {
             let trouble = |what| self.unreadable(first_row, what);
-            let (first, mut rest) = self.read_stored(first_row, &stored).map_err(trouble)?;
+            let (first, mut rest) = self.read_or_fetch(first_row, &stored)?;
             add(&first);
             while rest.len > 0 {
                 add(&self.read_piece(&mut rest).map_err(trouble)?);
@@ -392,25 +399,25 @@ impl ResultLog {
         if let StoredRows::Memory(bytes) = stored {
             return Ok((bytes, FileRange::default()));
         }
-        let is_long = matches!(stored, StoredRows::Spooled { len, .. } if len > PIECE_BYTES_MAX);
+        let is_long = stored.file_bytes().is_some_and(|len| len > PIECE_BYTES_MAX);
         // Nobody closes it.
         let _turn = if is_long { LONG_OUTPUTS.acquire().await.ok() } else { None };
-        self.read_apart(first_row, move |log| log.read_stored(first_row, &stored)).await
+        self.read_apart(move |log| log.read_or_fetch(first_row, &stored)).await
     }
 
     /// The next bytes of an output in the file.
     async fn go_on(self: &Arc<Self>, first_row: u64, mut range: FileRange) -> Result<(Bytes, FileRange), ServiceError> {
-        self.read_apart(first_row, move |log| log.read_piece(&mut range).map(|bytes| (bytes, range))).await
+        let read =
+            move |log: &Self| Ok((log.read_piece(&mut range).map_err(|what| log.unreadable(first_row, what))?, range));
+        self.read_apart(read).await
     }
 
     async fn read_apart<T: Send + 'static>(
         self: &Arc<Self>,
-        first_row: u64,
-        read: impl FnOnce(&Self) -> Result<T, String> + Send + 'static,
+        read: impl FnOnce(&Self) -> Result<T, ServiceError> + Send + 'static,
     ) -> Result<T, ServiceError> {
         let log = Arc::clone(self);
-        let read = move || read(&log).map_err(|what| log.unreadable(first_row, what));
-        let read = tokio::task::spawn_blocking(read).await;
+        let read = tokio::task::spawn_blocking(move || read(&log)).await;
         read.unwrap_or_else(|error| Err(ServiceError::new(Code::SpoolRead, error.to_string())))
     }
 
@@ -419,6 +426,22 @@ impl ResultLog {
         match &self.storage {
             Storage::Disk(place) if matches!(place.store.output(place.job, first_row), Ok(None)) => gone(place.job),
             _ => ServiceError::new(Code::SpoolRead, format!("read results from row {first_row} on: {what}")),
+        }
+    }
+
+    /// As [`Self::begin_output`]; blocks. What is missing or damaged here comes from another master.
+    fn read_or_fetch(&self, first_row: u64, stored: &StoredRows) -> Result<(Bytes, FileRange), ServiceError> {
+        let read = || self.read_stored(first_row, stored).map_err(|what| self.unreadable(first_row, what));
+        let (StoredRows::Blob(blob), Storage::Disk(place)) = (stored, &self.storage) else { return read() };
+        let blob = OutputBlob { first_row: Some(first_row), ..*blob };
+        match (read(), place.store.replicas()) {
+            (Err(error), Some(replicas)) if error.known_code() == Some(Code::SpoolRead) => {
+                match blobs::wait_for(async move { replicas.fetch(Blob::Output(blob)).await })? {
+                    true => read(),
+                    false => Err(blob.lost()),
+                }
+            }
+            (first, _) => first,
         }
     }
 
@@ -431,21 +454,31 @@ impl ResultLog {
                 Err(error) => Err(error.to_string()),
             },
             (&StoredRows::Spooled { offset, len, digest }, Storage::Disk(place)) => {
-                let mut unread = FileRange { offset, len };
-                let first = self.read_piece(&mut unread)?;
-                let rest = unread;
-                let mut hasher = blake3::Hasher::new();
-                hasher.update(&first);
-                while unread.len > 0 {
-                    hasher.update(&self.read_piece(&mut unread)?);
-                }
-                if *hasher.finalize().as_bytes() != digest {
-                    return Err(format!("results/{} is damaged at byte {offset}", place.job));
-                }
-                Ok((first, rest))
+                let read = self.read_checked(FileRange { path: place.path.as_path().into(), offset, len }, digest)?;
+                read.ok_or_else(|| format!("results/{} is damaged at byte {offset}", place.job))
+            }
+            (StoredRows::Blob(blob), Storage::Disk(place)) => {
+                let range = blobs::locate(&*place.store, place.folder(), blob).ok_or("they are missing")?;
+                self.read_checked(range, blob.digest)?.ok_or_else(|| {
+                    // So it counts as missing from now on; a file that can't be removed is found damaged again.
+                    let _ = std::fs::remove_file(blob.path(place.folder()));
+                    "they are damaged".into()
+                })
             }
             (_, Storage::Memory(_)) => Err("they are not in memory".into()),
         }
+    }
+
+    /// The first bytes of a range and the rest of it; none where all of them do not have this digest.
+    fn read_checked(&self, mut unread: FileRange, digest: [u8; 32]) -> Result<Option<(Bytes, FileRange)>, String> {
+        let first = self.read_piece(&mut unread)?;
+        let rest = unread.clone();
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&first);
+        while unread.len > 0 {
+            hasher.update(&self.read_piece(&mut unread)?);
+        }
+        Ok((hasher.finalize() == digest).then_some((first, rest)))
     }
 
     /// Reads the first bytes of a range, which then begins after them. The file is opened each time: a reader that stops
@@ -454,28 +487,57 @@ impl ResultLog {
         let Storage::Disk(place) = &self.storage else { return Err("they are not on the disk".into()) };
         let len = range.len.min(PIECE_BYTES_MAX);
         let mut bytes = vec![0; len as usize];
-        let read = File::open(&place.path).and_then(|file| file.read_exact_at(&mut bytes, range.offset));
+        let read = File::open(&range.path).and_then(|file| file.read_exact_at(&mut bytes, range.offset));
         read.map_err(|error| format!("results/{} ({error})", place.job))?;
         range.skip(len);
         Ok(bytes.into())
     }
 }
 
-/// Bytes of the results' file.
-#[derive(Clone, Copy, Debug, Default)]
-struct FileRange {
-    offset: u64,
-    len: u64,
-}
-
-impl FileRange {
-    fn skip(&mut self, bytes: u64) {
-        self.offset += bytes;
-        self.len -= bytes;
+impl StoredRows {
+    /// The length of an output that is in a file.
+    fn file_bytes(&self) -> Option<u64> {
+        match *self {
+            Self::Spooled { len, .. } | Self::Blob(OutputBlob { len, .. }) => Some(len),
+            Self::Memory(_) | Self::Record => None,
+        }
     }
 }
 
 impl DiskResults {
+    /// The folder of all results.
+    fn folder(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
+    }
+
+    fn trouble(&self, doing: &str, error: &std::io::Error) -> ServiceError {
+        match error.kind() {
+            std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
+                ServiceError::new(Code::DiskFull, format!("{doing}: {error}"))
+            }
+            _ => ServiceError::new(Code::SpoolWrite, format!("{doing} (results/{}): {error}", self.job)),
+        }
+    }
+
+    /// Writes an output into the job's file, durably.
+    fn append(&self, file: &File, offset: u64, bytes: &[u8]) -> Result<(), ServiceError> {
+        let written = file.write_all_at(bytes, offset).and_then(|()| match cfg!(feature = "unsafe-no-sync") {
+            true => Ok(()),
+            false => file.sync_data(),
+        });
+        written.map_err(|error| self.trouble(&format!("write {} bytes of results", bytes.len()), &error))
+    }
+
+    /// Has an output stored durably here, and by most masters. A disk that fails is no reason for the job to: it is held, and
+    /// another master may lead by then.
+    fn replicate(&self, blob: OutputBlob, bytes: &[u8]) -> Result<(), ServiceError> {
+        let too_few = |message| ServiceError::new(Code::TooFewCopies, message);
+        blobs::write(self.folder(), &blob, bytes)
+            .map_err(|error| too_few(format!("write {} bytes of results: {}", blob.len, error.kind())))?;
+        let replicas = self.store.replicas().ok_or_else(|| too_few("the master stops".to_owned()))?;
+        blobs::wait_for(async move { replicas.replicate(Blob::Output(blob)).await })
+    }
+
     /// Opens the file, and creates it durably if it is missing.
     fn open(&self) -> std::io::Result<File> {
         let file = File::options().create(true).truncate(false).read(true).write(true).open(&self.path)?;
@@ -517,7 +579,7 @@ impl Reader {
                 self.to_skip -= skipped;
                 self.rest.skip(skipped);
                 if self.rest.len > 0 {
-                    let piece = self.log.go_on(self.first_row, self.rest).await;
+                    let piece = self.log.go_on(self.first_row, self.rest.clone()).await;
                     return Some(match self.take(piece) {
                         Ok(piece) => Ok(piece),
                         Err(error) => Err(self.reason_of(error).await),
@@ -533,7 +595,7 @@ impl Reader {
                         self.log.lock().rows_taken = self.row;
                         on_taken(self.row);
                     }
-                    if let StoredRows::Spooled { len, .. } = stored
+                    if let Some(len) = stored.file_bytes()
                         && self.begun
                         && len <= self.to_skip
                     {

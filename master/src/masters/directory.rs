@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A master that shares its log and lives.
+/// A master that shares its log as gossip knew it last.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownMaster {
     pub node_id: NodeId,
@@ -37,13 +37,19 @@ impl Directory {
     /// Follows gossip until that ends.
     pub async fn follow(self, gossip: GossipHandle) {
         let told = |event| match event {
-            None => self.lock().clear(),
+            None => self.lock().values_mut().for_each(|known| known.leads = None),
             Some(
                 MemberEvent::Up(member) | MemberEvent::NewGeneration { member, .. } | MemberEvent::Changed(member),
             ) => {
                 self.add(&member);
             }
-            Some(MemberEvent::Down(member, _)) => self.lock().retain(|_, known| known.node_id != *member.id()),
+            // Its addresses stay: gossip is a hint, and the log may well reach it.
+            Some(MemberEvent::Down(member, _)) => {
+                self.lock()
+                    .values_mut()
+                    .filter(|known| known.node_id == *member.id())
+                    .for_each(|known| known.leads = None);
+            }
             Some(MemberEvent::ClockSkew { .. } | MemberEvent::Stranger { .. }) => {}
         };
         gossip.follow(told).await;

@@ -1,9 +1,9 @@
 //! Who leads, for everything that goes by it: what the log says, joined with what gossip knows of the others.
 
 use super::directory::Directory;
+use super::members::Members;
 use crate::leadership::Lead;
-use crate::store::Store;
-use crate::store::raft::{LogMember, MemberId, Types};
+use crate::store::raft::{MemberId, Types};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant, RaftMetrics, ServerState};
 use quipu_net::membership::GossipHandle;
@@ -12,10 +12,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// A leader that most of the others have not answered for this long leads no more: they may elect another one.
-const LEASE: Duration = Duration::from_millis(2_000);
-/// How often this is looked at, beside every change of the log's state.
+/// How often this is looked at, beside every change of the vote.
 pub const PERIOD: Duration = Duration::from_millis(100);
+/// The same while nobody leads.
+const ELECTION_PERIOD: Duration = Duration::from_millis(10);
 
 /// What the log says about who leads.
 struct LogView {
@@ -29,15 +29,19 @@ struct LogView {
 }
 
 impl LogView {
-    fn of(now: &RaftMetrics<Types>) -> Self {
+    /// A leader that most of the others have not answered for `lease` leads no more, and neither does one that has been
+    /// `silent` toward this master for so long.
+    fn of(now: &RaftMetrics<Types>, lease: Duration, silent: Duration) -> Self {
+        // Before that its tables may lack what the last leader has acknowledged.
+        let has_applied = now.last_applied.is_some_and(|last| last.leader_id.term == now.current_term);
         let mut voters = now.membership_config.voter_ids();
         let is_alone = voters.by_ref().take(2).eq([now.id]);
-        let is_answered = now.last_quorum_acked.as_ref().is_some_and(|acked| acked.elapsed() < LEASE);
+        let is_answered = now.last_quorum_acked.as_ref().is_some_and(|acked| acked.elapsed() < lease);
         Self {
             me: now.id,
             term: now.current_term,
-            leader: now.current_leader,
-            has_lease: now.state == ServerState::Leader && (is_alone || is_answered),
+            leader: now.current_leader.filter(|leader| *leader == now.id || silent < lease),
+            has_lease: now.state == ServerState::Leader && has_applied && (is_alone || is_answered),
             votes: now.membership_config.voter_ids().any(|voter| voter == now.id),
         }
     }
@@ -57,18 +61,19 @@ impl LogView {
 
 /// Keeps `lead` up to date, and tells gossip when this master begins or ceases to lead. Ends with the log, and says why.
 pub async fn follow(
-    log: LogMember,
-    store: Arc<Store>,
+    members: Arc<Members>,
+    lease: Duration,
     directory: Directory,
     gossip: GossipHandle,
     lead: watch::Sender<Lead>,
 ) -> String {
-    let mut metrics = log.raft.metrics();
+    let (metrics, mut votes) = (members.raft().metrics(), members.raft().server_metrics());
+    let store = &members.repair.replicas.local.store;
     let mut announced = None;
     loop {
         let (now, has_store, stopped) = {
             let metrics = metrics.borrow_watched();
-            let view = LogView::of(&metrics);
+            let view = LogView::of(&metrics, lease, members.leader_silence());
             (view.lead(&directory), view.votes, metrics.running_state.as_ref().err().map(ToString::to_string))
         };
         let now = if stopped.is_some() { Lead::Nobody } else { now };
@@ -98,10 +103,11 @@ pub async fn follow(
             return stopped;
         }
         tokio::select! {
-            changed = metrics.changed() => if changed.is_err() {
-                return "the log has ended".into();
+            changed = votes.changed() => if changed.is_err() {
+                let stopped = metrics.borrow_watched().running_state.clone();
+                return stopped.map_or_else(|why| why.to_string(), |()| "the log has ended".into());
             },
-            () = sleep(PERIOD) => {}
+            () = sleep(if now == Lead::Nobody { ELECTION_PERIOD } else { PERIOD }) => {}
         }
     }
 }

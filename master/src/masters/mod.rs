@@ -8,20 +8,25 @@
 //!   HTTP, webhooks, gossip
 //! ```
 //! openraft decides who leads and who belongs to the log; [`members`] asks it to change that. Everything that only a leader
-//! does goes by [`Leadership`], which [`lead`] keeps up to date.
+//! does goes by [`Leadership`], which [`lead`] keeps up to date. Outputs and uploads are not in the log: [`replicas`] copies
+//! them, and [`repair`] sees to it that every master has them. [`health`] has how each master is.
 
 pub mod directory;
+pub mod health;
 pub mod lead;
 pub mod members;
 pub mod network;
 pub mod port;
+pub mod repair;
+pub mod replicas;
 #[cfg(test)]
 mod tests;
 
+use crate::jobs::entry::JobTable;
 use crate::leadership::{Lead, Leadership};
 use crate::node::{MasterNodeError, PeersConfig};
+use crate::store::StoreError;
 use crate::store::raft::LogMember;
-use crate::store::{Store, StoreError};
 use directory::{Directory, entry};
 use members::{Candidate, Members, join, votes};
 use network::{LogNetwork, PROTOCOL};
@@ -30,6 +35,8 @@ use quipu_net::link::{LinkError, MasterChannel};
 use quipu_net::membership::{GossipHandle, LogAddress, Membership};
 use quipu_net::trust::NodeTrust;
 use quipu_spec::ids::NodeId;
+use repair::{Repair, RepairNotes};
+use replicas::{LocalBlobs, Replicas};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,13 +73,24 @@ impl LogPeers {
         self,
         member: LogMember,
         node_id: &NodeId,
-        store: &Store,
+        local: LocalBlobs,
+        jobs: Arc<JobTable>,
+        notes: RepairNotes,
     ) -> Result<SharedLog, MasterNodeError> {
         let Self { config, listener, address, channel, directory, network } = self;
-        let members = Arc::new(Members::new(member.clone(), directory.clone()));
+        let store = Arc::clone(&local.store);
+        let replicas = Arc::new(Replicas { local, log: member.clone(), network: network.clone() });
+        store.keep_replicas_with(Arc::<Replicas>::downgrade(&replicas));
+        let members = Arc::new(Members::new(Arc::new(Repair::new(replicas, jobs, notes)), directory.clone()));
         let failed = |source| MasterNodeError::Peers { address, source };
         let port = LogPort::serve(listener, channel, Arc::clone(&members)).map_err(failed)?;
-        let me = Candidate { member: member.id, node_id: node_id.clone(), address };
+        let me = Candidate {
+            member: member.id,
+            node_id: node_id.clone(),
+            address,
+            standby: config.standby,
+            replaces: config.replace.clone(),
+        };
         // What the log says of its members is there with its first answer.
         member.raft.is_initialized().await.map_err(|error| StoreError::Stopped(error.to_string()))?;
         let is_removed = members.belongs() && !members.list().iter().any(|master| master.member == member.id);
@@ -88,7 +106,7 @@ impl LogPeers {
             me,
             joins: config.join && !is_removed && !votes(&member),
             is_removed,
-            waits: config.join,
+            config,
             member,
             directory,
             network,
@@ -110,8 +128,7 @@ pub struct SharedLog {
     joins: bool,
     /// Whether somebody has taken it out of the log.
     is_removed: bool,
-    /// Whether it is ready only when somebody leads.
-    waits: bool,
+    config: PeersConfig,
     directory: Directory,
     network: LogNetwork,
     lead: watch::Sender<Lead>,
@@ -126,16 +143,28 @@ impl SharedLog {
         LogAddress { member: self.me.member, address: self.me.address }
     }
 
+    /// About how long an election takes.
+    pub fn election(&self) -> Duration {
+        Duration::from_millis(self.config.election_ms)
+    }
+
     /// Whether this master's store is that of its log.
     pub fn has_store(&self) -> bool {
         votes(&self.member)
     }
 
     /// Follows the log and gossip, and joins the others where that is wanted.
-    pub fn follow(&self, gossip: &GossipHandle, store: Arc<Store>) -> Vec<JoinHandle<()>> {
+    pub fn follow(&self, gossip: &GossipHandle) -> Vec<JoinHandle<()>> {
         let (lead, ended) = (self.lead.clone(), Arc::clone(&self.ended));
-        let followed = lead::follow(self.member.clone(), store, self.directory.clone(), gossip.clone(), lead);
+        // Gossip has made it an address that others reach.
+        let address = gossip.me().identity.log.map_or(self.me.address, |log| log.address);
+        let (me, repair) = (Candidate { address, ..self.me.clone() }, &self.members.repair);
+        let followed =
+            lead::follow(Arc::clone(&self.members), self.election() * 2, self.directory.clone(), gossip.clone(), lead);
         let mut tasks = vec![
+            tokio::spawn(Arc::clone(&self.members).watch(me.clone())),
+            tokio::spawn(Arc::clone(repair).run(self.leadership.clone())),
+            tokio::spawn(Arc::clone(repair).scrub(Duration::from_millis(self.config.scrub_ms))),
             tokio::spawn(self.directory.clone().follow(gossip.clone())),
             tokio::spawn(async move {
                 let why = followed.await;
@@ -144,9 +173,6 @@ impl SharedLog {
         ];
         if self.joins {
             let (member, network, directory) = (self.member.clone(), self.network.clone(), self.directory.clone());
-            // Gossip has made it an address that others reach.
-            let address = gossip.me().identity.log.map(|log| log.address);
-            let me = Candidate { address: address.unwrap_or(self.me.address), ..self.me.clone() };
             tasks.push(tokio::spawn(async move { join(&member, &network, &directory, &me).await }));
         } else if self.is_removed {
             tracing::error!(
@@ -159,11 +185,11 @@ impl SharedLog {
 
     /// Waits until this master has a vote, and somebody leads; only where it was to join others.
     pub async fn joined(&self) {
-        if !self.waits {
+        if !self.config.join {
             return;
         }
         let mut leadership = self.leadership.clone();
-        while leadership.now() == Lead::Nobody || self.joins && !votes(&self.member) {
+        while leadership.now() == Lead::Nobody || self.joins && !self.me.is_taken_in(&self.member) {
             tokio::select! {
                 _ = leadership.changed() => {}
                 () = sleep(lead::PERIOD) => {}
@@ -174,12 +200,8 @@ impl SharedLog {
     /// Lets another master lead, if this one does and there is one that can: that takes less time than to elect one.
     pub async fn hand_over(&self) {
         let lead = self.leadership.now();
-        let others = self.members.list().into_iter().filter(|master| master.votes && master.member != self.me.member);
-        if let (Lead::Here { .. }, Some(next)) = (&lead, others.max_by_key(|master| master.has)) {
-            if let Err(error) = self.members.transfer(&next.name).await {
-                tracing::warn!(%error, "hand over to another master");
-            }
-            // Without most of the others nobody takes over.
+        if lead.term().is_some() && self.members.hand_over().await.is_ok() {
+            // Requests that are under way are passed on to the next one.
             let _ = timeout(HAND_OVER_PATIENCE, self.leadership.over(&lead)).await;
         }
     }

@@ -2,8 +2,9 @@
 //! own, so that votes and entries never wait for them.
 
 use super::directory::{Directory, read_entry};
+use crate::store::blobs::PIECE_BYTES;
 use crate::store::raft::snapshot::{Outgoing, SnapshotData};
-use crate::store::raft::{LeaderId, MemberId, Types, Vote};
+use crate::store::raft::{LeaderId, LogMember, MemberId, Types, Vote};
 use axum::body::{Body, to_bytes};
 use bytes::Bytes;
 use futures_util::stream;
@@ -26,7 +27,6 @@ use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 /// The protocol between the masters of a log (ALPN).
@@ -38,13 +38,12 @@ pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 pub const WINDOW_BYTES: u32 = 4 << 20;
 /// How long the answer to entries may take: the other one syncs its disk for it.
 const APPEND_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a master that has installed a state may take to get the entries after it.
+const CATCH_UP: Duration = Duration::from_secs(10);
 const DIAL_PATIENCE: Duration = Duration::from_secs(2);
 /// Without an answer to a ping for this long, a connection is given up and another one is opened.
 const PING_PATIENCE: Duration = Duration::from_secs(2);
 const PING_PERIOD: Duration = Duration::from_secs(1);
-/// Pieces of a state that wait to be sent.
-const PIECES_MAX: usize = 4;
-const PIECE_BYTES: usize = 256 << 10;
 
 /// The requests that a [`LogPort`](super::port::LogPort) answers, by their paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,23 +54,27 @@ pub enum LogCall {
     TransferLeader,
     Snapshot,
     Join,
+    Health,
+    /// Answered once the master has applied an entry, and has the blobs that the log names up to there.
+    CatchUp,
+    PutBlob,
+    HasBlobs,
+    GetBlob,
 }
 
-impl LogCall {
-    pub const ALL: [Self; 6] =
-        [Self::Append, Self::Vote, Self::PreVote, Self::TransferLeader, Self::Snapshot, Self::Join];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Append => "append",
-            Self::Vote => "vote",
-            Self::PreVote => "pre-vote",
-            Self::TransferLeader => "transfer-leader",
-            Self::Snapshot => "snapshot",
-            Self::Join => "join",
-        }
-    }
-}
+quipu_spec::named!(LogCall {
+    Append = "append",
+    Vote = "vote",
+    PreVote = "pre-vote",
+    TransferLeader = "transfer-leader",
+    Snapshot = "snapshot",
+    Join = "join",
+    Health = "health",
+    CatchUp = "catch-up",
+    PutBlob = "put-blob",
+    HasBlobs = "has-blobs",
+    GetBlob = "get-blob",
+});
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,6 +83,7 @@ enum Purpose {
     Control,
     Entries,
     States,
+    Blobs,
 }
 
 /// An open connection; taken by whoever dials.
@@ -103,6 +107,17 @@ impl LogNetwork {
         let slot = Arc::clone(slots.entry((member, purpose)).or_default());
         let fallback = entry.and_then(read_entry).map(|(_, address)| address);
         LogPeer { channel: self.channel.clone(), directory: self.directory.clone(), member, fallback, slot }
+    }
+
+    /// A master of this log, over the connection for a call that is no message of the log.
+    pub fn member(&self, log: &LogMember, member: MemberId, call: LogCall) -> LogPeer {
+        let purpose = match call {
+            LogCall::PutBlob | LogCall::GetBlob => Purpose::Blobs,
+            // So the connection for votes is open when an election begins.
+            LogCall::Health => Purpose::Entries,
+            _ => Purpose::Control,
+        };
+        self.peer(member, log.members().membership().get_node(&member), purpose)
     }
 
     /// Asks another master for something that is no message of the log.
@@ -166,19 +181,26 @@ impl LogPeer {
     }
 
     async fn request(&self, call: LogCall, body: Body) -> io::Result<Bytes> {
+        to_bytes(self.stream(call, body).await?, MESSAGE_BYTES_MAX).await.map_err(io::Error::other)
+    }
+
+    /// Gives the answer as it comes. Fails with [`io::ErrorKind::NotFound`] where the other one lacks what is asked for.
+    pub async fn stream(&self, call: LogCall, body: Body) -> io::Result<Body> {
         let mut connection = self.connection().await?;
         let uri = format!("https://masters/{:016x}/{}", self.member, call.name());
         let request = Request::post(uri).body(body).map_err(io::Error::other)?;
         let response = connection.send_request(request).await.map_err(io::Error::other)?;
-        let status = response.status();
-        let answer = to_bytes(Body::new(response.into_body()), MESSAGE_BYTES_MAX).await.map_err(io::Error::other)?;
-        match status {
-            StatusCode::OK => Ok(answer),
-            _ => Err(io::Error::other(String::from_utf8_lossy(&answer).into_owned())),
-        }
+        let (status, answer) = (response.status(), Body::new(response.into_body()));
+        let kind = match status {
+            StatusCode::OK => return Ok(answer),
+            StatusCode::GONE => io::ErrorKind::NotFound,
+            _ => io::ErrorKind::Other,
+        };
+        let why = to_bytes(answer, MESSAGE_BYTES_MAX).await.map_err(io::Error::other)?;
+        Err(io::Error::new(kind, String::from_utf8_lossy(&why)))
     }
 
-    async fn call<A: DeserializeOwned>(
+    pub async fn call<A: DeserializeOwned>(
         &self,
         call: LogCall,
         message: &impl Serialize,
@@ -227,7 +249,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let patience = if request.entries.is_empty() { option.soft_ttl() } else { APPEND_PATIENCE };
+        let patience = if request.entries.is_empty() { option.hard_ttl() } else { APPEND_PATIENCE };
         self.tell(LogCall::Append, &request, patience).await
     }
 
@@ -267,9 +289,14 @@ impl RaftNetworkV2<Types> for LogPeer {
         let SnapshotData::Own(view) = snapshot.snapshot else {
             return Err(failed(io::Error::other("it is another master's state")));
         };
-        let head = postcard::to_stdvec(&(vote, snapshot.meta)).map_err(|error| failed(io::Error::other(error)))?;
+        let body = headed_body(&(vote, snapshot.meta), Outgoing::new(Arc::clone(&view))).map_err(failed)?;
         let sent = async {
-            let answer = self.request(LogCall::Snapshot, state_body(head, Outgoing::new(view))).await?;
+            let answer = self.request(LogCall::Snapshot, body).await?;
+            // While the view is held, the log keeps the entries that follow it.
+            tokio::spawn(async move {
+                tokio::time::sleep(CATCH_UP).await;
+                drop(view);
+            });
             postcard::from_bytes(&answer).map_err(io::Error::other)
         };
         tokio::select! {
@@ -279,23 +306,20 @@ impl RaftNetworkV2<Types> for LogPeer {
     }
 }
 
-/// The head with its length, and then the state, which is read while it is sent.
-fn state_body(head: Vec<u8>, mut state: impl Read + Send + 'static) -> Body {
-    let (pieces, mut sent) = mpsc::channel::<io::Result<Bytes>>(PIECES_MAX);
-    tokio::task::spawn_blocking(move || {
-        let first = [&(head.len() as u32).to_le_bytes()[..], &head].concat();
-        let mut next = Ok(first);
-        loop {
-            let has_failed = next.is_err();
-            if next.as_ref().is_ok_and(Vec::is_empty) {
-                return;
-            }
-            if pieces.blocking_send(next.map(Bytes::from)).is_err() || has_failed {
-                return;
-            }
-            let mut piece = Vec::new();
-            next = (&mut state).take(PIECE_BYTES as u64).read_to_end(&mut piece).map(|_| piece);
-        }
-    });
-    Body::from_stream(stream::poll_fn(move |context| sent.poll_recv(context)))
+/// A head with its length, and then bytes as [`read_body`] gives them.
+pub fn headed_body(head: &impl Serialize, bytes: impl Read + Send + 'static) -> io::Result<Body> {
+    let head = postcard::to_stdvec(head).map_err(io::Error::other)?;
+    Ok(read_body(io::Cursor::new([&(head.len() as u32).to_le_bytes()[..], &head].concat()).chain(bytes)))
+}
+
+/// Bytes that are read while they are sent. No thread waits for a slow receiver.
+pub fn read_body(bytes: impl Read + Send + 'static) -> Body {
+    Body::from_stream(stream::try_unfold(bytes, |mut bytes| async move {
+        let read = move || {
+            let mut piece = Vec::with_capacity(PIECE_BYTES);
+            (&mut bytes).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
+            io::Result::Ok((!piece.is_empty()).then_some((piece, bytes)))
+        };
+        tokio::task::spawn_blocking(read).await?
+    }))
 }

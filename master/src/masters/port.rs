@@ -3,16 +3,17 @@
 
 use super::members::{Candidate, Members};
 use super::network::{LogCall, MESSAGE_BYTES_MAX, WINDOW_BYTES};
-use crate::store::raft::{LeaderId, MemberId, Vote};
+use crate::store::raft::{LeaderId, MemberId, Types, Vote};
 use axum::body::{Body, to_bytes};
-use bytes::{Buf, Bytes};
-use futures_util::StreamExt;
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::{StreamExt, stream};
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use openraft::BasicNode;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::storage::{Snapshot, SnapshotMeta};
 use quipu_net::link::MasterChannel;
 use serde::Serialize;
@@ -33,6 +34,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Connections that have not proved yet to be another master's.
 const HANDSHAKES_MAX: usize = 32;
+const PING_PERIOD: Duration = Duration::from_secs(5);
 const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(3);
 /// Pause after a failed accept: the process has no free descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -135,13 +137,15 @@ async fn serve(stream: impl Stream, members: Arc<Members>) {
                     *response.status_mut() = status;
                     response
                 },
-                |answer| Response::new(Body::from(answer)),
+                Response::new,
             );
             Ok::<_, Infallible>(answer)
         }
     });
     let served = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
+        // A transfer of a master that has gone must not keep its thread and its room.
+        .keep_alive_interval(PING_PERIOD)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .serve_connection(TokioIo::new(stream), service)
@@ -151,7 +155,7 @@ async fn serve(stream: impl Stream, members: Arc<Members>) {
     }
 }
 
-async fn answer(members: &Members, request: Request<Incoming>) -> Result<Vec<u8>, Refused> {
+async fn answer(members: &Members, request: Request<Incoming>) -> Result<Body, Refused> {
     let (member, call) = called(request.uri().path())
         .ok_or_else(|| Refused(StatusCode::NOT_FOUND, format!("there is no {}", request.uri().path())))?;
     if member != members.me() {
@@ -160,8 +164,17 @@ async fn answer(members: &Members, request: Request<Incoming>) -> Result<Vec<u8>
         return Err(Refused(StatusCode::MISDIRECTED_REQUEST, why));
     }
     let (body, raft) = (Body::new(request.into_body()), members.raft());
+    let replicas = &members.repair.replicas;
     match call {
-        LogCall::Append => reply(raft.append_entries(read(body).await?).await),
+        LogCall::Append => append(members, read(body).await?).await,
+        LogCall::Health => reply(Ok::<_, Infallible>(members.own_health())),
+        LogCall::CatchUp => reply(members.catch_up(read(body).await?).await),
+        LogCall::PutBlob => reply(replicas.receive(body).await.map(|blob| members.repair.received(&blob))),
+        LogCall::HasBlobs => reply(replicas.has(read(body).await?).await),
+        LogCall::GetBlob => {
+            let bytes = replicas.read(read(body).await?).await.map_err(failed)?;
+            bytes.ok_or_else(|| Refused(StatusCode::GONE, "this master has no sound copy".into()))
+        }
         LogCall::Vote => reply(raft.vote(read(body).await?).await),
         LogCall::PreVote => reply(raft.pre_vote(read(body).await?).await),
         LogCall::TransferLeader => reply(raft.handle_transfer_leader(read(body).await?).await),
@@ -174,6 +187,22 @@ async fn answer(members: &Members, request: Request<Incoming>) -> Result<Vec<u8>
             reply(raft.install_full_snapshot(vote, snapshot).await)
         }
     }
+}
+
+async fn append(members: &Members, request: AppendEntriesRequest<Types>) -> Result<Body, Refused> {
+    // A write that finds no room would end this master. So it falls behind, and catches up when there is room.
+    if !request.entries.is_empty() && !members.repair.replicas.local.ledger.disk().has_log_room() {
+        return Err(failed("the disk of its data folder is full"));
+    }
+    let answer = members.raft().append_entries(request).await;
+    if answer.as_ref().is_ok_and(|answer| !matches!(answer, AppendEntriesResponse::HigherVote(_))) {
+        members.heard_leader();
+    }
+    reply(answer)
+}
+
+fn failed(error: impl Display) -> Refused {
+    Refused(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
 }
 
 fn called(path: &str) -> Option<(MemberId, LogCall)> {
@@ -196,47 +225,58 @@ fn malformed(error: impl Display) -> Refused {
     )
 }
 
-fn reply<T: Serialize>(answer: Result<T, impl Display>) -> Result<Vec<u8>, Refused> {
-    let failed = |error: String| Refused(StatusCode::SERVICE_UNAVAILABLE, error);
-    postcard::to_stdvec(&answer.map_err(|error| failed(error.to_string()))?).map_err(|error| failed(error.to_string()))
+fn reply<T: Serialize>(answer: Result<T, impl Display>) -> Result<Body, Refused> {
+    postcard::to_stdvec(&answer.map_err(failed)?).map(Body::from).map_err(failed)
 }
 
 type ReceivedState = Snapshot<LeaderId, MemberId, BasicNode, crate::store::raft::snapshot::SnapshotData>;
 
 /// Writes the state that another master sends beside this one's, while it comes.
 async fn receive(members: &Members, body: Body) -> Result<(Vote, ReceivedState), Refused> {
-    let (pieces, arrived) = mpsc::channel(PIECES_MAX);
+    let ((vote, meta), state) =
+        read_head::<(Vote, SnapshotMeta<LeaderId, MemberId, BasicNode>)>(body).await.map_err(malformed)?;
     let member = members.log().clone();
-    let written = tokio::task::spawn_blocking(move || {
-        let mut body = Arriving { pieces: arrived, piece: Bytes::new() };
-        let mut len = [0; 4];
-        body.read_exact(&mut len).map_err(malformed)?;
-        let len = u32::from_le_bytes(len) as usize;
-        if len > STATE_HEAD_BYTES_MAX {
-            return Err(malformed("its head is too long"));
-        }
-        let mut head = vec![0; len];
-        body.read_exact(&mut head).map_err(malformed)?;
-        let (vote, meta): (Vote, SnapshotMeta<LeaderId, MemberId, BasicNode>) =
-            postcard::from_bytes(&head).map_err(malformed)?;
-        let snapshot = member.receive(body).map_err(malformed)?;
-        Ok((vote, Snapshot { meta, snapshot }))
-    });
-    let mut body = body.into_data_stream();
-    while let Some(piece) = body.next().await {
-        // Without a receiver the writer has failed, and says why.
-        if pieces.send(piece.map_err(io::Error::other)).await.is_err() {
-            break;
-        }
+    let snapshot =
+        Arriving::feed(state, move |state| member.receive(state)).await.map_err(failed)?.map_err(malformed)?;
+    Ok((vote, Snapshot { meta, snapshot }))
+}
+
+/// Takes apart what [`headed_body`](super::network::headed_body) has made.
+pub async fn read_head<T: DeserializeOwned>(body: Body) -> io::Result<(T, Body)> {
+    let (mut body, mut read) = (body.into_data_stream(), BytesMut::new());
+    while read.len() <= STATE_HEAD_BYTES_MAX
+        && let Some(piece) = body.next().await
+    {
+        read.extend_from_slice(&piece.map_err(io::Error::other)?);
+        let Some((len, rest)) = read.split_first_chunk::<4>() else { continue };
+        let Some((head, rest)) = rest.split_at_checked(u32::from_le_bytes(*len) as usize) else { continue };
+        let rest = stream::iter([Ok(Bytes::copy_from_slice(rest))]).chain(body);
+        return Ok((postcard::from_bytes(head).map_err(io::Error::other)?, Body::from_stream(rest)));
     }
-    drop(pieces);
-    written.await.map_err(|panic| Refused(StatusCode::INTERNAL_SERVER_ERROR, panic.to_string()))?
+    Err(io::Error::other("its head is cut, or too long"))
 }
 
 /// A body for a reader that blocks.
-struct Arriving {
+pub struct Arriving {
     pieces: mpsc::Receiver<io::Result<Bytes>>,
     piece: Bytes,
+}
+
+impl Arriving {
+    /// Lets a thread that may block read a body while it comes.
+    pub async fn feed<T: Send + 'static>(body: Body, reader: impl FnOnce(Self) -> T + Send + 'static) -> io::Result<T> {
+        let (pieces, arrived) = mpsc::channel(PIECES_MAX);
+        let read = tokio::task::spawn_blocking(move || reader(Self { pieces: arrived, piece: Bytes::new() }));
+        let mut body = body.into_data_stream();
+        while let Some(piece) = body.next().await {
+            // Without a receiver the reader has failed, and says why.
+            if pieces.send(piece.map_err(io::Error::other)).await.is_err() {
+                break;
+            }
+        }
+        drop(pieces);
+        Ok(read.await?)
+    }
 }
 
 impl Read for Arriving {

@@ -1,12 +1,16 @@
 //! Masters with real tables over their real connections, on loopback.
 
 use super::*;
-use crate::store::StoreError;
+use crate::input::uploads::Uploads;
+use crate::store::blobs::Blob;
 use crate::store::command::{Command, CommandOutcome};
 use crate::store::reads::Reads;
 use crate::store::tests::{lead, new_job, open, submit};
+use crate::store::{Layout, Store, StoreError};
+use futures_util::StreamExt;
 use quipu_net::membership::{Identity, Member};
 use quipu_net::trust::{ClusterSecret, Pki, node_name};
+use quipu_spec::access::Namespace;
 use quipu_spec::ids::{Generation, JobId, Role};
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -17,7 +21,7 @@ use uuid::Uuid;
 const LONG: Duration = Duration::from_secs(60);
 
 struct Master {
-    store: Store,
+    store: Arc<Store>,
     log: SharedLog,
 }
 
@@ -26,9 +30,15 @@ async fn start(folder: &Path, name: &str, join: bool) -> Result<Master, MasterNo
     let name = node_name(Role::Master, &node_id, Uuid::new_v4());
     let secret = ClusterSecret::from_bytes([7; 32]);
     let trust = NodeTrust::new(&secret, "test", name, &Pki::Derived, SystemTime::now()).expect("certificates");
-    let peers = LogPeers::bind(PeersConfig { bind: (Ipv4Addr::LOCALHOST, 0).into(), join }, &Arc::new(trust))?;
+    let (bind, election_ms) = ((Ipv4Addr::LOCALHOST, 0).into(), quipu_node::config::ELECTION_MS);
+    let config = PeersConfig { bind, join, standby: false, replace: None, election_ms, scrub_ms: 1_000 };
+    let peers = LogPeers::bind(config, &Arc::new(trust))?;
     let (store, member) = LogMember::start(folder, peers.network.clone(), Arc::new(|_| {}))?;
-    let log = peers.take_part(member, &node_id, &store).await?;
+    let (store, layout) = (Arc::new(store), Layout::new(folder));
+    let uploads = Arc::new(Uploads::open(layout.uploads(), 1 << 20, Arc::default()).expect("a folder"));
+    let local = LocalBlobs { store: Arc::clone(&store), results: layout.results(), uploads, ledger: Arc::default() };
+    let log =
+        peers.take_part(member, &node_id, local, Arc::new(JobTable::new(1, false)), RepairNotes::default()).await?;
     Ok(Master { store, log })
 }
 
@@ -135,4 +145,38 @@ async fn a_master_with_jobs_joins_nobody_and_one_of_several_does_not_go_on_alone
     crate::store::raft::recover(folder.path()).expect("recovers");
     assert!(!is_shared());
     assert_eq!(lead(&open(folder.path())).0, 2, "it goes on with what it had");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_acts_of_a_deposed_leader_are_refused() {
+    let folders: [TempDir; 2] = std::array::from_fn(|_| tempfile::tempdir().expect("folder"));
+    let first = start(folders[0].path(), "master-1", false).await.expect("starts");
+    let second = start(folders[1].path(), "master-2", true).await.expect("starts");
+    second.join(&first).await;
+    let (replicas, owner, term) = (&first.log.members.repair.replicas, Namespace::default(), first.log.member.term());
+    let bytes = futures_util::stream::iter([Ok("x\n1\n".into())]).boxed();
+    let digest = replicas.local.uploads.receive(&owner, bytes).await.expect("stored").digest;
+    let head = replicas::BlobHead { term, blob: Blob::Upload { digest, owner } };
+    let range = replicas.local.locate(&head.blob).expect("there");
+    replicas.send(second.log.me.member, &head, &range).await.expect("taken from the leader");
+
+    first.log.members.transfer("master-2").await.expect("handed over");
+    let refused = replicas.send(second.log.me.member, &head, &range).await.expect_err("too late").to_string();
+    assert!(refused.contains("is over"), "{refused}");
+    assert!(first.store.confirm_lead().await.is_err_and(|error| error.is_of_leadership()));
+    let late = first.store.decide(vec![submit(new_job(None))]).await;
+    assert!(late.is_err_and(|error| error.is_of_leadership()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_proposed_that_an_older_master_could_not_apply() {
+    let folder = tempfile::tempdir().expect("folder");
+    let master = start(folder.path(), "master-1", false).await.expect("starts");
+    let newer = Command::RemoveFunction { namespace: Namespace::default(), name: "f".into() };
+    master.store.limit_features(1);
+    let refused = master.store.decide(vec![newer.clone()]).await;
+    assert!(matches!(refused, Err(StoreError::OlderMaster { needed: 2, agreed: 1 })), "{refused:?}");
+    assert_eq!(master.decide(submit(new_job(None))).await, CommandOutcome::Accepted(JobId(1)));
+    master.store.limit_features(2);
+    assert_eq!(master.decide(newer).await, CommandOutcome::Unknown);
 }

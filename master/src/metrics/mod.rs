@@ -15,6 +15,7 @@ mod eval;
 pub mod histogram;
 mod http;
 pub mod jobs;
+pub mod masters;
 mod process;
 pub mod schedules;
 mod store;

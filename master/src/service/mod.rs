@@ -1,5 +1,6 @@
 //! The master's implementation of [`JobService`], which in-process clients and the HTTP API call.
 
+mod backup;
 mod changes;
 mod detail;
 mod schedules;
@@ -23,6 +24,7 @@ use crate::nodes::NodeTable;
 use crate::rivals::Rival;
 use crate::scheduler::{JOBS_NAMED_MAX, name_jobs};
 use crate::store::Store;
+use crate::store::blobs::Blob;
 use crate::store::command::CommandOutcome;
 use crate::store::reads::Reads;
 use crate::store::sequencer::unix_ms;
@@ -155,6 +157,10 @@ impl MasterService {
     ) -> Result<Vec<Result<(JobId, Arc<JobSpec>), ServiceError>>, ServiceError> {
         self.opener.ledger.disk().check()?;
         self.store().check_room().map_err(store_error)?;
+        let fetch = self.opener.fetch_uploads(requests.iter().map(|request| &request.spec));
+        if let Some(fetch) = fetch {
+            fetch.await?;
+        }
         let mut more = BTreeMap::new();
         for request in &requests {
             *more.entry(request.spec.queue.namespace.clone()).or_default() += 1;
@@ -384,7 +390,8 @@ impl JobService for MasterService {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.nodes.rivals().iter().map(Rival::warning).collect()
+        let masters = self.masters.iter().flat_map(|members| members.views()).filter_map(|master| master.warning());
+        self.nodes.rivals().iter().map(Rival::warning).chain(masters).collect()
     }
 
     async fn evaluate(
@@ -591,10 +598,15 @@ impl JobService for MasterService {
         bytes: BoxStream<'static, std::io::Result<Bytes>>,
     ) -> Result<Upload, ServiceError> {
         self.opener.ledger.disk().check()?;
-        match &self.opener.uploads {
-            Some(uploads) => uploads.receive(namespace, bytes).await,
-            None => Err(no_uploads()),
+        let upload = self.opener.uploads.as_ref().ok_or_else(no_uploads)?.receive(namespace, bytes).await?;
+        if let Some(replicas) = self.store().replicas() {
+            replicas.replicate(Blob::Upload { digest: upload.digest.clone(), owner: namespace.clone() }).await?;
         }
+        Ok(upload)
+    }
+
+    async fn backup(&self) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
+        self.stream_backup().await
     }
 
     async fn nodes(&self) -> Result<Vec<NodeView>, ServiceError> {
@@ -618,6 +630,9 @@ impl JobService for MasterService {
         spec: ScheduleSpec,
         idempotency_key: Option<String>,
     ) -> Result<ScheduleView, ServiceError> {
+        if let Some(fetch) = self.opener.fetch_uploads([&spec.job]) {
+            fetch.await?;
+        }
         let service = self.clone();
         to_its_end(async move { schedules::add(&service, spec, idempotency_key).await }).await
     }
@@ -631,6 +646,9 @@ impl JobService for MasterService {
     }
 
     async fn edit_schedule(&self, schedule: ScheduleId, spec: ScheduleSpec) -> Result<ScheduleView, ServiceError> {
+        if let Some(fetch) = self.opener.fetch_uploads([&spec.job]) {
+            fetch.await?;
+        }
         let service = self.clone();
         to_its_end(async move { schedules::edit(&service, schedule, spec).await }).await
     }
@@ -707,6 +725,7 @@ impl JobService for MasterService {
         };
         let changed = async move {
             match change {
+                MasterChange::Add => members.add(&master).await,
                 MasterChange::Remove => members.remove(&master).await,
                 MasterChange::Lead => members.transfer(&master).await,
             }
@@ -738,6 +757,10 @@ impl MasterService {
             let error = record.error.map_or_else(|| gone(job), Into::into);
             return Ok(stream::iter([Err(error)]).boxed());
         };
+        if let Some(blob) = self.opener.lost_outputs(job)?.first() {
+            // Its files also go when it is forgotten meanwhile.
+            return self.view(job).and(Err(blob.lost()));
+        }
         let disk = self.opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| gone(job))?;
         Arc::new(ResultLog::ended(disk, head).map_err(store_error)?).read_from(offset)
     }

@@ -8,6 +8,7 @@
 //! ```
 
 use super::StoreError;
+use super::blobs::OutputBlob;
 use super::command::{Command, CommandOutcome, Completion, Conclusion, JoinCommand, LeftOut, LogEntry, Logout, NewJob};
 use super::keys::{KeyOwner, ScopedKey};
 use super::kv::{Draft, Kv, Writes};
@@ -66,6 +67,10 @@ pub struct Changes {
     pub functions: Vec<(Namespace, String, Option<FunctionRecord>)>,
     /// Workers that belong to the cluster no more.
     pub expelled: Vec<NodeId>,
+    /// Outputs in files that were recorded.
+    pub outputs: Vec<OutputBlob>,
+    /// Whether another master's state has taken the place of this one.
+    pub is_whole_state: bool,
 }
 
 /// Applies the next entry to the state in `kv`, whose head is `meta`. Fails where the state can't be read, or breaks an
@@ -438,12 +443,13 @@ impl Applier<'_> {
             true => partial.len().saturating_mul(progress.unmerged as usize) > UNMERGED_GROUP_BYTES_MAX,
             false => partial.len() > UNMERGED_BYTES_MAX,
         };
+        self.changes.outputs.extend(OutputBlob::of(done.job, done.first_row, &done.output));
         if !matches!(done.output, OutputRecord::None) {
             let record = ShardRecord { shard: done.shard, rows: done.rows, output: done.output, made_by: done.made_by };
             let shard = pair_key(done.job, done.first_row);
             match done.place {
                 Some(place) => self.draft.put(Table::Places, &shard, encode(&place)),
-                // The output is in the files of another master: a shard that was lost with one of this master's begins there.
+                // The output is a blob, and a shard that was lost may have begun at the same row.
                 None if matches!(record.output, OutputRecord::Filed { .. }) => self.draft.remove(Table::Places, &shard),
                 None => {}
             }

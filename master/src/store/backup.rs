@@ -1,17 +1,18 @@
 //! Backups: exports a store with its results and uploads as one tar file, and imports it.
 //!
-//! `manifest.json` first, then `records` (frames of table, key and value), then `results/ID` and `uploads/DIGEST`, and
+//! `manifest.json` first, then `records` (frames of table, key and value), then the files of `results` and `uploads`, and
 //! `digests.json` last: the BLAKE3 of each of them. An import is made in a folder of its own and checked against the
 //! digests before it becomes the store of the data folder. It gets a new id, so that leases of the original are not
 //! valid for it.
 
+use super::blobs;
 use super::disk::FolderLock;
-use super::files::sync_folder;
+use super::files::{Hashing, sync_folder};
 use super::frames::{read_frame, write_frame};
-use super::kv::Writes;
+use super::kv::{LogKv, View, Writes};
 use super::reads::Reads;
 use super::record::{FORMAT_VERSION, META_KEY, Meta, Table, decode, encode};
-use super::{Layout, Opened, StoreError};
+use super::{Layout, Opened, Store, StoreError};
 use crate::input::uploads::is_upload_name;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -19,6 +20,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Bytes of records that are committed at once.
 const COMMIT_BYTES: usize = 8 << 20;
@@ -26,6 +28,10 @@ const COMMIT_BYTES: usize = 8 << 20;
 const JSON_BYTES_MAX: u64 = 1 << 30;
 /// Begins the name of the folder in which an import is made.
 pub(super) const STAGING_PREFIX: &str = ".import-";
+
+/// The same of the folder that keeps the files of a [`LiveBackup`].
+pub(super) const LINKS_PREFIX: &str = ".backup-";
+const TAR_BLOCK_BYTES: u64 = 512;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Manifest {
@@ -53,36 +59,8 @@ pub fn export(data_dir: &Path, target: &Path) -> Result<Transferred, StoreError>
         _ => Path::new("."),
     };
     let mut part = tempfile::NamedTempFile::new_in(folder).map_err(failed)?;
-    let mut done = Transferred::default();
-    let mut digests = BTreeMap::new();
-    {
-        let mut tar = tar::Builder::new(BufWriter::new(part.as_file_mut()));
-        let records = frames(&opened, folder, &mut done)?;
-        let manifest = Manifest {
-            format: FORMAT_VERSION,
-            store: opened.meta.id.to_string(),
-            last_applied: opened.meta.last_applied,
-            records: done.records,
-        };
-        let manifest = serde_json::to_vec(&manifest).unwrap_or_default();
-        append(&mut tar, "manifest.json", manifest.len() as u64, &manifest[..]).map_err(failed)?;
-        digests.insert("manifest.json".to_owned(), blake3::hash(&manifest).to_hex().to_string());
-        add_file(&mut tar, "records", records.path(), &mut digests).map_err(failed)?;
-        let layout = Layout::new(data_dir);
-        for (prefix, folder) in [("results", layout.results()), ("uploads", layout.uploads())] {
-            for path in files_of(&folder).map_err(failed)? {
-                let Some(name) = path.file_name().and_then(|name| name.to_str()) else { continue };
-                if !is_file_name(prefix, name) {
-                    continue;
-                }
-                done.bytes += add_file(&mut tar, &format!("{prefix}/{name}"), &path, &mut digests).map_err(failed)?;
-                done.files += 1;
-            }
-        }
-        let digests = serde_json::to_vec(&digests).unwrap_or_default();
-        append(&mut tar, "digests.json", digests.len() as u64, &digests[..]).map_err(failed)?;
-        tar.into_inner().and_then(|mut file| file.flush()).map_err(failed)?;
-    }
+    let disk = opened.disk.as_ref().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
+    let done = write_archive(&*disk.view(), data_dir, BufWriter::new(part.as_file_mut())).map_err(failed)?;
     part.as_file().sync_all().map_err(failed)?;
     part.persist_noclobber(target).map_err(|error| match error.error.kind() {
         io::ErrorKind::AlreadyExists => StoreError::Exists { path: target.to_owned(), fix: "give a new file" },
@@ -92,23 +70,100 @@ pub fn export(data_dir: &Path, target: &Path) -> Result<Transferred, StoreError>
     Ok(done)
 }
 
-/// Writes every record to a temporary file.
-fn frames(opened: &Opened, folder: &Path, done: &mut Transferred) -> Result<tempfile::NamedTempFile, StoreError> {
-    let failed = |error: io::Error| StoreError::io("write the backup's records", folder, error);
-    let mut file = tempfile::NamedTempFile::new_in(folder).map_err(failed)?;
-    let mut out = BufWriter::new(file.as_file_mut());
+/// The data folder of a running master at one moment: a view of its tables, and second names for its files, which keep them
+/// when their jobs are forgotten. Nothing is copied.
+pub struct LiveBackup {
+    view: Arc<dyn View>,
+    data_dir: PathBuf,
+    links: tempfile::TempDir,
+}
+
+impl LiveBackup {
+    pub fn begin(store: &Store, data_dir: &Path) -> Result<Self, StoreError> {
+        let failed = |error| StoreError::io("keep the files of a backup", data_dir, error);
+        let disk = store.disk.as_ref().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
+        let links = tempfile::Builder::new().prefix(LINKS_PREFIX).tempdir_in(data_dir).map_err(failed)?;
+        link_files(data_dir, links.path()).map_err(failed)?;
+        Ok(Self { view: disk.view(), data_dir: data_dir.to_owned(), links })
+    }
+
+    pub fn write(self, out: impl Write) -> io::Result<Transferred> {
+        // Once more, for the files that came between the first links and the view.
+        link_files(&self.data_dir, self.links.path())?;
+        write_archive(&*self.view, self.links.path(), out)
+    }
+
+    /// Removes the links of backups whose master was killed.
+    pub(super) fn remove_leftovers(data_dir: &Path) -> io::Result<()> {
+        let left = fs::read_dir(data_dir)?
+            .flatten()
+            .filter(|file| file.file_name().to_string_lossy().starts_with(LINKS_PREFIX));
+        left.map(|folder| folder.path()).try_for_each(fs::remove_dir_all)
+    }
+}
+
+fn link_files(data_dir: &Path, links: &Path) -> io::Result<()> {
+    for name in file_names(data_dir)? {
+        let link = links.join(&name);
+        fs::create_dir_all(link.parent().unwrap_or(links))?;
+        match fs::hard_link(data_dir.join(&name), link) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => {}
+            linked => linked?,
+        }
+    }
+    Ok(())
+}
+
+/// Writes these tables, and the results and uploads below `folder`.
+fn write_archive(view: &dyn View, folder: &Path, out: impl Write) -> io::Result<Transferred> {
+    let (mut tar, mut digests) = (tar::Builder::new(out), BTreeMap::new());
+    // The records are read twice, because their length stands before them.
+    let (mut done, mut meta, mut hasher) = (Transferred::default(), Meta::default(), blake3::Hasher::new());
+    each_record(view, |table, key, value| {
+        done.records += 1;
+        done.bytes += (key.len() + value.len()) as u64;
+        if table == Table::Meta {
+            meta = decode(table, value).map_err(io::Error::other)?;
+        }
+        write_frame(&mut hasher, table, key, value)
+    })?;
+    let manifest = Manifest {
+        format: FORMAT_VERSION,
+        store: meta.id.to_string(),
+        last_applied: meta.last_applied,
+        records: done.records,
+    };
+    let manifest = serde_json::to_vec(&manifest)?;
+    append(&mut tar, "manifest.json", manifest.len() as u64, &manifest[..])?;
+    digests.insert("manifest.json".to_owned(), blake3::hash(&manifest).to_hex().to_string());
+
+    let len = hasher.count();
+    append(&mut tar, "records", len, io::empty())?;
+    each_record(view, |table, key, value| write_frame(tar.get_mut(), table, key, value))?;
+    io::copy(&mut io::repeat(0).take(len.next_multiple_of(TAR_BLOCK_BYTES) - len), tar.get_mut())?;
+    digests.insert("records".to_owned(), hasher.finalize().to_hex().to_string());
+
+    for name in file_names(folder)? {
+        done.bytes += add_file(&mut tar, &name, &folder.join(&name), &mut digests)?;
+        done.files += 1;
+    }
+    let digests = serde_json::to_vec(&digests)?;
+    append(&mut tar, "digests.json", digests.len() as u64, &digests[..])?;
+    tar.into_inner()?.flush()?;
+    Ok(done)
+}
+
+fn each_record(view: &dyn View, mut each: impl FnMut(Table, &[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
     // A store that is made of a backup is a new one, so that nobody has promised anything there.
     for table in Table::ALL.into_iter().filter(|table| !table.is_of_log()) {
-        opened.kv().scan(table, &[], &[0xff; 300], &mut |key, value| {
-            done.records += 1;
-            done.bytes += (key.len() + value.len()) as u64;
-            write_frame(&mut out, table, key, value).map_err(failed)?;
-            Ok(true)
-        })?;
+        let mut outcome = Ok(());
+        let scanned = view.scan(table, &[], &[0xff; 300], &mut |key, value| {
+            outcome = each(table, key, value);
+            Ok(outcome.is_ok())
+        });
+        scanned.map_err(io::Error::other).and(outcome)?;
     }
-    out.flush().map_err(failed)?;
-    drop(out);
-    Ok(file)
+    Ok(())
 }
 
 fn append(tar: &mut tar::Builder<impl Write>, name: &str, len: u64, bytes: impl Read) -> io::Result<()> {
@@ -126,37 +181,41 @@ fn add_file(
 ) -> io::Result<u64> {
     let file = File::open(path)?;
     let len = file.metadata()?.len();
-    let mut reader = Hashing { inner: BufReader::new(file).take(len), hasher: blake3::Hasher::new() };
+    let mut reader = Hashing::new(BufReader::new(file).take(len));
     append(tar, name, len, &mut reader)?;
-    digests.insert(name.to_owned(), reader.hasher.finalize().to_hex().to_string());
+    digests.insert(name.to_owned(), reader.digest().to_hex().to_string());
     Ok(len)
 }
 
-fn files_of(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut files: Vec<PathBuf> = fs::read_dir(folder)?.map(|file| Ok(file?.path())).collect::<io::Result<_>>()?;
-    files.sort();
-    Ok(files)
-}
-
-/// Names that the master gives: a job's number, an upload's digest, with or without an owner. Others stay out, and can't lead anywhere.
-fn is_file_name(prefix: &str, name: &str) -> bool {
-    match prefix {
-        "results" => !name.is_empty() && name.len() <= 20 && name.bytes().all(|byte| byte.is_ascii_digit()),
-        "uploads" => is_upload_name(name),
-        _ => false,
+/// The results and uploads of a data folder, as paths from it.
+fn file_names(data_dir: &Path) -> io::Result<Vec<String>> {
+    let (mut names, mut folders) = (Vec::new(), vec!["results".to_owned(), "uploads".to_owned()]);
+    while let Some(folder) = folders.pop() {
+        let files = match fs::read_dir(data_dir.join(&folder)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            files => files?,
+        };
+        for file in files {
+            let file = file?;
+            let name = format!("{folder}/{}", file.file_name().to_string_lossy());
+            if file.file_type()?.is_dir() {
+                folders.push(name);
+            } else if is_file_name(&name) {
+                names.push(name);
+            }
+        }
     }
+    names.sort();
+    Ok(names)
 }
 
-struct Hashing<R> {
-    inner: R,
-    hasher: blake3::Hasher,
-}
-
-impl<R: Read> Read for Hashing<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let len = self.inner.read(buffer)?;
-        self.hasher.update(&buffer[..len]);
-        Ok(len)
+/// Names that the master gives. Others stay out, and can't lead anywhere.
+fn is_file_name(name: &str) -> bool {
+    match name.split('/').collect::<Vec<_>>()[..] {
+        ["results", job] => blobs::job_of(job).is_some(),
+        ["results", job, digest] => blobs::job_of(job).is_some() && blake3::Hash::from_hex(digest).is_ok(),
+        ["uploads", name] => is_upload_name(name),
+        _ => false,
     }
 }
 
@@ -219,7 +278,7 @@ fn import_into(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError
     for entry in tar.entries().map_err(damaged)? {
         let entry = entry.map_err(damaged)?;
         let name = entry.path().map_err(damaged)?.to_string_lossy().into_owned();
-        let mut reader = Hashing { inner: entry, hasher: blake3::Hasher::new() };
+        let mut reader = Hashing::new(entry);
         match name.as_str() {
             "manifest.json" => manifest = Some(json(&mut reader).map_err(bad)?),
             "digests.json" => {
@@ -236,21 +295,22 @@ fn import_into(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError
                 read_frames(&mut reader, &opened, &mut done, &bad)?;
             }
             _ => {
-                let target = match name.split_once('/') {
-                    Some(("results", file)) if is_file_name("results", file) => layout.results().join(file),
-                    Some(("uploads", file)) if is_file_name("uploads", file) => layout.uploads().join(file),
-                    _ => return Err(bad(format!("it has a file {name:.80}, which is none of a store"))),
-                };
+                if !is_file_name(&name) {
+                    return Err(bad(format!("it has a file {name:.80}, which is none of a store")));
+                }
+                let target = data_dir.join(&name);
+                let folder = target.parent().unwrap_or(data_dir);
+                fs::create_dir_all(folder).map_err(failed)?;
                 let mut file = File::create_new(&target).map_err(failed)?;
                 done.bytes += copy(&mut reader, &mut file).map_err(|(reads, error)| match reads {
                     true => damaged(error),
                     false => failed(error),
                 })?;
-                file.sync_all().map_err(failed)?;
+                file.sync_all().and_then(|()| sync_folder(folder)).map_err(failed)?;
                 done.files += 1;
             }
         }
-        found.insert(name, reader.hasher.finalize().to_hex().to_string());
+        found.insert(name, reader.digest().to_hex().to_string());
     }
     let (Some(manifest), Some(expected)) = (manifest, expected) else {
         return Err(bad("its end is missing".into()));

@@ -117,7 +117,7 @@ pub enum Command {
         namespace: Namespace,
         name: String,
     },
-    /// The outputs of shards are in the files of a master that leads no more: their rows run again.
+    /// The outputs of shards are at no master any more: their rows run again.
     RunAgain {
         job: JobId,
         /// The proposer's epoch; commands of earlier ones are refused.
@@ -197,7 +197,7 @@ pub struct Completion {
     pub output: OutputRecord,
     /// The node that made it.
     pub made_by: Option<NodeId>,
-    /// Where this master has the output, if that is in a file. Others have it elsewhere, so it does not travel.
+    /// Where the output is in its job's file, at a master that has its log for itself; so it does not travel.
     #[serde(skip)]
     pub place: Option<PlaceRecord>,
 }

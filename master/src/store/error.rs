@@ -1,7 +1,6 @@
 //! The store's errors, in words for an operator.
 
 use super::record::Table;
-use quipu_spec::ids::JobId;
 use std::path::PathBuf;
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -43,16 +42,16 @@ pub enum StoreError {
     /// The others would have another state.
     #[error(
         "the store in {} belongs to a job log that several masters share; start this master with --peers ADDR, or \
-         `quipu up` with --masters N, so that it takes part again",
+         `quipu up` with --masters N, so that it takes part again; to go on alone, `quipu master remove` the others first",
         path.display()
     )]
     Shared { path: PathBuf },
-    /// Outputs in files stay with the master that led when they were made.
+    /// Another master could not apply it.
     #[error(
-        "the results of job {job} from row {row} on are with the master that led when they were made; let it lead again \
-         (`quipu master transfer`), or run the job once more (`quipu job retry`)"
+        "this needs feature level {needed} of the job log, and a master has only {agreed}; upgrade all masters first \
+         (`quipu master list` has their versions)"
     )]
-    Elsewhere { job: JobId, row: u64 },
+    OlderMaster { needed: u32, agreed: u32 },
     /// Nothing was proposed.
     #[error(
         "this master does not lead{}; try again",
@@ -85,6 +84,11 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Whether it only says that another master leads, or is about to.
+    pub fn is_of_leadership(&self) -> bool {
+        matches!(self, Self::NotLeader { .. } | Self::Undecided)
+    }
+
     pub fn corrupt(table: Table, problem: String) -> Self {
         Self::Corrupt { table: table.name(), problem }
     }

@@ -9,6 +9,7 @@
 
 pub mod apply;
 pub mod backup;
+pub mod blobs;
 pub mod command;
 pub mod disk;
 mod error;
@@ -30,6 +31,7 @@ pub use error::StoreError;
 
 use crate::disk::DiskWatch;
 use crate::metrics::StoreMetrics;
+use blobs::BlobReplicas;
 use command::{Command, CommandOutcome};
 use disk::{DiskKv, FolderLock};
 use files::HighWater;
@@ -38,7 +40,7 @@ use reads::Reads;
 use record::{META_KEY, Meta, Table};
 use sequencer::{Decided, GroupCommit, Immediate, Observer, Sequencer, State, unix_ms};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 /// Bytes of commands that may wait to be written; clients that bring more are told to try again.
 const WAITING_BYTES_MAX: usize = 64 << 20;
@@ -60,7 +62,7 @@ impl Layout {
     /// Whether something in a data folder is a master's, by its name.
     fn has(name: &str) -> bool {
         let names = ["store", "results", "uploads", "lock", "secret"];
-        let prefixes = ["audit.ndjson", backup::STAGING_PREFIX, FURTHER_MASTER];
+        let prefixes = ["audit.ndjson", backup::STAGING_PREFIX, backup::LINKS_PREFIX, FURTHER_MASTER];
         names.contains(&name) || prefixes.iter().any(|prefix| name.starts_with(prefix))
     }
 
@@ -99,6 +101,7 @@ pub struct Store {
     id: uuid::Uuid,
     /// Whether it follows a log of its own, and so keeps its id.
     is_alone: bool,
+    replicas: OnceLock<Weak<dyn BlobReplicas>>,
     sequencer: Box<dyn Sequencer>,
     /// Last, so that the lock is released after the tables are closed.
     _lock: Option<FolderLock>,
@@ -161,6 +164,8 @@ impl Opened {
     fn on_disk_unchecked(data_dir: &Path) -> Result<Self, StoreError> {
         let layout = Layout::new(data_dir);
         let lock = FolderLock::take(data_dir)?;
+        backup::LiveBackup::remove_leftovers(data_dir)
+            .map_err(|error| StoreError::io("remove what a backup has left", data_dir, error))?;
         for folder in [layout.store(), layout.results(), layout.uploads()] {
             std::fs::create_dir_all(&folder)
                 .map_err(|error| StoreError::io("make a folder of the data folder", folder, error))?;
@@ -244,7 +249,7 @@ impl Opened {
             }
             None => Box::new(Immediate { state: Mutex::new(state) }),
         };
-        Ok(Store { kv, disk, id: meta.id, is_alone: true, sequencer, _lock: lock })
+        Ok(Store { kv, disk, id: meta.id, is_alone: true, replicas: OnceLock::new(), sequencer, _lock: lock })
     }
 }
 
@@ -260,6 +265,27 @@ impl Store {
     /// Whether it follows a log that several masters share.
     pub fn is_shared(&self) -> bool {
         !self.is_alone
+    }
+
+    /// Where outputs and uploads are kept beside this master's disk, if anywhere.
+    pub fn replicas(&self) -> Option<Arc<dyn BlobReplicas>> {
+        self.replicas.get()?.upgrade()
+    }
+
+    pub fn keep_replicas_with(&self, replicas: Weak<dyn BlobReplicas>) {
+        self.replicas.get_or_init(|| replicas);
+    }
+
+    /// Returns once most masters have confirmed that this one still leads, and it has applied all that they have decided. What
+    /// is read after that is the present, and what is done after that outside the log is not the act of a leader that was
+    /// deposed before. Fails with [`StoreError::NotLeader`].
+    pub async fn confirm_lead(&self) -> Result<(), StoreError> {
+        self.sequencer.confirm_lead().await
+    }
+
+    /// From now on commands are refused that need more than this [`FEATURE_LEVEL`](wire::FEATURE_LEVEL).
+    pub fn limit_features(&self, level: u32) {
+        self.sequencer.limit_features(level);
     }
 
     /// Whether anything was ever done in it.

@@ -9,6 +9,7 @@ use super::kv::Kv;
 use super::record::Meta;
 use crate::disk::DiskWatch;
 use crate::metrics::StoreMetrics;
+use futures_util::future::BoxFuture;
 use quipu_spec::ids::JobId;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -35,6 +36,12 @@ pub trait Sequencer: Send + Sync {
     fn waiting_bytes(&self) -> usize;
     /// Why the sequencer has stopped, if it has.
     fn trouble(&self) -> Option<StoreError>;
+    /// As [`Store::confirm_lead`](super::Store::confirm_lead). The only master always leads.
+    fn confirm_lead(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async { Ok(()) })
+    }
+    /// As [`Store::limit_features`](super::Store::limit_features).
+    fn limit_features(&self, _level: u32) {}
 }
 
 pub(super) struct State {

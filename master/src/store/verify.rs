@@ -1,5 +1,6 @@
 //! Verifies a store: reads every record, and checks that related records agree.
 
+use super::blobs::{self, OutputBlob};
 use super::files::HighWater;
 use super::keys::{KeyOwner, ScopedKey};
 use super::kv::Writes;
@@ -17,7 +18,6 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::BufReader;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// Problems that are reported; further ones are only counted.
@@ -166,7 +166,8 @@ fn count(
     }
     let layout = Layout::new(data_dir);
     let files = |folder: &Path| std::fs::read_dir(folder).into_iter().flatten().flatten();
-    report.result_bytes = files(&layout.results()).filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+    let with_results: BTreeSet<JobId> = blobs::jobs(&layout.results()).collect();
+    report.result_bytes = with_results.into_iter().map(|job| blobs::stored_bytes(&layout.results(), job)).sum();
     report.uploads = files(&layout.uploads()).filter(|file| upload_digest(&file.path()).is_some()).count() as u64;
     Ok(report)
 }
@@ -216,39 +217,19 @@ fn check_job(
         shards.push((first_row, shard));
         true
     })?;
-    let places = opened.places(job)?;
-    let path = Layout::new(data_dir).results().join(job.to_string());
-    let file = File::open(&path);
+    let results = Layout::new(data_dir).results();
     let mut end_row = 0;
     for (first_row, shard) in &shards {
         if *first_row < end_row {
             report.problem(format!("job {job}: row {first_row} is recorded twice"));
         }
         end_row = first_row + shard.rows;
-        let filed = match shard.output {
-            OutputRecord::Spooled { offset, len, digest } => Some((offset, len, digest)),
-            OutputRecord::Filed { len, digest } => match places.get(first_row) {
-                Some(place) => Some((place.offset, len, digest)),
-                None => {
-                    report.problem(format!(
-                        "job {job}: it is not recorded where the results from row {first_row} on are"
-                    ));
-                    None
-                }
-            },
-            OutputRecord::None | OutputRecord::Partial(_) | OutputRecord::Inline(_) => None,
-        };
-        if let Some((offset, len, digest)) = filed {
-            let mut bytes = vec![0; usize::try_from(len).unwrap_or(0)];
-            let read = file
-                .as_ref()
-                .map_err(ToString::to_string)
-                .and_then(|file| file.read_exact_at(&mut bytes, offset).map_err(|error| error.to_string()));
-            match read {
-                Ok(()) if *blake3::hash(&bytes).as_bytes() == digest => {}
-                Ok(()) => report.problem(format!("job {job}: the results from row {first_row} on are damaged")),
-                Err(error) => report.problem(format!("job {job}: results from row {first_row} on: {error}")),
-            }
+        let Some(blob) = OutputBlob::of(job, *first_row, &shard.output) else { continue };
+        match blobs::locate(opened, &results, &blob).map(|range| range.digest()) {
+            Some(Ok(digest)) if digest == blob.digest => {}
+            Some(Ok(_)) => report.problem(format!("job {job}: the results from row {first_row} on are damaged")),
+            Some(Err(error)) => report.problem(format!("job {job}: results from row {first_row} on: {error}")),
+            None => report.problem(format!("job {job}: results from row {first_row} on: they are missing")),
         }
     }
     if !record.state.is_final() {

@@ -14,7 +14,7 @@ const ENTRY_VERSION: u8 = 1;
 pub const FEATURE_LEVEL: u32 = 2;
 
 /// The first level that can apply a command.
-fn level_of(command: &Command) -> u32 {
+pub(super) fn level_of(command: &Command) -> u32 {
     match command {
         Command::AddFunction(_) | Command::RemoveFunction { .. } | Command::RunAgain { .. } => 2,
         _ => 1,

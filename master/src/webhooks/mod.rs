@@ -181,6 +181,10 @@ impl Notifier {
             Ok(body) => body,
             Err(error) => return trouble(error.to_string()),
         };
+        // A leader that was stopped for a while may not know yet that another one makes this call.
+        if let Err(error) = self.store.confirm_lead().await {
+            return trouble(error.to_string());
+        }
         let at_s = unix_ms() / 1_000;
         let signature = (self.key_of)(&view.namespace).sign(at_s, &body);
         let request = http

@@ -179,7 +179,15 @@ pub trait JobService: Send + Sync + 'static {
     async fn masters(&self) -> Result<Vec<MasterView>, ServiceError> {
         Ok(Vec::new())
     }
-    /// Takes a master out of them, or lets it lead.
+    /// The same as the master at hand sees them, which answers also while none leads.
+    async fn masters_at_hand(&self) -> Result<Vec<MasterView>, ServiceError> {
+        self.masters().await
+    }
+    /// Everything that the cluster keeps, as of one moment, in the form that `quipu store import` takes.
+    async fn backup(&self) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
+        Err(no_backup())
+    }
+    /// Gives a master a vote, takes it out of them, or lets it lead.
     async fn change_master(&self, _master: String, _change: MasterChange) -> Result<(), ServiceError> {
         Err(ServiceError::new(Code::MastersStay, "the only master of this cluster shares its job log with nobody"))
     }
@@ -526,15 +534,42 @@ pub struct MasterView {
     pub leader: bool,
     /// Whether it has a vote; one that joins gets it once it has caught up.
     pub votes: bool,
-    /// Whether gossip knows it. One that is away belongs to the others until somebody removes it.
+    /// Whether it answers. One that is away belongs to the others until somebody removes it.
     pub up: bool,
     /// Entries of the log that it still lacks, as far as the leader knows.
     pub behind: Option<u64>,
+    /// Outputs and uploads that it still lacks.
+    #[serde(default)]
+    pub missing: Option<u64>,
+    /// The version that it runs.
+    #[serde(default)]
+    pub version: Option<String>,
+    /// Why it should not lead.
+    #[serde(default)]
+    pub trouble: Option<String>,
+}
+
+impl MasterView {
+    /// What a person must see to.
+    pub fn warning(&self) -> Option<String> {
+        let id = &self.id;
+        match &self.trouble {
+            _ if !self.up => {
+                Some(format!("master {id} is away: start it, or another one with `--join --replace {id}`"))
+            }
+            trouble => trouble.as_ref().map(|trouble| format!("master {id}: {trouble}")),
+        }
+    }
+}
+
+pub fn no_backup() -> ServiceError {
+    ServiceError::new(Code::NoBackup, "this cluster has no data folder to make a backup of")
 }
 
 /// What may be done with one of several masters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MasterChange {
+    Add,
     Remove,
     Lead,
 }
@@ -544,6 +579,7 @@ impl MasterChange {
 
     pub fn name(self) -> &'static str {
         match self {
+            Self::Add => "add",
             Self::Remove => "remove",
             Self::Lead => "lead",
         }

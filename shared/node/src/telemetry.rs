@@ -37,9 +37,9 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 /// The targets of our own crates begin with this.
 const OWN: &str = "quipu";
 /// Of libraries, whose INFO and DEBUG messages only help their authors. `ractor_cluster` warns of each end of a
-/// connection, a planned one included; the link logs these with their reasons. `openraft` warns of each heartbeat that a
-/// master does not answer, several times a second.
-const LIBRARIES: &str = "warn,ractor_cluster=error,openraft=error";
+/// connection, a planned one included; the link logs these with their reasons. `openraft` reports each message that a
+/// master does not answer; masters log who leads, and why the log has ended.
+const LIBRARIES: &str = "warn,ractor_cluster=error,openraft=off";
 
 static LEVEL: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 /// Where logs go, if not to stderr.

@@ -358,6 +358,10 @@ codes! {
         Store, "store", Internal, "The store of the master can't be read or written.", "Run `quipu store verify`.";
         NoLeader, "no_leader", Unreachable, "No master leads, or the one that does can't be reached. Nothing was done.", "Try again: another one leads within seconds. If none does, most masters are away: start them.";
         Undecided, "undecided", Unreachable, "It is not known whether this was done: another master leads since, or the store gave no answer.", "Send the request again with the same idempotency key.";
+        TooFewCopies, "too_few_copies", Unreachable, "Results or an upload could not be copied to most masters, or from one of them.", "Try again; `quipu master status` says which master is away or has no room.";
+        OutputLost, "output_lost", NotFound, "The job has succeeded, but no master has all of its results any more.", "`quipu job retry --lost` computes them again, with the same bits.";
+        OlderMaster, "older_master", Conflict, "One of the masters runs a version that could not follow this.", "Upgrade all masters first.";
+        NoBackup, "no_backup", Conflict, "This cluster has no data folder to make a backup of.", "Give `--cluster`.";
         SpoolFull, "spool_full", Internal, "The results of the job are larger than `limits.job_spool_bytes_max`.", "Reduce on the cluster, or raise the limit.";
         SpoolWrite, "spool_write", Internal, "Results or an upload could not be written.", "Look at the disk of the master.";
         SpoolRead, "spool_read", Internal, "Results could not be read.", "Look at the disk of the master.";

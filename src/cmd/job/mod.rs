@@ -144,6 +144,9 @@ pub(crate) struct RetryArgs {
     /// Also the jobs that waited for them, directly or not, and failed or were cancelled
     #[arg(long)]
     with_dependents: bool,
+    /// Only jobs that have succeeded, and whose results no master has any more
+    #[arg(long, conflicts_with = "with_dependents")]
+    lost: bool,
 }
 
 #[derive(Debug, Args)]
@@ -235,6 +238,10 @@ impl JobCommand {
                 write(&text)
             }
             Self::Cancel(args) => change(session, &args, JobChange::Cancel, "cancelled").await,
+            Self::Retry(RetryArgs { select, lost: true, .. }) => {
+                let selected = select.resolve(session, &[JobState::Succeeded]).await?;
+                retry(session, Selected { jobs: lost(session, selected.jobs).await?, several: true }).await
+            }
             Self::Retry(args) => {
                 let dependents = args.with_dependents.then(|| args.select.filter.clone().or_states(&UNDONE));
                 let mut selected = args.select.resolve(session, &UNDONE).await?;
@@ -291,6 +298,19 @@ async fn change(session: &Session, args: &SelectArgs, change: JobChange, done: &
         session.ui.say(format_args!("{count} {} {done}", if count == 1 { "job" } else { "jobs" }));
     }
     worst.map_or(Ok(()), Err)
+}
+
+/// Those of these jobs whose results are lost. The master says so before it sends the first byte of them.
+async fn lost(session: &Session, jobs: Vec<JobId>) -> Result<Vec<JobId>, Failure> {
+    let mut lost = Vec::new();
+    for job in jobs {
+        match session.service.results(job).await {
+            Err(error) if error.known_code() == Some(Code::OutputLost) => lost.push(job),
+            Err(error) if session.service.job(job).await?.has_results() => return Err(error.into()),
+            _ => {}
+        }
+    }
+    Ok(lost)
 }
 
 /// Submits jobs again. One that waits for another of them is refused as long as that one is not submitted again, and is
@@ -466,7 +486,7 @@ mod tests {
     }
 
     fn retry(text: &str) -> JobCommand {
-        JobCommand::Retry(RetryArgs { select: some(text), with_dependents: false })
+        JobCommand::Retry(RetryArgs { select: some(text), with_dependents: false, lost: false })
     }
 
     /// Jobs 1 to 6: two succeeded, one failed, one cancelled, two running.
@@ -501,7 +521,7 @@ mod tests {
         assert_eq!(run(JobCommand::Set(set)).await, (vec!["set 6 -7".into()], Ok(())));
         let mut succeeded = some("all");
         succeeded.filter.states = vec![JobState::Succeeded];
-        let succeeded = JobCommand::Retry(RetryArgs { select: succeeded, with_dependents: false });
+        let succeeded = JobCommand::Retry(RetryArgs { select: succeeded, with_dependents: false, lost: false });
         assert_eq!(run(succeeded).await.0, ["retry 1", "retry 2"]);
     }
 
@@ -522,7 +542,7 @@ mod tests {
             cluster.change(JobId(job), |view| view.after = vec![waits_for]);
         }
         let (_interrupt, session) = session(Arc::clone(&cluster));
-        let again = JobCommand::Retry(RetryArgs { select: some("3"), with_dependents: true });
+        let again = JobCommand::Retry(RetryArgs { select: some("3"), with_dependents: true, lost: false });
         again.run_in(&session).await.unwrap();
         assert_eq!(*cluster.done.borrow(), ["retry 3", "retry 4"]);
     }

@@ -72,6 +72,7 @@ fn lawful(method: &Method, path: &str) -> Access {
         _ if path.starts_with("/v1/tokens") || path == "/v1/join-tokens" => Access::OPERATE,
         "/admin/tokens" | "/admin/audit" | "/admin/config" => Access::OPERATE,
         _ if path.starts_with("/debug/") => Access::OPERATE,
+        "/v1/backup" => Access::OPERATE,
         // A namespace may have an operator of its own.
         _ if path.starts_with("/v1/library") && !reads => Access::OperateNamespace,
         _ if path.starts_with("/v1/nodes/") && !reads => Access::OPERATE,

@@ -40,7 +40,11 @@ impl Master {
         let channel = MasterChannel::new(Arc::new(trust), PROTOCOL).unwrap();
         let (lead, leads) = watch::channel(lead);
         let server = start(|config| {
-            config.peers = Some(MasterPeers { leadership: Leadership::following(leads), channel });
+            config.peers = Some(MasterPeers {
+                leadership: Leadership::following(leads),
+                channel,
+                patience: std::time::Duration::ZERO,
+            });
             configure(config);
         })
         .await;

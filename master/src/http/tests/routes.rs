@@ -71,6 +71,8 @@ async fn what_is_not_there_is_a_problem() {
         ("POST", "/v1/nodes/worker-1:forget", 409, "node_is_there"),
         ("POST", "/v1/masters/master-1:remove", 409, "masters_stay"),
         ("POST", "/v1/masters/master-1:lead", 409, "masters_stay"),
+        ("POST", "/v1/masters/master-1:add", 409, "masters_stay"),
+        ("POST", "/v1/backup", 409, "no_backup"),
         ("GET", "/v1/nodes?state=down", 400, "bad_query"),
         ("GET", "/v1/nodes?zone=a", 400, "bad_query"),
         ("POST", "/v1/nodes/worker-1:feed", 404, "no_such_action"),

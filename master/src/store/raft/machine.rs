@@ -5,10 +5,10 @@ use super::snapshot::{Outgoing, SnapshotData, receive};
 use super::{Answer, Entry, LeaderId, LogId, LogTypes, MemberId, Members, Payload};
 use crate::store::StoreError;
 use crate::store::apply::{Applied, Changes, apply};
-use crate::store::command::{Command, LogEntry};
+use crate::store::command::LogEntry;
 use crate::store::kv::{Kv, LogKv, View, Writes};
 use crate::store::reads::functions;
-use crate::store::record::{JoinedRecord, META_KEY, Meta, PlaceRecord, Table, decode, job_key, last_number};
+use crate::store::record::{JoinedRecord, META_KEY, Meta, Table, decode, job_key, last_number};
 use crate::store::sequencer::Observer;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot, SnapshotMeta};
@@ -16,9 +16,9 @@ use openraft::{BasicNode, OptionalSend, RaftSnapshotBuilder, StoredMembership};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{JobId, NodeId, TokenId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Weak};
 
 /// The key of [`Table::Member`] with [`AppliedRecord`].
 pub(super) const APPLIED_KEY: &[u8] = b"applied";
@@ -33,65 +33,20 @@ pub struct AppliedRecord {
     pub members: Members,
 }
 
-/// Where this master has outputs that it has proposed, by job and first row. Others have them elsewhere, so that an entry does
-/// not say it.
-#[derive(Clone, Debug, Default)]
-pub struct ProposedPlaces(Arc<Mutex<BTreeMap<(JobId, u64), PlaceRecord>>>);
-
-impl ProposedPlaces {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(JobId, u64), PlaceRecord>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Notes the places of commands before they are sent, and returns whose they are.
-    pub fn note(&self, commands: &[Command]) -> Vec<(JobId, u64)> {
-        let mut noted = Vec::new();
-        for command in commands {
-            if let Command::Complete(done) = command
-                && let Some(place) = done.place
-            {
-                self.lock().insert((done.job, done.first_row), place);
-                noted.push((done.job, done.first_row));
-            }
-        }
-        noted
-    }
-
-    /// Gives them back to commands that come out of the log.
-    fn restore(&self, commands: &mut [Command]) {
-        for command in commands {
-            if let Command::Complete(done) = command {
-                done.place = self.lock().remove(&(done.job, done.first_row));
-            }
-        }
-    }
-
-    /// Forgets those of commands that were refused.
-    pub fn forget(&self, noted: &[(JobId, u64)]) {
-        let mut places = self.lock();
-        for key in noted {
-            places.remove(key);
-        }
-    }
-}
-
 pub struct Machine {
     kv: Arc<dyn LogKv>,
     head: Meta,
     applied: AppliedRecord,
     observer: Observer,
-    places: ProposedPlaces,
+    /// States that may be on their way to other masters.
+    sent: Vec<Weak<dyn View>>,
 }
 
 impl Machine {
     /// `head` is that of the tables.
     pub fn open(kv: Arc<dyn LogKv>, head: Meta, observer: Observer) -> Result<Self, StoreError> {
         let applied = read(&*kv, APPLIED_KEY)?.unwrap_or_default();
-        Ok(Self { kv, head, applied, observer, places: ProposedPlaces::default() })
-    }
-
-    pub fn places(&self) -> ProposedPlaces {
-        self.places.clone()
+        Ok(Self { kv, head, applied, observer, sent: Vec::new() })
     }
 
     fn apply_entry(&mut self, entry: Entry) -> Result<Answer, StoreError> {
@@ -102,8 +57,7 @@ impl Machine {
                 self.applied.members = StoredMembership::new(Some(entry.log_id), members);
             }
             Payload::Normal(proposal) => {
-                let mut entry = LogEntry::from_bytes(&proposal.0)?;
-                self.places.restore(&mut entry.commands);
+                let entry = LogEntry::from_bytes(&proposal.0)?;
                 let applied: Applied = apply(entry, &*self.kv, self.head)?;
                 (writes, changes, self.head) = (applied.writes, Some(applied.changes), applied.meta);
                 answer = Answer { outcomes: applied.outcomes, to_settle: applied.to_settle };
@@ -118,14 +72,31 @@ impl Machine {
         Ok(answer)
     }
 
-    /// Applies what this master's part of the log has beyond the tables, whether most masters have it or not.
-    pub fn apply_rest(&mut self) -> Result<u64, StoreError> {
+    /// What this master's part of the log has beyond the tables, whether most masters have it or not.
+    fn rest(&self) -> Result<Vec<Entry>, StoreError> {
         let from = self.applied.last.as_ref().map_or(0, |last| last.index + 1);
         let mut entries: Vec<Entry> = Vec::new();
         self.kv.scan(Table::Log, &from.to_be_bytes(), &[0xff; 9], &mut |_, value| {
             entries.push(decode(Table::Log, value)?);
             Ok(true)
         })?;
+        Ok(entries)
+    }
+
+    /// Who belongs to the log, or does if the rest of it is decided.
+    pub fn possible_members(&self) -> Result<BTreeSet<MemberId>, StoreError> {
+        let mut all: BTreeSet<MemberId> = self.applied.members.nodes().map(|(member, _)| *member).collect();
+        for entry in self.rest()? {
+            if let Payload::Membership(members) = entry.payload {
+                all.extend(members.nodes().map(|(member, _)| *member));
+            }
+        }
+        Ok(all)
+    }
+
+    /// Applies the rest of the log, decided or not.
+    pub fn apply_rest(&mut self) -> Result<u64, StoreError> {
+        let entries = self.rest()?;
         let count = entries.len() as u64;
         entries.into_iter().try_for_each(|entry| self.apply_entry(entry).map(drop))?;
         Ok(count)
@@ -166,7 +137,7 @@ impl Machine {
     /// Tells observers of a received state as if it had come by entries.
     fn tell_all(&self, before: Known) -> Result<(), StoreError> {
         let after = Known::of(&*self.kv)?;
-        let mut changes = Changes { schedules: true, ..Changes::default() };
+        let mut changes = Changes { schedules: true, is_whole_state: true, ..Changes::default() };
         changes.jobs.extend(before.jobs.difference(&after.jobs).map(|job| (*job, None)));
         changes.tokens.extend(before.tokens.difference(&after.tokens).map(|token| (*token, None)));
         changes.expelled.extend(before.workers.difference(&after.workers).map(|(node, _)| node.clone()));
@@ -280,6 +251,11 @@ impl<C: LogTypes> RaftStateMachine<C> for Machine {
         Ok(())
     }
 
+    /// Entries go after a snapshot. Whoever gets a state needs all that come meanwhile, or it would get one state after the other.
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<StateView> {
+        (force || self.sent.iter().all(|view| view.strong_count() == 0)).then(|| self.view())
+    }
+
     async fn get_snapshot_builder(&mut self) -> StateView {
         self.view()
     }
@@ -294,6 +270,9 @@ impl<C: LogTypes> RaftStateMachine<C> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<StateSnapshot>> {
-        Ok(self.applied.last.is_some().then(|| self.view().snapshot()))
+        let state = self.view();
+        self.sent.retain(|view| view.strong_count() > 0);
+        self.sent.push(Arc::downgrade(&state.view));
+        Ok(self.applied.last.is_some().then(|| state.snapshot()))
     }
 }

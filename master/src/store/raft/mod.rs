@@ -24,30 +24,28 @@ use super::command::CommandOutcome;
 use super::disk::GENERATION_KEY;
 use super::files::HighWater;
 use super::kv::{Kv, LogKv, Writes};
-use super::record::{META_KEY, Table, encode};
+use super::record::{META_KEY, Meta, Table, decode, encode};
 use super::sequencer::Observer;
 use super::{Layout, Opened, Store, StoreError};
 use bytes::Bytes;
 use log::{LogStore, SyncThread};
 use machine::Machine;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::impls::leader_id_adv;
 use openraft::network::NetSnapshot;
 use openraft::{BasicNode, Config, EntryPayload, RaftNetworkFactory, RaftTypeConfig, SnapshotPolicy};
+use quipu_node::config::ELECTION_MS;
 use quipu_spec::ids::JobId;
 use replicated::Replicated;
 use serde::{Deserialize, Serialize};
 use snapshot::SnapshotData;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::Read;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// A leader is heard of this often.
-const HEARTBEAT: Duration = Duration::from_millis(150);
-/// Without a word of the leader for a time between these, a master wants to lead.
-const ELECTION: [Duration; 2] = [Duration::from_millis(600), Duration::from_millis(1_200)];
 /// Entries after which those before them may go. A snapshot costs nothing to make, so that the log can be short.
 const SNAPSHOT_ENTRIES: u64 = 1_000;
 /// Entries that are kept all the same, for masters that are a little behind.
@@ -109,13 +107,14 @@ impl LogTypes for Types {}
 
 pub type Raft = openraft::Raft<Types, Machine>;
 
-fn config() -> Result<Arc<Config>, StoreError> {
-    let ms = |duration: Duration| duration.as_millis() as u64;
+/// openraft lets a master stand for election after `election_timeout_max`, the leader's lease, and a random time between the
+/// two timeouts: together about `election_ms` after the last heartbeat.
+fn config(election_ms: u64) -> Result<Arc<Config>, StoreError> {
     let config = Config {
         cluster_name: "quipu".into(),
-        heartbeat_interval: ms(HEARTBEAT),
-        election_timeout_min: ms(ELECTION[0]),
-        election_timeout_max: ms(ELECTION[1]),
+        heartbeat_interval: election_ms * 15 / 100,
+        election_timeout_min: election_ms * 30 / 100,
+        election_timeout_max: election_ms * 55 / 100,
         // A master that was away does not disturb the one that leads.
         enable_pre_vote: Some(true),
         // One that was started again asks before it leads again.
@@ -147,11 +146,17 @@ impl LogMember {
         N: RaftNetworkFactory<Types>,
         N::Network: NetSnapshot<Types, SnapshotData = SnapshotData>,
     {
-        Self::open(Opened::on_disk(data_dir)?, data_dir, network, observer)
+        Self::open(Opened::on_disk(data_dir)?, data_dir, network, observer, ELECTION_MS)
     }
 
     /// The same with the opened store of that folder.
-    pub fn open<N>(opened: Opened, data_dir: &Path, network: N, observer: Observer) -> Result<(Store, Self), StoreError>
+    pub fn open<N>(
+        opened: Opened,
+        data_dir: &Path,
+        network: N,
+        observer: Observer,
+        election_ms: u64,
+    ) -> Result<(Store, Self), StoreError>
     where
         N: RaftNetworkFactory<Types>,
         N::Network: NetSnapshot<Types, SnapshotData = SnapshotData>,
@@ -170,17 +175,56 @@ impl LogMember {
             .map_err(|error| StoreError::io("start the log's thread", data_dir, error))?;
         let log = LogStore::open(Arc::clone(&kv), Arc::new(syncs))?;
         let machine = Machine::open(Arc::clone(&kv), meta, observer)?;
-        let (sequencer, raft) = Replicated::start(id, config()?, network, log, machine)?;
+        let (sequencer, raft) = Replicated::start(id, config(election_ms)?, network, log, machine)?;
         let member = Self { id, raft, kv };
         let kv = Arc::clone(&disk) as Arc<dyn Kv>;
         let sequencer = Box::new(sequencer);
-        let store = Store { kv, disk: Some(disk), id: meta.id, is_alone: false, sequencer, _lock: lock };
+        let store = Store {
+            kv,
+            disk: Some(disk),
+            id: meta.id,
+            is_alone: false,
+            replicas: OnceLock::new(),
+            sequencer,
+            _lock: lock,
+        };
         Ok((store, member))
     }
 
     /// Writes the state that another master sends beside this one's; blocks. Fails like [`snapshot::receive`].
     pub fn receive(&self, stream: impl Read) -> Result<SnapshotData, StoreError> {
         snapshot::receive(Arc::clone(&self.kv), stream)
+    }
+
+    /// The latest term that this master knows of.
+    pub fn term(&self) -> u64 {
+        self.raft.metrics().borrow_watched().current_term
+    }
+
+    /// The term in which this master leads, as far as it knows.
+    pub fn leading_term(&self) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let now = metrics.borrow_watched();
+        (now.current_leader == Some(self.id)).then_some(now.current_term)
+    }
+
+    pub fn members(&self) -> Arc<Members> {
+        Arc::clone(&self.raft.metrics().borrow_watched().membership_config)
+    }
+
+    /// All other masters, with a vote or without.
+    pub fn others(&self) -> BTreeSet<MemberId> {
+        self.members().nodes().map(|(member, _)| *member).filter(|member| *member != self.id).collect()
+    }
+
+    /// Whether these are most of the voters; while those change, most of the old ones and most of the new ones.
+    pub fn is_quorum(&self, masters: &BTreeSet<MemberId>) -> bool {
+        let members = self.members();
+        members
+            .membership()
+            .get_joint_config()
+            .iter()
+            .all(|voters| voters.intersection(masters).count() * 2 > voters.len())
     }
 
     /// As [`found`] does it.
@@ -191,16 +235,33 @@ impl LogMember {
 
 /// Makes the store of one of several masters its own again, with all that its part of the log has; says how many entries it
 /// had not applied yet. The others must be gone for good: they would go on with another state.
+///
+/// The store gets a new id, because numbers of jobs, epochs and terms that only the others knew may be given again.
 pub fn recover(data_dir: &Path) -> Result<u64, StoreError> {
-    let Opened { disk: Some(disk), meta, lock: _lock, .. } = Opened::on_disk(data_dir)? else {
-        return Err(StoreError::Missing { path: data_dir.to_owned() });
-    };
-    let kv: Arc<dyn LogKv> = disk;
-    let count = Machine::open(Arc::clone(&kv), meta, Arc::new(|_| {}))?.apply_rest()?;
+    leave_log(&mut Opened::existing(data_dir)?.checked(data_dir)?, data_dir, uuid::Uuid::new_v4())
+}
+
+/// Lets the last master of a log go on without it. Fails with [`StoreError::Shared`] where others belong to the log.
+pub fn go_on_alone(opened: &mut Opened, data_dir: &Path) -> Result<(), StoreError> {
+    let shared = || StoreError::Shared { path: data_dir.to_owned() };
+    let kv: Arc<dyn LogKv> = opened.disk.clone().ok_or_else(shared)?;
+    let me = log::member_id(&*kv)?;
+    if Machine::open(kv, opened.meta, Arc::new(|_| {}))?.possible_members()? != BTreeSet::from([me]) {
+        return Err(shared());
+    }
+    leave_log(opened, data_dir, opened.meta.id).map(drop)
+}
+
+/// Applies the rest of the log and removes it; says how many entries that were.
+fn leave_log(opened: &mut Opened, data_dir: &Path, id: uuid::Uuid) -> Result<u64, StoreError> {
+    let kv: Arc<dyn LogKv> = opened.disk.clone().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
+    let count = Machine::open(Arc::clone(&kv), opened.meta, Arc::new(|_| {}))?.apply_rest()?;
+    let head = kv.get(Table::Meta, META_KEY)?.map_or(Ok(opened.meta), |bytes| decode(Table::Meta, &bytes))?;
+    opened.meta = Meta { id, ..head };
     // Without this file the promises count for nothing; then they go, too.
     let promises = Layout::new(data_dir).promises();
     HighWater::reset(&promises)?;
-    let mut writes = Writes::new();
+    let mut writes = Writes::from([((Table::Meta, META_KEY.to_vec()), Some(encode(&opened.meta).into()))]);
     for table in [Table::Log, Table::Member] {
         kv.scan(table, &[], &[0xff; 9], &mut |key, _| {
             // That one says which tables have the state, if it came from another master.

@@ -1,20 +1,23 @@
 //! The side of those who propose: puts commands into entries, and tells what has become of them.
 
 use super::log::LogStore;
-use super::machine::{Machine, ProposedPlaces};
+use super::machine::Machine;
 use super::snapshot::SnapshotData;
 use super::{Answer, MemberId, Proposal, Raft, Types, stopped};
 use crate::store::StoreError;
 use crate::store::command::{Command, CommandOutcome, LogEntry};
 use crate::store::sequencer::{Decided, Sequencer, bytes_of, unix_ms};
+use crate::store::wire::level_of;
+use futures_util::future::BoxFuture;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::network::NetSnapshot;
 use openraft::raft::ClientWriteResult;
 use openraft::type_config::alias::OneshotReceiverOf;
-use openraft::{Config, RaftNetworkFactory};
+use openraft::{Config, Instant, RaftNetworkFactory, ReadPolicy};
 use quipu_spec::ids::JobId;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -28,11 +31,16 @@ const ENTRY_BYTES_MAX: usize = 256 << 10;
 const ENTRIES_MAX: usize = 8;
 /// Threads of the log's runtime: one applies or installs a state, one writes the log, and others hear of both.
 const THREADS: usize = 3;
+/// How long a leader may take to apply what is decided, before it answers.
+const CONFIRM_PATIENCE: Duration = Duration::from_secs(5);
 /// How long the answers for what was proposed are waited for at the end.
 const LAST_ANSWERS: Duration = Duration::from_secs(2);
 
 /// Decides with most of the masters; at a leader only, all others refuse.
 pub struct Replicated {
+    raft: Raft,
+    /// The highest feature level that every master can apply.
+    level: AtomicU32,
     queue: Option<mpsc::UnboundedSender<Proposed>>,
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -55,7 +63,6 @@ struct Proposed {
 struct Sent {
     /// How many of its commands are whose, and their bytes.
     proposers: Vec<(usize, usize, Decided)>,
-    places: Vec<(JobId, u64)>,
     answer: OneshotReceiverOf<Types, ClientWriteResult<Types>>,
 }
 
@@ -80,7 +87,7 @@ impl Replicated {
             .build()
             .map_err(|error| StoreError::io("start the log's runtime", "", error))?;
         let (queue, proposed) = mpsc::unbounded_channel();
-        let (shared, places) = (Arc::new(Shared::default()), machine.places());
+        let shared = Arc::new(Shared::default());
         let (theirs, (started, starting)) = (Arc::clone(&shared), std::sync::mpsc::sync_channel(1));
         let run = async move {
             let raft = match Raft::new(id, config, network, log, machine).await {
@@ -89,7 +96,7 @@ impl Replicated {
             };
             // Whoever started it waits for this.
             let _ = started.send(Ok(raft.clone()));
-            send(&raft, proposed, &places, theirs).await;
+            send(&raft, proposed, theirs).await;
             if let Err(error) = raft.shutdown().await {
                 tracing::error!(error = %error, "end the log");
             }
@@ -99,12 +106,25 @@ impl Replicated {
             .spawn(move || runtime.block_on(run))
             .map_err(|error| StoreError::io("start the log's thread", "", error))?;
         let raft = starting.recv().unwrap_or_else(|_| Err(stopped("a defect, which the log names")))?;
-        Ok((Self { queue: Some(queue), shared, thread: Some(thread) }, raft))
+        Ok((
+            Self {
+                raft: raft.clone(),
+                level: AtomicU32::new(u32::MAX),
+                queue: Some(queue),
+                shared,
+                thread: Some(thread),
+            },
+            raft,
+        ))
     }
 }
 
 impl Sequencer for Replicated {
     fn propose(&self, commands: Vec<Command>, decided: Decided) {
+        let agreed = self.level.load(Ordering::Relaxed);
+        if let Some(needed) = commands.iter().map(level_of).find(|needed| *needed > agreed) {
+            return decided(Err(StoreError::OlderMaster { needed, agreed }));
+        }
         let bytes = commands.iter().map(bytes_of).sum();
         self.shared.bytes.fetch_add(bytes, Ordering::Relaxed);
         if let Some(queue) = &self.queue
@@ -112,6 +132,14 @@ impl Sequencer for Replicated {
         {
             self.shared.decided(refused.bytes, refused.decided, Err(stopped("its thread ended")));
         }
+    }
+
+    fn confirm_lead(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(confirm_lead(&self.raft))
+    }
+
+    fn limit_features(&self, level: u32) {
+        self.level.store(level, Ordering::Relaxed);
     }
 
     fn waiting_bytes(&self) -> usize {
@@ -144,12 +172,27 @@ fn proposal(commands: Vec<Command>) -> Proposal {
     Proposal(LogEntry { now_ms: unix_ms(), commands }.to_bytes().into())
 }
 
+async fn confirm_lead(raft: &Raft) -> Result<(), StoreError> {
+    let confirmed = tokio::time::timeout(CONFIRM_PATIENCE, raft.ensure_linearizable(ReadPolicy::ReadIndex)).await;
+    confirmed.ok().and_then(Result::ok).map(drop).ok_or(StoreError::NotLeader { leader: None })
+}
+
+/// Whether openraft is about to refuse entries, since the others have not answered for most of its lease.
+fn is_lease_ending(raft: &Raft) -> bool {
+    let most = Duration::from_millis(raft.config().election_timeout_max * 3 / 4);
+    raft.metrics().borrow_watched().last_quorum_acked.as_ref().is_some_and(|acked| acked.elapsed() > most)
+}
+
 /// Sends entries until the store is closed.
-async fn send(raft: &Raft, mut queue: mpsc::UnboundedReceiver<Proposed>, places: &ProposedPlaces, shared: Arc<Shared>) {
+async fn send(raft: &Raft, mut queue: mpsc::UnboundedReceiver<Proposed>, shared: Arc<Shared>) {
     let (sent, answered) = mpsc::channel(ENTRIES_MAX);
-    let answers = tokio::spawn(tell(raft.clone(), answered, places.clone(), shared));
+    let answers = tokio::spawn(tell(raft.clone(), answered, shared));
     let mut next = queue.recv().await;
     while let (Some(first), Ok(room)) = (next.take(), sent.reserve().await) {
+        if is_lease_ending(raft) {
+            // After a short stall one heartbeat renews it. Otherwise the entry is refused below.
+            let _ = confirm_lead(raft).await;
+        }
         let (mut commands, mut bytes, mut proposers) = (Vec::new(), 0, Vec::new());
         let mut add = |proposed: Proposed| {
             proposers.push((proposed.commands.len(), proposed.bytes, proposed.decided));
@@ -167,13 +210,12 @@ async fn send(raft: &Raft, mut queue: mpsc::UnboundedReceiver<Proposed>, places:
             }
             (commands_now, bytes_now) = add(proposed);
         }
-        let places = places.note(&commands);
         let (responder, answer) = ProgressResponder::complete_only();
         if let Err(error) = raft.client_write_ff(proposal(commands), Some(responder)).await {
             // The responder is gone with it, which whoever waits for the answer hears.
             tracing::error!(error = %error, "the log has failed; nothing more is accepted");
         }
-        room.send(Sent { proposers, places, answer });
+        room.send(Sent { proposers, answer });
         if next.is_none() {
             next = queue.recv().await;
         }
@@ -184,8 +226,8 @@ async fn send(raft: &Raft, mut queue: mpsc::UnboundedReceiver<Proposed>, places:
 }
 
 /// Tells proposers what their commands have done, in the order of the entries.
-async fn tell(raft: Raft, mut answered: mpsc::Receiver<Sent>, places: ProposedPlaces, shared: Arc<Shared>) {
-    while let Some(Sent { proposers, places: proposed, answer }) = answered.recv().await {
+async fn tell(raft: Raft, mut answered: mpsc::Receiver<Sent>, shared: Arc<Shared>) {
+    while let Some(Sent { proposers, answer }) = answered.recv().await {
         let outcomes = match answer.await {
             Ok(Ok(response)) => {
                 let Answer { outcomes, to_settle } = response.data;
@@ -195,11 +237,8 @@ async fn tell(raft: Raft, mut answered: mpsc::Receiver<Sent>, places: ProposedPl
             Ok(Err(error)) => Err(refusal(error)),
             Err(_) => Err(stopped("the log has ended")),
         };
-        if let Err(error) = &outcomes {
-            places.forget(&proposed);
-            if matches!(error, StoreError::Stopped(_)) {
-                *shared.trouble.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.clone());
-            }
+        if let Err(error @ StoreError::Stopped(_)) = &outcomes {
+            *shared.trouble.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.clone());
         }
         let mut outcomes = outcomes.map(Vec::into_iter);
         for (count, bytes, decided) in proposers {

@@ -40,6 +40,8 @@ pub const RPC_PORT: u16 = 7401;
 pub const HTTP_PORT: u16 = 7402;
 /// Of masters for each other.
 pub const PEERS_PORT: u16 = 7403;
+/// The default of `master.election_ms`.
+pub const ELECTION_MS: u64 = 1_000;
 
 /// Everything that can be configured. Options without a value are `None`; their defaults depend on the command.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -262,6 +264,14 @@ pub struct MasterConfig {
     /// Take part in the job log of the masters that gossip knows, with an empty data folder. Where that is done already, it
     /// changes nothing.
     pub join: bool,
+    /// With `master.join`: follow the log without a vote, until `quipu master add` gives it one.
+    pub standby: bool,
+    /// With `master.join`: the master that is taken out of the log once this one has caught up.
+    pub replace: Option<NodeId>,
+    /// About how long after the leader's last word another master stands for election; at least ten round trips between them.
+    pub election_ms: u64,
+    /// How often one of several masters holds its results and uploads against their digests, and replaces damaged ones.
+    pub scrub_ms: u64,
     /// Further host names that clients may call it by; they stand in its HTTP certificate too.
     pub host_names: Vec<String>,
     /// Origins of other sites whose pages may ask, such as `https://app.example`; with a bearer token, as everybody.
@@ -292,6 +302,10 @@ impl Default for MasterConfig {
             gossip: loopback(GOSSIP_PORT),
             peers: None,
             join: false,
+            standby: false,
+            replace: None,
+            election_ms: ELECTION_MS,
+            scrub_ms: 86_400_000,
             host_names: Vec::new(),
             cors_origins: Vec::new(),
             base_path: String::new(),

@@ -132,6 +132,8 @@ fn every_key_can_be_set_from_the_environment() {
         ("master.cors_origins", "https://app.example"),
         ("master.node_id", "m-1"),
         ("master.join", "true"),
+        ("master.standby", "true"),
+        ("master.replace", "m-0"),
         ("master.base_path", "/quipu"),
         ("master.trusted_proxies", "10.0.0.0/8, ::1"),
         ("master.webhook_hosts", "hooks.example.com, *.example.org"),

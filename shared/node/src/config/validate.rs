@@ -46,6 +46,15 @@ impl Config {
             let problem = format!("{bad:?} is not HOST:PORT, such as master.example:{}", super::RPC_PORT);
             return Err(("worker.masters".into(), problem));
         }
+        require((100..=60_000).contains(&self.master.election_ms), "master.election_ms", || {
+            "must be 100 to 60000".into()
+        })?;
+        require(self.master.scrub_ms >= 100, "master.scrub_ms", || "must be at least 100".into())?;
+        for (key, is_set) in
+            [("master.standby", self.master.standby), ("master.replace", self.master.replace.is_some())]
+        {
+            require(!is_set || self.master.join, key, || "needs master.join (--join)".into())?;
+        }
         require(self.worker.join.is_none() || !self.worker.masters.is_empty(), "worker.join", || {
             "needs worker.masters (--master HOST:PORT), the masters to join".into()
         })?;

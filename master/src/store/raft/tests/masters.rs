@@ -6,7 +6,7 @@ use crate::store::kv::{Draft, LogKv};
 use crate::store::raft::snapshot::{Outgoing, SnapshotData, receive};
 use crate::store::raft::{LogMember, Types, recover};
 use crate::store::reads::Reads;
-use crate::store::record::{OutputRecord, PlaceRecord, Table, job_key};
+use crate::store::record::{OutputRecord, Table, job_key};
 use crate::store::tests::{complete, conclude, lead, new_job, open, submit, trouble};
 use crate::store::verify::verify;
 use crate::store::{Layout, Store, StoreError};
@@ -116,9 +116,7 @@ async fn one_master_becomes_three_and_its_jobs_outlive_it() {
         let store = open(one.path());
         let epoch = lead(&store);
         let mut done = complete(1, epoch, 0, 5, OutputRecord::Filed { len: 3, digest: [7; 32] });
-        if let Command::Complete(done) = &mut done {
-            done.place = Some(PlaceRecord { offset: 9 });
-        }
+        if let Command::Complete(done) = &mut done {}
         store.decide(vec![submit(new_job(Some("before"))), done]).await.expect("decided");
     }
     let masters = Masters::new();
@@ -139,8 +137,7 @@ async fn one_master_becomes_three_and_its_jobs_outlive_it() {
         assert_eq!(records(&other.store), records(&first.store));
         assert_eq!(other.jobs.lock().expect("no panic").len(), 2, "observers know what came as a snapshot");
     }
-    assert_eq!(first.store.places(JobId(1)).expect("read").len(), 1, "where it is in its own file");
-    assert_eq!(second.store.places(JobId(1)).expect("read").len(), 0);
+    assert_eq!(crate::store::blobs::outputs(&second.store, JobId(1)).expect("read").len(), 1);
 
     let gone = first.member.id;
     masters.stop(first);

@@ -88,7 +88,7 @@ impl World {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(40),
             max_in_snapshot_log_to_keep: 10,
             purge_batch_size: 1,
-            ..Config::clone(&config().expect("valid"))
+            ..Config::clone(&config(quipu_node::config::ELECTION_MS).expect("valid"))
         };
         let handle = Handle::open(&self.disks[id as usize], self.fault, id);
         let kv: Arc<dyn LogKv> = handle.clone();
