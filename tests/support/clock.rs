@@ -50,9 +50,16 @@ impl Drop for Ahead {
 impl Clock {
     /// A clock that shows this time now.
     pub fn at(unix_s: i64, folder: &Path) -> Self {
+        let clock = Self::true_one(folder);
+        clock.jump(unix_s - clock.unix_s());
+        clock
+    }
+
+    /// A clock that shows the true time until it is set.
+    pub fn true_one(folder: &Path) -> Self {
         let clock = Self { library: library(), file: folder.join("clock"), ahead_s: Arc::default() };
         symlink(&clock.file, folder.join(HOME_FILE)).expect("a second name of the clock's file");
-        clock.jump(unix_s - clock.unix_s());
+        clock.jump(0);
         clock
     }
 

@@ -91,6 +91,13 @@ impl Hosts {
         rule(&["del", "pref", "0"]);
     }
 
+    /// Lets the master's host drop what it is to pass on from one worker's host to another (`add`), or no more (`del`).
+    pub fn black_hole(&self, change: &str, from: usize, to: usize) {
+        let (from, to) = (self.address(from, 2), self.address(to, 2));
+        ip(&["-n", &self.master(), "rule", change, "pref", "100", "from", &from, "to", &to, "blackhole"])
+            .expect("a rule of routing");
+    }
+
     /// Cuts a worker's cable (`down`) or mends it (`up`).
     pub fn cable(&self, worker: usize, state: &str) {
         ip(&["-n", &self.master(), "link", "set", &format!("m{worker}"), state]).expect("the cable is there");

@@ -1,6 +1,8 @@
 //! The smallest client of the API that tells a whole answer from a part of one. The product's own client is not used:
 //! what it does about broken connections is its business, and here every try is to be seen.
 
+use quipu_net::trust::identity::http_client_config;
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -53,11 +55,17 @@ impl Token {
     }
 }
 
+trait Socket: Read + Write + Send + Sync {}
+
+impl<S: Read + Write + Send + Sync> Socket for S {}
+
 /// A connection that is opened again when it breaks.
 pub struct Client {
-    address: SocketAddr,
+    /// The first one is asked.
+    addresses: Vec<SocketAddr>,
     token: Token,
-    stream: Option<BufReader<TcpStream>>,
+    tls: Option<Arc<ClientConfig>>,
+    stream: Option<BufReader<Box<dyn Socket>>>,
 }
 
 impl Client {
@@ -67,25 +75,57 @@ impl Client {
 
     /// A client whose token may be renewed.
     pub fn with(address: SocketAddr, token: Token) -> Self {
-        Self { address, token, stream: None }
+        Self::of_several(vec![address], token, None)
+    }
+
+    /// A client that goes to the next master after a failure; over TLS where it has an authority (PEM).
+    pub fn of_several(addresses: Vec<SocketAddr>, token: Token, authority: Option<&str>) -> Self {
+        let tls = authority.map(|pem| {
+            quipu_net::trust::install_crypto_provider();
+            let mut config = http_client_config(pem.as_bytes()).expect("an authority");
+            config.alpn_protocols = vec![b"http/1.1".to_vec()];
+            Arc::new(config)
+        });
+        Self { addresses, token, tls, stream: None }
+    }
+
+    /// One like this with a connection of its own, to any of the masters.
+    pub fn another(&self) -> Self {
+        let mut addresses = self.addresses.clone();
+        addresses.rotate_left(rand::random_range(0..self.addresses.len()));
+        Self { addresses, token: self.token.clone(), tls: self.tls.clone(), stream: None }
+    }
+
+    fn connect(&self) -> io::Result<Box<dyn Socket>> {
+        let stream = TcpStream::connect_timeout(&self.addresses[0], CONNECT_TIMEOUT)?;
+        stream.set_read_timeout(Some(READ_TIMEOUT))?;
+        stream.set_write_timeout(Some(READ_TIMEOUT))?;
+        stream.set_nodelay(true)?;
+        let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
+        let connection =
+            ClientConnection::new(Arc::clone(tls), self.addresses[0].ip().into()).map_err(io::Error::other)?;
+        Ok(Box::new(StreamOwned::new(connection, stream)))
     }
 
     /// Asks once. After an error nobody knows whether the master has heard.
     pub fn ask(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> io::Result<Answer> {
+        let answer = self.exchange(method, path, headers, body);
+        if self.addresses.len() > 1 && !answer.as_ref().is_ok_and(|answer| answer.status != 503) {
+            self.addresses.rotate_left(1);
+            self.stream = None;
+        }
+        answer
+    }
+
+    fn exchange(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> io::Result<Answer> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
-            None => {
-                let stream = TcpStream::connect_timeout(&self.address, CONNECT_TIMEOUT)?;
-                stream.set_read_timeout(Some(READ_TIMEOUT))?;
-                stream.set_write_timeout(Some(READ_TIMEOUT))?;
-                stream.set_nodelay(true)?;
-                BufReader::new(stream)
-            }
+            None => BufReader::new(self.connect()?),
         };
         let token = self.token.text();
         let mut request = format!(
             "{method} {path} HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n",
-            self.address,
+            self.addresses[0],
             body.len()
         );
         for (name, value) in headers {

@@ -11,6 +11,7 @@ pub mod disk;
 pub mod environment;
 pub mod hosts;
 pub mod http;
+pub mod masters;
 pub mod tables;
 
 pub use environment::quipu;
@@ -20,6 +21,7 @@ use nix::unistd::Pid;
 use serde_json::Value;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
+use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
@@ -281,4 +283,28 @@ impl Cluster {
 /// Bytes that two runs must agree on, in a form that a failed assertion can show.
 pub fn text(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("read {}: {error}", path.display()))
+}
+
+/// Ports below those that systems give to outgoing connections: such a one could take the port of a dead master.
+pub fn free_ports<const N: usize>() -> [u16; N] {
+    const PORTS: std::ops::Range<u16> = 18_000..30_000;
+    let first = PORTS.start + (std::process::id() % 700) as u16 * 16;
+    let is_free =
+        |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok() && UdpSocket::bind(("127.0.0.1", *port)).is_ok();
+    let mut found = (first..PORTS.end).chain(PORTS.start..first).filter(is_free);
+    [(); N].map(|()| found.next().expect("a free port"))
+}
+
+/// Some lines of the logs in a folder, each after the name of its file.
+pub fn logged_in(folder: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(folder).expect("the folder") {
+        let path = entry.expect("an entry").path();
+        if path.extension().is_some_and(|ending| ending == "log") {
+            let log = fs::read_to_string(&path).unwrap_or_default();
+            found.extend(log.lines().filter(|line| is_wanted(line)).map(|line| format!("{}: {line}", path.display())));
+        }
+    }
+    found.sort();
+    found
 }

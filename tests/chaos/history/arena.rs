@@ -8,21 +8,18 @@ use crate::support::disk::SmallDisk;
 use crate::support::environment::of_build;
 use crate::support::hosts::Hosts;
 use crate::support::http::{Client, Token};
-use crate::support::{Node, START_PATIENCE, quipu, wait_for};
+use crate::support::{Node, START_PATIENCE, free_ports, logged_in, quipu, wait_for};
 use nix::sys::signal::Signal;
 use quipu_api::api::TOKENS_PATH;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-
-/// Ports below those that systems give to outgoing connections: such a one could take the port of a dead master.
-const PORTS: std::ops::Range<u16> = 18_000..30_000;
 
 /// When the clock of a run begins, in seconds since 1970: on the 27th of March 2026, two days before clocks change in Europe.
 const BEGINNING_S: i64 = 1_774_569_600;
@@ -32,7 +29,7 @@ const DISK: &str = "size=16g";
 const LITTLE_BYTES: u64 = 100 << 20;
 const NO_ROOM_BYTES: u64 = 8 << 20;
 /// Names another build of the product, which takes turns with the one under test at each upgrade.
-const OTHER_BUILD: &str = "QUIPU_CHAOS_OTHER_BIN";
+pub const OTHER_BUILD: &str = "QUIPU_CHAOS_OTHER_BIN";
 /// What upgrades change in the configuration, in turn.
 const CONFIGURATIONS: [&[(&str, &str)]; 3] = [
     &[],
@@ -582,20 +579,10 @@ impl Arena {
 
     /// Lines of all logs that tell of a defect: panics, and errors that nothing here is the reason of.
     pub fn defects(&self) -> Vec<String> {
-        let mut found = Vec::new();
-        for entry in fs::read_dir(self.folder.path()).expect("the folder") {
-            let path = entry.expect("an entry").path();
-            if path.extension().is_some_and(|ending| ending == "log") {
-                let log = fs::read_to_string(&path).unwrap_or_default();
-                let has_reason = |line: &str| self.reasons.iter().any(|reason| line.contains(reason));
-                let bad = |line: &&str| {
-                    line.contains("panicked") || line.contains("\"level\":\"ERROR\"") && !has_reason(line)
-                };
-                found.extend(log.lines().filter(bad).map(|line| format!("{}: {line}", path.display())));
-            }
-        }
-        found.sort();
-        found
+        let has_reason = |line: &str| self.reasons.iter().any(|reason| line.contains(reason));
+        logged_in(self.folder.path(), |line| {
+            line.contains("panicked") || line.contains("\"level\":\"ERROR\"") && !has_reason(line)
+        })
     }
 
     /// The store's own opinion, where this build has a command for it; the master is stopped for it.
@@ -624,12 +611,4 @@ fn new_secret() -> String {
 fn write_secrets(path: &Path, secrets: &str) {
     fs::write(path, secrets).expect("secret file");
     fs::set_permissions(path, fs::Permissions::from_mode(0o600)).expect("permissions");
-}
-
-fn free_ports() -> [u16; 3] {
-    let first = PORTS.start + (std::process::id() % 3_000) as u16 * 3;
-    let mut found = (first..PORTS.end).chain(PORTS.start..first).filter(|port| {
-        TcpListener::bind(("127.0.0.1", *port)).is_ok() && std::net::UdpSocket::bind(("127.0.0.1", *port)).is_ok()
-    });
-    [(); 3].map(|()| found.next().expect("a free port"))
 }

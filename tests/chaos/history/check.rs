@@ -99,6 +99,7 @@ pub fn check(events: &[Event], expected: &BTreeMap<String, Expected>) -> Vec<Str
                 }
             }
             Event::Result { id, bytes } => stories.entry(*id).or_default().results.push((at, bytes)),
+            Event::Cancelling { .. } | Event::Cancelled { .. } => {}
             Event::MasterEnded => kills.push(at),
             Event::Odd { what } => wrong.push(format!("event {at}: {what}")),
         }

@@ -1,12 +1,12 @@
 //! Clients: lanes that submit what was planned, and observers that look at what became of it. Everything that they see
 //! is written down; nothing is judged here.
 
-use super::arena::Arena;
 use super::catalogue::Catalogue;
 use super::events::{Event, FailedRows, Moment, Recorder, Sight};
 use super::plan::{Chore, JobPlan, Submission};
 use crate::support::clock::Clock;
-use crate::support::http::{Answer, Client, Token};
+use crate::support::http::{Answer, Client};
+use crate::support::wait_for;
 use quipu::spec::{Dependency, DependencyEnd, JobSpec, QueueOptions};
 use quipu_api::api::{BATCH_PATH, IDEMPOTENCY_KEY_HEADER, JOBS_PATH, JobPage, NDJSON_MEDIA_TYPE, UPLOADS_PATH};
 use quipu_api::selection::ChangedJobs;
@@ -14,7 +14,6 @@ use quipu_api::service::{JobState, JobView};
 use quipu_spec::ids::JobId;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -41,8 +40,8 @@ fn key_of(view: &JobView) -> String {
 }
 
 pub struct Clients<'a> {
-    pub http: SocketAddr,
-    pub token: Token,
+    /// What each client is like.
+    model: Client,
     pub clock: Clock,
     pub catalogue: &'a Catalogue,
     pub recorder: &'a Recorder,
@@ -70,14 +69,13 @@ pub fn wait_until(moment: Instant) {
 }
 
 impl<'a> Clients<'a> {
-    pub fn new(arena: &Arena, catalogue: &'a Catalogue, recorder: &'a Recorder) -> Self {
-        let (http, token, clock) = (arena.http(), arena.token.clone(), arena.clock.clone());
+    pub fn new(model: Client, clock: Clock, catalogue: &'a Catalogue, recorder: &'a Recorder) -> Self {
         let (open, ended, settled, retried, forgotten, ids, stop) = Default::default();
-        Self { http, token, clock, catalogue, recorder, open, ended, settled, retried, forgotten, ids, stop }
+        Self { model, clock, catalogue, recorder, open, ended, settled, retried, forgotten, ids, stop }
     }
 
     pub fn client(&self) -> Client {
-        Client::with(self.http, self.token.clone())
+        self.model.another()
     }
 
     /// From now on what has ended may be forgotten: no request of its round will name it.
@@ -140,7 +138,9 @@ impl<'a> Clients<'a> {
     /// Uploads the table, and gives its digest.
     pub fn upload(mut client: Client, table: &[u8]) -> String {
         let headers = [("content-type", "application/octet-stream")];
-        let answer = client.ask("PUT", UPLOADS_PATH, &headers, table).expect("an answer");
+        let answer = wait_for("an upload", PATIENCE, || {
+            client.ask("PUT", UPLOADS_PATH, &headers, table).ok().filter(|answer| !answer.is_busy())
+        });
         answer.json()["digest"].as_str().unwrap_or_else(|| panic!("{answer:?}")).to_owned()
     }
 
@@ -255,10 +255,12 @@ impl<'a> Clients<'a> {
         }
         if let Some(after) = plan.cancel_after {
             wait_until(Instant::now() + after);
+            self.recorder.record(Event::Cancelling { id });
             let asked = self.recorder.now();
             let answer = self.insist(client, "POST", &format!("{JOBS_PATH}/{id}:cancel"), &[], b"");
             match answer {
                 Some(answer) if answer.status == 202 => {
+                    self.recorder.record(Event::Cancelled { id });
                     if let Ok(view) = serde_json::from_slice(&answer.body) {
                         self.seen(asked, &view);
                     }
@@ -399,8 +401,7 @@ impl<'a> Clients<'a> {
     }
 
     /// Looks at open jobs until it is told to end; reads the result of each that has succeeded.
-    pub fn observe(&self, number: usize) {
-        let mut client = self.client();
+    pub fn observe(&self, mut client: Client, number: usize) {
         let mut round = number;
         while !self.is_stopped() {
             let open: Vec<u64> = self.open().into_iter().collect();

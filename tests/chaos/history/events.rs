@@ -60,6 +60,14 @@ pub enum Event {
         asked: Moment,
         ids: BTreeSet<u64>,
     },
+    /// A request to cancel it is sent.
+    Cancelling {
+        id: u64,
+    },
+    /// It was answered.
+    Cancelled {
+        id: u64,
+    },
     /// A request to forget these is sent.
     Forgetting {
         ids: BTreeSet<u64>,

@@ -10,7 +10,7 @@
 //! Reading order: [`plan`] makes rounds of jobs and faults of a seed; [`catalogue`] has the jobs and what each must
 //! give; [`arena`] holds the processes and does them harm; [`clients`] submit and look, and write down what they saw as
 //! [`events`]; [`check`] says what is wrong with that, and [`recurring`] whether a schedule kept to its days; [`alerts`] judges who would
-//! have been called.
+//! have been called. [`linear`] checks that each job is linearizable, and [`several`] does harm to three masters.
 
 mod alerts;
 mod arena;
@@ -18,9 +18,11 @@ mod catalogue;
 mod check;
 mod clients;
 mod events;
+mod linear;
 mod plan;
 mod recurring;
 mod run;
+mod several;
 
 use crate::alone;
 use crate::support::hosts::Hosts;
@@ -41,17 +43,34 @@ fn number(name: &str, default: u64) -> u64 {
 
 #[test]
 fn random_faults_lose_nothing_that_was_acknowledged() {
+    on_hosts("history::random_faults_lose_nothing_that_was_acknowledged", WORKERS, ROUNDS, run);
+}
+
+#[test]
+fn three_masters_lose_nothing_and_are_linearizable() {
+    on_hosts("history::three_masters_lose_nothing_and_are_linearizable", several::HOSTS, 3, several::faults);
+}
+
+#[test]
+#[ignore = "needs two builds: scripts/rolling-upgrade"]
+fn rolling_upgrade_and_downgrade_lose_nothing() {
+    let old = env::var_os(arena::OTHER_BUILD).expect("the old build");
+    several::upgrade(number("QUIPU_CHAOS_SEED", SEED), number("QUIPU_CHAOS_ROUNDS", 1), &old);
+}
+
+/// Runs a test again between so many hosts, where those can be made.
+fn on_hosts(test: &str, count: usize, rounds: u64, run: fn(&Part, Option<Hosts>)) {
     let _alone = alone();
     let part = Part {
         seed: number("QUIPU_CHAOS_SEED", SEED),
         first: number("QUIPU_CHAOS_FIRST", 0),
-        rounds: number("QUIPU_CHAOS_ROUNDS", ROUNDS),
+        rounds: number("QUIPU_CHAOS_ROUNDS", rounds),
         without: env::var("QUIPU_CHAOS_WITHOUT").iter().flat_map(|steps| steps.split(',')).map(str::to_owned).collect(),
     };
     if let Ok(host) = env::var(INSIDE) {
-        return run(&part, Some(Hosts::of(&host, WORKERS)));
+        return run(&part, Some(Hosts::of(&host, count)));
     }
-    let hosts = match Hosts::new(WORKERS) {
+    let hosts = match Hosts::new(count) {
         Ok(hosts) => hosts,
         Err(reason) => {
             eprintln!("no partitions: network namespaces can't be made here: {reason}");
@@ -59,7 +78,7 @@ fn random_faults_lose_nothing_that_was_acknowledged() {
         }
     };
     let mut inside = std::process::Command::new(env::current_exe().expect("this test"));
-    inside.args(["--exact", "history::random_faults_lose_nothing_that_was_acknowledged", "--nocapture"]);
+    inside.args(["--exact", test, "--nocapture"]);
     inside.env(INSIDE, hosts.master());
     let status = hosts.on(&hosts.master(), &inside).status().expect("runs");
     assert!(status.success(), "the run in the master's namespace says why");

@@ -19,14 +19,14 @@ use std::time::{Duration, Instant};
 /// Threads that look at jobs.
 const OBSERVERS: usize = 2;
 /// With more open jobs a round waits before it ends, so that a slow machine does not fall behind for ever.
-const OPEN_MAX: usize = 150;
+pub const OPEN_MAX: usize = 150;
 /// Ten times what the jobs that are open take on a busy machine.
-const END_PATIENCE: Duration = Duration::from_secs(200);
+pub const END_PATIENCE: Duration = Duration::from_secs(200);
 /// Wrong things that are shown.
-const SHOWN_MAX: usize = 40;
+pub const SHOWN_MAX: usize = 40;
 
 /// Ends observers, also where the run fails: threads are joined before a panic goes on.
-struct Stop<'a>(&'a Clients<'a>);
+pub struct Stop<'a>(pub &'a Clients<'a>);
 
 impl Drop for Stop<'_> {
     fn drop(&mut self) {
@@ -64,7 +64,7 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
     catalogue.use_upload(&digest);
     let mut expected = BTreeMap::new();
     let mut recurring = Recurring::start(arena.client(), arena.clock.unix_s());
-    let clients = Clients::new(&arena, &catalogue, &recorder);
+    let clients = Clients::new(arena.client(), arena.clock.clone(), &catalogue, &recorder);
     let alerts = Alerts::new(arena.troubles.clone());
     let mut wrong = Vec::new();
     let result = thread::scope(|scope| {
@@ -72,7 +72,7 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
         scope.spawn(|| alerts.watch(&clients));
         for number in 0..OBSERVERS {
             let clients = &clients;
-            scope.spawn(move || clients.observe(number));
+            scope.spawn(move || clients.observe(clients.client(), number));
         }
         for number in part.first..part.first + part.rounds {
             let mut round = plan::round(part.seed, number);
@@ -102,24 +102,7 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
         ended
     });
     wrong.extend(result.err());
-    for key in clients.retried() {
-        let job = Expected { may_be_cancelled: false, ..expected[&key].clone() };
-        expected.insert(again(&key), job);
-    }
-    let all = clients.list();
-    if let Some(all) = &all {
-        // Results of old jobs too, after all those restarts.
-        let mut client = clients.client();
-        for (&id, _) in all.iter().filter(|(_, state)| **state == JobState::Succeeded) {
-            clients.read_result(&mut client, id);
-        }
-        let kept = expected.len() - clients.forgotten();
-        if all.len() != kept {
-            wrong.push(format!("{kept} keys were chosen and not forgotten, and there are {} jobs", all.len()));
-        }
-    }
-    let events = recorder.events();
-    wrong.extend(check(&events, &expected));
+    wrong.extend(judge(&clients, expected));
     wrong.extend(arena.defects());
     match alerts.judge(arena.folder.path()) {
         Ok(judgement) => {
@@ -134,15 +117,11 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
         part.seed,
         part.rounds,
         clients.ids().len(),
-        events.len(),
+        recorder.now(),
         begun.elapsed().as_secs(),
         arena.done
     );
-    if let Some(all) = all {
-        let mut ends: BTreeMap<&str, u64> = BTreeMap::new();
-        all.values().for_each(|state| *ends.entry(state.name()).or_default() += 1);
-        eprintln!("{ends:?}");
-    }
+
     if wrong.is_empty() {
         arena.verify_store();
         return;
@@ -159,8 +138,33 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
     );
 }
 
+/// Reads everything once more, and says what is wrong with all that clients have seen.
+pub fn judge(clients: &Clients<'_>, mut expected: BTreeMap<String, Expected>) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for key in clients.retried() {
+        let job = Expected { may_be_cancelled: false, ..expected[&key].clone() };
+        expected.insert(again(&key), job);
+    }
+    if let Some(all) = clients.list() {
+        // Results of old jobs too, after all those restarts.
+        let mut client = clients.client();
+        for (&id, _) in all.iter().filter(|(_, state)| **state == JobState::Succeeded) {
+            wait_for("a result", END_PATIENCE, || clients.read_result(&mut client, id).then_some(()));
+        }
+        let kept = expected.len() - clients.forgotten();
+        if all.len() != kept {
+            wrong.push(format!("{kept} keys were chosen and not forgotten, and there are {} jobs", all.len()));
+        }
+        let mut ends: BTreeMap<&str, u64> = BTreeMap::new();
+        all.values().for_each(|state| *ends.entry(state.name()).or_default() += 1);
+        eprintln!("{ends:?}");
+    }
+    let events = clients.recorder.events();
+    [wrong, check(&events, &expected), super::linear::check(&events)].concat()
+}
+
 /// Notes what is to become of a round's jobs.
-fn expect(round: &Round, catalogue: &Catalogue, expected: &mut BTreeMap<String, Expected>) {
+pub fn expect(round: &Round, catalogue: &Catalogue, expected: &mut BTreeMap<String, Expected>) {
     for plan in round.lanes.iter().flatten().flat_map(|submission| &submission.jobs) {
         let job = Expected {
             end: catalogue.job(plan).end.clone(),
@@ -175,7 +179,8 @@ fn expect(round: &Round, catalogue: &Catalogue, expected: &mut BTreeMap<String, 
 /// Its name, when it is due, and what it is.
 type Step = (String, Duration, Action);
 
-fn play(round: &Round, actions: &[Step], arena: &mut Arena, clients: &Clients<'_>, recorder: &Recorder) {
+/// Lets clients do what a round has for them; `meanwhile` is told when that began.
+pub fn while_submitting(round: &Round, clients: &Clients<'_>, meanwhile: impl FnOnce(Instant)) {
     clients.begin_round();
     let begun = Instant::now();
     thread::scope(|scope| {
@@ -183,6 +188,12 @@ fn play(round: &Round, actions: &[Step], arena: &mut Arena, clients: &Clients<'_
             scope.spawn(move || clients.submit_all(begun, lane));
         }
         scope.spawn(move || clients.do_chores(begun, &round.chores));
+        meanwhile(begun);
+    });
+}
+
+fn play(round: &Round, actions: &[Step], arena: &mut Arena, clients: &Clients<'_>, recorder: &Recorder) {
+    while_submitting(round, clients, |begun| {
         for (step, at, action) in actions {
             wait_until(begun + *at);
             arena.step.clone_from(step);
@@ -197,7 +208,7 @@ fn play(round: &Round, actions: &[Step], arena: &mut Arena, clients: &Clients<'_
     });
 }
 
-fn settle(clients: &Clients<'_>) -> Result<(), String> {
+pub fn settle(clients: &Clients<'_>) -> Result<(), String> {
     let deadline = Instant::now() + END_PATIENCE;
     while !clients.open().is_empty() {
         if Instant::now() > deadline {

@@ -1,0 +1,329 @@
+//! The same jobs and the same judgement over three masters and four workers, each on a host of its own. A round has one fault
+//! of the masters, and often a worker that is killed. Clients reach every master, whatever is cut between the nodes.
+
+use super::catalogue::Catalogue;
+use super::clients::{Clients, wait_until};
+use super::events::Recorder;
+use super::plan::{self, Dice};
+use super::run::{END_PATIENCE, OPEN_MAX, Part, SHOWN_MAX, Stop, expect, judge, settle, while_submitting};
+use crate::support::clock::Clock;
+use crate::support::disk::SmallDisk;
+use crate::support::hosts::Hosts;
+use crate::support::masters::{Ensemble, MASTERS, Site, name};
+use crate::support::{Node, START_PATIENCE, quipu, wait_for};
+use nix::sys::signal::Signal;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::thread;
+use std::time::{Duration, Instant};
+
+const WORKERS: usize = 4;
+pub const HOSTS: usize = MASTERS + WORKERS;
+/// More than all results of a run.
+const DISK: &str = "2g";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum MasterFault {
+    LeaderAlone,
+    LeaderWithHalfOfTheWorkers,
+    /// Nothing arrives at a master, or nothing of it does.
+    OneWay,
+    /// Two masters reach each other only through the third.
+    Bridge,
+    Flapping,
+    KillOne,
+    KillTwo,
+    KillAll,
+    /// SIGSTOP for longer than its lease.
+    StopLeader,
+    FullDisk,
+    ReadOnlyDisk,
+    ClockJump,
+    /// A master is lost with its disk, and a new one takes its place.
+    Replace,
+    /// SIGTERM, and a new start.
+    Restart,
+}
+
+/// The fault of a round: all of them in some order, and then again in another.
+fn fault_of(seed: u64, round: u64) -> MasterFault {
+    use MasterFault as F;
+    let mut all = [
+        F::LeaderAlone,
+        F::LeaderWithHalfOfTheWorkers,
+        F::OneWay,
+        F::Bridge,
+        F::Flapping,
+        F::KillOne,
+        F::KillTwo,
+        F::KillAll,
+        F::StopLeader,
+        F::FullDisk,
+        F::ReadOnlyDisk,
+        F::ClockJump,
+        F::Replace,
+        F::Restart,
+    ];
+    let count = all.len() as u64;
+    let mut dice = Dice::new(seed, round / count, 200);
+    all.sort_by_cached_key(|_| dice.below(u64::MAX));
+    all[(round % count) as usize]
+}
+
+/// The nodes of a run.
+struct Victims {
+    /// First, so that they are unmounted before their folder goes.
+    disks: Vec<SmallDisk>,
+    ensemble: Ensemble,
+}
+
+fn let_pass(milliseconds: u64) {
+    wait_until(Instant::now() + Duration::from_millis(milliseconds));
+}
+
+impl Victims {
+    fn new(hosts: Option<Hosts>) -> Self {
+        let mut ensemble = Ensemble::new(hosts.map_or(Site::Loopback, Site::Hosts));
+        // No shard is given up because of what is done to its workers.
+        ensemble.settings = vec![("QUIPU_SCHEDULER__LEASE_TTL_MS", "3000"), ("QUIPU_SCHEDULER__ATTEMPTS_MAX", "1000")];
+        Self { disks: Vec::new(), ensemble }
+    }
+
+    /// Drops the packets from the first of each pair to the second for so long; none without hosts.
+    fn cut(&self, pairs: &[(usize, usize)], milliseconds: u64) -> Option<()> {
+        let Site::Hosts(hosts) = &self.ensemble.site else { return None };
+        pairs.iter().for_each(|&(from, to)| hosts.black_hole("add", from, to));
+        let_pass(milliseconds);
+        pairs.iter().for_each(|&(from, to)| hosts.black_hole("del", from, to));
+        Some(())
+    }
+
+    /// Does harm and undoes it, but for the start of what is dead; none where this machine has no means for it.
+    fn suffer(&mut self, fault: MasterFault, dice: &mut Dice) -> Option<()> {
+        let leader = self.ensemble.leader();
+        let one = (leader + *dice.pick(&[0, 0, 1, 2])) % MASTERS;
+        let (next, lasts_ms) = ((one + 1) % MASTERS, 2_200 + dice.below(2_000));
+        eprintln!("{fault:?} for {lasts_ms} ms; {} leads, and {} is chosen", name(leader), name(one));
+        let pairs = |is_cut: &dyn Fn(usize, usize) -> bool| -> Vec<(usize, usize)> {
+            (0..HOSTS * HOSTS).map(|pair| (pair / HOSTS, pair % HOSTS)).filter(|&(from, to)| is_cut(from, to)).collect()
+        };
+        let apart = |side: &[usize]| pairs(&|from, to| side.contains(&from) != side.contains(&to));
+        let mut kill = |masters: &[usize]| {
+            masters.iter().for_each(|master| self.ensemble.kill(*master));
+            let_pass(dice.below(lasts_ms));
+        };
+        match fault {
+            MasterFault::KillOne => kill(&[one]),
+            MasterFault::KillTwo => kill(&[one, next]),
+            MasterFault::KillAll => kill(&[0, 1, 2]),
+            MasterFault::LeaderAlone => self.cut(&apart(&[leader]), lasts_ms)?,
+            MasterFault::LeaderWithHalfOfTheWorkers => self.cut(&apart(&[leader, MASTERS, MASTERS + 1]), lasts_ms)?,
+            MasterFault::OneWay if lasts_ms.is_multiple_of(2) => self.cut(&pairs(&|from, _| from == one), lasts_ms)?,
+            MasterFault::OneWay => self.cut(&pairs(&|_, to| to == one), lasts_ms)?,
+            MasterFault::Bridge => self.cut(&[(one, next), (next, one)], lasts_ms)?,
+            MasterFault::Flapping => {
+                for _ in 0..4 {
+                    self.cut(&apart(&[one]), 200 + dice.below(900))?;
+                    let_pass(dice.below(500));
+                }
+            }
+            MasterFault::StopLeader => {
+                self.ensemble.masters[&leader].signal(Signal::SIGSTOP);
+                let_pass(lasts_ms);
+                self.ensemble.masters[&leader].signal(Signal::SIGCONT);
+            }
+            MasterFault::FullDisk => self.fill_disk(one, *dice.pick(&[0, 8 << 20, 100 << 20]), lasts_ms)?,
+            MasterFault::ReadOnlyDisk => self.protect_disk(one)?,
+            MasterFault::ClockJump => {
+                let clock = self.ensemble.clocks.get(&one).filter(|clock| clock.can_jump())?;
+                let seconds = *dice.pick(&[-600, -20, 20, 600]);
+                clock.jump(seconds);
+                let_pass(lasts_ms);
+                clock.jump(-seconds);
+            }
+            MasterFault::Replace => {
+                kill(&[one]);
+                std::fs::remove_dir_all(self.ensemble.data(one)).expect("removed");
+                self.ensemble.start_with(one, &["--join", "--replace", &name(one)]);
+                let is_new = |node: &Node| node.logged().contains("another master leads").then_some(());
+                wait_for("a new master", START_PATIENCE, || is_new(&self.ensemble.masters[&one]));
+                self.ensemble.wait_for_masters("its vote", |masters| {
+                    (masters.len() == MASTERS && masters.iter().all(|master| master.up)).then_some(())
+                });
+            }
+            MasterFault::Restart => self.ensemble.stop(one),
+        }
+        Some(())
+    }
+
+    fn wait_for_other_leader(&self, master: usize) {
+        wait_for("another leader", START_PATIENCE, || (self.ensemble.leader() != master).then_some(()));
+    }
+
+    fn fill_disk(&mut self, master: usize, left_bytes: u64, lasts_ms: u64) -> Option<()> {
+        let disk = self.disks.get(master)?;
+        disk.leave(left_bytes);
+        let_pass(lasts_ms);
+        self.wait_for_other_leader(master);
+        disk.remount(&format!("size={DISK}"));
+        if left_bytes == 0 {
+            // A write may have failed, which ends a master.
+            self.ensemble.kill(master);
+        }
+        Some(())
+    }
+
+    /// A file system becomes read-only when nothing is open on it, as at the start of a machine with a bad disk.
+    fn protect_disk(&mut self, master: usize) -> Option<()> {
+        let disk = self.disks.get(master)?;
+        self.ensemble.kill(master);
+        disk.remount("ro");
+        self.ensemble.start(master);
+        let mut refused = self.ensemble.masters.remove(&master)?;
+        assert!(
+            !refused.wait(START_PATIENCE).success() && refused.logged().contains("Read-only"),
+            "{}",
+            refused.logged()
+        );
+        self.wait_for_other_leader(master);
+        disk.remount("rw");
+        Some(())
+    }
+
+    /// What nobody should have to read in a log, and who has ended by itself.
+    fn defects(&mut self) -> Vec<String> {
+        let is_of_disk = |line: &str| {
+            ["No space left", "Read-only", "StorageFull", "earlier write failed"].iter().any(|why| line.contains(why))
+        };
+        let mut found = self.ensemble.logged(|line| {
+            let is_error = line.contains("\"level\":\"ERROR\"") && !is_of_disk(line);
+            is_error || line.contains("panicked") || line.contains("no master has their results")
+        });
+        found.extend(
+            self.ensemble.masters.values_mut().chain(self.ensemble.workers.values_mut()).filter_map(Node::last_words),
+        );
+        found
+    }
+
+    /// Each master by itself has every job, result and upload.
+    fn verify_stores(&mut self) {
+        self.ensemble.wait_for_masters("the end of the log", |masters| {
+            masters.iter().all(|master| master.behind == Some(0)).then_some(())
+        });
+        for master in 0..MASTERS {
+            // It votes already; the answer comes once it has everything.
+            self.ensemble.output(&["master", "add", &name(master)]);
+        }
+        self.ensemble.masters.clear();
+        for master in 0..MASTERS {
+            let verified =
+                quipu().args(["store", "verify", "--data-dir"]).arg(self.ensemble.data(master)).output().expect("runs");
+            assert!(verified.status.success(), "{verified:?}");
+        }
+    }
+
+    /// Plays the rounds, with `meanwhile` in each, and judges them.
+    fn play(mut self, part: &Part, mut meanwhile: impl FnMut(&mut Self, u64)) {
+        let (begun, recorder, mut expected) = (Instant::now(), Recorder::default(), BTreeMap::new());
+        let mut catalogue = Catalogue::make(self.ensemble.folder.path());
+        self.ensemble.start_all(WORKERS);
+        catalogue.use_upload(&Clients::upload(self.ensemble.client(), &catalogue.table));
+        let clients =
+            &Clients::new(self.ensemble.client(), Clock::true_one(self.ensemble.folder.path()), &catalogue, &recorder);
+        let settled = thread::scope(|scope| {
+            let _stop = Stop(clients);
+            for master in 0..MASTERS {
+                // Each stays with its master, also when that is cut off.
+                let client = self.ensemble.client_of([master]);
+                scope.spawn(move || clients.observe(client, master));
+            }
+            for number in part.first..part.first + part.rounds {
+                let round = plan::round(part.seed, number);
+                expect(&round, &catalogue, &mut expected);
+                while_submitting(&round, clients, |_| meanwhile(&mut self, number));
+                wait_for("open jobs to become fewer", END_PATIENCE, || (clients.open().len() < OPEN_MAX).then_some(()));
+                clients.list();
+                let (seconds, jobs, open) = (begun.elapsed().as_secs(), clients.ids().len(), clients.open().len());
+                eprintln!("round {number} ended at {seconds} s: {jobs} acknowledged, {open} open");
+            }
+            settle(clients)
+        });
+        // Clients do not see elections, after which a job that was running is queued for a moment.
+        expected.values_mut().for_each(|job| job.retried = true);
+        let mut wrong = Vec::from_iter(settled.err());
+        wrong.extend(judge(clients, expected));
+        wrong.extend(self.defects());
+        let (seed, count) = (part.seed, wrong.len());
+        assert!(
+            wrong.is_empty(),
+            "seed {seed}: {count} things are wrong:\n{}",
+            wrong[..count.min(SHOWN_MAX)].join("\n")
+        );
+        self.verify_stores();
+        let (jobs, terms) =
+            (clients.ids().len(), self.ensemble.logged(|line| line.contains("\"this master leads\"")).len());
+        eprintln!(
+            "seed {seed}: {} rounds, {jobs} jobs acknowledged, {terms} times a new leader, {} events",
+            part.rounds,
+            recorder.now()
+        );
+    }
+}
+
+pub fn faults(part: &Part, hosts: Option<Hosts>) {
+    let mut victims = Victims::new(hosts);
+    for master in 0..MASTERS {
+        let home = victims.ensemble.home(master);
+        victims.disks.extend(SmallDisk::mount(&home, DISK));
+        victims.ensemble.clocks.insert(master, Clock::true_one(&home));
+    }
+    let mut done = BTreeMap::<MasterFault, u64>::new();
+    victims.play(part, |victims, round| {
+        let (fault, mut dice) = (fault_of(part.seed, round), Dice::new(part.seed, round, 201));
+        let_pass(dice.below(1_500));
+        match victims.suffer(fault, &mut dice) {
+            Some(()) => *done.entry(fault).or_default() += 1,
+            None => eprintln!("skipped: {fault:?} needs root, iproute2 and libfaketime"),
+        }
+        // In half of the rounds there is such a worker.
+        victims.ensemble.workers.remove(&(dice.below(2 * WORKERS as u64) as usize));
+        victims.ensemble.start_all(WORKERS);
+    });
+    eprintln!("{done:?}");
+}
+
+/// Begins with `old` everywhere, gives one node after the other the build under test, and then `old` again. Half of the workers
+/// go before the masters, so that whoever leads has some of its own version. Each mixture stays for `rounds`, in which the
+/// masters lead in turn.
+pub fn upgrade(seed: u64, rounds: u64, old: &OsString) {
+    let up: [&[usize]; 5] = [&[MASTERS, MASTERS + 1], &[0], &[1], &[2], &[MASTERS + 2, MASTERS + 3]];
+    let steps: Vec<&[usize]> = up.into_iter().chain(up.into_iter().rev()).collect();
+    let mut victims = Victims::new(None);
+    victims.ensemble.builds = (0..HOSTS).map(|host| (host, old.clone())).collect();
+    let part = Part { seed, first: 0, rounds: rounds * steps.len() as u64, without: Default::default() };
+    victims.play(&part, |Victims { ensemble, .. }, round| {
+        for &host in steps[(round / rounds) as usize].iter().filter(|_| round.is_multiple_of(rounds)) {
+            if ensemble.builds.remove(&host).is_none() {
+                ensemble.builds.insert(host, old.clone());
+            }
+            restart(ensemble, host);
+        }
+        eprintln!("hosts with the old build: {:?}", ensemble.builds.keys());
+        for master in 0..MASTERS {
+            ensemble.wait_until_well();
+            ensemble.output(&["master", "transfer", &name(master)]);
+            let_pass(1_000);
+        }
+    });
+}
+
+fn restart(ensemble: &mut Ensemble, host: usize) {
+    let Some(worker) = host.checked_sub(MASTERS) else {
+        ensemble.stop(host);
+        return ensemble.start(host);
+    };
+    let mut node = ensemble.workers.remove(&worker).expect("it runs");
+    node.signal(Signal::SIGTERM);
+    assert!(node.wait(END_PATIENCE).success(), "{}", node.logged());
+    ensemble.start_worker(worker);
+}

@@ -1,0 +1,189 @@
+//! What docs/CLUSTER.md tells operators of several masters to do, and what becomes of results and uploads meanwhile.
+
+use crate::alone;
+use crate::support::masters::{Ensemble, MASTERS, Site, name};
+use crate::support::{START_PATIENCE, quipu, wait_for};
+use std::fs;
+use std::path::PathBuf;
+
+/// Runs a job over an upload of its own, with results that are too large for the log, and gives those.
+fn map(ensemble: &Ensemble, first: u64) -> String {
+    let rows: String = (first..first + 9_000).map(|x| format!("{x}\n")).collect();
+    fs::write(ensemble.folder.path().join("table.csv"), format!("x\n{rows}")).expect("a table");
+    let result = ensemble.output(&["map", "x * 3", "table.csv", "-O", "csv"]);
+    assert_eq!(result.lines().count(), 9_001);
+    result
+}
+
+#[track_caller]
+fn assert_result(ensemble: &Ensemble, job: &str, expected: &str) {
+    assert!(ensemble.output(&["job", "result", job, "-O", "csv"]) == expected, "job {job} has another result");
+}
+
+/// The results of a job are there, and so is its upload.
+#[track_caller]
+fn assert_kept(ensemble: &Ensemble, job: &str, expected: &str) {
+    assert_result(ensemble, job, expected);
+    assert_result(ensemble, ensemble.output(&["job", "retry", job]).trim(), expected);
+}
+
+fn blobs(ensemble: &Ensemble, master: usize, job: u64) -> Vec<PathBuf> {
+    let files = fs::read_dir(ensemble.data(master).join(format!("results/{job}.blobs")));
+    let whole = files.into_iter().flatten().flatten().filter(|file| file.file_name().len() == 64);
+    whole.map(|file| file.path()).collect()
+}
+
+/// The machine is gone, with its disk.
+fn destroy(ensemble: &mut Ensemble, master: usize) {
+    ensemble.kill(master);
+    fs::remove_dir_all(ensemble.data(master)).expect("removed");
+}
+
+#[track_caller]
+fn store(ensemble: &Ensemble, master: usize, args: &[&str]) {
+    let mut command = quipu();
+    command.arg("store").args(args).arg("--data-dir").arg(ensemble.data(master)).current_dir(ensemble.folder.path());
+    let output = command.output().expect("runs");
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// Waits until `quipu master status` ends with this code, and gives what it says.
+#[track_caller]
+fn status(ensemble: &Ensemble, code: i32) -> String {
+    let ended = || Some(ensemble.run(&["master", "status"])).filter(|output| output.status.code() == Some(code));
+    String::from_utf8(wait_for("a status", START_PATIENCE, ended).stderr).expect("text")
+}
+
+/// Starts a master by itself, with a new worker.
+fn go_on_alone(ensemble: &mut Ensemble, master: usize) {
+    ensemble.workers.clear();
+    ensemble.start_alone(master, &[]);
+    ensemble.start_worker(0);
+    ensemble.wait_for_workers();
+}
+
+#[test]
+fn one_master_becomes_three_of_which_one_is_replaced_and_is_then_alone_with_everything() {
+    let _alone = alone();
+    let mut ensemble = Ensemble::new(Site::Loopback);
+    go_on_alone(&mut ensemble, 0);
+    let of_one = map(&ensemble, 0);
+    ensemble.stop(0);
+    ensemble.start(0);
+    ensemble.start(1);
+    ensemble.wait_until_well();
+    ensemble.start_with(2, &["--join", "--standby"]);
+    assert!(!ensemble.wait_for_masters("a third master", |masters| masters.get(2).map(|third| third.votes)));
+    ensemble.output(&["master", "add", "m2"]);
+    assert!(!blobs(&ensemble, 2, 1).is_empty(), "who votes has the results");
+    let of_three = map(&ensemble, 1);
+
+    destroy(&mut ensemble, 0);
+    assert!(status(&ensemble, 75).contains("--replace m0"));
+    let refused = ensemble.run(&["master", "remove", "m1"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("none could lead"), "{refused:?}");
+    ensemble.start_with(3, &["--join", "--replace", "m0"]);
+    status(&ensemble, 0);
+
+    for master in [1, 2] {
+        ensemble.output(&["master", "remove", &name(master)]);
+        destroy(&mut ensemble, master);
+    }
+    ensemble.stop(3);
+    store(&ensemble, 3, &["verify"]);
+    // The seeds name this address.
+    fs::rename(ensemble.data(3), ensemble.data(0)).expect("moved");
+    go_on_alone(&mut ensemble, 0);
+    assert_kept(&ensemble, "1", &of_one);
+    assert_kept(&ensemble, "2", &of_three);
+}
+
+#[test]
+fn results_and_uploads_outlive_their_leader_are_repaired_and_go_with_their_job() {
+    let _alone = alone();
+    let mut ensemble = Ensemble::new(Site::Loopback);
+    ensemble.settings.push(("QUIPU_MASTER__SCRUB_MS", "300"));
+    ensemble.start_all(1);
+    map(&ensemble, 0);
+    wait_for("a third copy", START_PATIENCE, || blobs(&ensemble, 2, 1).pop());
+    ensemble.kill(2);
+    ensemble.output(&["job", "forget", "1"]);
+    let result = map(&ensemble, 1);
+    let leader = ensemble.leader();
+    destroy(&mut ensemble, leader);
+    ensemble.start(2);
+    ensemble.wait_until_well();
+    ensemble.output(&["master", "transfer", "m2"]);
+    assert_kept(&ensemble, "2", &result);
+    let left = [1 - leader, 2];
+    wait_for("what was forgotten to go", START_PATIENCE, || {
+        left.iter().all(|&master| blobs(&ensemble, master, 1).is_empty()).then_some(())
+    });
+
+    let file = blobs(&ensemble, left[0], 2).pop().expect("a copy");
+    let sound = fs::read(&file).expect("read");
+    fs::write(&file, vec![b'?'; sound.len()]).expect("damaged");
+    wait_for("the repair of what nobody reads", START_PATIENCE, || {
+        fs::read(&file).ok().filter(|bytes| *bytes == sound)
+    });
+
+    assert_eq!(ensemble.output(&["job", "retry", "--lost", "all"]), "");
+    left.into_iter().for_each(|master| ensemble.kill(master));
+    left.into_iter()
+        .flat_map(|master| blobs(&ensemble, master, 2))
+        .for_each(|file| fs::remove_file(file).expect("removed"));
+    left.into_iter().for_each(|master| ensemble.start(master));
+    ensemble.leader();
+    let lost = ensemble.run(&["job", "result", "2"]);
+    assert!(lost.status.code() == Some(66) && String::from_utf8_lossy(&lost.stderr).contains("--lost 2"), "{lost:?}");
+    assert_eq!(ensemble.output(&["job", "retry", "--lost", "all"]), "4\n");
+    assert_result(&ensemble, "4", &result);
+}
+
+#[test]
+fn lost_quorum_is_said_on_every_face_and_the_last_master_or_a_backup_goes_on() {
+    let _alone = alone();
+    let mut ensemble = Ensemble::new(Site::Loopback);
+    ensemble.start_all(1);
+    let result = map(&ensemble, 0);
+    ensemble.output(&["master", "backup", "backup.tar"]);
+    // The leader has everything.
+    let last = ensemble.leader();
+    (0..MASTERS).filter(|master| *master != last).for_each(|master| destroy(&mut ensemble, master));
+
+    let mut client = ensemble.client();
+    assert_eq!(
+        client.get("/v1/jobs/1").expect("an answer").code(),
+        "no_leader",
+        "it asks the others before it answers"
+    );
+    assert_eq!(client.get("/v1/jobs/1?stale=1").expect("an answer").status, 200);
+    assert!(status(&ensemble, 69).contains("1 of 3 that vote are up"));
+    for (path, accept, said) in [
+        ("/readyz", "*/*", "quipu master status"),
+        ("/", "text/html", "quipu master status"),
+        ("/metrics", "text/plain", "quipu_leader_known 0"),
+        ("/metrics", "text/plain", "quipu_masters{state=\"away\"} 2"),
+    ] {
+        let answer = client.ask("GET", path, &[("accept", accept)], b"").expect("an answer");
+        assert!(String::from_utf8_lossy(&answer.body).contains(said), "{path} says {said}");
+    }
+
+    ensemble.stop(last);
+    ensemble.start_alone(last, &[]);
+    let refused = ensemble.masters.remove(&last).expect("started").wait(START_PATIENCE);
+    assert_eq!(refused.code(), Some(78), "to go on alone is a person's decision");
+    store(&ensemble, last, &["recover"]);
+    go_on_alone(&mut ensemble, last);
+    assert_kept(&ensemble, "1", &result);
+    let alone = map(&ensemble, 1);
+    ensemble.output(&["master", "backup", "alone.tar"]);
+
+    for (backup, job, result) in [("backup.tar", "1", &result), ("alone.tar", "3", &alone)] {
+        destroy(&mut ensemble, last);
+        store(&ensemble, last, &["import", backup]);
+        store(&ensemble, last, &["verify"]);
+        go_on_alone(&mut ensemble, last);
+        assert_kept(&ensemble, job, result);
+    }
+}

@@ -1,0 +1,273 @@
+//! Masters that share a job log and their workers, each started and ended by itself.
+
+use super::clock::Clock;
+use super::environment::{of_build, quipu};
+use super::hosts::Hosts;
+use super::http::{Client, Token};
+use super::{Node, START_PATIENCE, free_ports, wait_for};
+use nix::sys::signal::Signal;
+use quipu_api::api::{MASTERS_PATH, MasterList, NODES_PATH};
+use quipu_api::service::MasterView;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::fs;
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::{Command, Output};
+
+/// Masters of a cluster. Hosts are numbered masters first, then workers.
+pub const MASTERS: usize = 3;
+
+/// Where the nodes listen.
+pub enum Site {
+    Loopback,
+    /// Clients come over loopback all the same.
+    Tls,
+    /// Each on a host of its own, over TLS; this process is at the router between them.
+    Hosts(Hosts),
+}
+
+pub struct Ensemble {
+    pub workers: BTreeMap<usize, Node>,
+    pub masters: BTreeMap<usize, Node>,
+    /// The node ids of the workers, each of which is used once.
+    names: BTreeMap<usize, String>,
+    pub site: Site,
+    /// What nodes are started with from now on.
+    pub settings: Vec<(&'static str, &'static str)>,
+    /// By host, where it is not the build under test, and not the true time.
+    pub builds: BTreeMap<usize, OsString>,
+    pub clocks: BTreeMap<usize, Clock>,
+    /// Four for each master, and for one more.
+    ports: [u16; 4 * (MASTERS + 1)],
+    starts: usize,
+    token: Token,
+    authority: Option<String>,
+    pub folder: tempfile::TempDir,
+}
+
+pub fn name(master: usize) -> String {
+    format!("m{master}")
+}
+
+impl Ensemble {
+    /// Nothing runs yet.
+    pub fn new(site: Site) -> Self {
+        let folder = tempfile::tempdir().expect("folder");
+        let secret = folder.path().join("secret");
+        fs::write(&secret, quipu().args(["secret", "new"]).output().expect("secret").stdout).expect("secret file");
+        fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).expect("permissions");
+        let derived =
+            |what| succeeded(quipu().args(["secret", what, "--secret-file"]).arg(&secret).output().expect("runs"));
+        let token = Token::new(derived("token").trim());
+        let authority = (!matches!(site, Site::Loopback)).then(|| derived("ca"));
+        let (workers, masters, names, settings, builds, clocks) = Default::default();
+        Self {
+            workers,
+            masters,
+            names,
+            site,
+            settings,
+            builds,
+            clocks,
+            ports: free_ports(),
+            starts: 0,
+            token,
+            authority,
+            folder,
+        }
+    }
+
+    /// Starts all masters and so many workers, and waits for them.
+    pub fn start_all(&mut self, workers: usize) {
+        (0..MASTERS).for_each(|master| self.start(master));
+        (0..workers).for_each(|worker| self.start_worker(worker));
+        self.wait_until_well();
+        self.wait_for_workers();
+    }
+
+    fn ip(&self, host: usize) -> String {
+        match &self.site {
+            Site::Hosts(hosts) => hosts.address(host, 2),
+            Site::Loopback | Site::Tls => "127.0.0.1".into(),
+        }
+    }
+
+    /// For HTTP, links, gossip and the other masters.
+    fn addresses(&self, master: usize) -> [String; 4] {
+        std::array::from_fn(|port| format!("{}:{}", self.ip(master), self.ports[4 * master + port]))
+    }
+
+    /// The folder of a master's machine.
+    pub fn home(&self, master: usize) -> PathBuf {
+        let home = self.folder.path().join(name(master));
+        fs::create_dir_all(&home).expect("folder");
+        home
+    }
+
+    /// Where [`SmallDisk`](super::disk::SmallDisk) mounts, if a test wants one.
+    pub fn data(&self, master: usize) -> PathBuf {
+        self.home(master).join("disk/data")
+    }
+
+    fn launch(&mut self, host: usize, name: &str, args: &[&str]) -> Node {
+        let mut command = self.builds.get(&host).map_or_else(quipu, |build| of_build(build));
+        command.args(args).args(["--node-id", name, "--advertise", &self.ip(host), "--log-format", "json"]);
+        command.arg("--secret-file").arg(self.folder.path().join("secret")).envs(self.settings.iter().copied());
+        for master in 0..MASTERS {
+            command.args(["--seed", &self.addresses(master)[2]]);
+        }
+        if let Some(clock) = self.clocks.get(&host) {
+            clock.show_to(&mut command);
+        }
+        if let Site::Hosts(hosts) = &self.site {
+            command = hosts.on(&hosts.worker(host), &command);
+        }
+        self.starts += 1;
+        Node::launch(command, self.folder.path().join(format!("{:04}-{name}.log", self.starts)))
+    }
+
+    /// Starts a master that has its log for itself, unless `more` says otherwise.
+    pub fn start_alone(&mut self, master: usize, more: &[&str]) {
+        let ([mut http, rpc, gossip, _], data) = (self.addresses(master), self.data(master));
+        if matches!(self.site, Site::Tls) {
+            http = http.replace("127.0.0.1", "0.0.0.0");
+        }
+        let args =
+            ["master", "--http", &http, "--rpc", &rpc, "--gossip", &gossip, "--data-dir", data.to_str().expect("text")];
+        let node = self.launch(master, &name(master), &[&args, more].concat());
+        self.masters.insert(master, node);
+    }
+
+    pub fn start_with(&mut self, master: usize, more: &[&str]) {
+        let [.., peers] = self.addresses(master);
+        self.start_alone(master, &[&["--peers", &peers], more].concat());
+    }
+
+    /// Starts a master, unless it runs. The first one begins the log.
+    pub fn start(&mut self, master: usize) {
+        if !self.masters.contains_key(&master) {
+            self.start_with(master, if master == 0 { &[] } else { &["--join"] });
+        }
+    }
+
+    pub fn start_worker(&mut self, worker: usize) {
+        if !self.workers.contains_key(&worker) {
+            let (name, gossip) = (format!("w{worker}-{}", self.starts), format!("{}:0", self.ip(MASTERS + worker)));
+            let node = self.launch(MASTERS + worker, &name, &["worker", "--gossip", &gossip, "--slots", "1"]);
+            self.workers.insert(worker, node);
+            self.names.insert(worker, name);
+        }
+    }
+
+    /// kill -9.
+    pub fn kill(&mut self, master: usize) {
+        self.masters.remove(&master);
+    }
+
+    /// Ends a master as a service manager does.
+    pub fn stop(&mut self, master: usize) {
+        let mut node = self.masters.remove(&master).expect("it runs");
+        node.signal(Signal::SIGTERM);
+        assert!(node.wait(START_PATIENCE).success(), "{}", node.logged());
+    }
+
+    /// A client that asks these masters, and the next one after a failure.
+    pub fn client_of(&self, masters: impl IntoIterator<Item = usize>) -> Client {
+        let address = |master| self.addresses(master)[0].parse::<SocketAddr>().expect("an address");
+        Client::of_several(masters.into_iter().map(address).collect(), self.token.clone(), self.authority.as_deref())
+    }
+
+    pub fn client(&self) -> Client {
+        self.client_of(self.masters.keys().copied())
+    }
+
+    /// A client's command for the masters that run.
+    pub fn command(&self, args: &[&str]) -> Command {
+        let scheme = if self.authority.is_some() { "https" } else { "http" };
+        let urls: Vec<String> =
+            self.masters.keys().map(|master| format!("{scheme}://{}", self.addresses(*master)[0])).collect();
+        let mut command = quipu();
+        command
+            .args(args)
+            .args(["--cluster", &urls.join(","), "--secret-file", "secret"])
+            .current_dir(self.folder.path());
+        command
+    }
+
+    pub fn run(&self, args: &[&str]) -> Output {
+        self.command(args).output().expect("client runs")
+    }
+
+    #[track_caller]
+    pub fn output(&self, args: &[&str]) -> String {
+        succeeded(self.run(args))
+    }
+
+    /// Waits until the masters, as the leader lists them, give something.
+    #[track_caller]
+    pub fn wait_for_masters<T>(&self, what: &str, found: impl Fn(&[MasterView]) -> Option<T>) -> T {
+        let mut client = self.client();
+        wait_for(what, 2 * START_PATIENCE, || {
+            found(&serde_json::from_slice::<MasterList>(&client.get(MASTERS_PATH).ok()?.body).ok()?.masters)
+        })
+    }
+
+    #[track_caller]
+    pub fn leader(&self) -> usize {
+        self.wait_for_masters("a leader", |masters| masters.iter().find(|master| master.leader)?.id[1..].parse().ok())
+    }
+
+    /// Waits until each master that runs is ready, votes, and has everything.
+    #[track_caller]
+    pub fn wait_until_well(&self) {
+        for &master in self.masters.keys() {
+            let mut client = self.client_of([master]);
+            wait_for("a master that is ready", 2 * START_PATIENCE, || {
+                client.get("/readyz").ok().filter(|answer| answer.status == 200)
+            });
+            let is_well = |view: &MasterView| {
+                view.votes
+                    && view.warning().is_none()
+                    && view.missing == Some(0)
+                    && view.behind.is_some_and(|entries| entries < 20)
+            };
+            self.wait_for_masters("a master that is well", |masters| {
+                masters.iter().any(|view| view.id == name(master) && is_well(view)).then_some(())
+            });
+        }
+    }
+
+    /// Waits until the leader has the workers that run, and no others.
+    #[track_caller]
+    pub fn wait_for_workers(&self) {
+        let running: BTreeSet<&str> = self.workers.keys().map(|worker| self.names[worker].as_str()).collect();
+        let mut client = self.client();
+        wait_for(&format!("the workers {running:?}"), START_PATIENCE, || {
+            let answer = client.get(&format!("{NODES_PATH}?state=up")).ok()?.json();
+            let workers = answer["nodes"].as_array()?.iter().filter(|node| node["role"] == "worker");
+            (workers.filter_map(|node| node["id"].as_str()).collect::<BTreeSet<_>>() == running).then_some(())
+        });
+    }
+
+    /// The lines of all logs that `is_wanted`, each after the name of its file.
+    pub fn logged(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+        super::logged_in(self.folder.path(), is_wanted)
+    }
+}
+
+impl Drop for Ensemble {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.folder.disable_cleanup(true);
+            eprintln!("the logs are in {}", self.folder.path().display());
+        }
+    }
+}
+
+#[track_caller]
+fn succeeded(output: Output) -> String {
+    assert!(output.status.success(), "{}: {}", output.status, String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
