@@ -161,7 +161,7 @@ impl LogMember {
         N: RaftNetworkFactory<Types>,
         N::Network: NetSnapshot<Types, SnapshotData = SnapshotData>,
     {
-        let Opened { disk: Some(disk), meta, lock, .. } = opened else {
+        let Opened { disk: Some(disk), meta, lock, metrics, .. } = opened else {
             return Err(StoreError::Missing { path: data_dir.to_owned() });
         };
         if disk.get(Table::Meta, META_KEY)?.is_none() {
@@ -175,7 +175,7 @@ impl LogMember {
             .map_err(|error| StoreError::io("start the log's thread", data_dir, error))?;
         let log = LogStore::open(Arc::clone(&kv), Arc::new(syncs))?;
         let machine = Machine::open(Arc::clone(&kv), meta, observer)?;
-        let (sequencer, raft) = Replicated::start(id, config(election_ms)?, network, log, machine)?;
+        let (sequencer, raft) = Replicated::start(id, config(election_ms)?, network, log, machine, metrics)?;
         let member = Self { id, raft, kv };
         let kv = Arc::clone(&disk) as Arc<dyn Kv>;
         let sequencer = Box::new(sequencer);

@@ -4,6 +4,7 @@ use super::log::LogStore;
 use super::machine::Machine;
 use super::snapshot::SnapshotData;
 use super::{Answer, MemberId, Proposal, Raft, Types, stopped};
+use crate::metrics::StoreMetrics;
 use crate::store::StoreError;
 use crate::store::command::{Command, CommandOutcome, LogEntry};
 use crate::store::sequencer::{Decided, Sequencer, bytes_of, unix_ms};
@@ -48,6 +49,7 @@ pub struct Replicated {
 
 #[derive(Default)]
 struct Shared {
+    metrics: StoreMetrics,
     /// Bytes of commands that are not decided yet.
     bytes: AtomicUsize,
     trouble: Mutex<Option<StoreError>>,
@@ -61,6 +63,7 @@ struct Proposed {
 
 /// An entry on its way.
 struct Sent {
+    at: std::time::Instant,
     /// How many of its commands are whose, and their bytes.
     proposers: Vec<(usize, usize, Decided)>,
     answer: OneshotReceiverOf<Types, ClientWriteResult<Types>>,
@@ -75,6 +78,7 @@ impl Replicated {
         network: N,
         log: LogStore<Types>,
         machine: Machine,
+        metrics: StoreMetrics,
     ) -> Result<(Self, Raft), StoreError>
     where
         N: RaftNetworkFactory<Types>,
@@ -87,7 +91,7 @@ impl Replicated {
             .build()
             .map_err(|error| StoreError::io("start the log's runtime", "", error))?;
         let (queue, proposed) = mpsc::unbounded_channel();
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(Shared { metrics, ..Shared::default() });
         let (theirs, (started, starting)) = (Arc::clone(&shared), std::sync::mpsc::sync_channel(1));
         let run = async move {
             let raft = match Raft::new(id, config, network, log, machine).await {
@@ -215,7 +219,7 @@ async fn send(raft: &Raft, mut queue: mpsc::UnboundedReceiver<Proposed>, shared:
             // The responder is gone with it, which whoever waits for the answer hears.
             tracing::error!(error = %error, "the log has failed; nothing more is accepted");
         }
-        room.send(Sent { proposers, answer });
+        room.send(Sent { at: std::time::Instant::now(), proposers, answer });
         if next.is_none() {
             next = queue.recv().await;
         }
@@ -227,10 +231,12 @@ async fn send(raft: &Raft, mut queue: mpsc::UnboundedReceiver<Proposed>, shared:
 
 /// Tells proposers what their commands have done, in the order of the entries.
 async fn tell(raft: Raft, mut answered: mpsc::Receiver<Sent>, shared: Arc<Shared>) {
-    while let Some(Sent { proposers, answer }) = answered.recv().await {
+    while let Some(Sent { at, proposers, answer }) = answered.recv().await {
         let outcomes = match answer.await {
             Ok(Ok(response)) => {
                 let Answer { outcomes, to_settle } = response.data;
+                shared.metrics.commit.observe_time(at.elapsed());
+                shared.metrics.commit_commands.observe(outcomes.len() as u64);
                 settle(&raft, to_settle).await;
                 Ok(outcomes)
             }
