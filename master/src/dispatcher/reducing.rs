@@ -14,7 +14,7 @@ use quipu_calc::reduce::{JobReducers, ReduceError};
 const START_BYTES_MAX: usize = 4 << 20;
 /// A result of reductions is one record: it must fit into a frame of a backup, and into a message between masters.
 const RECORD_BYTES_MAX: u64 = 960 << 20;
-const SHARED_RECORD_BYTES_MAX: u64 = 48 << 20;
+pub(super) const SHARED_RECORD_BYTES_MAX: u64 = 48 << 20;
 
 pub enum PassEnd {
     Result(Bytes),

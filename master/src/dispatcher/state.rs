@@ -570,7 +570,8 @@ impl DispatcherState {
             Payload::Inline(bytes) => bytes.len() as u64,
             Payload::Ready { len, .. } => *len,
         };
-        if len > SHARD_OUTPUT_BYTES_MAX {
+        let is_shared_record = entry.admitted.reducers.is_some() && self.ctx.store().is_shared();
+        if len > if is_shared_record { reducing::SHARED_RECORD_BYTES_MAX } else { SHARD_OUTPUT_BYTES_MAX } {
             let message = format!("a shard made {len} bytes of output");
             return self.fail_job(lease.job, ServiceError::new(Code::OutputTooLarge, message));
         }
@@ -708,7 +709,7 @@ impl DispatcherState {
         let merged = entry.recorded().complete(done);
         if let Err(error) = merged {
             let error = match error.code() {
-                code @ Code::TooManyGroups => ServiceError::new(code, error.to_string()),
+                code @ (Code::TooManyGroups | Code::JobMemory) => ServiceError::new(code, error.to_string()),
                 _ => ServiceError::new(Code::BadPartial, format!("shard {}: {error}", done.shard)),
             };
             return self.fail_job(done.job, error);

@@ -417,6 +417,8 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         // Blocks are read one by one, whatever their number; small shards would decode the pages between them twice.
         JobKind::Map { .. } if in_columns && reduces => u64::MAX,
         JobKind::Map { .. } if in_columns => target_rows.max(COLUMNAR_ROWS),
+        // The master merges each group once for every shard that has it.
+        JobKind::Map { .. } if !spec.by.is_empty() => 4 * target_rows,
         JobKind::Map { .. } => target_rows,
         JobKind::Sweep { .. } | JobKind::Sample { .. } if reduces => u64::MAX,
         JobKind::Sweep { .. } | JobKind::Sample { .. } => target_rows,

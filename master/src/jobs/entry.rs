@@ -52,7 +52,7 @@ impl Recorded {
 
     pub fn merge(&mut self, partial: &[u8]) -> Result<(), ReduceError> {
         merge_partial(&mut self.reducers, partial)?;
-        self.reducers.as_ref().map_or(Ok(()), JobReducers::check_groups)
+        self.reducers.as_ref().map_or(Ok(()), JobReducers::check_size)
     }
 
     /// How many passes over the rows came before this one.

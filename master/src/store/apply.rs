@@ -20,7 +20,7 @@ use super::record::{
 };
 use bytes::Bytes;
 use quipu_api::service::{Code, JobState, ScheduleChange, ServiceError};
-use quipu_calc::reduce::{JobReducers, ReduceError};
+use quipu_calc::reduce::JobReducers;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{Epoch, JobId, NodeId, ScheduleId, TokenId};
 use quipu_spec::job::{DependencyEnd, ScheduleSpec};
@@ -486,22 +486,22 @@ impl Applier<'_> {
     }
 
     fn merge_partials(&mut self, job: JobId, progress: &mut Progress) -> Result<(), StoreError> {
-        let bad = |error: ReduceError| StoreError::corrupt(Table::Shards, error.to_string());
+        let mut shards = self.shards(job)?;
+        shards.retain(|(_, record)| matches!(record.output, OutputRecord::Partial(_)));
+        let unmerged = shards.iter().filter_map(|(_, record)| match &record.output {
+            OutputRecord::Partial(bytes) => Some(bytes),
+            _ => None,
+        });
         let mut merged = None;
-        if let Some(bytes) = &progress.partial {
-            merge_partial(&mut merged, bytes).map_err(bad)?;
+        // What a worker has sent must not stop the store. The dispatcher meets the same error, and fails the job.
+        if progress.partial.iter().chain(unmerged).try_for_each(|bytes| merge_partial(&mut merged, bytes)).is_err() {
+            return Ok(());
         }
-        let mut last = None;
-        for (key, record) in self.shards(job)? {
-            let OutputRecord::Partial(bytes) = &record.output else { continue };
-            merge_partial(&mut merged, bytes).map_err(bad)?;
-            self.draft.remove(Table::Shards, &key);
-            last = Some((key, record));
-        }
+        shards.iter().for_each(|(key, _)| self.draft.remove(Table::Shards, key));
         progress.partial = merged.map(|merged| merged.to_bytes().into());
         progress.unmerged = 0;
         // The progress is written anew with each shard, so many groups stay in the record of a shard.
-        if let Some((key, record)) = last
+        if let Some((key, record)) = shards.pop()
             && let Some(bytes) =
                 progress.partial.take_if(|bytes| JobReducers::has_groups(bytes) && bytes.len() > UNMERGED_BYTES_MAX)
         {

@@ -41,3 +41,26 @@ fn passes_go_on_when_master_and_worker_are_killed() {
     cluster.restart_master();
     assert_eq!(cluster.output(&["job", "result", id.trim()]), run(&job).ok());
 }
+
+#[test]
+fn rows_that_are_too_long_to_be_kept_fail_their_job_and_not_the_store() {
+    let cluster = Cluster::start(1);
+    let text = format!("t=\"{}\"", "a".repeat(40_000));
+    let refused = cluster.run(&["sweep", "i", "--over", &text, "--over", "i=0:900:1", "--reduce", "top(900)"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("the reductions of a column keep"), "{refused:?}");
+    assert_eq!(cluster.output(&["sweep", "i", "--over", "i=1,2", "--reduce", "sum", "-O", "plain"]), "3\n");
+}
+
+#[test]
+fn large_runs_of_groups_are_merged_in_the_store_and_read_after_a_restart() {
+    // Few groups with long values: 120 MB of partials, of which the store merges more than 64.
+    let text = format!("t=\"{}\"", "a".repeat(3_000));
+    let rows = ["sweep", "--over", &text, "--over", "i=0:40960:1", "--by", "i % 10000"];
+    let job = [&rows[..], &["--reduce", "sum(i),last(t)"]].concat();
+    let mut cluster = Cluster::start(1);
+    let id = cluster.output(&[&["submit"], &job[..]].concat());
+    wait_for("most rows", PATIENCE, || (cluster.rows_done() >= 32_768).then_some(()));
+    cluster.master.kill();
+    cluster.restart_master();
+    assert!(cluster.output(&["job", "result", id.trim()]) == run(&job).ok());
+}

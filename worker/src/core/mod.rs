@@ -298,7 +298,7 @@ impl WorkerCore {
                 self.jobs.insert(job, Arc::new(OpenJob::new(job, spec, limits, self.identity.tier, traceparent)));
             }
             WorkerCommand::BeginPass { job, start } => {
-                self.jobs.get(&job).into_iter().for_each(|job| job.begin_pass(&start))
+                self.jobs.get(&job).into_iter().for_each(|job| job.begin_pass(&start));
             }
             WorkerCommand::CloseJob { job } => self.close_job(job, effects),
             WorkerCommand::LeaseShard { lease, input: ShardInput::Pulled { len }, .. }

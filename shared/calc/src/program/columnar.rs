@@ -226,7 +226,7 @@ impl<R: Rows> Rows for RowsInColumns<R> {
     }
 }
 
-fn column_bytes(column: &Column) -> u64 {
+pub(super) fn column_bytes(column: &Column) -> u64 {
     let texts = match column {
         Column::String(texts) => texts.iter().map(String::len).sum::<usize>(),
         Column::Mixed(values) => values.iter().map(scalar_bytes).sum(),

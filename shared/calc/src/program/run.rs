@@ -4,7 +4,7 @@
 //! between the formulas of an `eval`, and every few rows where these may be expensive) the attempt checks whether it was
 //! cancelled or its deadline has passed.
 
-use super::columnar::{ColumnarRows, RowsInColumns};
+use super::columnar::{ColumnarRows, RowsInColumns, column_bytes};
 use super::formulas::{FormulaRun, Reduced};
 use super::output::ShardText;
 use super::sheet::ValueSource;
@@ -15,7 +15,7 @@ use crate::engine::Engine;
 use crate::formula::{Evaluator, Formula, Symbols};
 use crate::lookup::LoadedLookup;
 use crate::memory::RunMemory;
-use crate::reduce::{JobReducers, KeyColumn, ReduceError};
+use crate::reduce::{JobReducers, KeyColumn, ReduceError, ranked_rows};
 use crate::render::{EvalFailure, MapRenderer, RESULT_BYTES_GUESS, RowRenderer, write_eval_line};
 use crate::table::columnar::{PIECE_BYTES, part_of_block};
 use crate::table::{TableError, TableReader};
@@ -485,6 +485,11 @@ impl<'a> Shard<'a> {
     fn reduce(&mut self, block: &Block, values: &mut [Values]) -> Result<(), StepError> {
         let (Some(reducers), reduced) = (&mut self.reducers, self.reduced) else { return Ok(()) };
         let reducers = reducers.current();
+        // Each `top` may copy every row of the block.
+        let reductions = self.spec.reductions.iter().chain(self.spec.aggregates.iter().map(|one| &one.reduction));
+        for _ in reductions.filter_map(ranked_rows) {
+            self.task.memory.grow(&mut self.charge, block.columns.iter().map(column_bytes).sum())?;
+        }
         if let JobReducers::Groups(groups) = reducers {
             let key = |source: &ValueSource| match *source {
                 ValueSource::Input(column) => KeyColumn {

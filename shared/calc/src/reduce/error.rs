@@ -105,7 +105,7 @@ pub enum ReduceError {
         known: u8,
     },
     /// Too many bytes.
-    #[error("read partial: {0} bytes; at most {PARTIAL_BYTES_MAX} are taken")]
+    #[error("the reductions of a column keep {0} bytes; at most {PARTIAL_BYTES_MAX} are taken")]
     TooLarge(usize),
 }
 
@@ -122,7 +122,7 @@ impl ReduceError {
             | Self::TooManyBins(_)
             | Self::ExactWithoutReductions => Code::BadReduction,
             Self::NeverExact | Self::NeedsPasses(_) => Code::NeverExact,
-            Self::ResultTooLarge(_) => Code::JobMemory,
+            Self::ResultTooLarge(_) | Self::TooLarge(_) => Code::JobMemory,
             Self::TooManyGroups(_) => Code::TooManyGroups,
             Self::Write(_) => Code::ColumnWithoutForm,
             Self::Unknown { .. } => Code::UnknownReduction,
@@ -130,9 +130,7 @@ impl ReduceError {
             Self::IntOverflow { .. } => Code::IntOverflow,
             Self::DecimalOverflow(_) => Code::DecimalOverflow,
             Self::DecimalsAndFloats(_) => Code::WrongType,
-            Self::Mismatch | Self::Overlap { .. } | Self::Corrupt(_) | Self::Version { .. } | Self::TooLarge(_) => {
-                Code::BadPartial
-            }
+            Self::Mismatch | Self::Overlap { .. } | Self::Corrupt(_) | Self::Version { .. } => Code::BadPartial,
         }
     }
 }

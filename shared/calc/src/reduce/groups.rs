@@ -71,7 +71,7 @@ impl GroupPlan {
             }
             result.check_type(*self.columns.get(*column).ok_or(ReduceError::DAMAGED)?)?;
         }
-        Ok(())
+        parse::check_ranked(self.results.iter().map(|result| &result.reduction), &self.inputs)
     }
 
     /// The names and types of the result's columns: the keys, then the reductions.

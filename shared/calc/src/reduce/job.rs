@@ -87,6 +87,7 @@ impl ColumnReducers {
         input_names: &[String],
         exact: bool,
     ) -> Result<Self, ReduceError> {
+        parse::check_ranked(results.iter().map(|result| &result.reduction), input_names)?;
         let set = |column: usize| {
             let own = results.iter().filter(|result| result.column == column);
             let mut reductions: Vec<Reduction> = Vec::new();
@@ -191,15 +192,16 @@ impl JobReducers {
         }
     }
 
-    /// Fails where there are more groups than the job may have. Merging does not look: what is stored must be read.
+    /// Fails where it has more groups or bytes than a job may. Merging does not look: what is stored must be read.
     ///
     /// # Errors
-    /// [`ReduceError::TooManyGroups`].
-    pub fn check_groups(&self) -> Result<(), ReduceError> {
+    /// [`ReduceError::TooManyGroups`], [`ReduceError::TooLarge`].
+    pub fn check_size(&self) -> Result<(), ReduceError> {
         match self {
-            Self::One(_) | Self::Several(_) => Ok(()),
+            Self::One(set) => set.check_size(),
+            Self::Several(columns) => columns.sets.iter().try_for_each(ReducerSet::check_size),
             Self::Groups(groups) => groups.check(),
-            Self::Further(_, inner) => inner.check_groups(),
+            Self::Further(_, inner) => inner.check_size(),
         }
     }
 

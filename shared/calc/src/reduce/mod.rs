@@ -37,11 +37,11 @@ pub use groups::{GroupPlan, GroupReducers, result_type};
 pub(crate) use job::KeyColumn;
 pub use job::{ColumnReducers, FurtherPass, JobReducers, NamedResult};
 pub use laws::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};
-pub(crate) use parse::check_aggregates;
 pub use parse::{
     BINS_MAX, RANKED_ROWS_MAX, REDUCTIONS_MAX, aggregate_name, parse_aggregates, parse_reductions, plain_reductions,
     reduction_name, split_list,
 };
+pub(crate) use parse::{check_aggregates, ranked_rows};
 pub use partial::PARTIAL_BYTES_MAX;
 
 use crate::calendar::{date_text, timestamp_text};
@@ -109,6 +109,7 @@ impl ReducerSet {
     /// Refuses the same reductions as [`parse_reductions`], as specs also come as JSON.
     pub fn new(reductions: &[Reduction], input_names: &[String], exact: bool) -> Result<Self, ReduceError> {
         parse::check(reductions)?;
+        parse::check_ranked(reductions.iter(), input_names)?;
         let has = |wanted: &[Reduction]| reductions.iter().any(|reduction| wanted.contains(reduction));
         let wants_booleans = has(&[Reduction::Any, Reduction::All]);
         let histogram = reductions.iter().find_map(|reduction| match *reduction {
@@ -153,7 +154,7 @@ impl ReducerSet {
 
     /// Whether a reduction needs the inputs of rows beside their values.
     pub(crate) fn wants_inputs(&self) -> bool {
-        self.wants_inputs || self.reductions.iter().any(|r| matches!(r, Reduction::Top(_) | Reduction::Bottom(_)))
+        self.wants_inputs || self.reductions.iter().any(|reduction| ranked_rows(reduction).is_some())
     }
 
     /// Takes a block's values; `block` has their inputs.

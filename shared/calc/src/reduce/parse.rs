@@ -84,6 +84,29 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
     Ok(Aggregate { reduction, of, with, name })
 }
 
+/// Refuses rows of `top` and `bottom` whose inputs would make a result large by their names alone.
+pub(super) fn check_ranked<'a>(
+    reductions: impl Iterator<Item = &'a Reduction>,
+    inputs: &[String],
+) -> Result<(), ReduceError> {
+    /// Memory of a member of a JSON object beside its name.
+    const MEMBER_BYTES: usize = 128;
+    const BYTES_MAX: usize = 64 << 20;
+    let rows = reductions.filter_map(ranked_rows).fold(0, usize::saturating_add);
+    if rows.saturating_mul(inputs.iter().map(|name| name.len() + MEMBER_BYTES).sum()) > BYTES_MAX {
+        return Err(argument(
+            "top",
+            format!("{rows} rows of {} inputs are too large a result; ask for fewer", inputs.len()),
+        ));
+    }
+    Ok(())
+}
+
+/// How many rows it gives with their inputs, if it is `top` or `bottom`.
+pub(crate) fn ranked_rows(reduction: &Reduction) -> Option<usize> {
+    if let Reduction::Top(rows) | Reduction::Bottom(rows) = reduction { Some(*rows as usize) } else { None }
+}
+
 fn check_formulas(reduction: &Reduction, count: usize) -> Result<(), ReduceError> {
     let name = base_name(reduction);
     match (reduction.takes_two(), count) {

@@ -164,6 +164,12 @@ impl ReducerSet {
         postcard::to_extend(&DecimalsForm { sums, count, lowest, highest }, bytes).unwrap_or_default()
     }
 
+    /// Fails where its bytes would be too many to be read again.
+    pub(super) fn check_size(&self) -> Result<(), ReduceError> {
+        let bytes = if self.memory_bytes() > PARTIAL_BYTES_MAX as u64 / 2 { self.to_bytes().len() } else { 0 };
+        if bytes > PARTIAL_BYTES_MAX { Err(ReduceError::TooLarge(bytes)) } else { Ok(()) }
+    }
+
     /// Reads a partial.
     ///
     /// # Errors

@@ -11,6 +11,7 @@ use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, Scalar};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Room for the text of a range of groups, which is doubled where it is too small.
 const ROOM_BYTES: usize = 1024 * 1024;
@@ -21,13 +22,16 @@ pub(super) struct GroupRows<'a> {
     types: Vec<(String, ColumnType)>,
     layout: OutputLayout,
     bytes_max: u64,
+    /// Bytes of lists and of rendered rows so far. Threads count them as they come: both may be far larger than states.
+    list_bytes: AtomicUsize,
+    text_bytes: AtomicUsize,
 }
 
 impl<'a> GroupRows<'a> {
     pub(super) fn new(plan: &'a GroupPlan, bytes_max: u64) -> Self {
         let types = plan.output_columns();
         let layout = OutputLayout::chosen((0..types.len()).map(OutputCell::Input).collect(), Vec::new(), 0);
-        Self { plan, types, layout, bytes_max }
+        Self { plan, types, layout, bytes_max, list_bytes: AtomicUsize::new(0), text_bytes: AtomicUsize::new(0) }
     }
 
     pub(super) fn write(&self, runs: &[SortedRun]) -> Result<Vec<u8>, ReduceError> {
@@ -44,7 +48,8 @@ impl<'a> GroupRows<'a> {
             while let Some(columns) = self.next_columns(groups)? {
                 let (block, witness) = block_of(columns, 0);
                 while !renderer.render(&block, &witness, &mut text) {
-                    self.check(0, room)?;
+                    // Half of the room was counted before.
+                    self.count(&self.text_bytes, room / 2)?;
                     room *= 2;
                     text.set_room(room);
                 }
@@ -100,6 +105,10 @@ impl<'a> GroupRows<'a> {
         if bytes as u64 > self.bytes_max { Err(ReduceError::ResultTooLarge(self.bytes_max)) } else { Ok(()) }
     }
 
+    fn count(&self, bytes: &AtomicUsize, more: usize) -> Result<(), ReduceError> {
+        self.check(0, bytes.fetch_add(more, Ordering::Relaxed) + more)
+    }
+
     fn builders(&self) -> Vec<ColumnBuilder> {
         self.types.iter().map(|(_, ty)| ColumnBuilder::new(*ty)).collect()
     }
@@ -121,7 +130,11 @@ impl<'a> GroupRows<'a> {
                         Scalar::Decimal(with_places(x, *places).unwrap_or(x))
                     }
                     (LawResult::Scalar(value), _) => value,
-                    (LawResult::Json(value), _) => Scalar::String(value.to_string()),
+                    (LawResult::Json(value), _) => {
+                        let list = value.to_string();
+                        self.count(&self.list_bytes, list.len())?;
+                        Scalar::String(list)
+                    }
                 });
             }
         }

@@ -18,6 +18,8 @@ use quipu_spec::job::{QuantileMethod, Reduction};
 pub const VALUES_KEPT_MAX: usize = 65_536;
 /// Values that go into a sketch together.
 const BATCH: usize = 1_024;
+/// Values that a window keeps: the windows of 64 quantiles then fit into a partial.
+const WINDOW_VALUES_MAX: usize = 16_384;
 const BITS_PER_PASS: u32 = 15;
 
 /// The share of values below a quantile, and what is taken between two of them.
@@ -102,7 +104,7 @@ impl RankWindow {
             Some(count) => *count += 1,
             None => self.values.push(bits),
         }
-        if self.values.len() > VALUES_KEPT_MAX {
+        if self.values.len() > WINDOW_VALUES_MAX {
             self.begin_counts();
         }
     }

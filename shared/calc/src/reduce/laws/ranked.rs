@@ -175,6 +175,9 @@ impl RankedLaw {
         let place = state.rows.partition_point(is_better);
         let ranked = RankedRow { value, row, inputs: inputs() };
         state.input_bytes += ranked.heap_bytes();
+        if state.rows.capacity() == 0 {
+            state.rows.reserve_exact(self.rows_max().min(4));
+        }
         state.rows.insert(place, ranked);
     }
 }

@@ -71,7 +71,7 @@ impl ParquetFile {
             Trouble::Bad(reason) => bad(format!("its footer: {reason}")),
         })?;
         let metadata = guarded(FORMAT, || ParquetMetaDataReader::decode_metadata(&footer))?;
-        let starts = check_groups(&metadata, footer_at)?;
+        let starts = check_size(&metadata, footer_at)?;
         let file = metadata.file_metadata();
         let stored = guarded(FORMAT, || parquet_to_arrow_schema(file.schema_descr(), file.key_value_metadata()))?;
         let types = with_int96_as_microseconds(&without_dictionaries(&stored), file.schema_descr());
@@ -215,7 +215,7 @@ impl ParquetRows {
 }
 
 /// Checks what the footer says of its row groups against the file and itself; gives their first rows.
-fn check_groups(metadata: &ParquetMetaData, data_end: u64) -> Result<Vec<u64>, TableError> {
+fn check_size(metadata: &ParquetMetaData, data_end: u64) -> Result<Vec<u64>, TableError> {
     let file = metadata.file_metadata();
     let columns = file.schema_descr().num_columns();
     let mut starts = vec![0_u64];
