@@ -2,17 +2,22 @@
 //! compressor. Where many read at once, the others get theirs as it is, so that compression leaves time for all else.
 
 use crate::web::places::HeldBody;
-use axum::extract::{Request, State};
+use axum::Router;
+use axum::body::Body;
+use axum::extract::Request;
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::{Extensions, HeaderMap, StatusCode, Version};
-use axum::middleware::Next;
 use axum::response::Response;
+use futures_util::FutureExt;
+use hyper::body::Incoming;
+use hyper::service::Service;
+use hyper_util::service::TowerToHyperService;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tower_http::CompressionLevel;
 use tower_http::compression::predicate::{And, SizeAbove};
-use tower_http::compression::{CompressionLayer, Predicate};
+use tower_http::compression::{Compression, Predicate};
 
 /// Smaller answers fit one packet anyway.
 const COMPRESSED_FROM_BYTES: u64 = 1024;
@@ -38,35 +43,38 @@ const COMPRESSED: [&str; 11] = [
 
 type CompressedType = fn(StatusCode, Version, &HeaderMap, &Extensions) -> bool;
 
-/// The compression layer. It uses the fastest level: the cores have formulas to evaluate.
-pub(super) fn layer() -> CompressionLayer<And<SizeAbove, CompressedType>> {
-    let wanted: CompressedType = is_text;
-    CompressionLayer::new()
-        .quality(CompressionLevel::Fastest)
-        .compress_when(SizeAbove::new(COMPRESSED_FROM_BYTES).and(wanted))
+/// A router whose answers are compressed.
+#[derive(Clone)]
+pub(super) struct CompressingRouter {
+    router: TowerToHyperService<Compression<Router, And<SizeAbove, CompressedType>>>,
+    /// One for each answer that is being compressed.
+    permits: Arc<Semaphore>,
 }
 
-/// Room for answers that are compressed at the same time.
-pub(super) fn room() -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(Handle::current().metrics().num_workers() * COMPRESSED_PER_THREAD))
-}
-
-/// Leaves an answer as it is where there is no room to compress it. This is outside of the compression layer.
-pub(super) async fn where_there_is_room(
-    State(room): State<Arc<Semaphore>>,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    let place = room.try_acquire_owned();
-    if place.is_err() {
-        request.headers_mut().remove(ACCEPT_ENCODING);
+impl CompressingRouter {
+    /// It uses the fastest level: the cores have formulas to evaluate.
+    pub(super) fn new(router: Router) -> Self {
+        let wanted: CompressedType = is_text;
+        let router = Compression::new(router)
+            .quality(CompressionLevel::Fastest)
+            .compress_when(SizeAbove::new(COMPRESSED_FROM_BYTES).and(wanted));
+        let permits = Semaphore::new(Handle::current().metrics().num_workers() * COMPRESSED_PER_THREAD);
+        Self { router: TowerToHyperService::new(router), permits: Arc::new(permits) }
     }
-    let response = next.run(request).await;
-    match place {
-        Ok(place) if response.headers().contains_key(CONTENT_ENCODING) => {
-            response.map(|body| HeldBody::around(body, place))
+
+    /// Answers a request; without compression where no permit is left.
+    pub(super) fn answer(&self, mut request: Request<Incoming>) -> impl Future<Output = Response> + use<> {
+        let is_wanted = request.headers().contains_key(ACCEPT_ENCODING);
+        let permit = is_wanted.then(|| Arc::clone(&self.permits).try_acquire_owned().ok()).flatten();
+        if permit.is_none() {
+            request.headers_mut().remove(ACCEPT_ENCODING);
         }
-        _ => response,
+        self.router.call(request).map(|Ok(response)| match permit {
+            Some(permit) if response.headers().contains_key(CONTENT_ENCODING) => {
+                response.map(|body| HeldBody::around(Body::new(body), permit))
+            }
+            _ => response.map(Body::new),
+        })
     }
 }
 

@@ -4,6 +4,7 @@
 //! pings) is bounded by hyper's settings below; what it can be made to hold without a byte on the socket by [`Clocks`].
 
 use super::clocks::{Clocked, Clocks, Liveness};
+use super::compress::CompressingRouter;
 use super::stall::StallTimeout;
 use super::strict_lines::StrictLines;
 use super::{ProtocolLimits, relay};
@@ -11,15 +12,13 @@ use crate::access::places::PlaceUsage;
 use crate::metrics::Metrics;
 use crate::web::places::Connection;
 use crate::web::refusal::Refusal;
-use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, Response, Version};
 use axum::response::IntoResponse;
 use hyper::body::Incoming;
-use hyper::service::{Service, service_fn};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use hyper_util::service::TowerToHyperService;
 use quipu_api::service::Code;
 use quipu_net::link::MasterChannel;
 use std::convert::Infallible;
@@ -64,7 +63,7 @@ const CHECKS_PER_TIMEOUT: u32 = 4;
 
 #[derive(Clone)]
 pub(super) struct ConnectionContext {
-    pub(super) router: Router,
+    pub(super) router: CompressingRouter,
     pub(super) acceptor: Option<TlsAcceptor>,
     /// For other masters, which speak TLS also where clients do not.
     pub(super) masters: Option<MasterChannel>,
@@ -151,7 +150,7 @@ async fn serve_http(
 ) {
     let protocol = &context.protocol;
     let clocks = Arc::new(Clocks::new());
-    let router = TowerToHyperService::new(context.router.clone());
+    let router = context.router.clone();
     let under_way = Arc::new(AtomicUsize::new(0));
     let stream = StrictLines::new(stream, Arc::clone(&under_way));
     let watched = Arc::clone(&clocks);
@@ -168,10 +167,10 @@ async fn serve_http(
         under_way.fetch_add(1, Ordering::Relaxed);
         let under_way = Arc::clone(&under_way);
         // The parser of HTTP/1.1 has counted them already.
-        let answer = (request.headers().len() <= headers_max).then(|| router.call(request));
+        let answer = (request.headers().len() <= headers_max).then(|| router.answer(request));
         async move {
             let answer = match answer {
-                Some(answer) => answer.await?,
+                Some(answer) => answer.await,
                 None => too_many_headers(),
             };
             under_way.fetch_sub(1, Ordering::Relaxed);

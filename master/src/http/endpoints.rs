@@ -1,6 +1,6 @@
 //! Every endpoint, found by a request's method and path, and the router for them.
 
-use super::{HttpState, relay};
+use super::{HttpState, memory, relay};
 use crate::store::reads::Reads;
 use crate::ui;
 use crate::web::endpoint::{Access, Endpoint};
@@ -114,7 +114,7 @@ impl Endpoints {
             pattern.own.iter().chain(pattern.actions.values().flatten()).any(|endpoint| endpoint.handler.is_some())
         };
         let patterns = self.0.iter().filter(|(_, pattern)| has_handlers(pattern));
-        patterns.fold(Router::new(), |router, (path, _)| router.route(path, any(run)))
+        patterns.fold(Router::new(), |router, (path, _)| router.route(path, any(answer)))
     }
 
     #[cfg(test)]
@@ -145,8 +145,13 @@ fn allowed<'a>(endpoints: impl IntoIterator<Item = &'a Declared>) -> String {
     methods.join(", ")
 }
 
+async fn answer(State(state): State<HttpState>, request: Request) -> Response {
+    let api = Arc::clone(&state.api);
+    memory::charge_answer(&api, request, |request| run(state, request)).await
+}
+
 /// Runs the endpoint that the guard has found.
-async fn run(State(state): State<HttpState>, mut request: Request) -> Response {
+async fn run(state: HttpState, mut request: Request) -> Response {
     let endpoint = request.extensions().get::<Declared>().cloned();
     let Some((endpoint, handler)) = endpoint.as_ref().and_then(|endpoint| Some((endpoint, endpoint.handler.as_ref()?)))
     else {

@@ -3,7 +3,7 @@
 
 use super::endpoints::{Lookup, no_such_route, not_allowed};
 use super::relay::{PassedOn, may_be_newer};
-use super::{Api, ApiState, callers, sessions};
+use super::{Api, NextStage, callers, sessions};
 use crate::access::audit::{AuditEntry, AuditedSelection};
 use crate::access::places::{HeldPlace, PlaceUsage, client_of};
 use crate::access::shares::Claim;
@@ -13,10 +13,9 @@ use crate::web::forwarded::look_behind;
 use crate::web::headers::{BUSY_RETRY_AFTER_S, IMMUTABLE, STREAMED, single};
 use crate::web::places::{Connection, in_use_until_sent};
 use crate::web::refusal::{Refusal, hide_paths};
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::{MatchedPath, Request};
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
 use quipu_api::service::Code;
@@ -30,25 +29,26 @@ use std::time::{Duration, Instant};
 /// Characters of a path that go into the audit log.
 const AUDITED_PATH_CHARS_MAX: usize = 256;
 
-pub(super) async fn guard(State(api): ApiState, mut request: Request, next: Next) -> Response {
+pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage) -> Response {
     let started = Instant::now();
-    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let path = uri.path();
     let mut connection = request.extensions().get::<Connection>().cloned().unwrap_or_default();
     let client = look_behind(&api.trusted_proxies, &mut connection, request.headers());
     request.extensions_mut().insert(connection.clone());
     let session = callers::cookie(request.headers()).map(ToOwned::to_owned);
     let wants_page = method == Method::GET && accepts_html(request.headers());
     let matched = request.extensions().get::<MatchedPath>();
-    let found = api.endpoints.find(&method, &path, matched.map(MatchedPath::as_str));
+    let found = api.endpoints.find(&method, path, matched.map(MatchedPath::as_str));
     let (access, is_audited) = match &found {
         Lookup::Endpoint(endpoint) => (endpoint.access, endpoint.is_audited),
         Lookup::OtherMethod { access, .. } => (*access, !matches!(method, Method::GET | Method::HEAD)),
         Lookup::Nothing => (Access::READ, !matches!(method, Method::GET | Method::HEAD)),
     };
     let mut caller = None;
-    let admitted = match client.and_then(|()| admit(&api, &request, &connection, access, &mut caller)) {
+    let admitted = match client.and_then(|()| admit(api, &request, &connection, access, &mut caller)) {
         Err(refusal) if matches!(found, Lookup::Endpoint(_)) && may_be_newer(api.relay.as_ref(), &refusal) => {
-            stranger(&api, &connection)
+            stranger(api, &connection)
         }
         admitted => admitted,
     };
@@ -81,7 +81,7 @@ pub(super) async fn guard(State(api): ApiState, mut request: Request, next: Next
             }
             // The router may have a route here, but no endpoint is declared for it, so the request is refused.
             Lookup::OtherMethod { allow, message, .. } => not_allowed(&allow, message),
-            Lookup::Nothing => no_such_route(&path).into_response(),
+            Lookup::Nothing => no_such_route(path).into_response(),
         },
         Err(refusal) => {
             // The body received so far is not kept while the answer waits.
@@ -108,7 +108,7 @@ pub(super) async fn guard(State(api): ApiState, mut request: Request, next: Next
     }
     if let Some(session) =
         session.filter(|_| !is_passed_on && caller.is_some() && !headers.contains_key(header::SET_COOKIE))
-        && let Some((name, value)) = sessions::renew(&api, &connection, &session)
+        && let Some((name, value)) = sessions::renew(api, &connection, &session)
     {
         headers.insert(name, value);
     }
@@ -122,14 +122,14 @@ pub(super) async fn guard(State(api): ApiState, mut request: Request, next: Next
         headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     if !is_passed_on
-        && is_written_down(&api, caller.as_ref(), is_audited, &response)
+        && is_written_down(api, caller.as_ref(), is_audited, &response)
         && let Some(log) = &api.audit
     {
-        let entry = audit_entry(caller.as_ref(), &method, &path, &response);
+        let entry = audit_entry(caller.as_ref(), &method, path, &response);
         log.write(AuditEntry { peer: connection.peer, ..entry }).await;
     }
-    let elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-    tracing::debug!(%method, path, status = response.status().as_u16(), elapsed_ms, "request answered");
+    let elapsed_ms = || u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+    tracing::debug!(%method, path, status = response.status().as_u16(), elapsed_ms = elapsed_ms(), "request answered");
     response
 }
 

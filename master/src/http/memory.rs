@@ -3,7 +3,7 @@
 
 use super::endpoints::Declared;
 use super::grpc::EVALUATE_PATH;
-use super::{Api, ApiState};
+use super::{Api, ApiState, NextStage};
 use crate::memory::{HeldKind, charged_bytes};
 use crate::web::endpoint::BodyLimit;
 use crate::web::headers::BUSY_RETRY_AFTER_S;
@@ -65,11 +65,11 @@ pub(super) fn parsed_bytes(part: &[u8]) -> u64 {
 }
 
 /// Charges a large answer until it is sent. This comes before compression, which keeps the whole answer, too.
-pub(super) async fn charge_answer(State(api): ApiState, request: Request, next: Next) -> Response {
+pub(super) async fn charge_answer(api: &Api, request: Request, next: impl NextStage) -> Response {
     let caller = request.extensions().get::<Caller>().cloned();
     let response = next.run(request).await;
     match response.body().size_hint().exact() {
-        Some(bytes) if bytes > SMALL_ANSWER_BYTES => match budget(&api, caller.as_ref()).charge(bytes) {
+        Some(bytes) if bytes > SMALL_ANSWER_BYTES => match budget(api, caller.as_ref()).charge(bytes) {
             Ok(charge) => response.map(|body| HeldBody::around(body, charge)),
             Err(over) => no_memory(over).into_response(),
         },

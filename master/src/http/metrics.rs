@@ -1,13 +1,12 @@
 //! `GET /metrics`, and the count of every request.
 
-use super::{ApiState, HttpState};
+use super::{Api, ApiState, HttpState, NextStage};
 use crate::metrics::{Exposition, UNMATCHED_ROUTE};
 use crate::web::endpoint::{Access, Endpoint, text};
 use crate::web::refusal::Refusal;
 use axum::Extension;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, Method, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use quipu_api::api::METRICS_PATH;
 use quipu_api::service::Code;
@@ -70,7 +69,7 @@ fn takes_openmetrics(range: &str) -> bool {
 }
 
 /// Counts a request by its route, which is a pattern and never the client's text.
-pub(super) async fn measure(State(api): ApiState, request: Request, next: Next) -> Response {
+pub(super) async fn measure(api: &Api, request: Request, next: impl NextStage) -> Response {
     let begun = Instant::now();
     let metrics = &api.metrics.http;
     let _open = metrics.request();

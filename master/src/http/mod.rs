@@ -60,9 +60,10 @@ use crate::store::Store;
 use crate::ui::Ui;
 use crate::web::places::StreamPlaces;
 use axum::Router;
-use axum::extract::FromRef;
+use axum::extract::{FromRef, Request, State};
 use axum::http::{HeaderName, HeaderValue, Method, header};
-use axum::middleware;
+use axum::middleware::{self, Next};
+use axum::response::Response;
 use base_path::BasePath;
 use bytes::Bytes;
 use endpoints::Endpoints;
@@ -282,7 +283,7 @@ impl Api {
     }
 }
 
-type ApiState = axum::extract::State<Arc<Api>>;
+type ApiState = State<Arc<Api>>;
 
 /// The state of the router: handlers of the API take one part, pages of the dashboard the other.
 #[derive(Clone)]
@@ -311,32 +312,46 @@ impl HttpState {
 
 fn router(state: HttpState) -> Router {
     let api = Arc::clone(&state.api);
-    let answers = api.endpoints.router().layer(middleware::from_fn_with_state(Arc::clone(&api), memory::charge_answer));
-    let router = guarded(answers.with_state(state).merge(grpc::router(&api)), &api);
-    let router = match &api.base {
+    let router = guarded(api.endpoints.router().with_state(state).merge(grpc::router(&api)), &api);
+    match &api.base {
         // A layer of the router itself would come after the path has chosen the route.
         Some(base) => Router::new()
             .fallback_service(router)
             .layer(middleware::from_fn_with_state(Arc::clone(base), base_path::serve_under)),
         None => router,
-    };
-    router
-        .layer(compress::layer())
-        .layer(middleware::from_fn_with_state(compress::room(), compress::where_there_is_room))
+    }
 }
 
-/// Adds the guard and the other layers to every route.
-fn guarded(router: Router, api: &Arc<Api>) -> Router {
-    let router = match api.relay {
-        Some(_) => router.layer(middleware::from_fn_with_state(Arc::clone(api), relay::pass_on)),
-        None => router,
+/// The stages that a request has yet to pass, with its handler.
+trait NextStage: Send {
+    fn run(self, request: Request) -> impl Future<Output = Response> + Send;
+}
+
+impl<F: FnOnce(Request) -> A + Send, A: Future<Output = Response> + Send> NextStage for F {
+    fn run(self, request: Request) -> impl Future<Output = Response> + Send {
+        self(request)
+    }
+}
+
+/// The stages of every request, from the handler outward. They are one layer of the router, because each layer clones
+/// all those within it for every request.
+async fn stages(State(api): ApiState, request: Request, handler: Next) -> Response {
+    let api = &api;
+    let relayed = async move |request| match api.relay {
+        // Its state is large, and a master that is alone would move it about for nothing.
+        Some(_) => Box::pin(relay::pass_on(State(Arc::clone(api)), request, handler)).await,
+        None => handler.run(request).await,
     };
-    let router = router
-        .layer(middleware::from_fn(trace::trace))
-        .layer(middleware::from_fn_with_state(Arc::clone(api), guard::guard))
-        // Outermost, so that refused requests are counted too.
-        .layer(middleware::from_fn_with_state(Arc::clone(api), metrics::measure))
-        .layer(middleware::from_fn_with_state(Arc::clone(api), grpc::translate));
+    let traced = move |request| trace::trace(request, relayed);
+    let guarded = move |request| guard::guard(api, request, traced);
+    // Outside of the guard, so that refused requests are counted too.
+    let measured = move |request| metrics::measure(api, request, guarded);
+    grpc::translate(api, request, measured).await
+}
+
+/// Adds the guard and the other stages to every route.
+fn guarded(router: Router, api: &Arc<Api>) -> Router {
+    let router = router.layer(middleware::from_fn_with_state(Arc::clone(api), stages));
     match cors(&api.cors_origins) {
         Some(layer) => router.layer(layer),
         None => router,

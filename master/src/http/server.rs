@@ -1,6 +1,7 @@
 //! Binds, accepts connections within their limit, and drains them at shutdown.
 
 use super::base_path::BasePath;
+use super::compress::CompressingRouter;
 use super::connection::{ConnectionContext, serve_connection};
 use super::endpoints::{self, Endpoints};
 use super::guard::Clients;
@@ -87,7 +88,7 @@ pub async fn serve(
     let refusals = LogPace::new(config.limits.stranger_logs_per_s_max);
     let (stop, protocol, metrics) = (CancellationToken::new(), config.protocol.clone(), Arc::clone(&config.metrics));
     let masters = config.peers.as_ref().map(|peers| peers.channel.clone());
-    let router = router(state_of(config, service, acceptor.is_some(), stop.clone())?);
+    let router = CompressingRouter::new(router(state_of(config, service, acceptor.is_some(), stop.clone())?));
     let context = ConnectionContext { router, acceptor, masters, protocol, stop, metrics };
     Ok((address, tokio::spawn(accept(listener, places, refusals, context, shutdown))))
 }

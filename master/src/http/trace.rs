@@ -1,13 +1,13 @@
 //! Server spans: each admitted request has one, where traces are exported. Refused requests have none, so that a flood
 //! of them does not displace others.
 
+use super::NextStage;
 use super::endpoints::Declared;
 use crate::web::endpoint::Access;
 use crate::web::places::Connection;
 use axum::body::{Body, HttpBody};
 use axum::extract::{MatchedPath, Request};
 use axum::http::{HeaderMap, HeaderValue, Version, header};
-use axum::middleware::Next;
 use axum::response::Response;
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
@@ -21,7 +21,7 @@ use std::task::{Context, Poll};
 const GRPC_STATUS: &str = "grpc-status";
 
 /// Traces a request. Handlers find the span's context in the header, in place of the caller's.
-pub(super) async fn trace(mut request: Request, next: Next) -> Response {
+pub(super) async fn trace(mut request: Request, next: impl NextStage) -> Response {
     let is_probe = request.extensions().get::<Declared>().is_some_and(|endpoint| endpoint.access == Access::Probe);
     if !is_on() || is_probe {
         return next.run(request).await;

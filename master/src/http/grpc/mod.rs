@@ -18,14 +18,14 @@ pub mod proto {
 
 use super::arrival::Arrival;
 use super::memory::charge_call;
-use super::{Api, HttpState};
+use super::{Api, HttpState, NextStage};
 use crate::web::endpoint::{Access, BodyLimit, Endpoint};
 use crate::web::refusal::{Refusal, Refused};
 use axum::Router;
 use axum::body::{Body, HttpBody};
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, Version, header};
-use axum::middleware::{self, Next};
+use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use convert::{status_of, status_of_http};
@@ -99,7 +99,7 @@ pub(super) fn router(api: &Arc<Api>) -> Router {
 struct CallDeadline(Instant);
 
 /// Turns every answer to a call into a status, whichever layer gave it, and ends calls at their deadline.
-pub(super) async fn translate(State(api): State<Arc<Api>>, mut request: Request, next: Next) -> Response {
+pub(super) async fn translate(api: &Api, mut request: Request, next: impl NextStage) -> Response {
     if !is_call(request.headers()) {
         return next.run(request).await;
     }
