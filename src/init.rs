@@ -10,12 +10,12 @@ use nix::unistd::Pid;
 use std::io;
 use std::process::{Command, ExitCode};
 
-/// What is passed on to the child.
+/// Signals that are passed on to the child.
 const FORWARDED: [Signal; 6] =
     [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM, Signal::SIGUSR1, Signal::SIGUSR2];
 /// `si_code` of a signal that the kernel sent, as for Ctrl-C: then the terminal's whole group has it.
 const SI_KERNEL: i32 = 0x80;
-/// What shells add to a signal's number for the exit code of the process that it ended.
+/// The offset that shells add to a signal's number for the exit code of the process that it ended.
 const SIGNALLED: i32 = 128;
 
 pub(crate) fn is_first_process() -> bool {

@@ -37,7 +37,9 @@ use crate::webhooks::{KeyOf, NoticeCollector, NoticeCounts, Notifier, WebhookHos
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use quipu_api::service::JobState;
 use quipu_calc::formula::FunctionLibrary;
-use quipu_net::link::{LinkConfig, LinkError, LinkEvent, MasterChannel, MasterLink, PeerId, Standing, WorkerRegistry};
+use quipu_net::link::{
+    LinkConfig, LinkError, LinkEvent, MasterChannel, MasterLink, MasterStatus, PeerId, WorkerRegistry,
+};
 use quipu_net::membership::identity::LABEL_BYTES_MAX;
 use quipu_net::membership::{
     DownReason, Gossip, GossipConfig, GossipError, GossipHandle, Member, MemberEvent, Membership,
@@ -303,7 +305,7 @@ impl MasterNode {
         }
         nodes.follow(node_id, leadership.clone());
         let (led, store) = (leadership.clone(), Arc::clone(&service.opener.store));
-        config.link.standing = Arc::new(move || Standing { store: store.id(), leads: led.term() });
+        config.link.status = Arc::new(move || MasterStatus { store: store.id(), leads: led.term() });
         let store = Arc::clone(&service.opener.store);
         let counts = Arc::new(NoticeCounts::default());
         metrics.add(NoticeCollector(Arc::clone(&counts)));
@@ -470,7 +472,7 @@ fn open_store(
     Ok(Followed { store: Arc::new(store), tokens, library, member, notes })
 }
 
-/// What a master that begins to lead has to know, and does not hear from the log as it follows it.
+/// Reads the state that a new leader needs and that a follower does not keep up to date.
 fn read_again(store: &Store, ledger: &ByteLedger, jobs: &JobTable) -> Result<(), StoreError> {
     let (paused, is_queue_paused) = store.pauses()?;
     jobs.index(|index| index.pause(paused, is_queue_paused));
@@ -538,7 +540,7 @@ impl Certified {
         Self { name, joined, rate }
     }
 
-    /// What a worker says, unless it is more than any worker has to say, or is not who it says.
+    /// Refuses a worker's event that is too large, or that names another node.
     fn hear(&self, event: WorkerEvent) -> Result<WorkerEvent, String> {
         if self.rate.as_ref().is_some_and(|rate| rate.check().is_err()) {
             return Err("it sends more messages than limits.worker_messages_per_s_max".into());
@@ -549,7 +551,7 @@ impl Certified {
         }
     }
 
-    /// What a worker says of itself, held against its certificate. One without the secret stands where its join token said,
+    /// Checks a worker's `Hello` against its certificate. One without the secret stands where its join token said,
     /// and takes no more than a sound configuration allows.
     fn vet(&self, mut hello: Hello) -> Result<Hello, String> {
         if node_name(Role::Worker, &hello.node_id, hello.boot_id) != self.name {

@@ -34,7 +34,7 @@ impl fmt::Display for Rival {
 }
 
 impl Rival {
-    /// What a person must know and do.
+    /// The warning for an operator, with its remedy.
     pub fn warning(&self) -> String {
         format!(
             "master {self} is in this cluster too, with a store of its own: each has its own jobs and its own workers. \

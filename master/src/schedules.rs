@@ -12,7 +12,7 @@ const LATE_MS: u64 = 5_000;
 /// Runs that are checked at once, so that a pattern of seconds and a long absence do not keep the master busy.
 const LOOK_MAX: u32 = 10_000;
 
-/// What a schedule says about runs that are late, or meet an earlier one.
+/// A schedule's rules for runs that are late, or meet an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunRules {
     pub missed: MissedRuns,
@@ -37,7 +37,7 @@ pub enum ScheduleDecision {
     },
 }
 
-/// What becomes of runs that have not ended when the next one is submitted.
+/// The treatment of runs that have not ended when the next one is submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EarlierRuns {
     /// They go on beside it; or there are none.

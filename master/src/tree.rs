@@ -28,7 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// So many failures in a row, while the others follow it, are this master's own fault.
 const FAILURES_MAX: u32 = 50;
 
-/// What a new leader reads again before it begins.
+/// Reloads the state that a new leader needs before it begins.
 pub type BeforeLeading = Box<dyn Fn() -> Result<(), StoreError> + Send + Sync>;
 
 /// The tree of one of several masters that share a log: it is there while that master leads.

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// What a formula sees.
+/// The variables and functions that a formula may name.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Formula")]
 pub(crate) struct FormulaArgs {
@@ -50,7 +50,7 @@ pub(crate) struct FormulaArgs {
 /// The definitions of a file, as one value for clap.
 pub(crate) type Definitions = std::sync::Arc<[String]>;
 
-/// What a job is called, and how it stands among others.
+/// A job's name, and its order among other jobs.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Job")]
 pub(crate) struct JobArgs {
@@ -173,7 +173,7 @@ impl JobArgs {
     }
 }
 
-/// What `map`, `sweep` and `sample` take beside where their rows come from.
+/// Options that `map`, `sweep` and `sample` take beside where their rows come from.
 #[derive(Debug, Args)]
 pub(crate) struct RowJobArgs {
     #[command(flatten)]
@@ -285,7 +285,7 @@ impl ColumnArgs {
     }
 }
 
-/// What becomes of rows.
+/// Options for the output of rows.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Rows")]
 pub(crate) struct RowArgs {

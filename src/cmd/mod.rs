@@ -410,7 +410,7 @@ impl Command {
         }
     }
 
-    /// What contexts are to it.
+    /// How it uses contexts.
     fn contexts(&self) -> ContextUse {
         match self {
             _ if self.is_node() => ContextUse::Never,

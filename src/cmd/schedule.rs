@@ -87,7 +87,7 @@ pub(crate) struct EditArgs {
     changes: Changes,
 }
 
-/// What is to change; at least one of these.
+/// The changes; at least one of these.
 #[derive(Debug, Default, Args)]
 #[group(required = true, multiple = true)]
 struct Changes {
@@ -241,7 +241,7 @@ fn next(view: &ScheduleView) -> String {
     }
 }
 
-/// What became of the last run that was due and is over.
+/// The outcome of the last run that was due and is over.
 fn outcome(view: &ScheduleView) -> String {
     let last = match (&view.refused, &view.last_end) {
         (Some(_), _) => "refused",

@@ -66,7 +66,7 @@ fn state(text: &str) -> Result<JobState, String> {
         .ok_or_else(|| format!("{text:?} is no state; there are {}", JobState::ALL.map(JobState::name).join(", ")))
 }
 
-/// What narrows a selection.
+/// Filters that narrow a selection.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Selection")]
 pub(crate) struct FilterArgs {

@@ -135,7 +135,7 @@ pub(crate) async fn check_reach(gossip: &GossipConfig) -> Result<(), Failure> {
         .hint(format!("give --gossip {any}:{} --advertise auto", bind.port())))
 }
 
-/// What a node that starts now says of itself.
+/// The identity of a node that starts now.
 pub(crate) fn identity(node_id: NodeId, role: Role, slots: u32, zone: String, boot_id: Uuid) -> Identity {
     let started_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     Identity {

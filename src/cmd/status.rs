@@ -58,7 +58,7 @@ struct Status {
     disk_free_bytes: Option<u64>,
     /// Results and uploads there.
     stored_bytes: u64,
-    /// What a person must see to.
+    /// Warnings for an operator.
     warnings: Vec<String>,
 }
 

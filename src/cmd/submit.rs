@@ -108,7 +108,7 @@ impl From<RowsForm> for RowFormat {
     }
 }
 
-/// What is said of what was submitted.
+/// The form of the answer to a submission.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Answer")]
 pub(crate) struct AnswerArgs {

@@ -365,7 +365,7 @@ async fn pump(
     }
 }
 
-/// What runs and what is finished stays, for the next master.
+/// Running and finished shards stay, for the next master.
 fn leave(
     current: &watch::Sender<Option<PeerId>>,
     is_linked: &watch::Sender<bool>,

@@ -46,7 +46,7 @@ pub struct AuditEntry {
     pub selected: Option<AuditedSelection>,
 }
 
-/// What a request has done to selected jobs. Its handler puts it among the extensions of the response.
+/// The changes that a request has made to selected jobs. Its handler puts it among the extensions of the response.
 #[derive(Clone, Debug, Serialize)]
 pub struct AuditedSelection {
     pub selection: JobSelection,

@@ -471,7 +471,7 @@ impl DispatcherState {
         self.part(worker, NodeState::Known);
     }
 
-    /// What a worker holds runs elsewhere, and has not died.
+    /// Returns a worker's shards to the queue, without counting their attempts as failed.
     fn hand_back(&mut self, worker: WorkerId) {
         let returned = self.ctx.attempts().held_by(worker);
         for lease in &returned {

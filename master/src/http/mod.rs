@@ -177,7 +177,7 @@ impl HttpConfig {
     }
 }
 
-/// What the protocols of connections take: limits that nobody has to set, beside those of the configuration. Without any
+/// Limits of the protocols that nobody has to set, beside those of the configuration. Without any
 /// of them, a client could hold the server's memory, its sockets or its tasks for as long as it likes.
 #[derive(Clone, Debug)]
 pub struct ProtocolLimits {

@@ -64,7 +64,7 @@ const LAST_ANSWER_PATIENCE: Duration = Duration::from_millis(500);
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is said of a single connection, and what proxies say of who asks: the leader hears that from this master.
+/// Headers of a single connection, and those of proxies: this master tells the leader who asks.
 const NOT_PASSED_ON: [&str; 12] = [
     "connection",
     "keep-alive",

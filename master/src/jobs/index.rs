@@ -37,7 +37,7 @@ struct ActiveJob {
     is_paused: bool,
 }
 
-/// What a job waits for until it is resumed.
+/// The pause that holds a job back.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PausedBy {
     Job,
@@ -605,7 +605,7 @@ impl Index {
         last
     }
 
-    /// What a job that is tried again waits for: the last tries of what it waited for. Those that are forgotten count as
+    /// The dependencies of a retried job: the last tries of what it waited for. Those that are forgotten count as
     /// ended.
     pub fn move_to_last_tries(&self, after: &mut Vec<Dependency>) {
         for other in after.iter_mut() {

@@ -152,7 +152,7 @@ impl JobOpener {
         decided.recv().unwrap_or_else(ended).map(drop).map_err(store_error)
     }
 
-    /// What a job executes again, and what it has found so far.
+    /// The ranges that a job executes again, and the findings so far.
     fn recheck(&self, job: JobId, asked: RecheckRecord, index: Option<&RowIndex>) -> Result<Recheck, ServiceError> {
         let recheck = Recheck::open(self, asked)?;
         if let Some(index) = index.filter(|_| recheck.compares_shards()) {
@@ -402,7 +402,7 @@ fn new_job(
     })
 }
 
-/// What an idempotent request is known by: the spec as the client wrote it, whatever became of its table and of the functions
+/// The identity of an idempotent request: the spec as the client wrote it, whatever became of its table and of the functions
 /// of its namespace since.
 fn request_digest(spec: &JobSpec, defined: usize, json: &[u8]) -> Result<[u8; 32], ServiceError> {
     if !spec.reads_shared_file() && spec.symbols.definitions.len() == defined {

@@ -119,7 +119,7 @@ impl Recheck {
         self.document.is_none()
     }
 
-    /// What is left to execute, as the scheduler takes it: every other row is done.
+    /// The rows left to execute, as the scheduler takes it: every other row is done.
     pub fn schedule(&self, plan: &mut JobPlan, progress: &Progress) -> Done {
         if !self.compares_shards() {
             return Done { next_shard: progress.next_shard, ..Done::default() };

@@ -554,7 +554,7 @@ struct Reader {
     row: u64,
     /// Of the last output.
     first_row: u64,
-    /// What is left of it.
+    /// The bytes that are not read yet.
     rest: FileRange,
     /// Bytes that the caller has already.
     to_skip: u64,

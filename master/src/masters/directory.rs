@@ -77,7 +77,7 @@ impl Directory {
     }
 }
 
-/// What stands between a master's name and its address in the log.
+/// The separator between a master's name and its address in the log.
 const AT: &str = " at ";
 
 /// A master as the log has it: for people, and for those that gossip has not told yet.

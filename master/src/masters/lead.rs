@@ -17,7 +17,7 @@ pub const PERIOD: Duration = Duration::from_millis(100);
 /// The same while nobody leads.
 const ELECTION_PERIOD: Duration = Duration::from_millis(10);
 
-/// What the log says about who leads.
+/// The leadership as the log reports it.
 struct LogView {
     me: MemberId,
     term: u64,

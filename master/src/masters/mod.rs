@@ -47,7 +47,7 @@ use tokio::time::{sleep, timeout};
 /// How long a master that stops waits for another one to lead.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(2);
 
-/// What a master needs to reach the others, before it opens its store.
+/// The means of a master to reach the others, before it opens its store.
 pub struct LogPeers {
     config: PeersConfig,
     listener: TcpListener,

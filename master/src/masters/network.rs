@@ -76,7 +76,7 @@ quipu_spec::named!(LogCall {
     GetBlob = "get-blob",
 });
 
-/// What a connection is for.
+/// The traffic that a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
     /// Heartbeats and votes.

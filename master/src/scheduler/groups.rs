@@ -109,7 +109,7 @@ struct Group {
     failures: BTreeMap<NodeKey, u32>,
 }
 
-/// What is served before a job.
+/// The work that is served before a job.
 #[derive(Debug, Default)]
 pub(super) struct Ahead {
     /// Jobs of its group with a higher priority, in their order.
@@ -279,7 +279,7 @@ impl Groups {
         groups.iter().filter_map(|(_, key)| self.groups.get(key)?.ready.first().map(|&(_, job)| job))
     }
 
-    /// What is served before a job of this priority that has something to lease.
+    /// The work that is served before a job of this priority that has something to lease.
     pub fn ahead_of(&self, key: GroupKey, priority: i8) -> Ahead {
         let Some(group) = self.groups.get(&key) else { return Ahead::default() };
         let first_equal = ((Reverse(priority), 0), JobId(0));

@@ -308,7 +308,7 @@ impl MasterService {
     }
 }
 
-/// What the time depends on that a job takes to be checked.
+/// The size of a spec, on which the time to check it depends.
 fn parts(spec: &JobSpec) -> usize {
     let of_kind = match &spec.kind {
         JobKind::Eval { formulas } => formulas.len(),

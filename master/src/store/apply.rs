@@ -40,7 +40,7 @@ const UNMERGED_GROUP_BYTES_MAX: usize = 64 << 20;
 /// never be forgotten.
 const BEHIND_MAX_MS: u64 = 3_600_000;
 
-/// What an entry does.
+/// The effects of an entry.
 #[derive(Debug)]
 pub struct Applied {
     /// In the order of its commands.
@@ -55,7 +55,7 @@ pub struct Applied {
     pub to_settle: Vec<JobId>,
 }
 
-/// What has changed, for those who keep it in memory, too.
+/// The changed records, for observers that keep them in memory.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// Jobs with their new records; `None` for removed ones.

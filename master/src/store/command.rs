@@ -12,7 +12,7 @@ use quipu_spec::ids::{Epoch, JobId, NodeId, ScheduleId, ShardId, TokenId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What is applied at once. With the state before it, it is all that the state after it depends on, so that whoever
+/// Commands applied at once. With the state before it, it is all that the state after it depends on, so that whoever
 /// applies the same entries has the same state.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogEntry {

@@ -254,7 +254,7 @@ impl Opened {
 }
 
 impl Store {
-    /// What tells it from other stores. All masters of one log have the same, which a new one takes over with their state.
+    /// The id that tells it from other stores. All masters of one log have the same, which a new one takes over with their state.
     pub fn id(&self) -> uuid::Uuid {
         match self.is_alone {
             true => self.id,

@@ -54,7 +54,7 @@ pub enum Table {
     Functions,
     /// Entries of a log that several masters share, by index.
     Log,
-    /// What this master has promised the others; its keys are those of `store::raft::log`.
+    /// This master's promises to the others; its keys are those of `store::raft::log`.
     Member,
 }
 
@@ -332,7 +332,7 @@ impl ScheduleRecord {
     }
 }
 
-/// What became of a schedule's runs. Their jobs may be forgotten.
+/// The outcomes of a schedule's runs. Their jobs may be forgotten.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunHistory {
     pub succeeded: u64,

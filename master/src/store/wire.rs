@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// Version of the form itself.
 const ENTRY_VERSION: u8 = 1;
 
-/// What this version can apply. Entries that need more are refused, so that no master goes on with another state. The next
+/// The level that this version can apply. Entries that need more are refused, so that no master goes on with another state. The next
 /// level comes with the next kind of command, and only entries with such a one need it.
 pub const FEATURE_LEVEL: u32 = 2;
 

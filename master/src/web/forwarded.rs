@@ -18,7 +18,7 @@ const FORWARDED_FOR: &str = "x-forwarded-for";
 const FORWARDED_PROTO: &str = "x-forwarded-proto";
 const FORWARDED_HOST: &str = "x-forwarded-host";
 
-/// What one proxy says of the request that it got.
+/// One proxy's report of the request that it got.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Hop {
     client: Option<IpAddr>,
@@ -71,7 +71,7 @@ fn bad(message: String) -> Refusal {
     Refusal::new(Code::BadHeader, message)
 }
 
-/// What the proxies say, the nearest first.
+/// The reports of the proxies, the nearest first.
 fn hops(headers: &HeaderMap) -> Result<Vec<Hop>, Refusal> {
     let [standard, clients, schemes, hosts] =
         [FORWARDED, FORWARDED_FOR, FORWARDED_PROTO, FORWARDED_HOST].map(|name| list(headers, name));

@@ -197,7 +197,7 @@ pub struct ClusterView {
     /// Bytes that the master stores; nothing to who sees one namespace.
     #[serde(default)]
     pub storage: StorageView,
-    /// What a person must see to, in sentences without a final stop.
+    /// Warnings for an operator, in sentences without a final stop.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -217,7 +217,7 @@ pub struct JobTally {
     pub paused: PausedView,
 }
 
-/// What waits until somebody resumes it.
+/// The work that waits until somebody resumes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PausedView {
     /// Whether the whole queue is paused.

@@ -114,7 +114,7 @@ mod selector_text {
     }
 }
 
-/// What becomes of selected jobs.
+/// A change to selected jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobChange {
     /// They end; one that has ended stays as it is.
@@ -150,7 +150,7 @@ impl JobChange {
     }
 }
 
-/// What became of a selection. All of it is durable.
+/// The outcome of a change to a selection. All of it is durable.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ChangedJobs {
     /// How many jobs were selected.

@@ -28,7 +28,7 @@ pub trait JobService: Send + Sync + 'static {
     fn ready(&self) -> Result<(), ServiceError> {
         Ok(())
     }
-    /// What a person must see to, in sentences without a final stop.
+    /// Warnings for an operator, in sentences without a final stop.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
@@ -550,7 +550,7 @@ pub struct MasterView {
 }
 
 impl MasterView {
-    /// What a person must see to.
+    /// Warnings for an operator.
     pub fn warning(&self) -> Option<String> {
         let id = &self.id;
         match &self.trouble {
@@ -566,7 +566,7 @@ pub fn no_backup() -> ServiceError {
     ServiceError::new(Code::NoBackup, "this cluster has no data folder to make a backup of")
 }
 
-/// What may be done with one of several masters.
+/// A change to one of several masters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MasterChange {
     Add,

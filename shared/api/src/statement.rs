@@ -72,7 +72,7 @@ pub struct DifferingRows {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SignedStatement {
-    /// What is said.
+    /// The statement that is signed.
     pub statement: Statement,
     /// The authority's signature (Ed25519, in hexadecimal digits); none from a cluster with certificates of its operator.
     pub signature: Option<String>,

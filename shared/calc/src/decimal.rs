@@ -14,7 +14,7 @@ const EXACT_SCALE_MAX: u8 = 22;
 /// Powers of ten that 256 bits hold.
 const WIDE_DIGITS_MAX: u32 = 76;
 
-/// What becomes of digits that are dropped.
+/// The rule for digits that are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Rounding {
     /// To the nearest, halves away from 0.

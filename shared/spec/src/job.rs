@@ -701,7 +701,7 @@ pub struct TableColumn {
     pub ty: ColumnType,
 }
 
-/// What tells one state of a file from the next, on every node that sees it.
+/// The stamp that tells one state of a file from the next, on every node that sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FileVersion {

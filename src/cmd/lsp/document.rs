@@ -48,7 +48,7 @@ struct Function {
     /// Where that begins.
     start: usize,
     parameters: Vec<String>,
-    /// What is wrong with the file of its module.
+    /// The error of the file of its module.
     file_error: Option<String>,
 }
 
@@ -214,7 +214,7 @@ impl Document {
         (!parts.is_empty()).then(|| parts.join("\n\n"))
     }
 
-    /// What can be written: the editor chooses what fits.
+    /// All completions: the editor chooses what fits.
     pub(super) fn completions(&self) -> Vec<Value> {
         const FUNCTION: u8 = 3;
         const VARIABLE: u8 = 6;

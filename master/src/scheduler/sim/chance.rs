@@ -34,7 +34,7 @@ impl Chance {
 
 macro_rules! counted {
     ($($name:ident = $text:literal),+ $(,)?) => {
-        /// What must have happened in a run for it to prove anything.
+        /// Events that must have happened in a run for it to prove anything.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Counted { $($name),+ }
 

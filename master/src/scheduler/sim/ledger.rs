@@ -35,7 +35,7 @@ pub struct SeenNode {
     pub troubles: u64,
 }
 
-/// What a group of jobs got.
+/// The leases that a group of jobs got.
 #[derive(Debug, Default)]
 pub struct SeenGroup {
     pub rows_per_s: Option<u64>,
@@ -153,7 +153,7 @@ pub struct Ledger {
     /// Live leases that were cancelled in this step.
     pub cancelled: Vec<Lease>,
     pub shards_leased: BTreeSet<(Epoch, JobId, ShardId)>,
-    /// What the worker that joins in this step holds of older epochs.
+    /// The shards that the worker that joins in this step holds of older epochs.
     pub held: Vec<HeldShard>,
     /// How many of them were adopted or ended so far.
     pub answered: usize,

@@ -125,7 +125,7 @@ impl Process {
         self.running.iter().chain(&self.queue).any(|run| run.lease == *lease)
     }
 
-    /// What survives a restart of the master, finished attempts first.
+    /// The shards that survive a restart of the master, finished attempts first.
     pub fn held(&self) -> Vec<HeldShard> {
         let kept = self.outputs.values().map(|kept| &kept.run);
         let held = |run: &Run| HeldShard { lease: run.lease, first_row: run.first_row, rows: run.rows };

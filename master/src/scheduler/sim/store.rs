@@ -13,7 +13,7 @@ use quipu_spec::block::RowError;
 use quipu_spec::ids::{Epoch, JobId, ShardId};
 use std::collections::{BTreeMap, VecDeque};
 
-/// What the shell makes durable.
+/// The facts that the shell makes durable.
 #[derive(Clone, Debug)]
 pub enum Record {
     Submitted { job: JobId, plan: JobPlan },
@@ -203,7 +203,7 @@ impl Law {
         }
     }
 
-    /// What a new master would read of a job.
+    /// Checks the state that a new master would read of a job.
     fn check(&self, job: JobId, durable: &DurableJob) {
         let bytes = self.tables.get(Table::Progress, &job_key(self.ids[&job])).expect("readable");
         let progress: Progress =

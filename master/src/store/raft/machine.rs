@@ -172,7 +172,7 @@ impl Machine {
     }
 }
 
-/// What observers know of a state.
+/// The part of a state that observers know.
 struct Known {
     jobs: BTreeSet<JobId>,
     tokens: BTreeSet<TokenId>,

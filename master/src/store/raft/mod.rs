@@ -74,7 +74,7 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What an entry has done, for whoever proposed it.
+/// The outcome of an entry, for whoever proposed it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Answer {
     pub outcomes: Vec<CommandOutcome>,

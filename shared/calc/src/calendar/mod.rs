@@ -17,10 +17,10 @@ use quipu_spec::calendar::{DATES, MICROSECONDS_A_DAY, TIMESTAMPS, YEARS, month_l
 use std::fmt;
 use std::ops::RangeInclusive;
 
-/// What is said of a value that is no date or timestamp although its type is.
+/// The error text for a value that is no date or timestamp although its type is.
 pub(crate) const NO_DATE: &str = "a date outside of the years 1 to 9999";
 
-/// What a value counts, and where.
+/// The unit of a value, and its time zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Precision {
     /// Days: a date.
@@ -161,7 +161,7 @@ impl Precision {
         }
     }
 
-    /// What does not exist, as an input may hold, is the nearest that does.
+    /// Clamps a value of an input to the range that exists.
     #[inline(always)]
     fn nearest(self, value: i64) -> i64 {
         value.clamp(*self.range().start(), *self.range().end())

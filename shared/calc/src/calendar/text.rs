@@ -60,7 +60,7 @@ pub(crate) fn parse_timestamp_in(text: &[u8], zone: Option<Zone>) -> Option<i64>
     found.filter(|moment| TIMESTAMPS.contains(moment))
 }
 
-/// What has passed of a day; what is below a microsecond is cut off.
+/// Microseconds since midnight; what is below a microsecond is cut off.
 pub(super) fn microseconds_of(time: Time) -> i64 {
     let seconds = 3600 * i64::from(time.hour()) + 60 * i64::from(time.minute()) + i64::from(time.second());
     1_000_000 * seconds + i64::from(time.subsec_nanosecond() / 1_000)

@@ -126,7 +126,7 @@ impl Zone {
         entry.changes.get_or_init(|| Changes::read(&entry.name))
     }
 
-    /// What its clocks are ahead of UTC at a moment.
+    /// The zone's offset from UTC at a moment.
     #[inline]
     pub(crate) fn offset(self, moment: i64) -> i64 {
         let changes = self.changes();

@@ -97,7 +97,7 @@ impl Formula {
         self.errors(symbols, 1).into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// What [`Formula::check`] finds, in the order of the text: at most `each_max` of variables that are unknown, of
+    /// The errors that [`Formula::check`] finds, in the order of the text: at most `each_max` of variables that are unknown, of
     /// functions, and some of types. What is nearest to a name costs a look at every other.
     pub fn errors(&self, symbols: &Symbols, each_max: usize) -> Vec<FormulaError> {
         let mut errors = Vec::new();

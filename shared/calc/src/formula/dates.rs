@@ -53,7 +53,7 @@ fn unit(info: &FunctionInfo, value: &Value, precision: Precision) -> Result<Date
     found.ok_or_else(|| out_of_range(info, &no_unit(name, precision)))
 }
 
-/// What is wrong with a text that stands in a formula as an argument, whatever the row.
+/// The error of a text that stands in a formula as an argument, whatever the row.
 pub(super) fn wrong_text(info: &FunctionInfo, place: usize, text: &str) -> Option<ValueFailure> {
     let message = match info.parameter(place)? {
         ("unit", _) if DateUnit::named(text).is_none() => no_unit(text, Precision::Microsecond),

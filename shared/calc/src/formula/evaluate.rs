@@ -79,7 +79,7 @@ struct Input {
     read: bool,
     /// Whether a null makes the row null in any case.
     strict: bool,
-    /// What the variable holds where the column is null.
+    /// The variable's value where the column is null.
     null: VariableValue,
 }
 

@@ -43,7 +43,7 @@ pub struct FunctionInfo {
     pub summary: &'static str,
     /// A call and its value.
     pub example: (&'static str, &'static str),
-    /// What a null argument does.
+    /// The effect of a null argument.
     pub nulls: &'static str,
     /// Errors of arguments that have the right types.
     pub errors: &'static [ErrorCode],
@@ -54,7 +54,7 @@ pub struct FunctionInfo {
     body: FunctionBody,
 }
 
-/// What a function does.
+/// The implementation of a function.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FunctionBody {
     Float(fn(f64) -> f64),
@@ -68,7 +68,7 @@ pub(super) enum FunctionBody {
     General(fn(&FunctionInfo, &Value, &Meter) -> Result<Value, ValueFailure>),
 }
 
-/// What a null argument does to most functions.
+/// The effect of a null argument on most functions.
 pub(super) const NULL_IN_NULL_OUT: &str = "the row is null";
 
 /// An entry of the table of functions; what follows from the signature is read from it.

@@ -3,7 +3,7 @@
 use super::functions::FunctionInfo;
 use serde::{Deserialize, Serialize};
 
-/// What there is to know of a function.
+/// The documentation of a function.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FunctionHelp {
@@ -19,7 +19,7 @@ pub struct FunctionHelp {
     pub example_value: String,
     /// Whether the set `math` of allowed functions has it.
     pub math: bool,
-    /// What a null argument does.
+    /// The effect of a null argument.
     pub nulls: String,
     /// Codes of its errors, beside those of arguments that are too many, too few or of another type.
     pub errors: Vec<String>,
@@ -35,7 +35,7 @@ impl FunctionInfo {
         format!("{}({parameters}) -> {result}", self.name)
     }
 
-    /// What there is to know of it.
+    /// Its documentation.
     pub fn help(&self) -> FunctionHelp {
         let (example, value) = self.example;
         FunctionHelp {
@@ -143,13 +143,13 @@ const SIGNS: &[(&str, &str)] = &[
     ("<>", "!="),
 ];
 
-/// What to write for the name of a function elsewhere, whatever its case.
+/// Our replacement for the name of a function elsewhere, whatever its case.
 pub(super) fn for_function(name: &str) -> Option<&'static str> {
     let has_name = |names: &[&str]| names.iter().any(|known| known.eq_ignore_ascii_case(name));
     ELSEWHERE.iter().find(|(_, names)| has_name(names)).map(|(ours, _)| *ours)
 }
 
-/// What to write for a word or sign that is an operator elsewhere.
+/// Our replacement for a word or sign that is an operator elsewhere.
 pub(super) fn for_sign(sign: &str) -> Option<&'static str> {
     SIGNS.iter().find(|(known, _)| known.eq_ignore_ascii_case(sign)).map(|(_, ours)| *ours)
 }

@@ -228,8 +228,8 @@ impl Names {
             BeginBranch,
             EndBranch,
             /// Around what may be null without the row being null.
-            BeginLoose,
-            EndLoose,
+            BeginNullable,
+            EndNullable,
             /// After both values of an `if`, of which one was evaluated.
             JoinBoth,
             /// After the right side of `&&` or `||`, which may not have been evaluated.
@@ -238,7 +238,7 @@ impl Names {
         let mut names = Self::default();
         // What a variable holds may be asked for later.
         let asks = tokens.iter().any(|token| matches!(token.name.as_str(), "is_null" | "coalesce" | "try"));
-        let mut loose = 0_usize;
+        let mut nullable_depth = 0_usize;
         let mut flow = NullFlow::default();
         // Variables that are assigned in every row by now, and where in them each branch begins.
         let mut surely: Vec<&str> = Vec::new();
@@ -252,7 +252,7 @@ impl Names {
                         operator if is_null(operator) => {}
                         Operator::VariableIdentifierRead { identifier } => {
                             let is_input = names.read(identifier, &surely);
-                            flow.read(identifier, is_input, loose == 0);
+                            flow.read(identifier, is_input, nullable_depth == 0);
                         }
                         Operator::VariableIdentifierWrite { identifier } => note(&mut names.slots, identifier),
                         _ => {}
@@ -260,7 +260,7 @@ impl Names {
                     steps.push(Step::Leave(node));
                     flow.open.extend(target(node).map(|_| BTreeSet::new()));
                     let branch = |node| [Step::EndBranch, Step::Enter(node), Step::BeginBranch];
-                    let loosely = |node| [Step::EndLoose, Step::Enter(node), Step::BeginLoose];
+                    let nullable = |node| [Step::EndNullable, Step::Enter(node), Step::BeginNullable];
                     match (node.operator(), node.children(), form(node)) {
                         (_, _, Some(Form::If([condition, yes, no]))) => {
                             steps.push(Step::JoinBoth);
@@ -268,9 +268,9 @@ impl Names {
                             steps.extend(branch(yes));
                             steps.push(Step::Enter(condition));
                         }
-                        (_, _, Some(Form::IsNull(value))) => steps.extend(loosely(value)),
+                        (_, _, Some(Form::IsNull(value))) => steps.extend(nullable(value)),
                         (_, _, Some(Form::NullIf([value, other]))) => {
-                            steps.extend(loosely(other));
+                            steps.extend(nullable(other));
                             steps.push(Step::Enter(value));
                         }
                         (_, _, Some(Form::Coalesce(values))) => {
@@ -278,7 +278,7 @@ impl Names {
                                 steps.push(Step::DropOne);
                                 steps.extend(branch(value));
                             }
-                            steps.extend(values.iter().take(1).flat_map(loosely));
+                            steps.extend(values.iter().take(1).flat_map(nullable));
                         }
                         (_, _, Some(Form::Try([value, otherwise]))) => {
                             steps.push(Step::DropOne);
@@ -288,7 +288,7 @@ impl Names {
                         }
                         // An argument of a function counts where that needs it.
                         (_, [name, value], _) if target(node).is_some_and(|name| asks || is_of_call(name)) => {
-                            steps.extend(loosely(value));
+                            steps.extend(nullable(value));
                             steps.push(Step::Enter(name));
                         }
                         (Operator::And | Operator::Or, [left, right], _) => {
@@ -303,7 +303,7 @@ impl Names {
                     if let Some(target) = target(node) {
                         if node.operator() != &Operator::Assign {
                             let is_input = names.read(target, &surely);
-                            flow.read(target, is_input, loose == 0 && !asks);
+                            flow.read(target, is_input, nullable_depth == 0 && !asks);
                         }
                         flow.assign(target);
                         note(&mut names.assigned, target);
@@ -312,14 +312,14 @@ impl Names {
                         }
                     }
                 }
-                Step::BeginLoose => loose += 1,
-                Step::EndLoose => loose -= 1,
+                Step::BeginNullable => nullable_depth += 1,
+                Step::EndNullable => nullable_depth -= 1,
                 Step::BeginBranch => {
-                    loose += 1;
+                    nullable_depth += 1;
                     begins.push(surely.len());
                 }
                 Step::EndBranch => {
-                    loose -= 1;
+                    nullable_depth -= 1;
                     ended.push(surely.split_off(begins.pop().unwrap_or_default()));
                 }
                 Step::JoinBoth => {

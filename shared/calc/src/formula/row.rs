@@ -13,7 +13,7 @@ use quipu_spec::evaluation::FormulaLimits;
 use std::mem::discriminant;
 use std::sync::Arc;
 
-/// What a variable holds.
+/// The value of a variable.
 #[derive(Clone, Default)]
 pub(super) enum VariableValue {
     /// It has not been assigned.
@@ -158,7 +158,7 @@ impl Row {
         Ok(value.filter(|value| !other.is_some_and(|other| operators::equal(value, &other))))
     }
 
-    /// What a part that fails has assigned is taken back.
+    /// Undoes the assignments of a part that fails.
     fn attempt(&mut self, program: &Program, [value, otherwise]: [PartId; 2], assigned: &[usize]) -> Step {
         let mut before = Vec::with_capacity(assigned.len());
         for slot in assigned {

@@ -118,7 +118,7 @@ pub(super) enum Form<'t> {
     Try([&'t Node; 2]),
 }
 
-/// What stands in parentheses, without them.
+/// The node in parentheses, without them.
 pub(super) fn unwrapped(mut node: &Node) -> &Node {
     while let (Operator::RootNode, [only]) = (node.operator(), node.children()) {
         node = only;

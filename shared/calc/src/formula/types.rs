@@ -219,7 +219,7 @@ struct Findings<'a> {
     formula: &'a Formula,
     symbols: &'a Symbols,
     places: Places<'a>,
-    /// What the variables hold that are assigned by now.
+    /// The types of the variables that are assigned by now.
     assigned: HashMap<&'a str, Types>,
     /// How many branches are open: an assignment there may not have happened.
     branches: usize,
@@ -400,7 +400,7 @@ impl<'a> Findings<'a> {
         self.branch(yes) | self.branch(no)
     }
 
-    /// What a variable can hold; `None` where it is not known to be there.
+    /// The possible types of a variable; `None` where it is not known to be there.
     fn held(&self, name: &str) -> Option<Types> {
         self.assigned.get(name).copied().or_else(|| {
             let known = self.symbols.variables.iter().find(|(known, _)| known == name);
@@ -578,7 +578,7 @@ fn days(operator: &Operator, left: Types, right: Types) -> Types {
     }
 }
 
-/// What to write where dates meet what they don't go with.
+/// The hint where dates meet what they don't go with.
 fn moment_hint(left: Types, right: Types, computes: bool) -> &'static str {
     match (left | right) & Types::MOMENT {
         Types::NONE => "",

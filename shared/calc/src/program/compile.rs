@@ -370,7 +370,7 @@ impl JobProgram {
         Ok(())
     }
 
-    /// What a shard of these rows reads of a table in columns.
+    /// The part that a shard of these rows reads of a table in columns.
     pub(super) fn rows_request(&self, rows: Range<u64>) -> RowsRequest<'_> {
         let decode = match self.spec.format {
             _ if self.spec.reduces() => Decode::Wanted,
@@ -406,7 +406,7 @@ impl JobProgram {
             .map_err(|error| CompileError::Formula { text: text.to_owned(), error })
     }
 
-    /// What it is, as workers get it: without the formulas of an `eval`, which come with each shard, and without what only
+    /// The spec, as workers get it: without the formulas of an `eval`, which come with each shard, and without what only
     /// a queue looks at.
     pub fn spec(&self) -> &Arc<JobSpec> {
         &self.spec
@@ -563,7 +563,7 @@ impl FormulaSurroundings<'_> {
 /// Why a formula is refused that belongs to no job yet.
 #[derive(Clone, Debug)]
 pub struct RefusedFormula {
-    /// What is wrong with it, in the order of the text; at least one error.
+    /// Its errors, in the order of the text; at least one error.
     pub errors: Vec<FormulaError>,
     /// The columns that it reads, if it could be parsed.
     pub columns: Vec<(String, ColumnType)>,

@@ -41,7 +41,7 @@ pub(super) struct FormulaSet {
     condition: Option<Condition>,
 }
 
-/// What a job reduces, by places of formulas.
+/// The inputs of a job's reductions, by places of formulas.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reduced {
     /// Formulas whose values are reduced.
@@ -192,7 +192,7 @@ impl FormulaSet {
         self.programs().map(|(plan, ..)| plan.form().cost_ns).sum()
     }
 
-    /// What is evaluated by itself: programs of several formulas, and single ones.
+    /// The units of evaluation: programs of several formulas, and single ones.
     fn programs(&self) -> impl Iterator<Item = (&Plan, &Reads, Vec<usize>)> {
         self.stages.iter().flat_map(|stage| match &stage.joined {
             Some(joined) => {

@@ -46,7 +46,7 @@ pub(super) struct SheetFormula {
     pub(super) supplied: Option<Arc<Supplied>>,
 }
 
-/// What formulas of a job may name.
+/// The variables and functions that formulas of a job may name.
 pub(super) struct SheetSurroundings<'a> {
     pub(super) inputs: &'a [(String, ColumnType)],
     pub(super) bindings: &'a [(String, Scalar)],
@@ -387,7 +387,7 @@ impl JobProgram {
     }
 }
 
-/// What a job reduces, formulas by their places in the sheet.
+/// A reduction of a job, formulas by their places in the sheet.
 struct SheetReduction {
     columns: Vec<usize>,
     /// Their types, where there are groups.

@@ -21,7 +21,7 @@ struct Halves {
     high: i128,
 }
 
-/// What a partial has of decimals. It stands behind the rest, where there are any.
+/// The decimal part of a partial. It stands behind the rest, where there are any.
 #[derive(Serialize, Deserialize)]
 pub(super) struct DecimalsForm {
     #[serde(deserialize_with = "partial::places")]

@@ -16,7 +16,7 @@ const FURTHER: u8 = 0xf3;
 /// Columns of a partial at most: a reduction has one or two.
 const COLUMNS_MAX: usize = 2 * super::REDUCTIONS_MAX;
 
-/// What the reductions of a job come to over some of its blocks.
+/// The state of a job's reductions over some of its blocks.
 #[derive(Clone, Debug)]
 pub enum JobReducers {
     /// The reductions of the job's one column.

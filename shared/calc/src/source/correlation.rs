@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 /// Variables that depend on each other: the work of Cholesky's factor grows with their cube.
 const CORRELATED_MAX: usize = 64;
-/// What is left of a variable's variance when the others are known: below it, rounding would decide.
+/// The least rest of a variable's variance when the others are known: below it, rounding would decide.
 const VARIANCE_MIN: f64 = 1e-9;
 
 /// Reads one correlation.

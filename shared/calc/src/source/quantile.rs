@@ -75,7 +75,7 @@ impl Bounds {
     }
 }
 
-/// What is left of a distribution between two bounds.
+/// The part of a distribution between two bounds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Truncation {
     bounds: Bounds,

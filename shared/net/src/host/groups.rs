@@ -23,7 +23,7 @@ const VERSION_2: GroupFiles =
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct GroupMemory {
     pub limit_bytes: Option<u64>,
-    /// What is left of it, with what the kernel can drop.
+    /// The free memory, with what the kernel can drop.
     pub available_bytes: Option<u64>,
 }
 

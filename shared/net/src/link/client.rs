@@ -1,7 +1,7 @@
 //! The worker's end of the link: connects to masters, again and again.
 
-use super::config::{LinkConfig, LinkLimits, Standing};
-use super::handshake::{Channel, HandshakeError, read_preface, read_standing, write_preface};
+use super::config::{LinkConfig, LinkLimits, MasterStatus};
+use super::handshake::{Channel, HandshakeError, read_preface, read_status, write_preface};
 use super::hub::{Hub, LinkedMaster, PeerId};
 use super::node::Node;
 use super::{LinkError, WorkerLink};
@@ -133,7 +133,7 @@ impl Dialer {
         if name.role() != Role::Master {
             return Err(HandshakeError::WrongRole(name.to_string(), Role::Master));
         }
-        let Standing { store, leads } = read_standing(&mut stream).await?;
+        let MasterStatus { store, leads } = read_status(&mut stream).await?;
         let admission = self.hub.admit(&name, channel.token, None)?;
         admission.leads_to(LinkedMaster { store, leads, address });
         write_preface(&mut stream, Side::Client, &channel, &self.trust).await?;

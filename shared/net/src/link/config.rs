@@ -16,7 +16,7 @@ pub struct LinkConfig {
     pub registry: Option<Arc<dyn WorkerRegistry>>,
     /// For a master: what it says of itself to workers that dial it. When that changes, its links have to be closed
     /// ([`MasterLink::close_all`](super::MasterLink::close_all)): workers ask again then.
-    pub standing: Arc<dyn Fn() -> Standing + Send + Sync>,
+    pub status: Arc<dyn Fn() -> MasterStatus + Send + Sync>,
     /// Source IP of dialed connections; the system chooses it by default.
     pub local: Option<IpAddr>,
 }
@@ -27,15 +27,15 @@ impl LinkConfig {
             trust,
             limits: LinkLimits::default(),
             registry: None,
-            standing: Arc::new(Standing::default),
+            status: Arc::new(MasterStatus::default),
             local: None,
         }
     }
 }
 
-/// What a master is for workers.
+/// A master's store and term, as it tells them to workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct MasterStatus {
     /// The store that it has.
     pub store: Uuid,
     /// The term in which it leads; `None` while another master of the store does, or nobody. The only master of a store
@@ -43,7 +43,7 @@ pub struct Standing {
     pub leads: Option<u64>,
 }
 
-impl Default for Standing {
+impl Default for MasterStatus {
     fn default() -> Self {
         Self { store: Uuid::nil(), leads: Some(0) }
     }

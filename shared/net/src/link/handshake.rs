@@ -5,7 +5,7 @@
 //! anything for it.
 
 use super::LINK_VERSION;
-use super::config::Standing;
+use super::config::MasterStatus;
 use super::join::JoinRefusal;
 use crate::trust::proof::{PROOF_BYTES, Side};
 use crate::trust::secret::SECRETS_MAX;
@@ -199,21 +199,21 @@ pub(super) async fn read_preface<S: AsyncRead + Unpin>(
 }
 
 /// Tells a worker, after the preface, which store this master has, and in which term it leads.
-pub(super) async fn write_standing<S: AsyncWrite + Unpin>(
+pub(super) async fn write_status<S: AsyncWrite + Unpin>(
     stream: &mut S,
-    standing: Standing,
+    status: MasterStatus,
 ) -> Result<(), HandshakeError> {
-    stream.write_all(standing.store.as_bytes()).await?;
+    stream.write_all(status.store.as_bytes()).await?;
     // 0 is for who does not lead.
-    stream.write_u64(standing.leads.map_or(0, |term| term.saturating_add(1))).await?;
+    stream.write_u64(status.leads.map_or(0, |term| term.saturating_add(1))).await?;
     stream.flush().await?;
     Ok(())
 }
 
-pub(super) async fn read_standing<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Standing, HandshakeError> {
+pub(super) async fn read_status<S: AsyncRead + Unpin>(stream: &mut S) -> Result<MasterStatus, HandshakeError> {
     let mut store = [0; 16];
     stream.read_exact(&mut store).await?;
-    Ok(Standing { store: Uuid::from_bytes(store), leads: stream.read_u64().await?.checked_sub(1) })
+    Ok(MasterStatus { store: Uuid::from_bytes(store), leads: stream.read_u64().await?.checked_sub(1) })
 }
 
 fn unix_s() -> u64 {

@@ -36,7 +36,7 @@ mod peers;
 mod port;
 mod server;
 
-pub use config::{LinkConfig, LinkLimits, Standing};
+pub use config::{LinkConfig, LinkLimits, MasterStatus};
 pub use hub::{LinkEvent, LinkStats, LinkedMaster, PeerId, SendError};
 pub use join::{JoinApplication, JoinError, JoinRefusal, WorkerRegistry, join, keep_joined};
 pub use peers::MasterChannel;

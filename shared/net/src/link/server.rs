@@ -1,7 +1,7 @@
 //! The master's end of the link: accepts workers.
 
-use super::config::{LinkConfig, LinkLimits, Standing};
-use super::handshake::{Channel, HandshakeError, read_preface, write_preface, write_standing};
+use super::config::{LinkConfig, LinkLimits, MasterStatus};
+use super::handshake::{Channel, HandshakeError, read_preface, write_preface, write_status};
 use super::hub::{self, Hub};
 use super::join::{self, WorkerRegistry};
 use super::node::Node;
@@ -42,7 +42,7 @@ impl MasterLink {
             tls,
             joining: config.registry.zip(join_tls),
             trust: config.trust,
-            standing: config.standing,
+            status: config.status,
             refusals: LogPace::new(config.limits.refusals_logged_per_s_max),
             limits: config.limits,
             hub: hub.clone(),
@@ -51,7 +51,7 @@ impl MasterLink {
         Ok((Self::new(hub, events, node, server.run(listener)), local_addr))
     }
 
-    /// Closes every link, however far it has come: workers dial again, and learn of this master's new standing.
+    /// Closes every link, however far it has come: workers dial again, and learn of this master's new status.
     pub fn close_all(&self) {
         self.hub.close_all("the master has begun or ceased to lead");
     }
@@ -67,7 +67,7 @@ struct Acceptance {
     /// The workers without the secret, and what they are met with when they want a certificate.
     joining: Option<(Arc<dyn WorkerRegistry>, Arc<ServerConfig>)>,
     trust: Arc<NodeTrust>,
-    standing: Arc<dyn Fn() -> Standing + Send + Sync>,
+    status: Arc<dyn Fn() -> MasterStatus + Send + Sync>,
     limits: LinkLimits,
     hub: Arc<MasterHub>,
     node: Arc<Node>,
@@ -136,8 +136,8 @@ impl Acceptance {
         let mut stream = start.into_stream(Arc::clone(&self.tls)).await?;
         let channel = Channel::of_server(stream.get_ref().1)?;
         write_preface(&mut stream, Side::Server, &channel, &self.trust).await?;
-        let told = (self.standing)();
-        write_standing(&mut stream, told).await?;
+        let told = (self.status)();
+        write_status(&mut stream, told).await?;
         let name = read_preface(&mut stream, Side::Client, &channel, &self.trust).await?;
         if name.role() != Role::Worker {
             return Err(HandshakeError::WrongRole(name.to_string(), Role::Worker));
@@ -150,7 +150,7 @@ impl Acceptance {
         let admission = self.hub.admit(&name, channel.token, joined.clone())?;
         // Again: who was revoked meanwhile was not yet there to be closed.
         self.check_member(joined.as_ref())?;
-        if (self.standing)() != told {
+        if (self.status)() != told {
             return Err(HandshakeError::LeaderChanged);
         }
         self.node.open(Box::new(admission.guard(stream)), true);

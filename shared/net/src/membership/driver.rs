@@ -186,7 +186,7 @@ pub struct Driver {
     cautious_until: Option<Duration>,
     reported: BTreeMap<NodeId, Member>,
     skews: BTreeMap<SocketAddr, Duration>,
-    /// What the clock showed when the timer began.
+    /// The clock's time when the timer began.
     origin_ms: u64,
     /// Until then datagrams may be from before a pause, or by a clock that was set since: their times say nothing.
     outdated_until: Duration,

@@ -485,7 +485,7 @@ impl NodeTrust {
         }
     }
 
-    /// What this node shows, and for how long.
+    /// The certificates of this node, and how long they last.
     pub fn lives(&self, now: SystemTime) -> Vec<CertificateLife> {
         let life = |certificate, is_own, identity: &CertifiedIdentity| {
             let end = end_of(&identity.current().cert)?;

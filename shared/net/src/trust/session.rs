@@ -37,7 +37,7 @@ impl SessionKeys {
         Ok(BASE64URL.encode([&nonce[..], &plain, &tag].concat()))
     }
 
-    /// What was sealed; `None` where that was done by somebody else, or with a key that is gone.
+    /// The plain bytes; `None` where that was done by somebody else, or with a key that is gone.
     pub fn open<const N: usize>(&self, sealed: &str) -> Option<[u8; N]> {
         if sealed.len() > (NONCE_BYTES + N + TAG_BYTES).div_ceil(3) * 4 {
             return None;

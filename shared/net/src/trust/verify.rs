@@ -139,7 +139,7 @@ impl fmt::Display for CertificateNames {
     }
 }
 
-/// What a server's certificate has to come from.
+/// The authority that a server's certificate has to come from.
 #[derive(Debug)]
 pub(crate) enum TrustAnchor {
     /// The cluster's authorities.

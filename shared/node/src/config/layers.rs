@@ -140,7 +140,7 @@ pub struct Overrides {
     context: Option<String>,
 }
 
-/// What contexts are to a command.
+/// How a command uses contexts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ContextUse {
     /// It is a node, or changes no cluster.

@@ -51,7 +51,7 @@ pub struct Config {
     pub client: ClientSettings,
     /// Functions that formulas may call beside the built-in ones.
     pub functions: FunctionsConfig,
-    /// What all nodes of one cluster share.
+    /// Settings that all nodes of one cluster share.
     pub cluster: ClusterConfig,
     /// How nodes find each other.
     pub gossip: GossipSettings,
@@ -59,11 +59,11 @@ pub struct Config {
     pub master: MasterConfig,
     /// Of `quipu worker`, and of embedded clusters.
     pub worker: WorkerConfig,
-    /// What is taken on.
+    /// Limits on the work that is accepted.
     pub limits: LimitsConfig,
     /// How work is cut and watched.
     pub scheduler: SchedulerSettings,
-    /// What parts of the cluster may take, by name. One that is not named may take what the limits leave.
+    /// Quotas of namespaces, by name. One that is not named may take what the limits leave.
     pub namespaces: BTreeMap<Namespace, NamespaceQuota>,
     /// What is logged and how.
     pub log: LogConfig,
@@ -95,7 +95,7 @@ impl Config {
     }
 }
 
-/// What the jobs of a namespace may take.
+/// The quotas of a namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NamespaceQuota {
@@ -162,7 +162,7 @@ pub enum OutputFormat {
     Table,
 }
 
-/// What all nodes of one cluster share.
+/// Settings that all nodes of one cluster share.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterConfig {
@@ -403,7 +403,7 @@ impl Default for WorkerConfig {
     }
 }
 
-/// What is taken on; more is refused with the limit's name.
+/// Limits on the work that is accepted; more is refused with the limit's name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsConfig {

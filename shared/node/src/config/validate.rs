@@ -102,7 +102,7 @@ impl Config {
         level.map(|_| ())
     }
 
-    /// What is below these folders, everybody may read who may submit jobs.
+    /// Everybody who may submit jobs can read the files below these folders.
     fn check_shared_paths<'a>(&self, key: &str, mut folders: impl Iterator<Item = &'a PathBuf>) -> Checked {
         let own = [&self.cluster.secret_file, &self.cluster.data_dir, &self.cluster.tls_key, &self.master.http_key];
         folders.try_for_each(|folder| {

@@ -113,7 +113,7 @@ impl World {
 /// Rates of the group. With the lowest of them, the largest job still ends in time.
 pub(super) const RATES: [Option<u64>; 5] = [None, Some(150), Some(700), Some(3_000), Some(1 << 40)];
 
-/// What a seed is run with.
+/// The configuration that a seed is run with.
 pub(super) fn config(chance: &mut Chance) -> SchedulerConfig {
     SchedulerConfig::from(SchedulerSettings {
         placement: chance.pick(&PlacementPolicy::ALL),

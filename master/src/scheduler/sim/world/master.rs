@@ -170,7 +170,7 @@ impl World {
         self.send_command(worker, Command::Acknowledge(lease));
     }
 
-    /// What was acknowledged to clients is what the store says.
+    /// Checks that the store has everything that was acknowledged to clients.
     pub(super) fn check_promises(&self) {
         let durable = self.store.recover();
         for job in &self.acknowledged_submits {

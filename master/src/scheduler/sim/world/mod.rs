@@ -36,7 +36,7 @@ const SETTLED_MS_MAX: Millis = 200_000;
 /// Steps after which a seed is taken for a hot loop.
 const STEPS_MAX: u64 = 200_000;
 
-/// What happens at a time.
+/// An event of the simulation.
 enum Act {
     ToMaster(WorkerId, Report),
     ToWorker(WorkerId, Command),
@@ -89,12 +89,12 @@ pub struct World {
     rows_per_s: Option<u64>,
     /// Acknowledgements that wait until the log is committed up to a position, in its order.
     held_back: VecDeque<(u64, Effect)>,
-    /// What was acknowledged to clients; nothing may make it untrue.
+    /// Jobs that were acknowledged to clients; none may be lost.
     acknowledged_submits: BTreeSet<JobId>,
     acknowledged_ends: BTreeMap<JobId, JobOutcome>,
     /// Where jobs are paused, resumed and given other priorities: its own chance, so that the seeds of others stay.
     changes: Option<Chance>,
-    /// What one tenant has had, where that is watched.
+    /// The share that one tenant has had, where that is watched.
     sharing: Option<Sharing>,
 }
 

@@ -25,7 +25,7 @@ struct Sample {
     all_ms: u64,
 }
 
-/// What a tenant has had so far.
+/// The share that a tenant has had so far.
 pub struct Sharing {
     /// Its weight, and that of all tenants.
     weights: (u64, u64),

@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    /// What is here of an older epoch goes on under a new lease. (Adoption may come twice.)
+    /// An attempt of an older epoch goes on under a new lease. (Adoption may come twice.)
     fn adopt(&mut self, index: usize, held: Lease, lease: Lease) {
         let process = &mut self.processes[index];
         if lease.epoch != process.epoch {

@@ -230,7 +230,7 @@ impl Lowerer<'_> {
     }
 }
 
-/// What a call with texts does.
+/// The operation of a call with texts.
 enum Call {
     Constant(i64, RegisterType),
     Decimal(Decimal),

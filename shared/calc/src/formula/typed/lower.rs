@@ -89,7 +89,7 @@ pub(super) struct Lowerer<'a> {
     caught: Option<Register>,
     /// How many branches are open.
     branches: usize,
-    /// What variables held before each assignment within branches.
+    /// The values of variables before each assignment within branches.
     undo: Vec<(String, Option<Assigned>)>,
     /// Whether a row can be null although its inputs are not.
     makes_nulls: bool,
@@ -105,10 +105,10 @@ pub(super) struct Term {
     pub(super) null: Option<Register>,
 }
 
-/// What an assigned variable holds; `None` where its type, or whether it holds anything, depends on the row.
+/// An assigned variable's value; `None` where its type, or whether it holds anything, depends on the row.
 type Assigned = Option<Term>;
 
-/// What a branch assigned last.
+/// The last assignments of a branch.
 type BranchAssignments = BTreeMap<String, Assigned>;
 
 impl Lowerer<'_> {
@@ -1148,7 +1148,7 @@ pub(super) fn harmless(operation: BinaryOperation) -> u64 {
     is_one.into()
 }
 
-/// What a variable holds.
+/// The value of a variable.
 fn held(name: &str, assigned: Assigned) -> Lowered<Term> {
     match assigned {
         Some(held) => Ok(held),

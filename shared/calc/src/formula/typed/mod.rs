@@ -320,7 +320,7 @@ impl TypedFormula {
         &self.decimals
     }
 
-    /// What it asks of columns of text.
+    /// Its tests of text columns.
     pub fn tests(&self) -> &[TextTest] {
         &self.tests
     }

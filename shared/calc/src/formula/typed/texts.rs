@@ -6,7 +6,7 @@ use crate::formula::tree::unwrapped;
 use evalexpr::{Node, Operator};
 use quipu_spec::job::{ColumnType, Scalar};
 
-/// What is asked of the texts of a column.
+/// A test of the texts of a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TextTest {
     /// Whether it compares so with another text, by its bytes.

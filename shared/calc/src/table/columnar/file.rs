@@ -106,7 +106,7 @@ impl ColumnarFile {
         }
     }
 
-    /// What a reader of these rows needs of the file: the record batches or row groups that they lie in, as a whole,
+    /// The part that a reader of these rows needs of the file: the record batches or row groups that they lie in, as a whole,
     /// and what tells their places.
     pub fn packing(&self, rows: &Range<u64>) -> Packing {
         let parts = match &self.form {

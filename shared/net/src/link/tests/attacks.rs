@@ -2,7 +2,7 @@
 //! none of them keeps others out.
 
 use super::support::{Cluster, DEADLINE, trust_of, until, within};
-use crate::link::handshake::{Channel, read_preface, read_standing, write_preface};
+use crate::link::handshake::{Channel, read_preface, read_status, write_preface};
 use crate::link::node::cluster_name;
 use crate::link::{LINK_VERSION, LinkLimits};
 use crate::trust::identity::http_client_config;
@@ -122,7 +122,7 @@ pub(super) async fn insider(cluster: &Cluster, trust: &NodeTrust) -> TlsStream<T
     let channel = Channel::of_client(stream.get_ref().1).unwrap();
     let master = within("the preface", read_preface(&mut stream, Side::Server, &channel, trust)).await.unwrap();
     assert_eq!(master, cluster.name);
-    read_standing(&mut stream).await.unwrap();
+    read_status(&mut stream).await.unwrap();
     write_preface(&mut stream, Side::Client, &channel, trust).await.unwrap();
     stream
 }

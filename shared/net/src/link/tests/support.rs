@@ -1,6 +1,6 @@
 use crate::link::{
-    JoinApplication, JoinRefusal, LinkConfig, LinkError, LinkEvent, LinkLimits, LinkedMaster, MasterLink, PeerId,
-    Standing, WorkerLink, WorkerRegistry,
+    JoinApplication, JoinRefusal, LinkConfig, LinkError, LinkEvent, LinkLimits, LinkedMaster, MasterLink, MasterStatus,
+    PeerId, WorkerLink, WorkerRegistry,
 };
 use crate::trust::{
     CertificateRequest, ClusterSecret, JoinToken, JoinedWorker, NodeName, NodeTrust, Pki, WorkerCredentials, node_name,
@@ -172,8 +172,8 @@ impl Cluster {
         let registry = Some(Arc::clone(&members) as Arc<dyn WorkerRegistry>);
         let leads = Arc::new(StdMutex::new(Some(0)));
         let now = Arc::clone(&leads);
-        let standing = Arc::new(move || Standing { leads: *now.lock().unwrap(), ..Standing::default() });
-        let config = LinkConfig { limits, registry, standing, ..LinkConfig::new(trust_of(&secret, name.clone())) };
+        let status = Arc::new(move || MasterStatus { leads: *now.lock().unwrap(), ..MasterStatus::default() });
+        let config = LinkConfig { limits, registry, status, ..LinkConfig::new(trust_of(&secret, name.clone())) };
         let (master, address) = within("the start", async {
             loop {
                 match MasterLink::start(bind.parse().unwrap(), config.clone()).await {
