@@ -35,7 +35,7 @@ impl PartOpener for Held {
 fn infer(file: &[u8]) -> Result<Inferred, TableError> {
     match file.first() {
         Some(b'P') => infer_columnar(TableFormat::Parquet, Source::bytes(file.to_vec().into())),
-        Some(b'A') => infer_columnar(TableFormat::Arrow, Source::bytes(file.to_vec().into())),
+        Some(b'A' | 0xff) => infer_columnar(TableFormat::Arrow, Source::bytes(file.to_vec().into())),
         Some(b'{') => {
             let mut inferred = infer_bytes(file, true, InferOptions { format: TableFormat::Ndjson, delimiter: b',' })?;
             inferred.add_nested(file, &|_| true);

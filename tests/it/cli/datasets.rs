@@ -249,7 +249,7 @@ fn a_folder_of_output_holds_the_rows_of_committed_runs_and_no_others() {
 #[test]
 fn damaged_parts_give_errors_and_nothing_worse() {
     use crate::support::tables::read_dataset;
-    for form in ["csv", "json", "parquet", "arrow"] {
+    for form in ["csv", "json", "parquet", "arrow", "codecs", "stream"] {
         let seed = fs::read(format!("{}/fuzz/seeds/dataset/{form}", env!("CARGO_MANIFEST_DIR"))).unwrap();
         read_dataset(&seed).unwrap();
         let others: &[u8] = if seed.is_ascii() { b"\",\n\r{}k \xef" } else { b"\x01\xff" };
