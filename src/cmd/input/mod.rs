@@ -135,7 +135,10 @@ impl TableUse {
     /// That of a `map`, whose schema does not matter yet.
     pub(crate) fn of(spec: &JobSpec, limits: &LimitsConfig) -> Self {
         let condition = match &spec.kind {
-            JobKind::Map { condition: Some(text), .. } => Conjuncts::of(text, &spec.symbols, &limits.formula),
+            // Draws follow the numbers of rows, which files that are left out would change.
+            JobKind::Map { condition: Some(text), .. } if spec.draws.is_none() => {
+                Conjuncts::of(text, &spec.symbols, &limits.formula)
+            }
             _ => Conjuncts::default(),
         };
         let mut bindings = spec.bindings.clone();
