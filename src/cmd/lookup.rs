@@ -34,6 +34,10 @@ pub(crate) struct LookupArgs {
     #[arg(long = "lookup", value_name = "NAME=FILE:KEY,..", value_parser = lookup, verbatim_doc_comment)]
     lookups: Vec<(String, PathBuf, LookupJoin)>,
 
+    /// Set types of columns of lookups, such as rate.since=date; repeats
+    #[arg(long, value_name = "NAME.COLUMN=TYPE,..", value_delimiter = ',')]
+    lookup_types: Vec<String>,
+
     /// What a row does that finds nothing in a lookup: it has nulls there, or it fails
     #[arg(long, value_name = "WHAT", default_value = "null", value_parser = ["null", "error"], requires = "lookups")]
     on_missing: String,
@@ -66,8 +70,14 @@ impl LookupArgs {
     pub(crate) async fn attach(&self, session: &Session, spec: &mut JobSpec) -> Result<Vec<InputTable>, Failure> {
         let missing = if self.on_missing == "error" { OnMissing::Error } else { OnMissing::Null };
         let mut opened = std::collections::BTreeMap::new();
+        let is_of_lookup = |given: &str| self.lookups.iter().any(|(name, ..)| given.starts_with(&format!("{name}.")));
+        if let Some(given) = self.lookup_types.iter().find(|given| !is_of_lookup(given)) {
+            return Err(Failure::usage(format!("--lookup-types: {given} names no lookup; write NAME.COLUMN=TYPE")));
+        }
         for (name, file, join) in &self.lookups {
-            let input = open_table(session, &[], std::slice::from_ref(file), TableUse::default()).await?;
+            let types = self.lookup_types.iter().filter_map(|given| given.strip_prefix(name)?.strip_prefix('.'));
+            let options: Vec<String> = types.map(|given| format!("--types={given}")).collect();
+            let input = open_table(session, &options, std::slice::from_ref(file), TableUse::default()).await?;
             let lookup =
                 JobLookup { table: hand_over(session, &input).await?, join: LookupJoin { missing, ..join.clone() } };
             if spec.lookups.insert(name.clone(), lookup).is_some() {

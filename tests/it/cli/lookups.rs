@@ -39,6 +39,10 @@ fn rows_are_found_by_keys_by_order_and_by_range() {
         ("--set v=coalesce(currency.rate,1.0) --lookup currency=rates.csv:currency", "2.0 4.0 2.0 1.0 1.0"),
         ("--set v=fx.by --lookup fx=dated.csv:code=currency,since<=day", "a null b null null"),
         ("--set v=fx.by --lookup fx=dated.csv:code=currency,since=day", "null null b null null"),
+        (
+            "--set v=f.by --lookup f=dated.csv:since<=day --types day=date --lookup-types f.since=date",
+            "a b b null null",
+        ),
         ("--set v=band --lookup band=bands.csv:from..to=price", "null middle high null null"),
         ("--set v=band.name --lookup band=bands.csv:from=price", "null null high null null"),
         ("--set v=a --lookup a=bands.csv:from..to=price*z --lookup z=rates.csv:currency", "middle high high null null"),
