@@ -265,7 +265,7 @@ enum Command {
     Sweep(sweep::SweepArgs),
     /// Compute a formula for many random draws
     Sample(sample::SampleArgs),
-    Run(workbook::RunArgs),
+    Run(workbook::WorkbookArgs),
     Check(workbook::CheckArgs),
     /// Show how a formula is evaluated, and what it costs
     Explain(explain::ExplainArgs),

@@ -7,7 +7,7 @@ mod trial;
 
 pub(crate) use check::CheckArgs;
 pub(crate) use explain::{as_dot, as_table};
-pub(crate) use run::RunArgs;
+pub(crate) use run::WorkbookArgs;
 
 use crate::cmd::input::{InputTable, TableUse};
 use crate::cmd::{Context, Session, lookup};

@@ -35,7 +35,7 @@ A workbook (docs/WORKBOOKS.md):
   set.revenue = 'price * qty'
   set.share = 'revenue / region.total'
   group.region.total = 'sum(revenue)'")]
-pub(crate) struct RunArgs {
+pub(crate) struct WorkbookArgs {
     /// The workbook
     book: PathBuf,
 
@@ -62,7 +62,7 @@ pub(crate) struct RunArgs {
     job: JobArgs,
 }
 
-impl RunArgs {
+impl WorkbookArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let session = Session::open(context).await?;
         let mut open = OpenBook::read(context, &session, &self.book, &self.vars).await?;

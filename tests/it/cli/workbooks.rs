@@ -1,7 +1,7 @@
 //! Workbooks end to end, and hostile ones.
 
 use crate::support::Cluster;
-use crate::support::command::{Ran, names, run_in};
+use crate::support::command::{Ran, names, run_in, until, wait};
 use proptest::prelude::{Just, ProptestConfig, Strategy, prop_assert_eq, proptest};
 use serde_json::Value;
 use std::fmt::Write as _;
@@ -43,6 +43,7 @@ impl Desk {
 fn totals_and_groups_keep_their_types_and_nulls_from_pass_to_pass() {
     let desk = Desk::new(
         "set = { share = 'x / total', off = 'x - k.mean', nothing = 'none + 1.0', is_last = 'day == m.last' }
+         input.types.day = 'date'
          reduce = { total = 'sum(x)', none = 'mean(if(x > 9.0, x, null))' }
          group.k.mean = 'mean(x)'
          group.m = { by = ['year(day)', 'month(day)'], last = 'max(day)' }
@@ -134,6 +135,7 @@ fn hostile_workbooks_are_refused_by_name() {
         (lines(200, |at| format!("let.c{at} = '{long}'")), "limits.formula.job_nodes_max"),
         (lines(10_000, |at| format!("let.c{at} = 'c{}'", (at + 1) % 10_000)), "c0 reads c1 reads c2"),
         (lines(70, |at| format!("reduce.r{at} = 'max(x + r{})'", at + 1)) + "\nvars.r70 = 1", "more than 64 passes"),
+        (lines(5_000, |at| format!("let.c{at} = 'len(v)'")) + "\nvars.v = '" + &long + "'", "job_nodes_max"),
         (format!("vars.a = {}", "[".repeat(100_000)), "recursion"),
         ("where = 'x > m'\nreduce.m = 'mean(x)'".into(), "(where) reads m reads (where)"),
         ("let.a = '1'\nreduce.a = 'count'".into(), "a is a name of [let] already"),
@@ -159,10 +161,12 @@ fn hostile_workbooks_are_refused_by_name() {
 }
 
 #[test]
-fn a_chain_of_ten_thousand_cells_runs() {
+fn a_chain_of_ten_thousand_cells_runs_where_there_is_memory() {
     let chain = lines(10_000, |at| format!("let.c{at} = 'c{} + 1.0'", at + 1));
     let desk = Desk::new(&format!("{chain}\nlet.c10000 = 'x'\nreduce.most = 'max(c0)'"));
-    assert_eq!(desk.run("run b.toml -O plain").ok(), "10008.0\n");
+    assert!(desk.run("run b.toml --slots 1").fails(65).contains("worker.memory_bytes_max"));
+    let desk = desk.with("more.toml", "worker.memory_bytes_max = 500000000");
+    assert_eq!(desk.run("run b.toml -O plain --config more.toml").ok(), "10008.0\n");
 }
 
 const ENTRIES: [&str; 6] = [
@@ -207,6 +211,13 @@ fn bytes_do_not_depend_on_where_a_workbook_runs() {
         cluster.output(&["run", desk.0.path().join("b.toml").to_str().unwrap()]);
         assert!(taken() == expected, "{workers} workers");
     }
+    // All workers die during a pass.
+    cluster.workers.iter().for_each(|worker| worker.signal(nix::sys::signal::Signal::SIGSTOP));
+    let mut client = cluster.client(&["run", desk.0.path().join("b.toml").to_str().unwrap()]).spawn().unwrap();
+    until("a shard is leased", || cluster.jobs().iter().any(|job| job["state"] == "running"));
+    cluster.workers.iter_mut().for_each(|worker| worker.kill());
+    cluster.add_worker();
+    assert!(wait(&mut client).success() && taken() == expected);
     let text = |name: &str| String::from_utf8(desk.read(name)).unwrap();
     let files = ["t.csv", "bands.csv"].map(|name| (name.to_owned(), text(name))).into();
     let request = quipu::WorkbookRequest { workbook: text("b.toml"), files, ..Default::default() };

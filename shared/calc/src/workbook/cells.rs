@@ -7,7 +7,7 @@ use crate::lookup::{JoinColumns, check_keys};
 use crate::reduce::result_type;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{Aggregate, ColumnType, SymbolPolicy};
+use quipu_spec::job::{Aggregate, ColumnType, Scalar, SymbolPolicy};
 use serde::Serialize;
 use std::collections::HashMap;
 
@@ -83,6 +83,8 @@ pub(super) struct CellNode<'b> {
     pub(super) aggregate: Option<&'b Aggregate>,
     texts: Vec<BookText>,
     formulas: Vec<Formula>,
+    /// What it counts toward the limit on the nodes of all passes.
+    pub(super) size: usize,
     /// The type of each formula.
     pub(super) types: Vec<Option<ColumnType>>,
     pub(super) reads: Vec<usize>,
@@ -92,10 +94,12 @@ pub(super) struct CellNode<'b> {
     is_untyped: bool,
 }
 
-impl CellNode<'_> {
-    /// Nodes of its formulas' trees.
-    pub(super) fn size(&self) -> usize {
-        self.formulas.iter().map(Formula::nodes).sum()
+/// The nodes that a variable counts as.
+fn nodes_of(value: &Scalar) -> usize {
+    match value {
+        Scalar::String(text) => text.len() / size_of::<Scalar>(),
+        Scalar::Tuple(values) => values.len() + values.iter().map(nodes_of).sum::<usize>(),
+        _ => 0,
     }
 }
 
@@ -164,6 +168,7 @@ impl<'b> CellGraph<'b> {
             types: Vec::new(),
             reads: Vec::new(),
             depth: 0,
+            size: 0,
             is_untyped: false,
         });
         &mut self.nodes[place]
@@ -216,6 +221,10 @@ impl<'b> CellGraph<'b> {
                 self.refuse(at, error.code(), format!("lookup {owner}: {error}"));
                 Vec::new()
             });
+            self.nodes[keys].size = schema.columns.len();
+            if !self.fits(self.nodes.len() + values.len(), at) {
+                return;
+            }
             for column in values.iter().map(|place| &schema.columns[*place]) {
                 let short = (values.len() == 1 && !self.by_name.contains_key(owner)).then(|| owner.clone());
                 for name in short.into_iter().chain([format!("{owner}.{}", column.variable)]) {
@@ -237,7 +246,11 @@ impl<'b> CellGraph<'b> {
             for text in std::mem::take(&mut self.nodes[place].texts) {
                 match Formula::parse_with(&text.text, self.limits, &definitions) {
                     Ok(formula) => {
-                        size += formula.nodes();
+                        let bound = formula.variables().iter().filter_map(|name| book.variables.get(name));
+                        // Each formula keeps a copy of the variables that it reads.
+                        let own = formula.nodes() + bound.map(|(_, value)| nodes_of(value)).sum::<usize>();
+                        size += own;
+                        self.nodes[place].size += own;
                         if !self.fits(size, &text.at) {
                             return false;
                         }
@@ -377,7 +390,10 @@ impl<'b> CellGraph<'b> {
         }
         let form = Plan::new(&formula, &columns, &bindings, self.limits, TierChoice::Auto).form();
         let ty = form.result_type.or_else(|| formula.result_type(&symbols));
-        self.nodes[place].cell.cost_ns += form.cost_ns;
+        // A name alone, as most keys are, computes nothing.
+        if !self.by_name.contains_key(text.text.trim()) {
+            self.nodes[place].cell.cost_ns += form.cost_ns;
+        }
         self.nodes[place].is_untyped |= ty.is_none();
         ty
     }

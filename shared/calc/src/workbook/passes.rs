@@ -156,7 +156,7 @@ impl CellGraph<'_> {
     }
 
     fn passes(&mut self, input: &TableSchema, wanted: &[String]) -> Option<Vec<BookPass>> {
-        let drafts = self.drafts(wanted)?;
+        let drafts = self.drafts(input, wanted)?;
         let mut passes: BTreeMap<&PassKey, BookPass> = BTreeMap::new();
         for (key, draft) in &drafts {
             let (number, result) = (passes.len() + 1, key.1.clone());
@@ -182,7 +182,7 @@ impl CellGraph<'_> {
         Some(passes.into_values().collect())
     }
 
-    fn drafts(&mut self, wanted: &[String]) -> Option<BTreeMap<PassKey, PassDraft>> {
+    fn drafts(&mut self, input: &TableSchema, wanted: &[String]) -> Option<BTreeMap<PassKey, PassDraft>> {
         let wanted: BTreeSet<&String> = wanted.iter().collect();
         let mut open: BTreeMap<PassKey, PassDraft> = wanted.into_iter().map(|result| self.whole(result)).collect();
         let (mut done, mut size) = (BTreeMap::new(), 0);
@@ -200,7 +200,9 @@ impl CellGraph<'_> {
                     break;
                 }
             }
-            size += draft.needs.union(&draft.makes).map(|place| self.nodes[*place].size()).sum::<usize>();
+            size += draft.needs.union(&draft.makes).map(|place| self.nodes[*place].size).sum::<usize>();
+            // Each pass has a copy of the schema.
+            size += input.columns.len();
             done.insert(key, draft);
             if done.len() + open.len() > PASSES_MAX {
                 let message = format!("the workbook needs more than {PASSES_MAX} passes over its table");
