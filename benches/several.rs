@@ -1,4 +1,4 @@
-//! Many answers from one pass: `cargo bench --bench several`.
+//! Many answers from one pass: `cargo bench --bench several`. With `-- parquet` or `-- csv`, the formulas over that form alone.
 //!
 //! One formula, ten that share a term, and ten that share no more than their columns, over 10^7 rows of Parquet and of CSV;
 //! then sums and means by group. Beside them, in turns, DuckDB and polars where Python has them. All with two threads.
@@ -72,7 +72,8 @@ fn compare(what: &str, table: &Path, arguments: &[String], question: &str, base:
 
 fn main() {
     let folder = tempfile::tempdir().expect("a folder");
-    for ending in ["parquet", "csv"] {
+    let only = std::env::args().skip(1).find(|word| !word.starts_with('-'));
+    for ending in ["parquet", "csv"].into_iter().filter(|ending| only.as_deref().is_none_or(|only| only == *ending)) {
         let table = folder.path().join(format!("table.{ending}"));
         let draws = ["a=uniform(0,1)", "b=uniform(1,2)", "k=integer(0,999999)"];
         let mut make: Vec<String> = ["sample", "-n", ROWS, "--set", "one=1"].map(str::to_owned).into();
@@ -84,7 +85,7 @@ fn main() {
         let one = compare(&format!("{ending}, one formula"), &table, &map(&table, &shared[..1], None), "one", None);
         compare(&format!("{ending}, ten that share"), &table, &map(&table, &shared, None), "shared", Some(one));
         compare(&format!("{ending}, ten apart"), &table, &map(&table, &apart, None), "apart", Some(one));
-        for groups in GROUPS.iter().filter(|_| ending == "parquet") {
+        for groups in GROUPS.iter().filter(|_| ending == "parquet" && only.is_none()) {
             let arguments = map(&table, &[], Some(&format!("k % {groups}")));
             compare(&format!("{groups} groups"), &table, &arguments, groups, None);
         }

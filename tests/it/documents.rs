@@ -57,9 +57,14 @@ fn run(line: &str) -> Ran {
 
 #[test]
 fn documents_show_what_commands_print() {
-    for (document, commands_min) in
-        [("README.md", 5), ("docs/ENGINE.md", 2), ("docs/REDUCTIONS.md", 2), ("docs/CHARTS.md", 1)]
-    {
+    for (document, commands_min) in [
+        ("README.md", 5),
+        ("docs/ENGINE.md", 2),
+        ("docs/REDUCTIONS.md", 2),
+        ("docs/CHARTS.md", 1),
+        ("docs/LOOKUPS.md", 1),
+        ("docs/WORKBOOKS.md", 4),
+    ] {
         let commands = shown(&text(document));
         assert!(commands.len() >= commands_min, "{document} shows commands: {commands:?}");
         for Shown { line, command, output } in commands {

@@ -105,5 +105,5 @@ fn a_workbook_is_checked_and_run() {
         let events: Vec<_> = client.run_workbook(with(&token, call)).await.expect("runs").into_inner().collect().await;
         assert_eq!(events.last().expect("an end").as_ref().expect("no error").json, r#"{"done":{"rows":2}}"#);
     });
-    assert_eq!(cluster.output(&["job", "results", "2"]), "x,share\n1.0,0.25\n3.0,0.75\n");
+    assert_eq!(cluster.output(&["job", "result", "2"]), "x,share\n1.0,0.25\n3.0,0.75\n");
 }

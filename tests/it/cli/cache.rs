@@ -52,6 +52,13 @@ fn of_a_table_that_has_grown_only_the_end_is_run() {
 }
 
 #[test]
+fn each_pass_of_a_reduction_has_entries_of_its_own() {
+    let folder = tempfile::tempdir().unwrap();
+    let line = "sample x -n 300000 --draw x=normal(0,1) --reduce quantile(0.3,exact)";
+    assert_eq!([shards_run(folder.path(), line), shards_run(folder.path(), line)], [4, 0]);
+}
+
+#[test]
 fn whatever_changes_a_result_is_noticed() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();

@@ -199,9 +199,30 @@ fn a_workbook_with_the_same_key_makes_no_further_jobs() {
     for _ in 0..2 {
         assert_eq!(run("k.total - x", "a"), (200, r#"data: {"done":{"rows":2}}"#.into()));
     }
-    assert!(cluster.output(&["job", "results", "2"]).starts_with(r#"{"k":"a","x":1,"y":3}"#));
+    assert!(cluster.output(&["job", "result", "2"]).starts_with(r#"{"k":"a","x":1,"y":3}"#));
     let (_, failed) = run("x / k.total", "b");
     assert!(failed.starts_with(r#"data: {"error":"#) && failed.contains("row 2"), "{failed}");
     let (status, refused) = run("z", "c");
     assert!(status == 422 && refused.contains("workbook:2:10"), "{status} {refused}");
+}
+
+#[test]
+fn a_lookup_is_no_way_to_the_files_of_others() {
+    use serde_json::{Value, json};
+    let cluster = Cluster::master();
+    let mut client = client(&cluster);
+    let upload = client.ask("PUT", "/v1/uploads?namespace=a", &[], b"v\n1\n").expect("uploaded").json();
+    let mut submit = |namespace: &str, path: Value| {
+        let schema =
+            json!({ "format": "csv", "delimiter": 44, "columns": [{ "name": "v", "variable": "v", "ty": "int" }] });
+        let table = json!({ "schema": schema, "digest": upload["digest"], "bytes": 4, "path": path });
+        let kind =
+            json!({ "sweep": { "formula": "l", "axes": [{ "name": "x", "values": { "list": [{ "int": 1 }] } }] } });
+        let spec = json!({ "kind": kind, "lookups": { "l": { "table": table, "join": {} } }, "queue": { "namespace": namespace } });
+        let json = [("content-type", "application/json")];
+        client.ask("POST", "/v1/jobs", &json, spec.to_string().as_bytes()).expect("answered")
+    };
+    assert_eq!(submit("a", Value::Null).status, 202);
+    assert_eq!(submit("b", Value::Null).code(), "unknown_upload");
+    assert_eq!(submit("a", json!(cluster.secret())).code(), "shared_paths_off");
 }

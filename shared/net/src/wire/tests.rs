@@ -10,6 +10,7 @@ use quipu_spec::job::{
     FunctionSet, JobKind, OnError, QueueOptions, Reduction, RowFormat, SampleMethod, Scalar, SymbolPolicy, TableColumn,
     TableFormat, TableInput, TableSchema,
 };
+use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable, OnMissing};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
@@ -34,6 +35,16 @@ fn add<T: Serialize + DeserializeOwned + Clone + Send + 'static>(written: &mut S
     assert!(Wire::<T>::from_bytes(next).0.is_err(), "the last variant of {name} has no line");
 }
 
+fn lookup() -> JobLookup {
+    let schema = TableSchema { format: TableFormat::Csv, delimiter: b',', columns: Vec::new(), arrow: None };
+    let table = LookupTable { schema, digest: "d".into(), bytes: 300, path: Some("/t".into()) };
+    let (keys, as_of) = (vec![LookupKey::parse("a=b")], Some(LookupKey::parse("c=d")));
+    JobLookup {
+        table,
+        join: LookupJoin { keys, as_of, to: Some("e".into()), columns: vec!["f".into()], missing: OnMissing::Error },
+    }
+}
+
 fn spec(kind: JobKind) -> JobSpec {
     JobSpec {
         kind,
@@ -48,9 +59,9 @@ fn spec(kind: JobKind) -> JobSpec {
         queue: QueueOptions::default(),
         set: [("s".to_owned(), "1".to_owned())].into(),
         lets: [("l".to_owned(), "2".to_owned())].into(),
-        lookups: Default::default(),
+        lookups: [("t".to_owned(), lookup())].into(),
         over: Vec::new(),
-        draws: None,
+        draws: Some(quipu_spec::job::RowDraws { seed: 7, variables: Vec::new() }),
         select: vec!["s".into()],
         aggregates: vec![Aggregate {
             reduction: Reduction::Sum,

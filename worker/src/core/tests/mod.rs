@@ -6,6 +6,7 @@ use quipu_spec::ids::{AttemptId, Role, ShardId};
 use quipu_spec::job::{JobKind, JobSpec, QueueOptions};
 
 mod adopting;
+mod lookups;
 
 const EPOCH: Epoch = Epoch(3);
 

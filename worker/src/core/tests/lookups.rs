@@ -1,0 +1,61 @@
+//! The table of a lookup crosses the link once.
+
+use super::{Bench, lease, spec};
+use bytes::Bytes;
+use quipu_calc::lookup::describe_table;
+use quipu_calc::table::infer_bytes;
+use quipu_net::wire::{ShardInput, WorkerCommand, WorkerEvent};
+use quipu_spec::error::Code;
+use quipu_spec::ids::JobId;
+use quipu_spec::lookup::JobLookup;
+
+const TABLE: &[u8] = b"v\n1\n";
+
+/// Opens job 1 anew with the lookup, and leases these shards.
+fn open(bench: &mut Bench, namespace: &str, shards: std::ops::Range<u64>) {
+    let schema = infer_bytes(TABLE, true, Default::default()).expect("a table").schema;
+    let lookup = JobLookup { table: describe_table(schema, TABLE).expect("read"), join: Default::default() };
+    let mut spec = (*spec()).clone();
+    spec.lookups.insert("l".into(), lookup);
+    spec.queue.namespace = namespace.parse().expect("a name");
+    let limits = Default::default();
+    bench.command(WorkerCommand::OpenJob { job: JobId(1), spec: spec.into(), limits, traceparent: None });
+    shards.for_each(|shard| bench.lease(shard, ShardInput::Generated));
+}
+
+fn deliver(bench: &mut Bench, shard: u64, offset: u64, bytes: &'static [u8]) {
+    bench.command(WorkerCommand::DeliverLookup { lease: lease(shard), offset, bytes: Bytes::from_static(bytes) });
+}
+
+/// Shard and offset of the requests since the last look.
+fn wanted(bench: &mut Bench) -> Vec<(u64, u64)> {
+    let request = |event| match event {
+        WorkerEvent::LookupWanted { lease, offset } => Some((lease.shard.0, offset)),
+        _ => None,
+    };
+    bench.sent().into_iter().filter_map(request).collect()
+}
+
+#[test]
+fn a_table_is_fetched_once_for_all_shards_and_jobs_of_a_namespace() {
+    let mut bench = Bench::new(4, 4);
+    open(&mut bench, "a", 0..2);
+    deliver(&mut bench, 0, 0, &TABLE[..2]);
+    assert!(bench.executed.is_empty());
+    deliver(&mut bench, 0, 2, &TABLE[2..]);
+    open(&mut bench, "a", 2..3);
+    open(&mut bench, "b", 3..4);
+    assert_eq!((wanted(&mut bench), bench.executed.len()), (vec![(0, 0), (0, 2), (3, 0)], 3));
+}
+
+#[test]
+fn another_shard_fetches_for_a_cancelled_one_and_other_bytes_are_refused() {
+    let mut bench = Bench::new(2, 2);
+    open(&mut bench, "a", 0..2);
+    bench.command(WorkerCommand::CancelAttempt { lease: lease(0) });
+    assert_eq!(wanted(&mut bench), [(0, 0), (1, 0)]);
+    deliver(&mut bench, 1, 0, b"v\n2\n");
+    let (sent, changed) = (bench.sent(), Some(Code::TableChanged.into()));
+    assert!(matches!(&sent[..], [WorkerEvent::ShardFailed { code, .. }] if *code == changed), "{sent:?}");
+    assert!(bench.executed.is_empty());
+}
