@@ -172,12 +172,13 @@ def weed():
     names = [f"{part}.port{kind}" for part in ["s3", "master", "volume", "filer"] for kind in ["", ".grpc"]]
     ports = free_ports(len(names))
     options = "-dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3 -master.volumeSizeLimitMB=256 -volume.max=32 -master.telemetry=false"
-    options += " -s3.port.iceberg=0"
+    options += " -s3.port.iceberg=0 -s3.config=s3.json"
+    # Quipu signs its requests; those of this script are anonymous.
+    keys = [{"accessKey": "trial", "secretKey": SECRET}]
+    users = [{"name": "trial", "credentials": keys, "actions": ["Admin"]}, {"name": "anonymous", "actions": ["Admin"]}]
+    Path("s3.json").write_text(json.dumps({"identities": users}))
     store = start(["weed", "server", *options.split(), *(f"-{name}={port}" for name, port in zip(names, ports))])
     bucket = use_s3(ports[0])
-    # With keys in its environment it would ask for signatures once it is started again.
-    del ENV["AWS_ACCESS_KEY_ID"], ENV["AWS_SECRET_ACCESS_KEY"]
-    ENV["AWS_SKIP_SIGNATURE"] = "true"
     ask(f"{bucket}/ready", "PUT", b"1", {"Content-Type": "text/plain"})
     return store, bucket
 
