@@ -72,7 +72,8 @@ impl DescribeArgs {
             Signals::listen().map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
         let usage = TableUse { reads_all: true, ..TableUse::default() };
         let table = InputTable::open_for(&signals, &context.config().limits, self.input, usage).await?;
-        let (local, notes, files) = (table.local(context.config()), table.notes.clone(), table.files());
+        let notes: Vec<String> = table.notes.iter().chain(&table.advice).cloned().collect();
+        let (local, files) = (table.local(context.config()), table.files());
         let description = blocking(&signals, move || describe(&local, notes, files)).await?;
         let mut out = Destination::open(self.output.file())?;
         description.write(format, &mut out).map_err(|error| out.failure(&error))?;

@@ -454,6 +454,8 @@ impl Command {
 const RUNTIME_THREADS: usize = 2;
 /// The default log level of client commands: only errors that a person must act on.
 const LOG_LEVEL: &str = "error";
+/// The same where a person watches, who should know why nothing happens.
+const WATCHED_LOG_LEVEL: &str = "error,quipu_node::objects=warn";
 
 /// Runs the command line.
 pub(crate) fn main() -> ExitCode {
@@ -490,7 +492,7 @@ fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
         ui.warn(warning);
     }
     let has_file = cli.command.is_node() && !matches!(cli.command, Command::Up(_));
-    start_log(&loaded, cli.command.is_node(), has_file)?;
+    start_log(&loaded, cli.command.is_node(), has_file, ui)?;
     if cli.command.keeps_data() {
         // Jobs, results and secrets are their owner's alone, in every file that is made from now on.
         umask(Mode::S_IRWXG | Mode::S_IRWXO);
@@ -523,11 +525,12 @@ fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
     result
 }
 
-fn start_log(loaded: &Loaded, is_node: bool, has_file: bool) -> Result<(), Failure> {
+fn start_log(loaded: &Loaded, is_node: bool, has_file: bool, ui: Terminal) -> Result<(), Failure> {
     // The events of an embedded cluster are not logged, whichever profile is set.
     let built_in = |source: &String| source == "default" || source.starts_with("profile ");
     let chosen = loaded.sources.get("log.level").is_some_and(|source| !built_in(source));
-    let level = if chosen || is_node { &loaded.config.log.level } else { LOG_LEVEL };
+    let own = if ui.takes_notes() { WATCHED_LOG_LEVEL } else { LOG_LEVEL };
+    let level = if chosen || is_node { &loaded.config.log.level } else { own };
     let mut log = loaded.config.log.clone();
     // What a command says is for who gave it, and `quipu up` shows what its nodes say.
     log.file = log.file.filter(|path| has_file && path != Path::new(serve::STDIN));

@@ -80,6 +80,9 @@ async fn explained(
     spec: &JobSpec,
     table: &InputTable,
 ) -> Failure {
+    if failure.place.is_some() {
+        failure.hint = failure.hint.or_else(|| table.advice.clone());
+    }
     if failure.place.is_some() || failure.exit == Exit::Evaluation {
         failure.hint = failure.hint.or_else(|| table.surprise(&words_of(spec)));
     }

@@ -8,7 +8,7 @@ pub(crate) use folder::{CommittedFiles, dataset_folders};
 pub(crate) use write::{DatasetArgs, StagedOutput, is_folder};
 
 use crate::cmd::{Context, parse};
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::output::destination::Destination;
 use clap::{Args, Subcommand};
 use folder::DatasetFolder;
@@ -39,6 +39,10 @@ pub(crate) struct CleanArgs {
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse::duration)]
     older_than: Duration,
 
+    /// Clean a folder in which no run was ever committed: all files of runs are removed
+    #[arg(long)]
+    without_manifest: bool,
+
     /// Print the names, and remove nothing
     #[arg(long)]
     dry_run: bool,
@@ -46,13 +50,21 @@ pub(crate) struct CleanArgs {
 
 impl DatasetCommand {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
-        let Self::Clean(CleanArgs { folder, older_than, dry_run }) = self;
+        let Self::Clean(CleanArgs { folder, older_than, without_manifest, dry_run }) = self;
         if folder.is_empty() {
             return Err(Failure::usage("the name of the folder is empty"));
         }
         let stores = Arc::new(ObjectStores::of_user(&context.config().limits));
         let mut committed = CommittedFiles::new(&stores);
         let folder = DatasetFolder { root: format!("{}/", folder.trim_end_matches('/')), stores };
+        if !without_manifest && folder.manifest()?.is_none() {
+            // It may be a part of a dataset, or a copy of one.
+            return Err(Failure::new(
+                Exit::NoInput,
+                format!("{} has no manifest that says which files count", folder.root),
+            )
+            .hint("if none does, give --without-manifest"));
+        }
         let mut out = Destination::open(None)?;
         // Manifests are read after the listing, so that they know of all runs that were committed by then.
         for (path, written) in folder.files_of_runs()? {

@@ -137,6 +137,7 @@ pub(crate) fn object_failure(url: &str, error: &ObjectError) -> Failure {
         ObjectError::BadUrl(_) => return Failure::usage(error.to_string()),
         ObjectError::NotFound => Exit::NoInput,
         ObjectError::Denied | ObjectError::NotAllowed { .. } | ObjectError::PrivateHost(_) => Exit::NotAllowed,
+        ObjectError::NoCredentials => Exit::NotAllowed,
         ObjectError::Changed => Exit::Data,
         ObjectError::NoRanges | ObjectError::Unavailable(_) => Exit::Unavailable,
     };
@@ -164,7 +165,9 @@ fn committed(input: &Path, found: Vec<FoundFile>, stores: &Arc<ObjectStores>) ->
     for file in of_runs {
         let unfinished = || {
             Failure::new(Exit::Data, format!("{} is of a dataset without a manifest: its run has not ended", file.name))
-                .hint("wait for it, or name the files one by one; `quipu dataset clean` removes them")
+                .hint(
+                    "wait for it, or name the files one by one; `quipu dataset clean --without-manifest` removes them",
+                )
         };
         if manifests.has(&file.name)?.ok_or_else(unfinished)? {
             kept.push(file);

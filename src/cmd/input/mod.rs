@@ -162,6 +162,8 @@ pub(crate) struct InputTable {
     /// Places of columns without a value so far, where no types are given.
     pub(crate) empty: Vec<usize>,
     pub(crate) notes: Vec<String>,
+    /// The option that it seems to need, for a job that is refused.
+    pub(crate) advice: Option<String>,
     shared: bool,
     storage: SharedStorage,
     /// Keeps the temporary copies of what the cluster can't read as it is.
@@ -214,9 +216,10 @@ impl InputTable {
         }
         notes.extend(inferred.notes);
         let empty = if args.types.is_empty() { inferred.empty } else { Vec::new() };
+        let advice = ready.iter().find_map(|ready| ready.advice.clone());
         let (parts, copies): (_, Vec<_>) = ready.into_iter().map(|ready| (ready.part, ready.copy)).unzip();
         let _copies = copies.into_iter().flatten().collect();
-        Ok(Self { parts, name, schema, empty, notes, shared: args.shared, storage, _copies })
+        Ok(Self { parts, name, schema, empty, notes, advice, shared: args.shared, storage, _copies })
     }
 
     pub(crate) fn files(&self) -> usize {

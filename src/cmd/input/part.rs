@@ -27,6 +27,8 @@ const HEAD_BYTES: u64 = 64 * 1024;
 const COPIED_AT_ONCE: usize = 8 * 1024 * 1024;
 /// Elements of an array of JSON that become columns although no formula names them.
 const ELEMENTS_SHOWN: u32 = 3;
+/// Lines that are searched for why a table is not what its formulas expect.
+const LINES_ADVISED: usize = 20;
 const ZIP: &[u8] = b"PK\x03\x04";
 
 /// Files that are no tables, or none that is read: their marks with the offsets of these, and what to do.
@@ -53,6 +55,8 @@ pub(super) struct ReadyPart {
     options: InferOptions,
     /// How the file differs from that, for people.
     pub(super) remarks: Vec<String>,
+    /// The option that its first lines seem to need.
+    pub(super) advice: Option<String>,
     /// Keeps its temporary copy.
     pub(super) copy: Option<TempPath>,
 }
@@ -155,7 +159,13 @@ impl PartReader {
         if let Some(place) = place.filter(|_| !(is_workbook || self.args.dialect.wants_copy(&head))) {
             let options = self.form(&name, &head, self.args.delimiter)?;
             let part = TablePart { name, place, values, rewritten: false };
-            return Ok(ReadyPart { part, options, remarks: Vec::new(), copy: None });
+            return Ok(ReadyPart {
+                part,
+                options,
+                remarks: Vec::new(),
+                advice: self.advice(&head, options),
+                copy: None,
+            });
         }
         if self.args.shared {
             return Err(Failure::usage(format!("{name} can't be --shared: nodes read files as they are"))
@@ -174,14 +184,29 @@ impl PartReader {
         let out = BoundedCopy { file: &out, reader: self };
         let made = self.args.dialect.copy(source, delimiter, &self.args.types(), out).map_err(data)?;
         remarks.extend(made.compression.map(|compression| format!("it is compressed with {compression}")));
+        let head = File::open(&copy).and_then(head_of).map_err(read)?;
         let options = match is_workbook {
             true => InferOptions::default(),
-            false => {
-                self.form(&name, &File::open(&copy).and_then(head_of).map_err(read)?, delimiter.or(made.delimiter))?
-            }
+            false => self.form(&name, &head, delimiter.or(made.delimiter))?,
         };
         let part = TablePart { name, place, values, rewritten: is_workbook || !made.keeps_lines };
-        Ok(ReadyPart { part, options, remarks, copy: Some(copy) })
+        Ok(ReadyPart { part, options, remarks, advice: self.advice(&head, options), copy: Some(copy) })
+    }
+
+    /// Looks for a title above the header, and for decimal commas.
+    fn advice(&self, head: &[u8], options: InferOptions) -> Option<String> {
+        (options.format == TableFormat::Csv).then_some(())?;
+        let lines: Vec<_> =
+            head.split(|byte| *byte == b'\n').take(LINES_ADVISED).map(String::from_utf8_lossy).collect();
+        let is_named = |cell: &str| self.usage.words.contains(cell.trim().trim_matches(['"', '\u{feff}']));
+        if let Some(above @ 1..) = lines.iter().position(|line| line.split([',', ';', '\t', '|']).any(is_named)) {
+            return Some(format!("if line {} is the header, give --skip-lines {above}", above + 1));
+        }
+        let has_comma =
+            |cell: &&str| cell.contains(',') && cell.replace('.', "").replace(',', ".").parse::<f64>().is_ok();
+        let cell =
+            lines.iter().flat_map(|line| line.split(char::from(options.delimiter))).map(str::trim).find(has_comma)?;
+        Some(format!("{cell:?} is text; --decimal , or --thousands , reads it as a number"))
     }
 
     /// The chosen sheet of a workbook, as CSV.

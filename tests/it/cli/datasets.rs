@@ -182,6 +182,9 @@ fn a_description_names_the_options_that_read_a_table_better() {
         assert_eq!(facts(&describe(long), 0), json!(["int", 0, 0, 39_999]));
     }
     says(files.run("map 'n * 2' a.csv").err, &["row 3 holds \"NA\"; --null NA reads it as missing"]);
+    files.write("b.csv", "Prices of May\n\nitem;price\npen;1,5\n");
+    says(files.run("map 'price * 2' b.csv").fails(65), &["--skip-lines 2"]);
+    says(files.run("map 'price * 2' b.csv --skip-lines 2").fails(65), &["--decimal ,"]);
     says(files.run("map day a.csv --delimiter ,").fails(65), &["--delimiter ';'"]);
 }
 
@@ -244,6 +247,9 @@ fn a_folder_of_output_holds_the_rows_of_committed_runs_and_no_others() {
     assert_eq!(written.len(), 1 + 5, "{written:?}");
     fs::remove_file(files.0.path().join("out").join(&written[2])).unwrap();
     says(files.run("map x out").fails(66), &[&written[2], "is missing"]);
+    fs::remove_dir_all(files.0.path().join("out/_quipu")).unwrap();
+    says(files.run("dataset clean out --older-than 1ms").fails(66), &["--without-manifest"]);
+    assert_eq!(files.run("dataset clean out --older-than 1ms --without-manifest").ok().lines().count(), 4);
 }
 
 #[test]

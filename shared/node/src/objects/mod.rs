@@ -31,6 +31,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this time without an answer the log says what is waited for.
 const WAIT_TOLD_AFTER: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// Where the machines of clouds give out credentials; they are asked where the environment has none.
+const METADATA_HOSTS: [&str; 2] = ["//169.254.169.254/", "//metadata.google.internal/"];
 /// Characters of a store's error that are passed on.
 const REASON_CHARS_MAX: usize = 300;
 
@@ -52,6 +54,10 @@ pub enum ObjectError {
     NotFound,
     #[error("the store denies access; look at the credentials in the environment, and at this machine's clock")]
     Denied,
+    #[error(
+        "the environment has no credentials, and this machine gives none; a public bucket needs AWS_SKIP_SIGNATURE=true"
+    )]
+    NoCredentials,
     /// A condition of the request does not hold.
     #[error("the object was written to meanwhile")]
     Changed,
@@ -69,6 +75,7 @@ impl From<object_store::Error> for ObjectError {
             E::PermissionDenied { .. } | E::Unauthenticated { .. } => Self::Denied,
             E::Precondition { .. } | E::AlreadyExists { .. } => Self::Changed,
             E::NotSupported { .. } => Self::NoRanges,
+            error if METADATA_HOSTS.iter().any(|host| error.to_string().contains(host)) => Self::NoCredentials,
             error => {
                 // The outer ones repeat the request's URL, which may hold a signature, and a body may repeat its headers.
                 let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
