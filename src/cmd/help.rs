@@ -59,7 +59,8 @@ fn examples(command: &Command) -> Vec<String> {
 
 fn for_terminal(command: Command) -> Command {
     let first: String = examples(&command).into_iter().take(SHORT_EXAMPLES_MAX).collect();
-    let short = format!("{EXAMPLES}{first}\n--help says more, and lists the global options, such as --cluster.");
+    let first = if first.is_empty() { first } else { format!("{EXAMPLES}{first}\n") };
+    let short = format!("{first}--help says more, and lists the global options, such as --cluster.");
     let long = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();
     let command = command.after_help(reflow(&short)).after_long_help(reflow(&long));
     command.mut_subcommands(for_terminal).mut_args(|option| match option.get_long_help().map(ToString::to_string) {

@@ -16,10 +16,12 @@ mkdir -p ~/{var/lib,etc/{quipu,prometheus},srv/tables,backup,data,run/secrets}
 mkdir -p ~/.local/{share/bash-completion/completions,state/quipu} ~/.config/fish/completions
 quipu secret new | tee secret ~/etc/quipu/secret ~/run/secrets/quipu ~/.local/state/quipu/secret >cluster.secret
 tee ~/data/sales.csv <sales.csv >~/srv/tables/sales.csv
-gzip <sales.csv >sales.csv.gz
+tee january.csv march.csv <sales.csv >today.csv
+gzip <sales.csv | tee sales.csv.gz >february.csv.gz
 printf 'x\n1\n2\n' | gzip >big.csv.gz
-cp examples/modules/steps.wasm .
+cp examples/modules/steps.wasm examples/workbook/{sales.toml,rates.csv} .
 quipu map 1 sales.csv -o sales.parquet --as one
+install -D sales.parquet sales/year=2024/month=03/part.parquet
 quipu map 1 log.ndjson --types at=timestamp -o log.parquet --as one
 
 # Starts a node and waits for its first line; sets $node.
@@ -45,13 +47,13 @@ until_ready() {
     esac && kill $node && wait $node
 }
 
-# Job 16 is scheduled, 15 has failed, the others up to 18 have succeeded. There are schedules and tokens 1 to 4, a worker-2 that
-# has left, and the store of a master that is stopped.
+# Job 16 is scheduled, 15 has failed, the others up to 18 have succeeded. There are schedules and tokens 1 to 4; where commands need
+# them, also a worker-2 that has left, and the store of a master that is stopped.
 start_cluster() {
-    launch quipu master --data-dir ~/var/lib/quipu --secret-file secret && kill $node && wait $node
-    QUIPU_CLUSTER__SHARED_PATHS="[\"$HOME\"]" launch quipu up --workers 1 --advertise 10.0.0.1 \
+    grep -q 'quipu store' "$0" && launch quipu master --data-dir ~/var/lib/quipu --secret-file secret && kill $node && wait $node
+    QUIPU_CLUSTER__SHARED_PATHS=$HOME/data,$HOME/srv launch quipu up --workers 1 --advertise 10.0.0.1 \
         --http 10.0.0.1:7402 --rpc 10.0.0.1:7401 --gossip 10.0.0.1:7400 --data-dir ~/cluster || return
-    until_ready 'quipu worker --master 10.0.0.1:7401 --node-id worker-2'
+    grep -q worker-2 "$0" && until_ready 'quipu worker --master 10.0.0.1:7401 --node-id worker-2'
     quipu secret token >client.token
     quipu secret ca >client.pem
     { seq 14; echo '1 / 0'; } | quipu submit eval -f - --each
