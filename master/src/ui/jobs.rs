@@ -90,7 +90,7 @@ impl Asked {
                 @for (name, value) in [("state", &self.state), ("name", &self.name), ("schedule", &self.schedule)] {
                     @if !value.is_empty() { input type="hidden" name=(name) value=(value); }
                 }
-                input name="q" type="search" value=(self.q) aria-label="Text" placeholder="Name, number, label";
+                input name="q" type="search" value=(self.q) aria-label="Text" placeholder="Any text";
                 input name="label" type="search" value=(self.label) aria-label="Label" placeholder="label=value" pattern=".+=.*";
                 @if caller.namespace.is_none() {
                     input name="namespace" type="search" value=(self.namespace) aria-label="Namespace" placeholder="Namespace";

@@ -102,7 +102,7 @@ function spark() {
   const step = 200 / (samples.length - 1);
   const points = samples.map((rate, at) => `${(at * step).toFixed(1)} ${(27 - (rate / top) * 25).toFixed(1)}`);
   const line = `M${points.join('L')}`;
-  place.innerHTML = `<svg viewBox="0 0 200 28" preserveAspectRatio="none" aria-hidden="true"><path class="area" d="${line}L200 28L0 28Z"/><path d="${line}"/></svg><span>0 to ${COMPACT.format(Math.max(...samples))}</span>`;
+  place.innerHTML = `<svg viewBox="0 0 200 28" preserveAspectRatio="none" aria-hidden="true"><path class="area" d="${line}L200 28L0 28Z"/><path d="${line}"/></svg><span>peak ${COMPACT.format(Math.max(...samples))}</span>`;
 }
 
 open();
