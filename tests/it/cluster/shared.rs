@@ -65,6 +65,10 @@ fn nodes_read_a_table_in_place_where_that_is_allowed_and_never_two_versions_of_i
     let map = ["map", "price * 2", &latest, "--shared", "--where", "id % 7 != 0"];
     let here = quipu().args(map).output().expect("runs");
     assert!(cluster.output(&map).into_bytes() == here.stdout, "the same bytes as without a cluster");
+    let both = ["map", &latest, &real, "--shared", "--reduce", "n=count(id)"];
+    assert!(cluster.output(&both).contains(&format!("\"n\":{}", 2 * ROWS)));
+    let pattern = format!("{}/*.csv", shared.display());
+    assert!(told(&cluster.run(&["map", "price", &pattern, "--shared"]), 77).contains("out.csv leaves"));
     let uploads = fs::read_dir(cluster.folder.path().join("data/uploads")).map_or(0, Iterator::count);
     assert_eq!(uploads, 0, "nothing travelled");
 }
