@@ -183,6 +183,7 @@ impl PartBatches {
     }
 
     fn begin(&self, piece: &Piece, sent: Option<&Bytes>) -> Result<PieceRows, TableError> {
+        self.pieces.read_ahead(self.at);
         let part = self.open(piece, sent)?;
         let names: Vec<&str> = part.schema.columns.iter().map(|column| column.name.as_str()).collect();
         let places = places_in_part(&self.schema, piece.part.values.len(), &names)?;

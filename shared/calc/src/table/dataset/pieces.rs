@@ -1,7 +1,7 @@
 //! The input of a shard of a dataset: a list of pieces, and behind it the bytes of those that were uploaded.
 
 use super::records::{CsvLayout, RecordWriter, each_record};
-use super::{PartBytes, PartOpener};
+use super::{OPENED_AT_ONCE, PartBytes, PartOpener, in_parallel};
 use crate::budget::Charge;
 use crate::memory::RunMemory;
 use crate::table::TableError;
@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+
+/// Objects of up to so many bytes are fetched whole: a second request would take longer than the bytes that it saves.
+const SMALL_OBJECT_BYTES: u64 = 2 * 1024 * 1024;
 
 /// The rows that a shard has in one part.
 #[derive(Debug, Serialize, Deserialize)]
@@ -107,6 +110,22 @@ impl Pieces {
         Some(hasher.finalize())
     }
 
+    /// Before a piece is read: brings the small objects of the next few into the cache of objects, all at the same time.
+    pub(super) fn read_ahead(&self, at: usize) {
+        if !at.is_multiple_of(OPENED_AT_ONCE) {
+            return;
+        }
+        let next = self.pieces.iter().skip(at).take(OPENED_AT_ONCE).map(|(piece, _)| &piece.part);
+        let small: Vec<&TablePart> = next
+            .filter(|part| matches!(&part.place, PartPlace::Object(object) if object.bytes <= SMALL_OBJECT_BYTES))
+            .collect();
+        // Whoever reads the piece meets the same error, and reports it.
+        in_parallel(&small, OPENED_AT_ONCE, |part| -> Option<usize> {
+            let source = self.opener.open(part, None).ok()?.source().ok()?;
+            Some(source.read_up_to(0, usize::MAX).ok()?.len())
+        });
+    }
+
     fn text(&self, (piece, sent): &(Piece, Option<Bytes>)) -> Result<Bytes, TableError> {
         let read = || {
             let opened = self.opener.open(&piece.part, piece.folder.as_deref())?;
@@ -123,7 +142,8 @@ impl Pieces {
         let room = writers.iter().map(RecordWriter::bytes_max).fold(0, u64::saturating_add);
         let charge = memory.charge(room)?;
         let mut out = Vec::with_capacity(room as usize);
-        for (writer, piece) in writers.iter().zip(&self.pieces) {
+        for (at, (writer, piece)) in writers.iter().zip(&self.pieces).enumerate() {
+            self.read_ahead(at);
             writer.write(&self.text(piece)?, &mut out);
         }
         Ok((out.into(), charge))
