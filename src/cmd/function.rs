@@ -23,7 +23,7 @@ Examples:
   quipu function add 'bmi(kg, m) = kg / (m * m)' --note 'reviewed by Ada'
   quipu function add --from rules.txt
   quipu function add steps.wasm --signature 'steps(int) -> int'
-  quipu eval 'bmi(81.0, 1.8)'
+  quipu eval 'bmi(81.0, 1.8)' --context local
   quipu function list
   quipu function show bmi
   quipu function remove bmi")]
