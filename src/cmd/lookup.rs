@@ -4,10 +4,9 @@ use crate::cmd::Session;
 use crate::cmd::input::{InputArgs, InputTable, TableUse};
 use crate::failure::{Exit, Failure};
 use clap::{Args, FromArgMatches};
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use quipu_calc::lookup::{LoadedLookup, check_size, describe_table};
 use quipu_calc::reduce::split_list;
-use quipu_spec::access::Namespace;
 use quipu_spec::job::JobSpec;
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable, OnMissing};
 use std::ffi::OsString;
@@ -136,7 +135,10 @@ pub(crate) async fn hand_over(session: &Session, input: &InputTable) -> Result<L
         let path = Some(path.to_string_lossy().into_owned());
         return Ok(LookupTable { path, ..describe_table(schema, file).map_err(unreadable)? });
     }
-    let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file), UPLOAD_BYTES).boxed();
-    let upload = session.service.upload(&Namespace::default(), pieces).await?;
+    let open = || {
+        let file = stream::once(tokio::fs::File::open(path.to_path_buf()));
+        file.map_ok(|file| ReaderStream::with_capacity(file, UPLOAD_BYTES)).try_flatten().boxed()
+    };
+    let upload = super::patience::upload(session, open).await?;
     Ok(LookupTable { schema, digest: upload.digest, bytes: upload.bytes, path: None })
 }

@@ -2,15 +2,52 @@
 
 use crate::cmd::{Session, runner};
 use crate::failure::Failure;
-use quipu_api::service::{CodeText, ErrorKind, JobService, JobView, ServiceError, SubmitRequest};
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use quipu_api::service::{Code, CodeText, ErrorKind, JobService, JobView, ServiceError, SubmitRequest, Upload};
+use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How long to wait if the cluster does not say.
 const PAUSE_S: u64 = 1;
 /// The shortest pause, even if the cluster says 0.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
+
+/// Tries of an upload whose master goes away, or leads no more.
+const UPLOAD_TRIES_MAX: u32 = 5;
+/// A try that has found no leader for so long has not met an election.
+const ELECTION_MAX: Duration = Duration::from_secs(20);
+
+/// Uploads what `open` reads, and begins again where another master leads meanwhile. The same bytes twice are one upload.
+pub(crate) async fn upload(
+    session: &Session,
+    open: impl Fn() -> BoxStream<'static, std::io::Result<Bytes>>,
+) -> Result<Upload, Failure> {
+    let send = async {
+        // The client's own namespace, where it has one.
+        let (namespace, mut tries) = (Namespace::default(), 1);
+        loop {
+            let begun = Instant::now();
+            match session.service.upload(&namespace, open()).await {
+                Err(error) if error.known_code() == Some(Code::NoLeader) && begun.elapsed() > ELECTION_MAX => {
+                    return Err(error);
+                }
+                Err(error) if error.kind == ErrorKind::Unreachable && tries < UPLOAD_TRIES_MAX => {
+                    tokio::time::sleep(error.retry_after_s.map_or(PAUSE_MIN, Duration::from_secs)).await;
+                    tries += 1;
+                }
+                answer => return answer,
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = session.signals.first() => Err(runner::interrupted()),
+        answer = send => answer.map_err(Failure::from),
+    }
+}
 
 /// Waits for a busy cluster, and prints each reason once.
 pub(crate) struct Patience<'a> {

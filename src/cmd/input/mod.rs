@@ -22,7 +22,6 @@ use quipu_calc::formula::{Conjuncts, declare};
 use quipu_calc::table::dataset::DatasetIndex;
 use quipu_calc::table::{self, NOTES_MAX, TableError};
 use quipu_node::config::{Config, LimitsConfig};
-use quipu_spec::access::Namespace;
 use quipu_spec::dataset::{Dataset, PartPlace, TablePart};
 use quipu_spec::job::{JobKind, JobSpec, Scalar, TableFormat, TableInput, TableSchema};
 use quipu_worker::storage::SharedStorage;
@@ -305,15 +304,9 @@ impl InputTable {
         let read = |(path, bytes): (String, u64)| async move {
             tokio::fs::File::open(path).await.map(|file| ReaderStream::with_capacity(file.take(bytes), UPLOAD_BYTES))
         };
-        // The client's own, where it has one.
-        let namespace = Namespace::default();
-        let upload = session.service.upload(&namespace, stream::iter(files).then(read).try_flatten().boxed());
         session.note(format_args!("uploading {}", self.name));
-        let upload = tokio::select! {
-            biased;
-            () = session.signals.first() => return Err(runner::interrupted()),
-            upload = upload => upload?,
-        };
+        let open = || stream::iter(files.clone()).then(read).try_flatten().boxed();
+        let upload = super::patience::upload(session, open).await?;
         match upload.bytes == offset {
             true => Ok(Some(upload.digest)),
             false => Err(Failure::new(Exit::Data, format!("{}: a file became shorter during the upload", self.name))),
