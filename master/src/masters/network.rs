@@ -43,6 +43,8 @@ const CATCH_UP: Duration = Duration::from_secs(10);
 const DIAL_PATIENCE: Duration = Duration::from_secs(2);
 /// Without an answer to a ping for this long, a connection is given up and another one is opened.
 const PING_PATIENCE: Duration = Duration::from_secs(2);
+/// The same where a ping waits behind megabytes of a state or of blobs.
+const BULK_PING_PATIENCE: Duration = Duration::from_secs(10);
 const PING_PERIOD: Duration = Duration::from_secs(1);
 
 /// The requests that a [`LogPort`](super::port::LogPort) answers, by their paths.
@@ -106,7 +108,7 @@ impl LogNetwork {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = Arc::clone(slots.entry((member, purpose)).or_default());
         let fallback = entry.and_then(read_entry).map(|(_, address)| address);
-        LogPeer { channel: self.channel.clone(), directory: self.directory.clone(), member, fallback, slot }
+        LogPeer { channel: self.channel.clone(), directory: self.directory.clone(), member, fallback, slot, purpose }
     }
 
     /// A master of this log, over the connection for a call that is no message of the log.
@@ -158,6 +160,7 @@ pub struct LogPeer {
     /// Where the log says that it is.
     fallback: Option<SocketAddr>,
     slot: Slot,
+    purpose: Purpose,
 }
 
 impl LogPeer {
@@ -170,9 +173,9 @@ impl LogPeer {
         }
         let known = self.directory.get(self.member).map(|known| known.address);
         let address = known.or(self.fallback).ok_or_else(|| io::Error::other("its address is not known"))?;
-        let channel = self.channel.clone();
+        let (channel, purpose) = (self.channel.clone(), self.purpose);
         let dialed = tokio::spawn(async move {
-            let opened = timeout(DIAL_PATIENCE, dial(&channel, address)).await;
+            let opened = timeout(DIAL_PATIENCE, dial(&channel, address, purpose)).await;
             let opened = opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
             *slot = opened.as_ref().ok().cloned();
             opened
@@ -222,7 +225,7 @@ impl LogPeer {
     }
 }
 
-async fn dial(channel: &MasterChannel, address: SocketAddr) -> io::Result<SendRequest<Body>> {
+async fn dial(channel: &MasterChannel, address: SocketAddr, purpose: Purpose) -> io::Result<SendRequest<Body>> {
     let (stream, _) = channel.connect(address).await?;
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
@@ -230,7 +233,10 @@ async fn dial(channel: &MasterChannel, address: SocketAddr) -> io::Result<SendRe
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .keep_alive_interval(PING_PERIOD)
-        .keep_alive_timeout(PING_PATIENCE)
+        .keep_alive_timeout(match purpose {
+            Purpose::Control | Purpose::Entries => PING_PATIENCE,
+            Purpose::States | Purpose::Blobs => BULK_PING_PATIENCE,
+        })
         .keep_alive_while_idle(true);
     let (requests, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     tokio::spawn(async move {
