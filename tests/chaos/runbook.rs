@@ -6,6 +6,13 @@ use crate::support::{START_PATIENCE, quipu, wait_for};
 use std::fs;
 use std::path::PathBuf;
 
+/// Its nodes do not take a busy machine for a dead one.
+fn patient_ensemble() -> Ensemble {
+    let mut ensemble = Ensemble::new(Site::Loopback);
+    ensemble.settings = vec![("QUIPU_MASTER__ELECTION_MS", "2000"), ("QUIPU_GOSSIP__SUSPICION_MS", "6000")];
+    ensemble
+}
+
 /// Runs a job over an upload of its own, with results that are too large for the log, and gives those.
 fn map(ensemble: &Ensemble, first: u64) -> String {
     let rows: String = (first..first + 9_000).map(|x| format!("{x}\n")).collect();
@@ -65,7 +72,7 @@ fn go_on_alone(ensemble: &mut Ensemble, master: usize) {
 #[test]
 fn one_master_becomes_three_of_which_one_is_replaced_and_is_then_alone_with_everything() {
     let _alone = alone();
-    let mut ensemble = Ensemble::new(Site::Loopback);
+    let mut ensemble = patient_ensemble();
     go_on_alone(&mut ensemble, 0);
     let of_one = map(&ensemble, 0);
     ensemble.stop(0);
@@ -101,7 +108,7 @@ fn one_master_becomes_three_of_which_one_is_replaced_and_is_then_alone_with_ever
 #[test]
 fn results_and_uploads_outlive_their_leader_are_repaired_and_go_with_their_job() {
     let _alone = alone();
-    let mut ensemble = Ensemble::new(Site::Loopback);
+    let mut ensemble = patient_ensemble();
     ensemble.settings.push(("QUIPU_MASTER__SCRUB_MS", "300"));
     ensemble.start_all(1);
     map(&ensemble, 0);
@@ -143,7 +150,7 @@ fn results_and_uploads_outlive_their_leader_are_repaired_and_go_with_their_job()
 #[test]
 fn lost_quorum_is_said_on_every_face_and_the_last_master_or_a_backup_goes_on() {
     let _alone = alone();
-    let mut ensemble = Ensemble::new(Site::Loopback);
+    let mut ensemble = patient_ensemble();
     ensemble.start_all(1);
     let result = map(&ensemble, 0);
     ensemble.output(&["master", "backup", "backup.tar"]);

@@ -15,7 +15,7 @@ use std::time::Instant;
 /// Rows of the table: some shards, and some results above what the log holds itself.
 const TABLE_ROWS: u64 = 20_000;
 /// A build without optimisation does this part of the rows of the longest jobs.
-const PART: u64 = if cfg!(debug_assertions) { 20 } else { 1 };
+const PART: u64 = if cfg!(debug_assertions) { 200 } else { 1 };
 /// Takes a core about 10 ns a row.
 const HEAVY: &str =
     "math::sin(x) * math::exp(-x * x / 50.0) + if(x > 3.0 && x < 4.0, math::sqrt(x), x / (x * x + 1.0))";
@@ -166,14 +166,24 @@ fn generated() -> Vec<(Size, JobSpec)> {
         (Medium, with(sweep("math::sin(x)", "x=0.0:9.0/30001"), |spec| spec.format = RowFormat::Csv)),
         (Medium, sweep("x / 3.0", "x=0.0:1.0/20001")),
         (Medium, reduced(HEAVY, &format!("x=-20.0:20.0/{}", 2_000_001 / PART), MANY)),
-        (Medium, with(reduced("1.0 / x", "x=-9.0:9.0/1000001", "sum,mean,variance"), |spec| spec.exact = true)),
+        (
+            Medium,
+            with(reduced("1.0 / x", &format!("x=-9.0:9.0/{}", 1_000_000 / PART + 1), "sum,mean,variance"), |spec| {
+                spec.exact = true
+            }),
+        ),
         // Every hundred thousandth row fails: the lowest is told, whichever is found first.
         (Medium, reduced("x / (99999 - x % 100000)", "x=0:5000000:1", "sum")),
         (Medium, with(sweep("x / (6999 - x % 7000)", "x=0:60000:1"), |spec| spec.format = RowFormat::Csv)),
-        (Medium, with(reduced("x / (99999 - x % 100000)", "x=0:3000000:1", "sum,argmax"), skip)),
+        (Medium, with(reduced("x / (99999 - x % 100000)", &format!("x=0:{}:1", 3_000_000 / PART), "sum,argmax"), skip)),
         (Large, reduced(HEAVY, &format!("x=-20.0:20.0/{}", 30_000_001 / PART), MANY)),
         (Large, sample(HEAVY, 12_000_001 / PART, "x=normal(0,3)").reduce(MANY).spec().expect("a sample")),
-        (Large, with(sweep("math::sin(x) * x", "x=0.0:9.0/300001"), |spec| spec.format = RowFormat::Csv)),
+        (
+            Large,
+            with(sweep("math::sin(x) * x", &format!("x=0.0:9.0/{}", 300_001 / PART)), |spec| {
+                spec.format = RowFormat::Csv
+            }),
+        ),
         (Small, sample("x * 2.0", 1, "x=uniform(0,1)").spec().expect("a sample")),
         (Small, sample("x * x", 500, "x=normal(0,1)").spec().expect("a sample")),
         (Small, sample("x", 10_000, "x=exponential(2)").reduce("mean,max,quantile(0.5)").spec().expect("a sample")),

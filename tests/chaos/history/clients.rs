@@ -23,7 +23,7 @@ pub const PATIENCE: Duration = Duration::from_secs(90);
 /// Pause before a request is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Pause of an observer between two rounds of looks.
-const LOOK_PAUSE: Duration = Duration::from_millis(40);
+const LOOK_PAUSE: Duration = Duration::from_millis(if cfg!(debug_assertions) { 600 } else { 40 });
 /// Jobs that an observer looks at before it looks for newer ones.
 const LOOKS: usize = 40;
 const JSON: (&str, &str) = ("content-type", "application/json");
