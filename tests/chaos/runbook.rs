@@ -90,6 +90,7 @@ fn one_master_becomes_three_of_which_one_is_replaced_and_is_then_alone_with_ever
     let refused = ensemble.run(&["master", "remove", "m1"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("none could lead"), "{refused:?}");
     ensemble.start_with(3, &["--join", "--replace", "m0"]);
+    ensemble.wait_until_well();
     status(&ensemble, 0);
 
     for master in [1, 2] {

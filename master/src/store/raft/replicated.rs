@@ -34,6 +34,8 @@ const ENTRIES_MAX: usize = 8;
 const THREADS: usize = 3;
 /// How long a leader may take to apply what is decided, before it answers.
 const CONFIRM_PATIENCE: Duration = Duration::from_secs(5);
+/// A silence of the others that lasts for more leases is no stall: they may have elected another leader.
+const STALL_LEASES: u32 = 4;
 /// How long the answers for what was proposed are waited for at the end.
 const LAST_ANSWERS: Duration = Duration::from_secs(2);
 
@@ -181,10 +183,15 @@ async fn confirm_lead(raft: &Raft) -> Result<(), StoreError> {
     confirmed.ok().and_then(Result::ok).map(drop).ok_or(StoreError::NotLeader { leader: None })
 }
 
-/// Whether openraft is about to refuse entries, since the others have not answered for most of its lease.
-fn is_lease_ending(raft: &Raft) -> bool {
-    let most = Duration::from_millis(raft.config().election_timeout_max * 3 / 4);
-    raft.metrics().borrow_watched().last_quorum_acked.as_ref().is_some_and(|acked| acked.elapsed() > most)
+/// openraft refuses entries once the others have not answered for its lease, and a refusal ends the dispatcher. After a short
+/// stall one heartbeat renews the lease, so entries wait for that.
+async fn renew_lease(raft: &Raft) {
+    let lease = Duration::from_millis(raft.config().election_timeout_max);
+    let silence =
+        || raft.metrics().borrow_watched().last_quorum_acked.as_ref().map_or(Duration::ZERO, |acked| acked.elapsed());
+    while silence() > lease / 2 && confirm_lead(raft).await.is_err() && silence() < lease * STALL_LEASES {
+        tokio::time::sleep(lease / 10).await;
+    }
 }
 
 /// Sends entries until the store is closed.
@@ -193,10 +200,7 @@ async fn send(raft: &Raft, mut queue: mpsc::UnboundedReceiver<Proposed>, shared:
     let answers = tokio::spawn(tell(raft.clone(), answered, shared));
     let mut next = queue.recv().await;
     while let (Some(first), Ok(room)) = (next.take(), sent.reserve().await) {
-        if is_lease_ending(raft) {
-            // After a short stall one heartbeat renews it. Otherwise the entry is refused below.
-            let _ = confirm_lead(raft).await;
-        }
+        renew_lease(raft).await;
         let (mut commands, mut bytes, mut proposers) = (Vec::new(), 0, Vec::new());
         let mut add = |proposed: Proposed| {
             proposers.push((proposed.commands.len(), proposed.bytes, proposed.decided));
