@@ -128,5 +128,5 @@ fn a_namespace_has_functions_of_modules() {
     assert_eq!(cluster.output(&["eval", "steps(27)"]), "111\n");
     assert_eq!(cluster.output(&["sweep", "steps(x)", "--over", "x=1,2,27", "-O", "plain"]), "0\n1\n111\n");
     assert!(cluster.output(&["function", "list"]).contains("steps(int) -> int = wasm, about"));
-    assert!(cluster.output(&["explain", "steps(x)", "--types", "x=int"]).contains("evalexpr, row by row"));
+    assert!(cluster.output(&["explain", "steps(x)", "--types", "x=int"]).contains("tier     interpreter"));
 }

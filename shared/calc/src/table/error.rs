@@ -148,7 +148,9 @@ pub enum TableError {
         ty: &'static str,
     },
     /// A formula reads a column whose type it can't have.
-    #[error("column {column:?} is {stored}, which a formula can't read; leave it out of the formula")]
+    #[error(
+        "column {column:?} is {stored}, which a formula can't read; name a value within a struct or list (geo.lat, tags.0), or leave it out"
+    )]
     Unreadable {
         /// The column.
         column: String,
