@@ -129,8 +129,6 @@ test('examples fill the form, and a formula may come with the address', async ()
   await page.getByRole('button', { name: 'Sample' }).waitFor();
 });
 
-test('nothing went wrong in the browser', () => visitor.close());
-
 test('a workbook is checked as one types, drawn, and run pass by pass', async () => {
   await page.goto('/try');
   await page.getByRole('link', { name: 'Try a workbook' }).click();
@@ -143,3 +141,5 @@ test('a workbook is checked as one types, drawn, and run pass by pass', async ()
   await page.getByLabel('Text').fill("input.paths = 'sales.csv'\nset.a = 'prize'");
   await page.locator('#verdict', { hasText: 'workbook:2:10: a: unknown variable prize' }).waitFor();
 });
+
+test('nothing went wrong in the browser', () => visitor.close());
