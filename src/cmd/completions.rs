@@ -84,6 +84,8 @@ fn offer(option: Arg, family: &str) -> Arg {
             let names = words(calls.filter_map(|call| call.split('(').next()));
             return option.value_delimiter(',').add(ArgValueCandidates::new(move || candidates(names.clone())));
         }
+        // Beside --set or --reduce, the table stands in the place of the formula.
+        ("map" | "submit" | "plot", "formula", _) => return option.value_hint(clap::ValueHint::AnyPath),
         _ => return option,
     };
     option.add(ArgValueCandidates::new(move || candidates(list())))

@@ -43,7 +43,7 @@ launch() {
 until_ready() {
     local line=${1//$HOME\/var\/lib\/quipu/$(mktemp -d)/quipu}
     case $line in
-        "quipu worker"*) launch bash -c "exec $line" ;;
+        "quipu worker"*) launch bash -c "unset QUIPU_SECRET_FILE; exec $line" ;;
         *) launch unshare --net bash -c "network; exec $line" ;;
     esac && kill $node && wait $node
 }
