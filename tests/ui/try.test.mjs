@@ -77,7 +77,7 @@ test('a sweep over two axes has a line for each value of the second', async () =
   await page.getByLabel('k', { exact: true }).fill('1.0, 2.0');
   await page.getByRole('button', { name: 'Sweep' }).click();
   await page.locator('#answer svg path.line').nth(1).waitFor();
-  assert.deepEqual(await page.locator('#answer figcaption li').allInnerTexts(), ['k = 1', 'k = 2']);
+  assert.deepEqual(await page.locator('#answer svg text', { hasText: 'k = ' }).allTextContents(), ['k = 1.0', 'k = 2.0']);
 });
 
 test('a sample is drawn as a histogram', async () => {

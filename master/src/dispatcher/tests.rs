@@ -328,7 +328,7 @@ async fn bytes_of_tables_and_of_outputs_do_not_wait_for_the_dispatcher() {
 #[tokio::test]
 async fn further_pass_is_in_the_store_with_its_first_partial_and_takes_none_of_the_pass_before() {
     use quipu_calc::program::{JobProgram, ProgramInput};
-    let spec = JobSpec { reductions: vec![Reduction::AutoHistogram(2)], ..sweep(7) };
+    let spec = JobSpec { reductions: vec![Reduction::AutoHistogram { bins: 2 }], ..sweep(7) };
     let compile = || JobProgram::compile(&spec, &Default::default(), Default::default()).expect("a job");
     let memory = quipu_calc::memory::RunMemory::new(quipu_calc::budget::ByteBudget::new("test", u64::MAX));
     let partial = |program: JobProgram| {

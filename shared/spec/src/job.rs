@@ -986,13 +986,25 @@ pub enum Reduction {
     Slope,
     /// The value of that line at 0.
     Intercept,
-    /// So many of the greatest values, up to 1,000, with their rows.
-    Top(u32),
+    /// The greatest values, with their rows.
+    Top {
+        /// How many.
+        #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 1_000))]
+        rows: u32,
+    },
     /// The same of the least values.
-    Bottom(u32),
-    /// Counts in so many equal bins from the least to the greatest finite value; rows are read twice.
+    Bottom {
+        /// How many.
+        #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 1_000))]
+        rows: u32,
+    },
+    /// Counts in equal bins from the least to the greatest finite value; rows are read twice.
     #[serde(rename = "auto_histogram")]
-    AutoHistogram(u32),
+    AutoHistogram {
+        /// Number of bins.
+        #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 100_000))]
+        bins: u32,
+    },
 }
 
 impl Reduction {

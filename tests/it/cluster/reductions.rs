@@ -45,8 +45,9 @@ fn passes_go_on_when_master_and_worker_are_killed() {
 #[test]
 fn rows_that_are_too_long_to_be_kept_fail_their_job_and_not_the_store() {
     let cluster = Cluster::start(1);
-    let text = format!("t=\"{}\"", "a".repeat(40_000));
-    let refused = cluster.run(&["sweep", "i", "--over", &text, "--over", "i=0:900:1", "--reduce", "top(900)"]);
+    let texts = ["p", "q", "r", "s", "t"].map(|name| format!("--over={name}=\"{}\"", "a".repeat(8_000)));
+    let job = ["sweep", "i", "--over=i=0:900:1", "--reduce", "top(900)"];
+    let refused = cluster.run(&[job, texts.each_ref().map(String::as_str)].concat());
     assert!(String::from_utf8_lossy(&refused.stderr).contains("the reductions of a column keep"), "{refused:?}");
     assert_eq!(cluster.output(&["sweep", "i", "--over", "i=1,2", "--reduce", "sum", "-O", "plain"]), "3\n");
 }

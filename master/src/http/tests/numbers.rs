@@ -108,7 +108,7 @@ fn bodies() -> Vec<(&'static str, Value)> {
         job(json!({ "map": { "formula": "a", "name": "y", "schema": table, "input": input } }))
     };
     let queue = json!({ "priority": 1, "after": [{ "job": 1, "on": "any" }], "not_before_ms": 1, "retries": 1, "retention_ms": 1, "verify_permille": 1, "limits": { "license": 1 } });
-    let histogram = json!([{ "histogram": { "lo": 0.0, "hi": 1.0, "bins": 2 } }, { "top": 1 }, { "bottom": 1 }]);
+    let histogram = json!([{ "histogram": { "lo": 0.0, "hi": 1.0, "bins": 2 } }, { "top": { "rows": 1 } }, { "bottom": { "rows": 1 } }]);
     let lookup = json!({ "schema": table, "digest": "d", "bytes": 1, "path": file });
     let ints = |int: i64| json!([{ "int": int }]);
     let jobs = vec![
@@ -125,7 +125,7 @@ fn bodies() -> Vec<(&'static str, Value)> {
             "reductions",
             histogram,
         ),
-        with(axis(json!({ "list": ints(1) })), "reductions", json!([{ "auto_histogram": 2 }])),
+        with(axis(json!({ "list": ints(1) })), "reductions", json!([{ "auto_histogram": { "bins": 2 } }])),
         draw(json!({ "integer": [0, 0] })),
         draw(json!({ "integer": [-1, -1] })),
         draw(json!({ "choice": ints(1) })),

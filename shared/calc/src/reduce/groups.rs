@@ -62,7 +62,7 @@ impl GroupPlan {
                 |fix: &str| parse::argument(parse::base_name(reduction), format!("there is none by group; {fix}"));
             match reduction {
                 Argmin | Argmax => return Err(refuse("top(1, ..) and bottom(1, ..) give the row")),
-                Histogram { .. } | AutoHistogram(_) => {
+                Histogram { .. } | AutoHistogram { .. } => {
                     return Err(refuse(
                         "count by one more key, such as floor(x / 10.0), or reduce one group (--where)",
                     ));
@@ -102,7 +102,7 @@ pub fn result_type(reduction: &Reduction, of: ColumnType) -> ColumnType {
         R::Sum if of == ColumnType::Boolean => ColumnType::Int,
         R::Sum | R::Min | R::Max | R::First | R::Last => of,
         R::Any | R::All => ColumnType::Boolean,
-        R::Top(_) | R::Bottom(_) | R::Argmin | R::Argmax | R::Histogram { .. } | R::AutoHistogram(_) => {
+        R::Top { .. } | R::Bottom { .. } | R::Argmin | R::Argmax | R::Histogram { .. } | R::AutoHistogram { .. } => {
             ColumnType::String
         }
         _ => ColumnType::Float,

@@ -584,7 +584,7 @@ fn takes(reduction: &Reduction, ty: ColumnType) -> bool {
         (_, ColumnType::Int | ColumnType::Float | ColumnType::Decimal(_)) => true,
         (_, ColumnType::Boolean) => matches!(reduction, R::Sum | R::Mean) || reduction.takes_two(),
         (_, ColumnType::Date | ColumnType::Timestamp) => {
-            matches!(reduction, R::Min | R::Max | R::Argmin | R::Argmax | R::Top(_) | R::Bottom(_))
+            matches!(reduction, R::Min | R::Max | R::Argmin | R::Argmax | R::Top { .. } | R::Bottom { .. })
         }
         _ => false,
     }

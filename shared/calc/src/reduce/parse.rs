@@ -104,7 +104,7 @@ pub(super) fn check_ranked<'a>(
 
 /// How many rows it gives with their inputs, if it is `top` or `bottom`.
 pub(crate) fn ranked_rows(reduction: &Reduction) -> Option<usize> {
-    if let Reduction::Top(rows) | Reduction::Bottom(rows) = reduction { Some(*rows as usize) } else { None }
+    if let Reduction::Top { rows } | Reduction::Bottom { rows } = reduction { Some(*rows as usize) } else { None }
 }
 
 fn check_formulas(reduction: &Reduction, count: usize) -> Result<(), ReduceError> {
@@ -130,7 +130,7 @@ fn written(reduction: &Reduction, mut arguments: Vec<String>) -> String {
             arguments.push(p.to_string());
             arguments.extend(method.into_iter().chain(exact.then_some("exact")).map(str::to_owned));
         }
-        Reduction::Top(rows) | Reduction::Bottom(rows) => arguments.insert(0, rows.to_string()),
+        Reduction::Top { rows } | Reduction::Bottom { rows } => arguments.insert(0, rows.to_string()),
         _ => {}
     }
     let name = base_name(reduction);
@@ -209,10 +209,10 @@ pub(super) fn base_name(reduction: &Reduction) -> &'static str {
         Reduction::Stddev => "stddev",
         Reduction::Any => "any",
         Reduction::All => "all",
-        Reduction::Histogram { .. } | Reduction::AutoHistogram(_) => "histogram",
+        Reduction::Histogram { .. } | Reduction::AutoHistogram { .. } => "histogram",
         Reduction::Quantile(_) | Reduction::QuantileBy { .. } => "quantile",
-        Reduction::Top(_) => "top",
-        Reduction::Bottom(_) => "bottom",
+        Reduction::Top { .. } => "top",
+        Reduction::Bottom { .. } => "bottom",
         Reduction::Median => "median",
         Reduction::First => "first",
         Reduction::Last => "last",
@@ -241,8 +241,8 @@ pub(super) fn check(reductions: &[Reduction]) -> Result<(), ReduceError> {
         }
         match *reduction {
             Reduction::Histogram { lo, hi, bins } => histogram::check(lo, hi, bins)?,
-            Reduction::AutoHistogram(bins) => histogram::check(0.0, 1.0, bins)?,
-            Reduction::Top(rows) | Reduction::Bottom(rows) if !(1..=RANKED_ROWS_MAX).contains(&rows) => {
+            Reduction::AutoHistogram { bins } => histogram::check(0.0, 1.0, bins)?,
+            Reduction::Top { rows } | Reduction::Bottom { rows } if !(1..=RANKED_ROWS_MAX).contains(&rows) => {
                 return Err(argument(base_name(reduction), format!("{rows} is not from 1 to {RANKED_ROWS_MAX}")));
             }
             Reduction::Quantile(p) | Reduction::QuantileBy { p, .. } if !(0.0..=1.0).contains(&p) => {
@@ -338,8 +338,8 @@ fn reduction_of(name: &str, arguments: &[&str]) -> Result<Reduction, ReduceError
             // Adding zero makes one name of -0 and 0.
             return quantile_of(number("quantile", p)? + 0.0, options);
         }
-        "top" => return rows_of("top", arguments).map(Reduction::Top),
-        "bottom" => return rows_of("bottom", arguments).map(Reduction::Bottom),
+        "top" => return rows_of("top", arguments).map(|rows| Reduction::Top { rows }),
+        "bottom" => return rows_of("bottom", arguments).map(|rows| Reduction::Bottom { rows }),
         _ => return Err(unknown(name)),
     };
     if arguments.is_empty() { Ok(reduction) } else { Err(argument(base_name(&reduction), "it takes no arguments")) }
@@ -358,7 +358,7 @@ fn histogram_of(arguments: &[&str]) -> Result<Reduction, ReduceError> {
         u32::try_from(bins).map_err(|_| ReduceError::TooManyBins(bins))
     };
     match arguments {
-        ["auto", bins] => count(bins).map(Reduction::AutoHistogram),
+        ["auto", bins] => count(bins).map(|bins| Reduction::AutoHistogram { bins }),
         [lo, hi, bins] => {
             Ok(Reduction::Histogram { lo: number("histogram", lo)?, hi: number("histogram", hi)?, bins: count(bins)? })
         }

@@ -56,9 +56,9 @@ pub(super) enum ReductionForm {
     Corr,
     Slope,
     Intercept,
-    Top(u32),
-    Bottom(u32),
-    AutoHistogram(u32),
+    Top { rows: u32 },
+    Bottom { rows: u32 },
+    AutoHistogram { bins: u32 },
 }
 
 #[derive(Serialize, Deserialize)]

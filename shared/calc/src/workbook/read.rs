@@ -380,7 +380,11 @@ fn scalar(value: &Value) -> Option<Scalar> {
 fn aggregate(name: &str, text: &str) -> Result<Aggregate, String> {
     const USAGE: &str = "write one reduction of a formula, such as sum(price * qty), and compute with it under [let]";
     match &parse_aggregates(text).map_err(|error| format!("{name}: {error}"))?[..] {
-        [one] if one.name.is_none() && (one.of.is_some() || one.reduction == Reduction::Count) => {
+        // A name with a parenthesis is none that was given: `median(x,exact)` is named as it is written.
+        [one]
+            if one.name.as_ref().is_none_or(|name| name.contains('('))
+                && (one.of.is_some() || one.reduction == Reduction::Count) =>
+        {
             Ok(Aggregate { name: Some(name.to_owned()), ..one.clone() })
         }
         _ => Err(format!("{name}: {USAGE}")),

@@ -152,7 +152,7 @@ fn specs() -> Vec<JobSpec> {
             Reduction::Histogram { lo: 0.0, hi: 1.0, bins: 300 },
             Reduction::Quantile(0.5),
             Reduction::QuantileBy { p: 0.5, method: quipu_spec::job::QuantileMethod::Nearest, exact: true },
-            Reduction::AutoHistogram(300),
+            Reduction::AutoHistogram { bins: 300 },
         ],
         exact: true,
         format: RowFormat::Plain,

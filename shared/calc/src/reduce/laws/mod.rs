@@ -207,14 +207,14 @@ impl LawKind {
             (R::Distinct, _) => Self::Distinct,
             (R::Median | R::Quantile(_), _) => Self::Quantiles { exact },
             (R::QuantileBy { exact: own, .. }, _) => Self::Quantiles { exact: exact || *own },
-            (R::AutoHistogram(bins), _) => Self::Bins(*bins),
+            (R::AutoHistogram { bins }, _) => Self::Bins(*bins),
             (R::First | R::Last, _) => Self::Edge { last: *reduction == R::Last },
             (R::Min | R::Max, None | Some(ColumnType::Decimal(_))) => {
                 Self::Ranked { highest: *reduction == R::Max, rows: None }
             }
             (R::Min | R::Max, Some(ty)) => Self::Bound { highest: *reduction == R::Max, ty },
-            (R::Top(rows), _) => Self::Ranked { highest: true, rows: Some(*rows) },
-            (R::Bottom(rows), _) => Self::Ranked { highest: false, rows: Some(*rows) },
+            (R::Top { rows }, _) => Self::Ranked { highest: true, rows: Some(*rows) },
+            (R::Bottom { rows }, _) => Self::Ranked { highest: false, rows: Some(*rows) },
             // Groups refuse the other three, and a reducer set has them itself.
             (R::Count | R::Argmin | R::Argmax | R::Histogram { .. }, _) => Self::Count,
         }
