@@ -95,7 +95,7 @@ impl Resolve for WebhookHosts {
 
 #[cfg(test)]
 mod tests {
-    use super::{NOT_PUBLIC, WebhookHosts};
+    use super::WebhookHosts;
     use quipu_api::service::Code;
 
     fn hosts() -> WebhookHosts {
@@ -141,6 +141,5 @@ mod tests {
         {
             assert!(!may_call(private), "{private}");
         }
-        assert_eq!(NOT_PUBLIC.len(), 23, "each reads");
     }
 }

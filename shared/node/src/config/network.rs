@@ -103,4 +103,9 @@ mod tests {
             assert!(bad.parse::<Network>().unwrap_err().contains("10.0.0.0/8"), "{bad:?}");
         }
     }
+
+    #[test]
+    fn each_network_that_is_not_public_reads() {
+        assert_eq!(super::NOT_PUBLIC.len(), 23);
+    }
 }
