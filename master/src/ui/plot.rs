@@ -6,7 +6,7 @@ use maud::{Markup, html};
 pub(super) fn figure(chart: &Chart) -> Markup {
     html! {
         figure.plot {
-            div.scroll tabindex="0" role="region" aria-label="Chart" { (chart.svg()) }
+            div.scroll tabindex="0" role="group" aria-label="Chart" { (chart.svg()) }
             figcaption.actions {
                 button type="button" data-save="svg" { "Save as SVG" }
                 button type="button" data-save="png" { "Save as PNG" }
