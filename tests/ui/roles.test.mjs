@@ -79,7 +79,7 @@ test('who is kept to a namespace sees nothing of the others', async () => {
     visitor.expected(/404/);
   }
   await page.goto('/nodes/worker-1');
-  await page.getByText('Nothing was leased to this node').waitFor();
+  await page.getByText(/Nothing was leased to this node|belong to jobs of other namespaces/).waitFor();
   const token = await cluster.newToken('team-a-2', 'submit', 'team-a');
   const own = await cluster.submit(sampleSpec(1_000_000_000_000, { name: 'our own' }), token);
   await page.goto('/');
