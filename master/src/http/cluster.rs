@@ -28,7 +28,8 @@ use utoipa::openapi::schema::Type;
 use utoipa::openapi::{ArrayBuilder, ObjectBuilder};
 
 pub(super) const TAG: &str = "Cluster";
-const TAR: &str = "application/x-tar";
+/// Generators of clients know no `application/x-tar`.
+const TAR: &str = "application/octet-stream";
 const QUEUE_TAG: &str = super::jobs::TAG;
 const PAUSED: &str = "The namespace; without one it is all of them.";
 

@@ -7,7 +7,7 @@
 
 use crate::jobs::opening::gone;
 use crate::ledger::{ByteLedger, StorageRoom, StoredKind};
-use crate::store::blobs::{self, Blob, FileRange, OutputBlob};
+use crate::store::blobs::{self, Blob, BlobRange, OutputBlob};
 use crate::store::reads::Reads;
 use crate::store::record::{OutputRecord, ResultHead};
 use crate::store::{Store, StoreError, files};
@@ -351,7 +351,7 @@ impl ResultLog {
             changed,
             row: 0,
             first_row: 0,
-            rest: FileRange::default(),
+            rest: BlobRange::default(),
             to_skip: offset,
             begun: false,
             done: false,
@@ -395,9 +395,9 @@ impl ResultLog {
         self: &Arc<Self>,
         first_row: u64,
         stored: StoredRows,
-    ) -> Result<(Bytes, FileRange), ServiceError> {
+    ) -> Result<(Bytes, BlobRange), ServiceError> {
         if let StoredRows::Memory(bytes) = stored {
-            return Ok((bytes, FileRange::default()));
+            return Ok((bytes, BlobRange::default()));
         }
         let is_long = stored.file_bytes().is_some_and(|len| len > PIECE_BYTES_MAX);
         // Nobody closes it.
@@ -406,7 +406,7 @@ impl ResultLog {
     }
 
     /// The next bytes of an output in the file.
-    async fn go_on(self: &Arc<Self>, first_row: u64, mut range: FileRange) -> Result<(Bytes, FileRange), ServiceError> {
+    async fn go_on(self: &Arc<Self>, first_row: u64, mut range: BlobRange) -> Result<(Bytes, BlobRange), ServiceError> {
         let read =
             move |log: &Self| Ok((log.read_piece(&mut range).map_err(|what| log.unreadable(first_row, what))?, range));
         self.read_apart(read).await
@@ -430,7 +430,7 @@ impl ResultLog {
     }
 
     /// As [`Self::begin_output`]; blocks. What is missing or damaged here comes from another master.
-    fn read_or_fetch(&self, first_row: u64, stored: &StoredRows) -> Result<(Bytes, FileRange), ServiceError> {
+    fn read_or_fetch(&self, first_row: u64, stored: &StoredRows) -> Result<(Bytes, BlobRange), ServiceError> {
         let read = || self.read_stored(first_row, stored).map_err(|what| self.unreadable(first_row, what));
         let (StoredRows::Blob(blob), Storage::Disk(place)) = (stored, &self.storage) else { return read() };
         let blob = OutputBlob { first_row: Some(first_row), ..*blob };
@@ -445,16 +445,16 @@ impl ResultLog {
         }
     }
 
-    fn read_stored(&self, first_row: u64, stored: &StoredRows) -> Result<(Bytes, FileRange), String> {
+    fn read_stored(&self, first_row: u64, stored: &StoredRows) -> Result<(Bytes, BlobRange), String> {
         match (stored, &self.storage) {
-            (StoredRows::Memory(bytes), _) => Ok((bytes.clone(), FileRange::default())),
+            (StoredRows::Memory(bytes), _) => Ok((bytes.clone(), BlobRange::default())),
             (StoredRows::Record, Storage::Disk(place)) => match place.store.output(place.job, first_row) {
-                Ok(Some(OutputRecord::Inline(bytes))) => Ok((bytes, FileRange::default())),
+                Ok(Some(OutputRecord::Inline(bytes))) => Ok((bytes, BlobRange::default())),
                 Ok(_) => Err("they are not there".into()),
                 Err(error) => Err(error.to_string()),
             },
             (&StoredRows::Spooled { offset, len, digest }, Storage::Disk(place)) => {
-                let read = self.read_checked(FileRange { path: place.path.as_path().into(), offset, len }, digest)?;
+                let read = self.read_checked(BlobRange { path: place.path.as_path().into(), offset, len }, digest)?;
                 read.ok_or_else(|| format!("results/{} is damaged at byte {offset}", place.job))
             }
             (StoredRows::Blob(blob), Storage::Disk(place)) => {
@@ -470,7 +470,7 @@ impl ResultLog {
     }
 
     /// The first bytes of a range and the rest of it; none where all of them do not have this digest.
-    fn read_checked(&self, mut unread: FileRange, digest: [u8; 32]) -> Result<Option<(Bytes, FileRange)>, String> {
+    fn read_checked(&self, mut unread: BlobRange, digest: [u8; 32]) -> Result<Option<(Bytes, BlobRange)>, String> {
         let first = self.read_piece(&mut unread)?;
         let rest = unread.clone();
         let mut hasher = blake3::Hasher::new();
@@ -483,7 +483,7 @@ impl ResultLog {
 
     /// Reads the first bytes of a range, which then begins after them. The file is opened each time: a reader that stops
     /// must not keep the room of a job that is forgotten.
-    fn read_piece(&self, range: &mut FileRange) -> Result<Bytes, String> {
+    fn read_piece(&self, range: &mut BlobRange) -> Result<Bytes, String> {
         let Storage::Disk(place) = &self.storage else { return Err("they are not on the disk".into()) };
         let len = range.len.min(PIECE_BYTES_MAX);
         let mut bytes = vec![0; len as usize];
@@ -555,7 +555,7 @@ struct Reader {
     /// Of the last output.
     first_row: u64,
     /// The bytes that are not read yet.
-    rest: FileRange,
+    rest: BlobRange,
     /// Bytes that the caller has already.
     to_skip: u64,
     begun: bool,
@@ -654,7 +654,7 @@ impl Reader {
         error
     }
 
-    fn take(&mut self, piece: Result<(Bytes, FileRange), ServiceError>) -> Result<Bytes, ServiceError> {
+    fn take(&mut self, piece: Result<(Bytes, BlobRange), ServiceError>) -> Result<Bytes, ServiceError> {
         self.done = piece.is_err();
         let (bytes, rest) = piece?;
         self.rest = rest;

@@ -8,7 +8,7 @@ use super::port::{Arriving, read_head};
 use crate::input::uploads::Uploads;
 use crate::ledger::ByteLedger;
 use crate::store::Store;
-use crate::store::blobs::{self, Blob, BlobReplicas, FileRange};
+use crate::store::blobs::{self, Blob, BlobRange, BlobReplicas};
 use crate::store::raft::{LogMember, MemberId};
 use async_trait::async_trait;
 use axum::body::Body;
@@ -47,18 +47,18 @@ pub struct LocalBlobs {
 }
 
 impl LocalBlobs {
-    pub fn locate(&self, blob: &Blob) -> Option<FileRange> {
+    pub fn locate(&self, blob: &Blob) -> Option<BlobRange> {
         match blob {
             Blob::Output(output) => blobs::locate(&*self.store, &self.results, output),
             Blob::Upload { digest, owner } => {
                 let path = self.uploads.path(digest).filter(|_| self.uploads.is_owned(digest, owner))?;
-                Some(FileRange { len: path.metadata().ok()?.len(), path: path.into(), offset: 0 })
+                Some(BlobRange { len: path.metadata().ok()?.len(), path: path.into(), offset: 0 })
             }
         }
     }
 
     /// Like [`Self::locate`], but reads the blob, and removes a file that does not have its digest; blocks.
-    pub fn verified(&self, blob: &Blob) -> io::Result<Option<FileRange>> {
+    pub fn verified(&self, blob: &Blob) -> io::Result<Option<BlobRange>> {
         let Some(range) = self.locate(blob) else { return Ok(None) };
         let (is_sound, is_own_file) = match blob {
             Blob::Output(output) => (range.digest()? == output.digest, *range.path == *output.path(&self.results)),
@@ -147,14 +147,14 @@ impl Replicas {
         spawn_blocking(move || local.verified(&blob)?.map(|range| range.open().map(read_body)).transpose()).await?
     }
 
-    pub(super) async fn send(&self, to: MemberId, head: &BlobHead, range: &FileRange) -> io::Result<()> {
+    pub(super) async fn send(&self, to: MemberId, head: &BlobHead, range: &BlobRange) -> io::Result<()> {
         let body = headed_body(head, range.open()?)?;
         let peer = self.network.member(&self.log, to, LogCall::PutBlob);
         timeout(patience_for(range.len), peer.stream(LogCall::PutBlob, body)).await?.map(drop)
     }
 
     /// Sends a blob to one master, for a while.
-    async fn insist(self, to: MemberId, head: BlobHead, range: FileRange) -> io::Result<MemberId> {
+    async fn insist(self, to: MemberId, head: BlobHead, range: BlobRange) -> io::Result<MemberId> {
         let begun = Instant::now();
         loop {
             match self.send(to, &head, &range).await {

@@ -87,19 +87,19 @@ pub fn wait_for<T: Send + 'static>(
 
 /// Bytes of a file.
 #[derive(Clone, Debug)]
-pub struct FileRange {
+pub struct BlobRange {
     pub path: Arc<Path>,
     pub offset: u64,
     pub len: u64,
 }
 
-impl Default for FileRange {
+impl Default for BlobRange {
     fn default() -> Self {
         Self { path: Path::new("").into(), offset: 0, len: 0 }
     }
 }
 
-impl FileRange {
+impl BlobRange {
     pub fn skip(&mut self, bytes: u64) {
         self.offset += bytes;
         self.len -= bytes;
@@ -150,10 +150,10 @@ pub fn remove(results: &Path, job: JobId) -> io::Result<()> {
 }
 
 /// Where this master has an output, if it has it. Its bytes are not read.
-pub fn locate(store: &impl Reads, results: &Path, blob: &OutputBlob) -> Option<FileRange> {
+pub fn locate(store: &impl Reads, results: &Path, blob: &OutputBlob) -> Option<BlobRange> {
     let within = |path: PathBuf, offset: u64| {
         let is_there = fs::metadata(&path).is_ok_and(|file| file.len() >= offset.saturating_add(blob.len));
-        is_there.then(|| FileRange { path: path.into(), offset, len: blob.len })
+        is_there.then(|| BlobRange { path: path.into(), offset, len: blob.len })
     };
     within(blob.path(results), 0).or_else(|| within(results.join(blob.job.to_string()), offset(store, blob)?))
 }

@@ -229,7 +229,7 @@ fn check_job(
             Some(Ok(digest)) if digest == blob.digest => {}
             Some(Ok(_)) => report.problem(format!("job {job}: the results from row {first_row} on are damaged")),
             Some(Err(error)) => report.problem(format!("job {job}: results from row {first_row} on: {error}")),
-            None => report.problem(format!("job {job}: results from row {first_row} on: they are missing")),
+            None => report.problem(format!("job {job}: results from row {first_row} on: their file is missing or cut")),
         }
     }
     if !record.state.is_final() {

@@ -47,8 +47,9 @@ fn random_faults_lose_nothing_that_was_acknowledged() {
 }
 
 #[test]
+#[ignore = "takes minutes: docs/RELIABILITY.md has its command"]
 fn three_masters_lose_nothing_and_are_linearizable() {
-    on_hosts("history::three_masters_lose_nothing_and_are_linearizable", several::HOSTS, 3, several::faults);
+    on_hosts("history::three_masters_lose_nothing_and_are_linearizable", several::HOSTS, 14, several::faults);
 }
 
 #[test]
@@ -78,7 +79,7 @@ fn on_hosts(test: &str, count: usize, rounds: u64, run: fn(&Part, Option<Hosts>)
         }
     };
     let mut inside = std::process::Command::new(env::current_exe().expect("this test"));
-    inside.args(["--exact", test, "--nocapture"]);
+    inside.args(["--exact", test, "--include-ignored", "--nocapture"]);
     inside.env(INSIDE, hosts.master());
     let status = hosts.on(&hosts.master(), &inside).status().expect("runs");
     assert!(status.success(), "the run in the master's namespace says why");

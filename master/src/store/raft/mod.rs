@@ -34,7 +34,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::impls::leader_id_adv;
 use openraft::network::NetSnapshot;
 use openraft::{BasicNode, Config, EntryPayload, RaftNetworkFactory, RaftTypeConfig, SnapshotPolicy};
-use quipu_node::config::ELECTION_MS;
 use quipu_spec::ids::JobId;
 use replicated::Replicated;
 use serde::{Deserialize, Serialize};
@@ -141,15 +140,17 @@ pub struct LogMember {
 impl LogMember {
     /// Opens the store of a data folder and takes part in the log that it follows, or waits to be taken into one. Fails like
     /// [`Opened::on_disk`], and where this master has forgotten what it has promised the others.
+    #[cfg(test)]
     pub fn start<N>(data_dir: &Path, network: N, observer: Observer) -> Result<(Store, Self), StoreError>
     where
         N: RaftNetworkFactory<Types>,
         N::Network: NetSnapshot<Types, SnapshotData = SnapshotData>,
     {
-        Self::open(Opened::on_disk(data_dir)?, data_dir, network, observer, ELECTION_MS)
+        // Tests share their machine.
+        Self::open(Opened::on_disk(data_dir)?, data_dir, network, observer, 2 * quipu_node::config::ELECTION_MS)
     }
 
-    /// The same with the opened store of that folder.
+    /// Takes part in the log that the opened store of a data folder follows, or waits to be taken into one.
     pub fn open<N>(
         opened: Opened,
         data_dir: &Path,

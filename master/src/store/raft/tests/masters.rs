@@ -115,8 +115,7 @@ async fn one_master_becomes_three_and_its_jobs_outlive_it() {
         // As it was, with a job that has an output in a file.
         let store = open(one.path());
         let epoch = lead(&store);
-        let mut done = complete(1, epoch, 0, 5, OutputRecord::Filed { len: 3, digest: [7; 32] });
-        if let Command::Complete(done) = &mut done {}
+        let done = complete(1, epoch, 0, 5, OutputRecord::Filed { len: 3, digest: [7; 32] });
         store.decide(vec![submit(new_job(Some("before"))), done]).await.expect("decided");
     }
     let masters = Masters::new();
@@ -220,14 +219,16 @@ async fn the_last_of_several_masters_goes_on_alone_with_the_state_that_it_was_se
     masters.join(&first, &[&second]).await;
     decide(&first, vec![submit(new_job(None))]).await;
     caught_up(&second, &first).await;
-    let before = records(&second.store);
+    let (before, head) = (records(&second.store), second.store.meta().expect("read").expect("a head"));
     masters.stop(first);
     masters.stop(second);
     for _ in 0..2 {
         recover(two.path()).expect("recovers");
     }
     let alone = open(two.path());
-    assert_eq!(records(&alone), before);
+    assert_ne!(alone.id(), head.id, "numbers may be given a second time");
+    assert_eq!(alone.meta().expect("read"), Some(crate::store::record::Meta { id: alone.id(), ..head }));
+    assert_eq!(records(&alone)[1..], before[1..], "all tables after that of the head");
     assert_eq!(alone.decide(vec![submit(new_job(None))]).await.expect("decided"), [CommandOutcome::Accepted(JobId(3))]);
 }
 

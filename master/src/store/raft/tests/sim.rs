@@ -88,6 +88,9 @@ impl World {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(40),
             max_in_snapshot_log_to_keep: 10,
             purge_batch_size: 1,
+            // The delays of the simulated disks and network are chosen for these.
+            election_timeout_min: 600,
+            election_timeout_max: 1_200,
             ..Config::clone(&config(quipu_node::config::ELECTION_MS).expect("valid"))
         };
         let handle = Handle::open(&self.disks[id as usize], self.fault, id);
