@@ -89,6 +89,11 @@ impl MapJob {
     /// Takes the first argument as an input where the job has no formula of its own.
     pub(crate) fn settle_arguments(&mut self) -> Result<(), Failure> {
         let (has_columns, reduced) = (self.common.columns.names().next().is_some(), self.common.rows.aggregates());
+        let mut words = self.input.paths.iter().filter_map(|path| path.to_str());
+        // With its star, a formula behind the table would be taken for a pattern.
+        if let Some(word) = words.find(|word| has_columns && word.contains(' ') && !names_files(word)) {
+            return Err(Failure::usage(format!("{word} names no file, and a formula cannot be used with --set")));
+        }
         let is_only = self.input.paths.is_empty();
         let say_what = reduced.iter().all(|one| one.of.is_some() || one.reduction == Reduction::Count);
         let needs_none = has_columns
