@@ -50,6 +50,7 @@ test('a worker that is killed goes red, in words too, and its shards are retried
   assert.match(await card('worker-2').innerText(), /lost/);
   assert.match(await page.locator('#summary').innerText(), /lost: worker-2/);
   await page.goto(`/jobs/${job}`);
+  await page.getByText(/attempts? failed, lost/).click();
   await page.locator('#attempts .state.o-lost').first().waitFor();
   await page.locator('#shards .grid .cell.retried').first().waitFor();
   await cluster.fetch(`/v1/jobs/${job}:cancel`, { method: 'POST' });
