@@ -361,7 +361,7 @@ fn broken_files_are_errors_and_nothing_worse() {
     let mut random = random();
     let mut broken = 0;
     for round in 0..2_000 {
-        let file = &files[round % files.len()];
+        let file = &files[round / 3 % files.len()];
         let mut bytes = file.to_vec();
         match round % 3 {
             0 => bytes.truncate(random(bytes.len())),
