@@ -54,11 +54,13 @@ fn store(ensemble: &Ensemble, master: usize, args: &[&str]) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Waits until `quipu master status` ends with this code, and gives what it says.
+/// Waits until `quipu master status` ends with this code, and says this.
 #[track_caller]
-fn status(ensemble: &Ensemble, code: i32) -> String {
-    let ended = || Some(ensemble.run(&["master", "status"])).filter(|output| output.status.code() == Some(code));
-    String::from_utf8(wait_for("a status", START_PATIENCE, ended).stderr).expect("text")
+fn status(ensemble: &Ensemble, code: i32, said: &str) {
+    wait_for(&format!("status {code}: {said}"), START_PATIENCE, || {
+        let output = ensemble.run(&["master", "status"]);
+        (output.status.code() == Some(code) && String::from_utf8_lossy(&output.stderr).contains(said)).then_some(())
+    });
 }
 
 /// Starts a master by itself, with a new worker.
@@ -86,12 +88,12 @@ fn one_master_becomes_three_of_which_one_is_replaced_and_is_then_alone_with_ever
     let of_three = map(&ensemble, 1);
 
     destroy(&mut ensemble, 0);
-    assert!(status(&ensemble, 75).contains("--replace m0"));
+    status(&ensemble, 75, "--replace m0");
     let refused = ensemble.run(&["master", "remove", "m1"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("none could lead"), "{refused:?}");
     ensemble.start_with(3, &["--join", "--replace", "m0"]);
     ensemble.wait_until_well();
-    status(&ensemble, 0);
+    status(&ensemble, 0, "");
 
     for master in [1, 2] {
         ensemble.output(&["master", "remove", &name(master)]);
@@ -166,7 +168,7 @@ fn lost_quorum_is_said_on_every_face_and_the_last_master_or_a_backup_goes_on() {
         "it asks the others before it answers"
     );
     assert_eq!(client.get("/v1/jobs/1?stale=1").expect("an answer").status, 200);
-    assert!(status(&ensemble, 69).contains("1 of 3 that vote are up"));
+    status(&ensemble, 69, "1 of 3 that vote are up");
     for (path, accept, said) in [
         ("/readyz", "*/*", "quipu master status"),
         ("/", "text/html", "quipu master status"),
