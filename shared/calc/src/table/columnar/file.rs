@@ -150,6 +150,9 @@ impl ColumnarFile {
         if whole_blocks && !range.start.is_multiple_of(BLOCK_ROWS) {
             return Err(TableError::BadSchema { reason: format!("row {} does not begin a block", range.start) });
         }
+        if let Some(index) = columns.last().filter(|index| **index >= schema.columns.len()) {
+            return Err(TableError::BadSchema { reason: format!("there is no column {index}") });
+        }
         let room = (memory, kept);
         let batches = match &self.form {
             _ if columns.is_empty() => Batches::Bare,
