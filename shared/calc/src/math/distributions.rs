@@ -123,6 +123,8 @@ impl DistributionFamily {
             }
             _ if x < 0.0 => 0.0,
             Self::Beta => of_beta(x.min(1.0), a, b)[0],
+            // So far out, the beta variable that stands for it is none any more.
+            Self::Gamma if x > a * SHAPE_MAX => 1.0,
             Self::Gamma => LogOdds::gamma(a).tails(ln(x / a))[0],
             Self::Poisson if count >= SHAPE_MAX => 1.0,
             Self::Poisson => LogOdds::gamma(count + 1.0).tails(ln(a / (count + 1.0)))[1],
