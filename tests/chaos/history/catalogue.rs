@@ -169,7 +169,7 @@ fn generated() -> Vec<(Size, JobSpec)> {
         (
             Medium,
             with(reduced("1.0 / x", &format!("x=-9.0:9.0/{}", 1_000_000 / PART + 1), "sum,mean,variance"), |spec| {
-                spec.exact = true
+                spec.exact = true;
             }),
         ),
         // Every hundred thousandth row fails: the lowest is told, whichever is found first.
@@ -181,7 +181,7 @@ fn generated() -> Vec<(Size, JobSpec)> {
         (
             Large,
             with(sweep("math::sin(x) * x", &format!("x=0.0:9.0/{}", 300_001 / PART)), |spec| {
-                spec.format = RowFormat::Csv
+                spec.format = RowFormat::Csv;
             }),
         ),
         (Small, sample("x * 2.0", 1, "x=uniform(0,1)").spec().expect("a sample")),

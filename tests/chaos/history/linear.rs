@@ -90,7 +90,7 @@ pub fn check(events: &[Event]) -> Vec<String> {
                 }
             }
             Event::Forgotten { ids } => {
-                ids.iter().for_each(|id| jobs.entry(*id).or_default().reached(JobPhase::Gone, at))
+                ids.iter().for_each(|id| jobs.entry(*id).or_default().reached(JobPhase::Gone, at));
             }
             Event::Listed { .. } | Event::Result { .. } | Event::MasterEnded | Event::Odd { .. } => {}
         }

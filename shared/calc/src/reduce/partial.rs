@@ -230,7 +230,7 @@ impl ReducerSet {
         match &form.others {
             OthersForm::None => {}
             OthersForm::Sketch(sketch) => {
-                others.absorb(0, &state_of_sketch(form.count, Sketch::from_form(sketch).ok_or(CONTRADICTION)?))?
+                others.absorb(0, &state_of_sketch(form.count, Sketch::from_form(sketch).ok_or(CONTRADICTION)?))?;
             }
             OthersForm::States(states) => others.absorb(0, states)?,
         }

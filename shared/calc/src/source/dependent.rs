@@ -186,7 +186,7 @@ mod tests {
                 for pair in draws(&text).into_iter().zip(draws(&text.replace('k', "3"))) {
                     match pair {
                         (Scalar::Float(a), Scalar::Float(b)) => {
-                            assert!((a - b).abs() < 1e-8 * b.abs().max(1.0), "{text}: {a} {b}")
+                            assert!((a - b).abs() < 1e-8 * b.abs().max(1.0), "{text}: {a} {b}");
                         }
                         (a, b) => assert_eq!(a, b, "{text}"),
                     }

@@ -219,7 +219,7 @@ fn every_function_ends_soon_with_its_worst_arguments() {
             match eval_with(&call, &row) {
                 Ok(Scalar::String(text)) => assert!(text.len() <= 32_768, "{call}: {} bytes", text.len()),
                 Ok(Scalar::Float(value)) if info.distribution_function().is_some() => {
-                    assert!(!value.is_nan(), "{call} {row:?}")
+                    assert!(!value.is_nan(), "{call} {row:?}");
                 }
                 Ok(_) => {}
                 Err(error) => assert!(error.message.len() < 1_000, "{call}: {} bytes", error.message.len()),

@@ -33,6 +33,7 @@ impl From<u64> for Dyadic {
 
 impl Add for Dyadic {
     type Output = Self;
+    #[expect(clippy::suspicious_arithmetic_impl, reason = "the shift aligns the exponents")]
     fn add(self, other: Self) -> Self {
         let exponent = self.exponent.min(other.exponent);
         let aligned = |x: Self| x.units << x.exponent.abs_diff(exponent);
