@@ -194,7 +194,9 @@ fn a_failing_row_is_noticed_wherever_it_is() {
         for rows in ROW_COUNTS {
             compare(text, &formula, &code, &mut generator, rows);
             for bad in (0..rows).step_by(97).chain(rows.checked_sub(1)) {
-                let mut inputs: Vec<Vec<u64>> = formula.inputs().iter().map(|_| vec![1; rows]).collect();
+                // The boolean inputs of these formulas say which rows are null: none.
+                let column = |ty| vec![u64::from(ty != super::RegisterType::Boolean); rows];
+                let mut inputs: Vec<Vec<u64>> = formula.inputs().iter().map(|input| column(input.ty)).collect();
                 let int = formula.inputs().iter().position(|input| input.column == 3).unwrap_or_default();
                 inputs[int][bad] = if text == "j / i" { 0 } else { i64::MIN as u64 };
                 let wanted: Vec<Option<u64>> = (0..rows).map(|row| super::expected(&formula, &inputs, row)).collect();
