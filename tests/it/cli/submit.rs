@@ -72,7 +72,7 @@ fn submit_needs_a_cluster_and_sound_options() {
         (&["submit", "eval", "1", "--cluster", "http://127.0.0.1:1", "--cron", "0 0 30 2 *"], 2),
         (&["submit", "eval", "1", "--cluster", "http://127.0.0.1:1", "--at", "soon"], 2),
         (&["submit", "eval", "1", "--cluster", "http://127.0.0.1:1", "--priority", "101"], 2),
-        (&["submit", "eval", "1", "--cluster", "http://127.0.0.1:1", "--after-job", "last-5"], 2),
+        (&["submit", "eval", "1", "--cluster", "http://127.0.0.1:1", "--after-job", "9-5"], 2),
         (&["submit", "batch", "missing.ndjson", "--cluster", "http://127.0.0.1:1"], 66),
     ] {
         let output = quipu().args(args).output().expect("runs");
