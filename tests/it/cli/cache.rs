@@ -39,11 +39,13 @@ fn write_part(folder: &Path, name: &str, rows: u32) {
 
 #[test]
 fn of_a_table_that_has_grown_only_the_end_is_run() {
-    for job in ["x*0.1 t --reduce sum,variance", "t --reduce mean(x) --by k", "7/k t --on-error null"] {
+    // Shards of groups are four times as large.
+    let jobs = [("x*0.1 t --reduce sum,variance", 1), ("t --reduce mean(x) --by k", 4), ("7/k t --on-error null", 1)];
+    for (job, scale) in jobs {
         let (folder, line) = (tempfile::tempdir().unwrap(), format!("map {job}"));
         let folder = folder.path();
-        write_part(folder, "a.csv", 40_001);
-        write_part(folder, "b.csv", 30_000);
+        write_part(folder, "a.csv", scale * 40_001);
+        write_part(folder, "b.csv", scale * 30_000);
         assert_eq!(shards_run(folder, &line), 3, "{job}");
         assert_eq!(shards_run(folder, &format!("{line} --slots 3 --name other")), 0, "{job}");
         write_part(folder, "c.csv", 1_000);
