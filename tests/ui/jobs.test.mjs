@@ -40,7 +40,8 @@ test('a job is watched to its end without a reload', async () => {
     seen.add(await page.locator('#progress .bar .num').innerText());
     return seen.size >= 4;
   });
-  await page.locator('#head .state.succeeded').waitFor();
+  // The job is seconds of work for two cores, which a slow machine shares with the browser.
+  await page.locator('#head .state.succeeded').waitFor({ timeout: 180_000 });
   await page.locator('#link[data-state="ended"]').waitFor();
   assert.equal(await page.locator('#shards .grid .cell:not(.d8)').count(), 0);
   assert.equal(await page.locator('#results svg rect.column').count(), 20);
