@@ -11,7 +11,7 @@ const SEED: u64 = 1;
 /// Formulas that are tried on one block: blocks cost more to make than to use.
 const FORMULAS_PER_BLOCK: u64 = 16;
 /// Rows that a block gives at least, on average: the number of blocks is fixed beforehand, so that a seed has one verdict.
-const ROWS_PER_BLOCK: u64 = 27_000;
+const ROWS_PER_BLOCK: u64 = 26_000;
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
