@@ -684,7 +684,7 @@ mod tests {
     use super::*;
     use quipu_net::host::HostLoad;
     use quipu_net::wire::{HeldShard, Lease};
-    use quipu_spec::ids::{AttemptId, Epoch, JobId, Generation, ShardId};
+    use quipu_spec::ids::{AttemptId, Epoch, Generation, JobId, ShardId};
     use uuid::Uuid;
 
     fn node(id: &str) -> NodeId {
