@@ -24,7 +24,7 @@ async function confirm(word) {
 }
 
 test('a job is watched to its end without a reload', async () => {
-  const id = await cluster.submit(sampleSpec(600_000_000, { name: 'watched', reductions: ['mean', { histogram: { lo: -2, hi: 4, bins: 20 } }] }));
+  const id = await cluster.submit(sampleSpec(300_000_000, { name: 'watched', reductions: ['mean', { histogram: { lo: -2, hi: 4, bins: 20 } }] }));
   // However slow the browser is, it sees the job before its end.
   await cluster.change(id, 'pause');
   await page.goto(`/jobs/${id}`);
@@ -40,8 +40,7 @@ test('a job is watched to its end without a reload', async () => {
     seen.add(await page.locator('#progress .bar .num').innerText());
     return seen.size >= 4;
   });
-  // The job is seconds of work for two cores, which a slow machine shares with the browser.
-  await page.locator('#head .state.succeeded').waitFor({ timeout: 180_000 });
+  await page.locator('#head .state.succeeded').waitFor();
   await page.locator('#link[data-state="ended"]').waitFor();
   assert.equal(await page.locator('#shards .grid .cell:not(.d8)').count(), 0);
   assert.equal(await page.locator('#results svg rect.column').count(), 20);
