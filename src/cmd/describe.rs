@@ -26,7 +26,8 @@ const HEADER: [&str; 6] = ["column", "type", "nulls", "min", "max", "examples"];
 /// All rows are read, on this machine and as `quipu map` reads them with the same options. Where other options would read
 /// the table better, they are named.
 #[derive(Debug, Args)]
-#[command(mut_arg("paths", |paths| paths.required(true)), mut_arg("shared", |shared| shared.hide(true)))]
+#[command(mut_arg("paths", |paths| paths.required(true)))]
+#[command(mut_arg("shared", |shared| shared.help("Refuse what `quipu map --shared` would refuse").long_help(None)))]
 #[command(after_long_help = "\
 Examples:
   quipu describe sales.csv

@@ -369,7 +369,6 @@ codes! {
         List, "list", Internal, "The jobs could not be listed.", "Report it with the master's log.";
         BatchAnswers, "batch_answers", Internal, "The answers of a batch could not be written.", "Report it with the master's log.";
         BadLocation, "bad_location", Internal, "The place of a new job could not be written.", "Report it with the master's log.";
-        Docs, "docs", Internal, "The page of the API could not be made.", "Report it with the master's log.";
         Metrics, "metrics", Internal, "The figures could not be written.", "Report it with the master's log.";
         Profile, "profile", Internal, "A profile could not be taken.", "Look at the message.";
         ProfileRunning, "profile_running", Busy, "A profile is being taken already.", "Try again when it has ended.";
