@@ -8,14 +8,13 @@
 //! ```
 
 use super::StoreError;
-use super::blobs::OutputBlob;
 use super::command::{Command, CommandOutcome, Completion, Conclusion, JoinCommand, LeftOut, LogEntry, Logout, NewJob};
 use super::keys::{KeyOwner, ScopedKey};
 use super::kv::{Draft, Kv, Writes};
 use super::progress::merge_partial;
 use super::record::{
     ErrorRecord, FunctionRecord, JobRecord, JoinTokenRecord, JoinedRecord, KeyRecord, LogoutRecord, META_KEY, Meta,
-    NoticeRecord, OutputRecord, PAUSED_QUEUE_KEY, Progress, RunHistory, ScheduleRecord, ShardRecord, Table,
+    NoticeRecord, OutputBlob, OutputRecord, PAUSED_QUEUE_KEY, Progress, RunHistory, ScheduleRecord, ShardRecord, Table,
     TokenRecord, VerifiedRecord, decode, encode, job_key, last_number, pair_key,
 };
 use bytes::Bytes;

@@ -5,6 +5,7 @@
 
 use super::files::sync_folder;
 use super::reads::Reads;
+pub use super::record::OutputBlob;
 use super::record::{OutputRecord, PlaceRecord, ShardRecord, Table, decode, last_number, pair_key};
 use super::{Store, StoreError};
 use async_trait::async_trait;
@@ -27,27 +28,7 @@ pub enum Blob {
     Upload { digest: String, owner: Namespace },
 }
 
-/// The rendered rows of a shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct OutputBlob {
-    pub job: JobId,
-    /// None before its shard is recorded.
-    pub first_row: Option<u64>,
-    pub len: u64,
-    pub digest: [u8; 32],
-}
-
 impl OutputBlob {
-    /// None where the record itself has the output.
-    pub fn of(job: JobId, first_row: u64, output: &OutputRecord) -> Option<Self> {
-        match *output {
-            OutputRecord::Spooled { len, digest, .. } | OutputRecord::Filed { len, digest } => {
-                Some(Self { job, first_row: Some(first_row), len, digest })
-            }
-            OutputRecord::None | OutputRecord::Partial(_) | OutputRecord::Inline(_) => None,
-        }
-    }
-
     pub fn path(&self, results: &Path) -> PathBuf {
         folder(results, self.job).join(hex::encode(self.digest))
     }

@@ -274,6 +274,28 @@ pub enum OutputRecord {
     },
 }
 
+/// The rendered rows of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct OutputBlob {
+    pub job: JobId,
+    /// None before its shard is recorded.
+    pub first_row: Option<u64>,
+    pub len: u64,
+    pub digest: [u8; 32],
+}
+
+impl OutputBlob {
+    /// None where the record itself has the output.
+    pub fn of(job: JobId, first_row: u64, output: &OutputRecord) -> Option<Self> {
+        match *output {
+            OutputRecord::Spooled { len, digest, .. } | OutputRecord::Filed { len, digest } => {
+                Some(Self { job, first_row: Some(first_row), len, digest })
+            }
+            OutputRecord::None | OutputRecord::Partial(_) | OutputRecord::Inline(_) => None,
+        }
+    }
+}
+
 /// Where this master has an output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlaceRecord {
