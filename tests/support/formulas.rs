@@ -3,7 +3,7 @@
 //! Everything comes from a [`Choices`], which draws from a seed or from a fuzzer's bytes, so that a case can be made again.
 
 use quipu_calc::engine::{Engine, Plan};
-use quipu_calc::formula::{Definitions, Evaluator, Formula, FormulaLimits, hostile};
+use quipu_calc::formula::{Definitions, Evaluator, Formula, FormulaLimits, ValueType, hostile};
 use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
 use quipu_spec::decimal::{Decimal, POWERS_OF_TEN};
@@ -569,6 +569,12 @@ pub fn compare(choices: &mut Choices<'_>, block: &Block) -> usize {
     let plans = [TierChoice::Interpreter, TierChoice::Jit]
         .map(|choice| (choice, Arc::new(Plan::new(&formula, &columns, &bindings, &limits, choice))));
     if plans[0].1.vectorised().is_none() {
+        let values = Evaluator::new(&formula, &names, &bindings, &limits).evaluate_where(
+            block,
+            Some(&first_rows(block)),
+            OnError::Null,
+        );
+        check_types(&values, plans[0].1.value_type(), &text);
         return 0;
     }
     let on_error = choices.pick(&[OnError::Fail, OnError::Null, OnError::Skip]);
@@ -588,6 +594,24 @@ pub fn compare(choices: &mut Choices<'_>, block: &Block) -> usize {
         compare_values(&values, &expected, &format!("{choice:?}: {text}"), block);
     }
     block.len
+}
+
+/// Enough rows to take each branch, and few enough to cost little.
+fn first_rows(block: &Block) -> Vec<bool> {
+    (0..block.len).map(|row| row < 128).collect()
+}
+
+/// The type of a column of the output is fixed before any row is seen.
+fn check_types(values: &Values, promised: ValueType, text: &str) {
+    for row in (0..values.states.len()).filter(|row| values.states[*row] == RowState::Valid) {
+        let value = values.column.get(row);
+        let fits = match promised {
+            ValueType::One(ty) => value.column_type().is_some_and(|found| found.name() == ty.name()),
+            ValueType::IntOrFloat => matches!(value, Scalar::Int(_) | Scalar::Float(_)),
+            ValueType::Any => true,
+        };
+        assert!(fits, "{text} gives {value:?}, and not {promised:?}");
+    }
 }
 
 fn compare_values(ours: &Values, theirs: &Values, what: &str, block: &Block) {

@@ -84,10 +84,20 @@ fn computed_columns_have_the_types_of_their_formulas() {
     assert_eq!(types("id / 2.0"), "float");
     assert_eq!(types("id > 3"), "boolean");
     assert_eq!(types("name + \"!\""), "string");
+    // Formulas that are evaluated row by row were written as text.
+    assert_eq!(types("len(name)"), "int");
+    assert_eq!(types("x * len(name)"), "float");
+    assert_eq!(types("str::regex_matches(name, \"a+\")"), "boolean");
+    assert_eq!(types("date_parse(\"29.02.24\" + str::left(name, 0), \"%d.%m.%y\")"), "date");
+    assert_eq!(types("if(id > 3, len(name), 2.5)"), "float");
+    let values = || run(&["map", "result", "t.parquet", "--as", "r", "-O", "csv", "--select", "r"]).ok();
+    assert_eq!(types("if(id > 3, 1, 2.5)"), "float");
+    assert!(values().starts_with("r\n2.5\n2.5\n2.5\n2.5\n1.0\n"), "{}", values());
     // Of no one type: text.
-    assert_eq!(types("if(id > 3, 1, 2.5)"), "string");
-    let out = run(&["map", "result", "t.parquet", "--as", "r", "-O", "plain"]).ok();
-    assert!(out.starts_with("2.5\n2.5\n2.5\n2.5\n1\n"), "{out}");
+    assert_eq!(types("if(id > 3, true, 2.5)"), "string");
+    assert!(values().starts_with("r\n2.5\n2.5\n2.5\n2.5\ntrue\n"), "{}", values());
+    let rounded = run(&["map", "if(id > 3, 9007199254740993, 2.5)", "in.csv", "-o", "t.parquet"]).fails(65);
+    assert!(rounded.contains("9007199254740993") && rounded.contains("str(..)"), "{rounded}");
 }
 
 #[test]

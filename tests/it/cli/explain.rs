@@ -24,7 +24,8 @@ fn formula_of_text_says_why_it_stays_with_evalexpr() {
     let shown = explained(&["x * len(name)", "--types", "name=string"]);
     assert_eq!(shown["tier"], "evalexpr");
     assert_eq!(shown["because"], "the column name is text at character 9");
-    assert_eq!(shown["type"], Value::Null);
+    assert_eq!(shown["type"], "float");
+    assert_eq!(explained(&["if(x > 0, x, name)", "--types", "name=string"])["type"], Value::Null);
     let plain = run(&["explain", "x * len(name)", "--types", "name=string"]).ok();
     assert!(plain.contains("because  the column name is text at character 9"), "{plain}");
 }

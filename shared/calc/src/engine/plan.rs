@@ -7,9 +7,9 @@ use super::interpreter::REGISTERS_MAX;
 use super::jit::{Checks, Compiled};
 use super::wide::Interpreted;
 use crate::formula::typed::{TextTest, TypedFormula, Untyped};
-use crate::formula::{Evaluator, Formula, FormulaLimits};
+use crate::formula::{Evaluator, Formula, FormulaLimits, Symbols, ValueType};
 use quipu_spec::evaluation::{EvalTier, TierChoice};
-use quipu_spec::job::{ColumnType, Scalar};
+use quipu_spec::job::{ColumnType, Scalar, SymbolPolicy};
 #[cfg(feature = "jit")]
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,6 +40,7 @@ pub struct Plan {
     limits: FormulaLimits,
     choice: TierChoice,
     typed: Result<TypedFormula, Untyped>,
+    value_type: ValueType,
     interpreter: Option<Interpreted>,
     /// Finds the rows that are null.
     nulls: Option<Interpreted>,
@@ -66,6 +67,11 @@ impl Plan {
             Some(None) => None,
             _ => typed.as_ref().ok().and_then(Interpreted::new),
         };
+        let value_type = match &typed {
+            Ok(typed) if typed.is_mixed() => ValueType::IntOrFloat,
+            Ok(typed) => ValueType::One(typed.column_type()),
+            Err(_) => formula.value_type(&Symbols::new(variables, bindings, &SymbolPolicy::default())),
+        };
         Self {
             formula: formula.clone(),
             variables: variables.iter().map(|(name, _)| name.clone()).collect(),
@@ -73,6 +79,7 @@ impl Plan {
             limits: limits.clone(),
             choice,
             typed,
+            value_type,
             interpreter,
             nulls: nulls.flatten(),
             rows: AtomicU64::new(0),
@@ -90,6 +97,7 @@ impl Plan {
             bindings: Vec::new(),
             limits: like.limits.clone(),
             choice: like.choice,
+            value_type: ValueType::One(typed.column_type()),
             typed: Ok(typed),
             interpreter: Some(interpreter),
             nulls: None,
@@ -115,6 +123,11 @@ impl Plan {
         self.typed.as_ref().and_then(|typed| if typed.is_mixed() { Err(&*MIXED) } else { Ok(typed) })
     }
 
+    /// What its values are, whoever evaluates it.
+    pub fn value_type(&self) -> ValueType {
+        self.value_type
+    }
+
     /// The typed form, also where its value is an int in some rows and a float in others.
     pub fn vectorised(&self) -> Option<&TypedFormula> {
         self.typed.as_ref().ok()
@@ -135,7 +148,7 @@ impl Plan {
     pub fn form(&self) -> FormulaFacts {
         let typed = self.typed.as_ref().ok();
         FormulaFacts {
-            result_type: self.typed().ok().map(TypedFormula::column_type),
+            result_type: self.value_type.one(),
             cost_ns: typed
                 .filter(|_| self.interpreter.is_some() && self.choice != TierChoice::Evalexpr)
                 .map_or_else(|| self.formula.tree_cost_ns(), TypedFormula::cost_ns),

@@ -29,6 +29,24 @@ const COMMA_NOTE: &str = "a comma separates values, also between digits: write 1
 const SEMICOLON_NOTE: &str = "a formula that ends with ; has no value: leave that out";
 const ASSIGNMENT_NOTE: &str = "= assigns and has no value: write == to compare";
 
+/// What the values of a formula are, nulls apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueType {
+    /// Of this type in every row.
+    One(ColumnType),
+    /// An int in some rows and a float in others, as `max(x, 0)` of floats is.
+    IntOrFloat,
+    /// Tuples, values of several other types, or whatever a function gives.
+    Any,
+}
+
+impl ValueType {
+    /// The type of every row, if there is one.
+    pub fn one(self) -> Option<ColumnType> {
+        if let Self::One(ty) = self { Some(ty) } else { None }
+    }
+}
+
 /// The types that a value may have; none for a value that is never there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Types(u16);
@@ -198,10 +216,14 @@ impl Formula {
         Err(FormulaError::new(ErrorCode::WrongType, message))
     }
 
-    /// The type that the formula's value has in every row; none where that depends on the row, or on what a function gives.
-    pub(crate) fn result_type(&self, symbols: &Symbols) -> Option<ColumnType> {
+    /// What the formula's value is in every row.
+    pub(crate) fn value_type(&self, symbols: &Symbols) -> ValueType {
         let given = Findings::new(self, symbols).visit_all();
-        ColumnType::ALL.into_iter().find(|ty| Types::of_column(Some(*ty)) == given)
+        match ColumnType::ALL.into_iter().find(|ty| Types::of_column(Some(*ty)) == given) {
+            Some(ty) => ValueType::One(ty),
+            None if given == Types::INT | Types::FLOAT => ValueType::IntOrFloat,
+            None => ValueType::Any,
+        }
     }
 
     /// Nodes of the tree.

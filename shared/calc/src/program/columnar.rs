@@ -188,7 +188,7 @@ impl ChargedWriter {
         self.memory.grow(&mut self.charge, bytes.saturating_mul(COPIES_WRITTEN))?;
         out.append(|out| {
             let written = write(&mut self.writer, out);
-            written.map_err(|error| StepError::from(RunError::Input(format!("write rows: {error}"))))
+            written.map_err(|error| StepError::from(RunError::Output(format!("write rows: {error}"))))
         })?;
         Ok(self.memory.resize(&mut self.charge, self.writer.buffered_bytes())?)
     }

@@ -61,6 +61,9 @@ pub enum RunError {
     /// The table of a lookup is not one.
     #[error("{0}")]
     Lookup(CompileError),
+    /// A value does not fit its column of the output.
+    #[error("{0}")]
+    Output(String),
     /// The input can't be read.
     #[error("{0}")]
     Input(String),
@@ -81,6 +84,7 @@ impl RunError {
             Self::Lookup(error) => Some(error.code()),
             Self::Changed(_) => Some(Code::TableChanged),
             Self::Groups(error) => Some(error.code()),
+            Self::Output(_) => Some(Code::WrongType),
             Self::Cancelled | Self::DeadlinePassed | Self::Compile(_) | Self::Input(_) => None,
         }
     }

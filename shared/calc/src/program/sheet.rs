@@ -554,11 +554,7 @@ fn check(
     let plan = Plan::new(formula, &variables, &bindings, around.limits, around.tier);
     let supplied = around.supplied.get(name).cloned();
     supplied.iter().try_for_each(|supplied| supplied.check(name, &variables))?;
-    let ty = match plan.typed() {
-        _ if supplied.is_some() => supplied.as_ref().map(|supplied| supplied.ty),
-        Ok(typed) => Some(typed.column_type()),
-        Err(_) => formula.result_type(&symbols),
-    };
+    let ty = supplied.as_ref().map_or(plan.value_type().one(), |supplied| Some(supplied.ty));
     Ok(SheetFormula { name: name.to_owned(), plan: Arc::new(plan), reads, variables, ty, supplied })
 }
 

@@ -2,14 +2,14 @@
 //!
 //! The type of each column is fixed before the first row is computed, so that shards can be put one after the other:
 //! a table in columns keeps its types, a table of text has those of its schema, and the computed column has the type
-//! that the formula has whatever its inputs hold. Where there is none (text, tuples, branches of several types), it is
-//! text: strings as they are, other values as their JSON.
+//! that the formula has whatever its inputs hold. Ints beside floats are floats. Where there is no type (tuples, branches
+//! of several other types), it is text: strings as they are, other values as their JSON.
 
 use super::layout::own_names;
 use super::{Cell, OutputCell, OutputLayout};
 use crate::decimal::with_places;
 use crate::engine::Plan;
-use crate::formula::typed::TypedFormula;
+use crate::formula::ValueType;
 use crate::table::{TableError, arrow_schema};
 use arrow_array::{
     Array, ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringArray,
@@ -45,15 +45,15 @@ pub enum ResultColumn {
 impl ResultColumn {
     /// The type of a formula's values.
     pub fn of(plan: &Plan) -> Self {
-        match plan.typed().map(TypedFormula::column_type) {
-            Ok(ColumnType::Int) => Self::Int,
-            Ok(ColumnType::Float) => Self::Float,
-            Ok(ColumnType::Boolean) => Self::Boolean,
-            Ok(ColumnType::Date) => Self::Date,
-            Ok(ColumnType::Timestamp) => Self::Timestamp,
-            Ok(ColumnType::Decimal(Some(places))) => Self::Decimal(places),
+        match plan.value_type() {
+            ValueType::One(ColumnType::Int) => Self::Int,
+            ValueType::One(ColumnType::Float) | ValueType::IntOrFloat => Self::Float,
+            ValueType::One(ColumnType::Boolean) => Self::Boolean,
+            ValueType::One(ColumnType::Date) => Self::Date,
+            ValueType::One(ColumnType::Timestamp) => Self::Timestamp,
+            ValueType::One(ColumnType::Decimal(Some(places))) => Self::Decimal(places),
             // Decimals whose places depend on the row keep them as text.
-            Ok(ColumnType::Decimal(None) | ColumnType::String) | Err(_) => Self::Text,
+            ValueType::One(ColumnType::Decimal(None) | ColumnType::String) | ValueType::Any => Self::Text,
         }
     }
 
@@ -181,6 +181,16 @@ impl OutputColumns {
     }
 }
 
+/// An int among floats. Nobody has asked for it to be rounded.
+fn exact_float(value: i64) -> Result<f64, ArrowError> {
+    if value as f64 as i128 == i128::from(value) {
+        return Ok(value as f64);
+    }
+    Err(ArrowError::CastError(format!(
+        "the formula gives floats, and {value}, which no float is; float(..) around it rounds, str(..) keeps all digits"
+    )))
+}
+
 impl ResultColumn {
     fn array(self, values: &Values) -> Result<ArrayRef, ArrowError> {
         let valid = |state: &RowState| *state == RowState::Valid;
@@ -227,6 +237,7 @@ impl ResultColumn {
                 cells
                     .map(|cell| match cell {
                         Cell::Float(value) => Ok(Some(value)),
+                        Cell::Int(value) => exact_float(value).map(Some),
                         Cell::Null => Ok(None),
                         other => Err(misfit(other)),
                     })

@@ -389,7 +389,7 @@ impl<'b> CellGraph<'b> {
             return None;
         }
         let form = Plan::new(&formula, &columns, &bindings, self.limits, TierChoice::Auto).form();
-        let ty = form.result_type.or_else(|| formula.result_type(&symbols));
+        let ty = form.result_type;
         // A name alone, as most keys are, computes nothing.
         if !self.by_name.contains_key(text.text.trim()) {
             self.nodes[place].cell.cost_ns += form.cost_ns;
