@@ -171,8 +171,8 @@ fn a_description_names_the_options_that_read_a_table_better() {
         |line: &str| serde_json::from_str::<Value>(&files.run(&format!("describe {line} -O json")).ok()).unwrap();
     let facts =
         |of: &Value, column: usize| json!(["type", "nulls", "min", "max"].map(|key| &of["columns"][column][key]));
-    assert_eq!(describe("a.csv")["options"], json!(["--null=NA", "--types=day=date"]));
-    let better = describe("a.csv --null=NA --types=day=date,ok=boolean");
+    assert_eq!(describe("a.csv")["options"], json!(["--null=NA"]));
+    let better = describe("a.csv --null=NA --types=ok=boolean");
     assert_eq!(json!([better["delimiter"], better["rows"], better["options"]]), json!([";", 3, []]));
     assert_eq!(facts(&better, 0), json!(["int", 1, 9, 10]));
     assert_eq!(facts(&better, 1), json!(["date", 1, "2023-01-01", "2024-02-29"]));

@@ -1,5 +1,6 @@
 //! Dates and timestamps, from every form of a table to every other.
 
+use super::datasets::{Files, says};
 use crate::support::command::run_in;
 use std::fs;
 use tempfile::TempDir;
@@ -22,13 +23,7 @@ fn dates_are_the_same_in_every_form_of_a_table() {
     assert_eq!(map("day + 1", "in.csv", &[&TYPES[..], &["-O", "plain"]].concat()), "2024-02-29\n\n9999-12-31\n");
     for file in ["t.parquet", "t.arrow", "t.ndjson", "t.csv"] {
         map("trunc(at, \"hour\")", "in.csv", &[&TYPES[..], &["-o", file]].concat());
-        // Files in columns know what is a date, texts have to be told.
-        let types = if file.starts_with("t.p") || file.starts_with("t.a") {
-            "at=timestamp"
-        } else {
-            "day=date,at=timestamp,r=timestamp"
-        };
-        let again = |formula: &str| run(&["map", formula, file, "--types", types, "--as", "again", "-O", "plain"]);
+        let again = |formula: &str| run(&["map", formula, file, "--as", "again", "-O", "plain"]);
         assert_eq!(again("r"), "2024-02-28T23:00:00Z\n\n0001-01-01T00:00:00Z\n", "{file}");
         assert_eq!(again("date(at, \"Europe/Berlin\") - day"), "1\n\n-3652057\n", "{file}");
         assert_eq!(
@@ -42,6 +37,39 @@ fn dates_are_the_same_in_every_form_of_a_table() {
     assert_eq!(lines.lines().next(), Some(first));
     let reduced = map("day", "in.csv", &[&TYPES[..], &["--reduce", "min,max,count"]].concat());
     assert!(reduced.contains(r#""min":"2024-02-28""#) && reduced.contains(r#""max":"9999-12-30""#), "{reduced}");
+}
+
+#[test]
+fn columns_are_dates_where_all_their_cells_are_and_keep_their_text() {
+    for (cells, ty, note) in [
+        ("2024-02-29\n 0001-01-01 ", "date", ""),
+        ("2024-02-29T10:00:00+01:00\n2024-02-29 10:00:00.123456000Z", "timestamp", ""),
+        ("2024-02-29\n2024-02-29 10:00", "timestamp", "taken as UTC"),
+        ("2024-02-29T10:00Z\n2024-02-29T10:00", "string", "row 2 holds"),
+        ("2024-02-29T10:00:00.123456789Z", "string", ""),
+        ("2024-02-29\nNA", "string", "--null NA"),
+        ("2024-02-29\n2023-02-29", "string", "row 2 holds"),
+        ("2024-02-29\n7", "string", "cells are numbers"),
+        ("2024-02-29T10", "string", ""),
+        ("20240229T100000Z", "string", ""),
+    ] {
+        let rows: String = cells.lines().map(|cell| format!("{cell},1\n")).collect();
+        let files = Files::of(&[("a.csv", &format!("d,n\n{rows}"))]);
+        let (out, err) = files.run("map n a.csv --select d,result --verbose").ends(0);
+        says(err, &[&format!("columns: d {ty},"), note]);
+        assert_eq!(out, format!("d,result\n{rows}"));
+    }
+}
+
+#[test]
+fn dates_of_many_files_and_of_their_folders_have_one_type() {
+    let files = Files::of(&[
+        ("t/on=2024-02-29/a.csv", "d,e\n2024-01-01,2024-01-01\n"),
+        ("t/on=2024-03-01/a.csv", "d,e\n2024-01-01T10:00Z,soon\n"),
+    ]);
+    let (out, err) = files.run("map 'day(on) + hour(d)' t --where 'on > \"2024-01-01\"' -O plain --verbose").ends(0);
+    says(err, &["columns: d timestamp, e string, on date"]);
+    assert_eq!(out, "29\n11\n");
 }
 
 #[test]

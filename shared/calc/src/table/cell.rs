@@ -7,7 +7,10 @@
 //!   codes look like that; `--types NAME=float` reads them as numbers.
 //! - decimal: the digits of a float, at most 38, all of which are kept; inference never takes one for it.
 //! - boolean: `true` or `false`, also as `True` and `TRUE`.
+//! - date and timestamp: as ISO 8601 writes them. Inference takes only those that begin as `2024-02-29` does, and that lose no
+//!   digit as microseconds.
 
+use crate::calendar::{parse_date, parse_timestamp};
 use crate::decimal::with_places;
 use crate::math::canonical;
 use quipu_spec::decimal::Decimal;
@@ -220,6 +223,49 @@ pub fn classify(cell: &[u8]) -> CellKind {
         CellKind::Float
     } else {
         CellKind::Text
+    }
+}
+
+/// A text that says a day or a moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MomentKind {
+    Date,
+    /// A time without an offset, which is taken to be of UTC.
+    Local,
+    /// A time with an offset.
+    Absolute,
+}
+
+impl MomentKind {
+    const DATE_BYTES: usize = "2024-02-29".len();
+    const FRACTION_DIGITS_MAX: usize = 6;
+
+    pub(super) fn of(cell: &[u8]) -> Option<Self> {
+        let cell = trim(cell);
+        let (date, time) = cell.split_at_checked(Self::DATE_BYTES)?;
+        parse_date(date)?;
+        if time.is_empty() {
+            return Some(Self::Date);
+        }
+        // Without minutes it may be a code that begins with a date.
+        parse_timestamp(cell).filter(|_| time.get(3) == Some(&b':'))?;
+        let fraction = time.iter().skip_while(|byte| !b".,".contains(byte)).skip(1);
+        let mut cut_off = fraction.take_while(|byte| byte.is_ascii_digit()).skip(Self::FRACTION_DIGITS_MAX);
+        let has_offset = time.iter().any(|byte| b"Zz+-".contains(byte));
+        cut_off.all(|digit| *digit == b'0').then_some(if has_offset { Self::Absolute } else { Self::Local })
+    }
+
+    /// The kind of a column that has both. Beside times with an offset, nobody knows where those without one are.
+    pub(super) fn with(self, other: Self) -> Option<Self> {
+        match (self, other) {
+            _ if self == other => Some(self),
+            (Self::Date | Self::Local, Self::Date | Self::Local) => Some(Self::Local),
+            _ => None,
+        }
+    }
+
+    pub(super) fn column_type(self) -> ColumnType {
+        if self == Self::Date { ColumnType::Date } else { ColumnType::Timestamp }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The schema of a table, guessed from its first records.
 
-use super::cell::{CellKind, EXACT_INT_MAX, classify, is_long_int, null_hint, parse_int};
+use super::cell::{CellKind, EXACT_INT_MAX, MomentKind, classify, is_long_int, null_hint, parse_int};
 use super::fields::walk;
 use super::{
     BOM, COLUMNS_MAX, CsvCursor, Field, HEADER_BYTES_MAX, INFER_BYTES_MAX, INFER_ROWS_MAX, JsonCursor, KeySink,
@@ -111,6 +111,10 @@ struct Seen {
     floats: u64,
     booleans: u64,
     texts: u64,
+    /// What all texts say, if they are all days or moments.
+    moments: Option<MomentKind>,
+    /// The first text that is none, behind some that are.
+    first_other: Option<(u64, String)>,
     /// `"NaN"`, `"inf"`, `"-inf"` as JSON strings: floats among numbers, else text.
     float_words: u64,
     nested: u64,
@@ -127,7 +131,7 @@ impl Seen {
         match classify(cell) {
             CellKind::Empty => {}
             CellKind::Boolean => self.booleans += 1,
-            CellKind::Text => self.text(cell, row),
+            CellKind::Text => self.text(cell, false, row),
             CellKind::Int => {
                 self.ints += 1;
                 let large = |value: i64| value.unsigned_abs() > EXACT_INT_MAX;
@@ -145,7 +149,15 @@ impl Seen {
         }
     }
 
-    fn text(&mut self, cell: &[u8], row: u64) {
+    fn text(&mut self, cell: &[u8], is_json: bool, row: u64) {
+        let inner = cell.strip_prefix(b"\"").and_then(|cell| cell.strip_suffix(b"\"")).filter(|_| is_json);
+        let kind = || MomentKind::of(inner.unwrap_or(cell));
+        if self.texts == 0 {
+            self.moments = kind();
+        } else if let Some(before) = self.moments {
+            self.moments = kind().and_then(|kind| kind.with(before));
+            self.first_other = self.moments.is_none().then(|| (row, shorten(cell) + &null_hint(cell)));
+        }
         self.texts += 1;
         if self.first_text.is_none() {
             self.first_text = Some((row, shorten(cell) + &null_hint(cell)));
@@ -156,7 +168,7 @@ impl Seen {
         match json.as_bytes() {
             b"null" => {}
             [b'"', ..] if matches!(json, "\"NaN\"" | "\"inf\"" | "\"-inf\"") => self.float_words += 1,
-            [b'"', ..] => self.text(json.as_bytes(), row),
+            [b'"', ..] => self.text(json.as_bytes(), true, row),
             [b'{' | b'[', ..] => self.nested += 1,
             token => self.cell(token, row),
         }
@@ -173,6 +185,7 @@ impl Seen {
             (1.., 0, 0, 0) if self.ints > 0 => ColumnType::Int,
             (_, 1.., 0, 0) if whole + self.floats > 0 => ColumnType::Float,
             (0, 0, 1.., 0) => ColumnType::Boolean,
+            (0, 0, 0, 1..) if self.nested == 0 => self.moments.map_or(ColumnType::String, MomentKind::column_type),
             _ => ColumnType::String,
         }
     }
@@ -204,6 +217,12 @@ impl Seen {
             ColumnType::String if numbers > 0 || (self.booleans > 0 && self.texts > 0) => {
                 Some(format!("column {name:?} mixes types and is taken as string"))
             }
+            ColumnType::String => self.first_other.as_ref().map(|(row, text)| {
+                format!("column {name:?} is taken as string: it begins with dates, but row {row} holds {text}")
+            }),
+            ColumnType::Timestamp if self.moments == Some(MomentKind::Local) => Some(format!(
+                "column {name:?} has times without an offset, which are taken as UTC; --types {name}=string keeps them for timestamp({name}, \"ZONE\")"
+            )),
             ColumnType::Float => self.inexact.as_ref().map(|digits| {
                 format!("column {name:?} is float, which rounds whole numbers such as {digits}; --types {name}=string keeps them")
             }),

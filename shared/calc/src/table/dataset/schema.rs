@@ -1,6 +1,6 @@
 //! One schema for all parts: columns are matched by name.
 
-use crate::table::cell::{CellKind, classify};
+use crate::table::cell::{CellKind, MomentKind, classify};
 use crate::table::columnar::{default_type, encode_types};
 use crate::table::read::scalar_of;
 use crate::table::{Inferred, NOTES_MAX, STRING_CELL_BYTES_MAX, TableError, arrow_schema, check_schema, names};
@@ -20,13 +20,18 @@ const VALUES_MAX: usize = 64;
 pub struct PathColumn(pub TableColumn);
 
 impl PathColumn {
-    /// The column with these values: of the type that `types` gives it, else int if all are whole numbers, else string.
-    pub fn new<'v>(name: &str, mut values: impl Iterator<Item = &'v str>, types: &str) -> Self {
+    /// The column with these values: of the type that `types` gives it, else int or date if all are such, else string.
+    pub fn new<'v>(name: &str, values: impl Iterator<Item = &'v str>, types: &str) -> Self {
         let variable = names::variables(&[name.to_owned()]).concat();
         // Months and days are written with two digits; other numbers with a zero in front are codes.
         let is_padded = |text: &str| text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_digit());
-        let is_int = values.all(|text| classify(text.as_bytes()) == CellKind::Int || is_padded(text));
-        let ty = given_type(types, name).unwrap_or(if is_int { ColumnType::Int } else { ColumnType::String });
+        let type_of = |text: &str| match classify(text.as_bytes()) {
+            kind if kind == CellKind::Int || is_padded(text) => ColumnType::Int,
+            _ if MomentKind::of(text.as_bytes()) == Some(MomentKind::Date) => ColumnType::Date,
+            _ => ColumnType::String,
+        };
+        let found = values.map(type_of).reduce(|one, other| if one == other { one } else { ColumnType::String });
+        let ty = given_type(types, name).or(found).unwrap_or(ColumnType::Int);
         Self(TableColumn { name: name.to_owned(), variable, ty })
     }
 
@@ -97,6 +102,12 @@ impl<'p> United<'p> {
         self.ty = match (self.ty, other.ty) {
             (one, two) if one == two => one,
             (ColumnType::Int, ColumnType::Float) | (ColumnType::Float, ColumnType::Int) => ColumnType::Float,
+            (ColumnType::Date | ColumnType::Timestamp, ColumnType::Date | ColumnType::Timestamp) => {
+                ColumnType::Timestamp
+            }
+            // As in one file that has both.
+            (ColumnType::Date | ColumnType::Timestamp, ColumnType::String)
+            | (ColumnType::String, ColumnType::Date | ColumnType::Timestamp) => ColumnType::String,
             (one, two) => given_type(types, name)
                 .ok_or_else(|| conflict(&one.name(), &two.name(), &format!("--types {name}=string reads both")))?,
         };
