@@ -5,7 +5,7 @@ use crate::cmd::parse;
 use bzip2::bufread::MultiBzDecoder;
 use clap::Args;
 use csv::ByteRecord;
-use encoding_rs::{Encoding, UTF_8};
+use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::bufread::MultiGzDecoder;
 use lzma_rust2::XzReader;
@@ -14,6 +14,7 @@ use regex::bytes::Regex;
 use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::iter::repeat_n;
+use std::str::Utf8Error;
 
 /// Bytes that tell what a file is.
 const HEAD_BYTES: usize = 64 * 1024;
@@ -60,9 +61,10 @@ pub(crate) struct DialectArgs {
     #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
     thousands: Option<u8>,
 
-    /// Encoding of the text, such as windows-1252 [default: UTF-8, or UTF-16 where its first bytes say so]
+    /// Encoding of the text, such as windows-1252; auto takes that one for what is not UTF-8 [default: UTF-8, or UTF-16 where
+    /// its first bytes say so]
     #[arg(long, value_name = "NAME", value_parser = encoding)]
-    encoding: Option<&'static Encoding>,
+    encoding: Option<TextEncoding>,
 }
 
 /// What a copy has found out.
@@ -70,6 +72,8 @@ pub(super) struct MadeCopy {
     /// Its delimiter, where cells were rewritten.
     pub(super) delimiter: Option<u8>,
     pub(super) compression: Option<String>,
+    /// The encoding that was guessed, unless it is UTF-8.
+    pub(super) guessed: Option<&'static Encoding>,
     /// Whether each row is in the line that it was in.
     pub(super) keeps_lines: bool,
 }
@@ -82,10 +86,19 @@ fn quote(text: &str) -> Result<Quote, String> {
     if text == "none" { Ok(Quote(None)) } else { parse::delimiter(text).map(|quote| Quote(Some(quote))) }
 }
 
-fn encoding(name: &str) -> Result<&'static Encoding, String> {
-    Encoding::for_label(name.as_bytes()).ok_or_else(|| {
+#[derive(Clone, Copy, Debug)]
+enum TextEncoding {
+    Named(&'static Encoding),
+    Auto,
+}
+
+fn encoding(name: &str) -> Result<TextEncoding, String> {
+    if name == "auto" {
+        return Ok(TextEncoding::Auto);
+    }
+    Encoding::for_label(name.as_bytes()).map(TextEncoding::Named).ok_or_else(|| {
         format!(
-            "{name:?} is no encoding that is known here; write latin1, windows-1252, utf-16le, shift_jis or the like"
+            "{name:?} is no encoding that is known here; write auto, latin1, windows-1252, utf-16le, shift_jis or the like"
         )
     })
 }
@@ -168,7 +181,12 @@ impl DialectArgs {
             Some(Compression::Xz) => Box::new(XzReader::new_mem_limit(source, true, XZ_MEMORY_KIB)),
             None => Box::new(source),
         };
-        let encoding = self.encoding.filter(|encoding| *encoding != UTF_8);
+        let guessed = Cell::new(None);
+        let (unpacked, encoding): (Box<dyn Read + '_>, _) = match self.encoding {
+            Some(TextEncoding::Named(encoding)) => (unpacked, Some(encoding).filter(|encoding| *encoding != UTF_8)),
+            Some(TextEncoding::Auto) => (Box::new(Guessing::new(unpacked, &guessed)), None),
+            None => (unpacked, None),
+        };
         let decoded = DecodeReaderBytesBuilder::new()
             .encoding(encoding)
             .bom_override(true)
@@ -208,7 +226,7 @@ impl DialectArgs {
         out.flush()?;
         let keeps_lines = !(self.rewrites_cells() || self.skip_lines > 0 || is_json_array(&head));
         let compression = compression.map(|compression| format!("{compression:?}").to_lowercase());
-        Ok(MadeCopy { delimiter: written, compression, keeps_lines })
+        Ok(MadeCopy { delimiter: written, compression, guessed: guessed.get(), keeps_lines })
     }
 
     fn without_comments(&self, head: &[u8]) -> Vec<u8> {
@@ -380,6 +398,43 @@ fn is_float(cell: &[u8]) -> bool {
     std::str::from_utf8(cell.trim_ascii()).is_ok_and(|cell| cell.parse::<f64>().is_ok())
 }
 
+/// Text of UTF-8, of UTF-16 that says so, or else of windows-1252, which it decodes. ASCII is the same in the first and the last, so
+/// the choice waits for the first other byte, however late that comes.
+struct Guessing<'a> {
+    source: BufReader<Box<dyn Read + 'a>>,
+    is_chosen: bool,
+    guessed: &'a Cell<Option<&'static Encoding>>,
+}
+
+impl<'a> Guessing<'a> {
+    fn new(source: Box<dyn Read + 'a>, guessed: &'a Cell<Option<&'static Encoding>>) -> Self {
+        Self { source: BufReader::with_capacity(HEAD_BYTES, source), is_chosen: false, guessed }
+    }
+
+    fn choose(&mut self) -> io::Result<()> {
+        let (head, rest) = with_head(std::mem::replace(&mut self.source, BufReader::new(Box::new(io::empty()))))?;
+        let is_cut = |error: Utf8Error| error.error_len().is_none() && head.len() == HEAD_BYTES;
+        let is_unicode = Encoding::for_bom(&head).is_some() || str::from_utf8(&head).err().is_none_or(is_cut);
+        self.guessed.set((!is_unicode).then_some(WINDOWS_1252));
+        let decoded = DecodeReaderBytesBuilder::new().encoding(self.guessed.get()).bom_sniffing(false).build(rest);
+        (self.source, self.is_chosen) = (BufReader::new(Box::new(decoded)), true);
+        Ok(())
+    }
+}
+
+impl Read for Guessing<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if !self.is_chosen {
+            let next = self.source.fill_buf()?;
+            match Encoding::ascii_valid_up_to(&next[..next.len().min(buffer.len())]) {
+                0 if !next.is_empty() && !buffer.is_empty() => self.choose()?,
+                ascii => return self.source.read(&mut buffer[..ascii]),
+            }
+        }
+        self.source.read(buffer)
+    }
+}
+
 /// Text that was decoded. It ends with an error where bytes were none of the encoding, for which U+FFFD stands.
 struct Readable<R> {
     source: R,
@@ -539,6 +594,21 @@ mod tests {
         assert_eq!(copied("", &utf_16).as_deref(), Ok("é\n"), "its first bytes say so");
         assert!(copied("--encoding shift_jis", b"a\xff\xfe,1\n").unwrap_err().contains("no Shift_JIS"));
         assert!(Line::try_parse_from(["quipu", "--encoding", "klingon"]).is_err());
+    }
+
+    #[test]
+    fn an_encoding_is_guessed_at_the_first_byte_that_is_no_ascii() {
+        let utf_16: Vec<u8> = "\u{feff}é€".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(copied("--encoding auto", &utf_16).as_deref(), Ok("é€"));
+        assert_eq!(copied("--encoding auto", b"caf\xe9").as_deref(), Ok("café"));
+        for before in [0, 1, super::HEAD_BYTES - 1, 5 * super::HEAD_BYTES] {
+            let ascii = "a".repeat(before);
+            let text = ascii.clone() + &"é€".repeat(super::HEAD_BYTES);
+            let windows = [ascii.as_bytes(), &b"\xe9\x80".repeat(super::HEAD_BYTES)].concat();
+            for bytes in [text.as_bytes(), &windows] {
+                assert!(copied("--encoding auto", bytes).as_ref() == Ok(&text), "behind {before} bytes");
+            }
+        }
     }
 
     #[test]

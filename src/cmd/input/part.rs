@@ -184,6 +184,7 @@ impl PartReader {
         let out = BoundedCopy { file: &out, reader: self };
         let made = self.args.dialect.copy(source, delimiter, &self.args.types(), out).map_err(data)?;
         remarks.extend(made.compression.map(|compression| format!("it is compressed with {compression}")));
+        remarks.extend(made.guessed.map(|encoding| format!("it is not UTF-8, and is read as {}", encoding.name())));
         let head = File::open(&copy).and_then(head_of).map_err(read)?;
         let options = match is_workbook {
             true => InferOptions::default(),
