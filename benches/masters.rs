@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 use support::environment::of_build;
-use support::http::{Client, Token};
+use support::http::Client;
 use support::masters::{Ensemble, MASTERS, Site};
 use support::{Node, START_PATIENCE, free_ports, quipu, wait_for};
 
@@ -117,7 +117,8 @@ impl EtcdNodes {
     }
 
     fn client(&self, node: usize) -> Client {
-        Client::with(([127, 0, 0, 1], self.ports[node]).into(), Token::new("none"))
+        // etcd refuses every token while it has no users.
+        Client::new(([127, 0, 0, 1], self.ports[node]).into(), "")
     }
 
     fn leader(&self) -> usize {
@@ -232,6 +233,7 @@ fn submits(time: Duration) {
     let single = load("submit/quipu/single", &at(0), submit, [CLIENTS, 1], wait);
     load("submit/quipu/at a follower", &at(1), submit, [CLIENTS, 1], wait);
     let batched = load("submit/quipu/batches", &at(0), submit, [4, BATCH_JOBS], wait);
+    println!("masters/submit: {} times a master began to lead", ensemble.leads());
     drop(ensemble);
     let Some(etcd) = EtcdNodes::start() else { return };
     let single = single / load("submit/etcd/single", &etcd.client(etcd.leader()), put, [CLIENTS, 1], wait);
@@ -251,12 +253,13 @@ fn join(state_mb: usize, time: Duration) {
     let mut ensemble = Ensemble::new(Site::Tls);
     ensemble.start_all(0);
     ensemble.output(&["queue", "pause"]);
-    let mut client = ensemble.client_of([ensemble.leader()]);
+    let (mut client, begun) = (ensemble.client_of([ensemble.leader()]), Instant::now());
     for _ in 0..state_mb * 10 {
         let mut ask = || client.ask("POST", "/v1/jobs", &[JSON], large_spec().as_bytes()).ok();
         let answer = wait_for("room", START_PATIENCE, || ask().filter(|answer| !answer.is_busy()));
         assert_eq!(answer.status, 202, "{}", answer.json());
     }
+    println!("masters/join: {state_mb} MB of jobs were submitted in {:.1} s", begun.elapsed().as_secs_f64());
     let client = ensemble.client_of([ensemble.leader()]);
     load("join/submits before", &client, submit, [4, 1], || thread::sleep(time));
     let begun = Instant::now();
@@ -268,6 +271,7 @@ fn join(state_mb: usize, time: Duration) {
     println!(
         "masters/join: {state_mb} MB, a vote after {seconds:.1} s, with {memory} MB of memory; goal: 30 s, twice the p99"
     );
+    println!("masters/join: {} times a master began to lead", ensemble.leads());
 }
 
 /// One master of this build and of another one, in turns.

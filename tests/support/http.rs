@@ -37,7 +37,7 @@ impl Answer {
     }
 }
 
-/// What clients show. Who renews it does so for all of them.
+/// What clients show, unless it is empty. Who renews it does so for all of them.
 #[derive(Clone)]
 pub struct Token(Arc<Mutex<String>>);
 
@@ -123,11 +123,11 @@ impl Client {
             None => BufReader::new(self.connect()?),
         };
         let token = self.token.text();
-        let mut request = format!(
-            "{method} {path} HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n",
-            self.addresses[0],
-            body.len()
-        );
+        let mut request =
+            format!("{method} {path} HTTP/1.1\r\nhost: {}\r\ncontent-length: {}\r\n", self.addresses[0], body.len());
+        if !token.is_empty() {
+            request += &format!("authorization: Bearer {token}\r\n");
+        }
         for (name, value) in headers {
             request += &format!("{name}: {value}\r\n");
         }

@@ -251,6 +251,11 @@ impl Ensemble {
         });
     }
 
+    /// How often a master has begun to lead.
+    pub fn leads(&self) -> usize {
+        self.logged(|line| line.contains("\"this master leads\"")).len()
+    }
+
     /// The lines of all logs that `is_wanted`, each after the name of its file.
     pub fn logged(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
         super::logged_in(self.folder.path(), is_wanted)
