@@ -21,6 +21,8 @@ const WORKERS: usize = 4;
 pub const HOSTS: usize = MASTERS + WORKERS;
 /// More than all results of a run.
 const DISK: &str = "2g";
+/// Errors that the faults of disks and clocks explain.
+const REASONS: [&str; 5] = ["No space left", "Read-only", "StorageFull", "earlier write failed", "clock is off"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum MasterFault {
@@ -142,11 +144,11 @@ impl Victims {
                 clock.jump(-seconds);
             }
             MasterFault::Replace => {
-                kill(&[one]);
+                self.ensemble.kill(one);
                 std::fs::remove_dir_all(self.ensemble.data(one)).expect("removed");
+                // Until then the old one could be taken for the new one, which has the same name.
+                self.ensemble.wait_for_masters("its absence", |masters| (!masters.get(one)?.up).then_some(()));
                 self.ensemble.start_with(one, &["--join", "--replace", &name(one)]);
-                let is_new = |node: &Node| node.logged().contains("another master leads").then_some(());
-                wait_for("a new master", START_PATIENCE, || is_new(&self.ensemble.masters[&one]));
                 self.ensemble.wait_for_masters("its vote", |masters| {
                     (masters.len() == MASTERS && masters.iter().all(|master| master.up)).then_some(())
                 });
@@ -192,11 +194,9 @@ impl Victims {
 
     /// What nobody should have to read in a log, and who has ended by itself.
     fn defects(&mut self) -> Vec<String> {
-        let is_of_disk = |line: &str| {
-            ["No space left", "Read-only", "StorageFull", "earlier write failed"].iter().any(|why| line.contains(why))
-        };
+        let has_reason = |line: &str| REASONS.iter().any(|reason| line.contains(reason));
         let mut found = self.ensemble.logged(|line| {
-            let is_error = line.contains("\"level\":\"ERROR\"") && !is_of_disk(line);
+            let is_error = line.contains("\"level\":\"ERROR\"") && !has_reason(line);
             is_error || line.contains("panicked") || line.contains("no master has their results")
         });
         found.extend(
@@ -260,8 +260,7 @@ impl Victims {
             wrong[..count.min(SHOWN_MAX)].join("\n")
         );
         self.verify_stores();
-        let (jobs, terms) =
-            (clients.ids().len(), self.ensemble.logged(|line| line.contains("\"this master leads\"")).len());
+        let (jobs, terms) = (clients.ids().len(), self.ensemble.leads());
         eprintln!(
             "seed {seed}: {} rounds, {jobs} jobs acknowledged, {terms} times a new leader, {} events",
             part.rounds,
