@@ -417,7 +417,8 @@ impl<'a> Guessing<'a> {
         let is_unicode = Encoding::for_bom(&head).is_some() || str::from_utf8(&head).err().is_none_or(is_cut);
         self.guessed.set((!is_unicode).then_some(WINDOWS_1252));
         let decoded = DecodeReaderBytesBuilder::new().encoding(self.guessed.get()).bom_sniffing(false).build(rest);
-        (self.source, self.is_chosen) = (BufReader::new(Box::new(decoded)), true);
+        self.source = BufReader::new(Box::new(decoded));
+        self.is_chosen = true;
         Ok(())
     }
 }
