@@ -64,7 +64,7 @@ use crate::failure::{self, Exit, Failure};
 use crate::init;
 use crate::output::progress::{ProgressDisplay, ProgressMode};
 use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use nix::sys::stat::{Mode, umask};
 use quipu::Cluster;
 use quipu_api::service::JobService;
@@ -460,8 +460,13 @@ const WATCHED_LOG_LEVEL: &str = "error,quipu_node::objects=warn";
 /// Runs the command line.
 pub(crate) fn main() -> ExitCode {
     completions::answer_shell();
-    let arguments = argv::mark_formulas(std::env::args_os(), &Cli::command());
-    let cli = match Cli::try_parse_from(&arguments) {
+    // To build and to free all commands takes longer than a formula, so one is done once and the other never.
+    let commands = Box::leak(Box::new(Cli::command()));
+    let arguments = argv::mark_formulas(std::env::args_os(), commands);
+    let matches = commands.try_get_matches_from_mut(&arguments);
+    let cli = match matches
+        .and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(commands)))
+    {
         Ok(cli) => cli,
         Err(error) => {
             // Help and version are also errors of clap. If the reader has gone, there is nothing to do.

@@ -332,8 +332,12 @@ impl Config {
         }
 
         let config: Self = figment.extract().map_err(|error| bad_value(&error))?;
-        let place =
-            |key: &str| figment.find_metadata(key).map_or_else(|| "default".into(), |found| found.name.to_string());
+        // Once for all keys: each look-up of the figment's own copies all values.
+        let merged = figment.find_value("").map_err(|error| bad_value(&error))?;
+        let place = |key: &str| {
+            let layer = merged.find_ref(key).and_then(|value| figment.get_metadata(value.tag()));
+            layer.map_or_else(|| "default".into(), |layer| layer.name.to_string())
+        };
         let sources = leaves(&config).into_keys().map(|key| (key.clone(), place(&key))).collect();
         config.validate().map_err(|(key, problem)| ConfigError::BadValue { place: place(&key), key, problem })?;
         let profile = profile.map(str::to_owned);
