@@ -116,8 +116,8 @@ pub enum MasterNodeError {
     Spawn(#[from] ractor::SpawnErr),
     /// Both would have the same workers, and neither the other's jobs.
     #[error(
-        "master {0} runs in this cluster, with a store of its own. To replace it, stop it first; to run beside it, give \
-         this one another --cluster-id and no seed of that cluster"
+        "master {0} runs in this cluster, with a store of its own. To share that, give this one an empty data folder and \
+         --join; to replace it, stop it first; to run beside it, give this one another --cluster-id and no seed of that cluster"
     )]
     Rival(Rival),
     #[error("listen for other masters on {address}: {source}")]

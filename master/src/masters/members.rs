@@ -50,6 +50,11 @@ pub enum ChangeError {
     Full,
     #[error("no master of this log is called {0}; `quipu master list` names them")]
     Unknown(String),
+    #[error(
+        "a master called {0} votes already, with another data folder; to take its place start this one with `--replace {0}` too, \
+         or else with another --node-id"
+    )]
+    NameTaken(String),
     #[error("{0} is the only master that votes; stop it instead")]
     Last(String),
     #[error("{0} does not vote yet, and can't lead")]
@@ -70,6 +75,7 @@ impl From<ChangeError> for ServiceError {
         match error {
             ChangeError::Unknown(_) => Self::new(Code::UnknownNode, message),
             ChangeError::Full
+            | ChangeError::NameTaken(_)
             | ChangeError::Away(_)
             | ChangeError::NoQuorum
             | ChangeError::Behind(..)
@@ -153,6 +159,10 @@ impl Members {
         }
         let replaced =
             new.replaces.as_ref().map(|name| find(&others, name.as_str())).transpose()?.map(|old| old.member);
+        // Its disk was swapped: beside its dead self it would be one more vote to win, and none more to count on.
+        if replaced.is_none() && others.iter().any(|old| old.votes && old.name == new.node_id.as_str()) {
+            return Err(ChangeError::NameTaken(new.node_id.to_string()));
+        }
         if same.is_empty() {
             let _one = self.changing.lock().await;
             if self.list().len() >= MASTERS_MAX + usize::from(replaced.is_some()) {

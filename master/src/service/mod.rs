@@ -713,7 +713,14 @@ impl JobService for MasterService {
     }
 
     async fn masters(&self) -> Result<Vec<MasterView>, ServiceError> {
-        Ok(self.masters.as_ref().map(|members| members.views()).unwrap_or_default())
+        match &self.masters {
+            // An empty list would say that it is alone, and well.
+            Some(members) if !members.belongs() => {
+                Err(ServiceError::new(Code::NoLeader, "this master has not joined the others yet").retry_after(1))
+            }
+            Some(members) => Ok(members.views()),
+            None => Ok(Vec::new()),
+        }
     }
 
     async fn change_master(&self, master: String, change: MasterChange) -> Result<(), ServiceError> {
