@@ -85,6 +85,9 @@ async fn explained(
     }
     if failure.place.is_some() || failure.exit == Exit::Evaluation {
         failure.hint = failure.hint.or_else(|| table.surprise(&words_of(spec)));
+        if failure.message.contains("takes a string") {
+            failure.hint = failure.hint.or_else(|| table.dates_as_text(&words_of(spec)));
+        }
     }
     if failure.exit == Exit::Evaluation && table.local_file().is_some() {
         let (table, message) = (table.local(context.config()), failure.message.clone());

@@ -93,7 +93,9 @@ fn one_master_becomes_three_of_which_one_is_replaced_and_is_then_alone_with_ever
     assert!(String::from_utf8_lossy(&refused.stderr).contains("none could lead"), "{refused:?}");
     // Under its old name it became a fourth voter, so that the next death ended the quorum.
     ensemble.start_with(0, &["--join"]);
-    wait_for("the refusal of its name", START_PATIENCE, || ensemble.logged(0).contains("--replace m0").then_some(()));
+    wait_for("the refusal of its name", START_PATIENCE, || {
+        ensemble.logged(|line| line.contains("m0 votes already")).pop()
+    });
     status(&ensemble, 75, "--replace m0");
     destroy(&mut ensemble, 0);
     ensemble.start_with(3, &["--join", "--replace", "m0"]);

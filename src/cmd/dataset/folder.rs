@@ -9,6 +9,7 @@ use crate::output::destination::Destination;
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectVersion, is_url};
 use quipu_spec::job::RowFormat;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
@@ -33,6 +34,9 @@ pub(super) struct DatasetRun {
     /// The version that wrote it.
     pub(super) quipu: String,
     pub(super) formulas: Vec<String>,
+    /// The types of its columns as Arrow names them, where its files are Parquet.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) types: BTreeMap<String, String>,
     pub(super) files: Vec<DatasetFile>,
 }
 

@@ -7,11 +7,15 @@ use crate::cmd::input::{object_failure, store_failure};
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::output::destination::Destination;
+use bytes::Bytes;
 use clap::Args;
+use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use quipu_calc::table::columnar::Codec;
+use quipu_calc::table::dataset::common_type;
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
-use quipu_spec::job::{JobKind, JobSpec, TableFormat};
+use quipu_spec::job::{JobKind, JobSpec, RowFormat, TableFormat};
+use std::collections::BTreeMap;
 use std::io::{self, BufReader, BufWriter, PipeReader};
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -155,7 +159,13 @@ impl RunWriter {
         let (partition_by, file_rows) = (args.partition_by.clone(), args.file_rows.unwrap_or(FILE_ROWS));
         let splitter = Splitter { format: spec.format, delimiter, partition_by, file_rows, codec };
         let formulas = spec.formulas().filter(|formula| !formula.is_empty()).map(str::to_owned).collect();
-        let run = DatasetRun { id: new_run_id(), quipu: env!("CARGO_PKG_VERSION").into(), formulas, files: Vec::new() };
+        let run = DatasetRun {
+            id: new_run_id(),
+            quipu: env!("CARGO_PKG_VERSION").into(),
+            formulas,
+            types: BTreeMap::new(),
+            files: Vec::new(),
+        };
         Self { folder: DatasetFolder { root: target, stores }, args, splitter, run, may_count: false }
     }
 
@@ -177,6 +187,13 @@ impl RunWriter {
                 return Err(refuse(&own).hint("--append needs the same -O and --partition-by"));
             }
         };
+        for (name, old) in runs.iter().flat_map(|run| &run.types) {
+            if let Some(new) = self.run.types.get(name).filter(|new| !are_read_together(old, new)) {
+                let hint =
+                    "nothing was appended; --types, or a conversion in the formula, gives the column the same type";
+                return Err(refuse(&format!("whose column {name:?} is {old}, and not {new}")).hint(hint));
+            }
+        }
         runs.push(self.run.clone());
         Ok(Manifest { format, partition_by, runs })
     }
@@ -185,6 +202,9 @@ impl RunWriter {
         let (ending, mut failure) = (format!("{:?}", self.splitter.format).to_lowercase(), None);
         let split = self.splitter.split(BufReader::new(results), &mut |folders, bytes, rows| {
             let path = format!("{folders}{}", file_name(&self.run.id, self.run.files.len() as u64, &ending));
+            if self.splitter.format == RowFormat::Parquet && self.run.files.is_empty() {
+                self.run.types = types_of(bytes)?;
+            }
             failure = self.folder.put(&path, bytes).err();
             self.run.files.push(DatasetFile {
                 path,
@@ -216,6 +236,18 @@ impl RunWriter {
         }
         Err(Failure::new(Exit::TryAgain, format!("other runs keep changing the dataset in {}", self.folder.root)))
     }
+}
+
+/// The types of the columns of a file of Parquet.
+fn types_of(file: &[u8]) -> io::Result<BTreeMap<String, String>> {
+    let schema = ParquetRecordBatchReaderBuilder::try_new(Bytes::copy_from_slice(file))?.schema().clone();
+    Ok(schema.fields().iter().map(|field| (field.name().clone(), field.data_type().to_string())).collect())
+}
+
+/// Whether files whose column has these types are one table.
+fn are_read_together(one: &str, other: &str) -> bool {
+    one == other
+        || one.parse().ok().zip(other.parse().ok()).is_some_and(|(one, other)| common_type(&one, &other).is_some())
 }
 
 impl Drop for RunWriter {

@@ -9,7 +9,9 @@ use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::bufread::MultiGzDecoder;
 use lzma_rust2::XzReader;
+use quipu_calc::table::dataset::given_type;
 use quipu_calc::table::{RECORD_BYTES_MAX, delimiter_of};
+use quipu_spec::job::ColumnType;
 use regex::bytes::Regex;
 use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
@@ -149,6 +151,11 @@ impl DialectArgs {
             || self.thousands.is_some()
     }
 
+    /// The same without what says how a text is written: a workbook has numbers and texts of its own.
+    pub(super) fn for_workbook(&self) -> Self {
+        Self { quote: None, decimal: None, thousands: None, encoding: None, ..self.clone() }
+    }
+
     /// Whether the cluster can't read a table that begins so, or is to read it otherwise.
     pub(super) fn wants_copy(&self, head: &[u8]) -> bool {
         self.rewrites_cells()
@@ -258,7 +265,8 @@ impl DialectArgs {
         out: impl Write,
     ) -> io::Result<()> {
         let read = Cell::new(0);
-        let mut reader = self.reader(OneRecord { source, read: &read }, delimiter);
+        // A last comment without a line end would be an empty record.
+        let mut reader = self.reader(OneRecord { source: source.chain(&b"\n"[..]), read: &read }, delimiter);
         let mut writer = csv::WriterBuilder::new().flexible(true).delimiter(delimiter).from_writer(out);
         let mut first = ByteRecord::new();
         if !reader.read_byte_record(&mut first)? {
@@ -291,7 +299,7 @@ impl DialectArgs {
                 writer.write_field(b"")?;
             } else if let Some(number) = column.and_then(|(_, numbers)| numbers.plain(cell)) {
                 writer.write_field(number)?;
-            } else if let Some((name, _)) = column.filter(|_| is_float(cell)) {
+            } else if let Some((name, _)) = column.filter(|(_, numbers)| numbers.is_misread(cell)) {
                 let cell = String::from_utf8_lossy(cell);
                 return Err(io::Error::other(format!(
                     "row {row}: column {name:?} holds {cell:?}, which is no number as --decimal and --thousands say; \
@@ -305,8 +313,8 @@ impl DialectArgs {
         Ok(writer.write_record(repeat_n(b"", lacking))?)
     }
 
-    /// The columns of a table. Those are numbers of its own form whose first cells are all numbers, and some of them written so
-    /// that only this form reads them, unless `types` says that they are text.
+    /// The columns of a table. Those are numbers of its own form that `types` says to be numbers, and those of no given type
+    /// whose first cells can all be such. What only comes later must not be read in the usual form: 1.234 is another number there.
     fn columns<'n>(
         &self,
         header: &ByteRecord,
@@ -315,7 +323,6 @@ impl DialectArgs {
         numbers: Option<&'n NumberForm>,
         types: &str,
     ) -> Vec<Column<'n>> {
-        let texts: Vec<&str> = types.split(',').filter_map(|part| part.trim().strip_suffix("=string")).collect();
         let names = header.iter().map(|name| String::from_utf8_lossy(name).trim().to_owned());
         let mut columns: Vec<Column<'n>> = names.map(|name| Column { name, numbers: None }).collect();
         let Some(numbers) = numbers else { return columns };
@@ -326,13 +333,14 @@ impl DialectArgs {
         }
         let rows =
             if self.no_header || !self.names.is_empty() { &records[..] } else { records.get(1..).unwrap_or_default() };
-        for (place, column) in
-            columns.iter_mut().enumerate().filter(|(_, column)| !texts.contains(&column.name.as_str()))
-        {
-            let mut cells = rows.iter().filter_map(|record| record.get(place)).filter(|cell| !self.is_null(cell));
+        for (place, column) in columns.iter_mut().enumerate() {
+            let cells = rows.iter().filter_map(|record| record.get(place)).filter(|cell| !self.is_null(cell));
             let is_other = |cell: &[u8]| numbers.plain(cell).is_some_and(|number| number != cell.trim_ascii());
-            let is_of_form =
-                cells.clone().any(is_other) && cells.all(|cell| numbers.plain(cell).is_some() || is_float(cell));
+            let has_others = cells.clone().any(is_other);
+            let is_of_form = match given_type(types, &column.name) {
+                Some(ty) => matches!(ty, ColumnType::Int | ColumnType::Float | ColumnType::Decimal(_)),
+                None => cells.clone().all(|cell| numbers.plain(cell).is_some() || has_others && is_float(cell)),
+            };
             column.numbers = is_of_form.then_some(numbers);
         }
         columns
@@ -358,17 +366,23 @@ impl DialectArgs {
         // What begins with a 0 and goes on is a code, as 007 is.
         let groups = thousands.map(|sign| format!(r"[1-9]\d{{0,2}}(?:{}\d{{3}})+|", escaped(sign))).unwrap_or_default();
         let pattern = format!(r"^\s*(-?)({groups}0|[1-9]\d*)(?:{}(\d+))?\s*$", escaped(decimal));
-        Regex::new(&pattern).ok().map(|pattern| NumberForm { pattern, thousands })
+        Regex::new(&pattern).ok().map(|pattern| NumberForm { pattern, decimal, thousands })
     }
 }
 
 /// How a table writes numbers: a pattern with the sign, the whole digits and those of the fraction.
 struct NumberForm {
     pattern: Regex,
+    decimal: u8,
     thousands: Option<u8>,
 }
 
 impl NumberForm {
+    /// Whether a cell that is not of this form would be read with a point that means something else here.
+    fn is_misread(&self, cell: &[u8]) -> bool {
+        self.decimal != b'.' && cell.contains(&b'.') && is_float(cell)
+    }
+
     /// A number with a point and without groups, if the cell is one.
     fn plain(&self, cell: &[u8]) -> Option<Vec<u8>> {
         let found = self.pattern.captures(cell)?;
@@ -545,7 +559,7 @@ mod tests {
     fn copied(options: &str, bytes: &[u8]) -> Result<String, String> {
         let mut file = tempfile::tempfile().unwrap();
         dialect(options)
-            .copy(io::Cursor::new(bytes.to_vec()), None, "code=string", &mut file)
+            .copy(io::Cursor::new(bytes.to_vec()), None, "code=string,net_price=float", &mut file)
             .map_err(|error| error.to_string())?;
         file.rewind().unwrap();
         let mut text = String::new();
@@ -569,6 +583,8 @@ mod tests {
             ("--decimal ,", "code;ip;tel\n1,5;10.1.2;030.123\n", "code;ip;tel\n1,5;10.1.2;030.123\n"),
             ("--decimal , --no-header", "1,5;2,5\n3,5;4,5\n", "c1;c2\n1.5;2.5\n3.5;4.5\n"),
             ("--comment #", "# a, b\na;b\n1;2\n", "a;b\n1;2\n"),
+            ("--comment #", "a\n1\n#x", "a\n1\n"),
+            ("--decimal ,", "net price;x\n1.234;1\n-;2\n", "net price;x\n1234;1\n-;2\n"),
             ("--pad", "a;b;c\n1;2\n1;2;3\n", "a;b;c\n1;2;\n1;2;3\n"),
             ("--pad --names x,y,z", "1,2\n1,2,3\n", "x,y,z\n1,2,\n1,2,3\n"),
             ("--thousands ,", "a;b\n1,234.5;1,23\n", "a;b\n1234.5;1,23\n"),
@@ -579,6 +595,17 @@ mod tests {
         let mixed = copied("--decimal ,", b"a;b\n1.234;1\n1.5;2\n").unwrap_err();
         assert!(mixed.starts_with("row 2: column \"a\" holds \"1.5\""), "{mixed}");
         assert!(copied("--null NA", b"{\"a\":1}\n").unwrap_err().contains("no CSV table"));
+    }
+
+    #[test]
+    fn numbers_behind_the_first_rows_have_the_form_of_the_table() {
+        let first = "a;b;c\n".to_owned() + &"1;;x\n".repeat(super::HEAD_BYTES);
+        let last = |row: &str| {
+            copied("--decimal ,", (first.clone() + row).as_bytes()).map(|all| all[first.len()..].to_owned())
+        };
+        assert_eq!(last("1.234;2,5;1.234\n").as_deref(), Ok("1234;2.5;1.234\n"));
+        assert_eq!(last("1e3;NaN;\n").as_deref(), Ok("1e3;NaN;\n"));
+        assert!(last("1.5;;\n").unwrap_err().contains("no number as --decimal"));
     }
 
     #[test]

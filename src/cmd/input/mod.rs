@@ -23,7 +23,7 @@ use quipu_calc::table::dataset::DatasetIndex;
 use quipu_calc::table::{self, NOTES_MAX, TableError};
 use quipu_node::config::{Config, LimitsConfig};
 use quipu_spec::dataset::{Dataset, PartPlace, TablePart};
-use quipu_spec::job::{JobKind, JobSpec, Scalar, TableFormat, TableInput, TableSchema};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, Scalar, TableFormat, TableInput, TableSchema};
 use quipu_worker::storage::SharedStorage;
 use std::collections::BTreeSet;
 use std::fs;
@@ -252,6 +252,14 @@ impl InputTable {
             Some(format!("{:?} is one column; if it is several, give --delimiter {sign:?}", column.name))
         });
         self.notes.iter().find(is_of_text).cloned().or(uncut.filter(|_| self.schema.columns.len() == 1))
+    }
+
+    /// How to read as text a column that formulas name, and that was taken for dates.
+    pub(crate) fn dates_as_text(&self, words: &BTreeSet<String>) -> Option<String> {
+        let mut named = self.schema.columns.iter().filter(|column| words.contains(&column.variable));
+        let column = named.find(|column| matches!(column.ty, ColumnType::Date | ColumnType::Timestamp))?;
+        let (name, ty) = (&column.variable, column.ty.name());
+        (!self.schema.format.is_columnar()).then(|| format!("{name} is a {ty}; --types {name}=string reads it as text"))
     }
 
     pub(crate) fn tell(&self, session: &Session, verbose: bool) {

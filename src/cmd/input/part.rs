@@ -182,7 +182,8 @@ impl PartReader {
             (source, delimiter) = (Box::new(self.sheet(source, &mut remarks).map_err(data)?), Some(b','));
         }
         let out = BoundedCopy { file: &out, reader: self };
-        let made = self.args.dialect.copy(source, delimiter, &self.args.types(), out).map_err(data)?;
+        let dialect = if is_workbook { &self.args.dialect.for_workbook() } else { &self.args.dialect };
+        let made = dialect.copy(source, delimiter, &self.args.types(), out).map_err(data)?;
         remarks.extend(made.compression.map(|compression| format!("it is compressed with {compression}")));
         remarks.extend(made.guessed.map(|encoding| format!("it is not UTF-8, and is read as {}", encoding.name())));
         let head = File::open(&copy).and_then(head_of).map_err(read)?;

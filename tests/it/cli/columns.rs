@@ -87,6 +87,7 @@ fn computed_columns_have_the_types_of_their_formulas() {
     // Formulas that are evaluated row by row were written as text.
     assert_eq!(types("len(name)"), "int");
     assert_eq!(types("x * len(name)"), "float");
+    assert_eq!(types("step(len(name), 0, (2, 1))"), "int");
     assert_eq!(types("str::regex_matches(name, \"a+\")"), "boolean");
     assert_eq!(types("date_parse(\"29.02.24\" + str::left(name, 0), \"%d.%m.%y\")"), "date");
     assert_eq!(types("if(id > 3, len(name), 2.5)"), "float");

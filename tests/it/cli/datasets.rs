@@ -207,6 +207,7 @@ fn workbooks_are_read_by_sheet_and_nothing_unpacks_without_bounds() {
     for book in ["book.xlsx", "book.ods"] {
         let out = files.run(&format!("map 'price * 2' {book}")).ok();
         assert_eq!(out, "item,price,day,result\n\"a, \"\"b\"\"\",1.5,2024-02-29,3.0\n007,2,,4.0\n", "{book}");
+        assert_eq!(files.run(&format!("map 'price * 2' {book} --decimal , --encoding utf-16le")).ok(), out);
         assert_eq!(files.run(&format!("map ok {book} --sheet Other --skip-lines 2 -O plain")).ok(), "true\n");
         says(files.run(&format!("map x {book} --sheet 3")).fails(65), &["Sales, Other"]);
         says(files.run(&format!("QUIPU_LIMITS__SHEET_BYTES_MAX=500 map x {book}")).fails(65), &["sheet_bytes_max"]);
@@ -250,6 +251,16 @@ fn a_folder_of_output_holds_the_rows_of_committed_runs_and_no_others() {
     fs::remove_dir_all(files.0.path().join("out/_quipu")).unwrap();
     says(files.run("dataset clean out --older-than 1ms").fails(66), &["--without-manifest"]);
     assert_eq!(files.run("dataset clean out --older-than 1ms --without-manifest").ok().lines().count(), 4);
+}
+
+#[test]
+fn rows_of_other_types_are_not_appended() {
+    let files = Files::of(&[("a.csv", "x,day\n1,2024-02-29\n"), ("b.csv", "x,day\n2,\n")]);
+    files.run("map x a.csv -o out/").ok();
+    says(files.run("map x b.csv -o out/ --append").fails(65), &["\"day\" is Date32", "--types"]);
+    says(files.run("map 'x * 1.5' a.csv -o out/ --append").fails(65), &["\"result\" is Int64"]);
+    files.run("map x b.csv -o out/ --append --types day=date").ok();
+    assert_eq!(files.run("map x out/ --as y --reduce sum -O plain").ok().trim(), "3");
 }
 
 #[test]

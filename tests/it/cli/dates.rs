@@ -64,12 +64,21 @@ fn columns_are_dates_where_all_their_cells_are_and_keep_their_text() {
 #[test]
 fn dates_of_many_files_and_of_their_folders_have_one_type() {
     let files = Files::of(&[
-        ("t/on=2024-02-29/a.csv", "d,e\n2024-01-01,2024-01-01\n"),
-        ("t/on=2024-03-01/a.csv", "d,e\n2024-01-01T10:00Z,soon\n"),
+        ("t/on=2024-02-29/a.csv", "d,e,f\n2024-01-01,2024-01-01,2024-01-01T10:00\n"),
+        ("t/on=2024-03-01/a.csv", "d,e,f\n2024-01-01T10:00,soon,2024-01-01T10:00+02:00\n"),
     ]);
     let (out, err) = files.run("map 'day(on) + hour(d)' t --where 'on > \"2024-01-01\"' -O plain --verbose").ends(0);
-    says(err, &["columns: d timestamp, e string, on date"]);
+    says(err, &["columns: d timestamp, e string, f string, on date"]);
     assert_eq!(out, "29\n11\n");
+}
+
+#[test]
+fn formulas_that_were_written_for_texts_work_or_name_the_option() {
+    let files = Files::of(&[("a.csv", TABLE)]);
+    assert_eq!(files.run("map 'date(day) - date(timestamp(at))' a.csv -O plain").ok().lines().next(), Some("0"));
+    says(files.run("map 'str::left(day, 4)' a.csv").fails(1), &["--types day=string"]);
+    files.run("map 'coalesce(day, \"never\")' a.csv -o a.parquet").ok();
+    assert_eq!(files.run("map result a.parquet --as r -O plain").ok(), "2024-02-28\nnever\n9999-12-30\n");
 }
 
 #[test]

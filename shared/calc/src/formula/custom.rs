@@ -135,6 +135,11 @@ impl CustomFunction {
         self.result
     }
 
+    /// The type of a parameter, where it has declared them.
+    pub(super) fn parameter(&self, place: usize) -> Option<ColumnType> {
+        self.types.as_deref()?.get(place).copied()
+    }
+
     /// Its name in formulas.
     pub fn name(&self) -> &str {
         &self.name

@@ -290,7 +290,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     .with_nulls("the row is null if it is `a`; a null `b` is equal to nothing"),
     function(
         "date",
-        "x: string or timestamp or int, month_or_zone: int or string = 1, day: int = 1 -> date",
+        "x: string or date or timestamp or int, month_or_zone: int or string = 1, day: int = 1 -> date",
         FunctionBody::General(dates::date),
         "the date that a text says, that of a timestamp (in UTC or a time zone), or that of a year, month and day",
         ("date(2024, 2, 28) + 1", "date(\"2024-02-29\")"),
@@ -298,7 +298,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     .fails(&[UnreadableText, ArgumentOutOfRange]),
     function(
         "timestamp",
-        "x: string or date, zone: string = \"UTC\" -> timestamp",
+        "x: string or date or timestamp, zone: string = \"UTC\" -> timestamp",
         FunctionBody::General(dates::timestamp),
         "the moment that a text says, which is of the time zone if it has no offset, or where a date begins there",
         ("timestamp(\"2024-02-29T10:00\", \"Europe/Berlin\")", "timestamp(\"2024-02-29T09:00:00Z\")"),

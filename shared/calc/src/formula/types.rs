@@ -529,16 +529,31 @@ impl<'a> Findings<'a> {
     fn call(&mut self, name: &str, argument: &'a Node, token: Option<usize>) -> Types {
         let argument = unwrapped(argument);
         let info = self.formula.function(name);
+        let own = self.formula.custom_functions().iter().find(|function| function.name() == name);
         let wanted = |place| match info.map(|info| (info, info.takes())) {
             Some((_, Some(ColumnType::Float))) => Types::NUMBER,
             Some((_, Some(ty))) => Types::of_column(Some(ty)),
             Some((info, None)) if info.says_its_types() => Types::of_parameter(info, place),
-            _ => Types::ANY,
+            Some(_) => Types::ANY,
+            None => match own.and_then(|own| own.parameter(place)) {
+                Some(ColumnType::Float) => Types::NUMBER,
+                ty => Types::of_column(ty),
+            },
         };
         let (mut first, mut given) = (None, Types::NONE);
+        // Of a table of pairs: the place of the value for what it lacks, and the types of all its values.
+        let (mut otherwise, mut found) = (None, Types::ANY);
         if argument.operator() == &Operator::Tuple {
+            otherwise = match info.map(|info| info.name) {
+                Some("step") => Some(1),
+                Some("lookup") => argument.children().len().checked_sub(1),
+                _ => None,
+            };
+            found = Types::NONE;
             for (place, argument) in argument.children().iter().enumerate() {
-                let types = self.visit(argument);
+                let is_entry = place > 0 && otherwise.is_some_and(|otherwise| otherwise != place);
+                let (types, value) = if is_entry { self.entry(argument) } else { (self.visit(argument), Types::NONE) };
+                found = found | if otherwise == Some(place) { types } else { value };
                 self.want(name, wanted(place), types, token);
                 let wrong =
                     info.zip(literal_text(argument)).and_then(|(info, text)| dates::wrong_text(info, place, text));
@@ -557,6 +572,7 @@ impl<'a> Findings<'a> {
         }
         let first = first.unwrap_or(given);
         match info {
+            _ if otherwise.is_some() => found,
             Some(info) if info.result.is_some() => Types::of_column(info.result),
             // A date stays one, and so do a timestamp and a decimal; ints become floats.
             Some(info) if info.says_its_types() => {
@@ -566,10 +582,19 @@ impl<'a> Findings<'a> {
             // A function of numbers whose result has the type of its arguments.
             Some(_) if given | Types::NUMBER == Types::NUMBER => given,
             Some(_) => Types::ANY,
-            None => {
-                let own = self.formula.custom_functions().iter().find(|function| function.name() == name);
-                own.and_then(CustomFunction::result).map_or(Types::ANY, |ty| Types::of_column(Some(ty)))
+            None => Types::of_column(own.and_then(CustomFunction::result)),
+        }
+    }
+
+    /// The types of an entry of a table, and of its value.
+    fn entry(&mut self, node: &'a Node) -> (Types, Types) {
+        let pair = unwrapped(node);
+        match (pair.operator(), pair.children()) {
+            (Operator::Tuple, [key, value]) => {
+                self.visit(key);
+                (Types::TUPLE, self.visit(value))
             }
+            _ => (self.visit(node), Types::ANY),
         }
     }
 }

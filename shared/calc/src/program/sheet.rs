@@ -309,7 +309,10 @@ impl JobProgram {
         }
         let type_of = |formula: usize, name: &str| {
             let ty = sheet.formulas[formula].ty;
-            let message = format!("the type of {name} depends on the row, so that there are no groups of it or by it");
+            let message = format!(
+                "the type of {name} depends on the row, so that there are no groups of it or by it; write 0.0 for 0 beside \
+                 floats, or float(..) or str(..) around it"
+            );
             ty.ok_or_else(|| refuse(Code::WrongType)(&message))
         };
         let mut keys: Vec<(String, ValueSource, ColumnType)> = Vec::new();

@@ -7,6 +7,7 @@
 
 use super::layout::own_names;
 use super::{Cell, OutputCell, OutputLayout};
+use crate::calendar::{date_text, timestamp_text};
 use crate::decimal::with_places;
 use crate::engine::Plan;
 use crate::formula::ValueType;
@@ -352,12 +353,14 @@ fn array_of(column: &Column, nulls: Option<NullBuffer>, ty: &DataType) -> Result
     })
 }
 
-/// A value as text: a string as it is, anything else as its JSON.
+/// A value as text: strings, decimals and dates as CSV has them, anything else as its JSON.
 fn text_of(cell: Cell<'_>) -> Option<String> {
     match cell {
         Cell::Null => None,
         Cell::Text(text) => Some(text.to_string()),
         Cell::Decimal(value) => Some(value.to_string()),
+        Cell::Date(days) => Some(date_text(days)),
+        Cell::Timestamp(microseconds) => Some(timestamp_text(microseconds)),
         other => {
             let mut text = Vec::new();
             other.json(&mut text);

@@ -41,6 +41,8 @@ pub struct Inferred {
     pub empty: Vec<usize>,
     /// For people: replaced names, columns whose type may surprise. At most [`NOTES_MAX`] and one.
     pub notes: Vec<String>,
+    /// How the columns of one text write their dates or times, by their places.
+    pub(super) moments: Vec<Option<MomentKind>>,
 }
 
 /// Infers the schema from the first [`INFER_ROWS_MAX`] records, or fewer where they take over [`INFER_BYTES_MAX`].
@@ -439,7 +441,9 @@ fn finish(
         .map(|((name, variable), seen)| TableColumn { name, variable, ty: seen.ty() })
         .collect();
     let empty = seen.iter().enumerate().filter(|(_, seen)| seen.filled() == 0).map(|(place, _)| place).collect();
-    Inferred { schema: TableSchema { format, delimiter, columns, arrow: None }, rows_seen, is_whole, empty, notes }
+    let moments = seen.iter().map(|seen| seen.moments.filter(|kind| kind.column_type() == seen.ty())).collect();
+    let schema = TableSchema { format, delimiter, columns, arrow: None };
+    Inferred { schema, rows_seen, is_whole, empty, notes, moments }
 }
 
 #[cfg(test)]

@@ -32,7 +32,8 @@ fn function_is_called_with_its_types_and_its_errors_have_a_place() {
     assert_eq!(error.code, ErrorCode::FunctionFailed);
     assert!(error.message.contains("no tax is known for XX"), "{error}");
     assert_eq!(error.range.map(|range| &text[range]), Some("shop::tax"));
-    assert_eq!(code(&compiler, "shop::tax(\"NL\", 2.0)"), ErrorCode::WrongType);
+    assert_eq!(compiler.compile("shop::tax(\"NL\", 2.0)").unwrap_err().errors()[0].code, ErrorCode::WrongType);
+    assert_eq!(code(&compiler, "a = (\"NL\", 2.0); shop::tax a"), ErrorCode::WrongType);
     assert_eq!(code(&compiler, "shop::tax(2.0)"), ErrorCode::WrongArgumentCount);
     assert_eq!(code(&compiler, "a = (2.0, \"NL\", 1); shop::tax a"), ErrorCode::WrongArgumentCount);
     assert_eq!(code(&compiler, "shop::tx(2.0, \"NL\")"), ErrorCode::UnknownFunction);

@@ -13,7 +13,7 @@ mod summary;
 
 pub use index::DatasetIndex;
 pub use pieces::{Pieces, RowPlace};
-pub use schema::{PathColumn, check_dataset, unite};
+pub use schema::{PathColumn, check_dataset, common_type, given_type, unite};
 pub use summary::{ColumnSummary, TableSummary};
 
 pub(crate) use batches::{OpenParts, PartBatches};

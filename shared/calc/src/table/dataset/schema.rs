@@ -45,7 +45,7 @@ impl PathColumn {
 }
 
 /// The type that `--types` gives the column with this header.
-fn given_type(types: &str, name: &str) -> Option<ColumnType> {
+pub fn given_type(types: &str, name: &str) -> Option<ColumnType> {
     let variable = names::variables(&[name.to_owned()]).concat();
     let mut given = types.split(',').filter_map(|part| part.rsplit_once('='));
     ColumnType::named(given.find(|(given, _)| [name.trim(), &variable].contains(&given.trim()))?.1.trim())
@@ -76,6 +76,7 @@ struct United<'p> {
     /// The part that has settled its type; none while it is empty in all.
     typed_by: Option<&'p str>,
     ty: ColumnType,
+    moments: Option<MomentKind>,
     stored: Option<Field>,
 }
 
@@ -99,6 +100,11 @@ impl<'p> United<'p> {
             one.set_data_type(both);
             return Ok(());
         }
+        if let Some((one, two)) = self.moments.take().zip(other.moments) {
+            self.moments = one.with(two);
+            self.ty = self.moments.map_or(ColumnType::String, MomentKind::column_type);
+            return Ok(());
+        }
         self.ty = match (self.ty, other.ty) {
             (one, two) if one == two => one,
             (ColumnType::Int, ColumnType::Float) | (ColumnType::Float, ColumnType::Int) => ColumnType::Float,
@@ -116,7 +122,7 @@ impl<'p> United<'p> {
 }
 
 /// The type that holds all values of both without a change, where they differ in their width only.
-pub(super) fn common_type(one: &DataType, other: &DataType) -> Option<DataType> {
+pub fn common_type(one: &DataType, other: &DataType) -> Option<DataType> {
     let widest = |ty: &DataType| match ty {
         DataType::Utf8 | DataType::Utf8View => DataType::LargeUtf8,
         DataType::Float32 => DataType::Float64,
@@ -159,14 +165,17 @@ fn check_same_form((first, one): (&str, &TableSchema), (second, two): (&str, &Ta
 /// The columns of all parts, in the order in which they first come.
 fn united_columns<'p>(parts: &[(&'p str, &'p Inferred)], types: &str) -> Result<Vec<United<'p>>, TableError> {
     let (mut columns, mut places) = (Vec::<United<'p>>::new(), HashMap::new());
-    for alike in parts.chunk_by(|(_, one), (_, two)| one.schema == two.schema && one.empty == two.empty) {
-        let (part, Inferred { schema, empty, .. }) = alike[0];
+    for alike in parts.chunk_by(|(_, one), (_, two)| {
+        (&one.schema, &one.empty, &one.moments) == (&two.schema, &two.empty, &two.moments)
+    }) {
+        let (part, Inferred { schema, empty, moments, .. }) = alike[0];
         check_same_form((parts[0].0, &parts[0].1.schema), (part, schema))?;
         let stored = arrow_schema(schema)?;
         for (place, key) in numbered(schema.columns.iter().map(|column| column.name.as_str())).enumerate() {
             let stored = stored.as_ref().map(|types| types.field(place).clone().with_nullable(true));
             let typed_by = empty.binary_search(&place).is_err().then_some(part);
-            let column = United { name: key.0, typed_by, ty: schema.columns[place].ty, stored };
+            let moments = moments.get(place).copied().flatten();
+            let column = United { name: key.0, typed_by, ty: schema.columns[place].ty, moments, stored };
             let united = *places.entry(key).or_insert(columns.len());
             match columns.get_mut(united) {
                 Some(known) => known.join(column, types)?,
@@ -189,7 +198,7 @@ pub fn unite(parts: &[(&str, &Inferred)], of_paths: &[PathColumn], types: &str) 
     let of_files = united.len();
     united.extend(of_paths.iter().map(|PathColumn(column)| {
         let stored = Some(Field::new(&column.name, stored_type(column.ty), true));
-        United { name: &column.name, typed_by: Some(""), ty: column.ty, stored }
+        United { name: &column.name, typed_by: Some(""), ty: column.ty, moments: None, stored }
     }));
     let headers: Vec<String> = united.iter().map(|column| column.name.to_owned()).collect();
     let column = |(of, variable): (&United<'_>, _)| TableColumn { name: of.name.to_owned(), variable, ty: of.ty };
@@ -208,6 +217,7 @@ pub fn unite(parts: &[(&str, &Inferred)], of_paths: &[PathColumn], types: &str) 
         is_whole: parts.iter().all(|(_, part)| part.is_whole),
         empty: (0..of_files).filter(|place| united[*place].typed_by.is_none()).collect(),
         notes: notes.take(NOTES_MAX).collect(),
+        moments: Vec::new(),
     };
     inferred.apply_types(types)?;
     // That may have declared further keys of JSON-lines.
