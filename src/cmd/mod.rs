@@ -256,7 +256,7 @@ enum Command {
     /// Evaluate a formula, or a batch of them
     Eval(eval::EvalArgs),
     /// Compute a formula for each row of a table
-    Map(map::MapArgs),
+    Map(Box<map::MapArgs>),
     /// Show a table's form, columns and types
     Describe(describe::DescribeArgs),
     #[command(subcommand)]
