@@ -1,8 +1,9 @@
 //! Disks of a test's own, which can be filled: file systems in memory, which need root.
 
+use super::{START_PATIENCE, wait_for};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 
 /// A file system in memory, unmounted in the end.
 pub struct SmallDisk {
@@ -24,16 +25,22 @@ impl SmallDisk {
     }
 
     pub fn remount(&self, option: &str) {
-        let options = format!("remount,{option}");
-        let status = Command::new("mount").args(["-o", &options]).arg(&self.path).status().expect("mount");
-        assert!(status.success(), "{option}: {status}");
+        let output = self.try_remount(option);
+        assert!(output.status.success(), "{option}: {output:?}");
+    }
+
+    fn try_remount(&self, option: &str) -> Output {
+        Command::new("mount").args(["-o", &format!("remount,{option}")]).arg(&self.path).output().expect("mount")
     }
 
     /// Lets so many bytes be free, whatever is there.
     pub fn leave(&self, bytes: u64) {
-        let disk = nix::sys::statvfs::statvfs(&self.path).expect("a disk");
-        let used = (disk.blocks() - disk.blocks_free()) * disk.fragment_size();
-        self.remount(&format!("size={}", used + bytes));
+        // A size below what is used is refused, and a master may write between the look and the change.
+        wait_for("a smaller disk", START_PATIENCE, || {
+            let disk = nix::sys::statvfs::statvfs(&self.path).expect("a disk");
+            let used = (disk.blocks() - disk.blocks_free()) * disk.fragment_size();
+            self.try_remount(&format!("size={}", used + bytes)).status.success().then_some(())
+        });
     }
 }
 
