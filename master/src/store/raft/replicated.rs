@@ -18,8 +18,8 @@ use openraft::raft::ClientWriteResult;
 use openraft::type_config::alias::OneshotReceiverOf;
 use openraft::{Config, Instant, RaftNetworkFactory, ReadPolicy};
 use quipu_spec::ids::JobId;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -54,7 +54,6 @@ struct Shared {
     metrics: StoreMetrics,
     /// Bytes of commands that are not decided yet.
     bytes: AtomicUsize,
-    trouble: Mutex<Option<StoreError>>,
 }
 
 struct Proposed {
@@ -152,8 +151,9 @@ impl Sequencer for Replicated {
         self.shared.bytes.load(Ordering::Relaxed)
     }
 
+    /// A master whose log has failed ends, and the others go on: its clients are to ask again, and not to give up.
     fn trouble(&self) -> Option<StoreError> {
-        self.shared.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        None
     }
 }
 
@@ -245,11 +245,9 @@ async fn tell(raft: Raft, mut answered: mpsc::Receiver<Sent>, shared: Arc<Shared
                 Ok(outcomes)
             }
             Ok(Err(error)) => Err(refusal(error)),
-            Err(_) => Err(stopped("the log has ended")),
+            // This master's log has ended. The others may have the entry, and one of them leads next.
+            Err(_) => Err(StoreError::Undecided),
         };
-        if let Err(error @ StoreError::Stopped(_)) = &outcomes {
-            *shared.trouble.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.clone());
-        }
         let mut outcomes = outcomes.map(Vec::into_iter);
         for (count, bytes, decided) in proposers {
             let theirs = match &mut outcomes {
