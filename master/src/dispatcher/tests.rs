@@ -12,6 +12,7 @@ use crate::store::command::{Command, CommandOutcome, Completion};
 use crate::store::kv::{Each, Kv, Writes};
 use crate::store::reads::Reads as _;
 use crate::store::record::{OutputRecord, PlaceRecord, Table};
+use crate::store::sequencer::{Decided, Sequencer};
 use crate::store::{Layout, Opened, StoreError};
 use crate::tree::MasterTree;
 use crate::webhooks::WebhookHosts;
@@ -131,11 +132,20 @@ struct Bench {
 impl Bench {
     /// With the store of a folder, whose tables are looked at through `through`.
     async fn start(jobs_active_max: usize, through: impl FnOnce(Arc<dyn Kv>) -> Arc<dyn Kv>) -> Self {
+        Self::start_with(jobs_active_max, through, |sequencer| sequencer).await
+    }
+
+    /// The same with commands that pass through `ordered`.
+    async fn start_with(
+        jobs_active_max: usize,
+        through: impl FnOnce(Arc<dyn Kv>) -> Arc<dyn Kv>,
+        ordered: impl FnOnce(Box<dyn Sequencer>) -> Box<dyn Sequencer>,
+    ) -> Self {
         let folder = tempfile::tempdir().expect("folder");
         let jobs = Arc::new(JobTable::new(u64::MAX, false));
         let table = Arc::clone(&jobs);
         let opened = Opened::on_disk(folder.path()).expect("opens").through(through);
-        let store = opened.start(Arc::new(move |changes| table.apply(changes))).expect("starts");
+        let store = opened.start(Arc::new(move |changes| table.apply(changes))).expect("starts").through(ordered);
         let layout = Layout::new(folder.path());
         let admission = Admission::new(&LimitsConfig::default(), &Default::default(), SharedFolders::Below(Vec::new()));
         let opener = JobOpener {
@@ -797,6 +807,68 @@ async fn results_without_a_job_are_removed_by_the_next_leader() {
     };
     tokio::time::timeout(Duration::from_secs(60), gone).await.expect("they are removed");
     assert!(file(queued).exists(), "its shards may be recorded");
+    bench.tree.stop().await;
+}
+
+/// A master that led for a second time listed workers as up that had died in between.
+#[tokio::test]
+async fn worker_of_the_last_dispatcher_is_not_up_until_it_is_linked_again() {
+    let bench = Bench::start(1, |kv| kv).await;
+    let state = || bench.master.nodes.all().remove(0).state;
+    let worker = bench.join(1, 1).await;
+    bench.settle().await;
+    assert_eq!(state(), NodeState::Up);
+    let mut dispatchers = bench.tree.dispatcher();
+    dispatchers.borrow_and_update().as_ref().expect("a dispatcher").cell().kill();
+    dispatchers.changed().await.expect("another one");
+    assert_eq!(state(), NodeState::Known);
+    let _again = bench.connect(2, 1, worker.node);
+    bench.settle().await;
+    assert_eq!(state(), NodeState::Up);
+    bench.tree.stop().await;
+}
+
+/// Refuses the first job that is to be forgotten, as a leader does whom the others have not answered for a moment.
+struct RefusesOnce {
+    sequencer: Box<dyn Sequencer>,
+    has_refused: Arc<AtomicBool>,
+}
+
+impl Sequencer for RefusesOnce {
+    fn propose(&self, commands: Vec<Command>, decided: Decided) {
+        if matches!(commands[..], [Command::Forget { .. }]) && !self.has_refused.swap(true, Ordering::Relaxed) {
+            return decided(Err(StoreError::NotLeader { leader: None }));
+        }
+        self.sequencer.propose(commands, decided);
+    }
+
+    fn waiting_bytes(&self) -> usize {
+        self.sequencer.waiting_bytes()
+    }
+
+    fn trouble(&self) -> Option<StoreError> {
+        self.sequencer.trouble()
+    }
+}
+
+/// The dispatcher waited for the refused chores for ever, and so released and forgot no job any more.
+#[tokio::test]
+async fn chores_go_on_after_the_log_has_refused_some() {
+    let has_refused = Arc::new(AtomicBool::new(false));
+    let refusing = |sequencer| -> Box<dyn Sequencer> {
+        Box::new(RefusesOnce { sequencer, has_refused: Arc::clone(&has_refused) })
+    };
+    let bench = Bench::start_with(1, |kv| kv, refusing).await;
+    let mut short_lived = sweep(10);
+    (short_lived.deadline_ms, short_lived.queue.retention_ms) = (Some(1), Some(1));
+    let job = bench.submit(short_lived).await;
+    let forgotten = async {
+        while bench.jobs().index(|index| index.state(job)).is_some() {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), forgotten).await.expect("it is forgotten");
+    assert!(has_refused.load(Ordering::Relaxed));
     bench.tree.stop().await;
 }
 

@@ -262,6 +262,13 @@ impl Store {
         }
     }
 
+    /// Wraps its sequencer, for tests that refuse commands.
+    #[cfg(test)]
+    pub(crate) fn through(mut self, through: impl FnOnce(Box<dyn Sequencer>) -> Box<dyn Sequencer>) -> Self {
+        self.sequencer = through(self.sequencer);
+        self
+    }
+
     /// Whether it follows a log that several masters share.
     pub fn is_shared(&self) -> bool {
         !self.is_alone

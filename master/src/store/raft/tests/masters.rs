@@ -180,6 +180,18 @@ async fn jobs_that_wait_are_settled_by_who_leads() {
     assert_eq!(master.store.waiting_bytes(), 0);
 }
 
+/// A leader whose disk was full told its clients that the store had stopped, and they gave up though the others went on.
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_of_a_leader_whose_log_has_ended_are_told_to_ask_again() {
+    let [folder] = folders();
+    let master = Masters::new().start(folder.path()).expect("starts");
+    master.member.found("alone").await.expect("it leads");
+    master.member.raft.shutdown().await.expect("it ends");
+    let refused = master.store.decide(vec![submit(new_job(None))]).await;
+    assert!(matches!(refused, Err(StoreError::Undecided)), "{refused:?}");
+    master.store.check_room().expect("the next one is told the same");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_master_that_has_forgotten_its_promises_votes_no_more_and_a_new_one_takes_its_place() {
     let [one, two, lost, new] = folders();

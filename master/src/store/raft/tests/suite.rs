@@ -6,7 +6,10 @@ use crate::store::kv::LogKv;
 use crate::store::raft::Types;
 use crate::store::raft::log::{LogStore, SyncThread};
 use crate::store::raft::machine::Machine;
+use futures_util::stream;
 use openraft::StorageError;
+use openraft::storage::RaftStateMachine;
+use openraft::testing::blank_ent;
 use openraft::testing::log::{StoreBuilder, Suite};
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -31,4 +34,16 @@ impl StoreBuilder<Types, LogStore<Types>, Machine, TempDir> for Folders {
 #[tokio::test(flavor = "multi_thread")]
 async fn log_and_state_are_what_openraft_asks_for() {
     Suite::test_all(Folders).await.expect("all of it");
+}
+
+/// Entries go after a snapshot, and a master that was being sent a large state lacked those that followed it.
+#[tokio::test]
+async fn no_snapshot_is_made_while_a_state_is_on_its_way() {
+    let (_folder, _log, mut machine) = Folders.build().await.expect("built");
+    let entries = stream::iter([Ok((blank_ent::<Types>(1, 1, 0), None))]);
+    RaftStateMachine::<Types>::apply(&mut machine, entries).await.expect("applied");
+    let sent = RaftStateMachine::<Types>::get_current_snapshot(&mut machine).await.expect("read").expect("a state");
+    assert!(RaftStateMachine::<Types>::try_create_snapshot_builder(&mut machine, false).await.is_none());
+    drop(sent);
+    assert!(RaftStateMachine::<Types>::try_create_snapshot_builder(&mut machine, false).await.is_some());
 }
