@@ -24,6 +24,8 @@ pub struct AgentArgs {
     /// Whether the master is in this process.
     pub embedded: bool,
     pub retirement: Retirement,
+    /// Room for the files of lookups.
+    pub lookup_bytes_max: u64,
     /// Set to true when the worker has drained and left.
     pub left: watch::Sender<bool>,
 }
@@ -86,7 +88,7 @@ impl Actor for Agent {
         myself.send_interval(PROGRESS_PERIOD, || AgentMessage::Core(CoreEvent::ProgressDue));
         let executors = (0..args.identity.slots + SPARE_SLOTS).map(|_| None).collect();
         Ok(AgentState {
-            core: WorkerCore::new(args.identity, args.retirement, args.embedded),
+            core: WorkerCore::new(args.identity, args.retirement, args.embedded, args.lookup_bytes_max),
             executors,
             master: None,
             left: args.left,

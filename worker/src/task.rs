@@ -51,10 +51,6 @@ impl OpenJob {
         self.start.get_or_init(|| start.clone());
     }
 
-    pub fn lookup_bytes_max(&self) -> u64 {
-        self.limits.effective().lookup_bytes_max
-    }
-
     pub fn trace_id(&self) -> String {
         trace_id_of(self.traceparent.as_deref())
     }

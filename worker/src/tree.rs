@@ -18,6 +18,7 @@ use quipu_calc::budget::ByteBudget;
 use quipu_calc::memory::RunMemory;
 use quipu_net::supervise::{ChildSpec, RestartIntensity, Supervisor, SupervisorArgs, SupervisorMessage, shut_down};
 use quipu_net::wire::SPARE_SLOTS;
+use quipu_spec::evaluation::FormulaLimits;
 use ractor::thread_local::{ThreadLocalActor, ThreadLocalActorSpawner};
 use ractor::{Actor, ActorRef, SpawnErr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,6 +27,9 @@ use tokio::sync::watch;
 
 /// How long children may take to stop: they finish a block of the slowest formula.
 const STOP_PATIENCE: Duration = Duration::from_secs(10);
+/// The files of lookups take this part of the memory of runs, and come on top of it. An embedded worker has no tenants, and
+/// takes what a job may have.
+const LOOKUPS_PART: u64 = 4;
 
 pub struct WorkerTreeArgs {
     pub identity: WorkerIdentity,
@@ -60,6 +64,10 @@ impl WorkerTree {
             identity: args.identity,
             embedded: args.embedded,
             retirement: args.retirement,
+            lookup_bytes_max: match args.embedded {
+                true => FormulaLimits::CEILING.lookup_bytes_max,
+                false => args.memory_bytes_max / LOOKUPS_PART,
+            },
             left: left_sender,
         };
 

@@ -1,10 +1,10 @@
 //! The memory that the runs of one process share.
 //!
-//! A run charges bytes before it allocates them: decoded pages, texts of a block, rendered rows. If other runs have taken
-//! the budget, it starts again when they have ended, and runs alone. If it does not fit even then, its job fails.
+//! A run charges bytes before it allocates them: decoded pages, indexes of lookups, texts of a block, rendered rows. If
+//! other runs have taken the budget, it starts again when they have ended, and runs alone. If it does not fit even then, its
+//! job fails.
 
 use crate::budget::{ByteBudget, Charge, OverBudget};
-use crate::table::columnar::KeptPages;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,12 @@ const OUTPUTS_PATIENCE: Duration = Duration::from_secs(20);
 /// Time between two checks of them.
 const OUTPUTS_PERIOD: Duration = Duration::from_millis(10);
 
+/// What stays charged between runs, for as long as nobody else needs the memory.
+pub(crate) trait KeptMemory: std::fmt::Debug + Send + Sync {
+    /// Gives back what no run uses.
+    fn release(&self);
+}
+
 /// A budget with the lock that gives all of it to one run.
 #[derive(Debug)]
 pub struct RunMemory {
@@ -20,7 +26,7 @@ pub struct RunMemory {
     /// Each run holds it for reading. A run that needs the whole budget holds it for writing.
     runs: RwLock<()>,
     /// Caches that are emptied when the budget is full.
-    kept: Mutex<Vec<Weak<KeptPages>>>,
+    kept: Mutex<Vec<Weak<dyn KeptMemory>>>,
 }
 
 impl RunMemory {
@@ -63,20 +69,21 @@ impl RunMemory {
     }
 
     /// Adds a cache that may be emptied when the budget is full.
-    pub(crate) fn keep(&self, pages: &Arc<KeptPages>) {
-        let pages = Arc::downgrade(pages);
+    pub(crate) fn keep(&self, cache: &Arc<impl KeptMemory + 'static>) {
+        let cache = Arc::downgrade(cache);
+        let cache: Weak<dyn KeptMemory> = cache;
         let mut kept = self.lock_kept();
-        kept.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&pages));
-        kept.push(pages);
+        kept.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&cache));
+        kept.push(cache);
     }
 
     fn drop_kept(&self) {
-        for pages in self.lock_kept().iter().filter_map(Weak::upgrade) {
-            pages.clear();
+        for cache in self.lock_kept().iter().filter_map(Weak::upgrade) {
+            cache.release();
         }
     }
 
-    fn lock_kept(&self) -> MutexGuard<'_, Vec<Weak<KeptPages>>> {
+    fn lock_kept(&self) -> MutexGuard<'_, Vec<Weak<dyn KeptMemory>>> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

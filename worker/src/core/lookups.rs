@@ -1,5 +1,8 @@
 //! The tables of lookups: fetched from the master under the lease of a shard that waits for them, and kept by their digests
 //! for later shards and later jobs of the same namespace.
+//!
+//! Their files have a limit of bytes. Shards get room for all their tables at once, in the order of the queue, so that no two
+//! wait for each other. Indexes are charged to the memory of runs.
 
 use crate::task::ShardTask;
 use bytes::{Bytes, BytesMut};
@@ -7,15 +10,20 @@ use quipu_calc::lookup::LoadedLookup;
 use quipu_net::wire::{Lease, WorkerEvent};
 use quipu_spec::access::Namespace;
 use quipu_spec::error::Code;
+use quipu_spec::job::JobSpec;
 use quipu_spec::lookup::JobLookup;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// Tables that are kept at most, however small they are.
 const KEPT_MAX: usize = 256;
 
-#[derive(Debug, Default)]
+/// The lengths of files, by namespace and digest.
+type Files = BTreeMap<(Namespace, String), u64>;
+
+#[derive(Debug)]
 pub(super) struct LookupCache {
+    bytes_max: u64,
     /// The one that was used last comes last.
     kept: VecDeque<(Namespace, Arc<LoadedLookup>)>,
     fetches: Vec<LookupFetch>,
@@ -42,20 +50,70 @@ impl LookupFetch {
     }
 }
 
+fn file_of(namespace: &Namespace, lookup: &JobLookup) -> ((Namespace, String), u64) {
+    ((namespace.clone(), lookup.table.digest.clone()), lookup.table.bytes)
+}
+
+fn files_of(spec: &JobSpec) -> Files {
+    spec.lookups.values().map(|lookup| file_of(&spec.queue.namespace, lookup)).collect()
+}
+
+fn total(files: &Files) -> u64 {
+    files.values().copied().fold(0, u64::saturating_add)
+}
+
 impl LookupCache {
+    pub(super) fn new(bytes_max: u64) -> Self {
+        Self { bytes_max, kept: VecDeque::new(), fetches: Vec::new() }
+    }
+
+    /// Fails with the reason where the files of a job would not even fit alone.
+    pub(super) fn check(&self, spec: &JobSpec) -> Result<(), String> {
+        let (bytes, max) = (total(&files_of(spec)), self.bytes_max);
+        if bytes <= max {
+            return Ok(());
+        }
+        Err(format!(
+            "the files of the job's lookups have {bytes} bytes, and a worker has room for {max} (a quarter of \
+             worker.memory_bytes_max)"
+        ))
+    }
+
+    /// Supplies the tasks of the queue as far as their files have room. Returns the requests for what is not here.
+    pub(super) fn supply_all<'t>(&mut self, queue: impl Iterator<Item = &'t mut ShardTask>) -> Vec<WorkerEvent> {
+        let mut waiting = queue.filter(|task| task.lookups.len() < task.job.spec.lookups.len()).peekable();
+        if waiting.peek().is_none() {
+            return Vec::new();
+        }
+        let held = self.kept.iter().filter(|(_, kept)| Arc::strong_count(kept) > 1);
+        let mut needed: Files = held.map(|(owner, kept)| file_of(owner, kept.lookup())).collect();
+        needed.extend(self.fetches.iter().map(|fetch| file_of(&fetch.namespace, &fetch.lookup)));
+        let mut requests = Vec::new();
+        for task in waiting {
+            let mut with_own = needed.clone();
+            with_own.extend(files_of(&task.job.spec));
+            if total(&with_own) > self.bytes_max {
+                break;
+            }
+            needed = with_own;
+            requests.extend(self.supply(task));
+        }
+        self.evict(&needed);
+        requests
+    }
+
     /// Forgets the fetches of shards that wait no longer; the next shard that needs the table begins again.
     pub(super) fn retain_fetches(&mut self, is_queued: impl Fn(Lease) -> bool) {
         self.fetches.retain(|fetch| is_queued(fetch.lease));
     }
 
     /// Gives a task those of its tables that are here. Returns the request for the next one, unless that is on its way.
-    pub(super) fn supply(&mut self, task: &mut ShardTask) -> Option<WorkerEvent> {
+    fn supply(&mut self, task: &mut ShardTask) -> Option<WorkerEvent> {
         let spec = Arc::clone(&task.job.spec);
         let namespace = &spec.queue.namespace;
         for lookup in spec.lookups.values().skip(task.lookups.len()) {
             if let Some(loaded) = self.find(namespace, lookup) {
                 task.lookups.push(loaded);
-                self.evict(task.job.lookup_bytes_max());
                 continue;
             }
             if self.fetches.iter().any(|fetch| fetch.namespace == *namespace && fetch.lookup.table == lookup.table) {
@@ -92,23 +150,28 @@ impl LookupCache {
         Some(loaded)
     }
 
-    /// Keeps what one job may have: `bytes_max` of files, and as much of indexes. Tables that shards hold stay too.
-    fn evict(&mut self, bytes_max: u64) {
-        let mut bytes: u64 = self.kept.iter().map(|(_, kept)| kept.memory_bytes()).sum();
-        let mut count = self.kept.len();
-        self.kept.retain(|(_, kept)| {
-            let stays = (bytes <= 2 * bytes_max && count <= KEPT_MAX) || Arc::strong_count(kept) > 1;
-            if !stays {
-                (bytes, count) = (bytes.saturating_sub(kept.memory_bytes()), count - 1);
+    /// Keeps the tables that were used last, as far as they have room beside those that are needed.
+    fn evict(&mut self, needed: &Files) {
+        let (mut files, mut bytes) = (needed.clone(), total(needed));
+        for (newer, place) in (0..self.kept.len()).rev().enumerate() {
+            let (owner, kept) = &self.kept[place];
+            let (file, len) = file_of(owner, kept.lookup());
+            let more = if files.contains_key(&file) { 0 } else { len };
+            if Arc::strong_count(kept) > 1 || (newer < KEPT_MAX && bytes + more <= self.bytes_max) {
+                files.insert(file, len);
+                bytes += more;
+            } else {
+                self.kept.remove(place);
             }
-            stays
-        });
+        }
     }
 
     /// Takes a chunk. Returns the next request, or the failure of the shard.
     pub(super) fn take(&mut self, lease: Lease, offset: u64, chunk: &[u8]) -> Option<WorkerEvent> {
         let place = self.fetches.iter().position(|fetch| fetch.lease == lease && fetch.offset() == offset)?;
         let fetch = &mut self.fetches[place];
+        // A buffer that grows would be in memory twice.
+        fetch.bytes.reserve((fetch.lookup.table.bytes as usize).saturating_sub(fetch.bytes.len()));
         fetch.bytes.extend_from_slice(chunk);
         fetch.hasher.update(chunk);
         if !chunk.is_empty() && (fetch.bytes.len() as u64) < fetch.lookup.table.bytes {

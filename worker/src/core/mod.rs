@@ -24,6 +24,7 @@ use quipu_net::wire::{
     WorkerEvent,
 };
 use quipu_spec::access::Namespace;
+use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::ids::{Epoch, Generation, JobId, NodeId};
 use std::collections::{BTreeMap, VecDeque};
@@ -171,8 +172,9 @@ pub struct WorkerCore {
 impl WorkerCore {
     /// A worker that is not connected and whose executors are starting.
     ///
-    /// `embedded`: outputs stay in the process, so all of them are part of their completions.
-    pub fn new(identity: WorkerIdentity, retirement: Retirement, embedded: bool) -> Self {
+    /// `embedded`: outputs stay in the process, so all of them are part of their completions. `lookup_bytes_max` is the
+    /// room for the files of lookups.
+    pub fn new(identity: WorkerIdentity, retirement: Retirement, embedded: bool, lookup_bytes_max: u64) -> Self {
         let slots = (0..identity.slots + SPARE_SLOTS).map(|_| SlotState::Down).collect();
         let inline_bytes_max = if embedded { usize::MAX } else { INLINE_BYTES_MAX };
         Self {
@@ -192,7 +194,7 @@ impl WorkerCore {
             queue: VecDeque::new(),
             slots,
             outputs: Outputs::default(),
-            lookups: lookups::LookupCache::default(),
+            lookups: lookups::LookupCache::new(lookup_bytes_max),
         }
     }
 
@@ -315,6 +317,11 @@ impl WorkerCore {
             }
             WorkerCommand::LeaseShard { lease, first_row, rows, input, deadline_ms, trace } => {
                 let deadline = deadline_ms.map(|ms| now + Duration::from_millis(ms));
+                if let Some(Err(reason)) = self.jobs.get(&lease.job).map(|job| self.lookups.check(&job.spec)) {
+                    self.send(WorkerEvent::ShardAccepted(lease), effects);
+                    let code = Some(Code::WorkerMemory.into());
+                    return self.send(WorkerEvent::ShardFailed { lease, reason, code }, effects);
+                }
                 match self.accept(lease, first_row, rows, input, deadline) {
                     Ok((task, transfer)) => {
                         self.queue.push_back(Queued { task: ShardTask { trace, ..task }, transfer });
@@ -461,8 +468,8 @@ impl WorkerCore {
     /// Gives queued shards the tables of their lookups, and asks for those that are not here.
     fn fetch_lookups(&mut self, effects: &mut Vec<CoreEffect>) {
         self.lookups.retain_fetches(|lease| self.queue.iter().any(|queued| queued.task.lease == lease));
-        let requests = self.queue.iter_mut().filter_map(|queued| self.lookups.supply(&mut queued.task));
-        effects.extend(requests.map(CoreEffect::Send));
+        let requests = self.lookups.supply_all(self.queue.iter_mut().map(|queued| &mut queued.task));
+        effects.extend(requests.into_iter().map(CoreEffect::Send));
     }
 
     fn take_lookup(&mut self, lease: Lease, offset: u64, bytes: &[u8], effects: &mut Vec<CoreEffect>) {

@@ -99,6 +99,8 @@ impl ThreadLocalActor for Executor {
         );
         let busy_us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         let finished = CoreEvent::AttemptFinished { slot: state.slot, lease: task.lease, busy_us, result };
+        // The agent sees whether the task still holds its lookups.
+        drop(task);
         // An agent that is gone is being restarted, and will send `ServeAgent`.
         let _ = state.agent.cast(AgentMessage::Core(finished));
         Ok(())

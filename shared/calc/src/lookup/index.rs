@@ -2,21 +2,26 @@
 
 use super::keys::{is_null, order, shown, value, write_key};
 use super::{JoinColumns, check_size};
+use crate::budget::Charge;
 use crate::memory::RunMemory;
-use crate::program::CompileError;
-use crate::table::columnar::{ColumnarFile, Decode, RowsRequest, Source};
+use crate::program::{CompileError, RunControl, RunError, StepError};
+use crate::table::columnar::{ColumnarFile, Decode, KeptPages, RowsRequest, Source};
 use crate::table::{RecordIndexer, TableError, TableReader};
 use bytes::Bytes;
+use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::error::Code;
 use quipu_spec::job::{Scalar, TableSchema};
 use quipu_spec::lookup::JobLookup;
 use std::cmp::Ordering;
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Memory of a row in the index, beside the bytes of its key.
 const ROW_BYTES: u64 = 64;
+/// Memory of the list that each key has where rows are found by order.
+const LIST_BYTES: u64 = 128;
 
 #[derive(Debug)]
 pub(crate) struct LookupIndex {
@@ -29,18 +34,21 @@ pub(crate) struct LookupIndex {
     /// For each key its rows, each with the value from which it counts, ascending.
     sorted: Option<Vec<Vec<(Scalar, usize)>>>,
     memory_bytes: u64,
+    /// Follows `memory_bytes` block by block.
+    charge: Charge,
 }
 
 impl LookupIndex {
-    /// Reads and indexes a table. `pages` is the memory in which a table in columns is decoded.
+    /// Reads and indexes a table. The index, and what is decoded for it, are charged to `memory`.
     pub(super) fn build(
         lookup: &JobLookup,
         bytes: &Bytes,
         bytes_max: u64,
-        pages: &Arc<RunMemory>,
-    ) -> Result<Self, CompileError> {
+        memory: &Arc<RunMemory>,
+        control: &RunControl,
+    ) -> Result<Self, StepError> {
         let schema = &lookup.table.schema;
-        let mut columns = JoinColumns::new(schema, &lookup.join)?;
+        let mut columns = JoinColumns::new(schema, &lookup.join).map_err(RunError::Lookup)?;
         let read = columns.read();
         for place in columns.compared.iter_mut().chain(&mut columns.to).chain(&mut columns.values) {
             *place = read.partition_point(|other| *other < *place);
@@ -51,13 +59,31 @@ impl LookupIndex {
             ..Block::default()
         };
         let sorted = lookup.join.as_of.as_ref().map(|_| Vec::new());
-        let mut index = Self { table, columns, by_key: HashMap::new(), sorted, memory_bytes: 0 };
-        read_blocks(schema, &read, bytes, pages, |block| {
-            index.append(block)?;
-            check_size(index.memory_bytes, bytes_max)
+        let (by_key, charge) = (HashMap::new(), memory.charge(0)?);
+        let mut index = Self { table, columns, by_key, sorted, memory_bytes: 0, charge };
+        let account = |index: &mut Self| -> Result<(), StepError> {
+            control.check()?;
+            check_size(index.memory_bytes, bytes_max).map_err(RunError::Lookup)?;
+            Ok(memory.resize(&mut index.charge, index.memory_bytes)?)
+        };
+        read_blocks(schema, &read, bytes, memory, |block| {
+            index.append(block).map_err(RunError::Lookup)?;
+            account(&mut index)
         })?;
-        index.index_rows(bytes_max)?;
-        index.check_order()?;
+        if index.sorted.is_none() {
+            // A hash table that grows is in memory twice.
+            index.by_key.reserve(index.table.len);
+        }
+        for first in (0..index.table.len).step_by(BLOCK_ROWS as usize) {
+            index
+                .index_rows(first..index.table.len.min(first + BLOCK_ROWS as usize), bytes_max)
+                .map_err(RunError::Lookup)?;
+            account(&mut index)?;
+        }
+        for rows in index.sorted.iter_mut().flatten() {
+            rows.sort_by(|a, b| order(&a.0, &b.0).unwrap_or(Ordering::Equal));
+        }
+        index.check_order().map_err(RunError::Lookup)?;
         Ok(index)
     }
 
@@ -84,11 +110,11 @@ impl LookupIndex {
         Ok(())
     }
 
-    fn index_rows(&mut self, bytes_max: u64) -> Result<(), CompileError> {
+    fn index_rows(&mut self, rows: Range<usize>, bytes_max: u64) -> Result<(), CompileError> {
         let compared = self.columns.compared.clone();
         let (keys, from) = self.split(&compared);
         let mut key = Vec::new();
-        for row in 0..self.table.len {
+        for row in rows {
             write_key(&mut key, &self.table, keys, row);
             self.memory_bytes += key.len() as u64;
             check_size(self.memory_bytes, bytes_max)?;
@@ -102,14 +128,17 @@ impl LookupIndex {
             if order(&from, &from).is_none() {
                 return Err(unreadable(format!("row {}: the value from which it counts is empty or NaN", row + 1)));
             }
+            if let Scalar::String(text) = &from {
+                self.memory_bytes += text.len() as u64;
+            }
             let place = *self.by_key.entry(key[..].into()).or_insert(sorted.len());
             match sorted.get_mut(place) {
                 Some(rows) => rows.push((from, row)),
-                None => sorted.push(vec![(from, row)]),
+                None => {
+                    self.memory_bytes += LIST_BYTES;
+                    sorted.push(vec![(from, row)]);
+                }
             }
-        }
-        for rows in self.sorted.iter_mut().flatten() {
-            rows.sort_by(|a, b| order(&a.0, &b.0).unwrap_or(Ordering::Equal));
         }
         Ok(())
     }
@@ -240,18 +269,21 @@ fn read_blocks(
     schema: &TableSchema,
     wanted: &[usize],
     bytes: &Bytes,
-    pages: &Arc<RunMemory>,
-    mut take: impl FnMut(&mut Block) -> Result<(), CompileError>,
-) -> Result<(), CompileError> {
-    let failed = |error: TableError| unreadable(error);
+    memory: &Arc<RunMemory>,
+    mut take: impl FnMut(&mut Block) -> Result<(), StepError>,
+) -> Result<(), StepError> {
+    let failed = |error: TableError| match error {
+        TableError::Memory(over) => StepError::Memory(over),
+        error => RunError::Lookup(unreadable(error)).into(),
+    };
     let mut block = Block::default();
     if schema.format.is_columnar() {
         let file = ColumnarFile::open(schema.format, Source::bytes(bytes.clone())).map_err(failed)?;
         let rows = 0..file.rows();
         let request = RowsRequest { wanted, decode: Decode::Wanted, kept: None, whole_blocks: false, rows };
-        let kept = Arc::default();
-        pages.keep(&kept);
-        let mut reader = file.read(schema, request, pages, &kept).map_err(failed)?;
+        let kept = Arc::<KeptPages>::default();
+        memory.keep(&kept);
+        let mut reader = file.read(schema, request, memory, &kept).map_err(failed)?;
         while reader.next_block(&mut block, false).map_err(failed)?.is_some() {
             take(&mut block)?;
         }
@@ -259,6 +291,9 @@ fn read_blocks(
     }
     let mut indexer = RecordIndexer::new(schema).map_err(failed)?;
     indexer.push(bytes).map_err(failed)?;
+    // An empty cell is one byte of the file, and may be a text in a block.
+    let cells = wanted.len() as u64 * indexer.records().min(BLOCK_ROWS);
+    let _block = memory.charge(cells * size_of::<String>() as u64)?;
     let Some(start) = indexer.finish().map_err(failed)?.blocks.first().copied() else { return Ok(()) };
     let mut reader = TableReader::new(schema, wanted, &bytes[start as usize..], 0).map_err(failed)?;
     let mut records = Vec::new();

@@ -2,18 +2,21 @@
 
 mod index;
 mod keys;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use index::LookupIndex;
 
-use crate::memory::RunMemory;
-use crate::program::CompileError;
+use crate::budget::ByteBudget;
+use crate::memory::{KeptMemory, RunMemory};
+use crate::program::{CompileError, RunControl, RunError, StepError};
 use crate::table::{check_formula_inputs, check_schema, column_of};
 use bytes::Bytes;
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, TableSchema};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
 use std::io::{self, Read};
-use std::sync::OnceLock;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Lookups of one job, and keys of one lookup.
 pub const LOOKUPS_MAX: usize = 64;
@@ -25,13 +28,31 @@ const LIMIT: &str = "limits.formula.lookup_bytes_max";
 pub struct LoadedLookup {
     lookup: JobLookup,
     bytes: Bytes,
-    index: OnceLock<Result<LookupIndex, CompileError>>,
+    /// Held while the index is built, so that other shards wait for it.
+    building: Mutex<()>,
+    index: Arc<KeptIndex>,
+}
+
+/// An index is charged to the memory of runs, and built again after others have needed that.
+#[derive(Debug, Default)]
+struct KeptIndex(Mutex<Option<Arc<LookupIndex>>>);
+
+impl KeptIndex {
+    fn lock(&self) -> MutexGuard<'_, Option<Arc<LookupIndex>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl KeptMemory for KeptIndex {
+    fn release(&self) {
+        self.lock().take_if(|index| Arc::strong_count(index) == 1);
+    }
 }
 
 impl LoadedLookup {
     /// The lookup with the bytes of its table.
     pub fn new(lookup: JobLookup, bytes: Bytes) -> Self {
-        Self { lookup, bytes, index: OnceLock::new() }
+        Self { lookup, bytes, building: Mutex::default(), index: Arc::default() }
     }
 
     /// What it was loaded for.
@@ -44,26 +65,40 @@ impl LoadedLookup {
         &self.bytes
     }
 
-    /// About the memory that it takes now.
-    pub fn memory_bytes(&self) -> u64 {
-        let index = self.index.get().and_then(|index| index.as_ref().ok());
-        self.bytes.len() as u64 + index.map_or(0, LookupIndex::memory_bytes)
-    }
-
     /// Reads the whole table, as the first shard of a job does.
     ///
     /// # Errors
     /// A cell does not fit its type, two rows have the same key, or the index takes more than `bytes_max`.
     pub fn check(&self, name: &str, bytes_max: u64) -> Result<(), CompileError> {
-        self.index(name, bytes_max).map(drop)
+        // As much again for what is being decoded.
+        let memory = RunMemory::new(ByteBudget::new(LIMIT, bytes_max.saturating_mul(2)));
+        let built = LookupIndex::build(&self.lookup, &self.bytes, bytes_max, &memory, &RunControl::default());
+        built.map(drop).map_err(|error| match error {
+            StepError::Run(RunError::Lookup(error)) => of_lookup(name, &error),
+            StepError::Run(error) => of_lookup(name, &refused(error)),
+            StepError::Memory(_) => of_lookup(name, &too_large(bytes_max)),
+        })
     }
 
-    pub(crate) fn index(&self, name: &str, bytes_max: u64) -> Result<&LookupIndex, CompileError> {
-        let built = self.index.get_or_init(|| {
-            let pages = RunMemory::new(crate::budget::ByteBudget::new(LIMIT, bytes_max));
-            LookupIndex::build(&self.lookup, &self.bytes, bytes_max, &pages)
-        });
-        built.as_ref().map_err(|error| of_lookup(name, error))
+    pub(crate) fn index(
+        &self,
+        name: &str,
+        bytes_max: u64,
+        memory: &Arc<RunMemory>,
+        control: &RunControl,
+    ) -> Result<Arc<LookupIndex>, StepError> {
+        let _building = self.building.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(index) = &*self.index.lock() {
+            return Ok(Arc::clone(index));
+        }
+        let built = LookupIndex::build(&self.lookup, &self.bytes, bytes_max, memory, control);
+        let index = Arc::new(built.map_err(|error| match error {
+            StepError::Run(RunError::Lookup(error)) => RunError::Lookup(of_lookup(name, &error)).into(),
+            error => error,
+        })?);
+        *self.index.lock() = Some(Arc::clone(&index));
+        memory.keep(&self.index);
+        Ok(index)
     }
 }
 
@@ -82,12 +117,13 @@ pub fn describe_table(schema: TableSchema, bytes: impl Read) -> io::Result<Looku
 /// # Errors
 /// [`Code::LookupTooLarge`].
 pub fn check_size(bytes: u64, bytes_max: u64) -> Result<(), CompileError> {
-    if bytes <= bytes_max {
-        return Ok(());
-    }
+    if bytes <= bytes_max { Ok(()) } else { Err(too_large(bytes_max)) }
+}
+
+fn too_large(bytes_max: u64) -> CompileError {
     let message =
         format!("the lookups of a job take at most {bytes_max} bytes, in their files and in memory ({LIMIT})");
-    Err(CompileError::Spec { code: Code::LookupTooLarge, message })
+    CompileError::Spec { code: Code::LookupTooLarge, message }
 }
 
 fn refused(message: impl ToString) -> CompileError {

@@ -12,6 +12,7 @@ mod supplied;
 pub use compile::{CompileError, FormulaProgram, FormulaSurroundings, JobProgram, RefusedFormula};
 pub use fingerprint::Fingerprints;
 pub use run::RunError;
+pub(crate) use run::StepError;
 
 use crate::budget::Charge;
 use crate::table::TableFile;

@@ -87,7 +87,7 @@ impl RunError {
 }
 
 /// Why a step of a run failed, before the run adds its rows to the message.
-pub(super) enum StepError {
+pub(crate) enum StepError {
     Memory(OverBudget),
     Run(RunError),
 }
@@ -412,7 +412,7 @@ impl<'a> Shard<'a> {
             spec: &prepared.spec,
             formulas: FormulaRun::new(
                 formulas,
-                SupplyRun::new(prepared, task.lookups, task.memory)?,
+                SupplyRun::new(prepared, task.lookups, task.memory, task.control)?,
                 task.memory,
                 task.control,
             )?,

@@ -6,7 +6,7 @@
 use super::compile::refuse;
 use super::run::{RunError, StepError};
 use super::sheet::own_name;
-use super::{CompileError, JobProgram};
+use super::{CompileError, JobProgram, RunControl};
 use crate::budget::Charge;
 use crate::lookup::{JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, check_keys, check_size, of_lookup};
 use crate::memory::RunMemory;
@@ -152,7 +152,7 @@ impl Supplied {
 
 /// The lookups of a job while a shard is run.
 pub(super) struct SupplyRun<'a> {
-    indexes: Vec<&'a LookupIndex>,
+    indexes: Vec<Arc<LookupIndex>>,
     memory: &'a RunMemory,
     /// The charges of texts that were looked up, by the places of their formulas.
     texts: BTreeMap<usize, Charge>,
@@ -162,16 +162,17 @@ impl<'a> SupplyRun<'a> {
     /// `loaded` are the job's lookups in the order of their names.
     pub(super) fn new(
         job: &JobProgram,
-        loaded: &'a [Arc<LoadedLookup>],
-        memory: &'a RunMemory,
-    ) -> Result<Self, RunError> {
+        loaded: &[Arc<LoadedLookup>],
+        memory: &'a Arc<RunMemory>,
+        control: &RunControl,
+    ) -> Result<Self, StepError> {
         if loaded.len() != job.spec.lookups.len() {
-            return Err(RunError::Input("a shard came without the lookups of its job".into()));
+            return Err(RunError::Input("a shard came without the lookups of its job".into()).into());
         }
         let bytes_max = job.limits.effective().lookup_bytes_max;
         let mut indexes = Vec::with_capacity(loaded.len());
         for (name, lookup) in job.spec.lookups.keys().zip(loaded) {
-            indexes.push(lookup.index(name, bytes_max).map_err(RunError::Lookup)?);
+            indexes.push(lookup.index(name, bytes_max, memory, control)?);
             check_size(indexes.iter().map(|index| index.memory_bytes()).sum(), bytes_max).map_err(RunError::Lookup)?;
         }
         Ok(Self { indexes, memory, texts: BTreeMap::new() })

@@ -63,7 +63,7 @@ fn hello_names_the_store_and_what_is_held_finished_ones_first() {
 #[test]
 fn first_hello_names_no_store() {
     let bench = Bench::new(1, 2);
-    let core = WorkerCore::new(bench.core.identity.clone(), Retirement::default(), false);
+    let core = WorkerCore::new(bench.core.identity.clone(), Retirement::default(), false, 0);
     assert_eq!((core.hello().store, core.hello().held), (None, vec![]));
 }
 

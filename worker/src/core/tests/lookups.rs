@@ -1,6 +1,8 @@
-//! The table of a lookup crosses the link once.
+//! The table of a lookup crosses the link once, and waits for its room.
 
 use super::{Bench, lease, spec};
+use crate::core::CoreEvent;
+use crate::core::lookups::LookupCache;
 use bytes::Bytes;
 use quipu_calc::lookup::describe_table;
 use quipu_calc::table::infer_bytes;
@@ -58,4 +60,31 @@ fn another_shard_fetches_for_a_cancelled_one_and_other_bytes_are_refused() {
     let (sent, changed) = (bench.sent(), Some(Code::TableChanged.into()));
     assert!(matches!(&sent[..], [WorkerEvent::ShardFailed { code, .. }] if *code == changed), "{sent:?}");
     assert!(bench.executed.is_empty());
+}
+
+#[test]
+fn a_table_without_room_waits_until_no_shard_holds_the_others() {
+    let mut bench = Bench::new(4, 4);
+    bench.core.lookups = LookupCache::new(TABLE.len() as u64 + 1);
+    open(&mut bench, "a", 0..1);
+    deliver(&mut bench, 0, 0, TABLE);
+    open(&mut bench, "b", 1..2);
+    open(&mut bench, "a", 2..3);
+    assert_eq!((wanted(&mut bench), bench.executed.len()), (vec![(0, 0)], 1), "and nobody passes it");
+    bench.executed.clear();
+    bench.step(CoreEvent::ProgressDue);
+    deliver(&mut bench, 1, 0, TABLE);
+    assert_eq!((wanted(&mut bench), bench.executed.len()), (vec![(1, 0)], 1));
+    bench.executed.clear();
+    bench.step(CoreEvent::ProgressDue);
+    assert_eq!(wanted(&mut bench), [(2, 0)], "the first table has made room");
+}
+
+#[test]
+fn tables_that_never_have_room_fail_their_job() {
+    let mut bench = Bench::new(1, 1);
+    bench.core.lookups = LookupCache::new(TABLE.len() as u64 - 1);
+    open(&mut bench, "a", 0..1);
+    let (sent, full) = (bench.sent(), Some(Code::WorkerMemory.into()));
+    assert!(matches!(&sent[..], [_, WorkerEvent::ShardFailed { code, .. }] if *code == full), "{sent:?}");
 }

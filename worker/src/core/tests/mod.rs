@@ -39,7 +39,7 @@ impl Bench {
             weight: 1,
             tier: Default::default(),
         };
-        let core = WorkerCore::new(identity, Retirement::default(), false);
+        let core = WorkerCore::new(identity, Retirement::default(), false, 1 << 20);
         let mut bench = Self { core, sent: vec![], executed: vec![], left: false, now: Instant::now() };
         for slot in 0..slots as usize {
             bench.step(CoreEvent::ExecutorReady(slot));

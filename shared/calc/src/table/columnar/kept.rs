@@ -1,6 +1,7 @@
 //! A cache of decoded parts of a file: the next shard often begins in the same part.
 
 use crate::budget::Charge;
+use crate::memory::KeptMemory;
 use arrow_array::RecordBatch;
 use parquet::column::page::Page;
 use std::collections::VecDeque;
@@ -43,9 +44,11 @@ impl KeptPages {
             parts.pop_front();
         }
     }
+}
 
+impl KeptMemory for KeptPages {
     /// Drops all parts. Readers that use one keep it alive.
-    pub(crate) fn clear(&self) {
+    fn release(&self) {
         self.lock().clear();
     }
 }

@@ -1,0 +1,45 @@
+//! The memory of an index is that of the runs.
+
+use super::{LoadedLookup, describe_table};
+use crate::budget::ByteBudget;
+use crate::memory::RunMemory;
+use crate::program::{RunControl, RunError, StepError};
+use crate::table::infer_bytes;
+use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey};
+
+const BYTES_MAX: u64 = 1 << 30;
+
+/// Its index takes some 800 kB.
+fn lookup() -> LoadedLookup {
+    let keys: Vec<String> = (0..10_000).map(|key| key.to_string()).collect();
+    let text = format!("k\n{}\n", keys.join("\n"));
+    let schema = infer_bytes(text.as_bytes(), true, Default::default()).expect("a table").schema;
+    let table = describe_table(schema, text.as_bytes()).expect("read");
+    let join = LookupJoin { keys: vec![LookupKey::parse("k")], ..LookupJoin::default() };
+    LoadedLookup::new(JobLookup { table, join }, text.into())
+}
+
+#[test]
+fn index_is_charged_and_makes_room_when_no_run_uses_it() {
+    let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 1_000_000));
+    let (first, second) = (lookup(), lookup());
+    let index = |lookup: &LoadedLookup| lookup.index("l", BYTES_MAX, &memory, &RunControl::default());
+    let Ok(used) = index(&first) else { panic!("no room for one") };
+    assert_eq!(memory.budget().used(), used.memory_bytes());
+    assert!(matches!(index(&second), Err(StepError::Memory(_))));
+    drop(used);
+    assert!(memory.budget().used() > 0, "it is kept for the next shard");
+    assert!(index(&second).is_ok());
+    assert!(index(&first).is_ok(), "it is built again");
+    drop((first, second));
+    assert_eq!(memory.budget().used(), 0);
+}
+
+#[test]
+fn cancelled_run_builds_no_index_and_the_next_one_does() {
+    let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", BYTES_MAX));
+    let (lookup, cancelled) = (lookup(), RunControl::default());
+    cancelled.cancel();
+    assert!(matches!(lookup.index("l", BYTES_MAX, &memory, &cancelled), Err(StepError::Run(RunError::Cancelled))));
+    assert!(lookup.index("l", BYTES_MAX, &memory, &RunControl::default()).is_ok());
+}
