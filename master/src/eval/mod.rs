@@ -44,6 +44,10 @@ const INLINE_EVALUATIONS_MAX: usize = 16;
 const INLINE_PARSED_BYTES_MAX: usize = 256;
 /// Variables there: the search for the name nearest to an unknown one compares it with each.
 const INLINE_VARIABLES_MAX: usize = 32;
+/// Bytes of definitions there: they are hashed for each evaluation.
+const INLINE_DEFINED_BYTES_MAX: usize = 64 << 10;
+/// How long a request waits for the compiler of its modules before others have their turn.
+const COMPILER_PATIENCE: Duration = Duration::from_millis(1);
 /// How long past its deadline an evaluation is waited for: it can't be interrupted, and at the default limits the
 /// slowest takes 35 ms.
 const GRACE: Duration = Duration::from_millis(500);
@@ -259,6 +263,9 @@ impl EvalEngine {
     /// Evaluates on the caller's thread if that can't cost more than the hop to the pool.
     fn evaluate_inline(&self, request: &PreparedRequest) -> Option<Vec<Outcome>> {
         let parsed = self.cheap_formulas(request)?;
+        if !parsed.iter().flatten().all(|formula| formula.is_compiled(request.namespace.as_str(), Duration::ZERO)) {
+            return None;
+        }
         let mut outcomes = Vec::with_capacity(request.evaluations());
         self.run(request, Some(parsed), &mut outcomes, &|| NextStep::Evaluate);
         add(&self.counters.inline, 1);
@@ -269,6 +276,9 @@ impl EvalEngine {
     fn cheap_formulas(&self, request: &PreparedRequest) -> Option<Vec<Parsed>> {
         let few = request.evaluations() <= INLINE_EVALUATIONS_MAX;
         if self.config.limits.eval_inline_cost_ns_max == 0 || !few || !all_scalars(&request.variables.0) {
+            return None;
+        }
+        if request.symbols.definitions.iter().map(String::len).sum::<usize>() > INLINE_DEFINED_BYTES_MAX {
             return None;
         }
         let (mut unparsed_bytes, mut cost_ns) = (0, 0.0);
@@ -333,7 +343,7 @@ impl EvalEngine {
         };
         match &request.subject {
             EvalSubject::One(text) => {
-                outcomes.push(self.one(text, parsed.next(), shared, Names::of(shared, &[]), request));
+                outcomes.extend(self.one(text, parsed.next(), shared, Names::of(shared, &[]), request));
             }
             EvalSubject::Many(evaluations) => {
                 for one in &evaluations[outcomes.len()..] {
@@ -353,7 +363,7 @@ impl EvalEngine {
                         _ => Cow::Owned([shared, own].concat()),
                     };
                     let names = Names::of(shared, own);
-                    let outcome = self.one(&one.formula, parsed.next(), &variables, names, request);
+                    let Some(outcome) = self.one(&one.formula, parsed.next(), &variables, names, request) else { return };
                     answer_bytes += outcome_bytes(&outcome);
                     outcomes.push(outcome);
                 }
@@ -375,7 +385,7 @@ impl EvalEngine {
                     for ((_, value), (_, values)) in variables[shared.len()..].iter_mut().zip(columns) {
                         value.clone_from(&values[row]);
                     }
-                    let outcome = self.one(text, Some(formula.clone()), &variables, names, request);
+                    let Some(outcome) = self.one(text, Some(formula.clone()), &variables, names, request) else { return };
                     answer_bytes += outcome_bytes(&outcome);
                     outcomes.push(outcome);
                 }
@@ -383,7 +393,7 @@ impl EvalEngine {
         }
     }
 
-    /// Evaluates one formula, or takes its value from the cache.
+    /// Evaluates one formula, or takes its value from the cache. Gives nothing while its modules are being compiled.
     fn one(
         &self,
         text: &str,
@@ -391,23 +401,24 @@ impl EvalEngine {
         variables: &[(String, Scalar)],
         names: Names<'_>,
         request: &PreparedRequest,
-    ) -> Outcome {
+    ) -> Option<Outcome> {
         let key = request.cache.then(|| ValueKey::new(text, variables, &request.symbols));
-        if let Some(key) = &key {
-            if let Some(outcome) = self.caches.values.get(key) {
-                add(&self.counters.value_hits, 1);
-                return (*outcome).clone();
-            }
-            add(&self.counters.value_misses, 1);
+        if let Some(outcome) = key.as_ref().and_then(|key| self.caches.values.get(key)) {
+            add(&self.counters.value_hits, 1);
+            return Some((*outcome).clone());
+        }
+        let parsed = parsed.unwrap_or_else(|| self.formula(text, names, request));
+        if parsed.as_ref().is_ok_and(|formula| !formula.is_compiled(request.namespace.as_str(), COMPILER_PATIENCE)) {
+            return None;
         }
         let outcome = parsed
-            .unwrap_or_else(|| self.formula(text, names, request))
             .and_then(|formula| Evaluator::new(&formula, &[], variables, &self.config.limits.formula).evaluate_once())
             .map_err(|error| EvalFailure::from(&error));
         if let Some(key) = key {
+            add(&self.counters.value_misses, 1);
             self.caches.values.insert(key, Arc::new(outcome.clone()));
         }
-        outcome
+        Some(outcome)
     }
 
     fn known(&self, key: &FormulaKey) -> Option<Formula> {

@@ -448,7 +448,7 @@ impl WorkerCore {
                 Some(Transfer { len, asked: 0, bytes: BytesMut::new(), early: BTreeMap::new() }),
             ),
         };
-        let control = Arc::new(RunControl::new(deadline));
+        let control = Arc::new(RunControl::new(deadline).of_namespace(job.spec.queue.namespace.clone()));
         Ok((ShardTask { lease, job, first_row, rows, input, lookups: Vec::new(), trace: None, control }, transfer))
     }
 

@@ -13,6 +13,7 @@ use quipu_spec::job::{ColumnType, Scalar};
 use std::fmt;
 use std::slice;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// Longest name of a function.
 const NAME_BYTES_MAX: usize = 64;
@@ -119,6 +120,18 @@ impl CustomFunction {
     /// The types of its parameters and of its value, which only a function of a module says.
     pub(super) fn signature(&self) -> Option<(&[ColumnType], ColumnType)> {
         self.types.as_deref().zip(self.result)
+    }
+
+    /// Whether a call would not wait for a compiler; waits for that until this time.
+    #[cfg_attr(not(feature = "wasm"), expect(unused_variables, reason = "only modules are compiled"))]
+    pub(super) fn is_compiled(&self, owner: &str, until: Instant) -> bool {
+        match &self.body {
+            CustomBody::Program(_) => true,
+            #[cfg(feature = "wasm")]
+            CustomBody::Module(function) => {
+                function.is_compiled(owner, until.saturating_duration_since(Instant::now()))
+            }
+        }
     }
 
     /// Bytes of memory that it takes, about.

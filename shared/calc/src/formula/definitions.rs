@@ -9,7 +9,7 @@ use super::custom::{self, CustomFunction};
 use super::error::{ErrorCode, FormulaError, echo};
 use super::functions::{self, Arguments};
 use super::grammar;
-use super::modules::{self, MODULES_BYTES_MAX, is_module};
+use super::modules::{self, MODULES_BYTES_MAX, MODULES_MAX, is_module};
 use super::parse::{Names, build_tree};
 use super::scan::{self, FormulaToken, Kind, PlaceInFunction};
 use super::stack::with_levels;
@@ -159,6 +159,11 @@ impl Definitions {
                 );
                 return Err(FormulaError::new(ErrorCode::FormulaTooLong, message));
             }
+        }
+        if of_modules.len() > MODULES_MAX {
+            let message =
+                format!("there are {} functions in WebAssembly where {MODULES_MAX} are allowed", of_modules.len());
+            return Err(FormulaError::new(ErrorCode::FormulaTooLong, message));
         }
         let mut definitions = Self::default();
         for text in of_modules {

@@ -11,6 +11,8 @@ use std::borrow::Cow;
 
 /// Bytes of all definitions with modules that formulas see together.
 pub(super) const MODULES_BYTES_MAX: usize = 1 << 20;
+/// Their number: each is checked and compiled by itself, however small it is.
+pub(super) const MODULES_MAX: usize = 256;
 /// Stands before the text of a module.
 const MARK: &str = "wasm";
 

@@ -14,6 +14,7 @@ use quipu_spec::evaluation::FormulaLimits;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 /// A formula that parses and keeps to its limits. Cheap to clone; may be dropped on any stack.
 #[derive(Clone)]
@@ -111,6 +112,15 @@ impl Formula {
     /// The functions that it calls, known or not, in the order of their first use.
     pub fn functions(&self) -> &[String] {
         &self.inner.names.functions
+    }
+
+    /// Whether the modules in WebAssembly that it calls are compiled, so that an evaluation does not wait for that. Has them
+    /// compiled, one at a time for each `owner`, and waits for at most `patience`.
+    pub fn is_compiled(&self, owner: &str, patience: Duration) -> bool {
+        let mut until = None;
+        let mut called =
+            self.custom_functions().iter().filter(|own| self.functions().iter().any(|name| name == own.name()));
+        called.all(|function| function.is_compiled(owner, *until.get_or_insert_with(|| Instant::now() + patience)))
     }
 
     /// Whether it assigns variables.

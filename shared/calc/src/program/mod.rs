@@ -18,6 +18,7 @@ use crate::budget::Charge;
 use crate::table::TableFile;
 use crate::table::dataset::Pieces;
 use bytes::Bytes;
+use quipu_spec::access::Namespace;
 use quipu_spec::block::RowError;
 use quipu_spec::evaluation::EvalTier;
 use std::sync::Arc;
@@ -72,12 +73,24 @@ pub struct RunControl {
     rows_done: AtomicU64,
     deadline: Option<Instant>,
     keeps_errors: bool,
+    namespace: Option<Namespace>,
 }
 
 impl RunControl {
     /// A run that must have ended by `deadline`.
     pub fn new(deadline: Option<Instant>) -> Self {
         Self { deadline, ..Self::default() }
+    }
+
+    /// The same run for a namespace, whose modules in WebAssembly are compiled beside those of others.
+    #[must_use]
+    pub fn of_namespace(self, namespace: Namespace) -> Self {
+        Self { namespace: Some(namespace), ..self }
+    }
+
+    /// The name of its namespace; empty without one.
+    pub fn owner(&self) -> &str {
+        self.namespace.as_ref().map_or("", Namespace::as_str)
     }
 
     /// A run whose output has every row that failed, each with its plain message.

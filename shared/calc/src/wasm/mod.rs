@@ -20,6 +20,7 @@ use quipu_spec::job::ColumnType;
 use runtime::{ModuleInstance, PreparedModule};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// An exported function of a module.
 pub(crate) struct WasmFunction {
@@ -60,6 +61,11 @@ impl WasmFunction {
     /// Bytes of memory that its code takes, about.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.module.memory_bytes()
+    }
+
+    /// Whether a call would not wait for the compiler. Has it compiled for an owner, and waits so long for that.
+    pub(crate) fn is_compiled(&self, owner: &str, patience: Duration) -> bool {
+        self.module.compiled_within(owner, patience).is_some()
     }
 
     pub(crate) fn parameters(&self) -> &[ColumnType] {

@@ -1,7 +1,7 @@
 //! Compiles instrumented modules with wasmtime, once a process, and keeps instances of them for each thread.
 //!
-//! Two threads begin with the first call of a module. One compiles, so that who waits for it can still be cancelled. The other
-//! advances wasmtime's epoch, at which running code looks whether its run is over.
+//! Each module is compiled on a thread of its own, so that who waits for it can still be cancelled, and nobody waits for the
+//! modules of another owner. One more thread advances wasmtime's epoch, at which running code looks whether its run is over.
 
 use super::CallFailure;
 use super::instrument::{BATCH, DEPTH, DEPTH_MAX, FUEL, LOG_BYTES, LOGGED, ROW, SCRATCH};
@@ -11,7 +11,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::{Arc, Condvar, LazyLock, Mutex, Once, PoisonError, Weak, mpsc};
+use std::sync::{Arc, Condvar, LazyLock, Mutex, Once, PoisonError};
 use std::thread;
 use std::time::Duration;
 use wasmtime::{
@@ -31,15 +31,25 @@ const CODE_BYTES_MIN: usize = 32 * 1024;
 const KEPT_BYTES_MAX: usize = 32 << 20;
 /// Instances that a thread keeps; each has at most 6 MiB.
 const INSTANCES_MAX: usize = 8;
+/// Modules that are compiled at once, each for another owner.
+const COMPILERS_MAX: usize = 2;
 
 /// An instrumented module, which is compiled when it is first needed.
 pub(super) struct PreparedModule {
     digest: blake3::Hash,
     wasm: Vec<u8>,
-    requested: Once,
-    compiled: Mutex<Option<Result<Module, String>>>,
+    compilation: Mutex<Compilation>,
     is_compiled: Condvar,
 }
+
+enum Compilation {
+    NotBegun,
+    Begun,
+    Done(Result<Module, String>),
+}
+
+/// The right of an owner to have one module compiled.
+pub(super) struct CompilerPermit(String);
 
 pub(super) struct ModuleInstance {
     store: Store<HostState>,
@@ -56,21 +66,35 @@ struct HostState {
 /// Modules that were asked for last, the latest at the end.
 static KEPT: Mutex<VecDeque<Arc<PreparedModule>>> = Mutex::new(VecDeque::new());
 
-static COMPILER: LazyLock<mpsc::Sender<Weak<PreparedModule>>> = LazyLock::new(|| {
-    let (sender, requests) = mpsc::channel::<Weak<PreparedModule>>();
-    let engine = engine().expect("no module is taken without it");
+/// The owners that have a [`CompilerPermit`].
+static COMPILING: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+impl CompilerPermit {
+    pub(super) fn take(owner: &str) -> Option<Self> {
+        let mut owners = COMPILING.lock().unwrap_or_else(PoisonError::into_inner);
+        (owners.len() < COMPILERS_MAX && !owners.iter().any(|other| other == owner)).then(|| {
+            owners.push(owner.to_owned());
+            Self(owner.to_owned())
+        })
+    }
+}
+
+impl Drop for CompilerPermit {
+    fn drop(&mut self) {
+        COMPILING.lock().unwrap_or_else(PoisonError::into_inner).retain(|owner| *owner != self.0);
+    }
+}
+
+fn begin_ticks(engine: &'static Engine) {
+    static BEGUN: Once = Once::new();
     let tick = move || {
         loop {
             thread::sleep(TICK);
             engine.increment_epoch();
         }
     };
-    let compile =
-        move || requests.iter().filter_map(|module| module.upgrade()).for_each(|module| module.compile(engine));
-    thread::Builder::new().name("wasm-epoch".into()).spawn(tick).expect("a thread starts");
-    thread::Builder::new().name("wasm-compiler".into()).spawn(compile).expect("a thread starts");
-    sender
-});
+    BEGUN.call_once(|| drop(thread::Builder::new().name("wasm-epoch".into()).spawn(tick).expect("a thread starts")));
+}
 
 thread_local! {
     /// The instances that this thread has used last, the latest at the end.
@@ -109,7 +133,7 @@ fn is_over(control: Option<&Arc<RunControl>>) -> bool {
 impl PreparedModule {
     fn new(wasm: Vec<u8>) -> Self {
         let digest = blake3::hash(&wasm);
-        Self { digest, wasm, requested: Once::new(), compiled: Mutex::new(None), is_compiled: Condvar::new() }
+        Self { digest, wasm, compilation: Mutex::new(Compilation::NotBegun), is_compiled: Condvar::new() }
     }
 
     /// The one that the process has with these bytes, or a new one.
@@ -129,24 +153,42 @@ impl PreparedModule {
         CODE_BYTES_MIN + CODE_FACTOR * self.wasm.len()
     }
 
-    fn compile(&self, engine: &Engine) {
-        // The compiler's thread must outlive a module that finds a bug in it.
+    fn compile(&self, engine: &Engine, permit: CompilerPermit) {
+        // Who waits must hear of a module that finds a bug in the compiler.
         let compiled = match panic::catch_unwind(AssertUnwindSafe(|| Module::new(engine, &self.wasm))) {
             Ok(compiled) => compiled.map_err(|error| format!("the module can't be compiled: {error:#}")),
             Err(_) => Err("the module can't be compiled".into()),
         };
-        *self.compiled.lock().unwrap_or_else(PoisonError::into_inner) = Some(compiled);
+        drop(permit);
+        *self.compilation.lock().unwrap_or_else(PoisonError::into_inner) = Compilation::Done(compiled);
         self.is_compiled.notify_all();
     }
 
+    /// Has it compiled if its owner may now, and waits so long for that. Nothing is queued, so that no module is compiled for
+    /// somebody who has left.
+    pub(super) fn compiled_within(self: &Arc<Self>, owner: &str, patience: Duration) -> Option<Result<Module, String>> {
+        let mut compilation = self.compilation.lock().unwrap_or_else(PoisonError::into_inner);
+        if matches!(*compilation, Compilation::NotBegun)
+            && let Some(permit) = CompilerPermit::take(owner)
+        {
+            let (module, engine) = (Arc::clone(self), engine().expect("no module is taken without it"));
+            begin_ticks(engine);
+            let compile = move || module.compile(engine, permit);
+            thread::Builder::new().name("wasm-compiler".into()).spawn(compile).expect("a thread starts");
+            *compilation = Compilation::Begun;
+        }
+        let is_open = |compilation: &mut Compilation| !matches!(compilation, Compilation::Done(_));
+        let waited = self.is_compiled.wait_timeout_while(compilation, patience, is_open);
+        let (compilation, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        if let Compilation::Done(compiled) = &*compilation { Some(compiled.clone()) } else { None }
+    }
+
     fn compiled(self: &Arc<Self>, control: Option<&Arc<RunControl>>) -> Result<Module, CallFailure> {
-        let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
+        let owner = control.map_or("", |control| control.owner());
         while !is_over(control) {
-            if let Some(compiled) = &*compiled {
-                return compiled.clone().map_err(CallFailure::Trapped);
+            if let Some(compiled) = self.compiled_within(owner, TICK) {
+                return compiled.map_err(CallFailure::Trapped);
             }
-            self.requested.call_once(|| COMPILER.send(Arc::downgrade(self)).expect("the compiler never ends"));
-            compiled = self.is_compiled.wait_timeout(compiled, TICK).unwrap_or_else(PoisonError::into_inner).0;
         }
         Err(CallFailure::Interrupted)
     }

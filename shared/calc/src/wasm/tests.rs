@@ -1,6 +1,8 @@
 //! Instrumented modules on wasmtime against the modules as they were given, on wasmi with a new instance for each row.
 
+use super::runtime::CompilerPermit;
 use super::{CallFailure, WasmFunction, instrument, survey};
+use crate::formula::{Definitions, define_module};
 use crate::program::RunControl;
 use quipu_spec::job::ColumnType::{Float, Int};
 use std::sync::Arc;
@@ -200,4 +202,34 @@ fn modules_that_would_take_long_to_compile_are_refused() {
     for (body, why) in [(table, "branches and calls"), (locals, "locals times branches")] {
         assert!(function(&module("", &body)).unwrap_err().contains(why), "{why}");
     }
+}
+
+#[test]
+fn a_module_waits_for_those_of_its_owner_alone() {
+    let [own, others] = [1, 2].map(|number| function(&module("", &format!("(i64.const 7700{number})"))).unwrap());
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let until = |is_there: &mut dyn FnMut() -> bool| {
+        while !is_there() {
+            assert!(Instant::now() < deadline, "no compiler is free");
+        }
+    };
+    let mut busy = None;
+    until(&mut || {
+        busy = CompilerPermit::take("a");
+        busy.is_some()
+    });
+    assert!(!own.is_compiled("a", Duration::ZERO));
+    until(&mut || others.is_compiled("b", Duration::from_millis(20)));
+    assert!(!own.is_compiled("a", Duration::ZERO), "it was not queued");
+    drop(busy);
+    until(&mut || own.is_compiled("a", Duration::from_millis(20)));
+}
+
+#[test]
+fn small_modules_are_limited_in_number() {
+    let wasm = module("", "(i64.const 0)");
+    let define = |number| define_module(&format!("m{number}::f(int, float) -> int"), &wasm);
+    let parse = |count| Definitions::parse(&(0..count).map(define).collect::<Vec<_>>(), &Default::default(), &[]);
+    assert!(parse(256).is_ok());
+    assert!(parse(257).unwrap_err().message.contains("256 are allowed"));
 }
