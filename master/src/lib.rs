@@ -24,6 +24,7 @@ pub mod memory;
 pub mod metrics;
 pub mod node;
 pub mod nodes;
+mod permits;
 pub mod profile;
 pub mod rivals;
 pub mod scheduler;

@@ -2,6 +2,7 @@
 //! formulas. A job's spec gets the definitions that it calls when it is admitted, and so keeps them whatever comes later.
 
 use crate::jobs::opening::store_error;
+use crate::permits::NamespacePermits;
 use crate::store::Store;
 use crate::store::apply::Changes;
 use crate::store::command::{Command, CommandOutcome};
@@ -27,6 +28,8 @@ pub struct LibraryTable {
     namespaces: RwLock<BTreeMap<Namespace, Own>>,
     /// Held from the check of a change to its record: what was checked together stays together.
     changing: Mutex<()>,
+    /// Taken before a change, so that those of one namespace do not pile up before that lock.
+    pub(crate) permits: NamespacePermits,
 }
 
 /// The functions of a namespace.
@@ -74,6 +77,10 @@ impl LibraryTable {
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Namespace, Own>> {
         self.namespaces.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn has_own(&self, namespace: &Namespace) -> bool {
+        self.read().contains_key(namespace)
     }
 
     /// Adds the functions that formulas of a namespace call and nobody has defined for them: its own before those of all.

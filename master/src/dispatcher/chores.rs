@@ -15,6 +15,7 @@ use crate::store::record::ScheduleRecord;
 use crate::store::sequencer::unix_ms;
 use crate::store::{Store, StoreError};
 use quipu_api::service::{ServiceError, SubmitRequest};
+use quipu_calc::budget::Charge;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::{Dependency, DependencyEnd, ScheduleSpec};
@@ -66,6 +67,9 @@ pub struct DueRead {
     runs: DueRuns,
 }
 
+/// The place of a run among the jobs, and the memory of the functions that it calls.
+type RunRoom = (ArrivingJobs, Option<Charge>);
+
 /// The commands of schedules that are due, at most one for each schedule.
 #[derive(Default)]
 struct DueRuns {
@@ -73,7 +77,7 @@ struct DueRuns {
     /// For each command the jobs that its job takes the place of.
     replaced: Vec<Vec<JobId>>,
     /// The room of those that submit a job.
-    arriving: Vec<ArrivingJobs>,
+    arriving: Vec<RunRoom>,
     next_due_ms: Option<u64>,
 }
 
@@ -294,11 +298,12 @@ fn run(
     schedule: &Recurring,
     due_ms: u64,
     after: Option<JobId>,
-) -> Result<(Command, ArrivingJobs), ServiceError> {
+) -> Result<(Command, RunRoom), ServiceError> {
     let (mut spec, opener) = (schedule.spec.job.clone(), &args.opener);
     spec.queue.after = after.into_iter().map(|job| Dependency { job, on: DependencyEnd::Any }).collect();
     let one = [(spec.queue.namespace.clone(), 1)].into();
     let room = args.jobs.make_room(&opener.admission.get(), Opener::Cluster, one)?;
+    let memory = opener.charge_functions(&spec)?;
     // A scheduled run has no client request, so it starts a new trace.
     let mut span = TraceSpan::begin("submit scheduled job", SpanKind::Internal, None);
     span.set_number("quipu.schedule.id", schedule.id.0);
@@ -306,5 +311,5 @@ fn run(
     let request = SubmitRequest { spec, traceparent, idempotency_key: None, token: None };
     let (command, _) =
         opener.submission(request, JobOrigin::Schedule { schedule: schedule.id, due_ms: Some(due_ms) })?;
-    Ok((command, room))
+    Ok((command, (room, memory)))
 }

@@ -7,11 +7,13 @@ use crate::jobs::admission::Admission;
 use crate::jobs::entry::JobTable;
 use crate::jobs::opening::{JobOpener, ResultStorage};
 use crate::jobs::results::StoredRows;
+use crate::library::LibraryTable;
+use crate::memory::HeldKind;
 use crate::service::MasterService;
 use crate::store::command::{Command, CommandOutcome, Completion};
 use crate::store::kv::{Each, Kv, Writes};
 use crate::store::reads::Reads as _;
-use crate::store::record::{OutputRecord, PlaceRecord, Table};
+use crate::store::record::{FunctionRecord, OutputRecord, PlaceRecord, Table};
 use crate::store::{Layout, Opened, StoreError};
 use crate::tree::MasterTree;
 use crate::webhooks::WebhookHosts;
@@ -34,8 +36,8 @@ use quipu_spec::block::RowError;
 use quipu_spec::evaluation::EvalTier;
 use quipu_spec::ids::{Generation, JobId, NodeId, Role, ScheduleId, ShardId, WorkerId};
 use quipu_spec::job::{
-    Axis, AxisValues, ColumnType, Dependency, JobKind, JobSpec, OnError, Reduction, TableColumn, TableFormat,
-    TableInput, TableSchema,
+    Axis, AxisValues, ColumnType, Dependency, JobKind, JobSpec, OnError, Reduction, TableColumn,
+    TableFormat, TableInput, TableSchema,
 };
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -1142,5 +1144,26 @@ async fn failure_that_is_the_jobs_own_ends_it_at_once_with_its_code() {
     // The worker still gets work.
     let next = bench.submit(sweep(10)).await;
     assert_eq!(worker.leased().await.0.job, next);
+    bench.tree.stop().await;
+}
+
+#[tokio::test]
+async fn functions_that_jobs_get_from_their_namespace_are_charged() {
+    let bench = Bench::start(10, |kv| kv).await;
+    let (namespace, name, definition) =
+        (Namespace::default(), "f".to_owned(), format!("f() = \"{}\"", "x".repeat(5_000)));
+    let (note, added_by) = (String::new(), String::new());
+    let record = FunctionRecord { namespace, name, version: 1, definition, note, added_by, added_at_ms: 0 };
+    let library = Arc::new(LibraryTable::new(Default::default(), vec![record]));
+    bench.opener.admission.set(Admission { library, ..(*bench.opener.admission.get()).clone() });
+    bench.opener.ledger.memory().set_max(HeldKind::Bodies, 100_000);
+    let request = |formula: &str| {
+        let spec = spec(JobKind::Eval { formulas: vec![formula.into()] });
+        SubmitRequest { spec, traceparent: None, idempotency_key: None, token: None }
+    };
+    let answers = bench.master.submit_batch(["f()", "f()", "1"].map(request).into()).await.expect("answers");
+    let codes: Vec<_> = answers.iter().map(|answer| answer.as_ref().err().and_then(ServiceError::known_code)).collect();
+    assert_eq!(codes, [None, Some(Code::BodyMemory), None]);
+    bench.submit(request("f()").spec).await;
     bench.tree.stop().await;
 }

@@ -21,6 +21,7 @@ mod queue;
 mod tests;
 
 use crate::access::tokens::{Token, TokenTable};
+use crate::permits::NamespacePermits;
 use cache::{Caches, FormulaKey, ValueKey, outcome_bytes};
 use pool::{Pool, PoolTask};
 use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, EvalSubject, Outcome, VARIABLES_MAX};
@@ -28,6 +29,7 @@ use quipu_api::service::{Code, ErrorKind, Place, ServiceError};
 use quipu_calc::formula::{Definitions, Evaluator, Formula, FormulaError, Symbols};
 use quipu_calc::render::EvalFailure;
 use quipu_node::config::{LimitsConfig, MasterConfig};
+use quipu_spec::access::Namespace;
 use quipu_spec::ids::TokenId;
 use quipu_spec::job::{ColumnType, Scalar, SymbolPolicy};
 use std::borrow::Cow;
@@ -37,6 +39,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
+use tokio::time::timeout_at;
 
 /// Largest request that may be evaluated on the caller's thread, in evaluations.
 const INLINE_EVALUATIONS_MAX: usize = 16;
@@ -132,6 +135,7 @@ pub struct EvalEngine {
     config: EvalConfig,
     caches: Caches,
     pool: Pool,
+    permits: NamespacePermits,
     counters: Counters,
 }
 
@@ -153,6 +157,7 @@ impl EvalEngine {
         Arc::new(Self {
             caches: Caches::new(config.limits.eval_cache_bytes_max),
             pool: Pool::new(threads, config.limits.eval_queue_max),
+            permits: NamespacePermits::default(),
             counters: Counters::default(),
             config,
         })
@@ -201,15 +206,26 @@ impl EvalEngine {
             .await
     }
 
-    /// Does other work on formulas in the pool, within the same deadline.
+    /// Does other work on formulas, within the same deadline. It has no slices, and so would hold up others in the pool.
     pub async fn once<T: Send + 'static>(
-        self: &Arc<Self>,
+        &self,
         payer: Payer<'_>,
+        namespace: &Namespace,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
         let deadline = Instant::now() + Duration::from_millis(self.config.limits.eval_deadline_ms);
-        let mut work = Some(work);
-        self.in_pool(payer, deadline, move |_, _| work.take().map(|work| work())).await
+        let permit = timeout_at(deadline.into(), self.permits.take(Some(namespace))).await;
+        let permit = permit.map_err(|_| self.busy("the requests ahead of this one took all of its time".into()))?;
+        let token = payer.find();
+        let charged = move || {
+            let begun = Instant::now();
+            let done = work();
+            if let Some(token) = token {
+                token.charge_time(begun.elapsed());
+            }
+            done
+        };
+        timeout_at((deadline + GRACE).into(), permit.run(charged)).await.unwrap_or_else(|_| Err(deadline_passed()))
     }
 
     pub fn stats(&self) -> EvalStats {
@@ -363,7 +379,9 @@ impl EvalEngine {
                         _ => Cow::Owned([shared, own].concat()),
                     };
                     let names = Names::of(shared, own);
-                    let Some(outcome) = self.one(&one.formula, parsed.next(), &variables, names, request) else { return };
+                    let Some(outcome) = self.one(&one.formula, parsed.next(), &variables, names, request) else {
+                        return;
+                    };
                     answer_bytes += outcome_bytes(&outcome);
                     outcomes.push(outcome);
                 }
@@ -385,7 +403,9 @@ impl EvalEngine {
                     for ((_, value), (_, values)) in variables[shared.len()..].iter_mut().zip(columns) {
                         value.clone_from(&values[row]);
                     }
-                    let Some(outcome) = self.one(text, Some(formula.clone()), &variables, names, request) else { return };
+                    let Some(outcome) = self.one(text, Some(formula.clone()), &variables, names, request) else {
+                        return;
+                    };
                     answer_bytes += outcome_bytes(&outcome);
                     outcomes.push(outcome);
                 }
@@ -455,14 +475,10 @@ impl EvalEngine {
         let task = PooledWork { engine: Arc::clone(self), deadline, reply: Some(reply), has_begun: false, work };
         add(&self.counters.pooled, 1);
         self.pool.run(payer.find(), Box::new(task));
-        match tokio::time::timeout_at((deadline + GRACE).into(), answer).await {
+        match timeout_at((deadline + GRACE).into(), answer).await {
             Ok(Ok(done)) => done,
             Ok(Err(_)) => Err(ServiceError::new(Code::Panic, "the evaluation hit a defect; the log has more")),
-            Err(_) => {
-                let message =
-                    "the formulas take longer than a request may (limits.eval_deadline_ms): submit them as a job";
-                Err(ServiceError::new(Code::DeadlinePassed, message))
-            }
+            Err(_) => Err(deadline_passed()),
         }
     }
 
@@ -575,6 +591,11 @@ fn is_scalar(value: &Scalar) -> bool {
 
 fn all_scalars(variables: &[(String, Scalar)]) -> bool {
     variables.iter().all(|(_, value)| is_scalar(value))
+}
+
+fn deadline_passed() -> ServiceError {
+    let message = "the formulas take longer than a request may (limits.eval_deadline_ms): submit them as a job";
+    ServiceError::new(Code::DeadlinePassed, message)
 }
 
 /// The failure of an evaluation that the request's time was not enough for.

@@ -405,3 +405,19 @@ async fn every_formula_counts_against_the_rate_and_so_does_its_time() {
     // At a thousand a second, 100 ms of a thread are a second.
     assert!(wait_after(3, expensive(100)).await.is_some_and(|wait| wait > Duration::from_millis(500)));
 }
+
+#[tokio::test]
+async fn work_without_slices_holds_up_neither_formulas_nor_another_namespace() {
+    let limits = LimitsConfig { eval_deadline_ms: 60_000, ..LimitsConfig::default() };
+    let (engine, tokens) = (pooled(EvalConfig { limits, threads: 1 }), TokenTable::default());
+    let payer = Payer { token: None, tokens: &tokens };
+    let [slow, other] = ["slow", "other"].map(|name| name.parse().expect("a name"));
+    let (release, gate) = channel::<()>();
+    let beside = async {
+        assert_eq!(outcomes(&engine, r#"{"formula":"1 + 1"}"#).await, [Ok(Scalar::Int(2))]);
+        assert_eq!(engine.once(payer, &other, || 7).await.expect("done"), 7);
+        release.send(()).expect("it waits");
+    };
+    let (held, ()) = tokio::join!(engine.once(payer, &slow, move || gate.recv().is_ok()), beside);
+    assert!(held.expect("done"));
+}

@@ -271,6 +271,7 @@ struct Api {
 impl Api {
     fn ui(&self) -> Ui {
         Ui {
+            permits: Default::default(),
             service: Arc::clone(&self.service),
             feed: Arc::clone(&self.feed),
             streams: Arc::clone(&self.streams),

@@ -85,7 +85,9 @@ pub(super) async fn run(
     let namespace = request.namespace.clone();
     let (plan, tables) = api.service.plan_workbook(&caller, request).await?;
     let cell_bytes: usize = plan.cells.iter().map(|cell| CELL_BYTES + cell.formula.len()).sum();
-    let memory = budget(api, Some(&caller)).charge((cell_bytes * (plan.passes.len() + 1)) as u64).map_err(no_memory)?;
+    let spec_bytes: usize = plan.passes.iter().map(|pass| pass.spec_bytes).sum();
+    let bytes = cell_bytes * (plan.passes.len() + 1) + 2 * spec_bytes;
+    let memory = budget(api, Some(&caller)).charge(bytes as u64).map_err(no_memory)?;
     let run = WorkbookRun::start(Arc::clone(&api.service), namespace, &plan, tables).await?;
     let (events, mut told) = mpsc::channel(1);
     let mut passes = PassRunner { api: Arc::clone(api), caller, key, run, events };

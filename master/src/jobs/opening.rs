@@ -10,6 +10,7 @@ use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::{Recheck, SignBytes};
 use crate::jobs::results::{DiskResults, ResultLog};
 use crate::ledger::ByteLedger;
+use crate::memory::HeldKind;
 use crate::schedules::ScheduledUploads;
 use crate::store::blobs::{self, Blob, OutputBlob};
 use crate::store::command::{Command, NewJob};
@@ -22,6 +23,7 @@ use crate::store::{Store, StoreError};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quipu_api::service::{Code, JobState, ServiceError, SubmitRequest};
+use quipu_calc::budget::Charge;
 use quipu_calc::reduce::JobReducers;
 use quipu_calc::table::dataset::DatasetIndex;
 use quipu_node::live::Live;
@@ -32,6 +34,9 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Copies of a function that a new job has: in its spec, in that for workers, as JSON, and in the store's buffers.
+const FUNCTIONS_FACTOR: u64 = 6;
 
 /// The storage of results until they are read.
 #[derive(Clone, Debug)]
@@ -278,6 +283,23 @@ impl JobOpener {
             new.spec = Bytes::new();
         }
         Ok((Command::Submit(Box::new(new)), admitted))
+    }
+
+    /// Memory for the functions of its namespace that [`Self::submission`] will copy into a job; held until the job is
+    /// recorded. Errors: [`Code::BodyMemory`]
+    pub fn charge_functions(&self, spec: &JobSpec) -> Result<Option<Charge>, ServiceError> {
+        let (admission, namespace) = (self.admission.get(), &spec.queue.namespace);
+        if !admission.library.has_own(namespace) {
+            return Ok(None);
+        }
+        let mut definitions = spec.symbols.definitions.clone();
+        admission.library.complete(namespace, &mut definitions, spec.formulas());
+        let bytes = definitions[spec.symbols.definitions.len()..].iter().map(|text| text.len() as u64).sum::<u64>();
+        let charged = self.ledger.memory().charge(HeldKind::Bodies, Some(namespace), bytes * FUNCTIONS_FACTOR);
+        charged.map(Some).map_err(|over| {
+            let message = format!("no memory for the {bytes} bytes of functions that the job calls: {over}");
+            ServiceError::new(Code::BodyMemory, message).retry_after(1)
+        })
     }
 
     /// Checks that a job may read its table: an upload belongs to the namespaces that have sent it, and to all others

@@ -175,14 +175,19 @@ impl MasterService {
         let count = requests.len();
         let parts = requests.iter().map(|request| parts(&request.spec)).sum::<usize>();
         let reads_files = requests.iter().any(|request| request.spec.reads_shared_file());
-        let prepare = move || -> Vec<_> {
+        // The functions of a namespace may be far larger than the specs that call them.
+        let library = Arc::clone(&self.admission().library);
+        let has_functions = requests.iter().any(|request| library.has_own(&request.spec.queue.namespace));
+        let prepare = move || -> (Vec<_>, Vec<Charge>) {
+            let mut memory = Vec::new();
             let each = requests.into_iter().map(|mut request| {
+                memory.extend(opener.charge_functions(&request.spec)?);
                 request.traceparent = request.traceparent.or_else(|| trace.map(|trace| trace.to_string()));
                 opener.submission(request, origin)
             });
-            each.collect()
+            (each.collect(), memory)
         };
-        let prepared = if parts <= PREPARED_AT_ONCE_MAX && !reads_files {
+        let (prepared, _memory) = if parts <= PREPARED_AT_ONCE_MAX && !reads_files && !has_functions {
             prepare()
         } else {
             tokio::task::spawn_blocking(prepare)
@@ -318,7 +323,9 @@ fn parts(spec: &JobSpec) -> usize {
     };
     // Modules are compiled.
     let defined = spec.symbols.definitions.iter().map(|definition| definition.len() / DEFINED_AT_ONCE).sum::<usize>();
-    of_kind + spec.bindings.len() + spec.set.len() + spec.lets.len() + spec.select.len() + defined
+    let looked_up = spec.lookups.values().map(|lookup| lookup.table.schema.columns.len()).sum::<usize>();
+    let added = looked_up + spec.aggregates.len() + spec.by.len();
+    of_kind + added + spec.bindings.len() + spec.set.len() + spec.lets.len() + spec.select.len() + defined
 }
 
 fn listed(values: &AxisValues) -> usize {
@@ -415,12 +422,13 @@ impl JobService for MasterService {
         request: WorkbookRequest,
     ) -> Result<(BookPlan, WorkbookTables), ServiceError> {
         let (admission, namespace) = (self.admission(), request.namespace.clone());
+        let owner = namespace.clone();
         let plan = move || {
             request.plan(&admission.limits.formula, |book| {
                 book.complete(|symbols, formulas| admission.complete(&namespace, symbols, formulas));
             })
         };
-        self.eval.once(self.payer(caller), plan).await
+        self.eval.once(self.payer(caller), &owner, plan).await
     }
 
     async fn submit(&self, request: SubmitRequest) -> Result<JobView, ServiceError> {
@@ -676,7 +684,9 @@ impl JobService for MasterService {
 
     async fn add_functions(&self, caller: &Caller, functions: NewFunctions) -> Result<Vec<FunctionView>, ServiceError> {
         let (service, caller) = (self.clone(), caller.clone());
+        let permit = self.admission().library.permits.take(Some(&functions.namespace)).await;
         let add = async move {
+            let _permit = permit;
             let admission = service.admission();
             admission.library.add(service.store(), &admission.limits, &caller, functions).await
         };
@@ -689,7 +699,9 @@ impl JobService for MasterService {
 
     async fn remove_function(&self, namespace: &Namespace, name: &str) -> Result<FunctionView, ServiceError> {
         let (service, namespace, name) = (self.clone(), namespace.clone(), name.to_owned());
+        let permit = self.admission().library.permits.take(Some(&namespace)).await;
         let remove = async move {
+            let _permit = permit;
             let admission = service.admission();
             admission.library.remove(service.store(), &admission.limits, &namespace, &name).await
         };

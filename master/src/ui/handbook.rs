@@ -117,8 +117,12 @@ pub(super) async fn index(ui: UiState, who: Who, headers: HeaderMap, RawQuery(qu
     let query = query.unwrap_or_default();
     let asked = form_urlencoded::parse(query.as_bytes()).find(|(key, text)| key == "q" && !text.trim().is_empty());
     let Some((_, asked)) = asked else { return page(ui, who, headers, Path("README.html".into())).await };
-    let content = beside_contents(ui.chapters(), "", &asked, &found(ui.chapters(), &asked));
-    layout::page(&Frame::plain(&who, &headers, Section::Documents, "Search"), &content)
+    let (permit, asked) = (ui.permits.take(who.namespace.as_ref()).await, asked.into_owned());
+    let State(ui) = ui;
+    match permit.run(move || beside_contents(ui.chapters(), "", &asked, &found(ui.chapters(), &asked))).await {
+        Ok(content) => layout::page(&Frame::plain(&who, &headers, Section::Documents, "Search"), &content),
+        Err(error) => super::trouble(&who, &headers, &error),
+    }
 }
 
 pub(super) async fn page(

@@ -33,6 +33,7 @@ mod workbook;
 use crate::access::audit::AuditLog;
 use crate::feed::ClusterFeed;
 use crate::http::PageSources;
+use crate::permits::NamespacePermits;
 use crate::web::endpoint::{Access, Endpoint};
 use crate::web::places::StreamPlaces;
 use axum::extract::{Extension, FromRef, State};
@@ -55,6 +56,8 @@ pub(crate) struct Ui {
     pub(crate) audit: Option<AuditLog>,
     /// The documents, which are rendered when somebody first asks for one.
     pub(crate) chapters: OnceLock<Vec<handbook::Chapter>>,
+    /// For searches, and for previews of results with their charts.
+    pub(crate) permits: NamespacePermits,
     pub(crate) keep_alive: Duration,
     pub(crate) stop: CancellationToken,
 }

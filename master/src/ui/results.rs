@@ -64,17 +64,25 @@ async fn shown(ui: &Ui, view: &JobView) -> Markup {
         ResultFormat::Csv | ResultFormat::Ndjson if keys.is_some() => WHOLE_BYTES_MAX,
         _ => FIRST_BYTES_MAX,
     };
-    let Ok((bytes, whole)) = timeout(PATIENCE, read(ui, view, max)).await else {
-        return html! { p.note { "The results took too long to read; download them." } };
+    let permit = ui.permits.take(Some(&view.namespace)).await;
+    let Ok(Some((bytes, whole))) = timeout(PATIENCE, read(ui, view, max)).await else {
+        return html! { p.note { "The results can't be read here now; download them." } };
     };
-    let text = String::from_utf8_lossy(&bytes);
-    let rows = match view.format {
+    let format = view.format;
+    let drawn = permit.run(move || drawn(&bytes, whole, format, keys)).await;
+    drawn.unwrap_or_else(|error| html! { p.error { (error.message) } })
+}
+
+/// The first bytes of results as rows, and as charts where they are whole.
+fn drawn(bytes: &[u8], whole: bool, format: ResultFormat, keys: Option<ChartKeys>) -> Markup {
+    let text = String::from_utf8_lossy(bytes);
+    let rows = match format {
         ResultFormat::Json => return document(&text),
         ResultFormat::Ndjson => objects(&text, whole),
         format => first_lines(&text, whole, format == ResultFormat::Csv),
     };
     let keys = keys.filter(|_| whole && text.lines().count() as u64 <= PLOT_ROWS_MAX + 1);
-    match keys.and_then(|keys| charts_of(&bytes, view.format, &keys).ok()) {
+    match keys.and_then(|keys| charts_of(bytes, format, &keys).ok()) {
         Some(charts) => html! {
             @for chart in &charts { (plot::figure(chart)) }
             details { summary { "The first rows" } (rows) }
@@ -94,18 +102,18 @@ async fn chart_keys(ui: &Ui, view: &JobView) -> Option<ChartKeys> {
 }
 
 /// The first bytes of the results, and whether these are all.
-async fn read(ui: &Ui, view: &JobView, max: usize) -> (Vec<u8>, bool) {
+async fn read(ui: &Ui, view: &JobView, max: usize) -> Option<(Vec<u8>, bool)> {
     let mut bytes = Vec::new();
-    let Ok(mut pieces) = ui.service.results(view.id).await else { return (bytes, false) };
+    let mut pieces = ui.service.results(view.id).await.ok()?;
     while let Some(piece) = pieces.next().await {
-        let Ok(piece) = piece else { return (bytes, false) };
+        let Ok(piece) = piece else { return Some((bytes, false)) };
         let room = max - bytes.len();
         bytes.extend_from_slice(&piece[..piece.len().min(room)]);
         if piece.len() > room {
-            return (bytes, false);
+            return Some((bytes, false));
         }
     }
-    (bytes, true)
+    Some((bytes, true))
 }
 
 /// Whole lines of a text whose end may be missing.

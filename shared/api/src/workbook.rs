@@ -208,3 +208,22 @@ impl WorkbookRun {
 fn input_of(table: LookupTable) -> TableInput {
     table.path.map_or(TableInput::Uploaded { digest: table.digest }, |path| TableInput::Shared { path, version: None })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jobs_of_all_passes_have_a_limit_of_bytes() {
+        let errors = |columns: usize| {
+            let names: Vec<String> = (0..columns).map(|number| format!("c{number}")).collect();
+            let files = [("a.csv".into(), format!("{}\n{}\n", names.join(","), vec!["1"; columns].join(",")))].into();
+            let workbook = "input.paths = 'a.csv'\nset.y = 'c0'".into();
+            let limits = FormulaLimits { workbook_bytes_max: 200, ..FormulaLimits::default() };
+            let (plan, _) = WorkbookRequest { workbook, files, ..WorkbookRequest::default() }.plan(&limits, |_| {});
+            plan.errors.iter().map(ToString::to_string).collect::<String>()
+        };
+        assert_eq!(errors(2), "");
+        assert!(errors(300).contains("the jobs of the passes take more than 6400 bytes"));
+    }
+}

@@ -17,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Passes of one workbook: the last may have a lookup for each of the others.
 const PASSES_MAX: usize = crate::lookup::LOOKUPS_MAX;
+/// The jobs of all passes may take so many times the bytes of a workbook: each has its own functions and schemas.
+const JOBS_FACTOR: usize = 32;
 
 /// What a workbook comes to.
 #[derive(Clone, Debug, Serialize)]
@@ -51,6 +53,9 @@ pub struct BookPass {
     /// The columns of its output as a table, where it reduces.
     #[serde(skip)]
     pub schema: TableSchema,
+    /// The bytes of its job as JSON.
+    #[serde(skip)]
+    pub spec_bytes: usize,
     /// Its job, without the bytes of tables.
     #[serde(skip)]
     spec: JobSpec,
@@ -158,11 +163,22 @@ impl CellGraph<'_> {
     fn passes(&mut self, input: &TableSchema, wanted: &[String]) -> Option<Vec<BookPass>> {
         let drafts = self.drafts(input, wanted)?;
         let mut passes: BTreeMap<&PassKey, BookPass> = BTreeMap::new();
+        let (mut bytes, bytes_max) = (0, JOBS_FACTOR * self.limits.effective().workbook_bytes_max);
         for (key, draft) in &drafts {
             let (number, result) = (passes.len() + 1, key.1.clone());
             let mut spec = self.job(input, &result, draft);
             draft.reads.iter().for_each(|(maker, values)| self.add_reads(&mut spec, &passes[maker], values));
             let at = self.book.groups.get(&result).map(|group| group.at.clone()).unwrap_or_default();
+            let spec_bytes = serde_json::to_vec(&spec).map_or(0, |json| json.len());
+            bytes += spec_bytes;
+            if bytes > bytes_max {
+                let message = format!(
+                    "the jobs of the passes take more than {bytes_max} bytes ({JOBS_FACTOR} times \
+                     limits.formula.workbook_bytes_max)"
+                );
+                self.refuse(&at, Code::BadWorkbook, message);
+                return None;
+            }
             let program = JobProgram::compile(&spec, self.limits, TierChoice::Auto);
             let program = program.map_err(|error| self.refuse(&at, error.code(), format!("{result}: {error}"))).ok()?;
             draft.needs.union(&draft.makes).for_each(|place| self.nodes[*place].cell.passes.push(number));
@@ -175,6 +191,7 @@ impl CellGraph<'_> {
                 cost_ns: program.row_cost_ns(),
                 schema: self.output_schema(&result, &spec, draft),
                 result,
+                spec_bytes,
                 spec,
             };
             passes.insert(key, pass);
