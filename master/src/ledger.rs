@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Kinds of stored data that count against a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoredKind {
-    /// Files of results, for as long as their jobs are kept.
+    /// Results, for as long as their jobs are kept.
     Results,
     /// Tables, counted for each namespace that has sent them.
     Uploads,
@@ -58,6 +58,8 @@ struct LedgerState {
     accounts: BTreeMap<Namespace, Account>,
     /// Files of results.
     results: BTreeMap<JobId, Charge>,
+    /// Results of reductions, which are records of the job log.
+    documents: BTreeMap<JobId, Charge>,
     schedules: BTreeMap<ScheduleId, (Namespace, Charge)>,
 }
 
@@ -218,6 +220,25 @@ impl ByteLedger {
     /// The file of a job's results is gone.
     pub fn results_removed(&self, job: JobId) {
         self.lock().results.remove(&job);
+    }
+
+    /// The result of a job is a record of the job log: it counts until the job is forgotten.
+    pub fn document_written(&self, job: JobId, charge: Charge) {
+        self.lock().documents.insert(job, charge);
+    }
+
+    /// The bytes of such a record; 0 for one that is too small to count.
+    pub fn document_bytes(&self, job: JobId) -> u64 {
+        self.lock().documents.get(&job).map_or(0, Charge::bytes)
+    }
+
+    pub fn document_removed(&self, job: JobId) {
+        self.lock().documents.remove(&job);
+    }
+
+    /// The jobs that have one.
+    pub fn documents(&self) -> Vec<JobId> {
+        self.lock().documents.keys().copied().collect()
     }
 
     /// A schedule is in the job log: it counts until it is removed.

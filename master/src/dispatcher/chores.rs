@@ -143,7 +143,12 @@ impl Chores {
         self.sweep_uploads(ctx);
         if !std::mem::replace(&mut self.results_swept, true) {
             let (opener, jobs) = (ctx.args.opener.clone(), Arc::clone(&ctx.args.jobs));
-            tokio::task::spawn_blocking(move || opener.sweep_results(&jobs));
+            tokio::task::spawn_blocking(move || {
+                opener.sweep_results(&jobs);
+                if opener.store.is_durable() {
+                    opener.count_documents(&jobs);
+                }
+            });
         }
         let now_ms = unix_ms();
         let overdue = ctx.args.jobs.index(|index| index.overdue(now_ms, BATCH_MAX));

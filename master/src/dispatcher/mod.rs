@@ -12,6 +12,7 @@
 //!            |                              |-- endings     jobs that are about to end
 //!            |                              |-- serving     jobs that are being opened
 //!            |                              |-- holding     jobs whose results have no room on the disk
+//!            |                              |-- merging     groups that are being compacted
 //!            |                              `-- chores      what is due by the clock
 //!            `-- bytes ----> transfers      inputs and outputs, which never wait for the actor
 //! ```
@@ -24,6 +25,7 @@ mod ending;
 mod handle;
 mod holding;
 mod leasing;
+mod merging;
 mod peers;
 mod recording;
 mod reducing;
@@ -48,6 +50,7 @@ use crate::store::command::{Command, CommandOutcome};
 use crate::store::{Store, StoreError};
 use chores::DueRead;
 use quipu_api::service::ServiceError;
+use quipu_calc::reduce::CompactedRuns;
 use quipu_net::wire::{Lease, ShardOutput, WorkerEvent};
 use quipu_node::config::{NamespaceQuota, SchedulerSettings};
 use quipu_node::live::Live;
@@ -172,6 +175,8 @@ pub(crate) enum DispatcherMessage {
     Concluded(JobId, Result<CommandOutcome, StoreError>),
     /// The partials of all rows of a job are merged.
     PassEnded(JobId, Result<reducing::PassEnd, ServiceError>),
+    /// Runs of a job's groups have become one.
+    Compacted(JobId, Result<CompactedRuns, ServiceError>),
     /// Records of what is due have been read from the store.
     DueRead(DueRead),
     /// The commands for what was due have been decided.
@@ -256,6 +261,7 @@ impl Actor for Dispatcher {
             DispatcherMessage::Recorded(shard, outcome) => state.shard_recorded(*shard, outcome),
             DispatcherMessage::Concluded(job, outcome) => state.job_concluded(job, outcome),
             DispatcherMessage::PassEnded(job, end) => state.pass_ended(job, end),
+            DispatcherMessage::Compacted(job, compacted) => state.compacted(job, compacted),
             DispatcherMessage::DueRead(read) => state.due_read(read),
             DispatcherMessage::ChoresDone { forgotten, more } => state.chores_done(forgotten, more),
             DispatcherMessage::TunablesChanged => state.follow_tunables(),

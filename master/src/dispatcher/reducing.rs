@@ -6,18 +6,22 @@
 use super::{Context, DispatcherMessage};
 use crate::jobs::entry::JobEntry;
 use crate::memory::HeldKind;
+use crate::permits::{NamespacePermit, NamespacePermits};
 use bytes::Bytes;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
 use quipu_calc::reduce::{JobReducers, ReduceError};
+use std::sync::Arc;
 
 /// What a pass begins with goes to workers in one message.
 const START_BYTES_MAX: usize = 4 << 20;
 /// A result of reductions is one record: it must fit into a frame of a backup, and into a message between masters.
 const RECORD_BYTES_MAX: u64 = 960 << 20;
 pub(super) const SHARED_RECORD_BYTES_MAX: u64 = 48 << 20;
+/// A larger result keeps its permit until it is recorded, so that results do not pile up before the store.
+const SMALL_RESULT_BYTES: usize = 1 << 20;
 
-pub enum PassEnd {
-    Result(Bytes),
+pub(crate) enum PassEnd {
+    Result(Bytes, Option<NamespacePermit>),
     /// The reducers that the next pass begins with, and their bytes.
     Again(Box<JobReducers>, Bytes),
 }
@@ -32,27 +36,37 @@ pub(super) fn bypasses_store(ctx: &Context, entry: &JobEntry) -> bool {
 
 /// Ends a pass on a thread that may block; that comes back as [`DispatcherMessage::PassEnded`]. False for a job whose result
 /// is made at once.
-pub(super) fn end_pass(ctx: &Context, entry: &JobEntry) -> bool {
-    let recorded = entry.recorded();
-    let takes_long = |reducers: &&JobReducers| matches!(reducers, JobReducers::Groups(_)) || reducers.may_take_passes();
-    let Some(reducers) = recorded.reducers.as_ref().filter(takes_long).cloned() else { return false };
+pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<NamespacePermits>) -> bool {
+    let mut recorded = entry.recorded();
+    let has_groups = recorded.groups().is_some();
+    if !has_groups && !recorded.reducers.as_ref().is_some_and(JobReducers::may_take_passes) {
+        return false;
+    }
     let (rows, failed) = (recorded.progress.rows(), recorded.progress.failed);
     let (bytes_max, limit) = result_limit(ctx, entry);
-    let work = move || match reducers.next_pass().map_err(job_error)? {
-        Some(next) => again(next),
-        None => match reducers.finish_within(rows, failed, bytes_max) {
-            Ok(result) => Ok(PassEnd::Result(result.into())),
-            Err(error @ ReduceError::ResultTooLarge(_)) => {
-                let fix = "write Parquet, or reduce a part of the keys in each job (--where)";
-                Err(ServiceError::new(error.code(), format!("{error} ({limit}); {fix}")))
-            }
-            Err(error) => Err(job_error(error)),
-        },
-    };
-    let (job, dispatcher) = (entry.id, ctx.myself.clone());
+    let work =
+        move |reducers: JobReducers, permit: Option<NamespacePermit>| match reducers.next_pass().map_err(job_error)? {
+            Some(next) => again(next),
+            None => match reducers.finish_within(rows, failed, bytes_max) {
+                Ok(result) => {
+                    let permit = permit.filter(|_| result.len() > SMALL_RESULT_BYTES);
+                    Ok(PassEnd::Result(result.into(), permit))
+                }
+                Err(error @ ReduceError::ResultTooLarge(_)) => {
+                    let fix = "write Parquet, or reduce a part of the keys in each job (--where)";
+                    Err(ServiceError::new(error.code(), format!("{error} ({limit}); {fix}")))
+                }
+                Err(error) => Err(job_error(error)),
+            },
+        };
+    let (job, namespace) = (entry.id, entry.admitted.spec.queue.namespace.clone());
+    let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(permits), ctx.myself.clone());
     tokio::spawn(async move {
+        // The rows of groups may be far larger than their states, and no ledger counts them yet.
+        let permit = if has_groups { Some(permits.take(Some(&namespace)).await) } else { None };
+        let Some(reducers) = entry.upgrade().and_then(|entry| entry.recorded().reducers.clone()) else { return };
         let died = |panic| Err(ServiceError::new(Code::BadPartial, format!("merge the partials: {panic}")));
-        let end = tokio::task::spawn_blocking(work).await.unwrap_or_else(died);
+        let end = tokio::task::spawn_blocking(move || work(reducers, permit)).await.unwrap_or_else(died);
         // A dispatcher that is gone is started again, and finds the rows done.
         let _ = dispatcher.cast(DispatcherMessage::PassEnded(job, end));
     });

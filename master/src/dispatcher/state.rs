@@ -5,6 +5,7 @@ use super::core::{Core, SchedulerStep};
 use super::ending::{Ending, Endings, ProposedEnding, cancelled, deadline_passed, result_of};
 use super::holding::Holding;
 use super::leasing::Leasing;
+use super::merging::Merging;
 use super::peers::{ConnectedWorker, Peers};
 use super::recording::{Completed, CompletedOutput, RecordedShard, Recorder};
 use super::reducing::{self, PassEnd};
@@ -23,12 +24,12 @@ use crate::ledger::StorageRoom;
 use crate::scheduler::{Effect, JobOutcome, Millis, ResultDigest, RowRange, SchedulerEvent, WorkerFacts};
 use crate::store::StoreError;
 use crate::store::command::CommandOutcome;
-use crate::store::record::OutputRecord;
+use crate::store::record::{OutputRecord, ResultHead};
 use crate::store::sequencer::unix_ms;
 use bytes::Bytes;
 use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::{BreakerState, Code, CodeText, ErrorKind, JobState, NodeState, ServiceError, ShardCounts};
-use quipu_calc::reduce::JobReducers;
+use quipu_calc::reduce::{CompactedRuns, JobReducers};
 use quipu_net::wire::{Hello, Lease, Payload, WorkerCommand, WorkerEvent};
 use quipu_spec::ids::{JobId, NodeId, WorkerId};
 use quipu_spec::trace::trace_id_of;
@@ -53,9 +54,10 @@ pub(crate) struct DispatcherState {
     endings: Endings,
     serving: Serving,
     holding: Holding,
+    merging: Merging,
     /// Jobs of which nothing is leased yet, as [`serving::lacks_places`] says.
     unplaced: BTreeSet<JobId>,
-    /// Jobs between the end of a pass and what follows it; the scheduler does not have them.
+    /// Jobs between the last row of a pass and what follows it; the scheduler does not have them.
     reducing: BTreeSet<JobId>,
     chores: Chores,
     spans: JobSpans,
@@ -72,6 +74,7 @@ impl DispatcherState {
             endings: Endings::default(),
             serving: Serving::default(),
             holding: Holding::default(),
+            merging: Merging::default(),
             unplaced: BTreeSet::new(),
             reducing: BTreeSet::new(),
             chores: Chores::default(),
@@ -714,8 +717,9 @@ impl DispatcherState {
             };
             return self.fail_job(done.job, error);
         }
+        let new_bytes = if let OutputRecord::Partial(bytes) = &done.output { bytes.len() as u64 } else { 0 };
         if entry.admitted.reducers.is_some()
-            && let Err(error) = entry.charge_memory(self.ctx.args.opener.ledger.memory())
+            && let Err(error) = self.follow_partials(&entry, new_bytes)
         {
             return self.fail_job(done.job, error);
         }
@@ -735,6 +739,28 @@ impl DispatcherState {
             self.step(SchedulerEvent::WindowMoved { job: done.job, up_to_row });
         }
     }
+
+    fn follow_partials(&mut self, entry: &Arc<JobEntry>, new_bytes: u64) -> Result<(), ServiceError> {
+        let was_behind = self.merging.is_behind(entry.id);
+        self.merging.follow(&self.ctx, entry, new_bytes)?;
+        if was_behind != self.merging.is_behind(entry.id) {
+            self.tell_terms(entry);
+        }
+        Ok(())
+    }
+
+    pub(super) fn compacted(&mut self, job: JobId, compacted: Result<CompactedRuns, ServiceError>) {
+        let is_awaited = self.merging.compacted(job);
+        let Some(entry) = self.ctx.job(job).filter(|_| is_awaited) else { return };
+        let adopted = compacted.and_then(|run| entry.recorded().adopt(run).map_err(reducing::job_error));
+        if let Err(error) = adopted.and_then(|()| self.follow_partials(&entry, 0)) {
+            return self.fail_job(job, error);
+        }
+        // Its last rows were done meanwhile.
+        if self.reducing.remove(&job) {
+            self.end_job(job, JobOutcome::Succeeded);
+        }
+    }
 }
 
 /// Jobs from their acceptance to their end.
@@ -750,8 +776,7 @@ impl DispatcherState {
         for entry in self.ctx.args.jobs.active() {
             let (priority, is_paused) = self.terms(&entry);
             if entry.show_terms(priority, is_paused) {
-                let is_paused = is_paused || self.unplaced.contains(&entry.id);
-                self.step(SchedulerEvent::JobChanged { job: entry.id, priority, is_paused });
+                self.tell_terms(&entry);
             }
         }
         self.serving.open_next(&self.ctx);
@@ -762,6 +787,17 @@ impl DispatcherState {
         let terms = |index: &mut Index| (index.priority(entry.id), index.paused_by(entry.id).is_some());
         let (priority, is_paused) = self.ctx.args.jobs.index(terms);
         (priority.unwrap_or(entry.admitted.plan.priority), is_paused)
+    }
+
+    /// Whether nothing of a job is leased now, although nobody has paused it.
+    fn is_kept_back(&self, job: JobId) -> bool {
+        self.unplaced.contains(&job) || self.merging.is_behind(job)
+    }
+
+    fn tell_terms(&mut self, entry: &JobEntry) {
+        let (priority, is_paused) = self.terms(entry);
+        let is_paused = is_paused || self.is_kept_back(entry.id);
+        self.step(SchedulerEvent::JobChanged { job: entry.id, priority, is_paused });
     }
 
     pub(super) fn job_opened(&mut self, job: JobId, opened: Result<Arc<JobEntry>, ServiceError>) {
@@ -806,7 +842,7 @@ impl DispatcherState {
         if serving::lacks_places(entry) {
             self.unplaced.insert(entry.id);
         }
-        let terms = (terms.0, terms.1 || self.unplaced.contains(&entry.id));
+        let terms = (terms.0, terms.1 || self.is_kept_back(entry.id));
         self.step(serving::submission(entry, self.core.now(), verified_permille, terms));
         serving::index_rows(&self.ctx, entry);
         // Over its quota it fails when it is known how much it takes.
@@ -826,8 +862,7 @@ impl DispatcherState {
                     && let Some(entry) = self.ctx.job(job).filter(|entry| last || !serving::lacks_places(entry))
                 {
                     self.unplaced.remove(&job);
-                    let (priority, is_paused) = self.terms(&entry);
-                    self.step(SchedulerEvent::JobChanged { job, priority, is_paused });
+                    self.tell_terms(&entry);
                 }
             }
             Err(error) => self.fail_job(job, error),
@@ -918,7 +953,9 @@ impl DispatcherState {
             return self.endings.wait(job, outcome);
         }
         self.show_progress(job);
-        if matches!(outcome, JobOutcome::Succeeded) && reducing::end_pass(&self.ctx, &entry) {
+        if matches!(outcome, JobOutcome::Succeeded)
+            && (self.merging.is_running(job) || reducing::end_pass(&self.ctx, &entry, &self.merging.permits))
+        {
             self.reducing.insert(job);
             return self.stop_attempts(job);
         }
@@ -935,9 +972,12 @@ impl DispatcherState {
                 entry.recorded().begin_pass(*reducers, start);
                 self.schedule(&entry);
             }
-            Ok(PassEnd::Result(document)) => {
+            Ok(PassEnd::Result(document, permit)) => {
                 self.propose_end(&entry, Ending::of_result(&entry, result_of(&entry, document)));
-                entry.recorded().reducers = None;
+                if self.endings.is_proposed(job) {
+                    entry.recorded().reducers = None;
+                    self.merging.recording.extend(permit.map(|permit| (job, permit)));
+                }
             }
             Err(error) => self.propose_end(&entry, Ending::without_result(error)),
         }
@@ -963,6 +1003,17 @@ impl DispatcherState {
 
     fn propose_end(&mut self, entry: &JobEntry, ending: Ending) {
         let job = entry.id;
+        if let Some(ResultHead::Document(document)) = &ending.result
+            && let Err(error) = entry.results.charge_document(document.len() as u64)
+        {
+            // With its partials the job can wait for room, and make its result again.
+            let can_wait = entry.recorded().reducers.is_some();
+            return if can_wait {
+                self.hold_or_fail(job, document.len() as u64, error)
+            } else {
+                self.fail_job(job, error)
+            };
+        }
         self.holding.forget(job);
         self.release(job);
         let commit = self.spans.conclude(job);
@@ -989,6 +1040,7 @@ impl DispatcherState {
         }
         self.unplaced.remove(&job);
         self.reducing.remove(&job);
+        self.merging.forget(job);
         self.stop_attempts(job);
     }
 
@@ -1000,6 +1052,7 @@ impl DispatcherState {
 
     /// The end is durable: now it may be published.
     pub(super) fn job_concluded(&mut self, job: JobId, outcome: Result<CommandOutcome, StoreError>) {
+        self.merging.recording.remove(&job);
         let Some(ProposedEnding { ending, cancelled: is_cancelled }) = self.endings.take_proposed(job) else { return };
         match outcome {
             Ok(CommandOutcome::Done) => {}

@@ -19,7 +19,7 @@ use crate::store::record::{JobRecord, OutputRecord};
 use crate::store::sequencer::unix_ms;
 use quipu_api::service::{Code, JobState, JobView, ServiceError, ShardCounts};
 use quipu_calc::budget::Charge;
-use quipu_calc::reduce::{JobReducers, ReduceError};
+use quipu_calc::reduce::{CompactedRuns, GroupReducers, JobReducers, ReduceError};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
@@ -39,15 +39,34 @@ pub struct Recorded {
 }
 
 impl Recorded {
-    /// Adds a completion that the store has recorded. Fails where its partial can't be merged.
+    /// Adds a completion that the store has recorded. Fails where its partial can't be merged. Runs of groups
+    /// pile up until somebody compacts them.
     pub fn complete(&mut self, done: &Completion) -> Result<(), ReduceError> {
         if self.progress.complete(done)
             && let OutputRecord::Partial(bytes) = &done.output
         {
             self.progress.unmerged = 0;
-            self.merge(bytes)?;
+            match &mut self.reducers {
+                Some(reducers) => {
+                    reducers.append(JobReducers::from_bytes(bytes)?)?;
+                    reducers.check_size()?;
+                }
+                None => self.merge(bytes)?,
+            }
         }
         Ok(())
+    }
+
+    pub fn groups(&mut self) -> Option<&mut GroupReducers> {
+        self.reducers.as_mut()?.groups()
+    }
+
+    /// Takes runs of its groups that were compacted elsewhere. Fails where that shows too many groups.
+    pub fn adopt(&mut self, compacted: CompactedRuns) -> Result<(), ReduceError> {
+        if let Some(groups) = self.groups() {
+            groups.adopt(compacted);
+        }
+        self.reducers.as_ref().map_or(Ok(()), JobReducers::check_size)
     }
 
     pub fn merge(&mut self, partial: &[u8]) -> Result<(), ReduceError> {
@@ -192,7 +211,8 @@ impl JobEntry {
         })
     }
 
-    fn charge_as_it_is(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
+    /// The same without compacting groups, which takes long.
+    pub fn charge_as_it_is(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
         let partials = self.recorded().reducers.as_ref().map_or(0, JobReducers::memory_bytes);
         let bytes = partials + self.index.as_ref().map_or(0, |index| index.memory_bytes());
         let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);

@@ -8,8 +8,8 @@ use crate::jobs::entry::{JobEntry, JobTable, Recorded};
 use crate::jobs::index::Opener;
 use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::{Recheck, SignBytes};
-use crate::jobs::results::{DiskResults, ResultLog};
-use crate::ledger::ByteLedger;
+use crate::jobs::results::{DiskResults, RECORD_BYTES_MAX, ResultLog};
+use crate::ledger::{ByteLedger, StoredKind};
 use crate::memory::HeldKind;
 use crate::schedules::ScheduledUploads;
 use crate::store::blobs::{self, Blob, OutputBlob};
@@ -217,6 +217,7 @@ impl JobOpener {
 
     pub fn remove_results(&self, job: JobId) {
         let ResultStorage::Disk { folder, .. } = &self.results else { return };
+        self.ledger.document_removed(job);
         match blobs::remove(folder, job) {
             Ok(()) => self.ledger.results_removed(job),
             Err(cause) => tracing::warn!(job_id = %job, error = %cause, "remove results"),
@@ -236,6 +237,26 @@ impl JobOpener {
             if is_orphan {
                 self.remove_results(job);
             }
+        }
+    }
+
+    /// Counts the results that are records of the job log against their namespaces. It reads all of them, so that a new
+    /// leader does not wait for it.
+    pub fn count_documents(&self, jobs: &JobTable) {
+        let lengths = self.store.result_lengths(RECORD_BYTES_MAX).unwrap_or_else(|error| {
+            tracing::warn!(%error, "count the results of reductions");
+            Vec::new()
+        });
+        let namespace_of = |job| jobs.index(|index| index.namespace_of(job));
+        for (job, bytes) in lengths.into_iter().filter(|(job, _)| self.ledger.document_bytes(*job) == 0) {
+            if let Some(charge) = namespace_of(job).and_then(|own| self.ledger.found(&own, StoredKind::Results, bytes))
+            {
+                self.ledger.document_written(job, charge);
+            }
+        }
+        // Jobs were forgotten meanwhile, or while another master led.
+        for job in self.ledger.documents().into_iter().filter(|job| namespace_of(*job).is_none()) {
+            self.ledger.document_removed(job);
         }
     }
 

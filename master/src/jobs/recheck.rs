@@ -69,6 +69,10 @@ impl Recheck {
         if record.state != JobState::Succeeded {
             return Err(ServiceError::new(Code::NotVerifiable, format!("job {job} is {}", record.state.name())));
         }
+        // A document is read whole, and many verifications may be opened at once.
+        static READING: Mutex<()> = Mutex::new(());
+        let is_long = opener.ledger.document_bytes(job) > 0;
+        let _alone = is_long.then(|| READING.lock().unwrap_or_else(PoisonError::into_inner));
         let head = opener.store.result(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
         let place = opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| gone(job))?;
         let document = match &head {

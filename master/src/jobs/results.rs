@@ -25,7 +25,7 @@ use tokio::sync::{Semaphore, watch};
 
 /// Larger outputs go into the results' file. Smaller ones go into the store with their shard's record, because a file
 /// would cost two more syncs.
-const RECORD_BYTES_MAX: usize = 4096;
+pub(super) const RECORD_BYTES_MAX: usize = 4096;
 /// Bytes of a job's rows that may stand in the store so; from then on small outputs go to the file, too, where the quota
 /// of their namespace counts them.
 const RECORDED_BYTES_MAX: u64 = 1 << 20;
@@ -194,6 +194,18 @@ impl ResultLog {
             }
             Storage::Disk(place) => place.ledger.room(&place.namespace, StoredKind::Results, len),
         }
+    }
+
+    /// Takes room for the result of a job's reductions, which is about to be recorded. Errors: as [`Self::room`].
+    pub fn charge_document(&self, len: u64) -> Result<(), ServiceError> {
+        let Storage::Disk(place) = &self.storage else { return Ok(()) };
+        place.ledger.document_removed(place.job);
+        if len > RECORD_BYTES_MAX as u64
+            && let Some(charge) = place.ledger.room(&place.namespace, StoredKind::Results, len)?.written()
+        {
+            place.ledger.document_written(place.job, charge);
+        }
+        Ok(())
     }
 
     /// Whether an output of this size goes into its shard's record.
@@ -491,6 +503,14 @@ impl ResultLog {
         read.map_err(|error| format!("results/{} ({error})", place.job))?;
         range.skip(len);
         Ok(bytes.into())
+    }
+}
+
+/// Cuts a long piece of results, whose parts share its memory.
+pub fn in_pieces(piece: Result<Bytes, ServiceError>) -> Vec<Result<Bytes, ServiceError>> {
+    match piece {
+        Ok(bytes) => bytes.chunks(PIECE_BYTES_MAX as usize).map(|part| Ok(bytes.slice_ref(part))).collect(),
+        Err(error) => vec![Err(error)],
     }
 }
 

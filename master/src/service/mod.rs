@@ -16,10 +16,10 @@ use crate::jobs::admission::{Admission, AdmittedJob};
 use crate::jobs::entry::{JobEntry, JobTable};
 use crate::jobs::index::{Index, Opener};
 use crate::jobs::opening::{JobOpener, JobOrigin, gone, no_uploads, store_error};
-use crate::jobs::results::ResultLog;
+use crate::jobs::results::{ResultLog, in_pieces};
 use crate::jobs::view::view_of;
 use crate::masters::members::Members;
-use crate::memory::HeldKind;
+use crate::memory::{HeldKind, charged_bytes};
 use crate::nodes::NodeTable;
 use crate::rivals::Rival;
 use crate::scheduler::{JOBS_NAMED_MAX, name_jobs};
@@ -27,6 +27,7 @@ use crate::store::Store;
 use crate::store::blobs::Blob;
 use crate::store::command::CommandOutcome;
 use crate::store::reads::Reads;
+use crate::store::record::ResultHead;
 use crate::store::sequencer::unix_ms;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -765,6 +766,13 @@ impl MasterService {
         offset: u64,
     ) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
         let record = self.store().job(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        let (namespace, bytes) = (Some(&record.fixed.namespace), self.opener.ledger.document_bytes(job));
+        // A document is read whole. One that is larger than the budget is read alone.
+        let budget = self.opener.ledger.memory().budget(HeldKind::Bodies, namespace);
+        let charge = budget.charge(bytes.min(budget.max())).map_err(|over| {
+            let message = format!("no memory to read {bytes} bytes of results: {over}");
+            ServiceError::new(Code::BodyMemory, message).retry_after(1)
+        })?;
         let Some(head) = self.store().result(job).map_err(store_error)? else {
             let error = record.error.map_or_else(|| gone(job), Into::into);
             return Ok(stream::iter([Err(error)]).boxed());
@@ -774,7 +782,15 @@ impl MasterService {
             return self.view(job).and(Err(blob.lost()));
         }
         let disk = self.opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| gone(job))?;
-        Arc::new(ResultLog::ended(disk, head).map_err(store_error)?).read_from(offset)
+        let read = |head| Arc::new(ResultLog::ended(disk, head).map_err(store_error)?).read_from(offset);
+        match head {
+            // Whoever sends it would charge a long piece a second time.
+            ResultHead::Document(document) if bytes > 0 => {
+                let whole = read(ResultHead::Document(charged_bytes(document, charge)))?;
+                Ok(whole.flat_map(|piece| stream::iter(in_pieces(piece))).boxed())
+            }
+            head => read(head),
+        }
     }
 
     /// Why a job that is not served is in its state.

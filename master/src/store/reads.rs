@@ -40,6 +40,16 @@ pub trait Reads {
         read(self.kv(), Table::Results, &job_key(job))
     }
 
+    /// The jobs whose records of results are longer than `bytes_min`, with these lengths.
+    fn result_lengths(&self, bytes_min: usize) -> Result<Vec<(JobId, u64)>, StoreError> {
+        let mut lengths = Vec::new();
+        self.kv().scan(Table::Results, &[], &ABOVE_ALL, &mut |key, value| {
+            lengths.extend((value.len() > bytes_min).then(|| (JobId(last_number(key)), value.len() as u64)));
+            Ok(true)
+        })?;
+        Ok(lengths)
+    }
+
     fn output(&self, job: JobId, first_row: u64) -> Result<Option<OutputRecord>, StoreError> {
         let record: Option<ShardRecord> = read(self.kv(), Table::Shards, &pair_key(job, first_row))?;
         Ok(record.map(|record| record.output))

@@ -128,6 +128,14 @@ pub struct GroupReducers {
     merge_at_bytes: usize,
 }
 
+/// What [`GroupReducers::compacted`] gives.
+#[derive(Debug)]
+pub struct CompactedRuns {
+    made_of: Vec<Bytes>,
+    run: SortedRun,
+    merge_at_bytes: usize,
+}
+
 impl GroupReducers {
     /// No rows yet.
     ///
@@ -213,34 +221,59 @@ impl GroupReducers {
         Ok(runs)
     }
 
-    pub(super) fn merge(&mut self, other: Self) -> Result<(), ReduceError> {
+    /// Takes over the runs of another partial, and leaves them as they are.
+    pub(super) fn append(&mut self, other: &Self) -> Result<(), ReduceError> {
         // The limit may have been changed while the job ran.
         if *self.plan != (GroupPlan { groups_max: self.plan.groups_max, ..GroupPlan::clone(&other.plan) }) {
             return Err(ReduceError::Mismatch);
         }
         self.runs.extend(other.all_runs()?);
+        Ok(())
+    }
+
+    /// Whether it has several runs, which may take less memory as one.
+    pub fn can_compact(&self) -> bool {
+        self.runs.len() > 1
+    }
+
+    /// Whether its runs have piled up.
+    pub fn is_compaction_due(&self) -> bool {
         // Only merging tells whether there are too many.
         let is_suspect = self.runs.iter().map(|run| run.groups as u64).sum::<u64>() / 2 > self.plan.groups_max;
-        if is_suspect || self.runs.len() > RUNS_MAX || self.run_bytes() > self.merge_at_bytes {
-            self.compact()
-        } else {
-            Ok(())
-        }
+        self.can_compact() && (is_suspect || self.runs.len() > RUNS_MAX || self.run_bytes() > self.merge_at_bytes)
     }
 
     /// Merges the runs into one.
     pub(super) fn compact(&mut self) -> Result<(), ReduceError> {
-        if self.runs.len() < 2 {
-            return Ok(());
+        if self.can_compact() {
+            self.adopt(self.compacted()?);
         }
-        let (before, mut merged) = (self.run_bytes(), Vec::new());
+        Ok(())
+    }
+
+    /// Its runs as one. That takes long; a clone shares the bytes of the runs, and can do it on another thread.
+    ///
+    /// # Errors
+    /// A partial was damaged.
+    pub fn compacted(&self) -> Result<CompactedRuns, ReduceError> {
+        let mut merged = Vec::new();
         self.write_merged(&self.runs, &mut merged)?;
         merged.shrink_to_fit();
         // Where hardly a key came twice, merging again soon would only copy.
-        let growth = if merged.len() > before / 4 * 3 { 32 } else { 4 };
-        self.merge_at_bytes = UNMERGED_BYTES_MIN.max(merged.len().saturating_mul(growth));
-        self.runs = vec![SortedRun::new(merged.into())?];
-        Ok(())
+        let growth = if merged.len() > self.run_bytes() / 4 * 3 { 32 } else { 4 };
+        let merge_at_bytes = UNMERGED_BYTES_MIN.max(merged.len().saturating_mul(growth));
+        let made_of = self.runs.iter().map(|run| run.bytes.clone()).collect();
+        Ok(CompactedRuns { made_of, run: SortedRun::new(merged.into())?, merge_at_bytes })
+    }
+
+    /// Puts a run in the place of those that it was made of, if these are still its first ones.
+    pub fn adopt(&mut self, CompactedRuns { made_of, run, merge_at_bytes }: CompactedRuns) {
+        let is_same = |(run, bytes): (&SortedRun, &Bytes)| std::ptr::eq(&raw const run.bytes[..], &raw const bytes[..]);
+        if self.runs.len() >= made_of.len() && self.runs.iter().zip(&made_of).all(is_same) {
+            self.runs.drain(..made_of.len());
+            self.runs.insert(0, run);
+            self.merge_at_bytes = merge_at_bytes;
+        }
     }
 
     fn write_merged(&self, runs: &[SortedRun], out: &mut Vec<u8>) -> Result<(), ReduceError> {

@@ -181,13 +181,22 @@ impl JobReducers {
     /// # Errors
     /// Partials of other reductions or inputs, and (where the law can tell) of the same blocks.
     pub fn merge(&mut self, other: Self) -> Result<(), ReduceError> {
+        self.append(other)?;
+        self.groups().filter(|groups| groups.is_compaction_due()).map_or(Ok(()), GroupReducers::compact)
+    }
+
+    /// The same, but leaves it to the caller to compact the runs of groups, which takes long.
+    ///
+    /// # Errors
+    /// As [`Self::merge`].
+    pub fn append(&mut self, other: Self) -> Result<(), ReduceError> {
         match (self, other) {
             (Self::One(mine), Self::One(theirs)) => mine.merge(*theirs),
             (Self::Several(mine), Self::Several(theirs)) if mine.results == theirs.results => {
                 mine.sets.iter_mut().zip(theirs.sets).try_for_each(|(mine, theirs)| mine.merge(theirs))
             }
-            (Self::Groups(mine), Self::Groups(theirs)) => mine.merge(*theirs),
-            (Self::Further(pass, mine), Self::Further(same, theirs)) if *pass == same => mine.merge(*theirs),
+            (Self::Groups(mine), Self::Groups(theirs)) => mine.append(&theirs),
+            (Self::Further(pass, mine), Self::Further(same, theirs)) if *pass == same => mine.append(*theirs),
             _ => Err(ReduceError::Mismatch),
         }
     }
@@ -210,7 +219,12 @@ impl JobReducers {
     /// # Errors
     /// A partial was damaged.
     pub fn compact(&mut self) -> Result<(), ReduceError> {
-        if let Self::Groups(groups) = self.current() { groups.compact() } else { Ok(()) }
+        self.groups().map_or(Ok(()), GroupReducers::compact)
+    }
+
+    /// Its groups, if it reduces by group.
+    pub fn groups(&mut self) -> Option<&mut GroupReducers> {
+        if let Self::Groups(groups) = self.current() { Some(groups) } else { None }
     }
 
     /// Whether its shard should end here, so that its memory stays bounded.

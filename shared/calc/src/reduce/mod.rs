@@ -33,7 +33,7 @@ mod wide;
 mod tests;
 
 pub use error::ReduceError;
-pub use groups::{GroupPlan, GroupReducers, result_type};
+pub use groups::{CompactedRuns, GroupPlan, GroupReducers, result_type};
 pub(crate) use job::KeyColumn;
 pub use job::{ColumnReducers, FurtherPass, JobReducers, NamedResult};
 pub use laws::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};

@@ -103,7 +103,7 @@ pub struct NamespaceQuota {
     pub jobs_pending_max: Option<usize>,
     /// Bytes of their specs.
     pub pending_bytes_max: Option<u64>,
-    /// Bytes of its jobs' results on the disk, for as long as they are kept.
+    /// Bytes of its jobs' results on the disk, those of reductions included, for as long as they are kept.
     pub result_bytes_max: Option<u64>,
     /// Bytes of the tables that were uploaded to it.
     pub upload_bytes_max: Option<u64>,
@@ -355,9 +355,9 @@ pub struct WorkerConfig {
     pub cache_dir: Option<PathBuf>,
     /// Bytes of that folder; the outputs that were not used for longest make room.
     pub cache_bytes_max: u64,
-    /// Bytes of decoded pages, texts and output that all slots take together; 0 means 256 MiB, and 64 MiB for each slot
-    /// beyond the first, but at most half of the memory that the host or its container has. A job whose rows need more
-    /// fails.
+    /// Bytes of decoded pages, indexes of lookups, texts and output that all slots take together; 0 means 256 MiB, and
+    /// 64 MiB for each slot beyond the first, but at most half of the memory that the host or its container has. A job whose
+    /// rows need more fails. The files of lookups take a quarter as much on top.
     pub memory_bytes_max: u64,
 }
 

@@ -62,7 +62,7 @@ proptest! {
             GroupReducers::from_bytes(&part.to_bytes(Vec::new())).unwrap()
         }).into_iter();
         let mut merged = parts.next().unwrap();
-        merged.merge(parts.next().unwrap()).unwrap();
+        merged.append(&parts.next().unwrap()).unwrap();
         let text = whole.finish(u64::MAX).unwrap();
         prop_assert!(merged.finish(u64::MAX).unwrap() == text);
         let mut expected = String::new();
@@ -142,5 +142,20 @@ fn damaged_partials_are_refused() {
         if let Ok(groups) = GroupReducers::from_bytes(&damaged) {
             let _ = groups.finish(u64::MAX);
         }
+    }
+}
+
+#[test]
+fn runs_that_were_compacted_elsewhere_count_once_whatever_came_meanwhile() {
+    let plan = plan(ColumnType::Int, &[Reduction::Count]);
+    let mut part = GroupReducers::new(plan.clone()).unwrap();
+    push(&mut part, &[1], &values(Column::Int(vec![1]), &[false]));
+    let mut all = GroupReducers::new(plan).unwrap();
+    (0..2).for_each(|_| all.append(&part).unwrap());
+    let [first, stale] = [(); 2].map(|()| all.compacted().unwrap());
+    (0..2).for_each(|_| all.append(&part).unwrap());
+    for compacted in [first, stale] {
+        all.adopt(compacted);
+        assert_eq!((all.runs.len(), all.finish(u64::MAX).unwrap()), (3, b"{\"k\":1,\"count\":4}\n".to_vec()));
     }
 }
