@@ -11,6 +11,7 @@ import time
 import traceback
 from pathlib import Path
 
+import features  # noqa: F401 (it declares its attacks)
 from attacks import ATTACKS, Failed, raise_files
 from cluster import Cluster, forget_peak, resident, wait_for
 from wire import Client
@@ -23,6 +24,7 @@ SHORT_LIMITS = {"eval_ms": float("inf"), "job_ms": float("inf")}
 SETTINGS = """
 [namespaces.kept]
 functions = "none"
+result_bytes_max = 150000
 """
 
 
@@ -37,12 +39,13 @@ class Target:
         self.reader = Client(self.address, cluster.new_token("reader", "read", "hostile"))
         self.victim_token = cluster.new_token("bystander", "submit", "bystander")
         self.kept_token = cluster.new_token("kept", "submit", "kept")
+        self.owner = Client(self.address, cluster.new_token("owner", "operate", "hostile"))
         self.any_token = cluster.new_token("any", "submit")
         self.end = 0
 
     def begin(self):
         # The attack before may have cost them their connections.
-        for client in (self.tenant, self.reader, self.operator):
+        for client in (self.tenant, self.reader, self.owner, self.operator):
             client.close()
         self.end = time.monotonic() + self.seconds
 
@@ -77,8 +80,9 @@ class Target:
 class Bystander:
     """Its process, which ends when its standard input does."""
 
-    def __init__(self, target):
+    def __init__(self, target, asked):
         environment = {**os.environ, "ATTACK_ADDRESS": target.address, "ATTACK_TOKEN": target.victim_token}
+        environment["ATTACK_ASKED"] = json.dumps(asked)
         program = [sys.executable, str(Path(__file__).with_name("bystander.py"))]
         self.process = subprocess.Popen(
             program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment
@@ -100,7 +104,7 @@ def measure(target, run, limits):
     before = resident(master.pid) / 1e6
     for node in nodes:
         forget_peak(node.pid)
-    bystander, wrong, got = Bystander(target), [], [""]
+    bystander, wrong, got = Bystander(target, getattr(run, "asked", {})), [], [""]
 
     def attack():
         # The attacker has a machine of its own elsewhere.

@@ -120,3 +120,12 @@ def pages(columns, rows):
     names = [chr(ord("a") + number) for number in range(columns)]
     schema = [{4: "m", 5: columns}, *({1: INT64, 3: REQUIRED, 4: name} for name in names)]
     return file(schema, rows, [(INT64, [name], rows, None, data) for name in names])
+
+
+def keyed_texts(rows, length):
+    """`k`: the numbers from 0 on; `a`: one text, which all rows have."""
+    keys = page(0, struct.pack(f"<{rows}q", *range(rows)), b"\0", 16, {1: rows, 2: PLAIN, 3: RLE, 4: RLE})
+    text = page(2, struct.pack("<I", length), b"x", length, {1: 1, 2: PLAIN})
+    data = page(0, b"\x01" + varint(rows << 1) + b"\0", b"\0", 16, {1: rows, 2: RLE_DICTIONARY, 3: RLE, 4: RLE})
+    schema = [{4: "m", 5: 2}, {1: INT64, 3: REQUIRED, 4: "k"}, {1: BYTE_ARRAY, 3: REQUIRED, 4: "a", 6: 0}]
+    return file(schema, rows, [(INT64, ["k"], rows, None, keys), (BYTE_ARRAY, ["a"], rows, text, data)])

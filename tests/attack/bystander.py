@@ -15,6 +15,8 @@ EVALUATION_EACH_S = 0.005
 JOB_EACH_S = 0.1
 # Of so many evaluations, one comes over a new connection.
 RECONNECT_EACH = 20
+# An attack may say what is asked instead, such as a formula that goes to the threads for expensive ones.
+ASKED = json.loads(os.environ.get("ATTACK_ASKED", "{}"))
 
 
 def evaluate(address, token, stop, took, refused):
@@ -25,7 +27,7 @@ def evaluate(address, token, stop, took, refused):
         if number % RECONNECT_EACH == 0:
             client.close()
         start = time.perf_counter()
-        status, answer = client.ask("POST", "/v1/eval", {"formula": "a * 2", "variables": {"a": number}})
+        status, answer = client.ask("POST", "/v1/eval", {"formula": "a * 2", "variables": {"a": number}} | ASKED)
         took.append(1000 * (time.perf_counter() - start))
         if status != 200:
             refused.append(f"eval: {status} {answer.get('code', '') if isinstance(answer, dict) else ''}")
