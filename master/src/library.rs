@@ -19,6 +19,8 @@ use tokio::sync::Mutex;
 
 /// Longest note of a function.
 const NOTE_BYTES_MAX: usize = 1024;
+/// One namespace gets at most this part of all functions, so that it leaves some to others.
+const NAMESPACE_PART: usize = 2;
 
 /// The functions of each namespace, and those that all have.
 #[derive(Debug, Default)]
@@ -211,6 +213,12 @@ impl LibraryTable {
                 "there would be {count} functions, and {count_max} may be (limits.library_functions_max)"
             ));
         }
+        let (own, own_max) = (texts.len(), count_max.div_ceil(NAMESPACE_PART));
+        if own > own_max {
+            return refuse(format!(
+                "the namespace would have {own} functions, and {own_max} may be (half of limits.library_functions_max)"
+            ));
+        }
         if bytes > bytes_max {
             return refuse(format!(
                 "the functions of all namespaces would take {bytes} bytes, and {bytes_max} may be (limits.library_bytes_max)"
@@ -272,7 +280,7 @@ mod tests {
 
     #[tokio::test]
     async fn functions_are_checked_together_and_numbered() {
-        let limits = LimitsConfig { library_functions_max: 3, ..LimitsConfig::default() };
+        let limits = LimitsConfig { library_functions_max: 6, ..LimitsConfig::default() };
         let (table, _folder, store) = with_table().await;
         let add = async |definitions: &[&str]| {
             let added = table.add(&store, &limits, &Caller::cluster(), new(definitions)).await;
@@ -286,7 +294,7 @@ mod tests {
         assert_eq!(add(&["g(x) = f(x)"]).await, Err(Code::BadFunction.into()), "they would call each other");
         assert_eq!(add(&["h(x) = none(x)"]).await, Err(Code::UnknownFunction.into()));
         assert_eq!(add(&["/* h */ h(x) = 1"]).await, Err(Code::BadFunction.into()));
-        assert_eq!(add(&["a(x) = 1", "b(x) = 1"]).await, Err(Code::TooManyFunctions.into()));
+        assert_eq!(add(&["a(x) = 1", "b(x) = 1"]).await, Err(Code::TooManyFunctions.into()), "half is for others");
         let namespace = Namespace::default();
         let remove = async |name: &str| {
             table.remove(&store, &limits, &namespace, name).await.map(|old| old.version).map_err(|error| error.code)

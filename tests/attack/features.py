@@ -157,7 +157,7 @@ def modules(on):
     return repeat(on, 4, ask)
 
 
-@attack("operator of a namespace", "a function of 330 kB, which each job of a batch calls")
+@attack("operator of a namespace", "a function of 330 kB, which each job of a batch calls; then as many functions as there may be")
 def library(on):
     status, answer = on.owner.ask("POST", "/v1/library", {"definitions": [module("f", 0, 1_900, 9)]})
     expect(status == 200, f"the function is refused: {status} {answer}")
@@ -167,6 +167,9 @@ def library(on):
     _, lines = client.ask("POST", "/v1/jobs:batch", batch, {"Content-Type": "application/x-ndjson"}, is_json=False)
     on.cluster.run("job", "cancel", "all", token=on.token, is_allowed_to_fail=True)
     on.owner.ask("DELETE", "/v1/library/f")
+    names = ("".join(letters) for letters in itertools.product("ABCDEFGHIJKLMOPQRSTUVWXYZ", repeat=3))
+    status, answer = on.owner.ask("POST", "/v1/library", {"definitions": [f"{name}()=1" for name in itertools.islice(names, 9_000)]})
+    expect(answer.get("code") == "too_many_functions", f"9,000 of 10,000 functions: {status} {answer.get('detail')}")
     return f"{bytes(lines).count(b'body_memory')} jobs refused"
 
 

@@ -467,7 +467,8 @@ pub struct LimitsConfig {
     pub schedules_max: usize,
     /// Bytes of their specs, which stay in memory.
     pub schedule_bytes_max: u64,
-    /// Functions that namespaces have for their formulas (`quipu function add`), all together; they stay in memory.
+    /// Functions that namespaces have for their formulas (`quipu function add`), all together; they stay in memory. One
+    /// namespace gets half of them.
     pub library_functions_max: usize,
     /// Bytes of their definitions, modules in WebAssembly included.
     pub library_bytes_max: u64,
