@@ -36,7 +36,7 @@ use quipu_spec::block::RowError;
 use quipu_spec::evaluation::EvalTier;
 use quipu_spec::ids::{Generation, JobId, NodeId, Role, ScheduleId, ShardId, WorkerId};
 use quipu_spec::job::{
-    Axis, AxisValues, ColumnType, Dependency, JobKind, JobSpec, OnError, Reduction, TableColumn,
+    Axis, AxisValues, ColumnType, Dependency, JobKind, JobSpec, OnError, Reduction, RowFormat, TableColumn,
     TableFormat, TableInput, TableSchema,
 };
 use std::collections::VecDeque;
@@ -1165,5 +1165,77 @@ async fn functions_that_jobs_get_from_their_namespace_are_charged() {
     let codes: Vec<_> = answers.iter().map(|answer| answer.as_ref().err().and_then(ServiceError::known_code)).collect();
     assert_eq!(codes, [None, Some(Code::BodyMemory), None]);
     bench.submit(request("f()").spec).await;
+    bench.tree.stop().await;
+}
+
+/// A job with a group for each of a block's rows, in each of so many blocks.
+fn grouped(blocks: u64) -> JobSpec {
+    let by = vec![format!("x % {BLOCK_ROWS}")];
+    JobSpec { by, reductions: vec![Reduction::Count], format: RowFormat::Ndjson, ..sweep((blocks * BLOCK_ROWS) as i64) }
+}
+
+/// Runs the shards of jobs with this spec, a block at a time, until it is dropped.
+async fn work_on(bench: &Bench, spec: &JobSpec) -> tokio_util::task::AbortOnDropHandle<()> {
+    use quipu_calc::program::{JobProgram, ProgramInput};
+    let program = JobProgram::compile(spec, &Default::default(), Default::default()).expect("a job");
+    let memory = quipu_calc::memory::RunMemory::new(quipu_calc::budget::ByteBudget::new("test", u64::MAX));
+    let mut worker = bench.join(1, 1).await;
+    tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
+        while let Some(command) = worker.commands.recv().await {
+            let WorkerCommand::LeaseShard { lease, first_row, rows, .. } = command else { continue };
+            let block = first_row..first_row + BLOCK_ROWS;
+            let partial = program.run(block, &ProgramInput::Generated, &Arc::default(), &memory).expect("runs").bytes;
+            let (tier, rows_left, payload) = (EvalTier::Jit, rows - BLOCK_ROWS, Payload::Inline(partial));
+            let output = ShardOutput { tier, rows: BLOCK_ROWS, rows_left, failed: 0, errors: Vec::new(), payload };
+            worker.say(WorkerEvent::ShardAccepted(lease));
+            worker.say(WorkerEvent::ShardCompleted { lease, busy_us: 1_000, output });
+        }
+    }))
+}
+
+/// The code of a job's error, when it has ended and is served no more.
+async fn end_of(bench: &Bench, job: JobId) -> Option<Code> {
+    bench.until(job, JobState::is_final).await;
+    while bench.jobs().get(job).is_some() {
+        tokio::task::yield_now().await;
+    }
+    bench.master.job(job).await.expect("the job").error.and_then(|error| error.known_code())
+}
+
+#[tokio::test]
+async fn groups_that_fit_only_when_they_are_compacted_have_their_result() {
+    for (bytes_max, error) in [(400_000, None), (40_000, Some(Code::JobMemory))] {
+        let bench = Bench::start(10, |kv| kv).await;
+        bench.opener.ledger.memory().set_max(HeldKind::Jobs, bytes_max);
+        let _worker = work_on(&bench, &grouped(24)).await;
+        let job = bench.submit(grouped(24)).await;
+        assert_eq!(end_of(&bench, job).await, error);
+        if error.is_none() {
+            let result = String::from_utf8(results_of(&bench, job).await).expect("text");
+            assert_eq!(result.lines().filter(|line| line.ends_with(":24}")).count() as u64, BLOCK_ROWS);
+        }
+        bench.tree.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn results_of_groups_count_against_the_quota_and_take_memory_before_they_are_read() {
+    let bench = Bench::start(10, |kv| kv).await;
+    let (ledger, _worker) = (&bench.opener.ledger, work_on(&bench, &grouped(1)).await);
+    let limits = LimitsConfig { namespace_result_bytes_max: 150_000, ..LimitsConfig::default() };
+    ledger.set_quotas(&limits, &Default::default());
+    ledger.memory().set_max(HeldKind::Bodies, 300_000);
+    let run = async || end_of(&bench, bench.submit(grouped(1)).await).await;
+    assert_eq!([run().await, run().await], [None, Some(Code::NamespaceStorage)]);
+    ledger.document_removed(JobId(1));
+    bench.opener.count_documents(bench.jobs());
+    assert_eq!(run().await, Some(Code::NamespaceStorage), "a new master counts them, too");
+
+    let unread = bench.master.results(JobId(1)).await.expect("results");
+    assert_eq!(bench.master.results(JobId(1)).await.err().and_then(|error| error.known_code()), Some(Code::BodyMemory));
+    drop(unread);
+    assert!(results_of(&bench, JobId(1)).await.len() > 100_000);
+    bench.master.forget(JobId(1)).await.expect("forgotten");
+    assert_eq!(run().await, None);
     bench.tree.stop().await;
 }
