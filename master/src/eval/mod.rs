@@ -21,6 +21,7 @@ mod queue;
 mod tests;
 
 use crate::access::tokens::{Token, TokenTable};
+use crate::permits::NamespacePermits;
 use cache::{Caches, FormulaKey, ValueKey, outcome_bytes};
 use pool::{Pool, PoolTask};
 use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, EvalSubject, Outcome, VARIABLES_MAX};
@@ -28,6 +29,7 @@ use quipu_api::service::{Code, ErrorKind, Place, ServiceError};
 use quipu_calc::formula::{Definitions, Evaluator, Formula, FormulaError, Symbols};
 use quipu_calc::render::EvalFailure;
 use quipu_node::config::{LimitsConfig, MasterConfig};
+use quipu_spec::access::Namespace;
 use quipu_spec::ids::TokenId;
 use quipu_spec::job::{ColumnType, Scalar, SymbolPolicy};
 use std::borrow::Cow;
@@ -37,6 +39,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
+use tokio::time::timeout_at;
 
 /// Largest request that may be evaluated on the caller's thread, in evaluations.
 const INLINE_EVALUATIONS_MAX: usize = 16;
@@ -44,6 +47,10 @@ const INLINE_EVALUATIONS_MAX: usize = 16;
 const INLINE_PARSED_BYTES_MAX: usize = 256;
 /// Variables there: the search for the name nearest to an unknown one compares it with each.
 const INLINE_VARIABLES_MAX: usize = 32;
+/// Bytes of definitions there: they are hashed for each evaluation.
+const INLINE_DEFINED_BYTES_MAX: usize = 64 << 10;
+/// How long a request waits for the compiler of its modules before others have their turn.
+const COMPILER_PATIENCE: Duration = Duration::from_millis(1);
 /// How long past its deadline an evaluation is waited for: it can't be interrupted, and at the default limits the
 /// slowest takes 35 ms.
 const GRACE: Duration = Duration::from_millis(500);
@@ -128,6 +135,7 @@ pub struct EvalEngine {
     config: EvalConfig,
     caches: Caches,
     pool: Pool,
+    permits: NamespacePermits,
     counters: Counters,
 }
 
@@ -149,6 +157,7 @@ impl EvalEngine {
         Arc::new(Self {
             caches: Caches::new(config.limits.eval_cache_bytes_max),
             pool: Pool::new(threads, config.limits.eval_queue_max),
+            permits: NamespacePermits::default(),
             counters: Counters::default(),
             config,
         })
@@ -197,15 +206,26 @@ impl EvalEngine {
             .await
     }
 
-    /// Does other work on formulas in the pool, within the same deadline.
+    /// Does other work on formulas, within the same deadline. It has no slices, and so would hold up others in the pool.
     pub async fn once<T: Send + 'static>(
-        self: &Arc<Self>,
+        &self,
         payer: Payer<'_>,
+        namespace: &Namespace,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
         let deadline = Instant::now() + Duration::from_millis(self.config.limits.eval_deadline_ms);
-        let mut work = Some(work);
-        self.in_pool(payer, deadline, move |_, _| work.take().map(|work| work())).await
+        let permit = timeout_at(deadline.into(), self.permits.take(Some(namespace))).await;
+        let permit = permit.map_err(|_| self.busy("the requests ahead of this one took all of its time".into()))?;
+        let token = payer.find();
+        let charged = move || {
+            let begun = Instant::now();
+            let done = work();
+            if let Some(token) = token {
+                token.charge_time(begun.elapsed());
+            }
+            done
+        };
+        timeout_at((deadline + GRACE).into(), permit.run(charged)).await.unwrap_or_else(|_| Err(deadline_passed()))
     }
 
     pub fn stats(&self) -> EvalStats {
@@ -259,6 +279,9 @@ impl EvalEngine {
     /// Evaluates on the caller's thread if that can't cost more than the hop to the pool.
     fn evaluate_inline(&self, request: &PreparedRequest) -> Option<Vec<Outcome>> {
         let parsed = self.cheap_formulas(request)?;
+        if !parsed.iter().flatten().all(|formula| formula.is_compiled(request.namespace.as_str(), Duration::ZERO)) {
+            return None;
+        }
         let mut outcomes = Vec::with_capacity(request.evaluations());
         self.run(request, Some(parsed), &mut outcomes, &|| NextStep::Evaluate);
         add(&self.counters.inline, 1);
@@ -269,6 +292,9 @@ impl EvalEngine {
     fn cheap_formulas(&self, request: &PreparedRequest) -> Option<Vec<Parsed>> {
         let few = request.evaluations() <= INLINE_EVALUATIONS_MAX;
         if self.config.limits.eval_inline_cost_ns_max == 0 || !few || !all_scalars(&request.variables.0) {
+            return None;
+        }
+        if request.symbols.definitions.iter().map(String::len).sum::<usize>() > INLINE_DEFINED_BYTES_MAX {
             return None;
         }
         let (mut unparsed_bytes, mut cost_ns) = (0, 0.0);
@@ -333,7 +359,7 @@ impl EvalEngine {
         };
         match &request.subject {
             EvalSubject::One(text) => {
-                outcomes.push(self.one(text, parsed.next(), shared, Names::of(shared, &[]), request));
+                outcomes.extend(self.one(text, parsed.next(), shared, Names::of(shared, &[]), request));
             }
             EvalSubject::Many(evaluations) => {
                 for one in &evaluations[outcomes.len()..] {
@@ -353,7 +379,9 @@ impl EvalEngine {
                         _ => Cow::Owned([shared, own].concat()),
                     };
                     let names = Names::of(shared, own);
-                    let outcome = self.one(&one.formula, parsed.next(), &variables, names, request);
+                    let Some(outcome) = self.one(&one.formula, parsed.next(), &variables, names, request) else {
+                        return;
+                    };
                     answer_bytes += outcome_bytes(&outcome);
                     outcomes.push(outcome);
                 }
@@ -375,7 +403,9 @@ impl EvalEngine {
                     for ((_, value), (_, values)) in variables[shared.len()..].iter_mut().zip(columns) {
                         value.clone_from(&values[row]);
                     }
-                    let outcome = self.one(text, Some(formula.clone()), &variables, names, request);
+                    let Some(outcome) = self.one(text, Some(formula.clone()), &variables, names, request) else {
+                        return;
+                    };
                     answer_bytes += outcome_bytes(&outcome);
                     outcomes.push(outcome);
                 }
@@ -383,7 +413,7 @@ impl EvalEngine {
         }
     }
 
-    /// Evaluates one formula, or takes its value from the cache.
+    /// Evaluates one formula, or takes its value from the cache. Gives nothing while its modules are being compiled.
     fn one(
         &self,
         text: &str,
@@ -391,23 +421,24 @@ impl EvalEngine {
         variables: &[(String, Scalar)],
         names: Names<'_>,
         request: &PreparedRequest,
-    ) -> Outcome {
+    ) -> Option<Outcome> {
         let key = request.cache.then(|| ValueKey::new(text, variables, &request.symbols));
-        if let Some(key) = &key {
-            if let Some(outcome) = self.caches.values.get(key) {
-                add(&self.counters.value_hits, 1);
-                return (*outcome).clone();
-            }
-            add(&self.counters.value_misses, 1);
+        if let Some(outcome) = key.as_ref().and_then(|key| self.caches.values.get(key)) {
+            add(&self.counters.value_hits, 1);
+            return Some((*outcome).clone());
+        }
+        let parsed = parsed.unwrap_or_else(|| self.formula(text, names, request));
+        if parsed.as_ref().is_ok_and(|formula| !formula.is_compiled(request.namespace.as_str(), COMPILER_PATIENCE)) {
+            return None;
         }
         let outcome = parsed
-            .unwrap_or_else(|| self.formula(text, names, request))
             .and_then(|formula| Evaluator::new(&formula, &[], variables, &self.config.limits.formula).evaluate_once())
             .map_err(|error| EvalFailure::from(&error));
         if let Some(key) = key {
+            add(&self.counters.value_misses, 1);
             self.caches.values.insert(key, Arc::new(outcome.clone()));
         }
-        outcome
+        Some(outcome)
     }
 
     fn known(&self, key: &FormulaKey) -> Option<Formula> {
@@ -444,14 +475,10 @@ impl EvalEngine {
         let task = PooledWork { engine: Arc::clone(self), deadline, reply: Some(reply), has_begun: false, work };
         add(&self.counters.pooled, 1);
         self.pool.run(payer.find(), Box::new(task));
-        match tokio::time::timeout_at((deadline + GRACE).into(), answer).await {
+        match timeout_at((deadline + GRACE).into(), answer).await {
             Ok(Ok(done)) => done,
             Ok(Err(_)) => Err(ServiceError::new(Code::Panic, "the evaluation hit a defect; the log has more")),
-            Err(_) => {
-                let message =
-                    "the formulas take longer than a request may (limits.eval_deadline_ms): submit them as a job";
-                Err(ServiceError::new(Code::DeadlinePassed, message))
-            }
+            Err(_) => Err(deadline_passed()),
         }
     }
 
@@ -564,6 +591,11 @@ fn is_scalar(value: &Scalar) -> bool {
 
 fn all_scalars(variables: &[(String, Scalar)]) -> bool {
     variables.iter().all(|(_, value)| is_scalar(value))
+}
+
+fn deadline_passed() -> ServiceError {
+    let message = "the formulas take longer than a request may (limits.eval_deadline_ms): submit them as a job";
+    ServiceError::new(Code::DeadlinePassed, message)
 }
 
 /// The failure of an evaluation that the request's time was not enough for.

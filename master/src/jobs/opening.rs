@@ -8,8 +8,9 @@ use crate::jobs::entry::{JobEntry, JobTable, Recorded};
 use crate::jobs::index::Opener;
 use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::{Recheck, SignBytes};
-use crate::jobs::results::{DiskResults, ResultLog};
-use crate::ledger::ByteLedger;
+use crate::jobs::results::{DiskResults, RECORD_BYTES_MAX, ResultLog};
+use crate::ledger::{ByteLedger, StoredKind};
+use crate::memory::HeldKind;
 use crate::schedules::ScheduledUploads;
 use crate::store::blobs::{self, Blob, OutputBlob};
 use crate::store::command::{Command, NewJob};
@@ -22,6 +23,7 @@ use crate::store::{Store, StoreError};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quipu_api::service::{Code, JobState, ServiceError, SubmitRequest};
+use quipu_calc::budget::Charge;
 use quipu_calc::reduce::JobReducers;
 use quipu_calc::table::dataset::DatasetIndex;
 use quipu_node::live::Live;
@@ -32,6 +34,9 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Copies of a function that a new job has: in its spec, in that for workers, as JSON, and in the store's buffers.
+const FUNCTIONS_FACTOR: u64 = 6;
 
 /// The storage of results until they are read.
 #[derive(Clone, Debug)]
@@ -212,6 +217,7 @@ impl JobOpener {
 
     pub fn remove_results(&self, job: JobId) {
         let ResultStorage::Disk { folder, .. } = &self.results else { return };
+        self.ledger.document_removed(job);
         match blobs::remove(folder, job) {
             Ok(()) => self.ledger.results_removed(job),
             Err(cause) => tracing::warn!(job_id = %job, error = %cause, "remove results"),
@@ -231,6 +237,26 @@ impl JobOpener {
             if is_orphan {
                 self.remove_results(job);
             }
+        }
+    }
+
+    /// Counts the results that are records of the job log against their namespaces. It reads all of them, so that a new
+    /// leader does not wait for it.
+    pub fn count_documents(&self, jobs: &JobTable) {
+        let lengths = self.store.result_lengths(RECORD_BYTES_MAX).unwrap_or_else(|error| {
+            tracing::warn!(%error, "count the results of reductions");
+            Vec::new()
+        });
+        let namespace_of = |job| jobs.index(|index| index.namespace_of(job));
+        for (job, bytes) in lengths.into_iter().filter(|(job, _)| self.ledger.document_bytes(*job) == 0) {
+            if let Some(charge) = namespace_of(job).and_then(|own| self.ledger.found(&own, StoredKind::Results, bytes))
+            {
+                self.ledger.document_written(job, charge);
+            }
+        }
+        // Jobs were forgotten meanwhile, or while another master led.
+        for job in self.ledger.documents().into_iter().filter(|job| namespace_of(*job).is_none()) {
+            self.ledger.document_removed(job);
         }
     }
 
@@ -278,6 +304,23 @@ impl JobOpener {
             new.spec = Bytes::new();
         }
         Ok((Command::Submit(Box::new(new)), admitted))
+    }
+
+    /// Memory for the functions of its namespace that [`Self::submission`] will copy into a job; held until the job is
+    /// recorded. Errors: [`Code::BodyMemory`]
+    pub fn charge_functions(&self, spec: &JobSpec) -> Result<Option<Charge>, ServiceError> {
+        let (admission, namespace) = (self.admission.get(), &spec.queue.namespace);
+        if !admission.library.has_own(namespace) {
+            return Ok(None);
+        }
+        let mut definitions = spec.symbols.definitions.clone();
+        admission.library.complete(namespace, &mut definitions, spec.formulas());
+        let bytes = definitions[spec.symbols.definitions.len()..].iter().map(|text| text.len() as u64).sum::<u64>();
+        let charged = self.ledger.memory().charge(HeldKind::Bodies, Some(namespace), bytes * FUNCTIONS_FACTOR);
+        charged.map(Some).map_err(|over| {
+            let message = format!("no memory for the {bytes} bytes of functions that the job calls: {over}");
+            ServiceError::new(Code::BodyMemory, message).retry_after(1)
+        })
     }
 
     /// Checks that a job may read its table: an upload belongs to the namespaces that have sent it, and to all others

@@ -16,10 +16,10 @@ use crate::jobs::admission::{Admission, AdmittedJob};
 use crate::jobs::entry::{JobEntry, JobTable};
 use crate::jobs::index::{Index, Opener};
 use crate::jobs::opening::{JobOpener, JobOrigin, gone, no_uploads, store_error};
-use crate::jobs::results::ResultLog;
+use crate::jobs::results::{ResultLog, in_pieces};
 use crate::jobs::view::view_of;
 use crate::masters::members::Members;
-use crate::memory::HeldKind;
+use crate::memory::{HeldKind, charged_bytes};
 use crate::nodes::NodeTable;
 use crate::rivals::Rival;
 use crate::scheduler::{JOBS_NAMED_MAX, name_jobs};
@@ -27,6 +27,7 @@ use crate::store::Store;
 use crate::store::blobs::Blob;
 use crate::store::command::CommandOutcome;
 use crate::store::reads::Reads;
+use crate::store::record::ResultHead;
 use crate::store::sequencer::unix_ms;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -175,14 +176,19 @@ impl MasterService {
         let count = requests.len();
         let parts = requests.iter().map(|request| parts(&request.spec)).sum::<usize>();
         let reads_files = requests.iter().any(|request| request.spec.reads_shared_file());
-        let prepare = move || -> Vec<_> {
+        // The functions of a namespace may be far larger than the specs that call them.
+        let library = Arc::clone(&self.admission().library);
+        let has_functions = requests.iter().any(|request| library.has_own(&request.spec.queue.namespace));
+        let prepare = move || -> (Vec<_>, Vec<Charge>) {
+            let mut memory = Vec::new();
             let each = requests.into_iter().map(|mut request| {
+                memory.extend(opener.charge_functions(&request.spec)?);
                 request.traceparent = request.traceparent.or_else(|| trace.map(|trace| trace.to_string()));
                 opener.submission(request, origin)
             });
-            each.collect()
+            (each.collect(), memory)
         };
-        let prepared = if parts <= PREPARED_AT_ONCE_MAX && !reads_files {
+        let (prepared, _memory) = if parts <= PREPARED_AT_ONCE_MAX && !reads_files && !has_functions {
             prepare()
         } else {
             tokio::task::spawn_blocking(prepare)
@@ -318,7 +324,9 @@ fn parts(spec: &JobSpec) -> usize {
     };
     // Modules are compiled.
     let defined = spec.symbols.definitions.iter().map(|definition| definition.len() / DEFINED_AT_ONCE).sum::<usize>();
-    of_kind + spec.bindings.len() + spec.set.len() + spec.lets.len() + spec.select.len() + defined
+    let looked_up = spec.lookups.values().map(|lookup| lookup.table.schema.columns.len()).sum::<usize>();
+    let added = looked_up + spec.aggregates.len() + spec.by.len();
+    of_kind + added + spec.bindings.len() + spec.set.len() + spec.lets.len() + spec.select.len() + defined
 }
 
 fn listed(values: &AxisValues) -> usize {
@@ -415,12 +423,13 @@ impl JobService for MasterService {
         request: WorkbookRequest,
     ) -> Result<(BookPlan, WorkbookTables), ServiceError> {
         let (admission, namespace) = (self.admission(), request.namespace.clone());
+        let owner = namespace.clone();
         let plan = move || {
             request.plan(&admission.limits.formula, |book| {
                 book.complete(|symbols, formulas| admission.complete(&namespace, symbols, formulas));
             })
         };
-        self.eval.once(self.payer(caller), plan).await
+        self.eval.once(self.payer(caller), &owner, plan).await
     }
 
     async fn submit(&self, request: SubmitRequest) -> Result<JobView, ServiceError> {
@@ -676,7 +685,9 @@ impl JobService for MasterService {
 
     async fn add_functions(&self, caller: &Caller, functions: NewFunctions) -> Result<Vec<FunctionView>, ServiceError> {
         let (service, caller) = (self.clone(), caller.clone());
+        let permit = self.admission().library.permits.take(Some(&functions.namespace)).await;
         let add = async move {
+            let _permit = permit;
             let admission = service.admission();
             admission.library.add(service.store(), &admission.limits, &caller, functions).await
         };
@@ -689,7 +700,9 @@ impl JobService for MasterService {
 
     async fn remove_function(&self, namespace: &Namespace, name: &str) -> Result<FunctionView, ServiceError> {
         let (service, namespace, name) = (self.clone(), namespace.clone(), name.to_owned());
+        let permit = self.admission().library.permits.take(Some(&namespace)).await;
         let remove = async move {
+            let _permit = permit;
             let admission = service.admission();
             admission.library.remove(service.store(), &admission.limits, &namespace, &name).await
         };
@@ -760,6 +773,13 @@ impl MasterService {
         offset: u64,
     ) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
         let record = self.store().job(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        let (namespace, bytes) = (Some(&record.fixed.namespace), self.opener.ledger.document_bytes(job));
+        // A document is read whole. One that is larger than the budget is read alone.
+        let budget = self.opener.ledger.memory().budget(HeldKind::Bodies, namespace);
+        let charge = budget.charge(bytes.min(budget.max())).map_err(|over| {
+            let message = format!("no memory to read {bytes} bytes of results: {over}");
+            ServiceError::new(Code::BodyMemory, message).retry_after(1)
+        })?;
         let Some(head) = self.store().result(job).map_err(store_error)? else {
             let error = record.error.map_or_else(|| gone(job), Into::into);
             return Ok(stream::iter([Err(error)]).boxed());
@@ -769,7 +789,15 @@ impl MasterService {
             return self.view(job).and(Err(blob.lost()));
         }
         let disk = self.opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| gone(job))?;
-        Arc::new(ResultLog::ended(disk, head).map_err(store_error)?).read_from(offset)
+        let read = |head| Arc::new(ResultLog::ended(disk, head).map_err(store_error)?).read_from(offset);
+        match head {
+            // Whoever sends it would charge a long piece a second time.
+            ResultHead::Document(document) if bytes > 0 => {
+                let whole = read(ResultHead::Document(charged_bytes(document, charge)))?;
+                Ok(whole.flat_map(|piece| stream::iter(in_pieces(piece))).boxed())
+            }
+            head => read(head),
+        }
     }
 
     /// Why a job that is not served is in its state.
