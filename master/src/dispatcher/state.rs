@@ -101,6 +101,7 @@ impl DispatcherState {
                         recorded.reducers = entry.recorded().reducers.take();
                     }
                     *entry.recorded() = *recorded;
+                    entry.show_failed_rows();
                     self.spans.begin(&entry);
                     self.schedule(&entry);
                 }
@@ -729,11 +730,7 @@ impl DispatcherState {
         if let Some(recheck) = &entry.recheck {
             recheck.compare(done.first_row, done.rows, &done.output, done.made_by.as_ref());
         }
-        let (failed, errors) = {
-            let recorded = entry.recorded();
-            (recorded.progress.failed, recorded.progress.errors.clone())
-        };
-        entry.update(|view| (view.rows_failed, view.row_errors) = (failed, errors));
+        entry.show_failed_rows();
         self.show_progress(done.job);
         if let Some(up_to_row) = serving::narrowed_window(&entry) {
             self.step(SchedulerEvent::WindowMoved { job: done.job, up_to_row });

@@ -755,6 +755,25 @@ async fn recorded_output_is_found_by_the_next_dispatcher() {
     bench.tree.stop().await;
 }
 
+/// The next dispatcher knew that the row had failed, and not why: the job ended with `row_failed`.
+#[tokio::test]
+async fn recorded_failure_of_a_row_is_told_by_the_next_dispatcher() {
+    let bench = Bench::start(1, |kv| kv).await;
+    let job = bench.submit(sweep(10_000)).await;
+    let (lease, first_row, rows, _) = bench.join(1, 1).await.leased().await;
+    let held = bench.hold();
+    let errors = vec![RowError { row: first_row, code: Code::DivisionByZero.into(), message: "1 / 0".into() }];
+    let (epoch, shard, output) = (lease.epoch, lease.shard, OutputRecord::None);
+    let completion =
+        Completion { job, epoch, shard, first_row, rows, failed: 1, errors, output, made_by: None, place: None };
+    bench.opener.store.decide(vec![Command::Complete(Box::new(completion))]).await.expect("recorded");
+    bench.tree.dispatcher().borrow().as_ref().expect("a dispatcher").cell().kill();
+    drop(held);
+    bench.until(job, JobState::is_final).await;
+    assert_eq!(bench.recorded_error(job).code, Code::DivisionByZero);
+    bench.tree.stop().await;
+}
+
 #[tokio::test]
 async fn rows_before_recorded_ones_wait_until_the_table_is_read_again() {
     let bench = Bench::start(1, |kv| kv).await;

@@ -181,6 +181,15 @@ impl JobEntry {
         })
     }
 
+    /// Shows the failed rows that are recorded.
+    pub fn show_failed_rows(&self) {
+        let (failed, errors) = {
+            let recorded = self.recorded();
+            (recorded.progress.failed, recorded.progress.errors.clone())
+        };
+        self.update(|view| (view.rows_failed, view.row_errors) = (failed, errors));
+    }
+
     pub fn age_ms(&self) -> u64 {
         u64::try_from(self.accepted_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
