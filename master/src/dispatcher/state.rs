@@ -1006,9 +1006,9 @@ impl DispatcherState {
             // With its partials the job can wait for room, and make its result again.
             let can_wait = entry.recorded().reducers.is_some();
             return if can_wait {
-                self.hold_or_fail(job, document.len() as u64, error)
+                self.hold_or_fail(job, document.len() as u64, error);
             } else {
-                self.fail_job(job, error)
+                self.fail_job(job, error);
             };
         }
         self.holding.forget(job);

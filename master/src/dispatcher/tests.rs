@@ -770,7 +770,7 @@ async fn recorded_failure_of_a_row_is_told_by_the_next_dispatcher() {
     bench.tree.dispatcher().borrow().as_ref().expect("a dispatcher").cell().kill();
     drop(held);
     bench.until(job, JobState::is_final).await;
-    assert_eq!(bench.recorded_error(job).code, Code::DivisionByZero);
+    assert_eq!(bench.recorded_error(job).code, "division_by_zero");
     bench.tree.stop().await;
 }
 
