@@ -1005,11 +1005,10 @@ impl DispatcherState {
         {
             // With its partials the job can wait for room, and make its result again.
             let can_wait = entry.recorded().reducers.is_some();
-            return if can_wait {
-                self.hold_or_fail(job, document.len() as u64, error);
-            } else {
-                self.fail_job(job, error);
-            };
+            if can_wait {
+                return self.hold_or_fail(job, document.len() as u64, error);
+            }
+            return self.fail_job(job, error);
         }
         self.holding.forget(job);
         self.release(job);
