@@ -3,7 +3,7 @@
 //! Everything comes from a [`Choices`], which draws from a seed or from a fuzzer's bytes, so that a case can be made again.
 
 use quipu_calc::engine::{Engine, Plan};
-use quipu_calc::formula::{Definitions, Evaluator, Formula, FormulaLimits, ValueType, hostile};
+use quipu_calc::formula::{Definitions, Evaluator, Formula, FormulaLimits, FormulaType, hostile};
 use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
 use quipu_spec::decimal::{Decimal, POWERS_OF_TEN};
@@ -602,13 +602,13 @@ fn first_rows(block: &Block) -> Vec<bool> {
 }
 
 /// The type of a column of the output is fixed before any row is seen.
-fn check_types(values: &Values, promised: ValueType, text: &str) {
+fn check_types(values: &Values, promised: FormulaType, text: &str) {
     for row in (0..values.states.len()).filter(|row| values.states[*row] == RowState::Valid) {
         let value = values.column.get(row);
         let fits = match promised {
-            ValueType::One(ty) => value.column_type().is_some_and(|found| found.name() == ty.name()),
-            ValueType::IntOrFloat => matches!(value, Scalar::Int(_) | Scalar::Float(_)),
-            ValueType::Any => true,
+            FormulaType::One(ty) => value.column_type().is_some_and(|found| found.name() == ty.name()),
+            FormulaType::IntOrFloat => matches!(value, Scalar::Int(_) | Scalar::Float(_)),
+            FormulaType::Any => true,
         };
         assert!(fits, "{text} gives {value:?}, and not {promised:?}");
     }

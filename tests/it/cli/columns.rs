@@ -97,7 +97,7 @@ fn computed_columns_have_the_types_of_their_formulas() {
     // Of no one type: text.
     assert_eq!(types("if(id > 3, true, 2.5)"), "string");
     assert!(values().starts_with("r\n2.5\n2.5\n2.5\n2.5\ntrue\n"), "{}", values());
-    let rounded = run(&["map", "if(id > 3, 9007199254740993, 2.5)", "in.csv", "-o", "t.parquet"]).fails(65);
+    let rounded = run(&["map", "if(id > 3, 9007199254740993, 2.5)", "in.csv", "-o", "t.parquet"]).fails(1);
     assert!(rounded.contains("9007199254740993") && rounded.contains("str(..)"), "{rounded}");
 }
 

@@ -7,7 +7,7 @@ use super::interpreter::REGISTERS_MAX;
 use super::jit::{Checks, Compiled};
 use super::wide::Interpreted;
 use crate::formula::typed::{TextTest, TypedFormula, Untyped};
-use crate::formula::{Evaluator, Formula, FormulaLimits, Symbols, ValueType};
+use crate::formula::{Evaluator, Formula, FormulaLimits, FormulaType, Symbols};
 use quipu_spec::evaluation::{EvalTier, TierChoice};
 use quipu_spec::job::{ColumnType, Scalar, SymbolPolicy};
 #[cfg(feature = "jit")]
@@ -40,7 +40,7 @@ pub struct Plan {
     limits: FormulaLimits,
     choice: TierChoice,
     typed: Result<TypedFormula, Untyped>,
-    value_type: ValueType,
+    value_type: FormulaType,
     interpreter: Option<Interpreted>,
     /// Finds the rows that are null.
     nulls: Option<Interpreted>,
@@ -68,8 +68,8 @@ impl Plan {
             _ => typed.as_ref().ok().and_then(Interpreted::new),
         };
         let value_type = match &typed {
-            Ok(typed) if typed.is_mixed() => ValueType::IntOrFloat,
-            Ok(typed) => ValueType::One(typed.column_type()),
+            Ok(typed) if typed.is_mixed() => FormulaType::IntOrFloat,
+            Ok(typed) => FormulaType::One(typed.column_type()),
             Err(_) => formula.value_type(&Symbols::new(variables, bindings, &SymbolPolicy::default())),
         };
         Self {
@@ -97,7 +97,7 @@ impl Plan {
             bindings: Vec::new(),
             limits: like.limits.clone(),
             choice: like.choice,
-            value_type: ValueType::One(typed.column_type()),
+            value_type: FormulaType::One(typed.column_type()),
             typed: Ok(typed),
             interpreter: Some(interpreter),
             nulls: None,
@@ -124,7 +124,7 @@ impl Plan {
     }
 
     /// What its values are, whoever evaluates it.
-    pub fn value_type(&self) -> ValueType {
+    pub fn value_type(&self) -> FormulaType {
         self.value_type
     }
 

@@ -63,4 +63,4 @@ pub use parse::Formula;
 pub use pruning::Conjuncts;
 pub use quipu_spec::evaluation::FormulaLimits;
 pub use table::FUNCTIONS;
-pub use types::ValueType;
+pub use types::FormulaType;

@@ -31,7 +31,7 @@ const ASSIGNMENT_NOTE: &str = "= assigns and has no value: write == to compare";
 
 /// What the values of a formula are, nulls apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ValueType {
+pub enum FormulaType {
     /// Of this type in every row.
     One(ColumnType),
     /// An int in some rows and a float in others, as `max(x, 0)` of floats is.
@@ -40,7 +40,7 @@ pub enum ValueType {
     Any,
 }
 
-impl ValueType {
+impl FormulaType {
     /// The type of every row, if there is one.
     pub fn one(self) -> Option<ColumnType> {
         if let Self::One(ty) = self { Some(ty) } else { None }
@@ -217,12 +217,12 @@ impl Formula {
     }
 
     /// What the formula's value is in every row.
-    pub(crate) fn value_type(&self, symbols: &Symbols) -> ValueType {
+    pub(crate) fn value_type(&self, symbols: &Symbols) -> FormulaType {
         let given = Findings::new(self, symbols).visit_all();
         match ColumnType::ALL.into_iter().find(|ty| Types::of_column(Some(*ty)) == given) {
-            Some(ty) => ValueType::One(ty),
-            None if given == Types::INT | Types::FLOAT => ValueType::IntOrFloat,
-            None => ValueType::Any,
+            Some(ty) => FormulaType::One(ty),
+            None if given == Types::INT | Types::FLOAT => FormulaType::IntOrFloat,
+            None => FormulaType::Any,
         }
     }
 

@@ -10,7 +10,7 @@ use super::{Cell, OutputCell, OutputLayout};
 use crate::calendar::{date_text, timestamp_text};
 use crate::decimal::with_places;
 use crate::engine::Plan;
-use crate::formula::ValueType;
+use crate::formula::FormulaType;
 use crate::table::{TableError, arrow_schema};
 use arrow_array::{
     Array, ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringArray,
@@ -47,14 +47,14 @@ impl ResultColumn {
     /// The type of a formula's values.
     pub fn of(plan: &Plan) -> Self {
         match plan.value_type() {
-            ValueType::One(ColumnType::Int) => Self::Int,
-            ValueType::One(ColumnType::Float) | ValueType::IntOrFloat => Self::Float,
-            ValueType::One(ColumnType::Boolean) => Self::Boolean,
-            ValueType::One(ColumnType::Date) => Self::Date,
-            ValueType::One(ColumnType::Timestamp) => Self::Timestamp,
-            ValueType::One(ColumnType::Decimal(Some(places))) => Self::Decimal(places),
+            FormulaType::One(ColumnType::Int) => Self::Int,
+            FormulaType::One(ColumnType::Float) | FormulaType::IntOrFloat => Self::Float,
+            FormulaType::One(ColumnType::Boolean) => Self::Boolean,
+            FormulaType::One(ColumnType::Date) => Self::Date,
+            FormulaType::One(ColumnType::Timestamp) => Self::Timestamp,
+            FormulaType::One(ColumnType::Decimal(Some(places))) => Self::Decimal(places),
             // Decimals whose places depend on the row keep them as text.
-            ValueType::One(ColumnType::Decimal(None) | ColumnType::String) | ValueType::Any => Self::Text,
+            FormulaType::One(ColumnType::Decimal(None) | ColumnType::String) | FormulaType::Any => Self::Text,
         }
     }
 
