@@ -606,7 +606,7 @@ fn check_types(values: &Values, promised: FormulaType, text: &str) {
     for row in (0..values.states.len()).filter(|row| values.states[*row] == RowState::Valid) {
         let value = values.column.get(row);
         let fits = match promised {
-            FormulaType::One(ty) => value.column_type().is_some_and(|found| found.name() == ty.name()),
+            FormulaType::One(ty) => value.column_type().is_some_and(|found| ty.takes(found)),
             FormulaType::IntOrFloat => matches!(value, Scalar::Int(_) | Scalar::Float(_)),
             FormulaType::Any => true,
         };
