@@ -189,7 +189,8 @@ mod tests {
     #[test]
     fn formula_without_a_typed_form_says_why_and_several_have_none() {
         let form = form_of(r#"{"eval":{"formulas":["\"a\" + \"b\""]}}"#).unwrap();
-        assert!(form.value_type.is_none() && form.lines.is_empty() && form.because.is_some());
+        assert_eq!(form.value_type.as_deref(), Some("string"));
+        assert!(form.lines.is_empty() && form.because.is_some());
         assert!(form_of(r#"{"eval":{"formulas":["1","2"]}}"#).is_none());
     }
 }
