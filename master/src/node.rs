@@ -609,7 +609,7 @@ async fn pump(
                 for (peer, _) in peers.iter().filter(|(_, certified)| is_its(certified)) {
                     // At once: what it has sent and nobody has read counts no more.
                     if let Some(dispatcher) = &dispatcher {
-                        dispatcher.worker_disconnected(WorkerId(peer.0));
+                        dispatcher.worker_expelled(WorkerId(peer.0));
                     }
                 }
                 link.close_joined(&expelled);

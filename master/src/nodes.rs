@@ -235,6 +235,10 @@ impl NodeTable {
         self.change(id, |node| node.note = Some(note.to_owned()));
     }
 
+    pub fn revoked(&self, id: &NodeId) {
+        self.change(id, |node| node.note = Some("it was revoked".to_owned()));
+    }
+
     pub fn draining(&self, id: &NodeId) {
         self.change(id, |node| become_state(node, NodeState::Draining));
     }

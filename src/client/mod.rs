@@ -33,9 +33,9 @@ use futures_util::{StreamExt, TryStreamExt};
 use masters::Masters;
 use quipu_api::api::{
     BACKUP_PATH, CHECK_PATH, CLUSTER_PATH, COUNT_PATH, Explanation, IDEMPOTENCY_KEY_HEADER, JOBS_PATH,
-    JOIN_TOKENS_PATH, JobPage, LIBRARY_PATH, MASTERS_PATH, MasterList, NODES_PATH, NodeList, PAGE_JOBS_MAX, QUEUE_PATH,
-    SCHEDULES_PATH, ScheduleList, TOKENS_PATH, TRACEPARENT_HEADER, TokenList, UPLOADS_PATH, VERSION_PATH, VersionView,
-    is_traceparent,
+    JOIN_TOKENS_PATH, JobPage, JoinTokenList, LIBRARY_PATH, MASTERS_PATH, MasterList, NODES_PATH, NodeList,
+    PAGE_JOBS_MAX, QUEUE_PATH, SCHEDULES_PATH, ScheduleList, TOKENS_PATH, TRACEPARENT_HEADER, TokenList, UPLOADS_PATH,
+    VERSION_PATH, VersionView, is_traceparent,
 };
 use quipu_api::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, NodeAttemptList, ShardMap};
 use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, Outcome};
@@ -45,7 +45,9 @@ use quipu_api::service::{
     Code, ErrorKind, JobQuery, JobService, JobView, MasterChange, MasterView, NodeView, ScheduleChange, ScheduleView,
     ServiceError, SubmitRequest, Upload,
 };
-use quipu_spec::access::{Caller, IssuedJoinToken, IssuedToken, Namespace, NewJoinToken, NewToken, TokenView};
+use quipu_spec::access::{
+    Caller, IssuedJoinToken, IssuedToken, JoinTokenView, Namespace, NewJoinToken, NewToken, TokenView,
+};
 use quipu_spec::ids::{JobId, NodeId, ScheduleId, TokenId};
 use quipu_spec::job::ScheduleSpec;
 use quipu_spec::trace::TraceParent;
@@ -650,6 +652,10 @@ impl JobService for HttpClient {
 
     async fn add_join_token(&self, token: NewJoinToken) -> Result<IssuedJoinToken, ServiceError> {
         self.make_token(JOIN_TOKENS_PATH, &token).await
+    }
+
+    async fn join_tokens(&self) -> Result<Vec<JoinTokenView>, ServiceError> {
+        Ok(self.get::<JoinTokenList>(JOIN_TOKENS_PATH).await?.tokens)
     }
 
     async fn masters(&self) -> Result<Vec<MasterView>, ServiceError> {

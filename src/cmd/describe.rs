@@ -144,7 +144,7 @@ fn json(value: &Scalar) -> Value {
 
 impl DescribedColumn {
     fn new((column, summary): (&TableColumn, Option<ColumnSummary>)) -> Self {
-        let TableColumn { name, variable, ty } = column.clone();
+        let TableColumn { name, variable, ty, .. } = column.clone();
         let (r#type, nulls) = summary.as_ref().map(|summary| (ty, summary.nulls)).unzip();
         let ColumnSummary { range, examples, .. } = summary.unwrap_or_default();
         let (min, max) = range.map(|(min, max)| (json(&min), json(&max))).unwrap_or_default();

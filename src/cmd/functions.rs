@@ -4,6 +4,7 @@ use crate::failure::{Exit, Failure};
 use clap::{Args, ValueEnum};
 use quipu_api::eval::FunctionList;
 use quipu_calc::formula::{FUNCTIONS, FunctionHelp, function_named};
+use quipu_spec::job::FunctionSet;
 use serde_json::json;
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
@@ -42,7 +43,7 @@ impl FunctionsArgs {
         let one = one.map_err(|message| Failure::new(Exit::NoInput, message))?.map(|info| info.help());
         let text = match (self.format, &one) {
             (FunctionsFormat::Json, Some(function)) => format!("{}\n", json!(function)),
-            (FunctionsFormat::Json, None) => format!("{}\n", json!(FunctionList::all())),
+            (FunctionsFormat::Json, None) => format!("{}\n", json!(FunctionList::of(FunctionSet::All))),
             (FunctionsFormat::Plain, Some(function)) => entry(function),
             (FunctionsFormat::Plain, None) => list(),
         };

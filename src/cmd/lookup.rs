@@ -76,7 +76,12 @@ impl LookupArgs {
         for (name, file, join) in &self.lookups {
             let types = self.lookup_types.iter().filter_map(|given| given.strip_prefix(name)?.strip_prefix('.'));
             let options: Vec<String> = types.map(|given| format!("--types={given}")).collect();
-            let input = open_table(session, &options, std::slice::from_ref(file), TableUse::default()).await?;
+            let opened_table = open_table(session, &options, std::slice::from_ref(file), TableUse::default()).await;
+            let mut input = opened_table.map_err(|mut failure| {
+                failure.message = failure.message.replace("--types", "--lookup-types");
+                failure
+            })?;
+            input.type_open_ends(join);
             let lookup =
                 JobLookup { table: hand_over(session, &input).await?, join: LookupJoin { missing, ..join.clone() } };
             if spec.lookups.insert(name.clone(), lookup).is_some() {

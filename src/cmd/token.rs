@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::output::Format;
 use clap::{Args, Subcommand};
 use quipu_master::calendar::rfc3339;
-use quipu_spec::access::{AccessRole, Namespace, NewJoinToken, NewToken, TokenView};
+use quipu_spec::access::{AccessRole, JoinTokenView, Namespace, NewJoinToken, NewToken, TokenView};
 use quipu_spec::ids::TokenId;
 use std::io::{self, Write};
 use std::time::Duration;
@@ -74,6 +74,9 @@ pub(crate) struct JoinArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
+    /// List the tokens with which workers may still join instead
+    #[arg(long)]
+    join: bool,
     /// Form of the output: table, json, ndjson or csv
     #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
     format: Format,
@@ -87,6 +90,7 @@ pub(crate) struct RevokeArgs {
 }
 
 const HEADER: [&str; 7] = ["token", "name", "role", "namespace", "created", "expires", "requests/s"];
+const JOIN_HEADER: [&str; 5] = ["token", "zone", "uses left", "created", "expires"];
 
 impl TokenCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
@@ -120,6 +124,11 @@ impl TokenCommand {
                 ));
                 print(&issued.secret)
             }
+            Self::List(ListArgs { join: true, format }) => {
+                let tokens = session.service.join_tokens().await?;
+                print_list(format, &tokens, &JOIN_HEADER, join_cells, &mut io::stdout().lock())
+                    .map_err(|error| Failure::write(&error, &"standard output"))
+            }
             Self::List(args) => {
                 let tokens = session.service.tokens().await?;
                 print_list(args.format, &tokens, &HEADER, cells, &mut io::stdout().lock())
@@ -151,4 +160,9 @@ fn cells(token: &TokenView) -> Vec<String> {
         token.expires_at_ms.map_or_else(|| "never".to_owned(), rfc3339),
         token.requests_per_s.map(|rate| rate.to_string()).unwrap_or_default(),
     ]
+}
+
+fn join_cells(token: &JoinTokenView) -> Vec<String> {
+    let (created, expires) = (rfc3339(token.created_at_ms), rfc3339(token.expires_at_ms));
+    vec![token.id.to_string(), token.zone.clone(), token.uses_left.to_string(), created, expires]
 }

@@ -58,6 +58,7 @@ fn job(id: u64, name: &str, state: JobState, done: u64, total: Option<u64>) -> J
         retries: 0,
         retry_of: None,
         schedule: None,
+        owner: None,
     }
 }
 

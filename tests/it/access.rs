@@ -118,6 +118,7 @@ fn namespaces_see_nothing_of_each_other_and_keep_to_their_quotas() {
     let listed = cluster.output(&["job", "list", "-O", "ndjson"]);
     let spaces: Vec<Value> = listed.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")).collect();
     assert_eq!(spaces.iter().filter(|job| job["namespace"] == "b").count(), 2);
+    assert!(spaces.iter().all(|job| job["owner"] == if job["namespace"] == "a" { 1 } else { 2 }), "{listed}");
     assert_eq!(cluster.output(&["job", "list", "--namespace", "b", "-O", "ndjson"]).lines().count(), 2);
     cluster.add_worker();
     cluster.wait_for_workers(1);
@@ -127,6 +128,13 @@ fn namespaces_see_nothing_of_each_other_and_keep_to_their_quotas() {
         assert!(!narrowed.status.success() && stderr(&narrowed).contains("math::sqrt"), "{narrowed:?}");
         assert_eq!(stdout(&client(&cluster, &a, eval)), "2\n");
     }
+    let offers_sqrt = |token: &Path| {
+        let address = cluster.master.address("http").trim_start_matches("http://").parse().expect("an address");
+        let mut client = http::Client::new(address, fs::read_to_string(token).expect("a token").trim());
+        let listed = client.get("/v1/functions").expect("an answer").json();
+        listed["functions"].as_array().expect("a list").iter().any(|function| function["name"] == "math::sqrt")
+    };
+    assert_eq!((offers_sqrt(&a), offers_sqrt(&b)), (true, false));
     // Who names a namespace gets its rules without a job, too.
     let own = cluster.folder.path().join("own.token");
     fs::write(&own, cluster.output(&["secret", "token"])).expect("token file");

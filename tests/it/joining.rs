@@ -77,6 +77,8 @@ fn worker_joins_with_a_token_works_and_is_expelled() {
     cluster.output(&["node", "revoke", "guest"]);
     assert_eq!(node.wait(START_PATIENCE).code(), NOT_ALLOWED, "{}", node.logged());
     assert!(node.logged().contains("revoked"), "{}", node.logged());
+    let seen = cluster.nodes().into_iter().find(|node| node["id"] == "guest").expect("the worker");
+    assert_eq!((&seen["state"], &seen["note"]), (&"left".into(), &"it was revoked".into()));
     let again = || cluster.jobs().last()?["shards"]["retried"].as_u64().filter(|&retried| retried > 0);
     wait_for("its shards to run elsewhere", START_PATIENCE, again);
     cluster.output(&["job", "cancel", job.trim()]);
@@ -94,6 +96,18 @@ fn worker_joins_with_a_token_works_and_is_expelled() {
     let refused = cluster.run(&["node", "revoke", &own]);
     assert_eq!(refused.status.code(), Some(66), "{refused:?}");
     assert!(stderr(&refused).contains("secret"), "{refused:?}");
+}
+
+#[test]
+fn join_token_is_listed_until_it_is_revoked() {
+    let cluster = Cluster::master();
+    let token = join_token(&cluster, &["--zone", "rack-2", "--uses", "3"]);
+    let listed = || cluster.output(&["token", "list", "--join", "-O", "ndjson"]);
+    let seen: serde_json::Value = serde_json::from_str(&listed()).expect("one token");
+    assert_eq!((&seen["zone"], &seen["uses_left"]), (&"rack-2".into(), &3.into()));
+    cluster.output(&["token", "revoke", &seen["id"].to_string()]);
+    assert_eq!(listed(), "");
+    assert_eq!(guest(&cluster, "late", &token).output().expect("ends").status.code(), NOT_ALLOWED);
 }
 
 #[test]

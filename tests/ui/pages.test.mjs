@@ -27,7 +27,7 @@ const submit = async (...args) => (await cluster.cli('submit', ...args)).trim();
 const press = (name) => page.getByRole('button', { name, exact: true }).click();
 const html = async (path, token) => (await cluster.fetch(path, { token })).text();
 
-test('jobs are found by text, label, kind and namespace, and cancelled together', async () => {
+test('jobs are found by text, label, kind, namespace and owner, and cancelled together', async () => {
   await submit('eval', '1', '--after', '1h', '--name', 'Morning report', '--label', 'team=red');
   await submit('sweep', 'x', '--over', 'x=1', '--after', '1h', '--name', 'Evening report');
   await submit('eval', '1', '--after', '1h', '--namespace', 'blue');
@@ -42,6 +42,13 @@ test('jobs are found by text, label, kind and namespace, and cancelled together'
   await press('Cancel 2 jobs');
   await page.getByText('2 jobs cancelled').waitFor();
   assert.equal(await found('state=cancelled'), '2,1');
+
+  const [ci, reader] = [await cluster.newToken('nightly', 'submit'), await cluster.newToken('reader', 'read')];
+  const body = JSON.stringify({ spec: { kind: { eval: { formulas: ['1'] } } } });
+  const job = await (await cluster.fetch('/v1/jobs', { token: ci, method: 'POST', headers: { 'content-type': 'application/json' }, body })).json();
+  for (const [owner, token, ids] of [['nightly', undefined, '4'], ['nightly', ci, '4'], ['nightly', reader, ''], [job.owner, reader, '4'], ['blue', undefined, '']]) {
+    assert.equal(await found(`owner=${owner}`, token), ids, owner);
+  }
   await page.goto('/jobs/3');
   assert.notEqual(await page.locator('#why').innerText(), '');
 });

@@ -13,7 +13,9 @@ use quipu_net::link::{JoinApplication, JoinRefusal, WorkerRegistry};
 use quipu_net::membership::identity::LABEL_BYTES_MAX;
 use quipu_net::trust::{Fingerprint, JoinToken, JoinedWorker};
 use quipu_node::config::LimitsConfig;
-use quipu_spec::access::{IssuedJoinToken, JOIN_TOKEN_EXPIRES_MS_MAX, JOIN_TOKEN_USES_MAX, NewJoinToken};
+use quipu_spec::access::{
+    IssuedJoinToken, JOIN_TOKEN_EXPIRES_MS_MAX, JOIN_TOKEN_USES_MAX, JoinTokenView, NewJoinToken,
+};
 use quipu_spec::ids::NodeId;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,6 +81,19 @@ impl JoinedWorkers {
             }
             outcome => Err(ServiceError::new(Code::Store, format!("the store answered {outcome:?}"))),
         }
+    }
+
+    pub(crate) fn tokens(&self) -> Result<Vec<JoinTokenView>, ServiceError> {
+        let (all, now_ms) = (self.store.join_tokens().map_err(store_error)?, unix_ms());
+        let good = all.into_iter().filter(|(_, token)| token.uses_left > 0 && token.expires_at_ms > now_ms);
+        let view = |(id, JoinTokenRecord { zone, uses_left, created_at_ms, expires_at_ms, .. })| JoinTokenView {
+            id,
+            zone,
+            uses_left,
+            created_at_ms,
+            expires_at_ms,
+        };
+        Ok(good.map(view).collect())
     }
 
     /// Expels a worker: its certificate is worth nothing once this is durable, and its links are closed. The token that it

@@ -95,6 +95,10 @@ impl DispatcherHandle {
         self.tell(DispatcherMessage::WorkerDisconnected(worker));
     }
 
+    pub fn worker_expelled(&self, worker: WorkerId) {
+        self.tell(DispatcherMessage::WorkerExpelled(worker));
+    }
+
     /// A worker's connection is gone, because the same process has a newer one.
     pub fn worker_replaced(&self, worker: WorkerId) {
         self.tell(DispatcherMessage::WorkerReplaced(worker));

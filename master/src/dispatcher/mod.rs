@@ -200,6 +200,8 @@ pub(crate) enum DispatcherMessage {
     WorkerDisconnected(WorkerId),
     /// The same, because its process has a newer one.
     WorkerReplaced(WorkerId),
+    /// The same, because it was revoked.
+    WorkerExpelled(WorkerId),
     /// The index of a table has more rows.
     Indexed(JobId, Result<IndexProgress, ServiceError>),
     /// The reader of an embedded job has taken its results up to this row.
@@ -280,6 +282,7 @@ impl Actor for Dispatcher {
             DispatcherMessage::WorkerSaid(worker, event) => state.worker_said(worker, event),
             DispatcherMessage::WorkerDisconnected(worker) => state.worker_disconnected(worker),
             DispatcherMessage::WorkerReplaced(worker) => state.worker_replaced(worker),
+            DispatcherMessage::WorkerExpelled(worker) => state.worker_expelled(worker),
             DispatcherMessage::Indexed(job, found) => state.rows_indexed(job, found),
             DispatcherMessage::ResultsTaken(job, row) => state.results_taken(job, row),
             DispatcherMessage::PullProgressed(worker, lease) => state.pull_progressed(worker, lease),

@@ -7,6 +7,7 @@ use super::{Context, DispatcherMessage};
 use crate::jobs::entry::JobEntry;
 use crate::memory::HeldKind;
 use crate::permits::{NamespacePermit, NamespacePermits};
+use crate::store::sequencer::COUNTED_RESULT_BYTES_MAX;
 use bytes::Bytes;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
 use quipu_calc::reduce::{JobReducers, ReduceError};
@@ -17,8 +18,6 @@ const START_BYTES_MAX: usize = 4 << 20;
 /// A result of reductions is one record: it must fit into a frame of a backup, and into a message between masters.
 const RECORD_BYTES_MAX: u64 = 960 << 20;
 pub(super) const SHARED_RECORD_BYTES_MAX: u64 = 48 << 20;
-/// A larger result keeps its permit until it is recorded, so that results do not pile up before the store.
-const SMALL_RESULT_BYTES: usize = 1 << 20;
 
 pub(crate) enum PassEnd {
     Result(Bytes, Option<NamespacePermit>),
@@ -49,7 +48,8 @@ pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<Names
             Some(next) => again(next),
             None => match reducers.finish_within(rows, failed, bytes_max) {
                 Ok(result) => {
-                    let permit = permit.filter(|_| result.len() > SMALL_RESULT_BYTES);
+                    // Kept until it is recorded, so that large results do not pile up before the store.
+                    let permit = permit.filter(|_| result.len() > COUNTED_RESULT_BYTES_MAX);
                     Ok(PassEnd::Result(result.into(), permit))
                 }
                 Err(error @ ReduceError::ResultTooLarge(_)) => {

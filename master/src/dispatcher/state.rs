@@ -494,12 +494,22 @@ impl DispatcherState {
         self.part(worker, if has_drained { NodeState::Left } else { NodeState::Lost });
     }
 
+    /// It has gone as an operator has asked, and is no loss to be alarmed by.
+    pub(super) fn worker_expelled(&mut self, worker: WorkerId) {
+        let node_id = self.peers.get(worker).and_then(|peer| Some(peer.hello.as_ref()?.node_id.clone()));
+        self.part(worker, NodeState::Left);
+        if let Some(node_id) = node_id {
+            self.ctx.args.nodes.revoked(&node_id);
+        }
+    }
+
     /// Closes a connection, after which its node is in this state.
     fn part(&mut self, worker: WorkerId, next: NodeState) {
         let Some(peer) = self.peers.disconnect(worker) else { return };
         peer.link.close();
         if let Some(Hello { node_id, .. }) = &peer.hello {
             match next {
+                NodeState::Left if !peer.draining => tracing::info!(%node_id, "worker expelled, its shards run again"),
                 NodeState::Left => {
                     tracing::info!(%node_id, "worker has drained and left");
                     self.ctx.args.metrics.workers_left.inc();

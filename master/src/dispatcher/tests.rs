@@ -215,7 +215,7 @@ impl Bench {
     async fn submit_table(&self, table: &'static [u8]) -> (JobId, PathBuf) {
         let bytes = stream::iter([Ok(Bytes::from_static(table))]).boxed();
         let digest = self.master.upload(&Namespace::default(), bytes).await.expect("taken").digest;
-        let column = TableColumn { name: "x".into(), variable: "x".into(), ty: ColumnType::Int };
+        let column = TableColumn::new("x", "x", ColumnType::Int);
         let schema = TableSchema { format: TableFormat::Csv, delimiter: b',', columns: vec![column], arrow: None };
         let path = Layout::new(self.folder.path()).uploads().join(&digest);
         let input = TableInput::Uploaded { digest };

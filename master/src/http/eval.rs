@@ -14,6 +14,7 @@ use quipu_api::eval::{CheckAnswer, CheckRequest, EvalAnswer, EvalRequest, EvalSu
 use quipu_api::service::Code;
 use quipu_calc::render::{write_eval_object, write_typed_value};
 use quipu_spec::access::Caller;
+use quipu_spec::job::FunctionSet;
 use serde_json::json;
 
 /// Approximate bytes of an outcome in an answer.
@@ -49,7 +50,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .anywhere()
             .entry("functions", tag, "List the functions of formulas")
             .text("How each is called, what it gives, its errors and an example: for editors and their completion.")
-            .gives::<FunctionList>(200, "Every function, those of the same subject side by side."),
+            .gives::<FunctionList>(200, "Those that the token's namespace may call, by subject."),
     ]
 }
 
@@ -96,8 +97,9 @@ fn write_outcomes(outcomes: &[Outcome]) -> Vec<u8> {
     out
 }
 
-async fn functions() -> Json<FunctionList> {
-    Json(FunctionList::all())
+async fn functions(State(api): ApiState, Extension(caller): Extension<Caller>) -> Json<FunctionList> {
+    let set = caller.namespace.as_ref().map(|namespace| api.service.function_set(namespace));
+    Json(FunctionList::of(set.unwrap_or(FunctionSet::All)))
 }
 
 /// The facts that `quipu explain` shows of a formula. A refused formula is an answer too.

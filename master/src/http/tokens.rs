@@ -10,7 +10,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use quipu_api::api::{JOIN_TOKENS_PATH, TOKENS_PATH, TokenList};
+use quipu_api::api::{JOIN_TOKENS_PATH, JoinTokenList, TOKENS_PATH, TokenList};
 use quipu_api::service::Code;
 use quipu_spec::access::{IssuedJoinToken, IssuedToken, NewJoinToken, NewToken};
 use quipu_spec::ids::TokenId;
@@ -27,6 +27,9 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .entry("make_token", TAG, "Make a token")
             .takes_json::<NewToken>(json!({ "name": "reports", "role": "submit" }))
             .makes::<IssuedToken>(201, "The token, with its text, which is shown this once."),
+        Endpoint::get(JOIN_TOKENS_PATH, Access::OPERATE, list_for_workers)
+            .entry("list_join_tokens", TAG, "List the tokens with which workers may still join")
+            .gives::<JoinTokenList>(200, "Those that are neither used up nor expired, by id."),
         Endpoint::post(JOIN_TOKENS_PATH, Access::OPERATE, add_for_workers)
             .entry("make_join_token", TAG, "Make a token with which workers join")
             .text("They need no secret of the cluster then. It is revoked like any other token.")
@@ -42,6 +45,10 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
 
 async fn list(State(api): ApiState) -> Result<Json<TokenList>, Refusal> {
     Ok(Json(TokenList { tokens: api.service.tokens().await? }))
+}
+
+async fn list_for_workers(State(api): ApiState) -> Result<Json<JoinTokenList>, Refusal> {
+    Ok(Json(JoinTokenList { tokens: api.service.join_tokens().await? }))
 }
 
 async fn add(State(api): ApiState, JsonBody(token, ..): JsonBody<NewToken>) -> Result<Response, Refusal> {

@@ -248,7 +248,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let rows = 3 * READ_BYTES as u64 / 2;
         std::fs::write(file.path(), "x\n".to_owned() + &"1\n".repeat(rows as usize)).expect("written");
-        let column = TableColumn { name: "x".into(), variable: "x".into(), ty: ColumnType::Int };
+        let column = TableColumn::new("x", "x", ColumnType::Int);
         let schema = TableSchema { format: TableFormat::Csv, delimiter: b',', columns: vec![column], arrow: None };
         let place = TablePlace { path: file.path().to_owned(), folder: None, version: None };
         let index = TableIndex::new(place, schema);

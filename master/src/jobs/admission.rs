@@ -17,7 +17,9 @@ use quipu_spec::BLOCK_ROWS;
 use quipu_spec::access::Namespace;
 use quipu_spec::dataset::{Dataset, PartPlace};
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SymbolPolicy, TableInput};
+use quipu_spec::job::{
+    FunctionSet, JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SymbolPolicy, TableInput,
+};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -341,9 +343,11 @@ impl Admission {
         formulas: impl Iterator<Item = &'f str>,
     ) {
         self.library.complete(namespace, &mut symbols.definitions, formulas);
-        if let Some(functions) = self.namespaces.get(namespace).and_then(|quota| quota.functions) {
-            symbols.functions = std::cmp::min(symbols.functions, functions);
-        }
+        symbols.functions = std::cmp::min(symbols.functions, self.function_set(namespace));
+    }
+
+    pub fn function_set(&self, namespace: &Namespace) -> FunctionSet {
+        self.namespaces.get(namespace).and_then(|quota| quota.functions).unwrap_or(FunctionSet::All)
     }
 }
 
@@ -470,7 +474,7 @@ fn refused(error: CompileError) -> ServiceError {
 mod tests {
     use super::*;
     use quipu_spec::ids::{JobId, TokenId};
-    use quipu_spec::job::{Dependency, FunctionSet};
+    use quipu_spec::job::Dependency;
 
     #[test]
     fn jobs_that_are_being_submitted_take_room() {

@@ -282,6 +282,7 @@ impl JobOpener {
         let namespace = spec.queue.namespace.as_str();
         let opener = request.token.map_or(Opener::Cluster, Opener::Token);
         new.opened_by = (!admission.has_place(&spec.queue.namespace)).then_some(opener.number());
+        new.owner = request.token;
         new.facts.retention_ms = new.facts.retention_ms.map(|ms| ms.min(admission.limits.retention_max_ms));
         new.facts.traceparent = request.traceparent;
         new.facts.idempotency_key = request.idempotency_key.map(|key| scoped_key(KeyOwner::Job, namespace, &key));
@@ -441,6 +442,7 @@ fn new_job(
         recheck: None,
         limits,
         opened_by: None,
+        owner: None,
         notify: spec.queue.notify.clone(),
     })
 }

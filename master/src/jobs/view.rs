@@ -40,5 +40,6 @@ pub fn view_of(id: JobId, record: &JobRecord) -> JobView {
         retries: record.retries,
         retry_of: facts.retry_of,
         schedule: facts.schedule,
+        owner: record.owner,
     }
 }

@@ -44,9 +44,11 @@ use quipu_api::workbook::{WorkbookRequest, WorkbookTables};
 use quipu_calc::budget::Charge;
 use quipu_calc::workbook::BookPlan;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
-use quipu_spec::access::{Caller, IssuedJoinToken, IssuedToken, Namespace, NewJoinToken, NewToken, TokenView};
+use quipu_spec::access::{
+    Caller, IssuedJoinToken, IssuedToken, JoinTokenView, Namespace, NewJoinToken, NewToken, TokenView,
+};
 use quipu_spec::ids::{JobId, NodeId, ScheduleId, TokenId};
-use quipu_spec::job::{AxisValues, JobKind, JobSpec, ScheduleSpec};
+use quipu_spec::job::{AxisValues, FunctionSet, JobKind, JobSpec, ScheduleSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -723,6 +725,14 @@ impl JobService for MasterService {
 
     async fn add_join_token(&self, token: NewJoinToken) -> Result<IssuedJoinToken, ServiceError> {
         self.joined_workers()?.issue(token).await
+    }
+
+    async fn join_tokens(&self) -> Result<Vec<JoinTokenView>, ServiceError> {
+        self.joined_workers().map_or(Ok(Vec::new()), |workers| workers.tokens())
+    }
+
+    fn function_set(&self, namespace: &Namespace) -> FunctionSet {
+        self.admission().function_set(namespace)
     }
 
     async fn masters(&self) -> Result<Vec<MasterView>, ServiceError> {

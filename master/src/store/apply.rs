@@ -407,6 +407,7 @@ impl Applier<'_> {
             verified: new.recheck.map(|recheck| VerifiedRecord { recheck: Some(recheck), ..VerifiedRecord::default() }),
             limits: new.limits,
             opened_by: new.opened_by,
+            owner: new.owner,
             fixed: new.facts,
         };
         self.put_job(job, record);

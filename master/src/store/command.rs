@@ -158,6 +158,9 @@ pub struct NewJob {
     pub opened_by: Option<u64>,
     /// The URL that is told of its end.
     pub notify: Option<String>,
+    /// As in [`JobRecord::owner`](super::record::JobRecord::owner). Older entries end before it.
+    #[serde(deserialize_with = "super::record::form::default_at_end")]
+    pub owner: Option<TokenId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

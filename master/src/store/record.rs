@@ -165,6 +165,9 @@ pub struct JobRecord {
     /// Against whom its namespace counts while no operator has named it: a token, or 0 for the cluster itself.
     #[serde(deserialize_with = "form::default_at_end")]
     pub opened_by: Option<u64>,
+    /// The token that it was submitted with; none for the cluster's own, and for a schedule.
+    #[serde(deserialize_with = "form::default_at_end")]
+    pub owner: Option<TokenId>,
 }
 
 impl JobRecord {

@@ -252,6 +252,9 @@ fn next_group(shared: &CommitQueue) -> Option<CommitGroup> {
     Some(group)
 }
 
+/// A larger result waits with a permit of its namespace. Were it counted whole, it would keep everybody's submissions out.
+pub(crate) const COUNTED_RESULT_BYTES_MAX: usize = 1 << 20;
+
 /// The approximate memory of a command.
 pub(super) fn bytes_of(command: &Command) -> usize {
     use super::record::{OutputRecord, ResultHead};
@@ -263,7 +266,7 @@ pub(super) fn bytes_of(command: &Command) -> usize {
             OutputRecord::None | OutputRecord::Spooled { .. } | OutputRecord::Filed { .. } => 0,
         },
         Command::Conclude(end) => match &end.result {
-            Some(ResultHead::Document(bytes)) => bytes.len(),
+            Some(ResultHead::Document(bytes)) => bytes.len().min(COUNTED_RESULT_BYTES_MAX),
             _ => 0,
         },
         Command::AddSchedule { spec, .. } | Command::EditSchedule { spec, .. } => spec.len(),

@@ -190,6 +190,9 @@ fn settings(view: &JobView, spec: &JobSpec) -> Markup {
             @if let Some(job) = view.retry_of { (setting("Repeats", job::link(job))) }
             @if let Some(schedule) = view.schedule { (setting("Schedule", html! { a href={ "/jobs?schedule=" (schedule) } { (schedule) } })) }
             @if !view.namespace.is_default() { (setting("Namespace", html! { code { (view.namespace) } })) }
+            @if let Some(owner) = view.owner {
+                (setting("Owner", html! { a href={ "/jobs?owner=" (owner) } { "token " (owner) } }))
+            }
             @let trace = trace_id_of(view.traceparent.as_deref());
             @if !trace.is_empty() { (setting("Trace", html! { code.trace { (trace) } })) }
         }

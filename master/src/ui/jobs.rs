@@ -9,12 +9,12 @@ use axum::response::Response;
 use maud::{Markup, html};
 use quipu_api::service::{JobQuery, JobState, JobView, ServiceError};
 use quipu_spec::access::{AccessRole, Caller};
-use quipu_spec::ids::{JobId, ScheduleId};
+use quipu_spec::ids::{JobId, ScheduleId, TokenId};
 use serde::Deserialize;
 
 const PAGE_JOBS: usize = 25;
 const WORDS_MAX: usize = 8;
-/// Jobs that one request searches for a text or a kind, which no index has; the next page goes on from there.
+/// Jobs that one request searches for a text, a kind or an owner, which no index has; the next page goes on from there.
 const SEARCHED_MAX: usize = 1_000;
 
 /// The parameters of the page; invalid ones are ignored.
@@ -29,6 +29,8 @@ pub(super) struct Asked {
     label: String,
     kind: String,
     namespace: String,
+    /// The name or the number of the token that a job was submitted with.
+    owner: String,
     schedule: String,
     before: String,
 }
@@ -36,7 +38,7 @@ pub(super) struct Asked {
 impl Asked {
     fn query(&self, caller: &Caller) -> JobQuery {
         let label = self.label.trim().split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
-        let is_search = !(self.q.is_empty() && self.kind.is_empty());
+        let is_search = !(self.q.is_empty() && self.kind.is_empty() && self.owner.is_empty());
         JobQuery {
             after: self.before.parse().ok().map(JobId),
             // One more than is shown, to know whether there is another page.
@@ -58,6 +60,9 @@ impl Asked {
         let mut jobs = ui.service.jobs(query).await?;
         let searched_to = jobs.get(limit - 1).map(|job| job.id);
         let words: Vec<String> = self.q.split_whitespace().take(WORDS_MAX).map(str::to_lowercase).collect();
+        if let Some(owners) = self.owners(ui, caller).await? {
+            jobs.retain(|job| job.owner.is_some_and(|owner| owners.contains(&owner)));
+        }
         jobs.retain(|job| {
             let text = format!("#{} {} {}", job.id, words::title(job), labels(job)).to_lowercase();
             (self.kind.is_empty() || job.kind == self.kind) && words.iter().all(|word| text.contains(word))
@@ -67,15 +72,30 @@ impl Asked {
         Ok((jobs, next))
     }
 
+    /// The tokens that are asked for. Who may not list tokens knows the name of their own alone.
+    async fn owners(&self, ui: &Ui, caller: &Caller) -> Result<Option<Vec<TokenId>>, ServiceError> {
+        let asked = self.owner.trim();
+        if asked.is_empty() {
+            return Ok(None);
+        }
+        let own = caller.token.filter(|_| *caller.name == *asked);
+        let mut owners: Vec<TokenId> = asked.parse().ok().map(TokenId).into_iter().chain(own).collect();
+        if caller.role == AccessRole::Operate && caller.namespace.is_none() {
+            owners.extend(ui.service.tokens().await?.iter().filter(|token| token.name == asked).map(|token| token.id));
+        }
+        Ok(Some(owners))
+    }
+
     fn link(&self, state: &str, before: Option<JobId>) -> String {
         let before = before.map(|job| job.to_string()).unwrap_or_default();
-        let members: [(&str, &str); 8] = [
+        let members: [(&str, &str); 9] = [
             ("state", state),
             ("q", &self.q),
             ("name", &self.name),
             ("label", &self.label),
             ("kind", &self.kind),
             ("namespace", &self.namespace),
+            ("owner", &self.owner),
             ("schedule", &self.schedule),
             ("before", &before),
         ];
@@ -95,6 +115,7 @@ impl Asked {
                 @if caller.namespace.is_none() {
                     input name="namespace" type="search" value=(self.namespace) aria-label="Namespace" placeholder="Namespace";
                 }
+                input name="owner" type="search" value=(self.owner) aria-label="Owner" placeholder="Owner's token";
                 select name="kind" aria-label="Kind" {
                     option value="" { "Any kind" }
                     @for kind in ["eval", "map", "sweep", "sample"] { option selected[self.kind == kind] { (kind) } }

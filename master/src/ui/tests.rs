@@ -36,6 +36,7 @@ fn job(name: &str) -> JobView {
         retries: 0,
         retry_of: None,
         schedule: None,
+        owner: None,
     }
 }
 

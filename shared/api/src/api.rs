@@ -91,6 +91,13 @@ pub struct TokenList {
     pub tokens: Vec<quipu_spec::access::TokenView>,
 }
 
+/// The join tokens that are still good.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct JoinTokenList {
+    /// By id.
+    pub tokens: Vec<quipu_spec::access::JoinTokenView>,
+}
+
 /// A page of jobs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct JobPage {

@@ -13,11 +13,13 @@ use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use quipu_calc::workbook::BookPlan;
-use quipu_spec::access::{Caller, IssuedJoinToken, IssuedToken, Namespace, NewJoinToken, NewToken, TokenView};
+use quipu_spec::access::{
+    Caller, IssuedJoinToken, IssuedToken, JoinTokenView, Namespace, NewJoinToken, NewToken, TokenView,
+};
 use quipu_spec::block::RowError;
 pub use quipu_spec::error::{Code, CodeText, ErrorKind, Place, ServiceError};
 use quipu_spec::ids::{JobId, NodeId, Role, ScheduleId, TokenId};
-use quipu_spec::job::{Dependency, JobSpec, ResultFormat, ScheduleSpec};
+use quipu_spec::job::{Dependency, FunctionSet, JobSpec, ResultFormat, ScheduleSpec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -174,6 +176,14 @@ pub trait JobService: Send + Sync + 'static {
     /// Makes a token with which workers join that do not hold the cluster's secret; a digest of it is kept.
     async fn add_join_token(&self, _token: NewJoinToken) -> Result<IssuedJoinToken, ServiceError> {
         Err(ServiceError::new(Code::NoJoining, "this cluster takes no further workers"))
+    }
+    /// The join tokens that are neither used up nor expired.
+    async fn join_tokens(&self) -> Result<Vec<JoinTokenView>, ServiceError> {
+        Ok(Vec::new())
+    }
+    /// The built-in functions that formulas of a namespace may call.
+    fn function_set(&self, _namespace: &Namespace) -> FunctionSet {
+        FunctionSet::All
     }
     /// The masters that share the job log; none where one has it for itself.
     async fn masters(&self) -> Result<Vec<MasterView>, ServiceError> {
@@ -430,6 +440,9 @@ pub struct JobView {
     /// The schedule that submitted it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<ScheduleId>,
+    /// The token that it was submitted with; none for the cluster's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<TokenId>,
 }
 
 impl JobView {
@@ -467,6 +480,7 @@ impl JobView {
             retries: 0,
             retry_of: None,
             schedule: None,
+            owner: None,
         }
     }
 }

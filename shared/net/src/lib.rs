@@ -17,4 +17,4 @@ pub mod trust;
 pub mod wire;
 
 /// Version of the messages in [`wire`]; nodes of other versions are refused with a message that names both.
-pub const PROTOCOL_VERSION: u32 = 14;
+pub const PROTOCOL_VERSION: u32 = 15;

@@ -214,6 +214,22 @@ pub struct NewJoinToken {
     pub expires_in_ms: u64,
 }
 
+/// A join token with which a worker may still join.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct JoinTokenView {
+    /// Its id, by which it can be revoked like any token.
+    pub id: TokenId,
+    /// Where those stand who join with it.
+    pub zone: String,
+    /// How many may still join with it.
+    pub uses_left: u32,
+    /// Unix time at which it was made.
+    pub created_at_ms: u64,
+    /// Unix time from which on it is worth nothing.
+    pub expires_at_ms: u64,
+}
+
 /// A join token that was just made, with its text, which is shown this once.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -699,6 +699,16 @@ pub struct TableColumn {
     pub variable: String,
     /// Its type.
     pub ty: ColumnType,
+    /// For timestamps in text: whether a time without an offset fails its row. Otherwise it is one of UTC.
+    #[serde(default)]
+    pub needs_offset: bool,
+}
+
+impl TableColumn {
+    /// A column that takes every cell of its type.
+    pub fn new(name: impl Into<String>, variable: impl Into<String>, ty: ColumnType) -> Self {
+        Self { name: name.into(), variable: variable.into(), ty, needs_offset: false }
+    }
 }
 
 /// The stamp that tells one state of a file from the next, on every node that sees it.

@@ -1,6 +1,7 @@
 //! Tables as people have them: compressed, in other encodings, and CSV of other dialects. They are copied once, into the
 //! form that the cluster reads: UTF-8, a header, quotes as in RFC 4180, numbers with a point, one JSON object a line.
 
+use super::frames::ZstdFrames;
 use crate::cmd::parse;
 use bzip2::bufread::MultiBzDecoder;
 use clap::Args;
@@ -115,13 +116,12 @@ enum Compression {
 
 impl Compression {
     fn of(head: &[u8]) -> Option<Self> {
-        const MAGIC: [(&[u8], Compression); 4] = [
-            (b"\x1f\x8b", Compression::Gzip),
-            (b"\x28\xb5\x2f\xfd", Compression::Zstandard),
-            (b"BZh", Compression::Bzip2),
-            (b"\xfd7zXZ\0", Compression::Xz),
-        ];
-        MAGIC.into_iter().find(|(magic, _)| head.starts_with(magic)).map(|(_, compression)| compression)
+        match head {
+            [0x1f, 0x8b, ..] => Some(Self::Gzip),
+            [b'B', b'Z', b'h', ..] => Some(Self::Bzip2),
+            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some(Self::Xz),
+            _ => ZstdFrames::begin(head).then_some(Self::Zstandard),
+        }
     }
 }
 
@@ -183,7 +183,7 @@ impl DialectArgs {
         let compression = Compression::of(&head);
         let unpacked: Box<dyn Read + '_> = match compression {
             Some(Compression::Gzip) => Box::new(MultiGzDecoder::new(source)),
-            Some(Compression::Zstandard) => Box::new(zstd::Decoder::with_buffer(source)?),
+            Some(Compression::Zstandard) => Box::new(ZstdFrames::new(source)),
             Some(Compression::Bzip2) => Box::new(MultiBzDecoder::new(source)),
             Some(Compression::Xz) => Box::new(XzReader::new_mem_limit(source, true, XZ_MEMORY_KIB)),
             None => Box::new(source),

@@ -49,6 +49,11 @@ impl FoundFile {
         let pairs = folders.filter_map(|folder| folder.split_once('=')).filter(|(key, _)| !key.is_empty());
         pairs.map(|(key, value)| (decoded(key), (![NO_VALUE, ""].contains(&value)).then(|| decoded(value)))).collect()
     }
+
+    /// Whether one of those folders has this key.
+    pub(super) fn is_below(&self, key: &str) -> bool {
+        self.partitions().iter().any(|(own, _)| own == key)
+    }
 }
 
 /// The files below a folder that are wanted.

@@ -3,6 +3,7 @@
 use super::find::{FileOrigin, FoundFile, find, too_many_files};
 use super::part::{PartReader, ReadyPart};
 use super::table_failure;
+use crate::cmd::dataset::dataset_folders;
 use crate::failure::{Exit, Failure};
 use quipu_calc::table::dataset::{OPENED_AT_ONCE, PathColumn, in_parallel, unite};
 use quipu_calc::table::{INFER_ROWS_MAX, Inferred, TableError};
@@ -31,7 +32,7 @@ impl PartReader {
         if files.len() > self.limits.table_files_max {
             return Err(too_many_files(self.limits.table_files_max));
         }
-        let parts = self.look_at(&files)?;
+        let parts = self.look_at(&files, &columns[..columns.len() - usize::from(self.args.file_column.is_some())])?;
         let named: Vec<_> = parts.iter().map(|(ready, inferred)| (ready.part.name.as_str(), inferred)).collect();
         self.check_file_column(&named, &columns)?;
         let mut united = unite(&named, &columns, &self.args.types()).map_err(|error| table_failure(&error))?;
@@ -60,9 +61,12 @@ impl PartReader {
             values.resize(keys.len(), None);
             values.extend(self.args.file_column.as_ref().map(|_| Some(file.name.clone())));
         }
+        // Where Quipu has written a zero in front, it was text.
+        let may_pad = valued.iter().all(|(file, _)| dataset_folders(&file.name).is_empty());
         let types = self.args.types();
         let column = |(place, key): (usize, &String)| {
-            PathColumn::new(key, valued.iter().filter_map(|(_, values)| values[place].as_deref()), &types)
+            let values = valued.iter().filter_map(|(_, values)| values[place].as_deref()).collect();
+            PathColumn::new(key, &values, may_pad, &types)
         };
         let mut columns: Vec<_> = keys.iter().chain(&self.args.file_column).enumerate().map(column).collect();
         if let Some(PathColumn(of_names)) = columns.get_mut(keys.len()) {
@@ -74,11 +78,14 @@ impl PartReader {
     /// The files whose paths leave the condition a chance. If none does, the first tells the columns.
     fn prune(&self, files: Vec<Valued>, columns: &[PathColumn]) -> Result<Vec<Valued>, Failure> {
         let mut kept = Vec::new();
-        for alike in files.chunk_by(|(_, one), (_, other)| one == other) {
+        let are_alike = |one: &Valued, other: &Valued| one.1 == other.1 && one.0.partitions() == other.0.partitions();
+        for alike in files.chunk_by(are_alike) {
             let ((file, values), mut known) = (&alike[0], self.usage.bindings.clone());
             for (column, text) in columns.iter().zip(values) {
                 let value = column.value(text.as_deref()).map_err(|error| table_failure(&error.in_part(&file.name)))?;
-                if value != Scalar::Empty || !self.usage.replaced_nulls.contains(&column.0.variable) {
+                let is_null =
+                    || file.is_below(&column.0.name) && !self.usage.replaced_nulls.contains(&column.0.variable);
+                if value != Scalar::Empty || is_null() {
                     known.push((column.0.variable.clone(), value));
                 }
             }
@@ -89,14 +96,16 @@ impl PartReader {
         Ok(if kept.is_empty() { files.into_iter().take(1).collect() } else { kept })
     }
 
-    fn look_at(&self, files: &[Valued]) -> Result<Vec<(ReadyPart, Inferred)>, Failure> {
+    fn look_at(&self, files: &[Valued], keys: &[PathColumn]) -> Result<Vec<(ReadyPart, Inferred)>, Failure> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let is_far = files.iter().any(|(file, _)| matches!(file.origin, FileOrigin::Object(_)));
         let threads = if is_far { cores.max(OPENED_AT_ONCE) } else { cores };
         let has_failed = std::sync::OnceLock::new();
         let look = |(file, values): &Valued| -> Result<_, Failure> {
             let ready = self.prepare(file, values.clone())?;
-            Ok(self.infer_unless_empty(&ready, ROWS_OF_EACH)?.map(|inferred| (ready, inferred)))
+            let Some(inferred) = self.infer_unless_empty(&ready, ROWS_OF_EACH)? else { return Ok(None) };
+            check_own_columns(file, &inferred, keys)?;
+            Ok(Some((ready, inferred)))
         };
         let looked = in_parallel(files, threads, |file| match has_failed.get() {
             Some(()) => Ok(None),
@@ -123,4 +132,15 @@ impl PartReader {
             _ => Err(Failure::usage(format!("--file-column: the table has a column {name:?} already"))),
         }
     }
+}
+
+/// Refuses a file whose own values of a column would give way to those of folders that it is not in.
+fn check_own_columns(file: &FoundFile, own: &Inferred, keys: &[PathColumn]) -> Result<(), Failure> {
+    let is_own = |key: &str| own.rows_seen > 0 && own.schema.columns.iter().any(|column| column.name == key);
+    let Some(key) = keys.iter().map(|key| &key.0.name).find(|key| is_own(key) && !file.is_below(key)) else {
+        return Ok(());
+    };
+    let message = format!("{} has a column {key:?}, which other files get from their folders {key}=..", file.name);
+    Err(Failure::new(Exit::Data, message)
+        .hint("move its rows into such folders, or read it apart; --no-partitions takes no column from folders"))
 }

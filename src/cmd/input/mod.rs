@@ -3,6 +3,7 @@
 
 mod dialect;
 mod find;
+mod frames;
 mod local;
 mod many;
 mod part;
@@ -17,13 +18,14 @@ use crate::failure::{Exit, Failure};
 use clap::{Args, ValueEnum};
 use dialect::DialectArgs;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use part::PartReader;
+use part::{NOT_UTF8, PartReader};
 use quipu_calc::formula::{Conjuncts, declare};
-use quipu_calc::table::dataset::DatasetIndex;
+use quipu_calc::table::dataset::{DatasetIndex, given_type};
 use quipu_calc::table::{self, NOTES_MAX, TableError};
 use quipu_node::config::{Config, LimitsConfig};
 use quipu_spec::dataset::{Dataset, PartPlace, TablePart};
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, Scalar, TableFormat, TableInput, TableSchema};
+use quipu_spec::lookup::LookupJoin;
 use quipu_worker::storage::SharedStorage;
 use std::collections::BTreeSet;
 use std::fs;
@@ -158,9 +160,11 @@ pub(crate) struct InputTable {
     name: String,
     /// Names and types of its columns.
     pub(crate) schema: TableSchema,
-    /// Places of columns without a value so far, where no types are given.
+    /// Places of columns without a value so far, whose types are not given.
     pub(crate) empty: Vec<usize>,
     pub(crate) notes: Vec<String>,
+    /// Those of them that tell of a guess which may change a value; they are said without a terminal, too.
+    warnings: Vec<String>,
     /// The option that it seems to need, for a job that is refused.
     pub(crate) advice: Option<String>,
     shared: bool,
@@ -214,11 +218,26 @@ impl InputTable {
             notes.push(format!("its columns are separated by {:?}", char::from(schema.delimiter)));
         }
         notes.extend(inferred.notes);
-        let empty = if args.types.is_empty() { inferred.empty } else { Vec::new() };
+        let types = args.types();
+        let guessed = || usage.words.iter().filter(|word| given_type(&types, word).is_none());
+        let warns = |note: &&String| note.starts_with(NOT_UTF8) || guessed().any(|word| table::warns_of(note, word));
+        let warnings = notes.iter().filter(warns).cloned().collect();
+        let mut empty = inferred.empty;
+        empty.retain(|place| given_type(&types, &schema.columns[*place].name).is_none());
         let advice = ready.iter().find_map(|ready| ready.advice.clone());
         let (parts, copies): (_, Vec<_>) = ready.into_iter().map(|ready| (ready.part, ready.copy)).unzip();
         let _copies = copies.into_iter().flatten().collect();
-        Ok(Self { parts, name, schema, empty, notes, advice, shared: args.shared, storage, _copies })
+        Ok(Self { parts, name, schema, empty, notes, warnings, advice, shared: args.shared, storage, _copies })
+    }
+
+    /// Where no range of a lookup has an end, that column gets the type of their starts.
+    pub(crate) fn type_open_ends(&mut self, join: &LookupJoin) {
+        let columns = &mut self.schema.columns;
+        let place = |name: &String| columns.iter().position(|column| [&column.name, &column.variable].contains(&name));
+        let (from, to) = (join.as_of.as_ref().and_then(|key| place(&key.column)), join.to.as_ref().and_then(place));
+        if let Some((from, to)) = from.zip(to).filter(|(_, to)| self.empty.contains(to)) {
+            columns[to].ty = columns[from].ty;
+        }
     }
 
     pub(crate) fn files(&self) -> usize {
@@ -276,7 +295,10 @@ impl InputTable {
         }
         say(format_args!("columns: {}", columns.join(", ")));
         for note in &self.notes {
-            say(format_args!("note: {note}"));
+            match self.warnings.contains(note) && !session.ui.quiet {
+                true => session.ui.say(format_args!("note: {note}")),
+                false => say(format_args!("note: {note}")),
+            }
         }
     }
 

@@ -21,6 +21,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tempfile::TempPath;
 
+/// Begins the remark on an encoding that was guessed.
+pub(super) const NOT_UTF8: &str = "it is not UTF-8, and is read as";
 /// Bytes that tell a table's form and delimiter.
 const HEAD_BYTES: u64 = 64 * 1024;
 /// Bytes of an object that are asked for at once while it is copied.
@@ -185,7 +187,7 @@ impl PartReader {
         let dialect = if is_workbook { &self.args.dialect.for_workbook() } else { &self.args.dialect };
         let made = dialect.copy(source, delimiter, &self.args.types(), out).map_err(data)?;
         remarks.extend(made.compression.map(|compression| format!("it is compressed with {compression}")));
-        remarks.extend(made.guessed.map(|encoding| format!("it is not UTF-8, and is read as {}", encoding.name())));
+        remarks.extend(made.guessed.map(|encoding| format!("{NOT_UTF8} {}", encoding.name())));
         let head = File::open(&copy).and_then(head_of).map_err(read)?;
         let options = match is_workbook {
             true => InferOptions::default(),

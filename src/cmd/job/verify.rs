@@ -81,6 +81,9 @@ impl VerifyJobArgs {
             let message = format!("{} is not signed by this cluster, or was changed", path.display());
             return Err(Failure::new(Exit::Data, message));
         }
+        if self.format == Format::Table {
+            super::write(&format!("{:<21} good, by this cluster's authority\n", "signature"))?;
+        }
         self.show(&signed)
     }
 

@@ -105,7 +105,10 @@ impl OpenBook {
                 continue;
             }
             match self.open_table(session, &table, given).await {
-                Ok(opened) => {
+                Ok(mut opened) => {
+                    if let Some(lookup) = name.as_ref().and_then(|name| self.book.lookups.get(name)) {
+                        opened.type_open_ends(&lookup.join);
+                    }
                     self.schemas.insert(name.as_deref(), opened.schema.clone());
                     self.tables.insert(name, opened);
                 }

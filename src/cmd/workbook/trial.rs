@@ -5,9 +5,12 @@ use super::{OpenBook, print, require_sound};
 use crate::cmd::lookup;
 use crate::failure::{Exit, Failure, sanitise};
 use quipu_api::workbook::{WorkbookRun, WorkbookTables};
+use quipu_calc::calendar::timestamp_text;
+use quipu_calc::formula::become_type;
 use quipu_calc::workbook::BookTest;
 use quipu_spec::access::Namespace;
 use quipu_spec::error::Code;
+use quipu_spec::job::{ColumnType, Scalar};
 use serde_json::Value;
 
 pub(super) async fn run_all(open: &OpenBook, jobs: &mut BookJobs<'_>) -> Result<(), Failure> {
@@ -96,8 +99,15 @@ fn differences(expected: &str, found: &[u8], tolerance: f64) -> anyhow::Result<V
 fn is_as_expected(expected: &str, found: &Value, tolerance: f64) -> bool {
     match (found, found.as_f64().zip(expected.parse::<f64>().ok().filter(|x| x.is_finite()))) {
         (Value::Null, _) => expected.is_empty(),
-        (Value::String(text), _) => text == expected,
+        (Value::String(text), _) => text == expected || is_same_moment(expected, text),
         (_, Some((x, expected))) if found.is_f64() => (x - expected).abs() <= tolerance * expected.abs(),
         _ => serde_json::from_str::<Value>(expected).is_ok_and(|expected| expected == *found),
     }
+}
+
+/// Whether a result is a timestamp as they are written, and the expected text says the same one.
+fn is_same_moment(expected: &str, found: &str) -> bool {
+    let mut moment = Scalar::String(expected.to_owned());
+    become_type(&mut moment, ColumnType::Timestamp);
+    matches!(moment, Scalar::Timestamp(moment) if timestamp_text(moment) == found)
 }

@@ -123,6 +123,34 @@ fn partitions_are_columns_and_those_that_are_not_wanted_are_not_opened() {
 }
 
 #[test]
+fn no_value_is_lost_to_a_partition() {
+    let files = Files::of(&[("in.csv", "k,x\n03,1\n3,2\n"), ("a/k=03/a.csv", "x\n1\n"), ("a/k=3/a.csv", "x\n2\n")]);
+    assert_eq!(files.run("map k a -O plain").ok(), "03\n3\n");
+    files.run("map x in.csv --where 'x == 1' -o out/ -O parquet --partition-by k").ok();
+    assert_eq!(files.run("map k out --as again -O plain").ok(), "03\n");
+
+    files.write("b/k=1/a.csv", "x\n1\n");
+    files.write("b/bare.csv", "x\n2\n");
+    assert_eq!(files.run("map x b").ok(), "x,k,result\n2,,2\n1,1,1\n");
+    files.write("b/own.csv", "k,x\n7,3\n");
+    for line in ["map x b", "map x b --where 'k == 7'"] {
+        says(files.run(line).fails(65), &["b/own.csv has a column \"k\"", "--no-partitions"]);
+    }
+}
+
+#[test]
+fn guesses_that_change_a_value_are_said_without_a_terminal() {
+    let files = Files::of(&[("t.csv", "at,id,x\n2024-02-29T10:00:00,9007199254740993,1\n,0.5,2\n")]);
+    files.write("latin.csv", b"name,x\nG\xf6del,1\n");
+    says(files.run("map 'hour(at)' t.csv").ends(0).1, &["taken as UTC"]);
+    says(files.run("map id t.csv").ends(0).1, &["rounds whole numbers"]);
+    says(files.run("map x latin.csv --encoding auto").ends(0).1, &["is read as windows-1252"]);
+    for line in ["map x t.csv", "map id t.csv -q", "map id t.csv --types id=float"] {
+        assert_eq!(files.run(line).ends(0).1, "", "{line}");
+    }
+}
+
+#[test]
 fn columns_are_united_by_name_and_a_conflict_names_both_files() {
     let files =
         Files::of(&[("t/a.csv", "\u{feff}x,y\r\n1,a\r\n"), ("t/c.csv", ""), ("u.csv", "x\nno\n"), ("a.csv", "x\n\"1")]);

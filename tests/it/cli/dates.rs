@@ -107,3 +107,25 @@ fn variables_can_be_dates() {
     let nulls = ["--null-as", "day=\"2000-01-01\"", "-O", "plain"];
     assert_eq!(run(&[&["map", "year(day)", "in.csv"], &TYPES[..], &nulls].concat()), "2024\n2000\n9999\n");
 }
+
+#[test]
+fn a_time_without_an_offset_behind_those_with_one_fails_its_row() {
+    let text = format!("at\n{}2024-02-29T10:00:00\n", "2024-02-29T10:00:00+01:00\n".repeat(10_001));
+    let files = Files::of(&[("t/a.csv", &text), ("t/b.csv", "at\n2024-02-29T09:00:00Z\n")]);
+    for table in ["t/a.csv", "t"] {
+        let latest = |options: &str| files.run(&format!("map 'hour(at)' {table} --reduce max -O plain {options}"));
+        says(latest("").fails(1), &["without the offset", "--types at=timestamp"]);
+        assert_eq!(latest("--types at=timestamp").ok(), "10\n");
+    }
+}
+
+#[test]
+fn nullif_reads_a_text_beside_a_date_as_one() {
+    let files = Files::of(&[("t.csv", "day,other\n2024-02-29,x\n2024-03-01,2024-03-01\n")]);
+    for tier in ["evalexpr", "interpreter", "jit"] {
+        let line = format!(r#"QUIPU_WORKER__TIER={tier} map 'nullif(day, "2024-02-29")' t.csv -O plain"#);
+        assert_eq!(files.run(&line).ok(), "\n2024-03-01\n", "{tier}");
+    }
+    says(files.run(r#"map 'nullif(day, "2023-02-29")' t.csv"#).fails(65), &["2023-02-29"]);
+    assert_eq!(files.run("map 'nullif(day, other)' t.csv -O plain --on-error skip").ends(0).0, "\n");
+}

@@ -126,3 +126,12 @@ fn reductions_are_those_of_duckdb() {
         }
     }
 }
+
+#[test]
+fn ints_among_floats_are_reduced_as_floats() {
+    let files = super::datasets::Files::of(&[("t.csv", "k,f\na,1.5\na,\nb,\n")]);
+    for tier in ["evalexpr", "interpreter"] {
+        let line = format!("QUIPU_WORKER__TIER={tier} map t.csv --by k --reduce 's=sum(coalesce(f, 1))' -O csv");
+        assert_eq!(files.run(&line).ok(), "k,s\na,2.5\nb,1.0\n", "{tier}");
+    }
+}

@@ -5,7 +5,7 @@ use crate::support::command::{Ran, quipu, run_in};
 use std::fmt::Write as _;
 use std::fs;
 
-const FILES: [(&str, &str); 7] = [
+const FILES: [(&str, &str); 8] = [
     (
         "sales.csv",
         "currency,day,price\nEUR,2024-01-15,10.0\nGBP,2024-02-01,99.5\nEUR,2024-02-01,100.0\nISK,2023-01-01,-1.0\n,,\n",
@@ -13,6 +13,7 @@ const FILES: [(&str, &str); 7] = [
     ("rates.csv", "currency,rate\nEUR,2.0\nGBP,4.0\n"),
     ("dated.csv", "code,since,rate,by\nEUR,2024-02-01,3.0,b\nEUR,2024-01-01,2.0,a\nGBP,2024-02-02,4.0,c\n"),
     ("bands.csv", "from,to,name\n100,,high\n0,10,low\n20,100,middle\n"),
+    ("open.csv", "from,to,name\n50,,high\n"),
     ("twice.csv", "currency,rate\nEUR,2.0\nGBP,4.0\nEUR,2.5\n"),
     ("overlap.csv", "from,to,name\n0,21,low\n20,100,middle\n"),
     ("pairs.csv", "a,b,v\nx,yz,1\nxy,z,2\n"),
@@ -44,6 +45,7 @@ fn rows_are_found_by_keys_by_order_and_by_range() {
             "a b b null null",
         ),
         ("--set v=band --lookup band=bands.csv:from..to=price", "null middle high null null"),
+        ("--set v=band --lookup band=open.csv:from..to=price", "null high high null null"),
         ("--set v=band.name --lookup band=bands.csv:from=price", "null null high null null"),
         ("--set v=a --lookup a=bands.csv:from..to=price*z --lookup z=rates.csv:currency", "middle high high null null"),
         ("--set v=price --where rate>3.0 --lookup rate=rates.csv:currency", "99.5"),
@@ -63,6 +65,8 @@ fn what_is_wrong_with_a_lookup_is_named() {
         ("rates.csv:code", 2, "no column code, only currency, rate"),
         ("rates.csv:currency=price", 2, "its column currency is string, but price is float"),
         ("bands.csv:from..to=v", 2, "in a circle"),
+        ("rates.csv:currency --lookup-types r.rate=int", 65, "--lookup-types r.rate=float"),
+        ("rates.csv:currency --lookup-types r.none=int", 2, "--lookup-types: the table has no column"),
         ("rates.csv", 2, "NAME=FILE:KEY"),
         ("none.csv:currency", 66, "none.csv"),
     ] {

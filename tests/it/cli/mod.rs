@@ -17,6 +17,7 @@ mod map;
 mod objects;
 mod rows;
 mod several;
+mod statistics;
 mod store;
 mod submit;
 mod workbooks;

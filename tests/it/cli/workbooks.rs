@@ -57,6 +57,13 @@ fn totals_and_groups_keep_their_types_and_nulls_from_pass_to_pass() {
 }
 
 #[test]
+fn ints_among_floats_are_floats_in_groups() {
+    let desk = Desk::new("group.k.all = 'sum(coalesce(x, 1))'\nset.twice = 'k.all * 2'\noutput.select = ['twice']");
+    assert_eq!(desk.run("run b.toml --show k").ok(), "k,all\na,4.0\nb,1.0\n,12.0\n");
+    assert!(desk.run("run b.toml").ok().starts_with("twice\n8.0\n"));
+}
+
+#[test]
 fn a_value_joins_a_pass_that_is_there_anyway() {
     let book = "reduce = { all = 'sum(x)', unread = 'max(x)' }\ngroup.k = { n = 'count', part = 'sum(x / all)' }\n";
     assert_eq!(Desk::new(&format!("{book}set.y = 'k.part / k.n'")).passes(), "[all][k.n,k.part][y]");
@@ -121,6 +128,15 @@ fn tests_say_which_cell_differs() {
     for part in ["ok      a", differs, "expected 0 rows, found 1", "no column z", "1 passed, 3 failed"] {
         assert!(out.contains(part), "{part}: {out}");
     }
+}
+
+#[test]
+fn tests_compare_timestamps_as_moments() {
+    let test = |name: &str, at: &str| format!("[test.{name}]\ninput = \"x\\n1\"\nexpect.rows = \"t\\n{at}\"\n");
+    let tests = [test("a", "2024-02-29T10:00:00+01:00"), test("b", "2024-02-29T10:00:00Z")].concat();
+    let desk = Desk::new(&format!("set.t = 'timestamp(\"2024-02-29T09:00:00Z\")'\n{tests}"));
+    let (out, _) = desk.run("run b.toml --test").ends(1);
+    assert!(out.contains("ok      a") && out.contains("FAILED  b"), "{out}");
 }
 
 fn lines(count: usize, line: impl Fn(usize) -> String) -> String {

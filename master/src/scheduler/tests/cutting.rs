@@ -2,7 +2,7 @@
 
 use super::{Fixture, JOB, done, leases, outcome, plan};
 use crate::scheduler::{Effect, JobOutcome, JobPlan, SchedulerEvent};
-use quipu_spec::ids::JobId;
+use quipu_spec::ids::{JobId, WorkerId};
 use std::time::{Duration, Instant};
 
 #[test]
@@ -35,6 +35,15 @@ fn shard_grows_fourfold_at_most_and_then_takes_a_hundred_ms() {
         sent = leases(&fixture.complete_in(sent, sent.rows * 10))[0];
     }
     assert_eq!(sizes, [100, 400, 1_600, 6_400, 10_000, 10_000]);
+}
+
+#[test]
+fn last_rows_are_not_spread_over_the_slots_of_a_draining_worker() {
+    let mut fixture = Fixture::new();
+    fixture.join(1, 500, 1_000);
+    fixture.step(SchedulerEvent::WorkerDraining { worker: WorkerId(1), returned: vec![] });
+    fixture.submit(plan(1_000));
+    assert_eq!(leases(&fixture.join(2, 1, 1))[0].rows, 100);
 }
 
 #[test]

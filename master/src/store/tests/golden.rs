@@ -1,9 +1,9 @@
 //! The bytes of every record, as stores have them on their disks: `golden.txt` has one record a line, its name and its
 //! bytes in hex. A line that changes is a new form of that record, which needs a new [`FORMAT_VERSION`] and a way to
-//! read the old one.
+//! read the old one, unless it only goes on with a member that older bytes may lack.
 
 use super::*;
-use crate::store::command::{JoinCommand, LeftOut, LogEntry, Logout, VerifiedCounts};
+use crate::store::command::{JoinCommand, LeftOut, LogEntry, Logout, NewJob, VerifiedCounts};
 use crate::store::record::{
     ErrorRecord, FORMAT_VERSION, FunctionRecord, JoinTokenRecord, JoinedRecord, KeyRecord, LogoutRecord, Meta,
     NoticeRecord, PlaceRecord, Progress, RecheckRecord, RunEnd, RunHistory, ScheduleRecord, SessionId, ShardRecord,
@@ -352,6 +352,14 @@ fn progress_of_before_places_had_a_table_reads() {
     let older = [FORMAT_VERSION, 1, 0, 9, 2, 3, 0, 0, 0, 0, 5];
     let progress: Progress = decode(Table::Progress, &older).expect("reads");
     assert_eq!(progress, Progress { ranges: vec![(0, 9)], shards: 2, next_shard: 3, ..Progress::default() });
+}
+
+#[test]
+fn a_submission_of_before_jobs_had_owners_reads() {
+    let submit = |owner| Command::Submit(Box::new(NewJob { owner, ..new_job(None) }));
+    let bytes = postcard::to_extend(&submit(Some(TokenId(6))), Vec::<u8>::new()).expect("in memory");
+    assert_eq!(postcard::from_bytes(&bytes), Ok(submit(Some(TokenId(6)))));
+    assert_eq!(postcard::from_bytes(&bytes[..bytes.len() - 2]), Ok(submit(None)));
 }
 
 #[test]

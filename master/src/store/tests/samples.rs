@@ -49,6 +49,7 @@ pub fn job_record(state: JobState) -> JobRecord {
         verified: None,
         limits: BTreeMap::new(),
         opened_by: None,
+        owner: None,
     }
 }
 
@@ -65,6 +66,7 @@ pub fn new_job(key: Option<&str>) -> NewJob {
         recheck: None,
         limits: BTreeMap::new(),
         opened_by: None,
+        owner: None,
         notify: None,
     }
 }

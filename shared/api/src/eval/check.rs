@@ -6,7 +6,7 @@ use quipu_calc::program::{FormulaProgram, FormulaSurroundings, RefusedFormula};
 use quipu_spec::access::Namespace;
 use quipu_spec::error::CodeText;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{ColumnType, SymbolPolicy};
+use quipu_spec::job::{ColumnType, FunctionSet, SymbolPolicy};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -145,8 +145,8 @@ pub struct FunctionList {
 }
 
 impl FunctionList {
-    /// Every function.
-    pub fn all() -> Self {
-        Self { functions: FUNCTIONS.iter().map(FunctionInfo::help).collect() }
+    /// The functions of a set.
+    pub fn of(set: FunctionSet) -> Self {
+        Self { functions: FUNCTIONS.iter().filter(|info| info.is_in(set)).map(FunctionInfo::help).collect() }
     }
 }

@@ -160,6 +160,19 @@ fn a_check_refuses_what_can_never_work() {
 }
 
 #[test]
+fn a_value_of_the_wrong_type_has_its_place_and_its_likely_slip() {
+    let error = check(r#"{"formula":" x = 5 ","must_be":"boolean"}"#).errors.remove(0);
+    assert_eq!((error.column, error.length), (Some(2), Some(5)));
+    assert!(error.message.contains("write == to compare"), "{}", error.message);
+}
+
+#[test]
+fn a_variable_that_is_not_allowed_has_one_error() {
+    let errors = check(r#"{"formula":"nmae == \"a\"","symbols":{"vars_only":[["name","string"]]}}"#).errors;
+    assert_eq!(errors.iter().map(|error| error.code.as_str()).collect::<Vec<_>>(), ["variable_not_allowed"]);
+}
+
+#[test]
 fn a_check_of_a_bad_formula_names_the_places() {
     let answer = check(r#"{"formula":"1 +"}"#);
     let error = &answer.errors[0];

@@ -238,7 +238,7 @@ impl<'a> LentRows<'a> {
                 let given = array.data_type().to_string();
                 return Err(ColumnError::WrongType { name: name.clone(), wanted: ty.name(), given });
             }
-            let column = TableColumn { name: name.clone(), variable: name.clone(), ty: *ty };
+            let column = TableColumn::new(name, name, *ty);
             rows.columns.push(Some(Lent::Array(array, column)));
         }
         Ok(rows)

@@ -75,6 +75,13 @@ fn as_decimal(value: &Scalar, places: Option<u8>) -> Option<Decimal> {
     places.map_or(Some(found), |places| decimal::with_places(found, places))
 }
 
+impl FunctionInfo {
+    /// Whether formulas that are kept to a set may call it.
+    pub fn is_in(&self, set: FunctionSet) -> bool {
+        set == FunctionSet::All || (set == FunctionSet::Math && self.math)
+    }
+}
+
 impl Symbols {
     /// Columns with their types, and bindings with those of their values.
     pub fn new(columns: &[(String, ColumnType)], bindings: &[(String, Scalar)], policy: &SymbolPolicy) -> Self {
@@ -169,16 +176,13 @@ impl Formula {
     ) -> Result<(), FormulaError> {
         let Some(arguments) = self.arguments_of(name) else { return Err(self.unknown_function(token)) };
         // A function of the caller's own is allowed because the caller has added it.
-        if let Some(info) = self.function(name) {
-            let (is_allowed, set) = match allowed {
-                FunctionSet::All => (true, ""),
-                FunctionSet::Math => (info.math, "functions of the set math may be called (--functions math)"),
-                FunctionSet::None => (false, "operators may be used (--functions none)"),
+        if self.function(name).is_some_and(|info| !info.is_in(allowed)) {
+            let set = match allowed {
+                FunctionSet::None => "operators may be used (--functions none)",
+                _ => "functions of the set math may be called (--functions math)",
             };
-            if !is_allowed {
-                let message = format!("{name} is not allowed here: only {set}");
-                return Err(self.error_at(token, ErrorCode::FunctionNotAllowed, message));
-            }
+            let message = format!("{name} is not allowed here: only {set}");
+            return Err(self.error_at(token, ErrorCode::FunctionNotAllowed, message));
         }
         match given {
             Some(given) if !arguments.takes(given) => {

@@ -1,7 +1,10 @@
 //! What a condition says of rows of which only some values are known, such as those of a partition.
 
 use super::scan::Kind;
+use super::tree::unwrapped;
+use super::typed::Comparison;
 use super::{Definitions, Evaluator, Formula, Symbols};
+use evalexpr::{Node, Operator, Value};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{Scalar, SymbolPolicy};
 
@@ -36,6 +39,57 @@ impl Conjuncts {
             let value = checked.and_then(|()| Evaluator::new(formula, &[], known, &self.limits).evaluate_once());
             matches!(value, Ok(Scalar::Boolean(false) | Scalar::Empty))
         })
+    }
+}
+
+impl Formula {
+    /// The comparisons of a variable with a value that a condition begins with, between `&&`. The values are literals, or those
+    /// of `bindings`. Where one of these comparisons is not true, nothing behind it is evaluated.
+    pub(crate) fn leading_comparisons(&self, bindings: &[(String, Scalar)]) -> Vec<(&str, Comparison, Scalar)> {
+        let (mut pending, mut found) = (vec![self.tree().root()], Vec::new());
+        while let Some(node) = pending.pop().map(unwrapped) {
+            let [left, right] = node.children() else { break };
+            let comparison = match node.operator() {
+                Operator::And => {
+                    pending.extend([right, left]);
+                    continue;
+                }
+                Operator::Eq => Comparison::Equal,
+                Operator::Neq => Comparison::NotEqual,
+                Operator::Lt => Comparison::Less,
+                Operator::Leq => Comparison::LessEqual,
+                Operator::Gt => Comparison::Greater,
+                Operator::Geq => Comparison::GreaterEqual,
+                _ => break,
+            };
+            let either_way = [(left, comparison, right), (right, comparison.exchanged(), left)];
+            let Some(one) = either_way.into_iter().find_map(|(variable, comparison, value)| {
+                Some((variable_of(variable)?, comparison, value_of(value, bindings)?))
+            }) else {
+                break;
+            };
+            found.push(one);
+        }
+        found
+    }
+}
+
+fn variable_of(node: &Node) -> Option<&str> {
+    match unwrapped(node).operator() {
+        Operator::VariableIdentifierRead { identifier } => Some(identifier),
+        _ => None,
+    }
+}
+
+fn value_of(node: &Node, bindings: &[(String, Scalar)]) -> Option<Scalar> {
+    let node = unwrapped(node);
+    match (node.operator(), node.children().first().map(|operand| unwrapped(operand).operator())) {
+        (Operator::Const { value: Value::Int(int) }, _) => Some(Scalar::Int(*int)),
+        (Operator::Const { value: Value::Float(float) }, _) => Some(Scalar::Float(*float)),
+        (Operator::Const { value: Value::String(text) }, _) => Some(Scalar::String(text.clone())),
+        (Operator::Neg, Some(Operator::Const { value: Value::Int(int) })) => int.checked_neg().map(Scalar::Int),
+        (Operator::Neg, Some(Operator::Const { value: Value::Float(float) })) => Some(Scalar::Float(-float)),
+        _ => bindings.iter().find(|(name, _)| Some(name.as_str()) == variable_of(node)).map(|(_, value)| value.clone()),
     }
 }
 

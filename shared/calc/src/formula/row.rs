@@ -155,7 +155,8 @@ impl Row {
     fn null_if(&mut self, program: &Program, [value, other]: [PartId; 2]) -> Step {
         let value = self.value(program, value)?;
         let other = self.value(program, other)?;
-        Ok(value.filter(|value| !other.is_some_and(|other| operators::equal(value, &other))))
+        let Some((one, other)) = value.as_ref().zip(other) else { return Ok(value) };
+        Ok(if at(None, operators::equality(one, &other))? { None } else { value })
     }
 
     /// Undoes the assignments of a part that fails.

@@ -45,6 +45,11 @@ impl FormulaType {
     pub fn one(self) -> Option<ColumnType> {
         if let Self::One(ty) = self { Some(ty) } else { None }
     }
+
+    /// The type in which its values are reduced by group.
+    pub(crate) fn in_groups(self) -> Option<ColumnType> {
+        if self == Self::IntOrFloat { Some(ColumnType::Float) } else { self.one() }
+    }
 }
 
 /// The types that a value may have; none for a value that is never there.
@@ -152,17 +157,19 @@ impl Formula {
         if self.groups_thousands() {
             findings.note(COMMA_NOTE.into());
         }
-        let last = self.given_tokens().last().map(|token| token.kind);
         if findings.visit_all() == Types::EMPTY {
-            let note = if last == Some(scan::Kind::Semicolon) {
-                Some(SEMICOLON_NOTE)
-            } else {
-                self.assigns().then_some(ASSIGNMENT_NOTE)
-            };
-            findings.notes.splice(..0, note.map(String::from));
+            findings.notes.splice(..0, self.why_empty().map(String::from));
             findings.notes.truncate(NOTES_MAX);
         }
         findings.notes
+    }
+
+    /// The likely slip in a formula that has no value.
+    fn why_empty(&self) -> Option<&'static str> {
+        match self.given_tokens().last().map(|token| token.kind) {
+            Some(scan::Kind::Semicolon) => Some(SEMICOLON_NOTE),
+            _ => self.assigns().then_some(ASSIGNMENT_NOTE),
+        }
     }
 
     /// Whether a comma stands as in `1,000`: before three digits that begin with 0, or that are outside all parentheses.
@@ -212,8 +219,13 @@ impl Formula {
         if !given.is_never(Types::of_column(Some(wanted))) {
             return Ok(());
         }
-        let message = format!("the formula gives {}, where its value must be {}", given.describe(), wanted.name());
-        Err(FormulaError::new(ErrorCode::WrongType, message))
+        let mut message = format!("the formula gives {}, where its value must be {}", given.describe(), wanted.name());
+        if let Some(note) = self.why_empty().filter(|_| given == Types::EMPTY) {
+            message = format!("{message}; {note}");
+        }
+        let (text, start) = (self.text(), self.given_tokens().first().map_or(0, |token| token.start));
+        let end = self.given_tokens().last().map_or(text.len(), |token| token.end);
+        Err(FormulaError::new(ErrorCode::WrongType, message).with_place(text, start..end))
     }
 
     /// What the formula's value is in every row.
@@ -332,10 +344,10 @@ impl<'a> Findings<'a> {
                         values.iter().fold(Types::NONE, |types, value| types | self.branch(value))
                     }
                     Some(Form::NullIf([value, other])) => {
-                        let value = self.visit(value);
-                        let other = self.visit(other);
-                        self.compare(value, other, "nullif", token);
-                        value
+                        let (first, second) = (self.visit(value), self.visit(other));
+                        self.check_texts([(value, second), (other, first)], token);
+                        self.compare(first, second, "nullif", token);
+                        first
                     }
                     Some(Form::Try([value, otherwise])) => self.branch(value) | self.branch(otherwise),
                     None => self.call(identifier, argument, token),
@@ -425,8 +437,11 @@ impl<'a> Findings<'a> {
     /// The possible types of a variable; `None` where it is not known to be there.
     fn held(&self, name: &str) -> Option<Types> {
         self.assigned.get(name).copied().or_else(|| {
-            let known = self.symbols.variables.iter().find(|(known, _)| known == name);
-            known.map(|(_, ty)| Types::of_column(*ty))
+            let (_, ty) = self.symbols.variables.iter().find(|(known, _)| known == name)?;
+            // One that is not allowed has its error, and none of its type beside that.
+            let only = self.symbols.policy.vars_only.as_ref();
+            let is_allowed = only.is_none_or(|only| only.iter().any(|(allowed, _)| allowed == name));
+            Some(Types::of_column(ty.filter(|_| is_allowed)))
         })
     }
 
@@ -460,9 +475,7 @@ impl<'a> Findings<'a> {
                 if left == Types::NONE || right == Types::NONE {
                     self.fail(token, format!("{sign} with null is always null: write is_null(..)"));
                 }
-                if !is_said(left, right) {
-                    self.compare(left, right, sign, token);
-                }
+                self.compare(left, right, sign, token);
                 Types::BOOLEAN
             }
             O::Add | O::AddAssign | O::Lt | O::Leq | O::Gt | O::Geq => {
@@ -519,7 +532,7 @@ impl<'a> Findings<'a> {
     fn compare(&mut self, left: Types, right: Types, sign: &str, token: Option<usize>) {
         // Numbers are equal by value, whatever their types.
         let comparable = if left & Types::NUMBER == Types::NONE { left } else { left | Types::NUMBER };
-        if right.is_never(comparable) {
+        if right.is_never(comparable) && !is_said(left, right) {
             let hint = moment_hint(left, right, false);
             let (left, right) = (left.describe(), right.describe());
             self.fail(token, format!("{sign} compares {left} with {right}, which are never equal{hint}"));

@@ -280,7 +280,8 @@ fn read_blocks(
     if schema.format.is_columnar() {
         let file = ColumnarFile::open(schema.format, Source::bytes(bytes.clone())).map_err(failed)?;
         let rows = 0..file.rows();
-        let request = RowsRequest { wanted, decode: Decode::Wanted, kept: None, whole_blocks: false, rows };
+        let request =
+            RowsRequest { wanted, decode: Decode::Wanted, kept: None, whole_blocks: false, rows, bounds: &[] };
         let kept = Arc::<KeptPages>::default();
         memory.keep(&kept);
         let mut reader = file.read(schema, request, memory, &kept).map_err(failed)?;

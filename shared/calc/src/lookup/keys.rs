@@ -72,7 +72,7 @@ fn write_value(key: &mut Vec<u8>, value: &Scalar) {
 }
 
 /// The order of two values; none with a null or NaN.
-pub(super) fn order(first: &Scalar, second: &Scalar) -> Option<Ordering> {
+pub(crate) fn order(first: &Scalar, second: &Scalar) -> Option<Ordering> {
     use Scalar::{Boolean, Date, Decimal, Float, Int, String, Timestamp};
     match (first, second) {
         (Int(a), Int(b)) | (Date(a), Date(b)) | (Timestamp(a), Timestamp(b)) => Some(a.cmp(b)),

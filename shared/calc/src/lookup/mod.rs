@@ -6,6 +6,7 @@ mod keys;
 mod tests;
 
 pub(crate) use index::LookupIndex;
+pub(crate) use keys::order;
 
 use crate::budget::ByteBudget;
 use crate::memory::{KeptMemory, RunMemory};
@@ -132,7 +133,8 @@ fn refused(message: impl ToString) -> CompileError {
 
 /// An error with the name of its lookup.
 pub(crate) fn of_lookup(name: &str, error: &CompileError) -> CompileError {
-    CompileError::Spec { code: error.code(), message: format!("lookup {name}: {error}") }
+    let message = error.to_string().replace("--types ", &format!("--lookup-types {name}."));
+    CompileError::Spec { code: error.code(), message: format!("lookup {name}: {message}") }
 }
 
 /// The columns that a join names, by their places in the table.

@@ -13,8 +13,8 @@ use crate::render::{
     unit_rows as unit_rows_of,
 };
 use crate::source::{RowSource, SampleSource, SweepSource, SweptSample};
-use crate::table::columnar::{Decode, RowsRequest, nested_variables};
-use crate::table::{check_formula_inputs, check_output_name, check_schema, check_text_output};
+use crate::table::columnar::{ColumnBound, Decode, RowsRequest, default_type, nested_variables};
+use crate::table::{arrow_schema, check_formula_inputs, check_output_name, check_schema, check_text_output, column_of};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{ColumnType, Draw, JobKind, JobSpec, QueueOptions, RowFormat, Scalar, SymbolPolicy, TableInput};
@@ -110,6 +110,8 @@ pub struct JobProgram {
     nested: Vec<usize>,
     /// The column of the table that each wanted variable is read from.
     wanted_columns: Vec<usize>,
+    /// What rows of a table in columns must fulfil to be of interest.
+    bounds: Vec<ColumnBound>,
     /// For an output in columns: its columns.
     pub(super) output: Option<OutputColumns>,
     /// For a table in columns: its file.
@@ -153,6 +155,7 @@ impl JobProgram {
             wanted: Vec::new(),
             nested: Vec::new(),
             wanted_columns: Vec::new(),
+            bounds: Vec::new(),
             output: None,
             file: OpenFile::default(),
             variables: Vec::new(),
@@ -201,6 +204,7 @@ impl JobProgram {
             }
         }
         job.take_output()?;
+        job.bounds = job.column_bounds().unwrap_or_default();
         if spec.exact && !spec.reduces() {
             return Err(refuse(Code::BadReduction)(&ReduceError::ExactWithoutReductions));
         }
@@ -379,7 +383,36 @@ impl JobProgram {
             RowFormat::Arrow => Decode::AllTyped,
         };
         let kept = (!self.layout.keeps_inputs()).then(|| self.layout.inputs().collect());
-        RowsRequest { wanted: &self.wanted_columns, decode, kept, whole_blocks: self.needs_whole_blocks(), rows }
+        RowsRequest {
+            wanted: &self.wanted_columns,
+            decode,
+            kept,
+            whole_blocks: self.needs_whole_blocks(),
+            rows,
+            bounds: &self.bounds,
+        }
+    }
+
+    /// The comparisons that the condition of a table in columns begins with, as far as none of them can fail and each is null
+    /// where its column is.
+    fn column_bounds(&self) -> Option<Vec<ColumnBound>> {
+        let JobKind::Map { schema, .. } = &self.spec.kind else { return None };
+        let (condition, types) = (self.formulas.as_ref()?.first_condition()?, arrow_schema(schema).ok()??);
+        // Bound to a column, a value stands for its nulls.
+        let (for_nulls, values): (Vec<_>, Vec<_>) =
+            self.spec.bindings.iter().cloned().partition(|(name, _)| self.variables.iter().any(|(own, _)| own == name));
+        let bound = |(name, comparison, mut value): (&str, _, Scalar)| {
+            let column = column_of(schema, name).filter(|_| for_nulls.iter().all(|(bound, _)| bound != name))?;
+            let ty = Some(schema.columns[column].ty)
+                .filter(|ty| default_type(types.field(column).data_type()) == Some(*ty))?;
+            if matches!(ty, ColumnType::Date | ColumnType::Timestamp) {
+                become_type(&mut value, ty);
+            }
+            let is_number = |ty| matches!(ty, ColumnType::Int | ColumnType::Float);
+            let given = value.column_type()?;
+            (given == ty || (is_number(given) && is_number(ty))).then_some(ColumnBound { column, comparison, value })
+        };
+        Some(condition.leading_comparisons(&values).into_iter().map_while(bound).collect())
     }
 
     /// Refuses values for inputs that can't have them.

@@ -10,8 +10,8 @@ use super::sheet::{Sheet, SheetFormula, ValueSource, formulas_of};
 use super::supplied::{Supplied, SupplyRun};
 use crate::budget::Charge;
 use crate::engine::{Engine, FormulaFacts, Plan, no_column};
-use crate::formula::Symbols;
 use crate::formula::typed::{Join, JoinSource};
+use crate::formula::{Formula, Symbols};
 use crate::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
@@ -185,6 +185,11 @@ impl FormulaSet {
     /// The plan of the job's only formula, if it has no name.
     pub(super) fn only(&self) -> Option<&Plan> {
         self.formulas.first().filter(|formula| formula.name.is_none()).map(|formula| &*formula.plan)
+    }
+
+    /// The condition, if nothing is evaluated before it.
+    pub(super) fn first_condition(&self) -> Option<&Formula> {
+        self.condition.as_ref().filter(|condition| condition.stage == 0).map(|condition| condition.plan.formula())
     }
 
     /// Estimated nanoseconds a row on one core.

@@ -25,7 +25,7 @@ use quipu_spec::block::ERRORS_KEPT_MAX;
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::EvalTier;
-use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -495,6 +495,11 @@ impl<'a> Shard<'a> {
             self.task.memory.grow(&mut self.charge, block.columns.iter().map(column_bytes).sum())?;
         }
         if let JobReducers::Groups(groups) = reducers {
+            for (formula, ty) in reduced.columns.iter().zip(&groups.plan().columns) {
+                if *ty == ColumnType::Float {
+                    make_floats(&mut values[*formula].column);
+                }
+            }
             let key = |source: &ValueSource| match *source {
                 ValueSource::Input(column) => KeyColumn {
                     column: &block.columns[column],
@@ -531,6 +536,18 @@ impl<'a> Shard<'a> {
             }
         }
         Ok(self.task.memory.resize(&mut self.charge, reducers.memory_bytes())?)
+    }
+}
+
+/// Makes floats of the values of a formula that is an int in some rows and a float in others.
+fn make_floats(column: &mut Column) {
+    if !matches!(column, Column::Float(_)) {
+        let float = |row| match column.get(row) {
+            Scalar::Int(int) => int as f64,
+            Scalar::Float(float) => float,
+            _ => 0.0,
+        };
+        *column = Column::Float((0..column.len()).map(float).collect());
     }
 }
 

@@ -307,13 +307,12 @@ impl JobProgram {
             }
             results.push(result);
         }
-        let type_of = |formula: usize, name: &str| {
-            let ty = sheet.formulas[formula].ty;
+        let untyped = |name: &str| {
             let message = format!(
                 "the type of {name} depends on the row, so that there are no groups of it or by it; write 0.0 for 0 beside \
                  floats, or float(..) or str(..) around it"
             );
-            ty.ok_or_else(|| refuse(Code::WrongType)(&message))
+            refuse(Code::WrongType)(&message)
         };
         let mut keys: Vec<(String, ValueSource, ColumnType)> = Vec::new();
         for text in &self.spec.by {
@@ -328,14 +327,19 @@ impl JobProgram {
                 Some(input) => (name.to_owned(), ValueSource::Input(input), self.variables[input].1),
                 None => {
                     let formula = place(name).unwrap_or_default();
-                    (name.to_owned(), ValueSource::Formula(formula), type_of(formula, name)?)
+                    (
+                        name.to_owned(),
+                        ValueSource::Formula(formula),
+                        sheet.formulas[formula].ty.ok_or_else(|| untyped(name))?,
+                    )
                 }
             });
         }
         let mut types = Vec::new();
         if !keys.is_empty() {
             for formula in &columns {
-                types.push(type_of(*formula, &sheet.formulas[*formula].name)?);
+                let SheetFormula { name, plan, ty, .. } = &sheet.formulas[*formula];
+                types.push(ty.or(plan.value_type().in_groups()).ok_or_else(|| untyped(name))?);
             }
         }
         Ok(SheetReduction { columns, types, results, keys })

@@ -18,7 +18,7 @@ use arrow_array::{
 };
 use arrow_buffer::NullBuffer;
 use arrow_schema::{ArrowError, DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit};
-use arrow_select::filter::filter_record_batch;
+use arrow_select::filter::FilterBuilder;
 use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use quipu_spec::job::{ColumnType, TableSchema};
@@ -139,7 +139,7 @@ impl OutputColumns {
             let nulls = nulls.map(|nulls| nulls.iter().map(|null| !null).collect::<NullBuffer>());
             block.columns.get(input).map(|column| array_of(column, nulls, ty))
         })?;
-        self.without_holes(RecordBatch::try_new(Arc::clone(&self.schema), arrays)?, values)
+        RecordBatch::try_new(Arc::clone(&self.schema), self.without_holes(arrays, values)?)
     }
 
     /// The rows of a block whose columns were decoded as `batch`; types that hold the same text may differ.
@@ -151,7 +151,7 @@ impl OutputColumns {
         let types = arrays.iter().map(|array| array.data_type().clone());
         let fields = self.schema.fields().iter().zip(types);
         let fields: Vec<Field> = fields.map(|(field, ty)| field.as_ref().clone().with_data_type(ty)).collect();
-        self.without_holes(RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)?, values)
+        RecordBatch::try_new(Arc::new(Schema::new(fields)), self.without_holes(arrays, values)?)
     }
 
     /// The output's columns; `input` gives those that are inputs, of a type.
@@ -172,13 +172,15 @@ impl OutputColumns {
         self.layout.cells().iter().zip(self.schema.fields()).map(array).collect()
     }
 
-    fn without_holes(&self, batch: RecordBatch, values: &[Values]) -> Result<RecordBatch, ArrowError> {
+    /// A row that is left out may be null also where a column has no nulls.
+    fn without_holes(&self, arrays: Vec<ArrayRef>, values: &[Values]) -> Result<Vec<ArrayRef>, ArrowError> {
         let states = self.layout.states(values);
         if !states.contains(&RowState::Hole) {
-            return Ok(batch);
+            return Ok(arrays);
         }
         let kept: BooleanArray = states.iter().map(|state| Some(*state != RowState::Hole)).collect();
-        filter_record_batch(&batch, &kept)
+        let kept = FilterBuilder::new(&kept).optimize().build();
+        arrays.iter().map(|array| kept.filter(array)).collect()
     }
 }
 

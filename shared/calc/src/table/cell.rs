@@ -251,8 +251,12 @@ impl MomentKind {
         parse_timestamp(cell).filter(|_| time.get(3) == Some(&b':'))?;
         let fraction = time.iter().skip_while(|byte| !b".,".contains(byte)).skip(1);
         let mut cut_off = fraction.take_while(|byte| byte.is_ascii_digit()).skip(Self::FRACTION_DIGITS_MAX);
-        let has_offset = time.iter().any(|byte| b"Zz+-".contains(byte));
-        cut_off.all(|digit| *digit == b'0').then_some(if has_offset { Self::Absolute } else { Self::Local })
+        cut_off.all(|digit| *digit == b'0').then_some(if Self::has_offset(cell) { Self::Absolute } else { Self::Local })
+    }
+
+    /// Whether the text of a timestamp has an offset.
+    pub(super) fn has_offset(cell: &[u8]) -> bool {
+        trim(cell).iter().skip(Self::DATE_BYTES).any(|byte| b"Zz+-".contains(byte))
     }
 
     /// The kind of a column that has both. Beside times with an offset, nobody knows where those without one are.

@@ -13,6 +13,14 @@ use std::io::Read;
 /// Bytes read at once.
 const READ_BYTES: usize = 64 * 1024;
 
+const TAKEN_AS_UTC: &str = "has times without an offset, which are taken as UTC";
+const ROUNDS: &str = "is float, which rounds whole numbers";
+
+/// Whether one of [`Inferred::notes`] says that formulas may not see in a column what the file means.
+pub fn warns_of(note: &str, variable: &str) -> bool {
+    [TAKEN_AS_UTC, ROUNDS].iter().any(|warning| note.contains(&format!("column {variable:?} {warning}")))
+}
+
 /// Facts about a table that are known before a byte is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InferOptions {
@@ -91,7 +99,7 @@ impl Inferred {
         for (name, seen) in keys.headers.into_iter().zip(keys.seen) {
             if names::is_identifier(&name) && columns.iter().all(|column| column.variable != name) {
                 self.empty.extend((seen.filled() == 0).then_some(columns.len()));
-                columns.push(TableColumn { variable: name.clone(), name, ty: seen.ty() });
+                columns.push(seen.column(name.clone(), name));
             }
         }
     }
@@ -192,6 +200,12 @@ impl Seen {
         }
     }
 
+    fn column(&self, name: String, variable: String) -> TableColumn {
+        let ty = self.ty();
+        let needs_offset = ty == ColumnType::Timestamp && self.moments == Some(MomentKind::Absolute);
+        TableColumn { name, variable, ty, needs_offset }
+    }
+
     /// A note on the column for people, if there is something to note.
     fn note(&self, name: &str, rows: u64) -> Option<String> {
         let (numbers, filled) = (self.ints + self.long_ints + self.floats, self.filled());
@@ -223,10 +237,10 @@ impl Seen {
                 format!("column {name:?} is taken as string: it begins with dates, but row {row} holds {text}")
             }),
             ColumnType::Timestamp if self.moments == Some(MomentKind::Local) => Some(format!(
-                "column {name:?} has times without an offset, which are taken as UTC; --types {name}=string keeps them for timestamp({name}, \"ZONE\")"
+                "column {name:?} {TAKEN_AS_UTC}; --types {name}=string keeps them for timestamp({name}, \"ZONE\")"
             )),
             ColumnType::Float => self.inexact.as_ref().map(|digits| {
-                format!("column {name:?} is float, which rounds whole numbers such as {digits}; --types {name}=string keeps them")
+                format!("column {name:?} {ROUNDS} such as {digits}; --types {name}=string keeps them")
             }),
             _ => None,
         }
@@ -438,7 +452,7 @@ fn finish(
         .into_iter()
         .zip(variables)
         .zip(seen)
-        .map(|((name, variable), seen)| TableColumn { name, variable, ty: seen.ty() })
+        .map(|((name, variable), seen)| seen.column(name, variable))
         .collect();
     let empty = seen.iter().enumerate().filter(|(_, seen)| seen.filled() == 0).map(|(place, _)| place).collect();
     let moments = seen.iter().map(|seen| seen.moments.filter(|kind| kind.column_type() == seen.ty())).collect();

@@ -27,7 +27,7 @@ pub use columnar::{arrow_schema, check_formula_inputs, check_text_output, infer_
 pub use error::TableError;
 pub use file::TableFile;
 pub use index::{RecordIndex, RecordIndexer};
-pub use infer::{InferOptions, Inferred, delimiter_of, infer, infer_bytes, read_sample};
+pub use infer::{InferOptions, Inferred, delimiter_of, infer, infer_bytes, read_sample, warns_of};
 pub use names::{is_identifier, words};
 pub use read::TableReader;
 pub use types::{apply_types, check_name, check_output_name, check_schema, column_of};

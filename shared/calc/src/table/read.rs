@@ -1,8 +1,8 @@
 //! A shard's bytes as blocks of rows: the worker's side.
 
 use super::cell::{
-    is_long_int, null_hint, parse_decimal, parse_flag, parse_float, parse_int, plain_float, plain_int, trim,
-    type_that_reads,
+    MomentKind, is_long_int, null_hint, parse_decimal, parse_flag, parse_float, parse_int, plain_float, plain_int,
+    trim, type_that_reads,
 };
 use super::columnar::{become_type, format_name};
 use super::{
@@ -279,6 +279,9 @@ fn set_text(values: &mut Column, row: usize, column: &TableColumn, cell: &[u8]) 
         Column::Timestamp(values) => {
             let value = parse_timestamp(cell);
             values.push(value.unwrap_or_default());
+            if column.needs_offset && value.is_some() && !MomentKind::has_offset(cell) {
+                return Err(offset_fault(column, cell));
+            }
             value.map_or_else(misfit, |_| Ok(false))
         }
         Column::Decimal(values) => {
@@ -371,6 +374,14 @@ fn check_text<'c>(column: &TableColumn, cell: &'c [u8]) -> Result<&'c str, RowFa
             format!("column {variable:?} holds {}, which is not UTF-8; --encoding says what it is", shorten(cell));
         RowFault { code: Code::InvalidUtf8, message }
     })
+}
+
+fn offset_fault(TableColumn { variable, .. }: &TableColumn, cell: &[u8]) -> RowFault {
+    let message = format!(
+        "column {variable:?} holds {}, without the offset that its first rows have; --types {variable}=timestamp takes it as UTC",
+        shorten(cell)
+    );
+    RowFault { code: Code::CellType, message }
 }
 
 fn cell_fault(column: &TableColumn, cell: &[u8]) -> RowFault {

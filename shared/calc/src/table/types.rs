@@ -27,6 +27,7 @@ pub fn apply_types(schema: &mut TableSchema, types: &str) -> Result<(), TableErr
         if !given.insert(index) {
             return Err(TableError::TypeGivenTwice { column: name.to_string() });
         }
+        schema.columns[index].needs_offset = false;
         schema.columns[index].ty =
             parse_type(ty).ok_or_else(|| TableError::UnknownType { column: name.to_string(), ty: ty.to_string() })?;
     }
@@ -45,8 +46,7 @@ impl Inferred {
                 let is_known =
                     self.schema.columns.iter().any(|column| column.variable == name || column.name.trim() == name);
                 if !is_known && names::is_identifier(name) {
-                    let (name, variable) = (name.to_owned(), name.to_owned());
-                    self.schema.columns.push(TableColumn { name, variable, ty: ColumnType::String });
+                    self.schema.columns.push(TableColumn::new(name, name, ColumnType::String));
                 }
             }
         }
@@ -143,11 +143,7 @@ mod tests {
     use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
 
     fn schema(names: &[(&str, &str)]) -> TableSchema {
-        let column = |(name, variable): &(&str, &str)| TableColumn {
-            name: name.to_string(),
-            variable: variable.to_string(),
-            ty: ColumnType::String,
-        };
+        let column = |(name, variable): &(&str, &str)| TableColumn::new(*name, *variable, ColumnType::String);
         TableSchema {
             format: TableFormat::Csv,
             delimiter: b',',

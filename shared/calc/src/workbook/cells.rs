@@ -388,8 +388,10 @@ impl<'b> CellGraph<'b> {
         if !(errors.is_empty() && is_sure) {
             return None;
         }
-        let form = Plan::new(&formula, &columns, &bindings, self.limits, TierChoice::Auto).form();
-        let ty = form.result_type;
+        let plan = Plan::new(&formula, &columns, &bindings, self.limits, TierChoice::Auto);
+        let (form, node) = (plan.form(), &self.nodes[place]);
+        let is_by_group = node.cell.kind == BookCellKind::Reduce && node.owner != REDUCE;
+        let ty = if is_by_group { plan.value_type().in_groups() } else { form.result_type };
         // A name alone, as most keys are, computes nothing.
         if !self.by_name.contains_key(text.text.trim()) {
             self.nodes[place].cell.cost_ns += form.cost_ns;

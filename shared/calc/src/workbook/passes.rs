@@ -323,11 +323,9 @@ impl CellGraph<'_> {
         let keys = spec.by.iter().zip(types).enumerate().map(|(at, (name, ty))| (name, format!("_key{at}"), *ty));
         let names = spec.aggregates.iter().filter_map(|aggregate| aggregate.name.as_ref());
         let values = names.zip(&draft.makes).map(|(name, place)| (name, name.clone(), self.nodes[*place].cell.ty));
-        let columns = keys.chain(values).map(|(name, variable, ty)| TableColumn {
-            name: name.clone(),
-            variable,
-            ty: ty.unwrap_or(ColumnType::String),
-        });
+        let columns = keys
+            .chain(values)
+            .map(|(name, variable, ty)| TableColumn::new(name, variable, ty.unwrap_or(ColumnType::String)));
         TableSchema { format: TableFormat::Ndjson, delimiter: b',', columns: columns.collect(), arrow: None }
     }
 }

@@ -40,7 +40,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How often a worker looks whether its certificate is due, or it has no link and should ask whether it still belongs here.
-const RENEWAL_CHECK: Duration = Duration::from_secs(5);
+/// One that was revoked hears of it before it wonders why it has no master.
+const RENEWAL_CHECK: Duration = Duration::from_secs(2);
 
 /// The workers without the secret, as a master keeps them.
 #[async_trait]

@@ -108,7 +108,7 @@ fn specs() -> Vec<JobSpec> {
         },
         ..spec(JobKind::Eval { formulas: vec!["1 + 2".into()] })
     };
-    let columns = types.map(|ty| TableColumn { name: "A".into(), variable: "a".into(), ty });
+    let columns = types.map(|ty| TableColumn::new("A", "a", ty));
     let tables = [
         (TableFormat::Csv, RowFormat::Csv, OnError::Fail),
         (TableFormat::Ndjson, RowFormat::Ndjson, OnError::Null),

@@ -207,6 +207,15 @@ impl Lowerer<'_> {
         Ok((operands, token))
     }
 
+    /// What is compared with a value; a text is read as a date or timestamp like that.
+    pub(super) fn compared_with(&mut self, value: Term, other: &Node) -> Lowered<Term> {
+        let text = self.text(other);
+        match self.unless_text(other, text.is_some())? {
+            Some(other) => Ok(other),
+            None => self.like(value, &text.unwrap_or_default()),
+        }
+    }
+
     fn unless_text(&mut self, node: &Node, is_text: bool) -> Lowered<Option<Term>> {
         if !is_text {
             return self.value(node).map(Some);

@@ -901,7 +901,8 @@ impl Lowerer<'_> {
     }
 
     fn null_if(&mut self, [value, other]: [&Node; 2]) -> Lowered<Term> {
-        let (value, other) = (self.value(value)?, self.value(other)?);
+        let value = self.value(value)?;
+        let other = self.compared_with(value, other)?;
         self.makes_nulls = true;
         let mut is_equal = self.by_cases(&[value.register, other.register], &|this, both| {
             this.comparison(Comparison::Equal, both[0], both[1])

@@ -5,10 +5,10 @@ use super::guard::invalid;
 use super::ipc_file::{IpcFile, IpcRows, STREAM_INDEX_BYTES_MAX, is_stream};
 use super::nested::values_of;
 use super::packed::Packing;
-use super::parquet_file::{ParquetFile, ParquetRows};
+use super::parquet_file::{ParquetFile, ParquetRows, nullable};
 use super::retype::retyped;
 use super::source::Source;
-use super::{FOOTER_BYTES_MAX, KeptPages, PIECE_BYTES};
+use super::{ColumnBound, FOOTER_BYTES_MAX, KeptPages, PIECE_BYTES};
 use crate::budget::Charge;
 use crate::memory::RunMemory;
 use crate::table::dataset::{OpenParts, PartBatches, Pieces};
@@ -156,15 +156,15 @@ impl ColumnarFile {
         let room = (memory, kept);
         let batches = match &self.form {
             _ if columns.is_empty() => Batches::Bare,
-            ColumnarFormat::Parquet(file) => {
-                Batches::Parquet(Box::new(file.rows_of(&range, &columns, whole_blocks, room)?))
-            }
+            ColumnarFormat::Parquet(file) => Batches::Parquet(Box::new(file.rows_of(&request, &columns, room)?)),
             ColumnarFormat::Arrow(file) => {
                 let file = Arc::clone(file);
                 Batches::Arrow(IpcRows::new(file, columns.clone(), range.clone(), whole_blocks, room)?)
             }
         };
-        let types = (decode == Decode::AllTyped).then(|| self.types().project(&columns).map(Arc::new)).transpose();
+        let types = (decode == Decode::AllTyped)
+            .then(|| self.types().project(&columns).map(|types| nullable(&types)))
+            .transpose();
         let types = types.map_err(|error| invalid(schema.format, error))?;
         ColumnarReader::new(schema, request, batches, types, memory)
     }
@@ -184,6 +184,8 @@ pub struct RowsRequest<'a> {
     pub whole_blocks: bool,
     /// The rows. With `whole_blocks` the first one begins a block.
     pub rows: Range<u64>,
+    /// Rows that are known not to fulfil one of these may come as nulls, without being read.
+    pub bounds: &'a [ColumnBound],
 }
 
 impl RowsRequest<'_> {
@@ -270,7 +272,7 @@ impl ColumnarReader {
     ) -> Result<Self, TableError> {
         let batches = match request.columns(schema) {
             columns if columns.is_empty() => Batches::Bare,
-            columns => Batches::Parts(Box::new(PartBatches::new(parts, schema, columns, memory)?)),
+            columns => Batches::Parts(Box::new(PartBatches::new(parts, schema, columns, request.bounds, memory)?)),
         };
         Self::new(schema, request, batches, None, memory)
     }
@@ -314,7 +316,7 @@ impl ColumnarReader {
     pub(crate) fn for_variables(mut self, variables: &[(String, ColumnType)]) -> Self {
         for ((_, column), (variable, ty)) in self.wanted.iter_mut().zip(variables) {
             if let Some(path) = variable.strip_prefix(&column.variable).filter(|path| !path.is_empty()) {
-                *column = TableColumn { name: path.into(), variable: variable.clone(), ty: *ty };
+                *column = TableColumn::new(path, variable, *ty);
             }
         }
         self

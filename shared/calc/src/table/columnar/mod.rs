@@ -22,6 +22,7 @@ mod parquet_file;
 mod retype;
 mod schema;
 mod source;
+mod statistics;
 mod thrift;
 
 pub use codecs::Codec;
@@ -30,6 +31,7 @@ pub use kept::KeptPages;
 pub use packed::{Packing, unpack};
 pub use schema::{arrow_schema, check_formula_inputs, check_text_output, infer_columnar};
 pub use source::Source;
+pub use statistics::ColumnBound;
 
 pub(crate) use nested::nested_variables;
 

@@ -5,11 +5,16 @@ use super::pages::{CheckedPages, PageCharges, general, value_bytes};
 use super::schema::{map_types, without_dictionaries};
 use super::source::{SharedSource, Source};
 use super::thrift::{Trouble, check_footer};
-use super::{FOOTER_BYTES_MAX, KeptPages, NESTED_VALUES_AT_ONCE, NESTED_VALUES_MAX, PIECE_BYTES, part_of_block};
+use super::{
+    ColumnBound, FOOTER_BYTES_MAX, KeptPages, NESTED_VALUES_AT_ONCE, NESTED_VALUES_MAX, PIECE_BYTES, RowsRequest,
+    part_of_block,
+};
 use crate::budget::Charge;
 use crate::memory::RunMemory;
 use crate::table::TableError;
-use arrow_schema::{DataType, FieldRef, Schema, SchemaRef, TimeUnit};
+use arrow_array::{RecordBatch, RecordBatchReader, new_null_array};
+use arrow_schema::{DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit};
+use arrow_select::concat::concat_batches;
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, RowSelection, RowSelector};
 use parquet::arrow::{ProjectionMask, parquet_to_arrow_field_levels, parquet_to_arrow_schema};
 use parquet::basic::{Compression, Type};
@@ -23,6 +28,7 @@ use parquet::schema::types::{SchemaDescriptor, Type as SchemaType};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::TableFormat;
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -124,15 +130,22 @@ impl ParquetFile {
     /// parts of limited size.
     pub(super) fn rows_of(
         &self,
-        rows: &Range<u64>,
+        &RowsRequest { ref rows, whole_blocks, bounds, .. }: &RowsRequest<'_>,
         columns: &[usize],
-        whole_blocks: bool,
         room: (&Arc<RunMemory>, &Arc<KeptPages>),
     ) -> Result<ParquetRows, TableError> {
-        let groups = self.groups_of(rows);
-        let start = self.starts.get(groups.start).copied().unwrap_or(0);
+        let is_flat = columns.iter().all(|column| !self.types.field(*column).data_type().is_nested());
+        let (mut groups, mut spans, mut skipped) = (Vec::new(), VecDeque::new(), 0);
+        for number in self.groups_of(rows) {
+            let (group, start) = (self.metadata.row_group(number), self.starts[number]);
+            let is_read = !(is_flat && bounds.iter().any(|bound| self.excludes(group, bound)));
+            if is_read {
+                skipped += rows.start.saturating_sub(start);
+                groups.push(group.clone());
+            }
+            spans.push_back(RowSpan { is_read, rows: self.starts[number + 1].min(rows.end) - start.max(rows.start) });
+        }
         let file = self.metadata.file_metadata().clone();
-        let groups = self.metadata.row_groups().get(groups).unwrap_or_default().to_vec();
         let descriptor = self.metadata.file_metadata().schema_descr();
         let mask = ProjectionMask::roots(descriptor, columns.iter().copied());
         let leaves: Vec<usize> = (0..descriptor.num_columns()).filter(|leaf| mask.leaf_included(*leaf)).collect();
@@ -150,16 +163,38 @@ impl ParquetFile {
             metadata: ParquetMetaDataBuilder::new(file).set_row_groups(groups).build(),
             charges: Arc::clone(&charges),
         });
-        let skipped = usize::try_from(rows.start - start).map_err(|error| invalid(FORMAT, error))?;
-        let wanted = usize::try_from(rows.end - rows.start).map_err(|error| invalid(FORMAT, error))?;
+        let wanted: u64 = spans.iter().filter(|span| span.is_read).map(|span| span.rows).sum();
+        let skipped = usize::try_from(skipped).map_err(|error| invalid(FORMAT, error))?;
+        let wanted = usize::try_from(wanted).map_err(|error| invalid(FORMAT, error))?;
         let selection = RowSelection::from(vec![RowSelector::skip(skipped), RowSelector::select(wanted)]);
         let reader = guarded(FORMAT, || {
             let levels = parquet_to_arrow_field_levels(descriptor, mask, Some(self.decoded.fields()))?;
             ParquetRecordBatchReader::try_new_with_row_groups(&levels, &window, batch_rows as usize, Some(selection))
         });
         let reader = reader.map_err(|error| charges.take_refused().map_or(error, TableError::Memory))?;
-        Ok(ParquetRows { reader, charges, batch_rows, _rows_charge: rows_charge })
+        let mut gaps = None;
+        if spans.iter().any(|span| !span.is_read) {
+            let (types, len) = (nullable(&reader.schema()), batch_rows.min(rows.end - rows.start));
+            let charge = memory.charge((2 * row_bytes).saturating_mul(len))?;
+            let nulls = types.fields().iter().map(|field| new_null_array(field.data_type(), len as usize)).collect();
+            let nulls = RecordBatch::try_new(types, nulls).map_err(|error| invalid(FORMAT, error))?;
+            gaps = Some(RowGaps { spans, nulls, rest: None, _charge: charge });
+        }
+        Ok(ParquetRows { reader, charges, batch_rows, gaps, _rows_charge: rows_charge })
     }
+
+    fn excludes(&self, group: &RowGroupMetaData, bound: &ColumnBound) -> bool {
+        let leaves = self.metadata.file_metadata().schema_descr();
+        let leaf = (0..leaves.num_columns()).find(|leaf| leaves.get_column_root_idx(*leaf) == bound.column);
+        let statistics = leaf.and_then(|leaf| group.column(leaf).statistics());
+        statistics.is_some_and(|statistics| bound.excludes(statistics, self.types.field(bound.column).data_type()))
+    }
+}
+
+/// The same columns, each of which may have nulls.
+pub(super) fn nullable(types: &Schema) -> SchemaRef {
+    let fields: Vec<Field> = types.fields().iter().map(|field| Field::clone(field).with_nullable(true)).collect();
+    Arc::new(Schema::new_with_metadata(fields, types.metadata().clone()))
 }
 
 /// INT96 has any date, as Spark's end of time 9999-12-31, and nanoseconds in 64 bits would wrap outside of 1677 to 2262.
@@ -197,7 +232,23 @@ pub(super) struct ParquetRows {
     reader: ParquetRecordBatchReader,
     charges: Arc<PageCharges>,
     batch_rows: u64,
+    gaps: Option<RowGaps>,
     _rows_charge: Charge,
+}
+
+/// Where row groups are not read: nulls stand for their rows, so that all others keep their numbers and their blocks.
+struct RowGaps {
+    spans: VecDeque<RowSpan>,
+    nulls: RecordBatch,
+    /// Decoded rows that belong to the next batch.
+    rest: Option<RecordBatch>,
+    _charge: Charge,
+}
+
+/// The rows of a row group that are still to come.
+struct RowSpan {
+    is_read: bool,
+    rows: u64,
 }
 
 impl ParquetRows {
@@ -207,7 +258,30 @@ impl ParquetRows {
     }
 
     /// The next rows.
-    pub(super) fn next_batch(&mut self) -> Result<Option<arrow_array::RecordBatch>, TableError> {
+    pub(super) fn next_batch(&mut self) -> Result<Option<RecordBatch>, TableError> {
+        let Some(mut gaps) = self.gaps.take() else { return self.decode() };
+        let (mut parts, mut lacking) = (Vec::new(), self.batch_rows);
+        while let Some(span) = gaps.spans.front_mut().filter(|_| lacking > 0) {
+            let mut len = span.rows.min(lacking) as usize;
+            if span.is_read && len > 0 {
+                let Some(decoded) = gaps.rest.take().map_or_else(|| self.decode(), |rest| Ok(Some(rest)))? else {
+                    break;
+                };
+                len = len.min(decoded.num_rows());
+                gaps.rest = (len < decoded.num_rows()).then(|| decoded.slice(len, decoded.num_rows() - len));
+                parts.push(decoded.slice(0, len));
+            } else {
+                parts.push(gaps.nulls.slice(0, len));
+            }
+            (span.rows, lacking) = (span.rows - len as u64, lacking - len as u64);
+            gaps.spans.pop_front_if(|span| span.rows == 0);
+        }
+        let batch = concat_batches(gaps.nulls.schema_ref(), &parts).map_err(|error| invalid(FORMAT, error));
+        self.gaps = Some(gaps);
+        batch.map(Some)
+    }
+
+    fn decode(&mut self) -> Result<Option<RecordBatch>, TableError> {
         self.charges.begin();
         let batch = guarded(FORMAT, || self.reader.next().transpose());
         batch.map_err(|error| self.charges.take_refused().map_or(error, TableError::Memory))

@@ -50,7 +50,7 @@ pub(crate) fn infer_file(format: TableFormat, file: &ColumnarFile) -> Result<Inf
             notes.push(format!("column {variable:?} is {}, which a formula can't read", field.data_type()));
         }
         let ty = default_type(field.data_type()).unwrap_or(ColumnType::String);
-        columns.push(TableColumn { name, variable, ty });
+        columns.push(TableColumn::new(name, variable, ty));
     }
     if notes.len() > NOTES_MAX {
         let more = notes.len() - NOTES_MAX;

@@ -111,7 +111,7 @@ fn reader(
     decode: Decode,
     rows: Range<u64>,
 ) -> Result<ColumnarReader, TableError> {
-    let request = RowsRequest { wanted, decode, kept: None, whole_blocks: true, rows };
+    let request = RowsRequest { wanted, decode, kept: None, whole_blocks: true, rows, bounds: &[] };
     file.read(schema, request, &RunMemory::new(ByteBudget::new("none", u64::MAX)), &Arc::new(KeptPages::default()))
 }
 
@@ -414,7 +414,8 @@ fn dictionaries_that_repeat_a_long_text_come_in_parts() {
     let schema = schema(&bytes);
     let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
     let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 16_000_000));
-    let request = RowsRequest { wanted: &[], decode: Decode::All, kept: None, whole_blocks: false, rows: 0..1_000 };
+    let request =
+        RowsRequest { wanted: &[], decode: Decode::All, kept: None, whole_blocks: false, rows: 0..1_000, bounds: &[] };
     let mut reader = file.read(&schema, request, &memory, &Arc::default()).unwrap();
     let (mut block, mut rows) = (Block::default(), 0);
     while let Some(batch) = reader.next_block(&mut block, false).unwrap() {
@@ -435,8 +436,14 @@ fn block_of_copies_is_charged_before_it_is_made_unless_it_is_folded() {
     let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
     let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 16_000_000));
     let open = || {
-        let request =
-            RowsRequest { wanted: &[0], decode: Decode::Wanted, kept: None, whole_blocks: true, rows: 0..4_096 };
+        let request = RowsRequest {
+            wanted: &[0],
+            decode: Decode::Wanted,
+            kept: None,
+            whole_blocks: true,
+            rows: 0..4_096,
+            bounds: &[],
+        };
         file.read(&schema, request, &memory, &Arc::default()).unwrap()
     };
     let mut block = Block::default();
@@ -466,7 +473,8 @@ fn pages_are_charged_before_they_are_decompressed_and_kept_for_the_next_shard() 
         let kept = Arc::new(KeptPages::default());
         memory.keep(&kept);
         let rows = first_row..first_row + BLOCK_ROWS;
-        let request = RowsRequest { wanted: &[0], decode: Decode::Wanted, kept: None, whole_blocks: true, rows };
+        let request =
+            RowsRequest { wanted: &[0], decode: Decode::Wanted, kept: None, whole_blocks: true, rows, bounds: &[] };
         let rows = file.read(&schema, request, &memory, &kept)?.next_block(&mut Block::default(), false)?;
         Ok::<_, TableError>((rows.map(|rows| rows.num_rows()), memory, kept))
     };
@@ -491,7 +499,8 @@ fn long_lists_come_row_by_row() {
     let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
     let read = |whole_blocks| {
         let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 60_000_000));
-        let request = RowsRequest { wanted: &[], decode: Decode::All, kept: None, whole_blocks, rows: 0..8 };
+        let request =
+            RowsRequest { wanted: &[], decode: Decode::All, kept: None, whole_blocks, rows: 0..8, bounds: &[] };
         let mut reader = file.read(&schema, request, &memory, &Arc::default())?;
         let mut batches = Vec::new();
         while let Some(batch) = reader.next_block(&mut Block::default(), false)? {
@@ -518,7 +527,14 @@ fn a_compressed_record_batch_is_charged_before_it_is_unpacked() {
     let refusal = |bytes: Bytes| {
         let schema = infer_columnar(TableFormat::Arrow, Source::bytes(bytes.clone())).unwrap().schema;
         let file = ColumnarFile::open(TableFormat::Arrow, Source::bytes(bytes)).unwrap();
-        let request = RowsRequest { wanted: &[0], decode: Decode::Wanted, kept: None, whole_blocks: true, rows: 0..9 };
+        let request = RowsRequest {
+            wanted: &[0],
+            decode: Decode::Wanted,
+            kept: None,
+            whole_blocks: true,
+            rows: 0..9,
+            bounds: &[],
+        };
         let reader = file.read(&schema, request, &RunMemory::new(ByteBudget::new("little", 4 << 20)), &Arc::default());
         reader.unwrap().next_block(&mut Block::default(), false).unwrap_err()
     };

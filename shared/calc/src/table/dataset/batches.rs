@@ -6,7 +6,8 @@ use super::{PartBytes, Pieces};
 use crate::budget::Charge;
 use crate::memory::RunMemory;
 use crate::table::columnar::{
-    ColumnarFile, ColumnarReader, Decode, KeptPages, PIECE_BYTES, RowsRequest, infer_file, unfolded_bytes, unpack,
+    ColumnBound, ColumnarFile, ColumnarReader, Decode, KeptPages, PIECE_BYTES, RowsRequest, infer_file, unfolded_bytes,
+    unpack,
 };
 use crate::table::read::scalar_of;
 use crate::table::{TableError, arrow_schema};
@@ -74,6 +75,7 @@ pub(crate) struct PartBatches {
     /// The columns that are decoded, and their types.
     columns: Vec<usize>,
     types: SchemaRef,
+    bounds: Vec<ColumnBound>,
     /// The piece that is read, or is to be opened.
     at: usize,
     current: Option<PieceRows>,
@@ -92,12 +94,14 @@ impl PartBatches {
         (pieces, open): (Arc<Pieces>, Arc<OpenParts>),
         schema: &TableSchema,
         columns: Vec<usize>,
+        bounds: &[ColumnBound],
         memory: &Arc<RunMemory>,
     ) -> Result<Self, TableError> {
         let types = arrow_schema(schema)?.unwrap_or_else(arrow_schema::Schema::empty);
         let types = Arc::new(types.project(&columns).map_err(misfit)?);
         let (schema, charge, memory) = (schema.clone(), memory.charge(0)?, Arc::clone(memory));
-        Ok(Self { pieces, open, schema, columns, types, at: 0, current: None, rest: None, memory, charge })
+        let bounds = bounds.to_vec();
+        Ok(Self { pieces, open, schema, columns, types, bounds, at: 0, current: None, rest: None, memory, charge })
     }
 
     /// The first of these rows up to the end of their block; fewer where they are long and need not be `whole`.
@@ -206,7 +210,9 @@ impl PartBatches {
         }
         let decode = if decoded.is_empty() { Decode::Wanted } else { Decode::AllTyped };
         let (kept, rows) = (Some(decoded), piece.rows.clone());
-        let request = RowsRequest { wanted: &[], decode, kept, whole_blocks: false, rows };
+        let own = |bound: &ColumnBound| Some(ColumnBound { column: place_of(&bound.column)?, ..bound.clone() });
+        let bounds: Vec<ColumnBound> = self.bounds.iter().filter_map(own).collect();
+        let request = RowsRequest { wanted: &[], decode, kept, whole_blocks: false, rows, bounds: &bounds };
         self.memory.keep(&part.kept);
         let reader = part.check(part.file.read(&part.schema, request, &self.memory, &part.kept))?;
         Ok(PieceRows { part, reader, origins })

@@ -8,7 +8,7 @@ use arrow_schema::{DataType, Field, Schema, TimeUnit};
 use quipu_spec::dataset::{Dataset, PartPlace};
 use quipu_spec::decimal::DIGITS_MAX;
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat, TableSchema};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 /// Longest name of a part: that of a path.
 const NAME_BYTES_MAX: usize = 4096;
@@ -21,18 +21,19 @@ pub struct PathColumn(pub TableColumn);
 
 impl PathColumn {
     /// The column with these values: of the type that `types` gives it, else int or date if all are such, else string.
-    pub fn new<'v>(name: &str, values: impl Iterator<Item = &'v str>, types: &str) -> Self {
+    /// `may_pad` says whether who wrote them may have put a zero before a number of one digit, as before a month.
+    pub fn new(name: &str, values: &BTreeSet<&str>, may_pad: bool, types: &str) -> Self {
         let variable = names::variables(&[name.to_owned()]).concat();
-        // Months and days are written with two digits; other numbers with a zero in front are codes.
-        let is_padded = |text: &str| text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_digit());
-        let type_of = |text: &str| match classify(text.as_bytes()) {
-            kind if kind == CellKind::Int || is_padded(text) => ColumnType::Int,
-            _ if MomentKind::of(text.as_bytes()) == Some(MomentKind::Date) => ColumnType::Date,
+        let is_padded = |text: &str| matches!(text.as_bytes(), [b'0', b'0'..=b'9']) && !values.contains(&text[1..]);
+        let type_of = |text: &&str| match classify(text.as_bytes()) {
+            // Two texts must not become one value.
+            CellKind::Int if text.parse::<i64>().is_ok_and(|number| number.to_string() == *text) => ColumnType::Int,
+            _ if may_pad && is_padded(text) => ColumnType::Int,
+            _ if text.trim() == *text && MomentKind::of(text.as_bytes()) == Some(MomentKind::Date) => ColumnType::Date,
             _ => ColumnType::String,
         };
-        let found = values.map(type_of).reduce(|one, other| if one == other { one } else { ColumnType::String });
-        let ty = given_type(types, name).or(found).unwrap_or(ColumnType::Int);
-        Self(TableColumn { name: name.to_owned(), variable, ty })
+        let found = values.iter().map(type_of).reduce(|one, other| if one == other { one } else { ColumnType::String });
+        Self(TableColumn::new(name, variable, given_type(types, name).or(found).unwrap_or(ColumnType::Int)))
     }
 
     /// What a formula sees of a text in a path.
@@ -201,7 +202,10 @@ pub fn unite(parts: &[(&str, &Inferred)], of_paths: &[PathColumn], types: &str) 
         United { name: &column.name, typed_by: Some(""), ty: column.ty, moments: None, stored }
     }));
     let headers: Vec<String> = united.iter().map(|column| column.name.to_owned()).collect();
-    let column = |(of, variable): (&United<'_>, _)| TableColumn { name: of.name.to_owned(), variable, ty: of.ty };
+    let column = |(of, variable): (&United<'_>, _)| {
+        let needs_offset = of.moments == Some(MomentKind::Absolute);
+        TableColumn { name: of.name.to_owned(), variable, ty: of.ty, needs_offset }
+    };
     let columns: Vec<TableColumn> = united.iter().zip(names::variables(&headers)).map(column).collect();
     if let Some((own, _)) = of_paths.iter().zip(&columns[of_files..]).find(|(own, united)| own.0 != **united) {
         return Err(TableError::Parts(format!("formulas would call two columns {}", own.0.variable)));

@@ -125,8 +125,14 @@ impl TableSummary {
         let (mut summary, mut block) = (Self::empty(schema)?, Block::default());
         let wanted: Vec<usize> = (0..summary.columns.len()).filter(|place| summary.columns[*place].is_some()).collect();
         if schema.format.is_columnar() {
-            let request =
-                RowsRequest { wanted: &wanted, decode: Decode::Wanted, kept: None, whole_blocks: false, rows };
+            let request = RowsRequest {
+                wanted: &wanted,
+                decode: Decode::Wanted,
+                kept: None,
+                whole_blocks: false,
+                rows,
+                bounds: &[],
+            };
             let mut reader = ColumnarReader::of_parts((pieces, Arc::default()), schema, request, memory)?;
             while reader.next_block(&mut block, false)?.is_some() {
                 summary.add(&block);

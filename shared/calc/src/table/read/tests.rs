@@ -15,7 +15,7 @@ fn schema(format: TableFormat, columns: &str) -> TableSchema {
             "boolean" => ColumnType::Boolean,
             _ => ColumnType::String,
         };
-        TableColumn { name: name.to_string(), variable: name.to_string(), ty }
+        TableColumn::new(name, name, ty)
     };
     TableSchema { format, delimiter: b',', columns: columns.split(' ').map(column).collect(), arrow: None }
 }

@@ -1,0 +1,104 @@
+//! Zstandard in several frames, as `pzstd` and the seekable format write it: frames are unpacked side by side.
+
+use quipu_calc::table::dataset::in_parallel;
+use std::collections::VecDeque;
+use std::io::{self, BufReader, Cursor, Read};
+use zstd::zstd_safe::find_frame_compressed_size;
+
+/// Packed bytes that are looked at for whole frames.
+const PACKED_BYTES: usize = 32 << 20;
+/// What a frame may unpack to in memory. From a longer one on the file is unpacked as a stream.
+const FRAME_BYTES_MAX: u64 = 32 << 20;
+const THREADS_MAX: usize = 8;
+
+pub(super) struct ZstdFrames<'a> {
+    source: Box<dyn Read + 'a>,
+    /// Whether `source` unpacks all that is left.
+    is_stream: bool,
+    /// Read from the source; those behind its position are not unpacked yet.
+    packed: Cursor<Vec<u8>>,
+    unpacked: VecDeque<Cursor<Vec<u8>>>,
+}
+
+impl<'a> ZstdFrames<'a> {
+    pub(super) fn new(source: impl Read + 'a) -> Self {
+        Self { source: Box::new(source), is_stream: false, packed: Cursor::default(), unpacked: VecDeque::new() }
+    }
+
+    /// Whether bytes begin with a frame, or with one to be skipped.
+    pub(super) fn begin(head: &[u8]) -> bool {
+        matches!(head, [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..])
+    }
+
+    /// Unpacks the next frames, or leaves the rest to a stream, which also finds what is wrong with it.
+    fn unpack(&mut self) -> io::Result<()> {
+        let done = self.packed.position() as usize;
+        if self.packed.get_ref().len() - done < PACKED_BYTES / 2 {
+            self.packed.set_position(0);
+            let packed = self.packed.get_mut();
+            packed.drain(..done);
+            self.source.by_ref().take((PACKED_BYTES - packed.len()) as u64).read_to_end(packed)?;
+        }
+        let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+        let (mut rest, mut frames) = (&self.packed.get_ref()[self.packed.position() as usize..], Vec::new());
+        // Twice as many: `pzstd` writes one to be skipped before each.
+        while let Some(len) = find_frame_compressed_size(rest).ok().filter(|_| frames.len() < 2 * threads) {
+            frames.extend(rest.split_off(..len));
+        }
+        let unpack = |frame: &&[u8]| {
+            let mut bytes = Vec::new();
+            zstd::Decoder::with_buffer(*frame).ok()?.take(FRAME_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+            ((bytes.len() as u64) < FRAME_BYTES_MAX).then_some((frame.len() as u64, bytes))
+        };
+        let unpacked = if frames.len() > 1 { in_parallel(&frames, threads, unpack) } else { Vec::new() };
+        for (packed_bytes, bytes) in unpacked.into_iter().map_while(|frame| frame) {
+            self.packed.set_position(self.packed.position() + packed_bytes);
+            self.unpacked.push_back(Cursor::new(bytes));
+        }
+        self.is_stream = self.unpacked.is_empty();
+        if self.is_stream && self.packed.position() < self.packed.get_ref().len() as u64 {
+            let rest =
+                std::mem::take(&mut self.packed).chain(std::mem::replace(&mut self.source, Box::new(io::empty())));
+            self.source = Box::new(zstd::Decoder::with_buffer(BufReader::with_capacity(1 << 16, rest))?);
+        }
+        Ok(())
+    }
+}
+
+impl Read for ZstdFrames<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match self.unpacked.front_mut().map(|frame| frame.read(out)).transpose()? {
+                Some(0) if !out.is_empty() => drop(self.unpacked.pop_front()),
+                Some(read) => return Ok(read),
+                None if self.is_stream => return self.source.read(out),
+                None => self.unpack()?,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unpacked(packed: &[u8]) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        ZstdFrames::new(packed).read_to_end(&mut bytes).map(|_| bytes)
+    }
+
+    #[test]
+    fn frames_of_any_length_come_in_their_order() {
+        const SKIPPED: &[u8] = b"\x50\x2a\x4d\x18\x02\0\0\0ab";
+        let long = FRAME_BYTES_MAX as usize + 1;
+        for lengths in [vec![5], vec![0, 3, 0], (1..100).collect(), vec![1, 2, long, 3, 4]] {
+            let parts: Vec<Vec<u8>> = (0..).zip(&lengths).map(|(byte, len)| vec![byte; *len]).collect();
+            let frame = |part: &Vec<u8>| [SKIPPED, &zstd::encode_all(&part[..], 1).unwrap()].concat();
+            let packed: Vec<u8> = parts.iter().flat_map(frame).collect();
+            assert!(ZstdFrames::begin(&packed));
+            assert!(unpacked(&packed).unwrap() == parts.concat(), "{lengths:?}");
+            assert!(unpacked(&packed[..packed.len() - 1]).is_err(), "{lengths:?} is cut off");
+            assert!(unpacked(&[&packed[..], b"rubbish"].concat()).is_err(), "{lengths:?} goes on");
+        }
+    }
+}
