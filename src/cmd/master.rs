@@ -307,6 +307,7 @@ impl MasterArgs {
         let shutdown = shutdown(&self.lifeline)?;
         let identity = parts.gossip.identity.clone();
         export_traces(config, &identity)?;
+        super::heap::keep_trimmed();
 
         let secret = Live::new(parts.secret);
         let tokens = Live::new(secret.get().http_tokens(&config.cluster.id));

@@ -19,6 +19,7 @@ mod functions;
 #[cfg(test)]
 mod harness;
 mod health;
+mod heap;
 mod help;
 mod input;
 mod job;

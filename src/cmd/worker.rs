@@ -174,6 +174,7 @@ impl WorkerArgs {
             }
         };
         export_traces(config, &identity)?;
+        super::heap::keep_trimmed();
         let mut link = LinkConfig::new(Arc::clone(&trust));
         link.local = config.worker.rpc.map(|address| address.ip()).filter(|ip| !ip.is_unspecified());
         let node = WorkerNode::start(WorkerNodeConfig {

@@ -95,7 +95,7 @@ def group_quota(on):
 
 
 def wide_groups(rows):
-    """Few groups, whose result has 2 kB for each. From 64 MB on, others are told to wait for it: see docs/SECURITY.md."""
+    """Few groups, whose result has 2 kB for each."""
     counts = [{"reduction": "count", "name": f"c{number}_" + "n" * 56} for number in range(30)]
     return sweep("x", rows=rows, reductions=(), by=["x"], aggregates=counts, format="ndjson")
 

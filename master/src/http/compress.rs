@@ -22,8 +22,8 @@ use tower_http::compression::{Compression, Predicate};
 /// Smaller answers fit one packet anyway.
 const COMPRESSED_FROM_BYTES: u64 = 1024;
 
-/// Answers that are compressed at the same time, for each thread that answers: a piece takes a fraction of a millisecond.
-const COMPRESSED_PER_THREAD: usize = 1;
+/// Threads that answer for each answer that is compressed at the same time, so that some of them are free for the others.
+const THREADS_PER_COMPRESSED: usize = 2;
 
 /// Media types that are compressed. Results in columns are not: their writers compress them already, or their readers
 /// map them.
@@ -58,7 +58,7 @@ impl CompressingRouter {
         let router = Compression::new(router)
             .quality(CompressionLevel::Fastest)
             .compress_when(SizeAbove::new(COMPRESSED_FROM_BYTES).and(wanted));
-        let permits = Semaphore::new(Handle::current().metrics().num_workers() * COMPRESSED_PER_THREAD);
+        let permits = Semaphore::new(Handle::current().metrics().num_workers().div_ceil(THREADS_PER_COMPRESSED));
         Self { router: TowerToHyperService::new(router), permits: Arc::new(permits) }
     }
 

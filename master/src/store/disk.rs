@@ -1,9 +1,11 @@
 //! The store's tables on the disk, in fjall; every commit is synced.
 
 use super::frames::Frame;
+use super::garbage::TableGarbage;
 use super::kv::{Each, FrameOrder, Kv, LogKv, Received, View, Writes};
 use super::record::{FORMAT_VERSION, Table, last_number};
 use super::{Layout, StoreError};
+use crate::disk::DiskWatch;
 use bytes::Bytes;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Readable, Snapshot};
 use quipu_node::private::own_folder;
@@ -11,7 +13,8 @@ use std::error::Error;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::thread::JoinHandle;
 
 /// Bytes of a table that are kept in memory before they are written as a sorted file.
 const MEMTABLE_BYTES: u64 = 8 << 20;
@@ -30,6 +33,9 @@ pub struct DiskKv {
     /// The last [`Keyspaces::generation`] that was taken.
     last_generation: AtomicU64,
     folder: PathBuf,
+    disk: DiskWatch,
+    /// The thread that has last been started to win back room.
+    collector: Mutex<Option<JoinHandle<()>>>,
 }
 
 /// A state has keyspaces of its own: one that takes its place is written beside it.
@@ -38,12 +44,20 @@ struct Keyspaces {
     generation: u64,
     /// In the order of [`Table::ALL`].
     of_tables: Vec<Keyspace>,
+    /// Of the tables with large values.
+    garbage: Arc<[(Table, TableGarbage); 2]>,
 }
 
 impl Keyspaces {
     fn open(database: &Database, generation: u64) -> fjall::Result<Self> {
         let open = |table: &Table| open_keyspace(database, &keyspace_name(*table, generation));
-        Ok(Self { generation, of_tables: Table::ALL.iter().map(open).collect::<Result<_, _>>()? })
+        Ok(Self::new(generation, Table::ALL.iter().map(open).collect::<Result<_, _>>()?))
+    }
+
+    fn new(generation: u64, of_tables: Vec<Keyspace>) -> Self {
+        let garbage =
+            [Table::Shards, Table::Results].map(|table| (table, TableGarbage::new(&of_tables[table as usize])));
+        Self { generation, of_tables, garbage: Arc::new(garbage) }
     }
 
     fn of(&self, table: Table) -> &Keyspace {
@@ -52,6 +66,9 @@ impl Keyspaces {
 
     fn add(&self, batch: &mut OwnedWriteBatch, writes: Writes) {
         for ((table, key), value) in writes {
+            if let Some((_, garbage)) = self.garbage.iter().find(|(own, _)| *own == table) {
+                garbage.count(&key, value.as_deref());
+            }
             match value {
                 Some(value) => batch.insert(self.of(table), key, value.as_ref()),
                 None => batch.remove(self.of(table), key),
@@ -92,7 +109,8 @@ impl DiskKv {
         let keyspaces = Keyspaces::open(&database, generation).map_err(failed)?;
         sync_names(folder)?;
         let (keyspaces, last_generation) = (RwLock::new(keyspaces), AtomicU64::new(generation));
-        Ok(Self { database, keyspaces, last_generation, folder: folder.to_owned() })
+        let (disk, collector) = (DiskWatch::new(folder.to_owned(), 0), Mutex::default());
+        Ok(Self { database, keyspaces, last_generation, folder: folder.to_owned(), disk, collector })
     }
 
     fn keyspaces(&self) -> RwLockReadGuard<'_, Keyspaces> {
@@ -197,6 +215,8 @@ impl Received for DiskState {
         let kv = Arc::clone(&self.kv);
         let mut present = kv.keyspaces.write().unwrap_or_else(PoisonError::into_inner);
         let mut batch = kv.database.batch().durability(Some(durability()));
+        // Their files are there by now.
+        self.keyspaces = Keyspaces::new(self.keyspaces.generation, self.keyspaces.of_tables.clone());
         self.keyspaces.add(&mut batch, writes);
         batch.insert(self.keyspaces.of(Table::Member), GENERATION_KEY, self.keyspaces.generation.to_be_bytes());
         batch.commit().map_err(kv.trouble("install a received state"))?;
@@ -220,7 +240,25 @@ impl DiskKv {
         let mut batch = self.database.batch().durability(durability);
         let keyspaces = self.keyspaces();
         keyspaces.add(&mut batch, writes);
-        batch.commit().map_err(self.trouble("write to the store"))
+        batch.commit().map_err(self.trouble("write to the store"))?;
+        let mut collector = self.collector.lock().unwrap_or_else(PoisonError::into_inner);
+        if collector.as_ref().is_none_or(JoinHandle::is_finished) {
+            *collector = keyspaces.garbage.iter().find_map(|(_, garbage)| garbage.collect(&self.disk));
+        }
+        Ok(())
+    }
+
+    /// Waits until the room that is being won back is.
+    pub(super) fn finish_collecting(&self) {
+        let collector = self.collector.lock().unwrap_or_else(PoisonError::into_inner).take();
+        // A panic of the thread was logged where it happened.
+        let _ = collector.map(JoinHandle::join);
+    }
+}
+
+impl Drop for DiskKv {
+    fn drop(&mut self) {
+        self.finish_collecting();
     }
 }
 

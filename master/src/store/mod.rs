@@ -15,6 +15,7 @@ pub mod disk;
 mod error;
 pub mod files;
 mod frames;
+mod garbage;
 pub(crate) mod keys;
 pub mod kv;
 pub mod progress;

@@ -1,0 +1,64 @@
+//! Gives the memory that a node has freed back to the system.
+//!
+//! glibc keeps it, in an arena for each thread, where the others can't use it: so the peaks of different work would add up.
+
+use std::time::Duration;
+
+const LOOK_PERIOD: Duration = Duration::from_millis(250);
+/// Growth of the resident memory after which it is given back. A node that does not grow pays nothing for it.
+const GROWTH_BYTES: u64 = 32 << 20;
+/// Looks after which that is done in any case: what made it grow may have ended since.
+const LOOKS_MAX: u32 = 40;
+
+/// Does so for as long as the process lives.
+pub(crate) fn keep_trimmed() {
+    let work = || {
+        loop {
+            let trimmed = resident_bytes();
+            for _ in 0..LOOKS_MAX {
+                std::thread::sleep(LOOK_PERIOD);
+                if resident_bytes() > trimmed + GROWTH_BYTES {
+                    break;
+                }
+            }
+            trim();
+        }
+    };
+    if let Err(error) = std::thread::Builder::new().name("heap".into()).spawn(work) {
+        tracing::warn!(%error, "start the thread that gives freed memory back");
+    }
+}
+
+fn resident_bytes() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
+    line.and_then(|line| line.split_whitespace().next()?.parse().ok()).map_or(0, |kib: u64| kib << 10)
+}
+
+fn trim() {
+    #[cfg(target_env = "gnu")]
+    #[allow(unsafe_code, reason = "a function of the C library without conditions")]
+    // SAFETY: `malloc_trim` takes a number, touches only memory that is free, and takes the arenas' locks itself.
+    unsafe {
+        nix::libc::malloc_trim(0);
+    }
+}
+
+#[cfg(all(test, target_env = "gnu"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_between_blocks_in_use_is_given_back() {
+        let mut blocks: Vec<Vec<u8>> = (0..4_000).map(|_| vec![1; 64 << 10]).collect();
+        let mut number = 0;
+        blocks.retain(|_| {
+            number += 1;
+            number % 100 == 0
+        });
+        let before = resident_bytes();
+        trim();
+        assert!(resident_bytes() + (100 << 20) < before, "{} of {before} bytes are left", resident_bytes());
+        std::hint::black_box(blocks);
+    }
+}
