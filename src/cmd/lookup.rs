@@ -76,7 +76,8 @@ impl LookupArgs {
         for (name, file, join) in &self.lookups {
             let types = self.lookup_types.iter().filter_map(|given| given.strip_prefix(name)?.strip_prefix('.'));
             let options: Vec<String> = types.map(|given| format!("--types={given}")).collect();
-            let opened_table = open_table(session, &options, std::slice::from_ref(file), TableUse::default()).await;
+            let usage = TableUse { types_all: true, ..TableUse::default() };
+            let opened_table = open_table(session, &options, std::slice::from_ref(file), usage).await;
             let mut input = opened_table.map_err(|mut failure| {
                 failure.message = failure.message.replace("--types", "--lookup-types");
                 failure
@@ -110,7 +111,9 @@ pub(crate) async fn open_table(
     let args = matches.and_then(|matches| InputArgs::from_arg_matches(&matches)).map_err(|error| {
         Failure::usage(error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned())
     })?;
-    InputTable::open_for(&session.signals, &session.table_limits, args, usage).await
+    let table = InputTable::open_for(&session.signals, &session.table_limits, args, usage).await?;
+    table.warn(session);
+    Ok(table)
 }
 
 /// The file of a lookup, unless it is too large for one.

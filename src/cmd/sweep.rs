@@ -3,6 +3,7 @@
 use crate::cmd::args::{OutputArgs, RowJobArgs};
 use crate::cmd::dataset::DatasetArgs;
 use crate::cmd::input::InputTable;
+use crate::cmd::input::TableUse;
 use crate::cmd::rows::RowsPlan;
 use crate::cmd::{Context, Session, argv, lookup, parse};
 use crate::failure::Failure;
@@ -79,7 +80,13 @@ impl SweepJob {
         let (kind, points) = match &self.from {
             None => (JobKind::Sweep { formula, name, axes: self.axes.clone() }, None),
             Some(file) => {
-                let points = lookup::open_table(session, &[], std::slice::from_ref(file), Default::default()).await?;
+                let points = lookup::open_table(
+                    session,
+                    &[],
+                    std::slice::from_ref(file),
+                    TableUse { types_all: true, ..TableUse::default() },
+                )
+                .await?;
                 let (schema, input) = (points.schema.clone(), points.hand_over(session).await?);
                 (JobKind::Map { formula, condition: None, name, schema, input }, Some(points))
             }

@@ -24,7 +24,7 @@ use quipu_calc::table::dataset::{DatasetIndex, given_type};
 use quipu_calc::table::{self, NOTES_MAX, TableError};
 use quipu_node::config::{Config, LimitsConfig};
 use quipu_spec::dataset::{Dataset, PartPlace, TablePart};
-use quipu_spec::job::{ColumnType, JobKind, JobSpec, Scalar, TableFormat, TableInput, TableSchema};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, RowFormat, Scalar, TableFormat, TableInput, TableSchema};
 use quipu_spec::lookup::LookupJoin;
 use quipu_worker::storage::SharedStorage;
 use std::collections::BTreeSet;
@@ -125,6 +125,8 @@ pub(crate) struct TableUse {
     pub(crate) words: BTreeSet<String>,
     /// Whether all nested values do.
     pub(crate) reads_all: bool,
+    /// Whether all columns are taken in their types, also those that no formula names.
+    pub(crate) types_all: bool,
     /// Files are left out if their partitions and `bindings` show that it is true in none of their rows.
     pub(crate) condition: Conjuncts,
     pub(crate) bindings: Vec<(String, Scalar)>,
@@ -144,7 +146,9 @@ impl TableUse {
         };
         let mut bindings = spec.bindings.clone();
         declare(&mut bindings, &spec.symbols);
-        Self { words: words_of(spec), condition, bindings, ..Self::default() }
+        let is_typed = !matches!(spec.format, RowFormat::Csv | RowFormat::Plain);
+        let types_all = is_typed && spec.select.is_empty() && !spec.reduces();
+        Self { words: words_of(spec), types_all, condition, bindings, ..Self::default() }
     }
 }
 
@@ -219,7 +223,8 @@ impl InputTable {
         }
         notes.extend(inferred.notes);
         let types = args.types();
-        let guessed = || usage.words.iter().filter(|word| given_type(&types, word).is_none());
+        let is_used = |variable: &&str| usage.types_all || usage.words.contains(*variable);
+        let guessed = || table::variables(&schema).filter(is_used).filter(|word| given_type(&types, word).is_none());
         let warns = |note: &&String| note.starts_with(NOT_UTF8) || guessed().any(|word| table::warns_of(note, word));
         let warnings = notes.iter().filter(warns).cloned().collect();
         let mut empty = inferred.empty;
@@ -236,7 +241,7 @@ impl InputTable {
         let place = |name: &String| columns.iter().position(|column| [&column.name, &column.variable].contains(&name));
         let (from, to) = (join.as_of.as_ref().and_then(|key| place(&key.column)), join.to.as_ref().and_then(place));
         if let Some((from, to)) = from.zip(to).filter(|(_, to)| self.empty.contains(to)) {
-            columns[to].ty = columns[from].ty;
+            (columns[to].ty, columns[to].needs_offset) = (columns[from].ty, columns[from].needs_offset);
         }
     }
 
@@ -299,6 +304,13 @@ impl InputTable {
                 true => session.ui.say(format_args!("note: {note}")),
                 false => say(format_args!("note: {note}")),
             }
+        }
+    }
+
+    /// Says only what may change a value, of a table that is not the job's own.
+    pub(crate) fn warn(&self, session: &Session) {
+        for warning in self.warnings.iter().filter(|_| !session.ui.quiet) {
+            session.ui.say(format_args!("note: {}: {warning}", self.name));
         }
     }
 

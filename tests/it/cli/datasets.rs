@@ -2,7 +2,7 @@
 
 use crate::support::Cluster;
 use crate::support::command::{Ran, finish, quipu};
-use arrow_array::{ArrayRef, Int32Array, Int64Array, LargeStringArray, RecordBatch, StringArray};
+use arrow_array::{ArrayRef, Int32Array, Int64Array, LargeStringArray, NullArray, RecordBatch, StringArray};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::Write;
@@ -136,6 +136,9 @@ fn no_value_is_lost_to_a_partition() {
     for line in ["map x b", "map x b --where 'k == 7'"] {
         says(files.run(line).fails(65), &["b/own.csv has a column \"k\"", "--no-partitions"]);
     }
+    files.write("j/k=1/a.ndjson", "{\"x\":1}\n");
+    files.write("j/late.ndjson", "{\"x\":0}\n".repeat(10_100) + "{\"x\":5,\"k\":7}\n");
+    assert_eq!(files.run("map k j --where 'x > 0' -O plain").ok(), "1\n7\n");
 }
 
 #[test]
@@ -145,9 +148,24 @@ fn guesses_that_change_a_value_are_said_without_a_terminal() {
     says(files.run("map 'hour(at)' t.csv").ends(0).1, &["taken as UTC"]);
     says(files.run("map id t.csv").ends(0).1, &["rounds whole numbers"]);
     says(files.run("map x latin.csv --encoding auto").ends(0).1, &["is read as windows-1252"]);
+    files.write("u/a.csv", "id\n9007199254740993\n");
+    files.write("u/b.csv", "id\n0.5\n");
+    let renamed: String = (0..60).map(|number| format!("c {number},")).collect();
+    files.write("wide.csv", format!("{renamed}id\n{0}9007199254740993\n{0}0.5\n", "1,".repeat(60)));
+    for line in ["map id u", "map id wide.csv", "map x t.csv -o t.parquet", "map x t.csv --lookup l=t.csv:x"] {
+        says(files.run(line).ends(0).1, &["rounds whole numbers"]);
+    }
     for line in ["map x t.csv", "map id t.csv -q", "map id t.csv --types id=float"] {
         assert_eq!(files.run(line).ends(0).1, "", "{line}");
     }
+}
+
+#[test]
+fn ranges_of_parquet_may_have_no_end_at_all() {
+    let files = Files::of(&[("t.csv", "x\n1\n5\n")]);
+    let int = |value| -> ArrayRef { Arc::new(Int64Array::from(vec![value])) };
+    files.write_parquet("l.parquet", vec![("lo", int(3)), ("hi", Arc::new(NullArray::new(1))), ("v", int(7))]);
+    assert_eq!(files.run("map l t.csv --lookup l=l.parquet:lo..hi=x").ok(), "x,result\n1,\n5,7\n");
 }
 
 #[test]

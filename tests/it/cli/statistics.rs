@@ -2,7 +2,7 @@
 
 use super::datasets::Files;
 use arrow_array::{
-    ArrayRef, Date32Array, Float64Array, Int32Array, RecordBatch, StringArray, TimestampMillisecondArray,
+    ArrayRef, Date32Array, Float64Array, Int32Array, RecordBatch, StringViewArray, TimestampMillisecondArray,
 };
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
@@ -24,7 +24,7 @@ fn table(statistics: EnabledStatistics, damaged: &[usize]) -> Vec<u8> {
         ("x", Arc::new(Float64Array::from_iter((0..ROWS).map(float)))),
         ("day", Arc::new(Date32Array::from_iter_values((0..ROWS).map(|id| id / 1_000)))),
         ("at", Arc::new(TimestampMillisecondArray::from_iter_values((0..ROWS).map(|id| i64::from(id) * 1_000)))),
-        ("name", Arc::new(StringArray::from_iter_values((0..ROWS).map(|id| format!("n{id:05}"))))),
+        ("name", Arc::new(StringViewArray::from_iter_values((0..ROWS).map(|id| format!("n{id:05} of a long name"))))),
     ];
     let batch = RecordBatch::try_from_iter(columns).unwrap();
     let properties =

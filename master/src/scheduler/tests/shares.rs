@@ -117,6 +117,19 @@ fn debt_of_a_group_outlives_its_jobs() {
 }
 
 #[test]
+fn next_job_of_a_group_waits_until_its_debt_is_paid() {
+    let mut fixture = Fixture::new();
+    let mut sent = VecDeque::from(leases(&fixture.join(1, 1, 1)));
+    sent.extend(submit(&mut fixture, 2, "long", 0, 10));
+    sent.extend(submit(&mut fixture, 1, "steady", 0, 1 << 40));
+    let busy_us = |job| if job == 1 { 100_000 } else { 2_000_000 };
+    assert!(run(&mut fixture, &mut sent, 2, busy_us).contains_key(&2));
+    sent.extend(submit(&mut fixture, 3, "long", 0, 10));
+    assert!(!run(&mut fixture, &mut sent, 15, busy_us).contains_key(&3));
+    assert!(run(&mut fixture, &mut sent, 10, busy_us).contains_key(&3));
+}
+
+#[test]
 fn attempt_that_runs_for_longer_than_expected_is_paid_for_while_it_does() {
     let mut fixture = Fixture::new();
     let mut sent = leases(&fixture.join(1, 2, 2));
@@ -208,4 +221,33 @@ fn shards_in_quarantine_take_no_more_than_their_groups_share() {
         sent.extend(leases(&effects));
     }
     assert!(done >= 1_000 && died >= 100, "{done} shards done beside {died} that died");
+}
+
+#[test]
+fn shard_in_quarantine_waits_while_its_group_is_in_debt() {
+    let mut fixture = Fixture::new();
+    let mut sent = VecDeque::new();
+    for worker in 1..=2 {
+        sent.extend(leases(&fixture.join(worker, 1, 1)));
+    }
+    sent.extend(submit(&mut fixture, 2, "deadly", 0, 10));
+    sent.extend(submit(&mut fixture, 1, "steady", 0, 1 << 40));
+    // Each death takes 8 s, and each shard of the other group 0.1 s.
+    let (mut is_quarantined, mut done_since) = (false, 0);
+    for _ in 0..2_000 {
+        let next = sent.pop_front().expect("something is leased");
+        let effects = match next.lease.job.0 {
+            1 => fixture.complete_in(next, 100_000),
+            _ if is_quarantined => return assert!(done_since >= 50, "it had its turn after {done_since} shards"),
+            _ => {
+                fixture.now += 8_000;
+                fixture.panic(next)
+            }
+        };
+        fixture.now += 100;
+        sent.extend(leases(&effects).into_iter().chain(leases(&fixture.timer(fixture.now))));
+        is_quarantined |= fixture.core.jobs.get(JobId(2)).is_some_and(|job| job.next_quarantined().is_some());
+        done_since += u32::from(is_quarantined);
+    }
+    panic!("it never had its turn");
 }

@@ -11,7 +11,7 @@ pub(crate) use keys::order;
 use crate::budget::ByteBudget;
 use crate::memory::{KeptMemory, RunMemory};
 use crate::program::{CompileError, RunControl, RunError, StepError};
-use crate::table::{check_formula_inputs, check_schema, column_of};
+use crate::table::{arrow_schema, check_formula_inputs, check_schema, column_of};
 use bytes::Bytes;
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, TableSchema};
@@ -166,8 +166,10 @@ impl JoinColumns {
         let compared = join.compared().map(|key| place(&key.column)).collect::<Result<Vec<_>, _>>()?;
         let to = join.to.as_ref().map(place).transpose()?;
         if let Some((to, from)) = to.zip(compared.last()) {
+            let is_open =
+                arrow_schema(schema).map_err(refused)?.is_some_and(|types| types.field(to).data_type().is_null());
             let [to, from] = [to, *from].map(|place| &schema.columns[place]);
-            if !is_comparable(from.ty, to.ty, true) {
+            if !is_open && !is_comparable(from.ty, to.ty, true) {
                 return Err(refused(format!(
                     "{} is {}, but {} is {}",
                     from.name,

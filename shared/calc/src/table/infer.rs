@@ -18,7 +18,15 @@ const ROUNDS: &str = "is float, which rounds whole numbers";
 
 /// Whether one of [`Inferred::notes`] says that formulas may not see in a column what the file means.
 pub fn warns_of(note: &str, variable: &str) -> bool {
-    [TAKEN_AS_UTC, ROUNDS].iter().any(|warning| note.contains(&format!("column {variable:?} {warning}")))
+    is_warning(note) && note.contains(&format!("column {variable:?} "))
+}
+
+pub(super) fn is_warning(note: &str) -> bool {
+    [TAKEN_AS_UTC, ROUNDS].iter().any(|warning| note.contains(warning))
+}
+
+pub(super) fn rounding_note(name: &str, digits: &str) -> String {
+    format!("column {name:?} {ROUNDS} such as {digits}; --types {name}=string keeps them")
 }
 
 /// Facts about a table that are known before a byte is read.
@@ -51,6 +59,8 @@ pub struct Inferred {
     pub notes: Vec<String>,
     /// How the columns of one text write their dates or times, by their places.
     pub(super) moments: Vec<Option<MomentKind>>,
+    /// The names of its columns of ints that have one which no float is, each with its digits.
+    pub(super) inexact: Vec<(String, String)>,
 }
 
 /// Infers the schema from the first [`INFER_ROWS_MAX`] records, or fewer where they take over [`INFER_BYTES_MAX`].
@@ -239,9 +249,7 @@ impl Seen {
             ColumnType::Timestamp if self.moments == Some(MomentKind::Local) => Some(format!(
                 "column {name:?} {TAKEN_AS_UTC}; --types {name}=string keeps them for timestamp({name}, \"ZONE\")"
             )),
-            ColumnType::Float => self.inexact.as_ref().map(|digits| {
-                format!("column {name:?} {ROUNDS} such as {digits}; --types {name}=string keeps them")
-            }),
+            ColumnType::Float => self.inexact.as_ref().map(|digits| rounding_note(name, digits)),
             _ => None,
         }
     }
@@ -445,9 +453,12 @@ fn finish(
     notes.extend(variables.iter().zip(seen).filter_map(|(variable, seen)| seen.note(variable, rows_seen)));
     if notes.len() > NOTES_MAX {
         let more = notes.len() - NOTES_MAX;
+        notes.sort_by_key(|note| !is_warning(note));
         notes.truncate(NOTES_MAX);
         notes.push(format!("and {more} more such notes"));
     }
+    let ints = headers.iter().zip(seen).filter(|(_, seen)| seen.ty() == ColumnType::Int);
+    let inexact = ints.filter_map(|(name, seen)| Some((name.clone(), seen.inexact.clone()?))).collect();
     let columns = headers
         .into_iter()
         .zip(variables)
@@ -457,7 +468,7 @@ fn finish(
     let empty = seen.iter().enumerate().filter(|(_, seen)| seen.filled() == 0).map(|(place, _)| place).collect();
     let moments = seen.iter().map(|seen| seen.moments.filter(|kind| kind.column_type() == seen.ty())).collect();
     let schema = TableSchema { format, delimiter, columns, arrow: None };
-    Inferred { schema, rows_seen, is_whole, empty, notes, moments }
+    Inferred { schema, rows_seen, is_whole, empty, notes, moments, inexact }
 }
 
 #[cfg(test)]

@@ -62,7 +62,15 @@ pub(crate) fn infer_file(format: TableFormat, file: &ColumnarFile) -> Result<Inf
         return Err(TableError::HeaderTooLong { max: TYPES_BYTES_MAX });
     }
     let schema = TableSchema { format, delimiter: b',', columns, arrow: Some(arrow) };
-    Ok(Inferred { schema, rows_seen: file.rows(), is_whole: true, empty: Vec::new(), notes, moments: Vec::new() })
+    Ok(Inferred {
+        schema,
+        rows_seen: file.rows(),
+        is_whole: true,
+        empty: Vec::new(),
+        notes,
+        moments: Vec::new(),
+        inexact: Vec::new(),
+    })
 }
 
 /// The Arrow types of a table's columns; `None` for a table of text.

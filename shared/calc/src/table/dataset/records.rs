@@ -57,16 +57,19 @@ pub(super) fn each_record(schema: &TableSchema, piece: &Piece, text: &[u8], mut 
 pub(super) struct RecordWriter<'p> {
     schema: &'p TableSchema,
     piece: &'p Piece,
-    constants: &'p [TableColumn],
+    /// The columns that `suffix` has. An object keeps its own member where the part has no value.
+    constants: Vec<&'p TableColumn>,
     /// The part's values, each with a separator in front.
     suffix: Vec<u8>,
 }
 
 impl<'p> RecordWriter<'p> {
     pub(super) fn new(schema: &'p TableSchema, piece: &'p Piece) -> Result<Self, TableError> {
-        let constants = &schema.columns[schema.columns.len().saturating_sub(piece.part.values.len())..];
-        let mut suffix = Vec::new();
-        for (column, text) in constants.iter().zip(&piece.part.values) {
+        let columns = &schema.columns[schema.columns.len().saturating_sub(piece.part.values.len())..];
+        let (mut constants, mut suffix) = (Vec::new(), Vec::new());
+        let values = columns.iter().zip(&piece.part.values);
+        for (column, text) in values.filter(|(_, text)| text.is_some() || schema.format == TableFormat::Csv) {
+            constants.push(column);
             let value = scalar_of(column, text.as_deref())?;
             if schema.format == TableFormat::Csv {
                 suffix.push(schema.delimiter);
@@ -132,7 +135,7 @@ impl<'p> RecordWriter<'p> {
     fn extend_object(&self, record: &[u8], out: &mut Vec<u8>) {
         let [b'{', inner @ .., b'}'] = record else { return out.extend_from_slice(record) };
         let start = out.len();
-        let may_have = |column: &TableColumn| memchr::memmem::find(inner, column.name.as_bytes()).is_some();
+        let may_have = |column: &&TableColumn| memchr::memmem::find(inner, column.name.as_bytes()).is_some();
         if self.constants.iter().any(may_have) {
             let is_object = each_member(record, &mut |key, value| {
                 if self.constants.iter().all(|column| column.name != key) {

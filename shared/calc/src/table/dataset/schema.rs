@@ -2,6 +2,7 @@
 
 use crate::table::cell::{CellKind, MomentKind, classify};
 use crate::table::columnar::{default_type, encode_types};
+use crate::table::infer::{is_warning, rounding_note};
 use crate::table::read::scalar_of;
 use crate::table::{Inferred, NOTES_MAX, STRING_CELL_BYTES_MAX, TableError, arrow_schema, check_schema, names};
 use arrow_schema::{DataType, Field, Schema, TimeUnit};
@@ -187,6 +188,24 @@ fn united_columns<'p>(parts: &[(&'p str, &'p Inferred)], types: &str) -> Result<
     Ok(columns)
 }
 
+/// The notes of all parts, each once, and those on ints that become floats beside other parts.
+fn united_notes(parts: &[(&str, &Inferred)], columns: &[TableColumn]) -> Vec<String> {
+    let floats = columns.iter().filter(|column| column.ty == ColumnType::Float);
+    let mut floats: HashMap<&str, &str> = floats.map(|column| (&*column.name, &*column.variable)).collect();
+    let (mut said, mut notes) = (BTreeSet::new(), Vec::new());
+    for (name, part) in parts {
+        let rounded =
+            part.inexact.iter().filter_map(|(own, digits)| Some(rounding_note(floats.remove(&**own)?, digits)));
+        let new = part.notes.iter().filter(|note| said.insert(*note)).cloned().chain(rounded);
+        notes.extend(new.map(|note| format!("{name}: {note}")));
+    }
+    if notes.len() > NOTES_MAX {
+        notes.sort_by_key(|note| !is_warning(note));
+        notes.truncate(NOTES_MAX);
+    }
+    notes
+}
+
 /// The schema of a dataset with these named parts, with `--types` applied. Columns of paths come last, and take the place of
 /// those that files have under the same name.
 ///
@@ -212,16 +231,15 @@ pub fn unite(parts: &[(&str, &Inferred)], of_paths: &[PathColumn], types: &str) 
     }
     let stored = || united.iter().filter_map(|column| column.stored.clone()).collect::<Vec<_>>();
     let arrow = format.is_columnar().then(|| encode_types(&Schema::new(stored())));
-    let mut said = std::collections::HashSet::new();
-    let notes = parts.iter().flat_map(|(name, part)| part.notes.iter().map(move |note| (name, note)));
-    let notes = notes.filter(|(_, note)| said.insert(*note)).map(|(name, note)| format!("{name}: {note}"));
+    let notes = united_notes(parts, &columns);
     let mut inferred = Inferred {
         schema: TableSchema { format, delimiter, columns, arrow },
         rows_seen: parts.iter().fold(0, |rows, (_, part)| rows.saturating_add(part.rows_seen)),
         is_whole: parts.iter().all(|(_, part)| part.is_whole),
         empty: (0..of_files).filter(|place| united[*place].typed_by.is_none()).collect(),
-        notes: notes.take(NOTES_MAX).collect(),
+        notes,
         moments: Vec::new(),
+        inexact: Vec::new(),
     };
     inferred.apply_types(types)?;
     // That may have declared further keys of JSON-lines.
