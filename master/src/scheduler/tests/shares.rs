@@ -240,6 +240,8 @@ fn shard_in_quarantine_waits_while_its_group_is_in_debt() {
             1 => fixture.complete_in(next, 100_000),
             _ if is_quarantined => return assert!(done_since >= 50, "it had its turn after {done_since} shards"),
             _ => {
+                fixture.accept(next);
+                fixture.progress(next);
                 fixture.now += 8_000;
                 fixture.panic(next)
             }
