@@ -234,6 +234,8 @@ impl Tenant {
                 for (name, member) in members {
                     match (name.as_str(), member.as_u64()) {
                         (name, _) if TIMES.contains(&name) => *member = Value::Null,
+                        // The tenants that are compared have tokens of their own.
+                        ("owner", Some(_)) => *member = "its token".into(),
                         ("id", Some(id)) if is_schedule => *member = self.schedule_name(id).into(),
                         ("schedule", Some(id)) => *member = self.schedule_name(id).into(),
                         ("id", Some(id)) => *member = self.job_name(id, others).into(),

@@ -63,7 +63,9 @@ pub fn read_dataset(bytes: &[u8]) -> Result<(), TableError> {
     pieces.places(&schema, &Vec::from_iter(rows.clone()))?;
     let summary = TableSummary::of(pieces, &schema, rows.clone(), &memory)?;
     if let Some(Some(of_path)) = summary.columns.last() {
-        assert_eq!(of_path.nulls + summary.failed, rows.end, "{}", bytes.escape_ascii());
+        // An object keeps a member of its own where its path has no value.
+        let (counted, may_keep) = (of_path.nulls + summary.failed, schema.format == TableFormat::Ndjson);
+        assert!(counted == rows.end || (may_keep && counted < rows.end), "{counted}: {}", bytes.escape_ascii());
     }
     Ok(())
 }

@@ -44,7 +44,8 @@ impl Files {
     }
 
     fn write_parquet(&self, name: &str, columns: Vec<(&str, ArrayRef)>) {
-        let batch = RecordBatch::try_from_iter(columns).unwrap();
+        let columns = columns.into_iter().map(|(name, array)| (name, array.clone(), array.logical_null_count() > 0));
+        let batch = RecordBatch::try_from_iter_with_nullable(columns).unwrap();
         let mut writer = parquet::arrow::ArrowWriter::try_new(Vec::new(), batch.schema(), None).unwrap();
         writer.write(&batch).unwrap();
         self.write(name, writer.into_inner().unwrap());
