@@ -44,7 +44,7 @@ test('jobs are found by text, label, kind, namespace and owner, and cancelled to
   assert.equal(await found('state=cancelled'), '2,1');
 
   const [ci, reader] = [await cluster.newToken('nightly', 'submit'), await cluster.newToken('reader', 'read')];
-  const body = JSON.stringify({ spec: { kind: { eval: { formulas: ['1'] } } } });
+  const body = JSON.stringify({ kind: { eval: { formulas: ['1'] } } });
   const job = await (await cluster.fetch('/v1/jobs', { token: ci, method: 'POST', headers: { 'content-type': 'application/json' }, body })).json();
   for (const [owner, token, ids] of [['nightly', undefined, '4'], ['nightly', ci, '4'], ['nightly', reader, ''], [job.owner, reader, '4'], ['blue', undefined, '']]) {
     assert.equal(await found(`owner=${owner}`, token), ids, owner);
