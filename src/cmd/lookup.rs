@@ -65,8 +65,14 @@ fn lookup(text: &str) -> Result<(String, PathBuf, LookupJoin), String> {
 }
 
 impl LookupArgs {
-    /// Adds the lookups to a job. Gives their tables by name: they may be temporary files, which must outlive it.
-    pub(crate) async fn attach(&self, session: &Session, spec: &mut JobSpec) -> Result<Vec<InputTable>, Failure> {
+    /// Adds the lookups to a job. Gives their tables by name: they may be temporary files, which must outlive it. `input`
+    /// is the job's own table, if it has one.
+    pub(crate) async fn attach(
+        &self,
+        session: &Session,
+        spec: &mut JobSpec,
+        input: Option<&InputArgs>,
+    ) -> Result<Vec<InputTable>, Failure> {
         let missing = if self.on_missing == "error" { OnMissing::Error } else { OnMissing::Null };
         let mut opened = std::collections::BTreeMap::new();
         let is_of_lookup = |given: &str| self.lookups.iter().any(|(name, ..)| given.starts_with(&format!("{name}.")));
@@ -75,7 +81,8 @@ impl LookupArgs {
         }
         for (name, file, join) in &self.lookups {
             let types = self.lookup_types.iter().filter_map(|given| given.strip_prefix(name)?.strip_prefix('.'));
-            let options: Vec<String> = types.map(|given| format!("--types={given}")).collect();
+            let mut options = input.map(|input| input.options_of_lookup(file)).unwrap_or_default();
+            options.extend(types.map(|given| format!("--types={given}")));
             let usage = TableUse { types_all: true, ..TableUse::default() };
             let opened_table = open_table(session, &options, std::slice::from_ref(file), usage).await;
             let mut input = opened_table.map_err(|mut failure| {

@@ -101,7 +101,10 @@ impl MapJob {
             || (!reduced.is_empty() && (say_what || is_only));
         match self.formula.take_if(|first| needs_none && (is_only || names_files(first))) {
             Some(first) => self.input.paths.insert(0, first.into()),
-            None if is_only => return Err(Failure::usage("a formula and a table are required: map FORMULA INPUT..")),
+            None if is_only => {
+                let failure = Failure::usage("a formula and a table are required: map FORMULA INPUT..");
+                return Err(failure.hint("without a formula, --select says which columns are written"));
+            }
             None if has_columns => {
                 let first = self.formula.as_deref().unwrap_or_default();
                 return Err(Failure::usage(format!("{first} names no file, and a formula cannot be used with --set")));
@@ -139,7 +142,7 @@ impl MapJob {
         };
         let mut spec = self.common.spec(context, kind, format)?;
         spec.draws = (!self.draws.is_empty()).then(|| RowDraws { seed: self.seed, variables: self.draws.clone() });
-        let mut tables = self.common.lookups.attach(session, &mut spec).await?;
+        let mut tables = self.common.lookups.attach(session, &mut spec, Some(&self.input)).await?;
         let (limits, replaced_nulls) = (&context.config().limits, self.null_as.iter().map(|(name, _)| name.clone()));
         let usage =
             TableUse { computed: names, replaced_nulls: replaced_nulls.collect(), ..TableUse::of(&spec, limits) };

@@ -3,8 +3,9 @@
 use crate::cmd::Session;
 use quipu_calc::formula::Formula;
 use quipu_calc::program::JobProgram;
+use quipu_calc::reduce::VALUES_KEPT_MAX;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::JobSpec;
+use quipu_spec::job::{JobSpec, Reduction};
 
 /// Tells what surprises people in the formula of a job; without a terminal only what leaves it empty or cuts it.
 pub(crate) fn tell(session: &Session, spec: &JobSpec) {
@@ -14,6 +15,22 @@ pub(crate) fn tell(session: &Session, spec: &JobSpec) {
                 session.ui.say(format_args!("note: {note}"));
             }
         }
+    }
+}
+
+/// Whether a job has quantiles that are estimates where there are many values.
+pub(crate) fn may_estimate(spec: &JobSpec) -> bool {
+    use Reduction::{Median, Quantile, QuantileBy};
+    let mut all = spec.reductions.iter().chain(spec.aggregates.iter().map(|one| &one.reduction));
+    !spec.exact && all.any(|reduction| matches!(reduction, Median | Quantile(_) | QuantileBy { exact: false, .. }))
+}
+
+/// Says so of such a job: an error of 0.1 % may be more than the values differ.
+pub(crate) fn tell_of_estimates(session: &Session, rows: u64) {
+    if !session.ui.quiet && rows > VALUES_KEPT_MAX as u64 {
+        session.ui.say(format_args!(
+            "note: a quantile of more than {VALUES_KEPT_MAX} values is an estimate, up to 0.1 % off; --exact makes it exact"
+        ));
     }
 }
 

@@ -46,8 +46,13 @@ pub(crate) async fn run(
 ) -> Result<JobView, Failure> {
     notes::tell(session, &submission.spec);
     let mut patience = Patience::new(session, submission.no_wait);
+    let may_estimate = notes::may_estimate(&submission.spec);
     let job = patience.submit(submission.request(session)).await?.id;
-    follow(session, job, encoder, out, progress, OnInterrupt::Cancel).await
+    let view = follow(session, job, encoder, out, progress, OnInterrupt::Cancel).await?;
+    if may_estimate {
+        notes::tell_of_estimates(session, view.rows_done);
+    }
+    Ok(view)
 }
 
 /// The job's fate after an interrupt, or when the reader of the output has gone.

@@ -135,7 +135,7 @@ impl SampleJob {
             method: self.method.into(),
         };
         let mut spec = JobSpec { over: self.over.clone(), ..self.common.spec(context, kind, format)? };
-        let tables = self.common.lookups.attach(session, &mut spec).await?;
+        let tables = self.common.lookups.attach(session, &mut spec, None).await?;
         Ok((spec, tables))
     }
 }

@@ -92,7 +92,7 @@ impl SweepJob {
             }
         };
         let mut spec = self.common.spec(context, kind, format)?;
-        let mut tables = self.common.lookups.attach(session, &mut spec).await?;
+        let mut tables = self.common.lookups.attach(session, &mut spec, None).await?;
         tables.extend(points);
         Ok((spec, tables))
     }

@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 /// Stands between two files.
 const BETWEEN: &[u8] = b"<next>";
+/// The name of no member in any file.
+const FOREIGN_NAME: &str = "only_in_paths_5f0c9d27e81b";
 
 #[derive(Debug)]
 struct Held(Vec<u8>);
@@ -47,11 +49,17 @@ fn infer(file: &[u8]) -> Result<Inferred, TableError> {
 
 /// Unites, indexes and reads two files. Every row that the index counts must be read once, or fail.
 pub fn read_dataset(bytes: &[u8]) -> Result<(), TableError> {
+    let foreign = read_with_path_column(bytes, FOREIGN_NAME);
+    read_with_path_column(bytes, "k").and(foreign)
+}
+
+/// The same, where paths give a column of this name, and no value.
+fn read_with_path_column(bytes: &[u8], name: &str) -> Result<(), TableError> {
     let cut = bytes.windows(BETWEEN.len()).position(|window| window == BETWEEN);
     let files = cut.map_or([0..bytes.len(), 0..bytes.len()], |cut| [0..cut, cut + BETWEEN.len()..bytes.len()]);
     let (one, other) = (infer(&bytes[files[0].clone()])?, infer(&bytes[files[1].clone()])?);
     let schema =
-        unite(&[("a", &one), ("b", &other)], &[PathColumn::new("k", &Default::default(), true, "")], "")?.schema;
+        unite(&[("a", &one), ("b", &other)], &[PathColumn::new(name, &Default::default(), true, "")], "")?.schema;
     let parts = files.map(|file| {
         let place = PartPlace::Uploaded { offset: file.start as u64, bytes: file.len() as u64 };
         TablePart { name: String::new(), place, values: vec![None], rewritten: false }
@@ -64,7 +72,8 @@ pub fn read_dataset(bytes: &[u8]) -> Result<(), TableError> {
     let summary = TableSummary::of(pieces, &schema, rows.clone(), &memory)?;
     if let Some(Some(of_path)) = summary.columns.last() {
         // An object keeps a member of its own where its path has no value.
-        let (counted, may_keep) = (of_path.nulls + summary.failed, schema.format == TableFormat::Ndjson);
+        let may_keep = name != FOREIGN_NAME && schema.format == TableFormat::Ndjson;
+        let counted = of_path.nulls + summary.failed;
         assert!(counted == rows.end || (may_keep && counted < rows.end), "{counted}: {}", bytes.escape_ascii());
     }
     Ok(())

@@ -1330,3 +1330,28 @@ async fn results_of_groups_count_against_the_quota_and_take_memory_before_they_a
     assert_eq!(run().await, None);
     bench.tree.stop().await;
 }
+
+/// A client that asked again while masters were upgraded was told that its key was used for another body.
+#[tokio::test]
+async fn a_request_that_another_version_has_taken_is_known_by_its_key() {
+    use crate::store::keys::{KeyOwner, scoped_key};
+    let bench = Bench::start(4, |kv| kv).await;
+    let without_a_default = |json: &[u8]| Bytes::from(String::from_utf8_lossy(json).replace("\"exact\":false,", ""));
+    let request =
+        |rows| SubmitRequest { spec: sweep(rows), traceparent: None, idempotency_key: Some("key".into()), token: None };
+    let (command, _) = bench.opener.submission(request(10), crate::jobs::opening::JobOrigin::Client).expect("admitted");
+    let Command::Submit(mut job) = command else { panic!("{command:?}") };
+    (job.spec, job.digest) = (without_a_default(&job.spec), [0; 32]);
+    let schedule = |rows| -> quipu_spec::job::ScheduleSpec {
+        serde_json::from_value(serde_json::json!({"cron": "0 0 1 1 *", "job": sweep(rows)})).expect("a schedule")
+    };
+    let spec = without_a_default(&serde_json::to_vec(&schedule(10)).expect("JSON"));
+    let key = Some((scoped_key(KeyOwner::Schedule, Namespace::default().as_str(), "key"), [0; 32]));
+    bench.opener.store.decide(vec![Command::Submit(job), Command::AddSchedule { spec, key }]).await.expect("decided");
+
+    assert_eq!(bench.master.submit(request(10)).await.expect("known").id, JobId(1));
+    assert_eq!(bench.master.add_schedule(schedule(10), Some("key".into())).await.expect("known").id, ScheduleId(1));
+    let job = bench.master.submit(request(11)).await.expect_err("another body");
+    let schedule = bench.master.add_schedule(schedule(11), Some("key".into())).await.expect_err("another body");
+    assert_eq!([job.known_code(), schedule.known_code()], [Some(Code::IdempotencyKeyReused); 2]);
+}

@@ -53,6 +53,8 @@ const COLUMNAR_ROWS: u64 = 8 * BLOCK_ROWS;
 /// Rows of a shard of an uploaded table in columns: its row groups are pulled as a whole, and many writers make them of
 /// this size, so that none is pulled twice.
 const PULLED_COLUMNAR_ROWS: u64 = 30 * BLOCK_ROWS;
+/// Each shard of a table finds, sorts and sends its groups anew: in short ones that is most of the work.
+const GROUPED_TIME_FACTOR: u64 = 8;
 /// Rows of a shard whose output is cached, where nothing else bounds them; more where a job would have more shards than these.
 const CACHED_ROWS: u64 = 64 * BLOCK_ROWS;
 const CACHED_SHARDS: u64 = 4_096;
@@ -439,6 +441,11 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         rows_final: program.rows().is_some(),
         initial_rows,
         shard_rows_max,
+        time_factor: if spec.by.is_empty() || !matches!(spec.kind, JobKind::Map { .. }) {
+            1
+        } else {
+            GROUPED_TIME_FACTOR
+        },
         fail_fast: spec.on_error == OnError::Fail && !matches!(spec.kind, JobKind::Eval { .. }),
         deadline_at: None,
         up_to_row: u64::MAX,

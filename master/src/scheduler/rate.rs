@@ -58,9 +58,9 @@ pub(super) fn shard_rows(
     let (wanted, floor) = match rate {
         None => (plan.initial_rows, plan.initial_rows / INITIAL_ROWS_DIVISOR_MAX),
         Some(rate) => (
-            rate.rows_in_ms(config.settings.shard_target_ms)
+            rate.rows_in_ms(config.settings.shard_target_ms.saturating_mul(plan.time_factor))
                 .min(rate.proven_rows.saturating_mul(config.shard_growth_max)),
-            rate.rows_in_ms(config.shard_min_ms),
+            rate.rows_in_ms(config.shard_min_ms * plan.time_factor),
         ),
     };
     let rows = wanted.min(guided.max(floor));

@@ -94,6 +94,8 @@ pub struct JobPlan {
     pub initial_rows: u64,
     /// Rows of the largest shard, a multiple of the granule: bounds what one shard reads and gives.
     pub shard_rows_max: u64,
+    /// Its shards are cut for so many times the usual time, since each has a cost of its own.
+    pub time_factor: u64,
     /// Whether the lowest failing row ends the job (`--on-error fail`).
     pub fail_fast: bool,
     pub deadline_at: Option<Millis>,

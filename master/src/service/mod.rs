@@ -26,6 +26,7 @@ use crate::scheduler::{JOBS_NAMED_MAX, name_jobs};
 use crate::store::Store;
 use crate::store::blobs::Blob;
 use crate::store::command::CommandOutcome;
+use crate::store::keys::is_of_another_version;
 use crate::store::reads::Reads;
 use crate::store::record::ResultHead;
 use crate::store::sequencer::unix_ms;
@@ -221,7 +222,7 @@ impl MasterService {
             }
         };
         let (mut outcomes, mut is_submitted) = (outcomes.into_iter(), false);
-        let answers = checked
+        let mut answers: Vec<_> = checked
             .into_iter()
             .map(|checked| {
                 let admitted = checked?;
@@ -232,13 +233,32 @@ impl MasterService {
                     self.jobs.keep_admitted(job, Box::new(admitted));
                     is_submitted = true;
                 }
-                accepted(outcome).map(|job| (job, spec))
+                Ok((outcome, spec))
             })
             .collect();
         if is_submitted && let Some(dispatcher) = &*self.dispatcher.borrow() {
             dispatcher.jobs_submitted();
         }
-        Ok(answers)
+        let is_reused = |answer: &Result<_, ServiceError>| matches!(answer, Ok((CommandOutcome::KeyReused(_), _)));
+        if origin == JobOrigin::Client && answers.iter().any(is_reused) {
+            let recognise = move |service: &Self| {
+                answers.iter_mut().flatten().for_each(|(outcome, spec)| service.recognise(outcome, spec));
+                Ok(answers)
+            };
+            answers = self.on_blocking_thread(recognise).await?;
+        }
+        let with_job = |(outcome, spec)| Ok((accepted(outcome)?, spec));
+        Ok(answers.into_iter().map(|answer| answer.and_then(with_job)).collect())
+    }
+
+    /// A key is not used for another body where another version has taken the same spec. Reads the store.
+    fn recognise(&self, outcome: &mut CommandOutcome, spec: &JobSpec) {
+        if let CommandOutcome::KeyReused(id) = *outcome
+            && let Ok(Some(stored)) = self.store().spec(JobId(id))
+            && is_of_another_version(&stored, spec)
+        {
+            *outcome = CommandOutcome::Known(id);
+        }
     }
 
     /// The jobs that match a query. Reads the index in chunks.

@@ -7,7 +7,7 @@ use crate::jobs::opening::store_error;
 use crate::ledger::{StorageRoom, StoredKind};
 use crate::schedules::spec_of;
 use crate::store::command::{Command, CommandOutcome};
-use crate::store::keys::{KeyOwner, scoped_key};
+use crate::store::keys::{KeyOwner, is_of_another_version, scoped_key};
 use crate::store::reads::Reads;
 use crate::store::record::{RunEnd, ScheduleRecord, Table};
 use crate::store::sequencer::unix_ms;
@@ -42,6 +42,8 @@ pub(super) async fn add(
     };
     let command = Command::AddSchedule { spec: json.into(), key };
     let outcome = store.decide(vec![command]).await.map_err(store_error)?;
+    let is_the_same =
+        |id| matches!(store.schedule(ScheduleId(id)), Ok(Some(record)) if is_of_another_version(&record.spec, &spec));
     let id = match outcome[..] {
         [CommandOutcome::Scheduled(id)] => {
             if let Some(charge) = room.written() {
@@ -50,6 +52,7 @@ pub(super) async fn add(
             id
         }
         [CommandOutcome::Known(id)] => ScheduleId(id),
+        [CommandOutcome::KeyReused(id)] if is_the_same(id) => ScheduleId(id),
         [CommandOutcome::KeyReused(id)] => {
             let message =
                 format!("this idempotency key was used for schedule {id} with another body; choose a new key");

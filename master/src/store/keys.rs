@@ -1,5 +1,7 @@
 //! The stored form of idempotency keys.
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::fmt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +52,16 @@ impl<'a> ScopedKey<'a> {
             KeyOwner::Job | KeyOwner::Schedule => self.key.to_owned(),
         }
     }
+}
+
+/// Whether another version has stored this very request. Keys go by the digest of a request's JSON, which changes when a
+/// version adds a member with a default.
+pub fn is_of_another_version<T: Serialize + DeserializeOwned>(stored: &[u8], request: &T) -> bool {
+    let as_now = || serde_json::to_vec(&serde_json::from_slice::<T>(stored).ok()?).ok();
+    serde_json::to_vec(request).is_ok_and(|json| {
+        // So that a small request does not have a large one parsed.
+        stored.len() <= 2 * json.len() && json != stored && as_now() == Some(json)
+    })
 }
 
 #[cfg(test)]

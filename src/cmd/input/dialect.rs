@@ -52,9 +52,9 @@ pub(crate) struct DialectArgs {
     #[arg(long)]
     pad: bool,
 
-    /// Take these cells of a CSV table as empty, such as NA,NULL
+    /// Take these cells of a CSV table, and of its lookups, as empty, such as NA,NULL
     #[arg(long, value_name = "TEXT,..", value_delimiter = ',')]
-    null: Vec<String>,
+    pub(super) null: Vec<String>,
 
     /// What stands before the fraction of a number in a CSV table, as the comma in 1.234,5
     #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]

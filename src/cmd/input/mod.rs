@@ -90,6 +90,13 @@ pub(crate) struct InputArgs {
 }
 
 impl InputArgs {
+    /// The options that hold for a lookup of this table, too.
+    pub(crate) fn options_of_lookup(&self, file: &Path) -> Vec<String> {
+        let name = file.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        let is_csv = name.split('.').skip(1).filter_map(part::format_of_ending).all(|form| form == TableFormat::Csv);
+        self.dialect.null.iter().filter(|_| is_csv).map(|word| format!("--null={word}")).collect()
+    }
+
     /// The table, if the cluster gets a copy of it, or a list of its files.
     pub(crate) fn copied(&self) -> Option<&Path> {
         match &self.paths[..] {

@@ -210,7 +210,9 @@ impl PartReader {
             |cell: &&str| cell.contains(',') && cell.replace('.', "").replace(',', ".").parse::<f64>().is_ok();
         let cell =
             lines.iter().flat_map(|line| line.split(char::from(options.delimiter))).map(str::trim).find(has_comma)?;
-        Some(format!("{cell:?} is text; --decimal , or --thousands , reads it as a number"))
+        let may_be_thousands = !cell.contains('.') && cell.rsplit(',').next().is_some_and(|last| last.len() == 3);
+        let other = if may_be_thousands { " or --thousands ," } else { "" };
+        Some(format!("{cell:?} is text; --decimal ,{other} reads it as a number"))
     }
 
     /// The chosen sheet of a workbook, as CSV.
@@ -270,10 +272,7 @@ impl PartReader {
             _ if text.starts_with(b"{\"") => TableFormat::Ndjson,
             (None, ending) => match (other_kind(head), ending) {
                 (Some(kind), _) => return Err(Failure::new(Exit::Data, format!("{name} is {kind}"))),
-                (_, "csv" | "tsv") => TableFormat::Csv,
-                (_, "ndjson" | "jsonl" | "json") => TableFormat::Ndjson,
-                (_, "parquet" | "pq") => TableFormat::Parquet,
-                (_, "arrow" | "ipc" | "feather") => TableFormat::Arrow,
+                (_, ending) if let Some(format) = format_of_ending(ending) => format,
                 _ if text.starts_with(b"{") => TableFormat::Ndjson,
                 _ => TableFormat::Csv,
             },
@@ -281,6 +280,16 @@ impl PartReader {
         let found = || if last == "tsv" { b'\t' } else { delimiter_of(head, (head.len() as u64) < HEAD_BYTES, None) };
         let delimiter = if format == TableFormat::Csv { delimiter.unwrap_or_else(found) } else { b',' };
         Ok(InferOptions { format, delimiter })
+    }
+}
+
+pub(super) fn format_of_ending(ending: &str) -> Option<TableFormat> {
+    match ending {
+        "csv" | "tsv" => Some(TableFormat::Csv),
+        "ndjson" | "jsonl" | "json" => Some(TableFormat::Ndjson),
+        "parquet" | "pq" => Some(TableFormat::Parquet),
+        "arrow" | "ipc" | "feather" => Some(TableFormat::Arrow),
+        _ => None,
     }
 }
 

@@ -77,6 +77,8 @@ struct Victims {
     /// First, so that they are unmounted before their folder goes.
     disks: Vec<SmallDisk>,
     ensemble: Ensemble,
+    /// Then a leader may refuse the workers of the other one.
+    has_two_builds: bool,
 }
 
 fn let_pass(milliseconds: u64) {
@@ -88,7 +90,7 @@ impl Victims {
         let mut ensemble = Ensemble::new(hosts.map_or(Site::Loopback, Site::Hosts));
         // No shard is given up because of what is done to its workers.
         ensemble.settings = vec![("QUIPU_SCHEDULER__LEASE_TTL_MS", "3000"), ("QUIPU_SCHEDULER__ATTEMPTS_MAX", "1000")];
-        Self { disks: Vec::new(), ensemble }
+        Self { disks: Vec::new(), ensemble, has_two_builds: false }
     }
 
     /// Drops the packets from the first of each pair to the second for so long; none without hosts.
@@ -194,7 +196,8 @@ impl Victims {
 
     /// What nobody should have to read in a log, and who has ended by itself.
     fn defects(&mut self) -> Vec<String> {
-        let has_reason = |line: &str| REASONS.iter().any(|reason| line.contains(reason));
+        let is_of_two_builds = |line: &str| self.has_two_builds && line.contains("run the same version on both");
+        let has_reason = |line: &str| REASONS.iter().any(|reason| line.contains(reason)) || is_of_two_builds(line);
         let mut found = self.ensemble.logged(|line| {
             let is_error = line.contains("\"level\":\"ERROR\"") && !has_reason(line);
             is_error || line.contains("panicked") || line.contains("no master has their results")
@@ -297,7 +300,7 @@ pub fn faults(part: &Part, hosts: Option<Hosts>) {
 pub fn upgrade(seed: u64, rounds: u64, old: &OsString) {
     let up: [&[usize]; 5] = [&[MASTERS, MASTERS + 1], &[0], &[1], &[2], &[MASTERS + 2, MASTERS + 3]];
     let steps: Vec<&[usize]> = up.into_iter().chain(up.into_iter().rev()).collect();
-    let mut victims = Victims::new(None);
+    let mut victims = Victims { has_two_builds: true, ..Victims::new(None) };
     victims.ensemble.builds = (0..HOSTS).map(|host| (host, old.clone())).collect();
     let part = Part { seed, first: 0, rounds: rounds * steps.len() as u64, without: Default::default() };
     victims.play(&part, |Victims { ensemble, .. }, round| {

@@ -170,6 +170,32 @@ fn ranges_of_parquet_may_have_no_end_at_all() {
 }
 
 #[test]
+fn a_late_end_of_a_range_needs_an_offset_as_the_starts_do() {
+    let files = Files::of(&[("t.csv", "x\n2024-02-01T00:00:00Z\n")]);
+    let open: String = (0..10_100).map(|key| format!("{key},2024-01-01T00:00:00+01:00,,7\n")).collect();
+    files.write("l.csv", format!("k,lo,hi,v\n{open}-1,2024-01-01T00:00:00+01:00,2025-01-01T00:00:00,8\n"));
+    says(files.run("map l t.csv --let k=0 --lookup l=l.csv:k,lo..hi=x").fails(65), &["offset"]);
+}
+
+#[test]
+fn words_for_null_hold_for_lookups_too() {
+    let files = Files::of(&[("t.csv", "k,x\n1,NA\n2,5\n"), ("l.csv", "k,v\n1,2001\n2,NA\n")]);
+    files.write("l.json", "{\"k\":1,\"v\":\"NA\"}\n");
+    assert_eq!(files.run("map 'l + 1' t.csv --null NA --lookup l=l.csv:k").ok(), "k,x,result\n1,,2002\n2,5,\n");
+    assert_eq!(files.run("map l t.csv --null NA --lookup l=l.json:k").ok(), "k,x,result\n1,,NA\n2,5,\n");
+}
+
+#[test]
+fn a_quantile_that_is_an_estimate_is_said_to_be_one() {
+    let files = Files::of(&[]);
+    let line = |rest: &str| format!("sample z --draw 'z=normal(1000,0.01)' --seed 1 {rest}");
+    says(files.run(&line("-n 70000 --reduce median")).ends(0).1, &["is an estimate", "--exact"]);
+    for rest in ["-n 60000 --reduce median", "-n 70000 --reduce median --exact", "-n 70000 --reduce median -q"] {
+        files.run(&line(rest)).ok();
+    }
+}
+
+#[test]
 fn columns_are_united_by_name_and_a_conflict_names_both_files() {
     let files =
         Files::of(&[("t/a.csv", "\u{feff}x,y\r\n1,a\r\n"), ("t/c.csv", ""), ("u.csv", "x\nno\n"), ("a.csv", "x\n\"1")]);

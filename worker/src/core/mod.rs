@@ -152,6 +152,8 @@ pub struct WorkerCore {
     connected: bool,
     /// Whether the master of this connection has sent its welcome.
     welcomed: bool,
+    /// Whether the last master that has answered has refused it, and so will take none of its outputs.
+    is_refused: bool,
     draining: bool,
     /// Whether the master of this connection knows that. What is sent just before a link is closed may not arrive, and a
     /// worker that goes without a word counts as lost.
@@ -184,6 +186,7 @@ impl WorkerCore {
             store: None,
             connected: false,
             welcomed: false,
+            is_refused: false,
             draining: false,
             drain_is_known: false,
             drained_at: None,
@@ -234,7 +237,7 @@ impl WorkerCore {
         }
         self.fetch_lookups(effects);
         self.fill_slots(now, effects);
-        let owes = self.connected && !self.outputs.is_empty();
+        let owes = self.connected && !self.is_refused && !self.outputs.is_empty();
         if self.draining && !self.left && self.busy_slots() == 0 && !owes && self.queue.is_empty() {
             let waited = now.saturating_duration_since(*self.drained_at.get_or_insert(now));
             if self.drain_is_known || !self.welcomed || waited >= FAREWELL_PATIENCE {
@@ -295,6 +298,7 @@ impl WorkerCore {
             WorkerCommand::Welcome { epoch, store, .. } => self.welcome(epoch, store, effects),
             WorkerCommand::Refuse { reason } => {
                 tracing::error!(error = reason, "the master refuses this worker");
+                self.is_refused = true;
             }
             WorkerCommand::OpenJob { job, spec, limits, traceparent } => {
                 self.jobs.insert(job, Arc::new(OpenJob::new(job, spec, limits, self.identity.tier, traceparent)));
@@ -357,7 +361,7 @@ impl WorkerCore {
         } else if self.epoch != Some(epoch) {
             self.queue.clear();
         }
-        (self.epoch, self.store, self.welcomed) = (Some(epoch), Some(store), true);
+        (self.epoch, self.store, self.welcomed, self.is_refused) = (Some(epoch), Some(store), true, false);
         if self.draining {
             self.drain_is_known = false;
             self.send(WorkerEvent::DrainStarted { returned: Vec::new() }, effects);

@@ -38,6 +38,17 @@ fn shard_grows_fourfold_at_most_and_then_takes_a_hundred_ms() {
 }
 
 #[test]
+fn shards_with_a_cost_of_their_own_take_longer() {
+    let mut fixture = Fixture::new();
+    fixture.submit(JobPlan { time_factor: 8, ..plan(1_000_000) });
+    let mut sent = leases(&fixture.join(1, 1, 1))[0];
+    for _ in 0..6 {
+        sent = leases(&fixture.complete_in(sent, sent.rows * 10))[0];
+    }
+    assert_eq!(sent.rows, 80_000);
+}
+
+#[test]
 fn last_rows_are_not_spread_over_the_slots_of_a_draining_worker() {
     let mut fixture = Fixture::new();
     fixture.join(1, 500, 1_000);

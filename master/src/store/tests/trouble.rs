@@ -141,3 +141,11 @@ fn many_proposals_share_one_wait_for_the_disk() {
     assert_eq!(answers, expected, "in their order");
     assert_eq!(store.check_room().map_err(|error| error.to_string()), Ok(()));
 }
+
+#[test]
+fn a_large_result_that_waits_for_the_disk_keeps_no_submission_out() {
+    use crate::store::{WAITING_BYTES_MAX, sequencer};
+    let Command::Conclude(mut end) = conclude(1, Epoch(1), JobState::Succeeded) else { panic!("a conclusion") };
+    end.result = Some(crate::store::record::ResultHead::Document(vec![0; WAITING_BYTES_MAX + 1].into()));
+    assert!(sequencer::bytes_of(&Command::Conclude(end)) < WAITING_BYTES_MAX / 8);
+}

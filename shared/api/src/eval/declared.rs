@@ -61,7 +61,12 @@ impl EvalRequest {
             }
             match (wanted, value.column_type()) {
                 (Some(wanted), Some(given)) if !wanted.takes(given) => {
-                    Err(format!("the variable {name:?} must be {}, but is {}", wanted.name(), given.name()))
+                    let text = if let Scalar::String(text) = value {
+                        format!(" {:?}", format!("{text:.40}"))
+                    } else {
+                        String::new()
+                    };
+                    Err(format!("the variable {name:?} must be {}, but is {}{text}", wanted.name(), given.name()))
                 }
                 (Some(wanted), None) if *value != Scalar::Empty => {
                     Err(format!("the variable {name:?} must be {}, but is a tuple", wanted.name()))
@@ -74,9 +79,10 @@ impl EvalRequest {
         match &mut self.subject {
             EvalSubject::One(_) => Ok(()),
             EvalSubject::Many(evaluations) => evaluations.iter_mut().try_for_each(|own| all(&mut own.variables)),
-            EvalSubject::Rows(_, columns) => columns
-                .iter_mut()
-                .try_for_each(|(name, values)| values.iter_mut().try_for_each(|value| one(name, value))),
+            EvalSubject::Rows(_, columns) => columns.iter_mut().try_for_each(|(name, values)| {
+                let in_row = |(value, row)| one(name, value).map_err(|problem| format!("row {row}: {problem}"));
+                values.iter_mut().zip(1_usize..).try_for_each(in_row)
+            }),
         }
     }
 }

@@ -49,19 +49,11 @@ impl Formula {
         let (mut pending, mut found) = (vec![self.tree().root()], Vec::new());
         while let Some(node) = pending.pop().map(unwrapped) {
             let [left, right] = node.children() else { break };
-            let comparison = match node.operator() {
-                Operator::And => {
-                    pending.extend([right, left]);
-                    continue;
-                }
-                Operator::Eq => Comparison::Equal,
-                Operator::Neq => Comparison::NotEqual,
-                Operator::Lt => Comparison::Less,
-                Operator::Leq => Comparison::LessEqual,
-                Operator::Gt => Comparison::Greater,
-                Operator::Geq => Comparison::GreaterEqual,
-                _ => break,
-            };
+            if *node.operator() == Operator::And {
+                pending.extend([right, left]);
+                continue;
+            }
+            let Some(comparison) = Comparison::of(node.operator()) else { break };
             let either_way = [(left, comparison, right), (right, comparison.exchanged(), left)];
             let Some(one) = either_way.into_iter().find_map(|(variable, comparison, value)| {
                 Some((variable_of(variable)?, comparison, value_of(value, bindings)?))

@@ -594,7 +594,7 @@ impl<'a> FormulaRun<'a> {
                         _ => tested.errors.push(RowError::new(
                             block.first_row + row as u64,
                             Code::ConditionNotBoolean,
-                            "the condition (--where) is neither true nor false; compare something",
+                            "the condition (--where) is neither true nor false; compare something, with == and not =",
                         )),
                     }
                 }

@@ -335,8 +335,10 @@ fn reduction_of(name: &str, arguments: &[&str]) -> Result<Reduction, ReduceError
         "quantile" => {
             const USAGE: &str = "it takes one number from 0 to 1, as in quantile(0.5)";
             let [p, options @ ..] = arguments else { return Err(argument("quantile", USAGE)) };
+            let order =
+                |_| argument("quantile", format!("{p:?} is not a finite number; write it as quantile(x, 0.95)"));
             // Adding zero makes one name of -0 and 0.
-            return quantile_of(number("quantile", p)? + 0.0, options);
+            return quantile_of(number("quantile", p).map_err(order)? + 0.0, options);
         }
         "top" => return rows_of("top", arguments).map(|rows| Reduction::Top { rows }),
         "bottom" => return rows_of("bottom", arguments).map(|rows| Reduction::Bottom { rows }),
@@ -449,7 +451,7 @@ mod tests {
             ("sum(1)", "sum: it takes no arguments"),
             ("quantile", "quantile: it takes one number from 0 to 1, as in quantile(0.5)"),
             ("quantile(1.5)", "quantile: 1.5 is not from 0 to 1"),
-            ("quantile(nan)", "quantile: \"nan\" is not a finite number"),
+            ("quantile(nan)", "quantile: \"nan\" is not a finite number; write it as quantile(x, 0.95)"),
             ("sum,sum", "sum is asked for twice; each result of a job has one name, so leave one out"),
             (
                 "quantile(0),quantile(-0.0)",

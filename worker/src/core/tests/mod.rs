@@ -350,6 +350,20 @@ fn worker_that_drains_tells_each_master_and_waits_for_none_that_is_silent() {
     assert!(effects.iter().any(|effect| matches!(effect, CoreEffect::Leave)));
 }
 
+/// In a rolling upgrade each such worker took the whole time that a drain may take.
+#[test]
+fn worker_that_is_refused_leaves_without_waiting_for_its_outputs_to_be_taken() {
+    let mut bench = Bench::new(1, 2);
+    bench.lease(0, ShardInput::Generated);
+    bench.finish(0, 0, b"x");
+    bench.step(CoreEvent::Disconnected);
+    bench.step(CoreEvent::Connected);
+    bench.step(CoreEvent::DrainRequested);
+    assert!(!bench.left);
+    bench.command(WorkerCommand::Refuse { reason: "another protocol".into() });
+    assert!(bench.left);
+}
+
 #[test]
 fn idle_worker_leaves_at_once_even_without_a_master() {
     let mut bench = Bench::new(1, 2);

@@ -81,7 +81,9 @@ impl Masters {
 
 /// Waits until a master has all that another one has.
 async fn caught_up(master: &Master, with: &Master) {
-    let last = with.member.raft.metrics().borrow_watched().last_applied.map(|last| last.index);
+    // A command is answered before the metrics tell of it, so these may be behind.
+    let last = with.member.raft.with_raft_state(|state| state.local_committed().map(|last| last.index));
+    let last = last.await.expect("it runs");
     master.member.raft.wait(Some(LONG)).applied_index_at_least(last, "all of it").await.expect("it follows");
 }
 

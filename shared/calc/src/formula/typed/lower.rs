@@ -776,18 +776,15 @@ impl Lowerer<'_> {
             Operator::Div => self.arithmetic("/", B::DivInt, B::DivFloat, a, b),
             Operator::Mod => self.arithmetic("%", B::RemInt, B::Math(Function2::Rem), a, b),
             Operator::Exp => self.pair(Function2::Pow, "^", a, b),
-            Operator::Eq => self.comparison(Comparison::Equal, a, b),
-            Operator::Neq => self.comparison(Comparison::NotEqual, a, b),
-            Operator::Lt => self.comparison(Comparison::Less, a, b),
-            Operator::Leq => self.comparison(Comparison::LessEqual, a, b),
-            Operator::Gt => self.comparison(Comparison::Greater, a, b),
-            Operator::Geq => self.comparison(Comparison::GreaterEqual, a, b),
             Operator::And | Operator::Or => {
                 let (operation, sign) = if *operator == Operator::And { (B::And, "&&") } else { (B::Or, "||") };
                 self.all(&[a, b], RegisterType::Boolean, sign)?;
                 self.binary(operation, a, b, RegisterType::Boolean)
             }
-            _ => untyped("it has an operator that is not for numbers"),
+            _ => match Comparison::of(operator) {
+                Some(comparison) => self.comparison(comparison, a, b),
+                None => untyped("it has an operator that is not for numbers"),
+            },
         }
     }
 

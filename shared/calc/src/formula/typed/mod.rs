@@ -420,6 +420,20 @@ impl Operation {
 }
 
 impl Comparison {
+    /// The one that an operator makes.
+    pub(crate) fn of(operator: &evalexpr::Operator) -> Option<Self> {
+        use evalexpr::Operator;
+        Some(match operator {
+            Operator::Eq => Self::Equal,
+            Operator::Neq => Self::NotEqual,
+            Operator::Lt => Self::Less,
+            Operator::Leq => Self::LessEqual,
+            Operator::Gt => Self::Greater,
+            Operator::Geq => Self::GreaterEqual,
+            _ => return None,
+        })
+    }
+
     /// Whether two numbers of this order compare so; `None` is that of a NaN with anything.
     pub fn holds(self, order: Option<Ordering>) -> bool {
         match self {

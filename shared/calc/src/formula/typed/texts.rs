@@ -72,15 +72,7 @@ impl Lowerer<'_> {
 
     /// A comparison of a text column with a text; `None` for others.
     pub(super) fn text_comparison(&mut self, operator: &Operator, [left, right]: [&Node; 2]) -> Option<Lowered<Term>> {
-        let comparison = match operator {
-            Operator::Eq => Comparison::Equal,
-            Operator::Neq => Comparison::NotEqual,
-            Operator::Lt => Comparison::Less,
-            Operator::Leq => Comparison::LessEqual,
-            Operator::Gt => Comparison::Greater,
-            Operator::Geq => Comparison::GreaterEqual,
-            _ => return None,
-        };
+        let comparison = Comparison::of(operator)?;
         let (column, test) = match (self.text_column(left), self.text_column(right)) {
             (Some(column), None) => (column, TextTest::Compare(comparison, self.text(right)?)),
             (None, Some(column)) => (column, TextTest::Compare(comparison.exchanged(), self.text(left)?)),

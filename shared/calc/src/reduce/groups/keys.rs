@@ -49,14 +49,68 @@ fn write_scalar(out: &mut Vec<u8>, value: &Scalar) {
     }
 }
 
-#[inline(always)]
 fn write_int(out: &mut Vec<u8>, x: i64) {
+    let (bits, len) = short_int(x);
+    write_short(out, bits, len);
+}
+
+/// Appends the first `len` bytes of a prefix.
+#[inline(always)]
+pub(super) fn write_short(out: &mut Vec<u8>, bits: u128, len: usize) {
+    // A copy of a fixed length is no call.
+    out.extend_from_slice(&bits.to_be_bytes());
+    out.truncate(out.len() - (PREFIX_BYTES - len));
+}
+
+/// A key as its prefix and its length. Of one that is longer than a prefix, only that is known.
+pub(super) type ShortKey = (u128, usize);
+const LONG: ShortKey = (0, PREFIX_BYTES + 1);
+
+#[inline(always)]
+fn short_int(x: i64) -> ShortKey {
     let sign = x >> 63;
     let unused = (x ^ sign).leading_zeros() / 8;
-    out.push((INT + 8 - unused as u8) ^ sign as u8);
-    // A copy of a fixed length is no call.
-    out.extend_from_slice(&x.wrapping_shl(8 * unused).to_be_bytes());
-    out.truncate(out.len() - unused as usize);
+    let tag = (INT + 8 - unused as u8) ^ sign as u8;
+    let used = x.cast_unsigned().unbounded_shl(8 * unused);
+    (u128::from(tag) << 120 | u128::from(used) << 56, 9 - unused as usize)
+}
+
+/// What [`write_text`] writes. The text is read as its first and its last word, which may overlap.
+#[inline(always)]
+fn short_text(text: &str) -> ShortKey {
+    const ONES: u128 = u128::MAX / 0xff;
+    let (bytes, len) = (text.as_bytes(), text.len());
+    let (first, last) = if len >= PREFIX_BYTES {
+        return LONG;
+    } else if let Some((first, last)) = bytes.first_chunk().zip(bytes.last_chunk()) {
+        (u128::from(u64::from_be_bytes(*first)) << 64, u64::from_be_bytes(*last))
+    } else if let Some((first, last)) = bytes.first_chunk().zip(bytes.last_chunk()) {
+        (u128::from(u32::from_be_bytes(*first)) << 96, u32::from_be_bytes(*last).into())
+    } else {
+        (0, bytes.iter().fold(0, |all, byte| all << 8 | u64::from(*byte)))
+    };
+    let unused = 8 * (PREFIX_BYTES - len) as u32;
+    ((first | u128::from(last).unbounded_shl(unused)).wrapping_add(ONES.unbounded_shl(unused)), len + 1)
+}
+
+/// Appends the values of these rows to their keys, as [`write_key`] does, but without going through memory byte by byte.
+pub(super) fn append_short(keys: &mut [ShortKey], column: &KeyColumn<'_>, rows: &[usize]) {
+    #[inline(always)]
+    fn append(keys: &mut [ShortKey], nulls: &[bool], rows: &[usize], of: impl Fn(usize) -> ShortKey) {
+        for ((bits, len), row) in keys.iter_mut().zip(rows) {
+            let more = if nulls.get(*row) == Some(&true) { (u128::from(NULL) << 120, 1) } else { of(*row) };
+            *bits |= more.0.unbounded_shr(8 * *len as u32);
+            *len += more.1;
+        }
+    }
+    let nulls = column.nulls.unwrap_or_default();
+    match column.column {
+        Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => {
+            append(keys, nulls, rows, |row| short_int(all[row]));
+        }
+        Column::String(all) => append(keys, nulls, rows, |row| short_text(&all[row])),
+        _ => keys.fill(LONG),
+    }
 }
 
 /// UTF-8 has no byte above 0xf4, so that each can be raised by one to leave 0 for the end.

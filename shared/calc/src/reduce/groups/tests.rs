@@ -1,6 +1,6 @@
 //! Groups against the exact reductions of each group alone, however rows are cut and merged.
 
-use super::keys::{read_key, write_key};
+use super::keys::{PREFIX_BYTES, append_short, prefix, read_key, write_key};
 use super::{GroupPlan, GroupReducers, KeyColumn};
 use crate::reduce::{NamedResult, ReducerSet, parse_reductions, reduction_name};
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
@@ -91,6 +91,24 @@ proptest! {
     }
 
     #[test]
+    fn short_keys_are_the_prefixes_of_their_bytes(
+        text in "[\0a-z\u{e9}\u{10ffff}]{0,17}",
+        int in any::<i64>(),
+        shift in 0..64_u32,
+        parts in proptest::collection::vec((0..2_usize, proptest::bool::weighted(0.2)), 1..4),
+    ) {
+        let columns = [Column::String(vec![text]), Column::Int(vec![int >> shift])];
+        let (mut bytes, mut short) = (Vec::new(), [(0, 0)]);
+        for (column, is_null) in parts {
+            let key = KeyColumn { column: &columns[column], nulls: Some(&[is_null]) };
+            write_key(&mut bytes, &key, 0);
+            append_short(&mut short, &key, &[0]);
+        }
+        prop_assert_eq!(short[0].1 > PREFIX_BYTES, bytes.len() > PREFIX_BYTES);
+        prop_assert!(bytes.len() > PREFIX_BYTES || short[0] == (prefix(&bytes, bytes.len()), bytes.len()));
+    }
+
+    #[test]
     fn keys_sort_as_their_values_do(a in any::<f64>(), b in any::<f64>(), i in any::<i64>(), j in any::<i64>(), s in ".{0,4}", t in "[\0a]{0,3}") {
         let key = |column: Column| {
             let mut bytes = Vec::new();
@@ -158,4 +176,20 @@ fn runs_that_were_compacted_elsewhere_count_once_whatever_came_meanwhile() {
         all.adopt(compacted);
         assert_eq!((all.runs.len(), all.finish(u64::MAX).unwrap()), (3, b"{\"k\":1,\"count\":4}\n".to_vec()));
     }
+}
+
+#[test]
+fn short_and_long_keys_are_found_again_in_a_table_that_has_grown() {
+    let mut plan = plan(ColumnType::Int, &[Reduction::Count]);
+    plan.keys[0].1 = ColumnType::String;
+    let mut groups = GroupReducers::new(plan).unwrap();
+    let mut texts: Vec<String> = (0..600).map(|n| format!("{}{n}", "k".repeat(n % 24))).collect();
+    let (column, values) = (Column::String(texts.clone()), values(Column::Int(vec![1; 600]), &[false; 600]));
+    for _ in 0..2 {
+        let keys = [KeyColumn { column: &column, nulls: None }];
+        groups.push(&Block::default(), &keys, &[&values], &values.states).unwrap();
+    }
+    texts.sort();
+    let expected: String = texts.iter().map(|text| format!("{{\"k\":\"{text}\",\"count\":2}}\n")).collect();
+    assert_eq!(String::from_utf8(groups.finish(u64::MAX).unwrap()).unwrap(), expected);
 }

@@ -9,6 +9,8 @@ use std::ops::{Add, Mul, Sub};
 
 /// A term of up to 2^64 can be shifted so far within 128 bits.
 const SHIFT_MAX: u32 = 62;
+/// A sum that begins with a float keeps so many bits free below it, so that smaller ones seldom have to shift it.
+const SPARE_BITS: i32 = 24;
 /// No sum of products of two floats has a bit beyond this exponent, in either direction.
 const EXPONENT_MAX: u32 = 2_304;
 /// What a long sum is counted as: it has up to twice as many bytes, and mostly a fifth.
@@ -118,6 +120,22 @@ impl ExactSum {
         }
     }
 
+    /// The same by one multiplication; false where that does not do, and the sum stays what it is.
+    #[inline(always)]
+    pub(super) fn add_quickly(&mut self, x: Numeric) -> bool {
+        let Some((units, exponent)) = term(x) else { return false };
+        if self.units == 0 && matches!(x, Numeric::Float(_)) {
+            self.exponent = exponent.wrapping_sub(SPARE_BITS);
+        }
+        let shift = exponent.wrapping_sub(self.exponent).cast_unsigned();
+        if shift > SHIFT_MAX {
+            return units == 0;
+        }
+        let sum = self.units.checked_add(i128::from(units).wrapping_mul((1_i64 << shift).into()));
+        self.units = sum.unwrap_or(self.units);
+        sum.is_some()
+    }
+
     /// Adds a term of up to 2^64.
     #[inline(always)]
     fn add_short(&mut self, units: i128, exponent: i32) {
@@ -195,23 +213,26 @@ impl ExactSum {
 
     /// Appends the odd units in two's complement and the exponent; for 0 and what is not finite, no units and which it is.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        let mut write = |units: &[u8], exponent: i32| {
-            put_slice(out, units);
-            put_count(out, ((exponent << 1) ^ (exponent >> 31)).cast_unsigned().into());
-        };
-        if self.long.is_some() {
-            if let Some(Dyadic { units, exponent }) = self.total()
-                && let Some(zeros) = units.trailing_zeros()
-            {
-                return write(&(units >> zeros).to_signed_bytes_le(), exponent + zeros as i32);
-            }
-        } else if self.special == 0 && self.units != 0 {
+        let exponent = if self.long.is_some()
+            && let Some(Dyadic { units, exponent }) = self.total()
+            && let Some(zeros) = units.trailing_zeros()
+        {
+            put_slice(out, &(units >> zeros).to_signed_bytes_le());
+            exponent + zeros as i32
+        } else if self.long.is_none() && self.special == 0 && self.units != 0 {
             let zeros = self.units.trailing_zeros();
             let units = self.units >> zeros;
             let len = (128 - (units ^ (units >> 127)).leading_zeros()) / 8 + 1;
-            return write(&units.to_le_bytes()[..len as usize], self.exponent + zeros as i32);
-        }
-        write(&[], self.special.into());
+            // What `put_slice` does, by a copy of a fixed length, which is no call.
+            out.push(len as u8);
+            out.extend_from_slice(&units.to_le_bytes());
+            out.truncate(out.len() - (16 - len as usize));
+            self.exponent + zeros as i32
+        } else {
+            put_slice(out, &[]);
+            self.special.into()
+        };
+        put_count(out, ((exponent << 1) ^ (exponent >> 31)).cast_unsigned().into());
     }
 
     pub(super) fn absorb(&mut self, bytes: &mut &[u8]) -> Option<()> {

@@ -52,6 +52,11 @@ trait Law: Clone + Debug + Send + Sync + 'static {
 
     /// Takes a row that has a value.
     fn add(&self, state: &mut Self::State, rows: &LawRows<'_>, row: usize);
+    /// Takes the value of a row as [`Self::add`] would, if that is quick and leaves [`Self::heap_bytes`] as it is.
+    #[inline(always)]
+    fn add_quickly(&self, _state: &mut Self::State, _x: Numeric) -> bool {
+        false
+    }
     /// Takes a block whose rows all have values, if there is a faster way than row by row.
     fn add_all(&self, _state: &mut Self::State, _column: &Column) -> bool {
         false
@@ -119,6 +124,22 @@ impl<L: Law> LawStates<L> {
         }
         result
     }
+
+    /// Takes the numbers of a block, each with its group.
+    #[inline(always)]
+    fn push_numbers(&mut self, rows: &LawRows<'_>, groups: &[u32], numbers: impl Iterator<Item = Numeric>) {
+        for (row, (group, x)) in groups.iter().zip(numbers).enumerate() {
+            // There is no state at `NO_GROUP`.
+            if self.states.get_mut(*group as usize).is_some_and(|state| !self.law.add_quickly(state, x)) {
+                self.add(*group, rows, row);
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn add(&mut self, group: u32, rows: &LawRows<'_>, row: usize) {
+        self.change(group as usize, |law, state| law.add(state, rows, row));
+    }
 }
 
 impl<L: Law> AnyStates for LawStates<L> {
@@ -132,11 +153,17 @@ impl<L: Law> AnyStates for LawStates<L> {
 
     fn push(&mut self, rows: &LawRows<'_>, groups: Option<&[u32]>) {
         let states = &rows.values.states;
-        if groups.is_none()
-            && super::count_valid(states) == states.len()
-            && self.change(0, |law, state| law.add_all(state, &rows.values.column))
-        {
-            return;
+        let is_whole = |states: &[RowState]| super::count_valid(states) == states.len();
+        match (groups, &rows.values.column) {
+            _ if !is_whole(states) || !is_whole(&rows.second.states) => {}
+            (Some(groups), Column::Float(all)) => {
+                return self.push_numbers(rows, groups, all.iter().copied().map(Numeric::Float));
+            }
+            (Some(groups), Column::Int(all)) => {
+                return self.push_numbers(rows, groups, all.iter().copied().map(Numeric::Int));
+            }
+            (None, column) if self.change(0, |law, state| law.add_all(state, column)) => return,
+            _ => {}
         }
         for (row, both) in states.iter().zip(&rows.second.states).enumerate() {
             let group = groups.map_or(0, |groups| groups[row]);
@@ -398,12 +425,22 @@ fn take<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
 /// [`put`] for a number that mostly is small.
 #[inline]
 pub(super) fn put_count(out: &mut Vec<u8>, count: u64) {
-    if count < 0x80 { out.push(count as u8) } else { put(out, &count) }
+    match count {
+        ..0x80 => out.push(count as u8),
+        0x80..0x4000 => out.extend_from_slice(&[count as u8 | 0x80, (count >> 7) as u8]),
+        _ => put(out, &count),
+    }
 }
 
 #[inline]
 pub(super) fn take_count(bytes: &mut &[u8]) -> Option<u64> {
-    if *bytes.first()? < 0x80 { bytes.split_off_first().map(|byte| u64::from(*byte)) } else { take(bytes) }
+    let (count, rest) = match *bytes {
+        [only @ ..0x80, rest @ ..] => (u64::from(*only), rest),
+        [low, high @ ..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
+        _ => return take(bytes),
+    };
+    *bytes = rest;
+    Some(count)
 }
 
 /// Adds the count at the front of `bytes`.

@@ -79,12 +79,18 @@ impl Law for BoundLaw {
 
     #[inline(always)]
     fn add(&self, state: &mut Option<i64>, rows: &LawRows<'_>, row: usize) {
-        *state = (*state).max(Some(match Numeric::at(rows.values, row) {
+        self.add_quickly(state, Numeric::at(rows.values, row));
+    }
+
+    #[inline(always)]
+    fn add_quickly(&self, state: &mut Option<i64>, x: Numeric) -> bool {
+        *state = (*state).max(Some(match x {
             Numeric::Int(x) => self.directed(x),
             // In either direction these are the bits of a NaN.
             Numeric::Float(x) if x.is_nan() => i64::MAX,
             Numeric::Float(x) => self.directed((ordered_bits(x) ^ SIGN).cast_signed()),
         }));
+        true
     }
 
     fn write(&self, state: &Option<i64>, out: &mut Vec<u8>) {

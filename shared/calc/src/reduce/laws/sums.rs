@@ -18,6 +18,12 @@ impl Law for CountLaw {
         *count += 1;
     }
 
+    #[inline(always)]
+    fn add_quickly(&self, count: &mut u64, _: Numeric) -> bool {
+        *count += 1;
+        true
+    }
+
     fn write(&self, count: &u64, out: &mut Vec<u8>) {
         put_count(out, *count);
     }
@@ -44,6 +50,13 @@ impl Law for SumLaw {
     fn add(&self, (count, sum): &mut Self::State, rows: &LawRows<'_>, row: usize) {
         *count += 1;
         sum.add(Numeric::at(rows.values, row));
+    }
+
+    #[inline(always)]
+    fn add_quickly(&self, (count, sum): &mut Self::State, x: Numeric) -> bool {
+        let is_added = sum.add_quickly(x);
+        *count += u64::from(is_added);
+        is_added
     }
 
     fn write(&self, (count, sum): &Self::State, out: &mut Vec<u8>) {
