@@ -83,15 +83,13 @@ impl Machine {
         Ok(entries)
     }
 
-    /// Who belongs to the log, or does if the rest of it is decided.
-    pub fn possible_members(&self) -> Result<BTreeSet<MemberId>, StoreError> {
-        let mut all: BTreeSet<MemberId> = self.applied.members.nodes().map(|(member, _)| *member).collect();
-        for entry in self.rest()? {
-            if let Payload::Membership(members) = entry.payload {
-                all.extend(members.nodes().map(|(member, _)| *member));
-            }
-        }
-        Ok(all)
+    /// Who belongs to the log by its last entry about that, applied or not: the one that counts in elections. The tables may be
+    /// behind it after any stop, since nothing syncs them.
+    pub fn last_members(&self) -> Result<BTreeSet<MemberId>, StoreError> {
+        let of_entry =
+            |entry: Entry| if let Payload::Membership(members) = entry.payload { Some(members) } else { None };
+        let last = self.rest()?.into_iter().rev().find_map(of_entry);
+        Ok(last.as_ref().unwrap_or(self.applied.members.membership()).nodes().map(|(member, _)| *member).collect())
     }
 
     /// Applies the rest of the log, decided or not.

@@ -247,7 +247,7 @@ pub fn go_on_alone(opened: &mut Opened, data_dir: &Path) -> Result<(), StoreErro
     let shared = || StoreError::Shared { path: data_dir.to_owned() };
     let kv: Arc<dyn LogKv> = opened.disk.clone().ok_or_else(shared)?;
     let me = log::member_id(&*kv)?;
-    if Machine::open(kv, opened.meta, Arc::new(|_| {}))?.possible_members()? != BTreeSet::from([me]) {
+    if Machine::open(kv, opened.meta, Arc::new(|_| {}))?.last_members()? != BTreeSet::from([me]) {
         return Err(shared());
     }
     leave_log(opened, data_dir, opened.meta.id).map(drop)

@@ -203,8 +203,9 @@ async fn a_master_that_has_forgotten_its_promises_votes_no_more_and_a_new_one_ta
     masters.join(&first, &[&second, &third]).await;
     for _ in 0..20 {
         decide(&first, vec![submit(new_job(None))]).await;
+        // Or else it may take all entries at once, and the end of its journal has no promise in it.
+        caught_up(&third, &first).await;
     }
-    caught_up(&third, &first).await;
     masters.stop(third);
     trouble::cut_journal(lost.path());
     let refused = masters.start(lost.path()).err().expect("refused").to_string();
@@ -244,6 +245,25 @@ async fn the_last_of_several_masters_goes_on_alone_with_the_state_that_it_was_se
     assert_eq!(alone.meta().expect("read"), Some(crate::store::record::Meta { id: alone.id(), ..head }));
     assert_eq!(records(&alone)[1..], before[1..], "all tables after that of the head");
     assert_eq!(alone.decide(vec![submit(new_job(None))]).await.expect("decided"), [CommandOutcome::Accepted(JobId(3))]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_master_goes_on_alone_though_its_tables_have_lost_the_removal_of_the_other() {
+    use crate::store::raft::machine::APPLIED_KEY;
+    let [one, two] = folders();
+    let masters = Masters::new();
+    let [first, second] = [&one, &two].map(|folder| masters.start(folder.path()).expect("starts"));
+    first.member.found("first").await.expect("it leads");
+    masters.join(&first, &[&second]).await;
+    let before = first.store.kv().get(Table::Member, APPLIED_KEY).expect("read");
+    first.member.raft.change_membership([first.member.id], false).await.expect("removed");
+    masters.stop(first);
+    masters.stop(second);
+    let mut opened = crate::store::Opened::on_disk(one.path()).expect("opens");
+    let disk: Arc<dyn LogKv> = opened.disk.clone().expect("it is on the disk");
+    disk.commit([((Table::Member, APPLIED_KEY.to_vec()), before)].into()).expect("written");
+    crate::store::raft::go_on_alone(&mut opened, one.path()).expect("nobody else belongs to the log");
+    assert!(!opened.is_shared().expect("read"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
