@@ -84,15 +84,20 @@ async fn advertised(config: &Config, bind: SocketAddr) -> Result<Option<SocketAd
     if !config.gossip.advertises_route() {
         return Ok(config.gossip.advertise_address());
     }
-    let mut targets = Vec::new();
+    let source = |targets: Vec<SocketAddr>| {
+        targets.into_iter().filter(|target| target.is_ipv4() == bind.is_ipv4()).find_map(source_towards)
+    };
+    let mut found = None;
     for place in config.gossip.seeds.iter().chain(&config.worker.masters) {
         // One that is not known yet does not matter: there is another way to find the address.
-        targets.extend(resolved(place).await.unwrap_or_default());
+        found = resolved(place).await.and_then(source);
+        if found.is_some() {
+            break;
+        }
     }
     // Addresses that belong to nobody (RFC 5737, RFC 3849): the route there is the one to the world.
-    targets.extend([SocketAddr::from(([192, 0, 2, 1], 9)), SocketAddr::from(([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1], 9))]);
-    let found = targets.into_iter().filter(|target| target.is_ipv4() == bind.is_ipv4()).find_map(source_towards);
-    match found {
+    let world = vec![SocketAddr::from(([192, 0, 2, 1], 9)), SocketAddr::from(([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1], 9))];
+    match found.or_else(|| source(world)) {
         Some(ip) => {
             tracing::info!(%ip, "others reach this node at the address of its route to them");
             Ok(Some(SocketAddr::new(ip, 0)))

@@ -11,6 +11,7 @@ use quipu_net::link::{JoinRefusal, LinkConfig, LinkError, LinkEvent, LinkedMaste
 use quipu_net::membership::{
     DownReason, Gossip, GossipConfig, GossipError, GossipHandle, Identity, MemberEvent, Membership,
 };
+use quipu_net::names::watch_addresses;
 use quipu_net::trust::WorkerCredentials;
 use quipu_net::wire::WorkerCommand;
 use quipu_spec::evaluation::TierChoice;
@@ -21,7 +22,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -110,7 +110,9 @@ impl WorkerNode {
                 let masters = masters_of(&gossip);
                 (Some(gossip.clone()), masters, SearchPlace::Gossip { gossip, seeds })
             }
-            MasterSearch::Dial(masters) => (None, masters_at(masters.clone()), SearchPlace::Links(masters)),
+            MasterSearch::Dial(masters) => {
+                (None, watch_addresses(masters.clone(), RESOLVE_PERIOD), SearchPlace::Links(masters))
+            }
         };
         let trust = Arc::clone(&config.link.trust);
         let link = Arc::new(WorkerLink::start(config.link, masters.clone()).await?);
@@ -203,29 +205,6 @@ async fn expelled(certificate: &mut Option<JoinHandle<JoinRefusal>>) -> JoinRefu
         },
         None => std::future::pending().await,
     }
-}
-
-/// Addresses of these masters, whose names are resolved again now and then.
-fn masters_at(masters: Vec<String>) -> watch::Receiver<BTreeSet<SocketAddr>> {
-    let (sender, receiver) = watch::channel(BTreeSet::new());
-    tokio::spawn(async move {
-        // Addresses that were found before stay while a name can't be resolved.
-        let mut found: Vec<Vec<SocketAddr>> = vec![Vec::new(); masters.len()];
-        loop {
-            for (master, found) in masters.iter().zip(&mut found) {
-                match lookup_host(master).await {
-                    Ok(addresses) => *found = addresses.collect(),
-                    Err(error) => tracing::warn!(master, %error, "resolve the name of a master"),
-                }
-            }
-            let addresses: BTreeSet<SocketAddr> = found.iter().flatten().copied().collect();
-            sender.send_if_modified(|known| std::mem::replace(known, addresses.clone()) != addresses);
-            if tokio::time::timeout(RESOLVE_PERIOD, sender.closed()).await.is_ok() {
-                return;
-            }
-        }
-    });
-    receiver
 }
 
 /// Addresses of the masters that gossip knows, kept up to date.

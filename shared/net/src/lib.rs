@@ -12,6 +12,7 @@ pub mod host;
 pub mod link;
 pub mod log_pace;
 pub mod membership;
+pub mod names;
 pub mod supervise;
 pub mod trust;
 pub mod wire;

@@ -8,21 +8,19 @@ use super::Now;
 use super::driver::{DownReason, Driver, DriverStats, MemberCounts, MemberEvent, Relatives, Timing};
 use super::identity::{Identity, LABEL_BYTES_MAX, Member};
 use super::seal::{DATAGRAM_BYTES_MAX, Sealer};
+use crate::names::watch_addresses;
 use async_trait::async_trait;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 use uuid::Uuid;
 
 /// How often names of seeds are resolved again, so that a seed may move.
 const RESOLVE_PERIOD: Duration = Duration::from_secs(60);
-/// Pause after a name could not be resolved.
-const RESOLVE_RETRY: Duration = Duration::from_secs(2);
 /// Datagrams that are handled before timers are checked.
 const BATCH_MAX: usize = 64;
 /// Pause after an error of the socket itself, so that a lasting error does not use a core.
@@ -156,17 +154,12 @@ impl Gossip {
         }));
         let (commands, orders) = mpsc::channel(1);
         let (alive, ended) = watch::channel(());
-        let (found, seeds) = mpsc::channel(1);
-        let mut resolver = JoinSet::new();
-        if !config.seeds.is_empty() {
-            resolver.spawn(resolve(config.seeds, local, found));
-        }
+        let seeds = watch_addresses(config.seeds, RESOLVE_PERIOD);
         let handle = GossipHandle { local, shared: Arc::clone(&shared), commands, ended };
         let stats = GossipStats::default();
         let task = GossipTask { socket, clock, driver, shared, stats, counted_at: None, seeds, orders };
         tokio::spawn(async move {
             task.run().await;
-            resolver.abort_all();
             drop(alive);
         });
         Ok(handle)
@@ -348,7 +341,7 @@ struct GossipTask {
     shared: Arc<Mutex<GossipState>>,
     stats: GossipStats,
     counted_at: Option<Instant>,
-    seeds: mpsc::Receiver<Vec<SocketAddr>>,
+    seeds: watch::Receiver<BTreeSet<SocketAddr>>,
     orders: mpsc::Receiver<Order>,
 }
 
@@ -370,12 +363,19 @@ impl GossipTask {
                     None => break,
                 },
                 received = self.socket.recv_from(&mut buffer) => self.receive(received, &mut buffer).await,
-                Some(seeds) = self.seeds.recv() => self.driver.set_seeds(self.clock.now(), seeds),
+                Ok(()) = self.seeds.changed() => self.take_seeds(),
                 () = sleep_until(wake) => {}
             }
             self.driver.handle_timeout(self.clock.now());
             self.flush().await;
         }
+    }
+
+    fn take_seeds(&mut self) {
+        let mut seeds = Vec::from_iter(self.seeds.borrow_and_update().iter().copied());
+        // A socket of one family can't send to the other.
+        seeds.retain(|seed| self.socket.local_addr().is_ok_and(|local| local.is_ipv4() == seed.is_ipv4()));
+        self.driver.set_seeds(self.clock.now(), seeds);
     }
 
     async fn receive(&mut self, first: std::io::Result<(usize, SocketAddr)>, buffer: &mut [u8]) {
@@ -460,35 +460,6 @@ fn log(event: &MemberEvent) {
         MemberEvent::Stranger { from, cluster_id: None } => {
             tracing::warn!(%from, "a node gossips with another cluster secret");
         }
-    }
-}
-
-/// Resolves the seeds again and again, in a task of its own, because a slow name server must not stop the socket's
-/// task.
-async fn resolve(seeds: Vec<String>, local: SocketAddr, found: mpsc::Sender<Vec<SocketAddr>>) {
-    let mut failed_before = false;
-    loop {
-        let mut addresses = Vec::new();
-        let mut failed = false;
-        for seed in &seeds {
-            match tokio::net::lookup_host(seed).await {
-                // A socket of one family can't send to the other.
-                Ok(resolved) => addresses.extend(resolved.filter(|address| address.is_ipv4() == local.is_ipv4())),
-                Err(error) => {
-                    if !failed_before {
-                        tracing::warn!(%seed, %error, "resolve gossip seed");
-                    }
-                    failed = true;
-                }
-            }
-        }
-        addresses.sort_unstable();
-        addresses.dedup();
-        if found.send(addresses).await.is_err() {
-            return;
-        }
-        failed_before = failed;
-        sleep(if failed { RESOLVE_RETRY } else { RESOLVE_PERIOD }).await;
     }
 }
 
