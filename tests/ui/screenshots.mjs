@@ -66,6 +66,16 @@ try {
   await shoot(visitors.light.page, 'results-light', 1300);
   await visitors.light.page.goto('/jobs');
   await shoot(visitors.light.page, 'jobs-light', 900);
+  await cluster.fetch('/v1/schedules', {
+    method: 'POST',
+    headers: { 'content-type': 'application/json' },
+    body: JSON.stringify({ cron: '0 2 * * *', job: sampleSpec(1_000_000, { name: 'Nightly risk' }) }),
+  });
+  const others = { node: '/nodes/lima-1', schedules: '/schedules', uploads: '/admin/uploads', tokens: '/admin/tokens', audit: '/admin/audit', docs: '/docs/' };
+  for (const [name, path] of Object.entries(others)) {
+    await visitors.light.page.goto(path);
+    await shoot(visitors.light.page, `${name}-light`, 600);
+  }
   for (const [name, visitor] of [['light', visitors.light], ['dark', visitors.dark], ['phone', visitors.phone]]) {
     const { page } = visitor;
     await page.goto('/try');
