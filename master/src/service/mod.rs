@@ -254,8 +254,8 @@ impl MasterService {
     /// A key is not used for another body where another version has taken the same spec. Reads the store.
     fn recognise(&self, outcome: &mut CommandOutcome, spec: &JobSpec) {
         if let CommandOutcome::KeyReused(id) = *outcome
-            && let Ok(Some(stored)) = self.store().spec(JobId(id))
-            && is_of_another_version(&stored, spec)
+            && let Ok(Some(record)) = self.store().job(JobId(id))
+            && is_of_another_version(spec, record.fixed.spec_bytes, || self.store().spec(JobId(id)).ok()?)
         {
             *outcome = CommandOutcome::Known(id);
         }

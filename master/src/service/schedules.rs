@@ -42,8 +42,10 @@ pub(super) async fn add(
     };
     let command = Command::AddSchedule { spec: json.into(), key };
     let outcome = store.decide(vec![command]).await.map_err(store_error)?;
-    let is_the_same =
-        |id| matches!(store.schedule(ScheduleId(id)), Ok(Some(record)) if is_of_another_version(&record.spec, &spec));
+    let is_the_same = |id| {
+        let Ok(Some(record)) = store.schedule(ScheduleId(id)) else { return false };
+        is_of_another_version(&spec, record.spec.len() as u64, || Some(record.spec))
+    };
     let id = match outcome[..] {
         [CommandOutcome::Scheduled(id)] => {
             if let Some(charge) = room.written() {

@@ -1,5 +1,6 @@
 //! The stored form of idempotency keys.
 
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt;
@@ -55,13 +56,15 @@ impl<'a> ScopedKey<'a> {
 }
 
 /// Whether another version has stored this very request. Keys go by the digest of a request's JSON, which changes when a
-/// version adds a member with a default.
-pub fn is_of_another_version<T: Serialize + DeserializeOwned>(stored: &[u8], request: &T) -> bool {
-    let as_now = || serde_json::to_vec(&serde_json::from_slice::<T>(stored).ok()?).ok();
-    serde_json::to_vec(request).is_ok_and(|json| {
-        // So that a small request does not have a large one parsed.
-        stored.len() <= 2 * json.len() && json != stored && as_now() == Some(json)
-    })
+/// version adds a member with a default. `read` gives the stored JSON, of `stored_bytes`; it is not called for a far smaller request.
+pub fn is_of_another_version<T: Serialize + DeserializeOwned>(
+    request: &T,
+    stored_bytes: u64,
+    read: impl FnOnce() -> Option<Bytes>,
+) -> bool {
+    let Ok(json) = serde_json::to_vec(request) else { return false };
+    let as_now = |stored: Bytes| serde_json::to_vec(&serde_json::from_slice::<T>(&stored).ok()?).ok();
+    stored_bytes <= 2 * json.len() as u64 && read().filter(|stored| *stored != json).and_then(as_now) == Some(json)
 }
 
 #[cfg(test)]
