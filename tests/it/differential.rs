@@ -2,7 +2,8 @@
 //!
 //! `QUIPU_FUZZ_ROWS` says about how many rows to compare (on all cores), `QUIPU_FUZZ_SEED` which ones.
 
-use crate::formulas::{Choices, block, compare};
+use crate::formulas::{Choices, block, compare, compare_formula};
+use quipu_calc::formula::{Arguments, Definitions, FUNCTIONS};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Rows of a run that nobody has asked more of.
@@ -48,4 +49,33 @@ fn every_tier_gives_evalexprs_answers() {
     let (rows, formulas, typed) = (rows.into_inner(), formulas.into_inner(), typed.into_inner());
     eprintln!("{rows} rows of {typed} typed formulas (of {formulas}) compared on every tier: no difference");
     assert!(rows >= rows_wanted && typed * 2 > formulas, "too few formulas had a typed form: {typed} of {formulas}");
+}
+
+/// Random formulas are mostly well typed, and so seldom have a call that only one tier refuses.
+#[test]
+fn every_function_takes_the_same_arguments_on_every_tier() {
+    // A column and a constant of each type, a number whose type depends on the row, null and a tuple.
+    const ARGUMENTS: [&str; 15] =
+        ["x", "i", "p", "d", "t", "m", "s", "2", "0.5", "true", "dec(3)", "\"day\"", "max(y, 0)", "null", "(j, y)"];
+    let mut choices = Choices::from_seed(SEED);
+    let block = block(&mut choices, 24);
+    let definitions = std::sync::Arc::new(Definitions::default());
+    let mut lists = vec![Vec::new()];
+    let (mut typed, mut differing) = (0, Vec::new());
+    for count in 0..=3 {
+        let functions = FUNCTIONS
+            .iter()
+            .filter(|function| count < 3 || !matches!(function.arguments, Arguments::One | Arguments::Exactly(2)));
+        for (function, list) in functions.flat_map(|function| lists.iter().map(move |list| (function, list))) {
+            let call = format!("{}({})", function.name, list.join(", "));
+            let compared = std::panic::AssertUnwindSafe(|| compare_formula(&call, &definitions, &mut choices, &block));
+            match std::panic::catch_unwind(compared) {
+                Ok(rows) => typed += usize::from(rows > 0),
+                Err(_) => differing.push(call),
+            }
+        }
+        lists = lists.iter().flat_map(|list| ARGUMENTS.map(|next| [list.as_slice(), &[next]].concat())).collect();
+    }
+    assert_eq!(differing, [""; 0]);
+    assert!(typed > 1_000, "only {typed} calls had a typed form");
 }

@@ -559,10 +559,15 @@ pub fn block(choices: &mut Choices<'_>, rows: usize) -> Block {
 /// # Panics
 /// Where a tier differs from evalexpr: in a value's bits, its type, or which rows fail.
 pub fn compare(choices: &mut Choices<'_>, block: &Block) -> usize {
-    let limits = FormulaLimits::default();
     let text = formula(choices);
-    let definitions = Definitions::parse(&DEFINITIONS.map(String::from), &limits, &[]).expect("definitions");
-    let Ok(formula) = Formula::parse_with(&text, &limits, &definitions) else { return 0 };
+    let definitions = Definitions::parse(&DEFINITIONS.map(String::from), &FormulaLimits::default(), &[]);
+    compare_formula(&text, &definitions.expect("definitions"), choices, block)
+}
+
+/// As [`compare`], for a given formula.
+pub fn compare_formula(text: &str, definitions: &Arc<Definitions>, choices: &mut Choices<'_>, block: &Block) -> usize {
+    let limits = FormulaLimits::default();
+    let Ok(formula) = Formula::parse_with(text, &limits, definitions) else { return 0 };
     let columns = COLUMNS.map(|(name, ty)| (name.to_owned(), ty));
     let names = COLUMNS.map(|(name, _)| name.to_owned());
     let bindings = [("bound".to_owned(), Scalar::Float(-1.25))];
@@ -574,7 +579,7 @@ pub fn compare(choices: &mut Choices<'_>, block: &Block) -> usize {
             Some(&first_rows(block)),
             OnError::Null,
         );
-        check_types(&values, plans[0].1.value_type(), &text);
+        check_types(&values, plans[0].1.value_type(), text);
         return 0;
     }
     let on_error = choices.pick(&[OnError::Fail, OnError::Null, OnError::Skip]);

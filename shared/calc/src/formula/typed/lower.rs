@@ -1007,6 +1007,9 @@ impl Lowerer<'_> {
         }
         let info = self.formula.function(name);
         let name = info.map_or(name, |info| info.name);
+        if info.is_some_and(|info| !info.arguments.takes(arguments.len())) {
+            return untyped(format!("{name} has the wrong number of arguments"));
+        }
         if let Some(function) = info.and_then(functions::FunctionInfo::math_function) {
             return match (function, arguments) {
                 (functions::MathFunction::One(function), [a]) => {
