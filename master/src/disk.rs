@@ -110,6 +110,13 @@ impl DiskWatch {
         *promised += bytes;
         Ok(DiskPromise { on: Some(Arc::clone(disk)), bytes })
     }
+
+    /// Keeps so many bytes from results and uploads, whether they are free or not.
+    pub fn set_aside(&self, bytes: u64) -> DiskPromise {
+        let Some(disk) = &self.watched else { return DiskPromise::default() };
+        *disk.promised.lock().unwrap_or_else(PoisonError::into_inner) += bytes;
+        DiskPromise { on: Some(Arc::clone(disk)), bytes }
+    }
 }
 
 fn full(message: &str) -> ServiceError {

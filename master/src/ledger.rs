@@ -12,6 +12,9 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+/// The job log writes a record to its journal and to its tables.
+pub const RECORD_COPIES: u64 = 2;
+
 /// Kinds of stored data that count against a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoredKind {
@@ -58,8 +61,8 @@ struct LedgerState {
     accounts: BTreeMap<Namespace, Account>,
     /// Files of results.
     results: BTreeMap<JobId, Charge>,
-    /// Results of reductions, which are records of the job log.
-    documents: BTreeMap<JobId, Charge>,
+    /// Results of reductions, and before them large partials, which are records of the job log.
+    documents: BTreeMap<JobId, StorageRoom>,
     schedules: BTreeMap<ScheduleId, (Namespace, Charge)>,
 }
 
@@ -222,14 +225,23 @@ impl ByteLedger {
         self.lock().results.remove(&job);
     }
 
-    /// The result of a job is a record of the job log: it counts until the job is forgotten.
-    pub fn document_written(&self, job: JobId, charge: Charge) {
-        self.lock().documents.insert(job, charge);
+    /// Whether there is room for a large record of the job log. Errors: as [`Self::room`].
+    pub fn check_record(&self, namespace: &Namespace, bytes: u64) -> Result<(), ServiceError> {
+        let _charged = self.room(namespace, StoredKind::Results, bytes)?;
+        self.disk.promise((RECORD_COPIES - 1) * bytes, 0).map(drop)
+    }
+
+    /// A job's records in the job log take so many bytes, whatever was counted before; they count until it is forgotten.
+    /// As much room is kept for the copy that the log makes when it compacts them.
+    pub fn document_found(&self, job: JobId, namespace: &Namespace, bytes: u64) {
+        self.document_removed(job);
+        let charge = self.found(namespace, StoredKind::Results, bytes);
+        self.lock().documents.insert(job, StorageRoom { _promise: self.disk.set_aside(bytes), charge });
     }
 
     /// The bytes of such a record; 0 for one that is too small to count.
     pub fn document_bytes(&self, job: JobId) -> u64 {
-        self.lock().documents.get(&job).map_or(0, Charge::bytes)
+        self.lock().documents.get(&job).and_then(|room| room.charge.as_ref()).map_or(0, Charge::bytes)
     }
 
     pub fn document_removed(&self, job: JobId) {

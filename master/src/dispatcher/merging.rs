@@ -2,12 +2,18 @@
 //!
 //! A job whose runs take more than its namespace may is *behind*: nothing more of it is leased until they are compacted, and
 //! only then is it known whether it fits. The partials of the shards that still run are kept as a surplus.
+//!
+//! Where the store keeps more than twice what they come to, the compacted groups are recorded as a
+//! [checkpoint](crate::store::progress::StoredRuns).
 
 use super::{Context, DispatcherMessage};
 use crate::jobs::entry::JobEntry;
 use crate::permits::{NamespacePermit, NamespacePermits};
+use crate::store::command::{CheckpointPiece, Command, CommandOutcome};
+use crate::store::progress::Progress;
 use quipu_api::service::ServiceError;
 use quipu_calc::budget::{ByteBudget, Charge};
+use quipu_calc::reduce::CompactedRuns;
 use quipu_spec::ids::JobId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,21 +21,38 @@ use std::sync::Arc;
 /// The surplus of all jobs. Beyond it the dispatcher compacts runs itself, and so takes no more partials.
 const SURPLUS_BYTES_MAX: u64 = 64 << 20;
 
+/// About what one command of a checkpoint has.
+const PIECE_BYTES: usize = 4 << 20;
+
+/// A job's groups as one run, and what was recorded of the job when they were taken.
+pub(crate) struct Compaction {
+    pub(super) runs: CompactedRuns,
+    progress: Progress,
+    run_bytes: u64,
+}
+
+/// What a checkpoint has changed, when it is over.
+pub(crate) struct CheckpointEnd {
+    pass: u8,
+    freed_bytes: u64,
+}
+
 pub(super) struct Merging {
     /// For compacting groups, and for making their results.
     pub permits: Arc<NamespacePermits>,
     /// Those of large results whose records are being written.
     pub recording: BTreeMap<JobId, NamespacePermit>,
     running: BTreeSet<JobId>,
+    checkpoints: BTreeSet<JobId>,
     surplus: Arc<ByteBudget>,
     behind: BTreeMap<JobId, Charge>,
 }
 
 impl Default for Merging {
     fn default() -> Self {
-        let (permits, recording, running, behind) = Default::default();
+        let (permits, recording, running, checkpoints, behind) = Default::default();
         let surplus = ByteBudget::new("limits.job_memory_bytes_max", SURPLUS_BYTES_MAX);
-        Self { permits, recording, running, surplus, behind }
+        Self { permits, recording, running, checkpoints, surplus, behind }
     }
 }
 
@@ -37,6 +60,7 @@ impl Merging {
     /// Charges the partials of a job, of which so many bytes are new, and has its groups compacted where that is due. Fails
     /// where they can't fit.
     pub fn follow(&mut self, ctx: &Context, entry: &Arc<JobEntry>, new_bytes: u64) -> Result<(), ServiceError> {
+        count_runs(ctx, entry);
         let memory = ctx.args.opener.ledger.memory();
         let fits = entry.charge_as_it_is(memory).is_ok();
         let can_compact = entry.recorded().groups().is_some_and(|groups| groups.can_compact());
@@ -68,11 +92,56 @@ impl Merging {
         let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(&self.permits), ctx.myself.clone());
         tokio::spawn(async move {
             let permit = permits.take(Some(&namespace)).await;
-            let Some(groups) = entry.upgrade().and_then(|entry| entry.recorded().groups().cloned()) else { return };
-            let compacted = permit.run(move || groups.compacted().map_err(super::reducing::job_error)).await;
+            let taken = entry.upgrade().and_then(|entry| {
+                let mut recorded = entry.recorded();
+                Some((recorded.groups()?.clone(), recorded.progress.clone(), recorded.run_bytes))
+            });
+            let Some((groups, progress, run_bytes)) = taken else { return };
+            let compact = move || groups.compacted().map(|runs| Box::new(Compaction { runs, progress, run_bytes }));
+            let compacted = permit.run(move || compact().map_err(super::reducing::job_error)).await;
             // A dispatcher that is gone is started again, and reads the partials again.
             let _ = dispatcher.cast(DispatcherMessage::Compacted(job, compacted.and_then(|compacted| compacted)));
         });
+    }
+
+    /// Begins to record a checkpoint where that pays; its end comes back as [`DispatcherMessage::CheckpointEnded`].
+    pub fn checkpoint(&mut self, ctx: &Context, entry: &JobEntry, compaction: &Compaction) {
+        let (job, epoch, bytes) = (entry.id, ctx.epoch, compaction.runs.bytes());
+        let recorded = entry.recorded();
+        let Some(reducers) = recorded.reducers.as_ref().filter(|_| compaction.run_bytes > 2 * bytes) else { return };
+        // What it takes the place of has kept room for it.
+        if ctx.args.opener.ledger.disk().check().is_err() || !self.checkpoints.insert(job) {
+            return;
+        }
+        let mut partials = compaction.runs.partials(reducers, PIECE_BYTES).peekable();
+        let (pass, freed_bytes) = (recorded.pass(), compaction.run_bytes - bytes);
+        let ranges = compaction.progress.ranges.clone();
+        let (store, dispatcher) = (Arc::clone(&ctx.args.opener.store), ctx.myself.clone());
+        tokio::spawn(async move {
+            let (mut number, mut is_taken) = (0, true);
+            while is_taken && let Some(partial) = partials.next() {
+                let (ranges, is_last) = (ranges.clone(), partials.peek().is_none());
+                let fits = partial.len() as u64 <= super::reducing::SHARED_RECORD_BYTES_MAX;
+                let piece = CheckpointPiece { job, epoch, ranges, number, is_last, partial: partial.into() };
+                let decided = async { store.decide(vec![Command::AddPiece(Box::new(piece))]).await };
+                is_taken = fits && decided.await.is_ok_and(|outcomes| outcomes == [CommandOutcome::Done]);
+                number += 1;
+            }
+            let end = CheckpointEnd { pass, freed_bytes: if is_taken { freed_bytes } else { 0 } };
+            // A dispatcher that is gone is started again, and reads the partials again.
+            let _ = dispatcher.cast(DispatcherMessage::CheckpointEnded(job, end));
+        });
+    }
+
+    pub fn checkpoint_ended(&mut self, ctx: &Context, job: JobId, end: &CheckpointEnd) {
+        let is_awaited = self.checkpoints.remove(&job);
+        let Some(entry) = ctx.job(job).filter(|entry| is_awaited && entry.recorded().pass() == end.pass) else {
+            return;
+        };
+        let mut recorded = entry.recorded();
+        recorded.run_bytes = recorded.run_bytes.saturating_sub(end.freed_bytes);
+        drop(recorded);
+        count_runs(ctx, &entry);
     }
 
     pub fn is_running(&self, job: JobId) -> bool {
@@ -91,6 +160,15 @@ impl Merging {
     /// The job has ended.
     pub fn forget(&mut self, job: JobId) {
         self.running.remove(&job);
+        self.checkpoints.remove(&job);
         self.behind.remove(&job);
+    }
+}
+
+/// The partials that the store keeps count like the result that they become.
+fn count_runs(ctx: &Context, entry: &JobEntry) {
+    let bytes = entry.recorded().run_bytes;
+    if bytes > 0 {
+        ctx.args.opener.ledger.document_found(entry.id, &entry.admitted.spec.queue.namespace, bytes);
     }
 }

@@ -50,7 +50,6 @@ use crate::store::command::{Command, CommandOutcome};
 use crate::store::{Store, StoreError};
 use chores::DueRead;
 use quipu_api::service::ServiceError;
-use quipu_calc::reduce::CompactedRuns;
 use quipu_net::wire::{Lease, ShardOutput, WorkerEvent};
 use quipu_node::config::{NamespaceQuota, SchedulerSettings};
 use quipu_node::live::Live;
@@ -138,9 +137,9 @@ impl Context {
     }
 
     /// After an error of the store. If another master leads, or is about to, this dispatcher may not know what is done: it
-    /// ends, and whoever leads next begins with what is recorded.
+    /// ends, and whoever leads next begins with what is recorded. So it does where an older master has joined just now.
     fn not_recorded(&self, job: JobId, what: &str, error: &StoreError) {
-        if error.is_of_leadership() {
+        if error.is_of_leadership() || matches!(error, StoreError::OlderMaster { .. }) {
             tracing::info!(job_id = %job, %error, "{what} is left to the next leader");
             self.myself.kill();
         } else {
@@ -176,7 +175,8 @@ pub(crate) enum DispatcherMessage {
     /// The partials of all rows of a job are merged.
     PassEnded(JobId, Result<reducing::PassEnd, ServiceError>),
     /// Runs of a job's groups have become one.
-    Compacted(JobId, Result<CompactedRuns, ServiceError>),
+    Compacted(JobId, Result<Box<merging::Compaction>, ServiceError>),
+    CheckpointEnded(JobId, merging::CheckpointEnd),
     /// Records of what is due have been read from the store.
     DueRead(DueRead),
     /// The commands for what was due have been decided.
@@ -264,6 +264,7 @@ impl Actor for Dispatcher {
             DispatcherMessage::Concluded(job, outcome) => state.job_concluded(job, outcome),
             DispatcherMessage::PassEnded(job, end) => state.pass_ended(job, end),
             DispatcherMessage::Compacted(job, compacted) => state.compacted(job, compacted),
+            DispatcherMessage::CheckpointEnded(job, end) => state.checkpoint_ended(job, &end),
             DispatcherMessage::DueRead(read) => state.due_read(read),
             DispatcherMessage::ChoresDone { forgotten, more } => state.chores_done(forgotten, more),
             DispatcherMessage::TunablesChanged => state.follow_tunables(),

@@ -5,7 +5,7 @@ use super::core::{Core, SchedulerStep};
 use super::ending::{Ending, Endings, ProposedEnding, cancelled, deadline_passed, result_of};
 use super::holding::Holding;
 use super::leasing::Leasing;
-use super::merging::Merging;
+use super::merging::{CheckpointEnd, Compaction, Merging};
 use super::peers::{ConnectedWorker, Peers};
 use super::recording::{Completed, CompletedOutput, RecordedShard, Recorder};
 use super::reducing::{self, PassEnd};
@@ -20,7 +20,7 @@ use crate::jobs::attempts::Announced;
 use crate::jobs::entry::JobEntry;
 use crate::jobs::index::Index;
 use crate::jobs::recheck::Recheck;
-use crate::ledger::StorageRoom;
+use crate::ledger::{RECORD_COPIES, StorageRoom};
 use crate::scheduler::{Effect, JobOutcome, Millis, ResultDigest, RowRange, SchedulerEvent, WorkerFacts};
 use crate::store::StoreError;
 use crate::store::command::CommandOutcome;
@@ -29,7 +29,7 @@ use crate::store::sequencer::unix_ms;
 use bytes::Bytes;
 use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::{BreakerState, Code, CodeText, ErrorKind, JobState, NodeState, ServiceError, ShardCounts};
-use quipu_calc::reduce::{CompactedRuns, JobReducers};
+use quipu_calc::reduce::JobReducers;
 use quipu_net::wire::{Hello, Lease, Payload, WorkerCommand, WorkerEvent};
 use quipu_spec::ids::{JobId, NodeId, WorkerId};
 use quipu_spec::trace::trace_id_of;
@@ -247,6 +247,9 @@ impl DispatcherState {
         {
             merged = entry.recorded().merge(bytes);
             output.stored.record = OutputRecord::None;
+        }
+        if let Some(bytes) = output.stored.record.partial().filter(|bytes| self.ctx.store().takes_as_run(bytes)) {
+            output.stored.record = OutputRecord::Run(bytes.clone());
         }
         self.recorder.propose(&self.ctx, lease, rows, output);
         if let Err(error) = merged {
@@ -590,13 +593,13 @@ impl DispatcherState {
             return self.fail_job(lease.job, ServiceError::new(Code::OutputTooLarge, message));
         }
         // Whatever is recorded takes some of the disk; rows take it here, before they are fetched.
-        let room = match entry.admitted.reducers {
-            None => entry.results.room(len),
-            Some(_) => self.ctx.args.opener.ledger.disk().check().map(|()| StorageRoom::default()),
+        let (wanted, room) = match entry.admitted.reducers {
+            None => (len, entry.results.room(len)),
+            Some(_) => (RECORD_COPIES * len, entry.results.check_partial(len).map(|()| StorageRoom::default())),
         };
         let room = match room {
             Ok(room) => room,
-            Err(error) => return self.hold_or_fail(lease.job, len, error),
+            Err(error) => return self.hold_or_fail(lease.job, wanted, error),
         };
         let destination = match (&entry.admitted.reducers, output.errors.is_empty()) {
             (None, _) => OutputDestination::Rows(Arc::clone(&entry.results), room),
@@ -728,7 +731,7 @@ impl DispatcherState {
             };
             return self.fail_job(done.job, error);
         }
-        let new_bytes = if let OutputRecord::Partial(bytes) = &done.output { bytes.len() as u64 } else { 0 };
+        let new_bytes = done.output.partial().map_or(0, |bytes| bytes.len() as u64);
         if entry.admitted.reducers.is_some()
             && let Err(error) = self.follow_partials(&entry, new_bytes)
         {
@@ -756,10 +759,16 @@ impl DispatcherState {
         Ok(())
     }
 
-    pub(super) fn compacted(&mut self, job: JobId, compacted: Result<CompactedRuns, ServiceError>) {
+    pub(super) fn compacted(&mut self, job: JobId, compacted: Result<Box<Compaction>, ServiceError>) {
         let is_awaited = self.merging.compacted(job);
         let Some(entry) = self.ctx.job(job).filter(|_| is_awaited) else { return };
-        let adopted = compacted.and_then(|run| entry.recorded().adopt(run).map_err(reducing::job_error));
+        let adopted = compacted.and_then(|compaction| {
+            // A job whose rows are all done is about to have a result, or another pass.
+            if !self.reducing.contains(&job) {
+                self.merging.checkpoint(&self.ctx, &entry, &compaction);
+            }
+            entry.recorded().adopt(compaction.runs).map_err(reducing::job_error)
+        });
         if let Err(error) = adopted.and_then(|()| self.follow_partials(&entry, 0)) {
             return self.fail_job(job, error);
         }
@@ -767,6 +776,10 @@ impl DispatcherState {
         if self.reducing.remove(&job) {
             self.end_job(job, JobOutcome::Succeeded);
         }
+    }
+
+    pub(super) fn checkpoint_ended(&mut self, job: JobId, end: &CheckpointEnd) {
+        self.merging.checkpoint_ended(&self.ctx, job, end);
     }
 }
 
@@ -1016,7 +1029,7 @@ impl DispatcherState {
             // With its partials the job can wait for room, and make its result again.
             let can_wait = entry.recorded().reducers.is_some();
             if can_wait {
-                return self.hold_or_fail(job, document.len() as u64, error);
+                return self.hold_or_fail(job, RECORD_COPIES * document.len() as u64, error);
             }
             return self.fail_job(job, error);
         }

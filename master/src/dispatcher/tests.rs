@@ -1310,6 +1310,34 @@ async fn groups_that_fit_only_when_they_are_compacted_have_their_result() {
 }
 
 #[tokio::test]
+async fn large_partials_of_groups_are_recorded_once_at_any_time_and_merged_beside_the_store() {
+    let bench = Bench::start(10, |kv| kv).await;
+    bench.opener.ledger.memory().set_max(HeldKind::Jobs, 4_000_000);
+    let mut spec = grouped(60);
+    spec.by.push("str::repeat(\"k\", 80)".into());
+    let _worker = work_on(&bench, &spec).await;
+    let job = bench.submit(spec).await;
+    let (mut checkpoints, mut stored_bytes_max) = (std::collections::BTreeSet::new(), 0);
+    let groups_with = |result: &[u8], blocks: u64| {
+        String::from_utf8_lossy(result).lines().filter(|line| line.ends_with(&format!(":{blocks}}}"))).count() as u64
+    };
+    while !bench.master.job(job).await.expect("the job").state.is_final() {
+        tokio::task::yield_now().await;
+        // What a master would find that is started now.
+        let Some(entry) = bench.jobs().get(job) else { continue };
+        let recorded = bench.opener.recorded(job, &entry.admitted).expect("reads");
+        let (rows, Some(runs)) = (recorded.progress.rows(), recorded.progress.runs) else { continue };
+        let result = recorded.reducers.expect("groups").finish(rows, 0).expect("a result");
+        assert_eq!(groups_with(&result, rows / BLOCK_ROWS), BLOCK_ROWS);
+        checkpoints.insert(runs.present.rows);
+        stored_bytes_max = stored_bytes_max.max(bench.opener.ledger.document_bytes(job));
+    }
+    assert!(checkpoints.len() > 1 && stored_bytes_max > 0, "{checkpoints:?}, {stored_bytes_max}");
+    assert_eq!(groups_with(&results_of(&bench, job).await, 60), BLOCK_ROWS);
+    bench.tree.stop().await;
+}
+
+#[tokio::test]
 async fn results_of_groups_count_against_the_quota_and_take_memory_before_they_are_read() {
     let bench = Bench::start(10, |kv| kv).await;
     let (ledger, _worker) = (&bench.opener.ledger, work_on(&bench, &grouped(1)).await);

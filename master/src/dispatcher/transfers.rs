@@ -89,7 +89,8 @@ impl StoredOutput {
     pub fn digest(&self, counts: &ShardOutput) -> ResultDigest {
         let mut hasher = blake3::Hasher::new();
         match (&self.record, &self.rows) {
-            (OutputRecord::Partial(bytes) | OutputRecord::Inline(bytes), _) | (_, Some(StoredRows::Memory(bytes))) => {
+            (OutputRecord::Partial(bytes) | OutputRecord::Run(bytes) | OutputRecord::Inline(bytes), _)
+            | (_, Some(StoredRows::Memory(bytes))) => {
                 hasher.update(blake3::hash(bytes).as_bytes());
             }
             (OutputRecord::Spooled { digest, .. } | OutputRecord::Filed { digest, .. }, _)

@@ -15,7 +15,7 @@ use crate::metrics::schedules::ScheduleFigures;
 use crate::store::apply::Changes;
 use crate::store::command::{Completion, VerifiedCounts};
 use crate::store::progress::{Progress, merge_partial};
-use crate::store::record::{JobRecord, OutputRecord};
+use crate::store::record::JobRecord;
 use crate::store::sequencer::unix_ms;
 use quipu_api::service::{Code, JobState, JobView, ServiceError, ShardCounts};
 use quipu_calc::budget::Charge;
@@ -36,6 +36,8 @@ pub struct Recorded {
     pub reducers: Option<JobReducers>,
     /// In a further pass: the partial that each shard begins with.
     pub start: Option<bytes::Bytes>,
+    /// Bytes of the partials that the store keeps without merging them.
+    pub run_bytes: u64,
 }
 
 impl Recorded {
@@ -43,9 +45,10 @@ impl Recorded {
     /// pile up until somebody compacts them.
     pub fn complete(&mut self, done: &Completion) -> Result<(), ReduceError> {
         if self.progress.complete(done)
-            && let OutputRecord::Partial(bytes) = &done.output
+            && let Some(bytes) = done.output.partial()
         {
             self.progress.unmerged = 0;
+            self.run_bytes += if self.progress.runs.is_some() { bytes.len() as u64 } else { 0 };
             match &mut self.reducers {
                 Some(reducers) => {
                     reducers.append(JobReducers::from_bytes(bytes)?)?;
@@ -81,7 +84,7 @@ impl Recorded {
 
     pub fn begin_pass(&mut self, reducers: JobReducers, start: bytes::Bytes) {
         self.progress.begin_pass();
-        (self.reducers, self.start) = (Some(reducers), Some(start));
+        (self.reducers, self.start, self.run_bytes) = (Some(reducers), Some(start), 0);
     }
 }
 

@@ -9,7 +9,7 @@ use crate::jobs::index::Opener;
 use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::{Recheck, SignBytes};
 use crate::jobs::results::{DiskResults, RECORD_BYTES_MAX, ResultLog};
-use crate::ledger::{ByteLedger, StoredKind};
+use crate::ledger::ByteLedger;
 use crate::memory::HeldKind;
 use crate::schedules::ScheduledUploads;
 use crate::store::blobs::{self, Blob, OutputBlob};
@@ -17,7 +17,7 @@ use crate::store::command::{Command, NewJob};
 use crate::store::keys::{KeyOwner, scoped_key};
 use crate::store::progress::merge_partial;
 use crate::store::reads::Reads;
-use crate::store::record::{JobFacts, OutputRecord, RecheckRecord};
+use crate::store::record::{JobFacts, RecheckRecord};
 use crate::store::sequencer::unix_ms;
 use crate::store::{Store, StoreError};
 use bytes::Bytes;
@@ -179,25 +179,35 @@ impl JobOpener {
     }
 
     pub fn recorded(&self, job: JobId, admitted: &AdmittedJob) -> Result<Recorded, ServiceError> {
+        loop {
+            let recorded = self.read_recorded(job, admitted)?;
+            // A checkpoint that was begun before the job was postponed may have ended meanwhile.
+            if recorded.progress.runs.is_none() || recorded.progress == self.store.progress(job).map_err(store_error)? {
+                return Ok(recorded);
+            }
+        }
+    }
+
+    fn read_recorded(&self, job: JobId, admitted: &AdmittedJob) -> Result<Recorded, ServiceError> {
         let progress = self.store.progress(job).map_err(store_error)?;
         let bad = |cause| ServiceError::new(Code::BadPartial, format!("read the partials of job {job}: {cause}"));
         let start = progress.partial.as_deref().and_then(JobReducers::start_of_pass);
         let further = start.as_deref().map(JobReducers::from_bytes).transpose().map_err(bad)?;
         let mut reducers = further.or_else(|| admitted.reducers.clone());
+        let mut run_bytes = 0;
         if reducers.is_some() && progress.shards > 0 {
-            let mut partials: Vec<Bytes> = progress.partial.iter().cloned().collect();
-            let read = self.store.shards(job, &mut |_, shard| {
-                if let OutputRecord::Partial(bytes) = shard.output {
-                    partials.push(bytes);
+            let mut merged = progress.partial.iter().try_for_each(|bytes| merge_partial(&mut reducers, bytes));
+            let read = self.store.shards(job, &mut |first_row, shard| {
+                if let Some(bytes) = shard.output.partial().filter(|_| merged.is_ok() && progress.counts(first_row)) {
+                    run_bytes += if progress.runs.is_some() { bytes.len() as u64 } else { 0 };
+                    merged = merge_partial(&mut reducers, bytes);
                 }
-                true
+                merged.is_ok()
             });
             read.map_err(store_error)?;
-            for bytes in partials {
-                merge_partial(&mut reducers, &bytes).map_err(bad)?;
-            }
+            merged.map_err(bad)?;
         }
-        Ok(Recorded { progress, reducers, start })
+        Ok(Recorded { progress, reducers, start, run_bytes })
     }
 
     /// The place of a job's results on the disk.
@@ -248,10 +258,9 @@ impl JobOpener {
             Vec::new()
         });
         let namespace_of = |job| jobs.index(|index| index.namespace_of(job));
-        for (job, bytes) in lengths.into_iter().filter(|(job, _)| self.ledger.document_bytes(*job) == 0) {
-            if let Some(charge) = namespace_of(job).and_then(|own| self.ledger.found(&own, StoredKind::Results, bytes))
-            {
-                self.ledger.document_written(job, charge);
+        for (job, bytes) in lengths {
+            if let Some(namespace) = namespace_of(job) {
+                self.ledger.document_found(job, &namespace, bytes);
             }
         }
         // Jobs were forgotten meanwhile, or while another master led.

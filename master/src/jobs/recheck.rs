@@ -100,7 +100,7 @@ impl Recheck {
             let digest = match shard.output {
                 OutputRecord::Inline(rows) => *blake3::hash(&rows).as_bytes(),
                 OutputRecord::Spooled { digest, .. } | OutputRecord::Filed { digest, .. } => digest,
-                OutputRecord::None | OutputRecord::Partial(_) => return true,
+                OutputRecord::None | OutputRecord::Partial(_) | OutputRecord::Run(_) => return true,
             };
             if (chosen.chooses(first_row) || number == surely) && (made.len() as u64) < SHARDS_MAX {
                 made.insert(first_row, MadeShard { rows: shard.rows, digest, by: shard.made_by });

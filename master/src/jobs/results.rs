@@ -7,6 +7,7 @@
 
 use crate::jobs::opening::gone;
 use crate::ledger::{ByteLedger, StorageRoom, StoredKind};
+use crate::store::apply::UNMERGED_BYTES_MAX;
 use crate::store::blobs::{self, Blob, BlobRange, OutputBlob};
 use crate::store::reads::Reads;
 use crate::store::record::{OutputRecord, ResultHead};
@@ -128,7 +129,7 @@ impl ResultLog {
                 OutputRecord::Inline(_) | OutputRecord::Filed { .. } => {
                     places.get(&first_row).map(|place| place.offset)
                 }
-                OutputRecord::None | OutputRecord::Partial(_) => return true,
+                OutputRecord::None | OutputRecord::Partial(_) | OutputRecord::Run(_) => return true,
             };
             let stored = match (OutputBlob::of(place.job, first_row, &shard.output), offset) {
                 (None, _) => StoredRows::Record,
@@ -200,12 +201,20 @@ impl ResultLog {
     pub fn charge_document(&self, len: u64) -> Result<(), ServiceError> {
         let Storage::Disk(place) = &self.storage else { return Ok(()) };
         place.ledger.document_removed(place.job);
-        if len > RECORD_BYTES_MAX as u64
-            && let Some(charge) = place.ledger.room(&place.namespace, StoredKind::Results, len)?.written()
-        {
-            place.ledger.document_written(place.job, charge);
+        if len > RECORD_BYTES_MAX as u64 {
+            place.ledger.check_record(&place.namespace, len)?;
+            place.ledger.document_found(place.job, &place.namespace, len);
         }
         Ok(())
+    }
+
+    /// Whether there is room for a partial of so many bytes. Errors: as [`Self::room`].
+    pub fn check_partial(&self, len: u64) -> Result<(), ServiceError> {
+        match &self.storage {
+            Storage::Memory(_) => Ok(()),
+            Storage::Disk(place) if len <= UNMERGED_BYTES_MAX as u64 => place.ledger.disk().check(),
+            Storage::Disk(place) => place.ledger.check_record(&place.namespace, len),
+        }
     }
 
     /// Whether an output of this size goes into its shard's record.

@@ -8,10 +8,12 @@
 //! ```
 
 use super::StoreError;
-use super::command::{Command, CommandOutcome, Completion, Conclusion, JoinCommand, LeftOut, LogEntry, Logout, NewJob};
+use super::command::{
+    CheckpointPiece, Command, CommandOutcome, Completion, Conclusion, JoinCommand, LeftOut, LogEntry, Logout, NewJob,
+};
 use super::keys::{KeyOwner, ScopedKey};
 use super::kv::{Draft, Kv, Writes};
-use super::progress::merge_partial;
+use super::progress::{Checkpoint, FIRST_PIECE, StoredRuns, merge_partial};
 use super::record::{
     ErrorRecord, FunctionRecord, JobRecord, JoinTokenRecord, JoinedRecord, KeyRecord, LogoutRecord, META_KEY, Meta,
     NoticeRecord, OutputBlob, OutputRecord, PAUSED_QUEUE_KEY, Progress, RunHistory, ScheduleRecord, ShardRecord, Table,
@@ -21,7 +23,7 @@ use bytes::Bytes;
 use quipu_api::service::{Code, JobState, ScheduleChange, ServiceError};
 use quipu_calc::reduce::JobReducers;
 use quipu_spec::access::Namespace;
-use quipu_spec::ids::{Epoch, JobId, NodeId, ScheduleId, TokenId};
+use quipu_spec::ids::{Epoch, JobId, NodeId, ScheduleId, ShardId, TokenId};
 use quipu_spec::job::{DependencyEnd, ScheduleSpec};
 use serde::de::DeserializeOwned;
 use std::cmp::Reverse;
@@ -31,8 +33,9 @@ use std::collections::BTreeMap;
 /// each time.
 const UNMERGED_MAX: u32 = 64;
 /// Larger ones are merged at once: all that are unmerged are in memory when they are merged.
-const UNMERGED_BYTES_MAX: usize = 256 << 10;
-/// Partials of groups grow as they are merged, so that large ones wait until they take about so many bytes together.
+pub const UNMERGED_BYTES_MAX: usize = 256 << 10;
+/// Partials of groups grow as they are merged, so that large ones wait until they take about so many bytes together. There
+/// are such only in a store in memory, and while a master does not know [`StoredRuns`].
 const UNMERGED_GROUP_BYTES_MAX: usize = 64 << 20;
 
 /// A clock that is further behind the log is believed: the one before it was wrong, and what has ended in a far future would
@@ -192,6 +195,7 @@ impl Applier<'_> {
                 Ok(CommandOutcome::Done)
             }
             Command::RunAgain { job, epoch, shards } => self.run_again(job, epoch, &shards),
+            Command::AddPiece(piece) => self.add_piece(*piece),
         }
     }
 
@@ -430,14 +434,17 @@ impl Applier<'_> {
         }
         let key = job_key(done.job);
         let mut progress: Progress = self.read(Table::Progress, &key)?.unwrap_or_default();
-        let partial: &[u8] = if let OutputRecord::Partial(bytes) = &done.output { bytes } else { &[] };
-        let begins_pass = JobReducers::pass_of(partial) > progress.partial.as_deref().map_or(0, JobReducers::pass_of);
+        let partial: &[u8] = done.output.partial().map_or(&[], |bytes| bytes);
+        let begins_pass = JobReducers::pass_of(partial) > progress.pass();
         if begins_pass && done.rows > 0 {
             self.remove_shards(done.job)?;
             progress.begin_pass();
         }
         if !progress.complete(&done) {
             return Ok(CommandOutcome::Ignored);
+        }
+        if begins_pass && progress.runs.is_some() {
+            progress.partial = JobReducers::start_of_pass(partial);
         }
         let is_large = match JobReducers::has_groups(partial) {
             true => partial.len().saturating_mul(progress.unmerged as usize) > UNMERGED_GROUP_BYTES_MAX,
@@ -456,11 +463,53 @@ impl Applier<'_> {
             self.draft.put(Table::Shards, &shard, encode(&record));
         }
         // The merged partial tells which pass it is.
-        if progress.unmerged >= UNMERGED_MAX || is_large || begins_pass {
+        if progress.runs.is_none() && (progress.unmerged >= UNMERGED_MAX || is_large || begins_pass) {
             self.merge_partials(done.job, &mut progress)?;
         }
         self.draft.put(Table::Progress, &key, encode(&progress));
         Ok(CommandOutcome::Done)
+    }
+
+    /// Ignores a piece that is out of its turn, or of a checkpoint that is behind the present one.
+    fn add_piece(&mut self, piece: CheckpointPiece) -> Result<CommandOutcome, StoreError> {
+        let CheckpointPiece { job, epoch, ranges, number, is_last, partial } = piece;
+        if let Err(refused) = self.of_leader(job, epoch)? {
+            return Ok(refused);
+        }
+        let mut progress: Progress = self.read(Table::Progress, &job_key(job))?.unwrap_or_default();
+        let covered = Progress { ranges, ..Progress::default() };
+        let (rows, is_of_pass) = (covered.rows(), JobReducers::pass_of(&partial) == progress.pass());
+        let Some(StoredRuns { present, coming }) =
+            progress.runs.as_mut().filter(|runs| is_of_pass && rows > runs.present.rows)
+        else {
+            return Ok(CommandOutcome::Ignored);
+        };
+        if number == 0 {
+            self.remove_pieces(job, std::mem::replace(coming, Checkpoint::without_pieces(rows, present.pieces.end)));
+        } else if (rows, number) != (coming.rows, coming.pieces.end - coming.pieces.start) {
+            return Ok(CommandOutcome::Ignored);
+        }
+        let record = ShardRecord { shard: ShardId(0), rows: 0, output: OutputRecord::Run(partial), made_by: None };
+        self.draft.put(Table::Shards, &pair_key(job, coming.pieces.end), encode(&record));
+        coming.pieces.end += 1;
+        if is_last {
+            let whole = std::mem::replace(coming, Checkpoint::without_pieces(0, coming.pieces.end));
+            self.remove_pieces(job, std::mem::replace(present, whole));
+            for shard in self.draft.keys(Table::Shards, &pair_key(job, 0), &pair_key(job, FIRST_PIECE))? {
+                if covered.overlaps(last_number(&shard), last_number(&shard) + 1) {
+                    self.draft.remove(Table::Shards, &shard);
+                    progress.unmerged = progress.unmerged.saturating_sub(1);
+                }
+            }
+            // What was merged before the first run is in every checkpoint.
+            progress.partial = progress.partial.as_deref().and_then(JobReducers::start_of_pass);
+        }
+        self.draft.put(Table::Progress, &job_key(job), encode(&progress));
+        Ok(CommandOutcome::Done)
+    }
+
+    fn remove_pieces(&mut self, job: JobId, of: Checkpoint) {
+        of.pieces.for_each(|piece| self.draft.remove(Table::Shards, &pair_key(job, piece)));
     }
 
     fn run_again(&mut self, job: JobId, epoch: Epoch, shards: &[u64]) -> Result<CommandOutcome, StoreError> {
@@ -523,8 +572,8 @@ impl Applier<'_> {
 
     fn remove_shards(&mut self, job: JobId) -> Result<(), StoreError> {
         for table in [Table::Shards, Table::Places] {
-            for shard in self.draft.pairs(table, &pair_key(job, 0), &job_key(JobId(job.0 + 1)))?.keys() {
-                self.draft.remove(table, shard);
+            for shard in self.draft.keys(table, &pair_key(job, 0), &job_key(JobId(job.0 + 1)))? {
+                self.draft.remove(table, &shard);
             }
         }
         Ok(())
@@ -537,7 +586,7 @@ impl Applier<'_> {
         };
         let key = job_key(end.job);
         let progress: Progress = self.read(Table::Progress, &key)?.unwrap_or_default();
-        if progress.unmerged > 0 || end.result.is_none() {
+        if progress.unmerged > 0 || progress.runs.is_some() || end.result.is_none() {
             // The result is in the conclusion, or there is none.
             self.remove_shards(end.job)?;
         }

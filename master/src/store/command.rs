@@ -125,6 +125,21 @@ pub enum Command {
         /// By their first rows.
         shards: Vec<u64>,
     },
+    AddPiece(Box<CheckpointPiece>),
+}
+
+/// A range of keys of a checkpoint: see [`StoredRuns`](super::progress::StoredRuns).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CheckpointPiece {
+    pub job: JobId,
+    /// The proposer's epoch; commands of earlier ones are refused.
+    pub epoch: Epoch,
+    /// The rows whose groups the checkpoint has, as in [`Progress::ranges`](super::progress::Progress::ranges).
+    pub ranges: Vec<(u64, u64)>,
+    /// From 0 on.
+    pub number: u64,
+    pub is_last: bool,
+    pub partial: Bytes,
 }
 
 /// Why runs of a schedule are left out.

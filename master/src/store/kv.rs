@@ -141,11 +141,26 @@ impl<'a> Draft<'a> {
         self.writes.insert((table, key.to_vec()), None);
     }
 
+    /// The keys of [`Self::pairs`].
+    pub fn keys(&self, table: Table, from: &[u8], to: &[u8]) -> Result<Vec<Vec<u8>>, StoreError> {
+        Ok(self.read_range(table, from, to, |_| Bytes::new())?.into_keys().collect())
+    }
+
     /// Keys and values from `from` up to, but without, `to`, with the uncommitted writes; all in memory.
     pub fn pairs(&self, table: Table, from: &[u8], to: &[u8]) -> Result<BTreeMap<Vec<u8>, Bytes>, StoreError> {
+        self.read_range(table, from, to, Bytes::copy_from_slice)
+    }
+
+    fn read_range(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        keep: fn(&[u8]) -> Bytes,
+    ) -> Result<BTreeMap<Vec<u8>, Bytes>, StoreError> {
         let mut pairs = BTreeMap::new();
         self.base.scan(table, from, to, &mut |key, value| {
-            pairs.insert(key.to_vec(), Bytes::copy_from_slice(value));
+            pairs.insert(key.to_vec(), keep(value));
             Ok(true)
         })?;
         for ((_, key), value) in self.writes.range((table, from.to_vec())..(table, to.to_vec())) {

@@ -296,6 +296,14 @@ impl Store {
         self.sequencer.limit_features(level);
     }
 
+    /// Whether a partial is to be recorded as an [`OutputRecord::Run`](record::OutputRecord::Run).
+    pub fn takes_as_run(&self, partial: &[u8]) -> bool {
+        partial.len() > apply::UNMERGED_BYTES_MAX
+            && quipu_calc::reduce::JobReducers::has_groups(partial)
+            && self.is_durable()
+            && self.sequencer.feature_level() >= wire::RUNS_LEVEL
+    }
+
     /// Whether anything was ever done in it.
     pub fn has_jobs(&self) -> Result<bool, StoreError> {
         Ok(self.meta()?.is_some_and(|meta| meta.last_applied > 0))

@@ -11,6 +11,7 @@ use quipu_calc::reduce::{JobReducers, ReduceError};
 use quipu_spec::block::ERRORS_KEPT_MAX;
 use quipu_spec::block::RowError;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Progress {
@@ -27,9 +28,50 @@ pub struct Progress {
     pub partial: Option<Bytes>,
     /// Shards whose partials are in [`Table::Shards`] until they are merged.
     pub unmerged: u32,
+    /// Set from the first [`OutputRecord::Run`] of a pass on. Other records end before it.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::record::form::default_at_end")]
+    pub runs: Option<StoredRuns>,
+}
+
+/// In [`Table::Shards`], pieces of checkpoints have these numbers in the place of a first row.
+pub const FIRST_PIECE: u64 = 1 << 63;
+
+/// The state of a job whose partials the store does not merge, since everybody's commands would wait for that.
+///
+/// Its dispatcher merges them on another thread, and now and then records what it has as a *checkpoint*, in pieces between
+/// which other commands have their turn. With its last piece a checkpoint takes the place of the one before, and of the
+/// partials of its rows; until then it does not count.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StoredRuns {
+    pub present: Checkpoint,
+    /// The one whose pieces are coming, behind those of the present one.
+    pub coming: Checkpoint,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// Rows are only added in a pass, so that two with as many rows are the same.
+    pub rows: u64,
+    pub pieces: Range<u64>,
+}
+
+impl Checkpoint {
+    pub fn without_pieces(rows: u64, first_piece: u64) -> Self {
+        Self { rows, pieces: first_piece..first_piece }
+    }
 }
 
 impl Progress {
+    /// Whether the record of [`Table::Shards`] at this place is part of what is done.
+    pub fn counts(&self, first_row: u64) -> bool {
+        first_row < FIRST_PIECE || self.runs.as_ref().is_some_and(|runs| runs.present.pieces.contains(&first_row))
+    }
+
+    /// How many passes over the rows came before this one.
+    pub fn pass(&self) -> u8 {
+        self.partial.as_deref().map_or(0, JobReducers::pass_of)
+    }
+
     pub fn rows(&self) -> u64 {
         self.ranges.iter().map(|(first, end)| end - first).sum()
     }
@@ -53,7 +95,11 @@ impl Progress {
         self.errors.extend_from_slice(&done.errors);
         self.errors.sort_by_key(|error| error.row);
         self.errors.truncate(ERRORS_KEPT_MAX);
-        self.unmerged += u32::from(matches!(done.output, OutputRecord::Partial(_)));
+        self.unmerged += u32::from(done.output.partial().is_some());
+        if self.runs.is_none() && matches!(done.output, OutputRecord::Run(_)) {
+            let none = Checkpoint::without_pieces(0, FIRST_PIECE);
+            self.runs = Some(StoredRuns { present: none.clone(), coming: none });
+        }
         true
     }
 

@@ -275,6 +275,14 @@ pub enum OutputRecord {
         len: u64,
         digest: [u8; 32],
     },
+    /// A partial with so many groups that the store does not merge it: see [`StoredRuns`](super::progress::StoredRuns).
+    Run(Bytes),
+}
+
+impl OutputRecord {
+    pub fn partial(&self) -> Option<&Bytes> {
+        if let Self::Partial(bytes) | Self::Run(bytes) = self { Some(bytes) } else { None }
+    }
 }
 
 /// The rendered rows of a shard.
@@ -294,7 +302,7 @@ impl OutputBlob {
             OutputRecord::Spooled { len, digest, .. } | OutputRecord::Filed { len, digest } => {
                 Some(Self { job, first_row: Some(first_row), len, digest })
             }
-            OutputRecord::None | OutputRecord::Partial(_) | OutputRecord::Inline(_) => None,
+            OutputRecord::None | OutputRecord::Partial(_) | OutputRecord::Run(_) | OutputRecord::Inline(_) => None,
         }
     }
 }

@@ -42,6 +42,10 @@ pub trait Sequencer: Send + Sync {
     }
     /// As [`Store::limit_features`](super::Store::limit_features).
     fn limit_features(&self, _level: u32) {}
+    /// The level that commands may need.
+    fn feature_level(&self) -> u32 {
+        super::wire::FEATURE_LEVEL
+    }
 }
 
 pub(super) struct State {
@@ -262,9 +266,10 @@ pub(super) fn bytes_of(command: &Command) -> usize {
     BASE + match command {
         Command::Submit(job) => job.spec.len() + job.facts.after.len() * 16,
         Command::Complete(done) => match &done.output {
-            OutputRecord::Partial(bytes) | OutputRecord::Inline(bytes) => bytes.len(),
+            OutputRecord::Partial(bytes) | OutputRecord::Run(bytes) | OutputRecord::Inline(bytes) => bytes.len(),
             OutputRecord::None | OutputRecord::Spooled { .. } | OutputRecord::Filed { .. } => 0,
         },
+        Command::AddPiece(piece) => piece.partial.len(),
         Command::Conclude(end) => match &end.result {
             Some(ResultHead::Document(bytes)) => bytes.len().min(COUNTED_RESULT_BYTES_MAX),
             _ => 0,

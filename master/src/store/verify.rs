@@ -6,7 +6,7 @@ use super::keys::{KeyOwner, ScopedKey};
 use super::kv::Writes;
 use super::reads::Reads;
 use super::record::{
-    FunctionRecord, JobRecord, JoinTokenRecord, JoinedRecord, KeyRecord, META_KEY, OutputRecord, Progress, ResultHead,
+    FunctionRecord, JobRecord, JoinTokenRecord, JoinedRecord, KeyRecord, META_KEY, Progress, ResultHead,
     ScheduleRecord, ShardRecord, Table, TokenRecord, decode, encode, last_number,
 };
 use super::{Layout, Opened, StoreError};
@@ -217,6 +217,11 @@ fn check_job(
         shards.push((first_row, shard));
         true
     })?;
+    let pieces = shards.split_off(shards.partition_point(|(first_row, _)| *first_row < super::progress::FIRST_PIECE));
+    let wanted = progress.runs.iter().flat_map(|runs| runs.present.pieces.start..runs.coming.pieces.end);
+    if !pieces.iter().map(|(number, _)| *number).eq(wanted) {
+        report.problem(format!("job {job}: the pieces of its groups are not those that should be there"));
+    }
     let results = Layout::new(data_dir).results();
     let mut end_row = 0;
     for (first_row, shard) in &shards {
@@ -233,7 +238,7 @@ fn check_job(
         }
     }
     if !record.state.is_final() {
-        let unmerged = shards.iter().filter(|(_, shard)| matches!(shard.output, OutputRecord::Partial(_))).count();
+        let unmerged = shards.iter().filter(|(_, shard)| shard.output.partial().is_some()).count();
         if unmerged != progress.unmerged as usize {
             report.problem(format!("job {job}: {unmerged} partials are there, and {} should be", progress.unmerged));
         }

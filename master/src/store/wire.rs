@@ -3,6 +3,7 @@
 
 use super::StoreError;
 use super::command::{Command, LogEntry};
+use super::record::OutputRecord;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -11,12 +12,16 @@ const ENTRY_VERSION: u8 = 1;
 
 /// The level that this version can apply. Entries that need more are refused, so that no master goes on with another state. The next
 /// level comes with the next kind of command, and only entries with such a one need it.
-pub const FEATURE_LEVEL: u32 = 2;
+pub const FEATURE_LEVEL: u32 = 3;
+/// The first one that leaves large partials of groups to the dispatcher.
+pub(super) const RUNS_LEVEL: u32 = 3;
 
 /// The first level that can apply a command.
 pub(super) fn level_of(command: &Command) -> u32 {
     match command {
         Command::AddFunction(_) | Command::RemoveFunction { .. } | Command::RunAgain { .. } => 2,
+        Command::Complete(done) if matches!(done.output, OutputRecord::Run(_)) => RUNS_LEVEL,
+        Command::AddPiece(_) => RUNS_LEVEL,
         _ => 1,
     }
 }

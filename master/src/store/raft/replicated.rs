@@ -126,7 +126,7 @@ impl Replicated {
 
 impl Sequencer for Replicated {
     fn propose(&self, commands: Vec<Command>, decided: Decided) {
-        let agreed = self.level.load(Ordering::Relaxed);
+        let agreed = self.feature_level();
         if let Some(needed) = commands.iter().map(level_of).find(|needed| *needed > agreed) {
             return decided(Err(StoreError::OlderMaster { needed, agreed }));
         }
@@ -145,6 +145,10 @@ impl Sequencer for Replicated {
 
     fn limit_features(&self, level: u32) {
         self.level.store(level, Ordering::Relaxed);
+    }
+
+    fn feature_level(&self) -> u32 {
+        self.level.load(Ordering::Relaxed)
     }
 
     fn waiting_bytes(&self) -> usize {

@@ -3,7 +3,8 @@
 //! read the old one, unless it only goes on with a member that older bytes may lack.
 
 use super::*;
-use crate::store::command::{JoinCommand, LeftOut, LogEntry, Logout, NewJob, VerifiedCounts};
+use crate::store::command::{CheckpointPiece, JoinCommand, LeftOut, LogEntry, Logout, NewJob, VerifiedCounts};
+use crate::store::progress::{Checkpoint, StoredRuns};
 use crate::store::record::{
     ErrorRecord, FORMAT_VERSION, FunctionRecord, JoinTokenRecord, JoinedRecord, KeyRecord, LogoutRecord, Meta,
     NoticeRecord, PlaceRecord, Progress, RecheckRecord, RunEnd, RunHistory, ScheduleRecord, SessionId, ShardRecord,
@@ -137,14 +138,18 @@ fn records_have_the_bytes_that_stores_have_on_their_disks() {
             errors: vec![row_error()],
             partial: Some(Bytes::from_static(b"partial")),
             unmerged: 4,
+            runs: None,
         },
     );
+    let (present, coming) = (Checkpoint { rows: 300, pieces: 1..3 }, Checkpoint { rows: 301, pieces: 3..4 });
+    golden.check("progress-runs", Progress { runs: Some(StoredRuns { present, coming }), ..Progress::default() });
     let outputs = [
         OutputRecord::None,
         OutputRecord::Partial(Bytes::from_static(b"partial")),
         OutputRecord::Inline(Bytes::from_static(b"rows")),
         OutputRecord::Spooled { offset: 300, len: 4, digest: [7; 32] },
         OutputRecord::Filed { len: 4, digest: [7; 32] },
+        OutputRecord::Run(Bytes::from_static(b"partial")),
     ];
     for (number, output) in outputs.into_iter().enumerate() {
         golden.check(&format!("shard-{number}"), ShardRecord { shard: ShardId(300), rows: 9, output, made_by: None });
@@ -320,6 +325,14 @@ fn commands() -> Vec<Command> {
         Command::AddFunction(Box::new(function())),
         Command::RemoveFunction { namespace: Namespace::default(), name: "f".into() },
         Command::RunAgain { job: JobId(1), epoch: Epoch(2), shards: vec![0, 300] },
+        Command::AddPiece(Box::new(CheckpointPiece {
+            job: JobId(1),
+            epoch: Epoch(2),
+            ranges: vec![(0, 300)],
+            number: 4,
+            is_last: true,
+            partial: Bytes::from_static(b"p"),
+        })),
     ]
 }
 

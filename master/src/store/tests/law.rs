@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::store::apply::apply;
-use crate::store::command::{JoinCommand, LeftOut, LogEntry, VerifiedCounts};
+use crate::store::command::{CheckpointPiece, JoinCommand, LeftOut, LogEntry, VerifiedCounts};
 use crate::store::keys::{KeyOwner, scoped_key};
 use crate::store::kv::{Draft, Kv, MemoryKv};
 use crate::store::reads::Reads;
@@ -172,6 +172,43 @@ fn unmerged_partials_are_merged_and_gone_with_the_end() {
     count(&store, &mut kept);
     assert_eq!((kept, store.progress(JobId(1)).expect("read").shards), (0, 0));
     assert_eq!(store.job(JobId(1)).expect("read").expect("there").shards_done, 200);
+}
+
+#[test]
+fn a_checkpoint_counts_from_its_last_piece_on_and_in_the_place_of_its_rows() {
+    use CommandOutcome::{Done, Ignored};
+    let (store, epoch) = memory();
+    let run = |row, text: &'static str| complete(1, epoch, row, 1, OutputRecord::Run(text.into()));
+    let piece = |rows, number, is_last, text: &'static str| {
+        let (job, ranges, partial) = (JobId(1), vec![(0, rows)], text.into());
+        Command::AddPiece(Box::new(CheckpointPiece { job, epoch, ranges, number, is_last, partial }))
+    };
+    // What counts, and in brackets what is kept beside it.
+    let kept = || {
+        let (progress, mut texts) = (store.progress(JobId(1)).expect("read"), Vec::new());
+        let mut each = |place, shard: crate::store::record::ShardRecord| {
+            let text = String::from_utf8_lossy(shard.output.partial().expect("a partial")).into_owned();
+            texts.push(if progress.counts(place) { text } else { format!("({text})") });
+            true
+        };
+        store.shards(JobId(1), &mut each).expect("read");
+        (texts.join(" "), progress.unmerged)
+    };
+    decide(&store, vec![submit(new_job(None)), run(0, "a"), run(1, "b"), run(2, "c"), run(3, "d")]);
+    for (command, outcome, texts, unmerged) in [
+        (piece(2, 1, true, "early"), Ignored, "a b c d", 4),
+        (piece(1, 0, false, "A1"), Done, "a b c d (A1)", 4),
+        (piece(1, 1, false, "A2"), Done, "a b c d (A1) (A2)", 4),
+        (piece(2, 0, false, "B1"), Done, "a b c d (B1)", 4),
+        (piece(1, 1, true, "of another"), Ignored, "a b c d (B1)", 4),
+        (piece(2, 1, true, "B2"), Done, "c d B1 B2", 2),
+        (piece(2, 0, true, "again"), Ignored, "c d B1 B2", 2),
+        (piece(4, 0, true, "D"), Done, "D", 0),
+        (conclude(1, epoch, JobState::Succeeded), Done, "", 0),
+        (piece(5, 0, true, "late"), Ignored, "", 0),
+    ] {
+        assert_eq!((decide(&store, vec![command]), kept()), (vec![outcome], (texts.to_owned(), unmerged)));
+    }
 }
 
 #[test]

@@ -11,7 +11,7 @@ mod table;
 
 pub(super) use keys::decimal_key;
 
-use super::job::{KeyColumn, NamedResult};
+use super::job::{JobReducers, KeyColumn, NamedResult};
 use super::laws::{Accumulators, PassNeed};
 use super::{REDUCTIONS_MAX, ReduceError, parse};
 use bytes::Bytes;
@@ -134,6 +134,19 @@ pub struct CompactedRuns {
     made_of: Vec<Bytes>,
     run: SortedRun,
     merge_at_bytes: usize,
+}
+
+impl CompactedRuns {
+    /// The bytes of its groups.
+    pub fn bytes(&self) -> u64 {
+        self.run.bytes.len() as u64
+    }
+
+    /// Its groups as partials of `job`, each with a range of keys and about `bytes_min` bytes.
+    pub fn partials(&self, job: &JobReducers, bytes_min: usize) -> impl Iterator<Item = Vec<u8>> + use<> {
+        let head = job.head_of_groups();
+        self.run.pieces(bytes_min).map(move |run| [&head[..], &run, &(run.len() as u64).to_le_bytes()].concat())
+    }
 }
 
 impl GroupReducers {

@@ -152,6 +152,17 @@ impl JobReducers {
         }
     }
 
+    /// What comes before the run in a partial of groups.
+    pub(super) fn head_of_groups(&self) -> Vec<u8> {
+        match self {
+            Self::One(_) | Self::Several(_) => Vec::new(),
+            Self::Groups(groups) => postcard::to_extend(groups.plan(), vec![GROUPS]).unwrap_or_default(),
+            Self::Further(pass, inner) => {
+                [postcard::to_extend(pass, vec![FURTHER]).unwrap_or_default(), inner.head_of_groups()].concat()
+            }
+        }
+    }
+
     /// Reads a partial.
     ///
     /// # Errors

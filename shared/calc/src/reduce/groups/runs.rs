@@ -75,6 +75,19 @@ impl SortedRun {
         std::iter::from_fn(move || RunEntry::take(&mut rest))
     }
 
+    /// Its bytes in pieces of whole entries, each of at least `bytes_min` but the last. There is at least one.
+    pub(super) fn pieces(&self, bytes_min: usize) -> impl Iterator<Item = Bytes> + use<> {
+        let mut left = Some(self.bytes.clone());
+        std::iter::from_fn(move || {
+            let mut all = left.take()?;
+            let mut rest = &all[..];
+            while RunEntry::take(&mut rest).is_some() && all.len() - rest.len() < bytes_min {}
+            let piece = all.split_to(all.len() - rest.len());
+            left = (!all.is_empty()).then_some(all);
+            Some(piece)
+        })
+    }
+
     /// Appends the entries from the key of `first` on and below that of `end`.
     fn gather<'a>(&'a self, first: &RunEntry<'a>, end: Option<&RunEntry<'a>>, out: &mut Vec<RunEntry<'a>>) {
         let is_before = |entry: &RunEntry<'a>| entry.order(first).is_lt();

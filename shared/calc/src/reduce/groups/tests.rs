@@ -2,7 +2,7 @@
 
 use super::keys::{PREFIX_BYTES, append_short, prefix, read_key, write_key};
 use super::{GroupPlan, GroupReducers, KeyColumn};
-use crate::reduce::{NamedResult, ReducerSet, parse_reductions, reduction_name};
+use crate::reduce::{JobReducers, NamedResult, ReducerSet, parse_reductions, reduction_name};
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, RowFormat, Scalar};
@@ -175,6 +175,26 @@ fn runs_that_were_compacted_elsewhere_count_once_whatever_came_meanwhile() {
     for compacted in [first, stale] {
         all.adopt(compacted);
         assert_eq!((all.runs.len(), all.finish(u64::MAX).unwrap()), (3, b"{\"k\":1,\"count\":4}\n".to_vec()));
+    }
+}
+
+#[test]
+fn partials_of_compacted_runs_have_each_group_once_in_any_pass() {
+    let mut groups = GroupReducers::new(plan(ColumnType::Int, &[Reduction::Sum])).unwrap();
+    let keys: Vec<i64> = (0..500).collect();
+    push(&mut groups, &keys, &values(Column::Int(keys.clone()), &[false; 500]));
+    let first = JobReducers::Groups(Box::new(groups)).to_bytes();
+    for bytes in [[&[0xf3, 1, 0][..], &first].concat(), first] {
+        let mut job = JobReducers::from_bytes(&bytes).unwrap();
+        let compacted = job.groups().unwrap().compacted().unwrap();
+        for (bytes_min, count) in [(1, 500), (usize::MAX, 1)] {
+            let partials = compacted.partials(&job, bytes_min).map(|bytes| JobReducers::from_bytes(&bytes).unwrap());
+            let mut partials: Vec<_> = partials.collect();
+            assert_eq!(partials.len(), count);
+            let mut merged = partials.remove(0);
+            partials.into_iter().for_each(|partial| merged.append(partial).unwrap());
+            assert_eq!(merged.to_bytes(), bytes);
+        }
     }
 }
 
