@@ -3,7 +3,7 @@
 //! A job whose runs take more than its namespace may is *behind*: nothing more of it is leased until they are compacted, and
 //! only then is it known whether it fits. The partials of the shards that still run are kept as a surplus.
 //!
-//! Where the store keeps more than twice what they come to, the compacted groups are recorded as a
+//! Where the store keeps more than twice what they come to, and sooner where room is short, the compacted groups are recorded as a
 //! [checkpoint](crate::store::progress::StoredRuns).
 
 use super::{Context, DispatcherMessage};
@@ -71,7 +71,9 @@ impl Merging {
                 entry.charge_memory(memory)?;
             }
         }
-        let is_due = is_behind || entry.recorded().groups().is_some_and(|groups| groups.is_compaction_due());
+        let is_pressed = can_compact && !self.checkpoints.contains(&entry.id) && lacks_room(entry);
+        let is_due =
+            is_behind || is_pressed || entry.recorded().groups().is_some_and(|groups| groups.is_compaction_due());
         if is_due && self.running.insert(entry.id) {
             self.compact(ctx, entry);
         }
@@ -107,8 +109,9 @@ impl Merging {
     /// Begins to record a checkpoint where that pays; its end comes back as [`DispatcherMessage::CheckpointEnded`].
     pub fn checkpoint(&mut self, ctx: &Context, entry: &JobEntry, compaction: &Compaction) {
         let (job, epoch, bytes) = (entry.id, ctx.epoch, compaction.runs.bytes());
+        let pays = compaction.run_bytes > if lacks_room(entry) { bytes + bytes / 4 } else { 2 * bytes };
         let recorded = entry.recorded();
-        let Some(reducers) = recorded.reducers.as_ref().filter(|_| compaction.run_bytes > 2 * bytes) else { return };
+        let Some(reducers) = recorded.reducers.as_ref().filter(|_| pays) else { return };
         // What it takes the place of has kept room for it.
         if ctx.args.opener.ledger.disk().check().is_err() || !self.checkpoints.insert(job) {
             return;
@@ -171,4 +174,10 @@ fn count_runs(ctx: &Context, entry: &JobEntry) {
     if bytes > 0 {
         ctx.args.opener.ledger.document_found(entry.id, &entry.admitted.spec.queue.namespace, bytes);
     }
+}
+
+/// Whether quota or disk have no room for as many partials again as the store keeps.
+fn lacks_room(entry: &JobEntry) -> bool {
+    let bytes = entry.recorded().run_bytes;
+    bytes > 0 && entry.results.check_partial(bytes).is_err()
 }

@@ -924,6 +924,7 @@ impl DispatcherState {
     /// Lets jobs go on that have room again, and ends those that have waited for too long.
     pub(super) fn look_for_room(&mut self) {
         self.holding.looked();
+        self.ctx.store().free_room();
         // Kept until all are through: room for one of them is not room for each.
         let mut rooms = Vec::new();
         for (job, waited, error) in self.holding.held() {

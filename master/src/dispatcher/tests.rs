@@ -1265,6 +1265,13 @@ fn grouped(blocks: u64) -> JobSpec {
     JobSpec { by, reductions: vec![Reduction::Count], format: RowFormat::Ndjson, ..sweep((blocks * BLOCK_ROWS) as i64) }
 }
 
+/// The same with 400 kB of groups in each block.
+fn with_large_partials(blocks: u64) -> JobSpec {
+    let mut spec = grouped(blocks);
+    spec.by.push("str::repeat(\"k\", 80)".into());
+    spec
+}
+
 /// Runs the shards of jobs with this spec, a block at a time, until it is dropped.
 async fn work_on(bench: &Bench, spec: &JobSpec) -> tokio_util::task::AbortOnDropHandle<()> {
     use quipu_calc::program::{JobProgram, ProgramInput};
@@ -1313,8 +1320,7 @@ async fn groups_that_fit_only_when_they_are_compacted_have_their_result() {
 async fn large_partials_of_groups_are_recorded_once_at_any_time_and_merged_beside_the_store() {
     let bench = Bench::start(10, |kv| kv).await;
     bench.opener.ledger.memory().set_max(HeldKind::Jobs, 4_000_000);
-    let mut spec = grouped(60);
-    spec.by.push("str::repeat(\"k\", 80)".into());
+    let spec = with_large_partials(60);
     let _worker = work_on(&bench, &spec).await;
     let job = bench.submit(spec).await;
     let (mut checkpoints, mut stored_bytes_max) = (std::collections::BTreeSet::new(), 0);
@@ -1334,6 +1340,24 @@ async fn large_partials_of_groups_are_recorded_once_at_any_time_and_merged_besid
     }
     assert!(checkpoints.len() > 1 && stored_bytes_max > 0, "{checkpoints:?}, {stored_bytes_max}");
     assert_eq!(groups_with(&results_of(&bench, job).await, 60), BLOCK_ROWS);
+    bench.tree.stop().await;
+}
+
+#[tokio::test]
+async fn a_new_leader_counts_the_partials_of_jobs_that_have_not_ended_and_no_others() {
+    use crate::store::tests::{complete, conclude, new_job, submit};
+    let bench = Bench::start(1, |kv| kv).await;
+    let (store, ledger, held) = (&bench.opener.store, &bench.opener.ledger, bench.hold());
+    let epoch = quipu_spec::ids::Epoch(store.meta().expect("reads").expect("somebody leads").epoch);
+    let run = complete(1, epoch, 0, 1, OutputRecord::Run(vec![0; 300_000].into()));
+    for (commands, kilobytes) in
+        [(vec![submit(new_job(None)), run], 300), (vec![conclude(1, epoch, JobState::Cancelled)], 0)]
+    {
+        store.decide(commands).await.expect("decided");
+        bench.opener.count_documents(bench.jobs());
+        assert_eq!(ledger.document_bytes(JobId(1)) / 1_000, kilobytes);
+    }
+    drop(held);
     bench.tree.stop().await;
 }
 

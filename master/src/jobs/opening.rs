@@ -250,19 +250,23 @@ impl JobOpener {
         }
     }
 
-    /// Counts the results that are records of the job log against their namespaces. It reads all of them, so that a new
-    /// leader does not wait for it.
+    /// Counts the results and large partials that are records of the job log against their namespaces. It reads all of them,
+    /// so that a new leader does not wait for it.
     pub fn count_documents(&self, jobs: &JobTable) {
-        let lengths = self.store.result_lengths(RECORD_BYTES_MAX).unwrap_or_else(|error| {
-            tracing::warn!(%error, "count the results of reductions");
-            Vec::new()
-        });
         let namespace_of = |job| jobs.index(|index| index.namespace_of(job));
-        for (job, bytes) in lengths {
-            if let Some(namespace) = namespace_of(job) {
-                self.ledger.document_found(job, &namespace, bytes);
+        let count = |lengths: Result<Vec<(JobId, u64)>, StoreError>| {
+            let lengths = lengths.inspect_err(|error| tracing::warn!(%error, "count the records of reductions"));
+            for (job, bytes) in lengths.unwrap_or_default() {
+                if let Some(namespace) = namespace_of(job) {
+                    self.ledger.document_found(job, &namespace, bytes);
+                }
             }
-        }
+        };
+        count(self.store.run_lengths());
+        // The partials of these are gone, also where they have ended while another master led.
+        let has_ended = |job: &JobId| jobs.index(|index| index.state(*job)).is_some_and(JobState::is_final);
+        self.ledger.documents().into_iter().filter(has_ended).for_each(|job| self.ledger.document_removed(job));
+        count(self.store.result_lengths(RECORD_BYTES_MAX));
         // Jobs were forgotten meanwhile, or while another master led.
         for job in self.ledger.documents().into_iter().filter(|job| namespace_of(*job).is_none()) {
             self.ledger.document_removed(job);

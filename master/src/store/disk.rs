@@ -241,11 +241,18 @@ impl DiskKv {
         let keyspaces = self.keyspaces();
         keyspaces.add(&mut batch, writes);
         batch.commit().map_err(self.trouble("write to the store"))?;
+        drop(keyspaces);
+        self.collect_garbage(false);
+        Ok(())
+    }
+
+    /// Begins to win back room, if that is due and not under way.
+    pub(super) fn collect_garbage(&self, is_awaited: bool) {
+        let garbage = Arc::clone(&self.keyspaces().garbage);
         let mut collector = self.collector.lock().unwrap_or_else(PoisonError::into_inner);
         if collector.as_ref().is_none_or(JoinHandle::is_finished) {
-            *collector = keyspaces.garbage.iter().find_map(|(_, garbage)| garbage.collect(&self.disk));
+            *collector = garbage.iter().find_map(|(_, garbage)| garbage.collect(&self.disk, is_awaited));
         }
-        Ok(())
     }
 
     /// Waits until the room that is being won back is.

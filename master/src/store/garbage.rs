@@ -43,11 +43,12 @@ impl TableGarbage {
         self.live.update(Ordering::Relaxed, Ordering::Relaxed, |live| (live + new).saturating_sub(old));
     }
 
-    /// Begins to compact the table if most of it is garbage, and the disk has room for a copy of the rest.
-    pub(super) fn collect(&self, disk: &DiskWatch) -> Option<JoinHandle<()>> {
-        let live = self.live.load(Ordering::Relaxed);
-        let is_due = self.removed.load(Ordering::Relaxed) >= GARBAGE_BYTES_MIN
-            && self.keyspace.disk_space().saturating_sub(live) >= live.max(GARBAGE_BYTES_MIN)
+    /// Begins to compact the table if most of it is garbage, and the disk has room for a copy of the rest. Where somebody
+    /// waits for room, a large value that was removed is enough.
+    pub(super) fn collect(&self, disk: &DiskWatch, is_awaited: bool) -> Option<JoinHandle<()>> {
+        let (live, removed) = (self.live.load(Ordering::Relaxed), self.removed.load(Ordering::Relaxed));
+        let is_most = || self.keyspace.disk_space().saturating_sub(live) >= live.max(GARBAGE_BYTES_MIN);
+        let is_due = (removed >= GARBAGE_BYTES_MIN && is_most() || is_awaited && removed > LARGE_VALUE_BYTES as u64)
             && disk.room().is_some_and(|room| room.free_bytes / 2 > live + GARBAGE_BYTES_MIN);
         let keyspace = is_due.then(|| self.keyspace.clone())?;
         self.removed.store(0, Ordering::Relaxed);
@@ -110,6 +111,15 @@ mod tests {
         kv.finish_collecting();
         let left = bytes_below(&folder.path().join("tables/keyspaces"));
         assert!(left / VALUE_BYTES as u64 == 1, "{left} bytes are left");
+        kv.commit([write((9, Some(value.clone())))].into()).expect("written");
+        kv.compact().expect("all is in files");
+        kv.commit([write((9, None))].into()).expect("removed");
+        for (is_awaited, values) in [(false, 2), (true, 1)] {
+            kv.collect_garbage(is_awaited);
+            kv.finish_collecting();
+            let left = bytes_below(&folder.path().join("tables/keyspaces"));
+            assert!((left / VALUE_BYTES as u64).min(2) == values, "{left} bytes are left");
+        }
         drop(kv);
         let kv = DiskKv::open(folder.path()).expect("opens again");
         let read = |job: u64| kv.get(Table::Results, &job.to_be_bytes()).expect("reads");

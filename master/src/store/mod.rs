@@ -349,6 +349,11 @@ impl Store {
         self.sequencer.waiting_bytes()
     }
 
+    /// Somebody waits for room on the disk: begins to win back that of removed records.
+    pub fn free_room(&self) {
+        self.disk.iter().for_each(|disk| disk.collect_garbage(true));
+    }
+
     /// Its size on the disk; `None` in memory, or where it can't be measured.
     pub fn disk_use(&self) -> Option<DiskUse> {
         let disk = self.disk.as_ref()?;

@@ -50,6 +50,22 @@ pub trait Reads {
         Ok(lengths)
     }
 
+    /// The jobs with partials that the store does not merge, and the bytes of these.
+    fn run_lengths(&self) -> Result<Vec<(JobId, u64)>, StoreError> {
+        let mut lengths = Vec::new();
+        self.kv().scan(Table::Progress, &[], &ABOVE_ALL, &mut |key, value| {
+            lengths.extend(decode::<Progress>(Table::Progress, value)?.runs.map(|_| (JobId(last_number(key)), 0)));
+            Ok(true)
+        })?;
+        for (job, bytes) in &mut lengths {
+            self.kv().scan(Table::Shards, &pair_key(*job, 0), &job_key(JobId(job.0 + 1)), &mut |_, value| {
+                *bytes += value.len() as u64;
+                Ok(true)
+            })?;
+        }
+        Ok(lengths)
+    }
+
     fn output(&self, job: JobId, first_row: u64) -> Result<Option<OutputRecord>, StoreError> {
         let record: Option<ShardRecord> = read(self.kv(), Table::Shards, &pair_key(job, first_row))?;
         Ok(record.map(|record| record.output))
