@@ -83,6 +83,12 @@ def groups(on):
     return states(on, [on.submit(sweep("x * 0.5", reductions=("sum",), by=[key])) for key in ("x", "x % 3000000")])
 
 
+@attack("tenant", "an endless job with few groups in each shard, and ever new ones, for a minute", is_short=False)
+def group_trickle(on):
+    on.end += 52
+    return states(on, [on.submit(sweep("x * 0.5", reductions=("sum",), by=["x / 400"]))])
+
+
 @attack("tenant", "results of groups over the quota of their namespace")
 def group_quota(on):
     kept, ended = Client(on.address, on.kept_token), []

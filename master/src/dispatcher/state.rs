@@ -248,7 +248,10 @@ impl DispatcherState {
             merged = entry.recorded().merge(bytes);
             output.stored.record = OutputRecord::None;
         }
-        if let Some(bytes) = output.stored.record.partial().filter(|bytes| self.ctx.store().takes_as_run(bytes)) {
+        if let Some(bytes) = output.stored.record.partial()
+            && let Some(entry) = self.ctx.job(lease.job)
+            && self.ctx.store().takes_as_run(bytes, entry.partial_bytes())
+        {
             output.stored.record = OutputRecord::Run(bytes.clone());
         }
         self.recorder.propose(&self.ctx, lease, rows, output);

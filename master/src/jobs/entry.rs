@@ -223,10 +223,14 @@ impl JobEntry {
         })
     }
 
-    /// The same without compacting groups, which takes long.
+    /// The memory of its merged partials.
+    pub fn partial_bytes(&self) -> u64 {
+        self.recorded().reducers.as_ref().map_or(0, JobReducers::memory_bytes)
+    }
+
+    /// As [`Self::charge_memory`] without compacting groups, which takes long.
     pub fn charge_as_it_is(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
-        let partials = self.recorded().reducers.as_ref().map_or(0, JobReducers::memory_bytes);
-        let bytes = partials + self.index.as_ref().map_or(0, |index| index.memory_bytes());
+        let bytes = self.partial_bytes() + self.index.as_ref().map_or(0, |index| index.memory_bytes());
         let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
         let charged = match &mut *memory {
             Some(charge) => charge.resize(bytes),

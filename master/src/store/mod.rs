@@ -296,9 +296,12 @@ impl Store {
         self.sequencer.limit_features(level);
     }
 
-    /// Whether a partial is to be recorded as an [`OutputRecord::Run`](record::OutputRecord::Run).
-    pub fn takes_as_run(&self, partial: &[u8]) -> bool {
-        partial.len() > apply::UNMERGED_BYTES_MAX
+    /// Whether a partial is to be recorded as an [`OutputRecord::Run`](record::OutputRecord::Run), where those
+    /// of its job take `job_bytes` so far: small ones may add up to many groups.
+    pub fn takes_as_run(&self, partial: &[u8], job_bytes: u64) -> bool {
+        /// The store merges so much within a fraction of a second.
+        const MERGED_BYTES_MAX: u64 = 24 << 20;
+        (partial.len() > apply::UNMERGED_BYTES_MAX || job_bytes > MERGED_BYTES_MAX)
             && quipu_calc::reduce::JobReducers::has_groups(partial)
             && self.is_durable()
             && self.sequencer.feature_level() >= wire::RUNS_LEVEL
