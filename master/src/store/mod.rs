@@ -299,7 +299,7 @@ impl Store {
     /// Whether a partial is to be recorded as an [`OutputRecord::Run`](record::OutputRecord::Run), where those
     /// of its job take `job_bytes` so far: small ones may add up to many groups.
     pub fn takes_as_run(&self, partial: &[u8], job_bytes: u64) -> bool {
-        /// The store merges so much within a fraction of a second.
+        /// Above what piles up of a job with few groups before the dispatcher compacts it.
         const MERGED_BYTES_MAX: u64 = 24 << 20;
         (partial.len() > apply::UNMERGED_BYTES_MAX || job_bytes > MERGED_BYTES_MAX)
             && quipu_calc::reduce::JobReducers::has_groups(partial)
