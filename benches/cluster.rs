@@ -227,6 +227,10 @@ fn map() {
         "map/csv/1 GB: two workers {seconds:.1} s; client {} MB, master and workers {nodes:?} MB (aim: 256 MB)",
         memory >> 20
     );
+    // Another digest, so that the master does not have the table yet.
+    writeln!(fs::File::options().append(true).open(&input).expect("file")).expect("written");
+    let (seconds, _) = peak_memory(cluster.client(&[&refs(&args(&there))[..], &["--pipelined"]].concat()));
+    println!("map/csv/1 GB: two workers, pipelined {seconds:.1} s");
     let same = Command::new("cmp").args([&here, &there]).status().expect("cmp").success();
     println!("map/csv/1 GB: outputs are {}", if same { "the same bytes" } else { "DIFFERENT" });
 }

@@ -143,6 +143,30 @@ fn sums(folder: &Path) {
     }
 }
 
+/// A sum over CSV in gzip, beside the time that Quipu's inflater takes alone, and gzip's.
+fn packed(csv: &Path) {
+    let path = csv.with_extension("csv.gz");
+    let gzip = |options: &str, input: &Path, out: Stdio| {
+        seconds(Command::new("gzip").arg(options).arg(input).stdout(out)).expect("gzip runs")
+    };
+    gzip("-1c", csv, File::create(&path).expect("a file").into());
+    let inflate = |_| {
+        let (start, file) = (Instant::now(), File::open(&path).expect("a file"));
+        let mut text = std::io::BufReader::with_capacity(1 << 20, flate2::read::MultiGzDecoder::new(file));
+        std::io::copy(&mut text, &mut std::io::sink()).expect("inflated");
+        start.elapsed().as_secs_f64()
+    };
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
+    command.args(["map", FORMULA, "--reduce", "sum", "--slots", THREADS, "-q"]).arg(&path);
+    let ours = (0..TURNS).map(|_| seconds(&mut command).expect("a sum")).fold(f64::INFINITY, f64::min);
+    let (alone, tool) = ((0..TURNS).map(inflate).fold(f64::INFINITY, f64::min), gzip("-dc", &path, Stdio::null()));
+    println!(
+        "sum/csv.gz/1 GB: {ours:.2} s; the inflater alone {:.2} times as long, gzip -d {:.2}",
+        alone / ours,
+        tool / ours
+    );
+}
+
 /// The seconds that a script prints.
 fn peer_of(script: &str, arguments: &[&str], file: &Path) -> Option<f64> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/peers").join(script);
@@ -170,6 +194,9 @@ fn main() {
     let rows = write_csv(&csv);
     if wants("csv") {
         compare("map/csv/1 GB", rows, &csv, folder.path(), true);
+    }
+    if wants("gzip") {
+        packed(&csv);
     }
     if wants("parquet") {
         let parquet = folder.path().join("orders.parquet");

@@ -80,10 +80,10 @@ def use_s3(port, key="trial", secret=SECRET):
 
 
 class Cluster:
-    def __init__(self, prefix):
+    def __init__(self, prefix, outputs):
         Path("secret").touch(0o600)
         Path("secret").write_text(quipu("secret new"))
-        ENV.update(QUIPU_SECRET_FILE="secret", QUIPU_CLUSTER__SHARED_URLS=prefix)
+        ENV.update(QUIPU_SECRET_FILE="secret", QUIPU_CLUSTER__SHARED_URLS=prefix, QUIPU_CLUSTER__OUTPUT_URLS=outputs)
         _, self.master = self.node("master --http 127.0.0.1:0 --rpc 127.0.0.1:0 --data-dir data")
         self.option = f"--cluster {self.master['http']}"
 
@@ -126,7 +126,7 @@ def datasets(root):
     assert str(sum(range(700000))) in quipu(f"map {root}/large.arrow --reduce 'sum(result)'")
     quipu(f"map id {root}/missing.csv", 66)
 
-    cluster = Cluster(f"{root}/parquet, {root}/one.csv")
+    cluster = Cluster(f"{root}/parquet, {root}/one.csv", f"{root}/direct")
     quipu(f"{numbers(5)} -o {root}/one.csv")
     job = quipu(f"submit map id {root}/one.csv {cluster.option}").strip()
     quipu(f"{numbers(6)} -o {root}/one.csv")
@@ -134,7 +134,27 @@ def datasets(root):
     assert "one.csv: the file was written to" in quipu(f"job wait {job} {cluster.option}", 65)
     assert ids(f"{root}/parquet", cluster.option) == list(range(9000))
     assert "shared_urls" in quipu(f"map id {root}/csv {cluster.option}", 77)
+    written_by_workers(root, cluster)
     assert SECRET not in Path("nodes.log").read_text()
+
+
+def written_by_workers(root, cluster):
+    cluster.worker()
+    for form, parts in [("parquet", ""), ("parquet", "--partition-by k"), ("csv", "--partition-by k"), ("ndjson", "")]:
+        folder = f"{root}/direct/{form}/"
+        quipu(f"{numbers(130_000)} -o {folder} -O {form} {parts} --file-rows 50000 --direct --overwrite {cluster.option}")
+        found = quipu(f"map id {folder} --as seen -O plain").split()
+        assert (sorted(map(int, found)) if parts else list(map(int, found))) == list(range(130_000))
+        assert quipu(f"dataset clean {folder} --older-than 1ms") == ""
+    direct = f"-O csv --file-rows 4096 --direct {cluster.option}"
+    for name, condition, expected in [("late", "id >= 8000", range(8000, 9000)), ("none", "id < 0", [])]:
+        quipu(f"map {root}/parquet --select id --where '{condition}' -o {root}/direct/{name}/ {direct}")
+        assert ids(f"{root}/direct/{name}/", "--types id=int") == list(expected)
+    quipu(f"sweep '1 / (20000 - id)' --over id=0:20001 -o {root}/direct/failed/ {direct}", 1)
+    assert "has no manifest" in quipu(f"dataset clean {root}/direct/failed/", 66)
+    assert "no column q" in quipu(f"{numbers(5)} -o {root}/direct/failed/ --partition-by q {direct}", 2)
+    for refused in ["elsewhere/", "directly/", "parquet/ --append --partition-by k -O parquet"]:
+        assert "output_urls" in quipu(f"{numbers(5)} -o {root}/{refused} --direct {cluster.option}", 77)
 
 
 def moto():
@@ -188,12 +208,12 @@ def seaweedfs(rounds=100):
     # Nothing is read from a cache.
     ENV["QUIPU_LIMITS__OBJECT_CACHE_BYTES_MAX"] = "1"
     quipu(f"{numbers(rows)} -o s3://lake/in/ -O csv --file-rows 10000")
-    cluster = Cluster("s3://lake/in")
+    cluster = Cluster("s3://lake/in", "s3://lake/out")
     workers = [cluster.worker(), cluster.worker()]
     copy = f"s3://lake/in -o s3://lake/out/ -O csv --file-rows 30000 --overwrite {cluster.option}"
     calm, hit = seconds(lambda: quipu(f"map 0 {copy}")), 0
     for number in range(1, rounds + 1):
-        job = begin(f"map {number} {copy}")
+        job = begin(f"map {number} {copy} {'--direct' * (number % 4 < 2)}")
         time.sleep(chance.uniform(0.1, 0.9) * calm)
         hit += job.poll() is None
         kill(workers.pop(0))

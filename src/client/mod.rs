@@ -475,17 +475,18 @@ impl JobService for HttpClient {
     }
 
     /// One try: the stream of bytes can't be read twice.
-    async fn upload(
+    async fn upload_announced(
         &self,
         namespace: &Namespace,
+        digest: Option<&str>,
         bytes: BoxStream<'static, std::io::Result<Bytes>>,
     ) -> Result<Upload, ServiceError> {
         let mut namespace = namespace.clone();
         self.place(&mut namespace);
-        let path = match namespace.is_default() {
-            true => UPLOADS_PATH.to_owned(),
-            false => format!("{UPLOADS_PATH}?namespace={namespace}"),
-        };
+        let named = (!namespace.is_default()).then(|| format!("namespace={namespace}"));
+        let query: Vec<String> = named.into_iter().chain(digest.map(|digest| format!("digest={digest}"))).collect();
+        let path =
+            if query.is_empty() { UPLOADS_PATH.to_owned() } else { format!("{UPLOADS_PATH}?{}", query.join("&")) };
         let broken = Arc::new(Mutex::new(None::<String>));
         let source = broken.clone();
         let bytes = bytes.inspect_err(move |error| {

@@ -219,6 +219,7 @@ impl RowJobArgs {
             select: self.columns.select.clone(),
             aggregates,
             by: self.rows.by(),
+            sink: None,
         };
         spec.symbols = self.formula.symbols(context, spec.formulas().chain(self.lookups.formulas()));
         Ok(spec)

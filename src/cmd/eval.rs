@@ -156,6 +156,7 @@ impl EvalJob {
             select: Vec::new(),
             aggregates: Vec::new(),
             by: Vec::new(),
+            sink: None,
         })
     }
 }

@@ -100,6 +100,7 @@ pub(crate) fn session(cluster: Arc<Fake>) -> (watch::Sender<bool>, Session) {
             traceparent,
             formula_limits,
             table_limits: Default::default(),
+            upload: Default::default(),
         },
     )
 }

@@ -36,6 +36,11 @@ A file named by --output is replaced; until the job has succeeded, what stands t
 pub(crate) struct MapArgs {
     #[command(flatten)]
     job: MapJob,
+
+    /// Begin the job while its table of text is still being uploaded; it then fails if the upload breaks off
+    #[arg(long, conflicts_with = "shared", help_heading = "Input")]
+    pipelined: bool,
+
     #[command(flatten)]
     rejects: RejectArgs,
     #[command(flatten)]
@@ -80,7 +85,7 @@ impl MapArgs {
         let plan = RowsPlan::new(context, &self.job.common, self.output)?.staged(context, self.dataset)?;
         let session = Session::open(context).await?;
         // The table may be a temporary file, so it lives until the job has ended.
-        let (spec, tables) = self.job.spec(context, &session, plan.rows()).await?;
+        let (spec, tables) = self.job.spec_with(context, &session, plan.rows(), self.pipelined).await?;
         self.rejects.run((context, &session), plan, (spec, &tables[0], &tables[1..]), &self.job.common.job).await
     }
 }
@@ -126,6 +131,17 @@ impl MapJob {
         session: &Session,
         format: RowFormat,
     ) -> Result<(JobSpec, Vec<InputTable>), Failure> {
+        self.spec_with(context, session, format, false).await
+    }
+
+    /// The same; if `is_pipelined`, the upload of its table may still be under way.
+    async fn spec_with(
+        &self,
+        context: &Context,
+        session: &Session,
+        format: RowFormat,
+        is_pipelined: bool,
+    ) -> Result<(JobSpec, Vec<InputTable>), Failure> {
         let column = &self.common.rows.column;
         let names = match self.formula {
             Some(_) => vec![column.clone()],
@@ -163,7 +179,8 @@ impl MapJob {
         spec.bindings.extend(self.null_as.iter().cloned());
         fit_empty_columns(&mut spec, &table.empty, &session.formula_limits);
         if let JobKind::Map { input, .. } = &mut spec.kind {
-            *input = table.hand_over(session).await?;
+            *input =
+                if is_pipelined { table.begin_hand_over(session).await? } else { table.hand_over(session).await? };
         }
         tables.insert(0, table);
         Ok((spec, tables))

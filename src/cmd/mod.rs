@@ -617,6 +617,8 @@ pub(crate) struct Session {
     formula_limits: FormulaLimits,
     /// Under which it reads tables.
     table_limits: quipu_node::config::LimitsConfig,
+    /// Set where the upload of its job's table may not have ended.
+    upload: std::sync::OnceLock<patience::UploadEnd>,
 }
 
 impl Session {
@@ -632,6 +634,7 @@ impl Session {
             signals,
             traceparent: context.trace.to_string(),
             table_limits: context.config().limits.clone(),
+            upload: Default::default(),
             formula_limits: context.config().limits.formula.clone(),
         })
     }

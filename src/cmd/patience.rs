@@ -3,12 +3,16 @@
 use crate::cmd::{Session, runner};
 use crate::failure::Failure;
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, Shared};
 use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use quipu_api::service::{Code, CodeText, ErrorKind, JobService, JobView, ServiceError, SubmitRequest, Upload};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 /// How long to wait if the cluster does not say.
 const PAUSE_S: u64 = 1;
@@ -19,6 +23,31 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const UPLOAD_TRIES_MAX: u32 = 5;
 /// A try that has found no leader for so long has not met an election.
 const ELECTION_MAX: Duration = Duration::from_secs(20);
+
+/// More bytes of an upload than sockets hold: once they are sent, the master has begun to take it.
+const UPLOAD_BEGUN_BYTES: usize = 16 << 20;
+
+/// The end of an upload that goes on beside its job.
+pub(crate) type UploadEnd = Shared<BoxFuture<'static, Result<Upload, ServiceError>>>;
+
+/// Begins the session's one upload of bytes with this digest, and returns once a job may read it. It is tried once.
+pub(crate) async fn begin_upload(
+    session: &Session,
+    digest: String,
+    bytes: BoxStream<'static, std::io::Result<Bytes>>,
+) -> Result<(), Failure> {
+    let (service, (count, mut sent)) = (Arc::clone(&session.service), watch::channel(0));
+    let bytes = bytes.inspect_ok(move |piece| count.send_modify(|sent| *sent += piece.len())).boxed();
+    let send = async move { service.upload_announced(&Namespace::default(), Some(&digest), bytes).await };
+    let end = session.upload.get_or_init(|| send.boxed().shared());
+    tokio::spawn(end.clone());
+    tokio::select! {
+        biased;
+        () = session.signals.first() => Err(runner::interrupted()),
+        ended = end.clone() => ended.map(drop).map_err(Failure::from),
+        true = sent.wait_for(|sent| *sent >= UPLOAD_BEGUN_BYTES).map(|sent| sent.is_ok()) => Ok(()),
+    }
+}
 
 /// Uploads what `open` reads, and begins again where another master leads meanwhile. The same bytes twice are one upload.
 pub(crate) async fn upload(
@@ -99,6 +128,17 @@ impl<'a> Patience<'a> {
 
     /// Submits a job. The request must have its key.
     pub(crate) async fn submit(&mut self, request: SubmitRequest) -> Result<JobView, Failure> {
+        if let Some(upload) = self.session.upload.get() {
+            // The outer result is for what may be tried again, which the upload is not.
+            let early = self.call(async |service| match service.submit(request.clone()).await {
+                // This cluster takes the job only when its upload has ended.
+                Err(error) if error.known_code() == Some(Code::UnknownUpload) => Ok(upload.clone().await.map(|_| None)),
+                answer => answer.map(|job| Ok(Some(job))),
+            });
+            if let Some(job) = early.await?? {
+                return Ok(job);
+            }
+        }
         self.call(async |service| service.submit(request.clone()).await).await
     }
 

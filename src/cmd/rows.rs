@@ -82,7 +82,12 @@ impl RowsPlan {
     }
 
     /// Runs the job. A file of output appears complete or not at all.
-    pub(crate) async fn run_to_end(self, session: &Session, spec: JobSpec, job: &JobArgs) -> Result<JobView, Failure> {
+    pub(crate) async fn run_to_end(
+        self,
+        session: &Session,
+        mut spec: JobSpec,
+        job: &JobArgs,
+    ) -> Result<JobView, Failure> {
         let mut encoder = self.encoder(&spec)?;
         let Self { format, output, staged, .. } = self;
         let reduced = spec.reduces() && spec.by.is_empty();
@@ -93,7 +98,7 @@ impl RowsPlan {
             encoder = Box::new(Verbatim);
         }
         let (mut out, staging) = match staged {
-            Some(staged) => staged.start(&spec, output.codec()).await.map(|(out, staging)| (out, Some(staging)))?,
+            Some(staged) => staged.start(&mut spec, output.codec()).await.map(|(out, staging)| (out, Some(staging)))?,
             None => (Destination::open(output.output.as_deref())?, None),
         };
         session.signals.leftover(out.temporary());

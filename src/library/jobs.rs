@@ -284,6 +284,7 @@ impl<R: Rows> Job<R> {
             select: self.select,
             aggregates,
             by: self.by,
+            sink: None,
         })
     }
 

@@ -72,6 +72,19 @@ fn go_on_alone(ensemble: &mut Ensemble, master: usize) {
 }
 
 #[test]
+fn a_long_result_of_groups_outlives_the_master_that_made_it() {
+    let mut ensemble = patient_ensemble();
+    ensemble.start_all(1);
+    let job = ["sweep", "--over", "i=0:250000:1", "--by", "i", "--reduce", "sum(i / 7.0),max(i / 3.0)", "-O", "csv"];
+    let expected = ensemble.output(&job);
+    assert_eq!(expected.lines().count(), 250_001);
+    let leader = ensemble.leader();
+    assert_eq!(blobs(&ensemble, leader, 1).len(), expected.len().div_ceil(4 << 20));
+    destroy(&mut ensemble, leader);
+    assert_result(&ensemble, "1", &expected);
+}
+
+#[test]
 fn one_master_becomes_three_of_which_one_is_replaced_and_is_then_alone_with_everything() {
     let _alone = alone();
     let mut ensemble = patient_ensemble();

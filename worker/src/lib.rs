@@ -1,6 +1,6 @@
 //! The worker of a Quipu cluster: executes shards.
 //!
-//! Reading order: [`core`] (the state machine), [`task`], [`executor`] (running a shard), [`agent`] (the actor around
+//! Reading order: [`core`] (the state machine), [`task`], [`executor`] (running a shard), [`sink`] (its rows as files), [`agent`] (the actor around
 //! the core), [`tree`] (supervision), [`allegiance`] and [`node`] (a worker in a cluster).
 
 pub mod agent;
@@ -10,6 +10,7 @@ pub mod core;
 pub mod executor;
 pub mod node;
 mod search;
+pub mod sink;
 pub mod storage;
 pub mod task;
 pub mod tree;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{CompileError, Fingerprints, JobProgram, ProgramInput, RunControl, RunError};
 use quipu_net::wire::{FileRange, Lease};
+use quipu_spec::dataset::DatasetSink;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::evaluation::TierChoice;
@@ -23,6 +24,8 @@ pub struct OpenJob {
     tier: TierChoice,
     /// What shards begin with in a further pass.
     start: OnceLock<Bytes>,
+    /// Where its rows are written, if they do not go to the master; set before its first shard.
+    pub sink: OnceLock<DatasetSink>,
     program: OnceLock<Result<JobProgram, CompileError>>,
 }
 
@@ -41,6 +44,7 @@ impl OpenJob {
             limits,
             tier,
             start: OnceLock::new(),
+            sink: OnceLock::new(),
             program: OnceLock::new(),
             fingerprints: Fingerprints::default(),
         }

@@ -7,7 +7,6 @@ use crate::scheduler::JobOutcome;
 use crate::store::command::{Command, Conclusion};
 use crate::store::record::ResultHead;
 use crate::store::sequencer::unix_ms;
-use bytes::Bytes;
 use quipu_api::service::{Code, ErrorKind, JobState, ServiceError};
 use quipu_node::telemetry::spans::TraceSpan;
 use quipu_spec::block::RowError;
@@ -127,8 +126,7 @@ impl Ending {
             }
         }
         match (result, error) {
-            (Some(ResultHead::Document(document)), _) => entry.results.finish_document(document.clone()),
-            (Some(ResultHead::Rows { rows, .. }), _) => entry.results.finish_rows(*rows),
+            (Some(result), _) => entry.results.finish_with(result),
             (None, Some(error)) if state.is_final() => {
                 entry.results.finish_error(error.clone());
                 let opener = ctx.args.opener.clone();
@@ -247,14 +245,10 @@ fn finish_results(entry: &JobEntry) -> Result<ResultHead, ServiceError> {
         }
         return Ok(ResultHead::Rows { header: entry.results.header().clone(), rows });
     };
-    result_of(entry, reducers.finish(rows, failed).map_err(super::reducing::job_error)?.into())
-}
-
-/// The results of a job whose reductions came to this.
-pub(super) fn result_of(entry: &JobEntry, document: Bytes) -> Result<ResultHead, ServiceError> {
+    let document = reducers.finish(rows, failed).map_err(super::reducing::job_error)?;
     match &entry.recheck {
-        Some(recheck) => recheck.finish(Some(&document)).map(ResultHead::Document),
-        None => Ok(ResultHead::Document(document)),
+        Some(recheck) => recheck.finish(Some(blake3::hash(&document))).map(ResultHead::Document),
+        None => Ok(ResultHead::Document(document.into())),
     }
 }
 

@@ -49,6 +49,9 @@ impl Leasing<'_> {
             let (spec, traceparent) = (Arc::clone(&entry.admitted.lean_spec), entry.traceparent.clone());
             let limits = self.ctx.args.formula_limits.clone();
             self.peers.send(worker, WorkerCommand::OpenJob { job: lease.job, spec, limits, traceparent });
+            if let Some(sink) = entry.admitted.spec.sink.clone() {
+                self.peers.send(worker, WorkerCommand::WriteFiles { job: lease.job, sink: Box::new(sink) });
+            }
             if let Some(start) = entry.recorded().start.clone() {
                 self.peers.send(worker, WorkerCommand::BeginPass { job: lease.job, start });
             }

@@ -1,6 +1,7 @@
 //! Runs of groups are compacted on threads that may block, so that the jobs of others go on meanwhile.
 //!
-//! A job whose runs take more than its namespace may is *behind*: nothing more of it is leased until they are compacted, and
+//! Large runs are [spilled](crate::jobs::spill) to files, which are merged with each other only now and then.
+//! A job whose runs take more memory than its namespace may is *behind*: nothing more of it is leased until they are compacted, and
 //! only then is it known whether it fits. The partials of the shards that still run are kept as a surplus.
 //!
 //! Where the store keeps more than twice what they come to, and sooner where room is short, the compacted groups are recorded as a
@@ -13,7 +14,7 @@ use crate::store::command::{CheckpointPiece, Command, CommandOutcome};
 use crate::store::progress::Progress;
 use quipu_api::service::ServiceError;
 use quipu_calc::budget::{ByteBudget, Charge};
-use quipu_calc::reduce::CompactedRuns;
+use quipu_calc::reduce::{CompactedRuns, RunStorage};
 use quipu_spec::ids::JobId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,11 +25,11 @@ const SURPLUS_BYTES_MAX: u64 = 64 << 20;
 /// About what one command of a checkpoint has.
 const PIECE_BYTES: usize = 4 << 20;
 
-/// A job's groups as one run, and what was recorded of the job when they were taken.
+/// Runs of a job as one.
 pub(crate) struct Compaction {
     pub(super) runs: CompactedRuns,
-    progress: Progress,
-    run_bytes: u64,
+    /// If they are all its runs: what was recorded of the job when they were taken, and the bytes of that.
+    whole: Option<(Progress, u64)>,
 }
 
 /// What a checkpoint has changed, when it is over.
@@ -63,19 +64,24 @@ impl Merging {
         count_runs(ctx, entry);
         let memory = ctx.args.opener.ledger.memory();
         let fits = entry.charge_as_it_is(memory).is_ok();
-        let can_compact = entry.recorded().groups().is_some_and(|groups| groups.can_compact());
-        let is_behind = !fits && can_compact && self.add_surplus(entry.id, new_bytes);
+        let mut recorded = entry.recorded();
+        let (groups, disk) = (recorded.groups().map(|groups| &*groups), entry.results.disk());
+        let can_compact = groups.is_some_and(|groups| groups.can_compact());
+        let can_spill = disk.is_some() && groups.is_some_and(|groups| groups.unspilled_bytes() > 0);
+        let is_large = groups.zip(disk).is_some_and(|(groups, disk)| disk.should_spill(groups));
+        let (is_due, files) = groups.map_or((false, 0), |groups| (groups.is_compaction_due(), groups.files()));
+        drop(recorded);
+        let is_behind = !fits && (can_compact || can_spill) && self.add_surplus(entry.id, new_bytes);
         if !is_behind {
             self.behind.remove(&entry.id);
             if !fits {
                 entry.charge_memory(memory)?;
             }
         }
-        let is_pressed = can_compact && !self.checkpoints.contains(&entry.id) && lacks_room(entry);
-        let is_due =
-            is_behind || is_pressed || entry.recorded().groups().is_some_and(|groups| groups.is_compaction_due());
-        if is_due && self.running.insert(entry.id) {
-            self.compact(ctx, entry);
+        let is_due = is_due || (can_compact && !self.checkpoints.contains(&entry.id) && lacks_room(entry));
+        if (is_behind || is_large || is_due) && self.running.insert(entry.id) {
+            // Before the first file, runs may well merge to one that fits.
+            self.compact(ctx, entry, can_spill && !is_due && (files > 0 || !can_compact));
         }
         Ok(())
     }
@@ -87,19 +93,25 @@ impl Merging {
         }
     }
 
-    /// The run comes back as [`DispatcherMessage::Compacted`].
-    fn compact(&self, ctx: &Context, entry: &Arc<JobEntry>) {
+    /// Merges all runs, or only spills those in memory. The run comes back as [`DispatcherMessage::Compacted`].
+    fn compact(&self, ctx: &Context, entry: &Arc<JobEntry>, only_spills: bool) {
         let (job, namespace) = (entry.id, entry.admitted.spec.queue.namespace.clone());
+        let disk = entry.results.disk().cloned();
         // A job that ends while it waits gives its memory back at once.
         let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(&self.permits), ctx.myself.clone());
         tokio::spawn(async move {
             let permit = permits.take(Some(&namespace)).await;
             let taken = entry.upgrade().and_then(|entry| {
                 let mut recorded = entry.recorded();
-                Some((recorded.groups()?.clone(), recorded.progress.clone(), recorded.run_bytes))
+                Some((recorded.groups()?.clone(), (recorded.progress.clone(), recorded.run_bytes)))
             });
-            let Some((groups, progress, run_bytes)) = taken else { return };
-            let compact = move || groups.compacted().map(|runs| Box::new(Compaction { runs, progress, run_bytes }));
+            let Some((groups, whole)) = taken else { return };
+            let compact = move || match disk.as_ref().map(|disk| disk as &dyn RunStorage) {
+                Some(disk) if only_spills => {
+                    groups.spilled(disk).map(|runs| Box::new(Compaction { runs, whole: None }))
+                }
+                disk => groups.compacted(disk).map(|runs| Box::new(Compaction { runs, whole: Some(whole) })),
+            };
             let compacted = permit.run(move || compact().map_err(super::reducing::job_error)).await;
             // A dispatcher that is gone is started again, and reads the partials again.
             let _ = dispatcher.cast(DispatcherMessage::Compacted(job, compacted.and_then(|compacted| compacted)));
@@ -109,7 +121,8 @@ impl Merging {
     /// Begins to record a checkpoint where that pays; its end comes back as [`DispatcherMessage::CheckpointEnded`].
     pub fn checkpoint(&mut self, ctx: &Context, entry: &JobEntry, compaction: &Compaction) {
         let (job, epoch, bytes) = (entry.id, ctx.epoch, compaction.runs.bytes());
-        let pays = compaction.run_bytes > if lacks_room(entry) { bytes + bytes / 4 } else { 2 * bytes };
+        let Some((progress, run_bytes)) = &compaction.whole else { return };
+        let pays = *run_bytes > if lacks_room(entry) { bytes + bytes / 4 } else { 2 * bytes };
         let recorded = entry.recorded();
         let Some(reducers) = recorded.reducers.as_ref().filter(|_| pays) else { return };
         // What it takes the place of has kept room for it.
@@ -117,17 +130,20 @@ impl Merging {
             return;
         }
         let mut partials = compaction.runs.partials(reducers, PIECE_BYTES).peekable();
-        let (pass, freed_bytes) = (recorded.pass(), compaction.run_bytes - bytes);
-        let ranges = compaction.progress.ranges.clone();
+        let (pass, freed_bytes) = (recorded.pass(), run_bytes - bytes);
+        let ranges = progress.ranges.clone();
         let (store, dispatcher) = (Arc::clone(&ctx.args.opener.store), ctx.myself.clone());
-        tokio::spawn(async move {
+        // Its pieces may be read from a file.
+        tokio::task::spawn_blocking(move || {
             let (mut number, mut is_taken) = (0, true);
             while is_taken && let Some(partial) = partials.next() {
                 let (ranges, is_last) = (ranges.clone(), partials.peek().is_none());
-                let fits = partial.len() as u64 <= super::reducing::SHARED_RECORD_BYTES_MAX;
-                let piece = CheckpointPiece { job, epoch, ranges, number, is_last, partial: partial.into() };
-                let decided = async { store.decide(vec![Command::AddPiece(Box::new(piece))]).await };
-                is_taken = fits && decided.await.is_ok_and(|outcomes| outcomes == [CommandOutcome::Done]);
+                let fits = |partial: &Vec<u8>| partial.len() as u64 <= super::reducing::SHARED_RECORD_BYTES_MAX;
+                is_taken = partial.ok().filter(fits).is_some_and(|partial| {
+                    let piece = CheckpointPiece { job, epoch, ranges, number, is_last, partial: partial.into() };
+                    let decided = store.decide_blocking(vec![Command::AddPiece(Box::new(piece))]);
+                    decided.is_ok_and(|outcomes| outcomes == [CommandOutcome::Done])
+                });
                 number += 1;
             }
             let end = CheckpointEnd { pass, freed_bytes: if is_taken { freed_bytes } else { 0 } };

@@ -6,7 +6,6 @@ use super::{Context, DispatcherMessage};
 use crate::jobs::results::StoredRows;
 use crate::scheduler::RowRange;
 use crate::store::command::{Command, Completion};
-use crate::store::record::PlaceRecord;
 use crate::store::sequencer::unix_ms;
 use quipu_net::wire::{Lease, ShardOutput};
 use quipu_spec::ids::{NodeId, WorkerId};
@@ -61,10 +60,7 @@ impl Recorder {
             errors: counts.errors,
             output: record,
             made_by,
-            place: match stored {
-                Some(StoredRows::Spooled { offset, .. }) => Some(PlaceRecord { offset }),
-                _ => None,
-            },
+            place: stored.as_ref().and_then(StoredRows::place),
         };
         if let Some(in_memory) = stored.take_if(|stored| matches!(stored, StoredRows::Memory(_)))
             && let Some(entry) = ctx.args.jobs.get(lease.job)

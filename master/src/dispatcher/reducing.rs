@@ -5,22 +5,27 @@
 
 use super::{Context, DispatcherMessage};
 use crate::jobs::entry::JobEntry;
+use crate::jobs::spill::storage_error;
 use crate::memory::HeldKind;
 use crate::permits::{NamespacePermit, NamespacePermits};
+use crate::store::record::ResultHead;
 use crate::store::sequencer::COUNTED_RESULT_BYTES_MAX;
 use bytes::Bytes;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
-use quipu_calc::reduce::{JobReducers, ReduceError};
+use quipu_calc::reduce::{GroupReducers, JobReducers, ReduceError};
 use std::sync::Arc;
 
 /// What a pass begins with goes to workers in one message.
 const START_BYTES_MAX: usize = 4 << 20;
-/// A result of reductions is one record: it must fit into a frame of a backup, and into a message between masters.
-const RECORD_BYTES_MAX: u64 = 960 << 20;
+/// Longer results of groups are kept in pieces of this length, beside the job log.
+const PIECE_BYTES: usize = 4 << 20;
+/// A record must fit into a message between masters.
 pub(super) const SHARED_RECORD_BYTES_MAX: u64 = 48 << 20;
 
 pub(crate) enum PassEnd {
-    Result(Bytes, Option<NamespacePermit>),
+    Result(ResultHead, Option<NamespacePermit>),
+    /// Of a result that is only compared.
+    Digest(blake3::Hash),
     /// The reducers that the next pass begins with, and their bytes.
     Again(Box<JobReducers>, Bytes),
 }
@@ -41,36 +46,78 @@ pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<Names
     if !has_groups && !recorded.reducers.as_ref().is_some_and(JobReducers::may_take_passes) {
         return false;
     }
-    let (rows, failed) = (recorded.progress.rows(), recorded.progress.failed);
-    let (bytes_max, limit) = result_limit(ctx, entry);
-    let work =
-        move |reducers: JobReducers, permit: Option<NamespacePermit>| match reducers.next_pass().map_err(job_error)? {
+    let limit = ResultLimit::of(ctx, entry);
+    let work = move |entry: &JobEntry, permit| {
+        let recorded = entry.recorded();
+        let (reducers, counts) = (recorded.reducers.clone(), (recorded.progress.rows(), recorded.progress.failed));
+        drop(recorded);
+        let reducers = reducers.ok_or_else(|| super::ending::cancelled(entry.id))?;
+        match reducers.next_pass().map_err(job_error)? {
             Some(next) => again(next),
-            None => match reducers.finish_within(rows, failed, bytes_max) {
-                Ok(result) => {
-                    // Kept until it is recorded, so that large results do not pile up before the store.
-                    let permit = permit.filter(|_| result.len() > COUNTED_RESULT_BYTES_MAX);
-                    Ok(PassEnd::Result(result.into(), permit))
-                }
-                Err(error @ ReduceError::ResultTooLarge(_)) => {
-                    let fix = "write Parquet, or reduce a part of the keys in each job (--where)";
-                    Err(ServiceError::new(error.code(), format!("{error} ({limit}); {fix}")))
-                }
-                Err(error) => Err(job_error(error)),
-            },
-        };
+            None => result(entry, reducers, counts, limit, permit).map_err(|error| limit.error(error)),
+        }
+    };
     let (job, namespace) = (entry.id, entry.admitted.spec.queue.namespace.clone());
     let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(permits), ctx.myself.clone());
     tokio::spawn(async move {
         // The rows of groups may be far larger than their states, and no ledger counts them yet.
         let permit = if has_groups { Some(permits.take(Some(&namespace)).await) } else { None };
-        let Some(reducers) = entry.upgrade().and_then(|entry| entry.recorded().reducers.clone()) else { return };
+        let Some(entry) = entry.upgrade() else { return };
         let died = |panic| Err(ServiceError::new(Code::BadPartial, format!("merge the partials: {panic}")));
-        let end = tokio::task::spawn_blocking(move || work(reducers, permit)).await.unwrap_or_else(died);
+        let end = tokio::task::spawn_blocking(move || work(&entry, permit)).await.unwrap_or_else(died);
         // A dispatcher that is gone is started again, and finds the rows done.
         let _ = dispatcher.cast(DispatcherMessage::PassEnded(job, end));
     });
     true
+}
+
+/// What the reducers of all rows come to, so many of which have failed; blocks.
+fn result(
+    entry: &JobEntry,
+    mut reducers: JobReducers,
+    (rows, failed): (u64, u64),
+    limit: ResultLimit,
+    permit: Option<NamespacePermit>,
+) -> Result<PassEnd, ReduceError> {
+    let head = match reducers.groups() {
+        Some(groups) if entry.recheck.is_some() => {
+            let mut hasher = blake3::Hasher::new();
+            groups.write_rows(limit.bytes_max, &mut |bytes| {
+                hasher.update(bytes);
+                Ok(())
+            })?;
+            return Ok(PassEnd::Digest(hasher.finalize()));
+        }
+        Some(groups) if limit.takes_pieces => in_pieces(entry, groups, limit.bytes_max)?,
+        _ => ResultHead::Document(reducers.finish_within(rows, failed, limit.bytes_max)?.into()),
+    };
+    Ok(match &head {
+        ResultHead::Document(document) if entry.recheck.is_some() => PassEnd::Digest(blake3::hash(document)),
+        // Kept until it is recorded, so that large results do not pile up before the store.
+        ResultHead::Document(document) if document.len() > COUNTED_RESULT_BYTES_MAX => PassEnd::Result(head, permit),
+        _ => PassEnd::Result(head, None),
+    })
+}
+
+/// Stores the rows of groups as they are made, unless they are few.
+fn in_pieces(entry: &JobEntry, groups: &GroupReducers, bytes_max: u64) -> Result<ResultHead, ReduceError> {
+    let put = |piece: Vec<u8>| entry.results.put_piece(piece.into()).map_err(storage_error);
+    let (mut pieces, mut last) = (Vec::new(), Vec::new());
+    groups.write_rows(bytes_max, &mut |mut bytes| {
+        while let Some(filling) = bytes.split_off(..PIECE_BYTES - last.len()) {
+            last.extend_from_slice(filling);
+            pieces.push(put(std::mem::replace(&mut last, Vec::with_capacity(PIECE_BYTES)))?);
+        }
+        last.extend_from_slice(bytes);
+        Ok(())
+    })?;
+    if pieces.is_empty() {
+        return Ok(ResultHead::Document(last.into()));
+    }
+    if !last.is_empty() {
+        pieces.push(put(last)?);
+    }
+    Ok(ResultHead::Pieces(pieces))
 }
 
 fn again(next: JobReducers) -> Result<PassEnd, ServiceError> {
@@ -85,15 +132,33 @@ fn again(next: JobReducers) -> Result<PassEnd, ServiceError> {
     Ok(PassEnd::Again(Box::new(next), start.into()))
 }
 
-/// The bytes that the rows of groups may take, and whose limit that is.
-fn result_limit(ctx: &Context, entry: &JobEntry) -> (u64, &'static str) {
-    let namespace = &entry.admitted.spec.queue.namespace;
-    let memory = ctx.args.opener.ledger.memory().budget(HeldKind::Jobs, Some(namespace)).max();
-    let memory = (memory, "half of limits.job_memory_bytes_max");
-    match ctx.store() {
-        store if store.is_shared() => memory.min((SHARED_RECORD_BYTES_MAX, "a record that masters share")),
-        store if store.is_durable() => memory.min((RECORD_BYTES_MAX, "a record of the job log")),
-        _ => memory,
+/// The bytes that the rows of groups may take in memory.
+#[derive(Clone, Copy)]
+struct ResultLimit {
+    bytes_max: u64,
+    /// Whose limit that is.
+    name: &'static str,
+    /// Whether those are only the rows that are not stored yet.
+    takes_pieces: bool,
+}
+
+impl ResultLimit {
+    fn of(ctx: &Context, entry: &JobEntry) -> Self {
+        let namespace = &entry.admitted.spec.queue.namespace;
+        let memory = ctx.args.opener.ledger.memory().budget(HeldKind::Jobs, Some(namespace)).max();
+        let memory = (memory, "half of limits.job_memory_bytes_max");
+        let takes_pieces = ctx.store().takes_pieces();
+        let (bytes_max, name) = match ctx.store().is_shared() && !takes_pieces {
+            true => memory.min((SHARED_RECORD_BYTES_MAX, "a record that older masters share")),
+            false => memory,
+        };
+        Self { bytes_max, name, takes_pieces }
+    }
+
+    fn error(self, error: ReduceError) -> ServiceError {
+        let ReduceError::ResultTooLarge(_) = error else { return job_error(error) };
+        let fix = "keep shorter lists and texts, or reduce a part of the keys in each job (--where)";
+        ServiceError::new(error.code(), format!("{error} ({}); {fix}", self.name))
     }
 }
 
@@ -102,6 +167,7 @@ pub(super) fn job_error(error: ReduceError) -> ServiceError {
     let failure = ServiceError::new(error.code(), error.to_string());
     match error.code() {
         Code::TooManyGroups | Code::BadPartial => failure,
+        _ if matches!(error, ReduceError::Storage { .. }) => failure,
         _ => failure.of_kind(ErrorKind::Evaluation),
     }
 }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const OPENING_MAX: usize = 16;
-/// Pause before a job is opened again that other masters were missing for.
+/// Pause before a job is opened again that other masters or room were missing for.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 /// Bytes of results that may wait in memory for the reader of an embedded job.
 const RESULT_WINDOW_BYTES: u64 = 32 * 1024 * 1024;
@@ -65,16 +65,17 @@ impl JobToOpen {
     pub async fn opened(self) -> Result<Arc<JobEntry>, ServiceError> {
         let job = self.job;
         let opened = tokio::task::spawn_blocking(move || self.run()).await;
-        if matches!(&opened, Ok(Err(error)) if is_of_masters(error)) {
+        if matches!(&opened, Ok(Err(error)) if may_open_later(error)) {
             tokio::time::sleep(REOPEN_PAUSE).await;
         }
         opened.unwrap_or_else(|panic| Err(ServiceError::new(Code::BadSpec, format!("open job {job}: {panic}"))))
     }
 }
 
-/// Whether a job was not opened because other masters did not answer, which is no reason for it to fail.
-pub(super) fn is_of_masters(error: &ServiceError) -> bool {
-    matches!(error.known_code(), Some(Code::NoLeader | Code::Undecided | Code::TooFewCopies))
+/// Whether a job was not opened because other masters did not answer, or the disk has no room for its groups. That is no reason
+/// for it to fail.
+pub(super) fn may_open_later(error: &ServiceError) -> bool {
+    matches!(error.known_code(), Some(Code::NoLeader | Code::Undecided | Code::TooFewCopies | Code::DiskFull))
 }
 
 impl Serving {

@@ -2,7 +2,7 @@
 
 use super::chores::{Chores, DueRead};
 use super::core::{Core, SchedulerStep};
-use super::ending::{Ending, Endings, ProposedEnding, cancelled, deadline_passed, result_of};
+use super::ending::{Ending, Endings, ProposedEnding, cancelled, deadline_passed};
 use super::holding::Holding;
 use super::leasing::Leasing;
 use super::merging::{CheckpointEnd, Compaction, Merging};
@@ -772,11 +772,12 @@ impl DispatcherState {
             }
             entry.recorded().adopt(compaction.runs).map_err(reducing::job_error)
         });
-        if let Err(error) = adopted.and_then(|()| self.follow_partials(&entry, 0)) {
-            return self.fail_job(job, error);
-        }
         // Its last rows were done meanwhile.
-        if self.reducing.remove(&job) {
+        let is_done = self.reducing.remove(&job);
+        if let Err(error) = adopted.and_then(|()| self.follow_partials(&entry, 0)) {
+            return self.hold_or_fail(job, group_bytes(&entry), error);
+        }
+        if is_done {
             self.end_job(job, JobOutcome::Succeeded);
         }
     }
@@ -842,7 +843,7 @@ impl DispatcherState {
                 self.spans.begin(&entry);
                 self.schedule(&entry);
             }
-            Err(error) if serving::is_of_masters(&error) => self.ctx.args.jobs.stop_serving(job, false),
+            Err(error) if serving::may_open_later(&error) => self.ctx.args.jobs.stop_serving(job, false),
             Err(error) => self.end_unserved(job, error),
         }
     }
@@ -859,6 +860,12 @@ impl DispatcherState {
         }
         self.holding.resume(entry.id);
         entry.is_held.store(false, Ordering::Relaxed);
+        // Its groups may have waited for room, or were read from the job log.
+        let has_groups = entry.recorded().groups().is_some();
+        if has_groups && let Err(error) = self.merging.follow(&self.ctx, entry, 0) {
+            self.fail_job(entry.id, error);
+            return None;
+        }
         let verified_permille = self.core.verified_permille(&entry.admitted.plan.group);
         let terms = self.terms(entry);
         entry.show_terms(terms.0, terms.1);
@@ -996,14 +1003,22 @@ impl DispatcherState {
                 entry.recorded().begin_pass(*reducers, start);
                 self.schedule(&entry);
             }
-            Ok(PassEnd::Result(document, permit)) => {
-                self.propose_end(&entry, Ending::of_result(&entry, result_of(&entry, document)));
-                if self.endings.is_proposed(job) {
-                    entry.recorded().reducers = None;
-                    self.merging.recording.extend(permit.map(|permit| (job, permit)));
-                }
+            Ok(PassEnd::Result(result, permit)) => {
+                self.end_reduced(&entry, Ok(result));
+                self.merging.recording.extend(permit.filter(|_| self.endings.is_proposed(job)).map(|own| (job, own)));
             }
-            Err(error) => self.propose_end(&entry, Ending::without_result(error)),
+            Ok(PassEnd::Digest(digest)) => {
+                let Some(recheck) = &entry.recheck else { return };
+                self.end_reduced(&entry, recheck.finish(Some(digest)).map(ResultHead::Document));
+            }
+            Err(error) => self.hold_or_fail(job, group_bytes(&entry), error),
+        }
+    }
+
+    fn end_reduced(&mut self, entry: &JobEntry, result: Result<ResultHead, ServiceError>) {
+        self.propose_end(entry, Ending::of_result(entry, result));
+        if self.endings.is_proposed(entry.id) {
+            entry.recorded().reducers = None;
         }
     }
 
@@ -1036,6 +1051,10 @@ impl DispatcherState {
                 return self.hold_or_fail(job, RECORD_COPIES * document.len() as u64, error);
             }
             return self.fail_job(job, error);
+        }
+        if let Some(ResultHead::Pieces(_)) = &ending.result {
+            // They were counted when they were written, and the partials go.
+            self.ctx.args.opener.ledger.document_removed(job);
         }
         self.holding.forget(job);
         self.release(job);
@@ -1143,6 +1162,11 @@ impl DispatcherState {
             }
         });
     }
+}
+
+/// About the room that a job's groups take when they are written once more.
+fn group_bytes(entry: &JobEntry) -> u64 {
+    entry.recorded().groups().map_or(0, |groups| groups.run_bytes() as u64)
 }
 
 /// The error of a job as its worker reported it. A newer worker may send a code that is unknown here.

@@ -1301,8 +1301,9 @@ async fn end_of(bench: &Bench, job: JobId) -> Option<Code> {
 }
 
 #[tokio::test]
-async fn groups_that_fit_only_when_they_are_compacted_have_their_result() {
-    for (bytes_max, error) in [(400_000, None), (40_000, Some(Code::JobMemory))] {
+async fn groups_that_fit_only_when_they_are_compacted_or_spilled_have_their_result() {
+    // Their bytes are 25,000, and the index of a file of them takes 2,000.
+    for (bytes_max, error) in [(400_000, None), (40_000, None), (2_000, Some(Code::JobMemory))] {
         let bench = Bench::start(10, |kv| kv).await;
         bench.opener.ledger.memory().set_max(HeldKind::Jobs, bytes_max);
         let _worker = work_on(&bench, &grouped(24)).await;
@@ -1340,6 +1341,30 @@ async fn large_partials_of_groups_are_recorded_once_at_any_time_and_merged_besid
     }
     assert!(checkpoints.len() > 1 && stored_bytes_max > 0, "{checkpoints:?}, {stored_bytes_max}");
     assert_eq!(groups_with(&results_of(&bench, job).await, 60), BLOCK_ROWS);
+    bench.tree.stop().await;
+}
+
+#[tokio::test]
+async fn a_long_result_of_groups_is_kept_in_pieces_and_nothing_else_of_its_job() {
+    let bench = Bench::start(10, |kv| kv).await;
+    let mut spec = with_large_partials(16);
+    spec.by[0] = "x".into();
+    // The groups take 6 MB, and their rows more.
+    bench.opener.ledger.memory().set_max(HeldKind::Jobs, 8_000_000);
+    let _worker = work_on(&bench, &spec).await;
+    let job = bench.submit(spec).await;
+    assert_eq!(end_of(&bench, job).await, None);
+    let head = bench.opener.store.result(job).expect("reads");
+    assert!(matches!(&head, Some(crate::store::record::ResultHead::Pieces(pieces)) if pieces.len() == 2), "{head:?}");
+    let result = results_of(&bench, job).await;
+    let key = |line: &str| line.strip_prefix("{\"x\":")?.split_once(',')?.0.parse().ok();
+    assert!(String::from_utf8_lossy(&result).lines().map(key).eq((0..16 * BLOCK_ROWS).map(Some)));
+    let rest = bench.master.results_from(job, 5_000_000).await.expect("results");
+    assert!(rest.map(|piece| piece.expect("bytes")).collect::<Vec<_>>().await.concat() == result[5_000_000..]);
+    // A checkpoint may still have a file open.
+    while bench.opener.ledger.stored() != [(Namespace::default(), [result.len() as u64, 0, 0])] {
+        tokio::task::yield_now().await;
+    }
     bench.tree.stop().await;
 }
 

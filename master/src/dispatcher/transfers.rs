@@ -332,7 +332,7 @@ async fn receive(
     renew: impl Fn(),
 ) -> Result<Bytes, TransferError> {
     let broken = |reason: String| Err(TransferError::Broken(reason));
-    let (mut bytes, mut asked) = (BytesMut::new(), 0);
+    let (mut bytes, mut asked) = (BytesMut::with_capacity(len as usize), 0);
     let mut renewed_at = Instant::now();
     while (bytes.len() as u64) < len {
         let bound = (bytes.len() + CHUNKS_IN_FLIGHT * CHUNK_BYTES) as u64;

@@ -30,7 +30,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use utoipa::PartialSchema;
-use utoipa::openapi::{Content, ContentBuilder, ObjectBuilder, Required};
+use utoipa::openapi::{Content, ContentBuilder, ObjectBuilder, Required, Schema, Type};
 
 pub(super) const RESULTS_PATH: &str = "/v1/jobs/{job}/results";
 
@@ -83,6 +83,11 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .entry("upload", TAG, "Upload a table")
             .text("Its digest names it in the spec of a `map` job of the same namespace.")
             .query("namespace", "Whose jobs may read it.", Namespace::schema())
+            .query(
+                "digest",
+                "The BLAKE3 digest that the bytes must have. With it, a single master lets one `map` of text begin while they come.",
+                Schema::Object(ObjectBuilder::new().schema_type(Type::String).pattern(Some("^[0-9a-fA-F]{64}$")).build()),
+            )
             // An upload without a body is valid: it is an empty table.
             .takes_content("application/octet-stream", binary(), "The table's bytes.", Required::False)
             .gives::<Upload>(200, "The digest of what came."),
@@ -259,13 +264,20 @@ async fn upload(
     body: Body,
 ) -> Result<Json<Upload>, Refusal> {
     let Query(members) = query.map_err(|rejection| bad_query(rejection.body_text()))?;
-    let mut namespace = match &members[..] {
-        [] => Namespace::default(),
-        [(name, value)] if name == "namespace" => {
-            value.parse().map_err(|problem| bad_query(format!("namespace: {problem}")))?
+    let (mut namespace, mut digest) = (None, None);
+    for (name, value) in &members {
+        match name.as_str() {
+            "namespace" if namespace.is_none() => {
+                namespace = Some(value.parse().map_err(|problem| bad_query(format!("namespace: {problem}")))?);
+            }
+            "digest" if digest.is_none() => {
+                let hash = blake3::Hash::from_hex(value).map_err(|problem| bad_query(format!("digest: {problem}")))?;
+                digest = Some(hash.to_string());
+            }
+            _ => return Err(bad_query("the query takes `namespace` and `digest`, each once, and nothing else".into())),
         }
-        _ => return Err(bad_query("the query takes `namespace`, once, and nothing else".into())),
-    };
+    }
+    let mut namespace: Namespace = namespace.unwrap_or_default();
     callers::place(&caller, &mut namespace)?;
     if content_length(&headers).is_some_and(|length| length > api.limits.upload_bytes_max) {
         return Err(upload_too_large(&api));
@@ -281,7 +293,7 @@ async fn upload(
             Err(refusal) => Some((Err(incoming.fail(refusal)), None)),
         }
     });
-    match (api.service.upload(&namespace, pieces.boxed()).await, fault.take()) {
+    match (api.service.upload_announced(&namespace, digest.as_deref(), pieces.boxed()).await, fault.take()) {
         // The service only knows that its input ended early; the reason is known here.
         (_, Some(refusal)) => Err(refusal),
         (taken, None) => Ok(Json(taken?)),

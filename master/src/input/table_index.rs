@@ -1,5 +1,6 @@
 //! The byte offsets of each block of a table's records: found once, in the background, while shards already run.
 
+use super::uploads::ArrivingUpload;
 use crate::jobs::admission::shared_file_error;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::table::columnar::{ColumnarFile, Source};
@@ -12,9 +13,12 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::time::Duration;
 
 const READ_BYTES: usize = 1024 * 1024;
+/// Pause before more bytes of an upload are looked for.
+const ARRIVAL_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexProgress {
@@ -64,6 +68,8 @@ pub struct TableIndex {
     /// Memory that its footer takes, once that is measured.
     footer_bytes: AtomicU64,
     stopped: AtomicBool,
+    /// Read in the place of the file, where the job began before its upload had ended.
+    arriving: Option<Arc<ArrivingUpload>>,
 }
 
 #[derive(Debug, Default)]
@@ -80,7 +86,20 @@ impl TableIndex {
     /// An index of a file that is still to be read.
     pub fn new(place: TablePlace, schema: TableSchema) -> Self {
         let (blocks, file) = (RwLock::default(), OnceLock::new());
-        Self { place, schema, blocks, file, footer_bytes: AtomicU64::new(0), stopped: AtomicBool::new(false) }
+        Self {
+            place,
+            schema,
+            blocks,
+            file,
+            footer_bytes: AtomicU64::new(0),
+            stopped: AtomicBool::new(false),
+            arriving: None,
+        }
+    }
+
+    /// The same for an upload of text that is still coming.
+    pub fn of_arriving((upload, path): (Arc<ArrivingUpload>, PathBuf), schema: TableSchema) -> Self {
+        Self { arriving: Some(upload), ..Self::new(TablePlace { path, folder: None, version: None }, schema) }
     }
 
     pub fn place(&self) -> &TablePlace {
@@ -126,16 +145,53 @@ impl TableIndex {
     /// Reads the file and reports rows as their offsets become known; blocks. Fails where the file can't be read, or a
     /// record is over the limit; the message names the file and the row. What was read to its end is not read again.
     pub fn build(&self, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
+        if let Some(upload) = &self.arriving {
+            return self.follow(upload, report);
+        }
         let table = self.place.open()?;
         let built = match self.schema.format.is_columnar() {
             true => self.open_columns(&table, report),
-            false => self.read_rows(&table, report),
+            false => self.read_file(&table, report),
         };
         // What looks like damage may be the work of somebody who writes to the file.
         table.check().and(built).map_err(|error| table_error(table.path(), &error))
     }
 
-    fn read_rows(&self, table: &TableFile, mut report: impl FnMut(IndexProgress)) -> Result<(), TableError> {
+    fn read_file(&self, table: &TableFile, report: impl FnMut(IndexProgress)) -> Result<(), TableError> {
+        if self.place.version.is_some() {
+            table.check_columns(&self.schema)?;
+        }
+        let read = |buffer: &mut [u8]| match table.file().read(buffer) {
+            Ok(0) => table.check().map(|()| Some(0)),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(None),
+            read => Ok(Some(read?)),
+        };
+        self.read_rows(read, report)
+    }
+
+    fn follow(&self, upload: &ArrivingUpload, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
+        let (mut offset, mut broken) = (0, None);
+        let read = |buffer: &mut [u8]| {
+            let len = upload.read_at(buffer, offset).map_err(|error| {
+                broken = Some(error);
+                io::Error::from(io::ErrorKind::Other)
+            })?;
+            match len {
+                Some(len) => offset += len as u64,
+                None => std::thread::sleep(ARRIVAL_PAUSE),
+            }
+            Ok(len)
+        };
+        let built = self.read_rows(read, report);
+        built.map_err(|error| broken.unwrap_or_else(|| table_error(&name_of(&self.place.path), &error)))
+    }
+
+    /// `read` gives the next bytes: 0 at the end, and `None` where it is to be asked again.
+    fn read_rows(
+        &self,
+        mut read: impl FnMut(&mut [u8]) -> Result<Option<usize>, TableError>,
+        mut report: impl FnMut(IndexProgress),
+    ) -> Result<(), TableError> {
         let known = {
             let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
             blocks.end.map(|_| blocks.rows)
@@ -144,22 +200,13 @@ impl TableIndex {
             report(IndexProgress { rows, last: true });
             return Ok(());
         }
-        if self.place.version.is_some() {
-            table.check_columns(&self.schema)?;
-        }
-        let mut file = table.file();
         let mut indexer = RecordIndexer::new(&self.schema)?;
         let mut buffer = vec![0; READ_BYTES];
         let mut known = 0;
         while !self.stopped.load(Ordering::Relaxed) {
-            let len = match file.read(&mut buffer) {
-                Ok(len) => len,
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(error.into()),
-            };
+            let Some(len) = read(&mut buffer)? else { continue };
             if len == 0 {
                 let RecordIndex { blocks, records, bytes } = indexer.finish()?;
-                table.check()?;
                 *self.blocks.write().unwrap_or_else(PoisonError::into_inner) =
                     Blocks { offsets: blocks, end: Some(bytes), rows: records };
                 report(IndexProgress { rows: records, last: true });
@@ -210,7 +257,10 @@ impl TableIndex {
         let (first, bytes) = self.range(first_row, rows).ok_or(io::ErrorKind::NotFound)?;
         let left = usize::try_from(bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
         let mut out = vec![0; left.min(len)];
-        File::open(&self.place.path)?.read_exact_at(&mut out, first + offset)?;
+        match &self.arriving {
+            Some(upload) => upload.file().read_exact_at(&mut out, first + offset)?,
+            None => File::open(&self.place.path)?.read_exact_at(&mut out, first + offset)?,
+        }
         Ok(out)
     }
 

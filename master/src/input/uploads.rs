@@ -2,6 +2,8 @@
 //!
 //! An upload belongs to the namespaces that have sent all of its bytes: to know its digest is no right to it. The bytes
 //! are stored once; beside them stands an empty file for each owner, `DIGEST.NAMESPACE`.
+//!
+//! A sender that names the digest beforehand lets one job read the bytes while they come ([`ArrivingUpload`]).
 
 use crate::ledger::{ByteLedger, StoredKind};
 use crate::store::files;
@@ -11,15 +13,21 @@ use quipu_api::service::{Code, ServiceError, Upload};
 use quipu_calc::budget::Charge;
 use quipu_spec::access::Namespace;
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
+use tempfile::NamedTempFile;
 use tokio::io::AsyncWriteExt;
 
 /// Unused uploads are looked for this often.
 pub const SWEEP_PERIOD: Duration = Duration::from_secs(600);
 /// An upload without a job is kept this long: its job may be on its way.
 pub const UPLOAD_KEPT_MIN: Duration = Duration::from_secs(3600);
+/// Uploads that may be read while they come, in all and of one namespace. Each has a thread waiting for it.
+const ARRIVING_MAX: usize = 32;
+const NAMESPACE_ARRIVING_MAX: usize = 4;
 
 #[derive(Debug)]
 pub struct Uploads {
@@ -28,6 +36,46 @@ pub struct Uploads {
     ledger: Arc<ByteLedger>,
     /// By digest and owner: what it counts there.
     owned: Mutex<BTreeMap<(String, Namespace), Option<Charge>>>,
+    arriving: Mutex<ArrivingUploads>,
+}
+
+/// By digest and sender; each is there until a job takes it.
+type ArrivingUploads = BTreeMap<(String, Namespace), Option<Arc<ArrivingUpload>>>;
+
+/// The bytes of an upload that have come so far. Only its end tells that they have their digest and are on the disk, so a job that
+/// reads them can't succeed before that, and fails if the upload does.
+#[derive(Debug)]
+pub struct ArrivingUpload {
+    file: File,
+    end: OnceLock<Result<(), ServiceError>>,
+}
+
+impl ArrivingUpload {
+    pub fn file(&self) -> &File {
+        &self.file
+    }
+
+    /// Reads bytes at a place: 0 at the end of the whole upload, and `None` where they have not come yet.
+    pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> Result<Option<usize>, ServiceError> {
+        let is_whole = self.end.get().cloned().transpose()?.is_some();
+        let read = self.file.read_at(bytes, offset);
+        let len = read.map_err(|error| ServiceError::new(Code::SpoolRead, format!("read the upload: {error}")))?;
+        Ok((len > 0 || is_whole).then_some(len))
+    }
+}
+
+/// Keeps an upload among those that arrive. If it is dropped before the end, the upload has broken off.
+struct Announcement<'a> {
+    uploads: &'a Uploads,
+    key: (String, Namespace),
+    upload: Arc<ArrivingUpload>,
+}
+
+impl Drop for Announcement<'_> {
+    fn drop(&mut self) {
+        self.upload.end.get_or_init(|| Err(ServiceError::new(Code::UploadBroken, "the upload of the table broke off")));
+        self.uploads.arriving().remove(&self.key);
+    }
 }
 
 /// Digest and owner in a file's name; a file of bytes has no owner.
@@ -59,11 +107,39 @@ impl Uploads {
                 owned.insert((digest.to_owned(), owner), charge);
             }
         }
-        Ok(Self { folder, bytes_max, ledger, owned: Mutex::new(owned) })
+        Ok(Self { folder, bytes_max, ledger, owned: Mutex::new(owned), arriving: Mutex::default() })
     }
 
     fn owned(&self) -> MutexGuard<'_, BTreeMap<(String, Namespace), Option<Charge>>> {
         self.owned.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn arriving(&self) -> MutexGuard<'_, ArrivingUploads> {
+        self.arriving.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a namespace is sending these bytes, and no job reads them yet.
+    pub fn is_arriving(&self, digest: &str, namespace: &Namespace) -> bool {
+        self.arriving().get(&(digest.to_owned(), namespace.clone())).is_some_and(Option::is_some)
+    }
+
+    /// Such an upload, for the one job that may read it, with the path that it will have.
+    pub fn take_arriving(&self, digest: &str, namespace: &Namespace) -> Option<(Arc<ArrivingUpload>, PathBuf)> {
+        let upload = self.arriving().get_mut(&(digest.to_owned(), namespace.clone()))?.take()?;
+        Some((upload, self.folder.join(digest)))
+    }
+
+    /// Lets a job read this file while it is written, unless too many do so.
+    fn announce(&self, digest: &str, namespace: &Namespace, file: File) -> Option<Announcement<'_>> {
+        let (key, mut arriving) = ((digest.to_owned(), namespace.clone()), self.arriving());
+        let own = arriving.keys().filter(|(_, sender)| sender == namespace).count();
+        let has_room = arriving.len() < ARRIVING_MAX && own < NAMESPACE_ARRIVING_MAX;
+        if !has_room || arriving.contains_key(&key) || !matches!(parse_name(digest), Some((_, None))) {
+            return None;
+        }
+        let upload = Arc::new(ArrivingUpload { file, end: OnceLock::new() });
+        arriving.insert(key.clone(), Some(Arc::clone(&upload)));
+        Some(Announcement { uploads: self, key, upload })
     }
 
     /// The file of an upload, if it exists. `digest` is checked to be one, so that the path can't leave the folder.
@@ -137,12 +213,41 @@ impl Uploads {
     pub async fn receive(
         &self,
         namespace: &Namespace,
+        bytes: BoxStream<'static, std::io::Result<Bytes>>,
+    ) -> Result<Upload, ServiceError> {
+        self.write(self.new_part()?, namespace, None, bytes).await
+    }
+
+    /// The same for bytes that must have this digest; if `is_read_early`, a job may read them while they come.
+    pub async fn receive_announced(
+        &self,
+        namespace: &Namespace,
+        digest: &str,
+        is_read_early: bool,
+        bytes: BoxStream<'static, std::io::Result<Bytes>>,
+    ) -> Result<Upload, ServiceError> {
+        let part = self.new_part()?;
+        let file = part.reopen().ok().filter(|_| is_read_early);
+        let announcement = file.and_then(|file| self.announce(digest, namespace, file));
+        let received = self.write(part, namespace, Some(digest), bytes).await;
+        if let Some(announcement) = &announcement {
+            announcement.upload.end.get_or_init(|| received.clone().map(drop));
+        }
+        received
+    }
+
+    fn new_part(&self) -> Result<NamedTempFile, ServiceError> {
+        let part = tempfile::Builder::new().prefix(".part-").tempfile_in(&self.folder);
+        part.map_err(|error| disk("create a file for the upload", &self.folder, &error))
+    }
+
+    async fn write(
+        &self,
+        part: NamedTempFile,
+        namespace: &Namespace,
+        announced: Option<&str>,
         mut bytes: BoxStream<'static, std::io::Result<Bytes>>,
     ) -> Result<Upload, ServiceError> {
-        let part = tempfile::Builder::new()
-            .prefix(".part-")
-            .tempfile_in(&self.folder)
-            .map_err(|error| disk("create a file for the upload", &self.folder, &error))?;
         let handle = part.reopen().map_err(|error| disk("open the upload's file", part.path(), &error))?;
         let mut file = tokio::fs::File::from_std(handle);
         let mut hasher = blake3::Hasher::new();
@@ -170,13 +275,18 @@ impl Uploads {
         // The job that reads the upload may be acknowledged next, so the file must be durable.
         file.sync_all().await.map_err(|error| disk("sync the upload", part.path(), &error))?;
         let digest = hasher.finalize().to_hex().to_string();
+        if announced.is_some_and(|announced| announced != digest) {
+            let message =
+                format!("the upload has the digest {digest}, and not the one that was named; has its file changed?");
+            return Err(ServiceError::new(Code::UploadBroken, message));
+        }
         let target = self.folder.join(&digest);
         let mark = self.folder.join(format!("{digest}.{namespace}"));
         {
             // Under this lock, nothing is swept between the storing of the bytes and of their owner.
             let mut owned = self.owned();
             part.persist(&target).map_err(|error| disk("name the upload", &target, &error.error))?;
-            std::fs::File::create(&mark).map_err(|error| disk("mark the upload's owner", &mark, &error))?;
+            File::create(&mark).map_err(|error| disk("mark the upload's owner", &mark, &error))?;
             owned.insert((digest.clone(), namespace.clone()), charge);
         }
         let folder = self.folder.clone();
@@ -255,6 +365,36 @@ mod tests {
         assert!(uploads.path(&unused).is_some(), "its job may be on its way");
         uploads.sweep(Duration::ZERO, |digest, _| digest == used);
         assert_eq!((uploads.path(&used).is_some(), uploads.path(&unused)), (true, None));
+    }
+
+    #[tokio::test]
+    async fn one_job_of_its_namespace_reads_an_announced_upload_and_hears_of_its_end() {
+        use futures_util::FutureExt;
+        let folder = tempfile::tempdir().expect("folder");
+        let (uploads, namespace) = (open(folder.path(), 100), Namespace::default());
+        let (other, digest) = ("other".parse::<Namespace>().expect("a name"), blake3::hash(b"1234").to_string());
+        for (sent, is_finished, end) in
+            [("1234", false, Err("upload_broken")), ("1235", true, Err("upload_broken")), ("1234", true, Ok(Some(0)))]
+        {
+            let (go_on, gate) = tokio::sync::oneshot::channel::<()>();
+            let bytes = stream::once(gate.map(|_| Ok(Bytes::new()))).chain(chunks(&[sent])).boxed();
+            let mut receiving = Box::pin(uploads.receive_announced(&namespace, &digest, true, bytes));
+            assert!((&mut receiving).now_or_never().is_none());
+            assert!(uploads.take_arriving(&digest, &other).is_none() && !uploads.is_owned(&digest, &namespace));
+            let (upload, _) = uploads.take_arriving(&digest, &namespace).expect("it comes");
+            assert!(!uploads.is_arriving(&digest, &namespace), "it is taken");
+            assert_eq!(upload.read_at(&mut [0; 8], 0), Ok(None));
+            drop(go_on);
+            if is_finished {
+                assert_eq!((&mut receiving).await.is_ok(), end.is_ok());
+            }
+            drop(receiving);
+            assert_eq!(
+                upload.read_at(&mut [0; 8], 4).map_err(|error| error.code.to_string()),
+                end.map_err(String::from)
+            );
+            assert_eq!(uploads.is_owned(&digest, &namespace), end.is_ok());
+        }
     }
 
     #[tokio::test]

@@ -9,13 +9,14 @@ use quipu_api::eval::VARIABLES_MAX;
 use quipu_api::service::{Code, ErrorKind, Place, ServiceError};
 use quipu_calc::program::{CompileError, JobProgram};
 use quipu_calc::reduce::JobReducers;
+use quipu_calc::table::columnar::Codec;
 use quipu_calc::table::dataset::check_dataset;
 use quipu_node::config::{LimitsConfig, NamespaceQuota};
 use quipu_node::files::{SharedFileError, SharedFolders};
 use quipu_node::objects::{ObjectStores, SharedUrls};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::access::Namespace;
-use quipu_spec::dataset::{Dataset, PartPlace};
+use quipu_spec::dataset::{Dataset, DatasetSink, FILE_ROWS, PartPlace};
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{
     FunctionSet, JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SymbolPolicy, TableInput,
@@ -58,6 +59,10 @@ const GROUPED_TIME_FACTOR: u64 = 8;
 /// Rows of a shard whose output is cached, where nothing else bounds them; more where a job would have more shards than these.
 const CACHED_ROWS: u64 = 64 * BLOCK_ROWS;
 const CACHED_SHARDS: u64 = 4_096;
+/// Shards that workers write as files are cut for so many bytes.
+const FILE_BYTES_TARGET: u64 = 16 << 20;
+/// Columns that the folders of a dataset are made by.
+const PARTITION_COLUMNS_MAX: usize = 16;
 
 #[derive(Clone, Debug)]
 pub struct Admission {
@@ -179,6 +184,7 @@ impl Admission {
             check_dataset(dataset, schema).map_err(|error| ServiceError::new(Code::BadSchema, error.to_string()))?;
             self.check_parts(&spec.queue.namespace, dataset)?;
         }
+        spec.sink.iter().try_for_each(|sink| self.check_sink(spec, sink))?;
         let program = JobProgram::compile(spec, &self.limits.formula, TierChoice::Auto).map_err(refused)?;
         self.check_rows(spec, program.rows())?;
         Ok(AdmittedJob {
@@ -186,7 +192,7 @@ impl Admission {
             lean_spec: Arc::clone(program.spec()),
             plan: plan(&program, spec),
             reducers: program.reducers().cloned(),
-            header: program.header().to_vec(),
+            header: if spec.sink.is_some() { Vec::new() } else { program.header().to_vec() },
             row_bytes: program.row_bytes(),
             shared_input: spec.reads_shared_file(),
         })
@@ -214,6 +220,35 @@ impl Admission {
                 .map_err(|error| ServiceError::new(Code::UrlNotAllowed, error.to_string())),
             PartPlace::Uploaded { .. } => Ok(()),
         })
+    }
+
+    /// Refuses a sink that the namespace may not have workers write to, or that does not fit its job.
+    fn check_sink(&self, spec: &JobSpec, sink: &DatasetSink) -> Result<(), ServiceError> {
+        let own = self.namespaces.get(&spec.queue.namespace).and_then(|quota| quota.output_urls.clone());
+        let urls = own.map_or_else(|| self.stores.outputs.clone(), SharedUrls::Below);
+        let allowed = urls.check(&sink.folder, "cluster.output_urls");
+        allowed.map_err(|error| ServiceError::new(Code::UrlNotAllowed, error.to_string()))?;
+        let has_rows = !spec.reduces() && !matches!(spec.kind, JobKind::Eval { .. });
+        let problem = if !has_rows || !matches!(spec.format, RowFormat::Parquet | RowFormat::Csv | RowFormat::Ndjson) {
+            "takes the rows of a map, sweep or sample as parquet, csv or ndjson, and no reductions".into()
+        } else if !sink.folder.ends_with('/') || sink.folder.starts_with("http") {
+            "is a folder in an object store, with a slash at its end".into()
+        } else if sink.run.len() != 32 || !sink.run.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            "has a run of 32 hexadecimal digits".into()
+        } else if sink.file_rows.is_some_and(|rows| !(1..=FILE_ROWS).contains(&rows)) {
+            format!("has files of 1 to {FILE_ROWS} rows")
+        } else if sink.partition_by.len() > PARTITION_COLUMNS_MAX
+            || sink.partition_by.iter().any(|name| name.len() > NAME_BYTES_MAX)
+        {
+            format!(
+                "has partitions by at most {PARTITION_COLUMNS_MAX} columns, with names of at most {NAME_BYTES_MAX} bytes"
+            )
+        } else if sink.compression.as_deref().is_some_and(|name| Codec::named(name).is_none()) {
+            format!("is compressed with one of {}", Codec::NAMES.map(|(name, _)| name).join(", "))
+        } else {
+            return Ok(());
+        };
+        Err(ServiceError::new(Code::BadField, format!("a dataset that workers write {problem}")))
     }
 
     pub fn folders_of(&self, namespace: &Namespace) -> SharedFolders {
@@ -406,6 +441,10 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     let initial_rows = match &spec.kind {
         JobKind::Eval { .. } => EVAL_INITIAL_ROWS,
         JobKind::Map { .. } if pulled => PULLED_COLUMNAR_ROWS,
+        JobKind::Map { .. } if in_columns && !spec.by.is_empty() => {
+            let rows = (GROUPED_TIME_FACTOR as f64 * INITIAL_NS / program.row_cost_ns()) as u64;
+            rows.clamp(COLUMNAR_ROWS, GROUPED_TIME_FACTOR * COLUMNAR_ROWS).next_multiple_of(BLOCK_ROWS)
+        }
         JobKind::Map { .. } => unit_rows.unwrap_or(if in_columns { COLUMNAR_ROWS } else { BLOCK_ROWS }),
         // A few milliseconds by the formula's price, before a rate is measured.
         JobKind::Sweep { .. } | JobKind::Sample { .. } => ((INITIAL_NS / program.row_cost_ns()) as u64)
@@ -431,10 +470,13 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     };
     // A cache knows a shard by its rows, so these must be the same in every run, whatever the workers' rates.
     let cached_rows = CACHED_ROWS.max(program.rows().unwrap_or_default() / CACHED_SHARDS).min(shard_rows_max);
-    let [granule, initial_rows, shard_rows_max] = match spec.queue.cache {
-        true => [cached_rows.next_multiple_of(granule); 3],
-        false => [granule, initial_rows, shard_rows_max],
-    };
+    // So must those of a file.
+    let file_rows = |sink: &DatasetSink| sink.file_rows.unwrap_or(FILE_BYTES_TARGET / program.row_bytes().max(1));
+    let [granule, initial_rows, shard_rows_max] =
+        match spec.sink.as_ref().map(file_rows).or(spec.queue.cache.then_some(cached_rows)) {
+            Some(rows) => [rows.max(1).next_multiple_of(granule); 3],
+            None => [granule, initial_rows, shard_rows_max],
+        };
     JobPlan {
         granule,
         rows_known: program.rows().unwrap_or_default(),

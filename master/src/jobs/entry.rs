@@ -218,8 +218,16 @@ impl JobEntry {
     /// [`Code::JobMemory`]
     pub fn charge_memory(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
         self.charge_as_it_is(ledger).or_else(|error| {
-            let compacted = self.recorded().reducers.as_mut().is_some_and(|reducers| reducers.compact().is_ok());
-            if compacted { self.charge_as_it_is(ledger) } else { Err(error) }
+            let mut recorded = self.recorded();
+            let is_smaller = match (recorded.groups(), self.results.disk()) {
+                (Some(groups), Some(disk)) if groups.unspilled_bytes() > 0 => {
+                    groups.spilled(disk).map(|spilled| groups.adopt(spilled)).is_ok()
+                }
+                (Some(_), None) => recorded.reducers.as_mut().is_some_and(|reducers| reducers.compact().is_ok()),
+                _ => false,
+            };
+            drop(recorded);
+            if is_smaller { self.charge_as_it_is(ledger) } else { Err(error) }
         })
     }
 

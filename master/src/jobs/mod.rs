@@ -10,4 +10,5 @@ pub mod named_limits;
 pub mod opening;
 pub mod recheck;
 pub mod results;
+pub mod spill;
 pub mod view;

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quipu_api::service::{Code, JobState, ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
-use quipu_calc::reduce::JobReducers;
+use quipu_calc::reduce::{JobReducers, ReduceError};
 use quipu_calc::table::dataset::DatasetIndex;
 use quipu_node::live::Live;
 use quipu_spec::access::Namespace;
@@ -84,7 +84,14 @@ impl JobOpener {
         }
         let index = match &admitted.spec.kind {
             JobKind::Map { input, schema, .. } => {
-                Some(Arc::new(self.row_index(&admitted.spec.queue.namespace, input, schema.clone())?))
+                let namespace = &admitted.spec.queue.namespace;
+                let arriving = self.early_input(&admitted.spec);
+                Some(Arc::new(match arriving.and_then(|(uploads, digest)| uploads.take_arriving(digest, namespace)) {
+                    Some(upload) => RowIndex::File(Box::new(TableIndex::of_arriving(upload, schema.clone()))),
+                    None => self
+                        .check_upload(&admitted.spec)
+                        .and_then(|()| self.row_index(namespace, input, schema.clone()))?,
+                }))
             }
             _ => None,
         };
@@ -150,11 +157,7 @@ impl JobOpener {
             return Ok(());
         }
         tracing::warn!(job_id = %job, shards = shards.len(), "shards run again: no master has their results");
-        let (sender, decided) = std::sync::mpsc::sync_channel(1);
-        let tell = move |outcomes| drop(sender.send(outcomes));
-        self.store.propose(vec![Command::RunAgain { job, epoch, shards }], Box::new(tell));
-        let ended = |_| Err(StoreError::Stopped("its thread ended".into()));
-        decided.recv().unwrap_or_else(ended).map(drop).map_err(store_error)
+        self.store.decide_blocking(vec![Command::RunAgain { job, epoch, shards }]).map(drop).map_err(store_error)
     }
 
     /// The ranges that a job executes again, and the findings so far.
@@ -190,17 +193,22 @@ impl JobOpener {
 
     fn read_recorded(&self, job: JobId, admitted: &AdmittedJob) -> Result<Recorded, ServiceError> {
         let progress = self.store.progress(job).map_err(store_error)?;
-        let bad = |cause| ServiceError::new(Code::BadPartial, format!("read the partials of job {job}: {cause}"));
+        let bad = |cause: ReduceError| {
+            let code = if let ReduceError::Storage { code, .. } = cause { code } else { Code::BadPartial };
+            ServiceError::new(code, format!("read the partials of job {job}: {cause}"))
+        };
         let start = progress.partial.as_deref().and_then(JobReducers::start_of_pass);
         let further = start.as_deref().map(JobReducers::from_bytes).transpose().map_err(bad)?;
         let mut reducers = further.or_else(|| admitted.reducers.clone());
         let mut run_bytes = 0;
         if reducers.is_some() && progress.shards > 0 {
-            let mut merged = progress.partial.iter().try_for_each(|bytes| merge_partial(&mut reducers, bytes));
+            let disk = self.disk_results(job, &admitted.spec.queue.namespace);
+            let mut add = |bytes: &[u8]| add_recorded(&mut reducers, bytes, disk.as_ref());
+            let mut merged = progress.partial.iter().try_for_each(|bytes| add(bytes));
             let read = self.store.shards(job, &mut |first_row, shard| {
                 if let Some(bytes) = shard.output.partial().filter(|_| merged.is_ok() && progress.counts(first_row)) {
                     run_bytes += if progress.runs.is_some() { bytes.len() as u64 } else { 0 };
-                    merged = merge_partial(&mut reducers, bytes);
+                    merged = add(bytes);
                 }
                 merged.is_ok()
             });
@@ -341,12 +349,29 @@ impl JobOpener {
     /// it is not there. Errors: [`Code::UnknownUpload`]
     pub fn check_input(&self, spec: &JobSpec) -> Result<(), ServiceError> {
         LookupFiles::find(self, spec)?;
+        match self.early_input(spec) {
+            Some((uploads, digest)) if uploads.is_arriving(digest, &spec.queue.namespace) => Ok(()),
+            _ => self.check_upload(spec),
+        }
+    }
+
+    /// The same for the whole upload. A job that was accepted while it came may find it broken off, and that of another
+    /// namespace in its place.
+    fn check_upload(&self, spec: &JobSpec) -> Result<(), ServiceError> {
         let JobKind::Map { input, .. } = &spec.kind else { return Ok(()) };
         let Some(digest) = input.upload() else { return Ok(()) };
         match &self.uploads {
             Some(uploads) if !uploads.is_owned(digest, &spec.queue.namespace) => Err(unknown_upload(digest)),
             _ => self.upload_place(digest).map(drop),
         }
+    }
+
+    /// The upload of a job that could read it while it comes, and that its namespace does not have yet. A job that is tried again
+    /// would keep the shards of bytes whose digest nobody has checked.
+    fn early_input<'a>(&'a self, spec: &'a JobSpec) -> Option<(&'a Uploads, &'a str)> {
+        let JobKind::Map { input: TableInput::Uploaded { digest }, schema, .. } = &spec.kind else { return None };
+        let uploads = self.uploads.as_deref().filter(|uploads| !uploads.is_owned(digest, &spec.queue.namespace))?;
+        (!schema.format.is_columnar() && spec.queue.retries == 0).then_some((uploads, digest))
     }
 
     /// Notes which versions of files a job is for, if others may write to them. Blocks on their disk.
@@ -393,6 +418,16 @@ impl JobOpener {
         };
         Ok(RowIndex::File(Box::new(TableIndex::new(place, schema))))
     }
+}
+
+/// Merges a partial of the job log, which may have more groups than fit into memory.
+fn add_recorded(merged: &mut Option<JobReducers>, bytes: &[u8], disk: Option<&DiskResults>) -> Result<(), ReduceError> {
+    let (Some(reducers), Some(disk)) = (merged.as_mut(), disk) else { return merge_partial(merged, bytes) };
+    reducers.append(JobReducers::from_bytes(bytes)?)?;
+    if let Some(groups) = reducers.groups().filter(|groups| disk.should_spill(groups)) {
+        groups.adopt(groups.spilled(disk)?);
+    }
+    Ok(())
 }
 
 /// The submitter of a new job.

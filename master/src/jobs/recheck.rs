@@ -75,11 +75,9 @@ impl Recheck {
         let _alone = is_long.then(|| READING.lock().unwrap_or_else(PoisonError::into_inner));
         let head = opener.store.result(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
         let place = opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| gone(job))?;
-        let document = match &head {
-            ResultHead::Document(document) => Some(*blake3::hash(document).as_bytes()),
-            ResultHead::Rows { .. } => None,
-        };
+        let has_rows = matches!(head, ResultHead::Rows { .. });
         let (result, result_bytes) = ResultLog::ended(place, head).map_err(store_error)?.digest()?;
+        let document = (!has_rows).then(|| *result.as_bytes());
         let statement = Statement {
             job,
             submitted_at_ms: record.fixed.submitted_at_ms,
@@ -166,10 +164,10 @@ impl Recheck {
         }
     }
 
-    /// The statement, once all is done; `document` is what reductions came to.
-    pub fn finish(&self, document: Option<&[u8]>) -> Result<Bytes, ServiceError> {
+    /// The statement, once all is done; `document` is the digest of what reductions came to.
+    pub fn finish(&self, document: Option<blake3::Hash>) -> Result<Bytes, ServiceError> {
         if let (Some(before), Some(document)) = (&self.document, document) {
-            self.count((0, self.rows_total), blake3::hash(document).as_bytes() == before, None, None);
+            self.count((0, self.rows_total), document.as_bytes() == before, None, None);
         }
         let mut verified = self.found().clone();
         verified.at_ms = unix_ms();

@@ -10,7 +10,7 @@ use crate::ledger::{ByteLedger, StorageRoom, StoredKind};
 use crate::store::apply::UNMERGED_BYTES_MAX;
 use crate::store::blobs::{self, Blob, BlobRange, OutputBlob};
 use crate::store::reads::Reads;
-use crate::store::record::{OutputRecord, ResultHead};
+use crate::store::record::{OutputRecord, PlaceRecord, ResultHead, ResultPiece};
 use crate::store::{Store, StoreError, files};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -147,18 +147,12 @@ impl ResultLog {
     }
 
     pub fn ended(place: DiskResults, head: ResultHead) -> Result<Self, StoreError> {
-        Ok(match head {
-            ResultHead::Rows { header, rows } => {
-                let log = Self::on_disk(header, place)?;
-                log.finish_rows(rows);
-                log
-            }
-            ResultHead::Document(document) => {
-                let log = Self::of_document(place);
-                log.finish_document(document);
-                log
-            }
-        })
+        let log = match &head {
+            ResultHead::Rows { header, .. } => Self::on_disk(header.clone(), place)?,
+            ResultHead::Document(_) | ResultHead::Pieces(_) => Self::of_document(place),
+        };
+        log.finish_with(&head);
+        Ok(log)
     }
 
     /// A log on the disk for a job whose only result is a document.
@@ -182,7 +176,11 @@ impl ResultLog {
 
     /// Whether rows go to the disk, so that [`Self::put`] may block.
     pub fn is_on_disk(&self) -> bool {
-        matches!(self.storage, Storage::Disk(_))
+        self.disk().is_some()
+    }
+
+    pub fn disk(&self) -> Option<&DiskResults> {
+        if let Storage::Disk(place) = &self.storage { Some(place) } else { None }
     }
 
     /// Takes room for so many bytes of a shard, before they are fetched. Errors: [`Code::DiskFull`] where there is none
@@ -312,6 +310,12 @@ impl ResultLog {
         Ok((stored, OutputRecord::Filed { len, digest }))
     }
 
+    /// Stores the next piece of a long document; blocks. Errors: as [`Self::room`] and [`Self::put`].
+    pub fn put_piece(&self, bytes: Bytes) -> Result<ResultPiece, ServiceError> {
+        let room = self.room(bytes.len() as u64)?;
+        self.put(bytes, room).map(|(stored, output)| ResultPiece { output, place: stored.place() })
+    }
+
     pub fn commit(&self, first_row: u64, rows: u64, stored: StoredRows) {
         let mut inner = self.lock();
         if let StoredRows::Memory(bytes) = &stored {
@@ -332,6 +336,21 @@ impl ResultLog {
     /// The reader of results in memory has taken the rows before this one.
     pub fn rows_taken(&self) -> u64 {
         self.lock().rows_taken
+    }
+
+    /// Ends with a result that is recorded.
+    pub fn finish_with(&self, head: &ResultHead) {
+        match head {
+            ResultHead::Rows { rows, .. } => self.finish_rows(*rows),
+            ResultHead::Document(document) => self.finish_document(document.clone()),
+            ResultHead::Pieces(pieces) => {
+                for (piece, row) in pieces.iter().zip(0..) {
+                    let blob = self.disk().and_then(|place| OutputBlob::of(place.job, row, &piece.output));
+                    self.commit(row, 1, blob.map_or(StoredRows::Record, StoredRows::Blob));
+                }
+                self.finish_rows(pieces.len() as u64);
+            }
+        }
     }
 
     pub fn finish_rows(&self, rows: u64) {
@@ -524,6 +543,11 @@ pub fn in_pieces(piece: Result<Bytes, ServiceError>) -> Vec<Result<Bytes, Servic
 }
 
 impl StoredRows {
+    /// Where it is in the one file of its job, if it is there.
+    pub fn place(&self) -> Option<PlaceRecord> {
+        if let Self::Spooled { offset, .. } = *self { Some(PlaceRecord { offset }) } else { None }
+    }
+
     /// The length of an output that is in a file.
     fn file_bytes(&self) -> Option<u64> {
         match *self {
@@ -535,11 +559,11 @@ impl StoredRows {
 
 impl DiskResults {
     /// The folder of all results.
-    fn folder(&self) -> &Path {
+    pub(super) fn folder(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
 
-    fn trouble(&self, doing: &str, error: &std::io::Error) -> ServiceError {
+    pub(super) fn trouble(&self, doing: &str, error: &std::io::Error) -> ServiceError {
         match error.kind() {
             std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
                 ServiceError::new(Code::DiskFull, format!("{doing}: {error}"))

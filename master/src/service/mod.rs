@@ -623,13 +623,19 @@ impl JobService for MasterService {
         Ok(rows.try_flatten().boxed())
     }
 
-    async fn upload(
+    async fn upload_announced(
         &self,
         namespace: &Namespace,
+        digest: Option<&str>,
         bytes: BoxStream<'static, std::io::Result<Bytes>>,
     ) -> Result<Upload, ServiceError> {
         self.opener.ledger.disk().check()?;
-        let upload = self.opener.uploads.as_ref().ok_or_else(no_uploads)?.receive(namespace, bytes).await?;
+        let uploads = self.opener.uploads.as_ref().ok_or_else(no_uploads)?;
+        let upload = match digest {
+            // Other masters have no part of it before its end.
+            Some(digest) => uploads.receive_announced(namespace, digest, !self.store().is_shared(), bytes).await?,
+            None => uploads.receive(namespace, bytes).await?,
+        };
         if let Some(replicas) = self.store().replicas() {
             replicas.replicate(Blob::Upload { digest: upload.digest.clone(), owner: namespace.clone() }).await?;
         }

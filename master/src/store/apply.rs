@@ -16,8 +16,8 @@ use super::kv::{Draft, Kv, Writes};
 use super::progress::{Checkpoint, FIRST_PIECE, StoredRuns, merge_partial};
 use super::record::{
     ErrorRecord, FunctionRecord, JobRecord, JoinTokenRecord, JoinedRecord, KeyRecord, LogoutRecord, META_KEY, Meta,
-    NoticeRecord, OutputBlob, OutputRecord, PAUSED_QUEUE_KEY, Progress, RunHistory, ScheduleRecord, ShardRecord, Table,
-    TokenRecord, VerifiedRecord, decode, encode, job_key, last_number, pair_key,
+    NoticeRecord, OutputBlob, OutputRecord, PAUSED_QUEUE_KEY, PlaceRecord, Progress, ResultHead, RunHistory,
+    ScheduleRecord, ShardRecord, Table, TokenRecord, VerifiedRecord, decode, encode, job_key, last_number, pair_key,
 };
 use bytes::Bytes;
 use quipu_api::service::{Code, JobState, ScheduleChange, ServiceError};
@@ -450,17 +450,9 @@ impl Applier<'_> {
             true => partial.len().saturating_mul(progress.unmerged as usize) > UNMERGED_GROUP_BYTES_MAX,
             false => partial.len() > UNMERGED_BYTES_MAX,
         };
-        self.changes.outputs.extend(OutputBlob::of(done.job, done.first_row, &done.output));
         if !matches!(done.output, OutputRecord::None) {
             let record = ShardRecord { shard: done.shard, rows: done.rows, output: done.output, made_by: done.made_by };
-            let shard = pair_key(done.job, done.first_row);
-            match done.place {
-                Some(place) => self.draft.put(Table::Places, &shard, encode(&place)),
-                // The output is a blob, and a shard that was lost may have begun at the same row.
-                None if matches!(record.output, OutputRecord::Filed { .. }) => self.draft.remove(Table::Places, &shard),
-                None => {}
-            }
-            self.draft.put(Table::Shards, &shard, encode(&record));
+            self.put_output(done.job, done.first_row, &record, done.place);
         }
         // The merged partial tells which pass it is.
         if progress.runs.is_none() && (progress.unmerged >= UNMERGED_MAX || is_large || begins_pass) {
@@ -468,6 +460,18 @@ impl Applier<'_> {
         }
         self.draft.put(Table::Progress, &key, encode(&progress));
         Ok(CommandOutcome::Done)
+    }
+
+    fn put_output(&mut self, job: JobId, first_row: u64, record: &ShardRecord, place: Option<PlaceRecord>) {
+        self.changes.outputs.extend(OutputBlob::of(job, first_row, &record.output));
+        let shard = pair_key(job, first_row);
+        match place {
+            Some(place) => self.draft.put(Table::Places, &shard, encode(&place)),
+            // The output is a blob, and a shard that was lost may have begun at the same row.
+            None if matches!(record.output, OutputRecord::Filed { .. }) => self.draft.remove(Table::Places, &shard),
+            None => {}
+        }
+        self.draft.put(Table::Shards, &shard, encode(record));
     }
 
     /// Ignores a piece that is out of its turn, or of a checkpoint that is behind the present one.
@@ -589,6 +593,12 @@ impl Applier<'_> {
         if progress.unmerged > 0 || progress.runs.is_some() || end.result.is_none() {
             // The result is in the conclusion, or there is none.
             self.remove_shards(end.job)?;
+        }
+        if let Some(ResultHead::Pieces(pieces)) = &end.result {
+            for (piece, row) in pieces.iter().zip(0..) {
+                let record = ShardRecord { shard: ShardId(0), rows: 1, output: piece.output.clone(), made_by: None };
+                self.put_output(end.job, row, &record, piece.place);
+            }
         }
         self.draft.remove(Table::Progress, &key);
         record.state = end.state;

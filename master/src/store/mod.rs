@@ -307,6 +307,11 @@ impl Store {
             && self.sequencer.feature_level() >= wire::RUNS_LEVEL
     }
 
+    /// Whether a result may be [`ResultHead::Pieces`](record::ResultHead::Pieces).
+    pub fn takes_pieces(&self) -> bool {
+        self.is_durable() && self.sequencer.feature_level() >= wire::PIECES_LEVEL
+    }
+
     /// Whether anything was ever done in it.
     pub fn has_jobs(&self) -> Result<bool, StoreError> {
         Ok(self.meta()?.is_some_and(|meta| meta.last_applied > 0))
@@ -333,6 +338,13 @@ impl Store {
             }),
         );
         receiver.await.unwrap_or_else(|_| Err(StoreError::Stopped("its thread ended".into())))
+    }
+
+    /// The same on a thread that may block.
+    pub fn decide_blocking(&self, commands: Vec<Command>) -> Result<Vec<CommandOutcome>, StoreError> {
+        let (sender, decided) = std::sync::mpsc::sync_channel(1);
+        self.propose(commands, Box::new(move |outcomes| drop(sender.send(outcomes))));
+        decided.recv().unwrap_or_else(|_| Err(StoreError::Stopped("its thread ended".into())))
     }
 
     /// Whether clients may propose more; the master's own commands are limited by credits and need not ask. Fails with

@@ -323,6 +323,16 @@ pub enum ResultHead {
         rows: u64,
     },
     Document(Bytes),
+    /// A long document. Its pieces are kept like the outputs of shards, as rows 0, 1 and so on.
+    Pieces(Vec<ResultPiece>),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ResultPiece {
+    pub output: OutputRecord,
+    /// As in [`Completion::place`](super::command::Completion::place).
+    #[serde(skip)]
+    pub place: Option<PlaceRecord>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

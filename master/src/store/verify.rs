@@ -251,6 +251,11 @@ fn check_job(
             None if record.state != JobState::Succeeded => {}
             None => report.problem(format!("job {job} has succeeded, and has no result")),
             Some(ResultHead::Document(_)) => {}
+            Some(ResultHead::Pieces(pieces)) => {
+                if !pieces.iter().map(|piece| &piece.output).eq(shards.iter().map(|(_, shard)| &shard.output)) {
+                    report.problem(format!("job {job}: the pieces of its result are not those that should be there"));
+                }
+            }
             Some(ResultHead::Rows { rows, .. }) => {
                 let there: u64 = shards.iter().map(|(_, shard)| shard.rows).sum();
                 if (there, end_row) != (rows, rows) {

@@ -3,7 +3,7 @@
 
 use super::StoreError;
 use super::command::{Command, LogEntry};
-use super::record::OutputRecord;
+use super::record::{OutputRecord, ResultHead};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -12,9 +12,11 @@ const ENTRY_VERSION: u8 = 1;
 
 /// The level that this version can apply. Entries that need more are refused, so that no master goes on with another state. The next
 /// level comes with the next kind of command, and only entries with such a one need it.
-pub const FEATURE_LEVEL: u32 = 3;
+pub const FEATURE_LEVEL: u32 = 4;
 /// The first one that leaves large partials of groups to the dispatcher.
 pub(super) const RUNS_LEVEL: u32 = 3;
+/// The first one that keeps long results of groups in pieces.
+pub(super) const PIECES_LEVEL: u32 = 4;
 
 /// The first level that can apply a command.
 pub(super) fn level_of(command: &Command) -> u32 {
@@ -22,6 +24,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
         Command::AddFunction(_) | Command::RemoveFunction { .. } | Command::RunAgain { .. } => 2,
         Command::Complete(done) if matches!(done.output, OutputRecord::Run(_)) => RUNS_LEVEL,
         Command::AddPiece(_) => RUNS_LEVEL,
+        Command::Conclude(end) if matches!(end.result, Some(ResultHead::Pieces(_))) => PIECES_LEVEL,
         _ => 1,
     }
 }

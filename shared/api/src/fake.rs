@@ -365,9 +365,10 @@ impl JobService for Fake {
         Ok(self.results.lock().unwrap().take().unwrap_or_else(|| stream::empty().boxed()))
     }
 
-    async fn upload(
+    async fn upload_announced(
         &self,
         _: &Namespace,
+        _: Option<&str>,
         bytes: BoxStream<'static, std::io::Result<Bytes>>,
     ) -> Result<Upload, ServiceError> {
         self.fail()?;

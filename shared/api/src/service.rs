@@ -124,6 +124,16 @@ pub trait JobService: Send + Sync + 'static {
         &self,
         namespace: &Namespace,
         bytes: BoxStream<'static, std::io::Result<Bytes>>,
+    ) -> Result<Upload, ServiceError> {
+        self.upload_announced(namespace, None, bytes).await
+    }
+    /// The same for bytes that must have this digest. A single master then accepts one `map` of text without retries while they
+    /// come, which fails if the upload does; where it can't, it says [`Code::UnknownUpload`] until the upload has ended.
+    async fn upload_announced(
+        &self,
+        namespace: &Namespace,
+        digest: Option<&str>,
+        bytes: BoxStream<'static, std::io::Result<Bytes>>,
     ) -> Result<Upload, ServiceError>;
     async fn nodes(&self) -> Result<Vec<NodeView>, ServiceError>;
     /// A snapshot of the cluster. Rates of jobs are those since their acceptance.

@@ -5,6 +5,7 @@
 
 use crate::host::HostLoad;
 use bytes::Bytes;
+use quipu_spec::dataset::DatasetSink;
 use quipu_spec::error::CodeText;
 use quipu_spec::evaluation::{EvalTier, FormulaLimits};
 use quipu_spec::ids::{AttemptId, Epoch, Generation, JobId, NodeId, ShardId};
@@ -155,6 +156,8 @@ pub enum WorkerCommand {
     BeginPass { job: JobId, start: Bytes },
     /// The answer to [`WorkerEvent::LookupWanted`]: a chunk of one table, empty if the master no longer has it.
     DeliverLookup { lease: Lease, offset: u64, bytes: Bytes },
+    /// Follows [`Self::OpenJob`] where the job's rows go to a store.
+    WriteFiles { job: JobId, sink: Box<DatasetSink> },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -1,8 +1,14 @@
-//! A table in many files: a dataset, and its parts.
+//! A table in many files: a dataset, its parts, and how workers write one.
 
 use crate::job::FileVersion;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::{fmt, io};
+
+/// The value of a partition in its folder's name where it is null, as Hive writes it.
+pub const NO_VALUE: &str = "__HIVE_DEFAULT_PARTITION__";
+/// Rows after which the files of a dataset end unless something else is said; those that workers write have no more.
+pub const FILE_ROWS: u64 = 1 << 20;
 
 /// Files of one form whose rows follow each other. Their columns are found by name; one that a part lacks is null.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +74,51 @@ pub struct PinnedObject {
     pub bytes: u64,
     /// Its entity tag.
     pub etag: String,
+}
+
+/// A folder in an object store into which workers write the rows of a job, each shard as files of its own. The job's result is
+/// then a line of JSON for each shard that names its files. They count once somebody has put them into the folder's manifest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct DatasetSink {
+    /// Its URL, with a slash at its end; an operator allows its prefix.
+    pub folder: String,
+    /// 32 hexadecimal digits that the names of the files have, and those of no other job.
+    pub run: String,
+    /// Columns of the output by whose values rows go into folders `NAME=VALUE`.
+    #[serde(default)]
+    pub partition_by: Vec<String>,
+    /// Rows of the input in each shard, rounded up to whole blocks or row groups; at most 1,048,576. Without it, rows that are
+    /// expected to take 16 MiB.
+    #[serde(default)]
+    pub file_rows: Option<u64>,
+    /// The codec of Parquet, by its name; Snappy without it.
+    #[serde(default)]
+    pub compression: Option<String>,
+}
+
+/// The files that a worker has written of one shard: a line of the results of a job with a [`DatasetSink`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardFiles {
+    /// In the order of their rows within each partition.
+    pub files: Vec<DatasetFile>,
+    /// The types of their columns as Arrow names them, where they are Parquet.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub types: BTreeMap<String, String>,
+}
+
+/// A file that was written into a dataset.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatasetFile {
+    /// Below the folder.
+    pub path: String,
+    /// How many rows it has.
+    pub rows: u64,
+    /// Its length.
+    pub bytes: u64,
+    /// Its digest, in hex.
+    pub blake3: String,
 }
 
 /// Bytes that are no file of this machine. Readers of tables take them so, and need to know no store.

@@ -237,7 +237,7 @@ codes! {
         UnknownReduction, "unknown_reduction", Usage, "There is no such reduction.", "See docs/REDUCTIONS.md.";
         RepeatedReduction, "repeated_reduction", Usage, "A reduction is asked for twice.", "Drop one of both.";
         SharedPathsOff, "shared_paths_off", Forbidden, "The table is in no folder whose files the namespace may open by their paths, or a link leads out of it.", "Upload the table (leave out `--shared`), or have its folder added to `cluster.shared_paths`.";
-        UrlNotAllowed, "url_not_allowed", Forbidden, "A part of the table is at a URL that the namespace may not have nodes read.", "Have its prefix added to `cluster.shared_urls`, or download the table and upload it.";
+        UrlNotAllowed, "url_not_allowed", Forbidden, "A part of the table is at a URL that the namespace may not have nodes read, or workers may not write to the folder of the output.", "Have its prefix added to `cluster.shared_urls` or `cluster.output_urls`; or download the table and upload it, or leave out `--direct`.";
         TooManyFiles, "too_many_files", TooLarge, "A table has more files than `limits.table_files_max`.", "Choose fewer with a pattern or with `--where` on partitions, or write larger files.";
         RowFailed, "row_failed", Evaluation, "A row of the job failed, and so the job.", "Correct the row, or use `--on-error null` or `skip`.";
         FormulasFailed, "formulas_failed", Evaluation, "Formulas of an `eval` have no value, and so the job failed; its results are there, with an outcome for each formula.", "Read the results (`quipu job result`), and correct those formulas.";
@@ -277,7 +277,7 @@ codes! {
     "Tables" {
         UnknownUpload, "unknown_upload", NotFound, "There is no such upload, or none any more.", "Upload the table again.";
         NoUploads, "no_uploads", Usage, "An embedded cluster takes no uploads.", "Give the path of the file.";
-        UploadBroken, "upload_broken", Usage, "An upload ended early.", "Upload the table again.";
+        UploadBroken, "upload_broken", Usage, "An upload ended early, or does not have the digest that was named.", "Upload the table again.";
         UploadTooLarge, "upload_too_large", TooLarge, "An upload is larger than `limits.upload_bytes_max`.", "Split the table, or raise the limit.";
         UploadSource, "upload_source", Invalid, "The file to upload could not be read.", "Look at the file that the message names.";
         UnreadableTable, "unreadable_table", Invalid, "The table of a job could not be read.", "Look at the file that the message names.";

@@ -7,7 +7,7 @@ mod schema;
 
 use crate::access::Namespace;
 use crate::calendar;
-use crate::dataset::{Dataset, PartPlace};
+use crate::dataset::{Dataset, DatasetSink, PartPlace};
 use crate::decimal::{DIGITS_MAX, Decimal};
 use crate::ids::JobId;
 use crate::lookup::JobLookup;
@@ -74,6 +74,15 @@ pub struct JobSpec {
     /// Formulas, such as names of columns, by whose values rows are grouped: the result has a row for each group.
     #[serde(default)]
     pub by: Vec<String>,
+    /// Where workers write the rows, if these are not the job's result.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "only_in_text")]
+    pub sink: Option<DatasetSink>,
+}
+
+/// Older masters refuse a member that they don't know, so one that is not set is left out. A form without names can't tell that:
+/// there it is never set, and travels in a message of its own.
+fn only_in_text<'de, D: serde::Deserializer<'de>>(form: D) -> Result<Option<DatasetSink>, D::Error> {
+    if form.is_human_readable() { Option::deserialize(form) } else { Ok(None) }
 }
 
 /// A reduction of a column or formula.
@@ -243,6 +252,7 @@ impl JobSpec {
             select: Vec::new(),
             aggregates: Vec::new(),
             by: Vec::new(),
+            sink: None,
         }
     }
 
@@ -276,9 +286,18 @@ impl JobSpec {
         rows_failed > 0 && self.on_error == OnError::Fail
     }
 
+    /// What separates the cells of its rows as CSV.
+    pub fn output_delimiter(&self) -> u8 {
+        match &self.kind {
+            JobKind::Map { schema, .. } if schema.format == TableFormat::Csv && !self.reduces() => schema.delimiter,
+            _ => b',',
+        }
+    }
+
     /// The form of what the job's results stream carries.
     pub fn result_format(&self) -> ResultFormat {
         match (!self.reduces() || !self.by.is_empty(), &self.kind, self.format) {
+            _ if self.sink.is_some() => ResultFormat::Ndjson,
             (false, ..) => ResultFormat::Json,
             (true, JobKind::Eval { .. }, _) | (true, _, RowFormat::Ndjson) => ResultFormat::Ndjson,
             (true, _, RowFormat::Csv) => ResultFormat::Csv,

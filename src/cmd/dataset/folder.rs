@@ -7,6 +7,7 @@ use crate::cmd::input::{object_failure, store_failure};
 use crate::failure::{Exit, Failure};
 use crate::output::destination::Destination;
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectVersion, is_url};
+use quipu_spec::dataset::DatasetFile;
 use quipu_spec::job::RowFormat;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -40,15 +41,6 @@ pub(super) struct DatasetRun {
     pub(super) files: Vec<DatasetFile>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct DatasetFile {
-    /// Below the folder.
-    pub(super) path: String,
-    pub(super) rows: u64,
-    pub(super) bytes: u64,
-    pub(super) blake3: String,
-}
-
 impl Manifest {
     pub(crate) fn paths(&self) -> impl Iterator<Item = &str> {
         self.runs.iter().flat_map(|run| &run.files).map(|file| file.path.as_str())
@@ -61,10 +53,6 @@ pub(super) type SeenManifest = Option<(Manifest, Option<ObjectVersion>)>;
 /// The id of a new run: later ones come later in the order of names, and so do their rows.
 pub(super) fn new_run_id() -> String {
     format!("{:012x}{:020x}", jiff::Timestamp::now().as_millisecond(), Uuid::new_v4().as_u128() >> 48)
-}
-
-pub(super) fn file_name(run: &str, number: u64, ending: &str) -> String {
-    format!("quipu-{run}-{number:08}.{ending}")
 }
 
 /// If a run has written the file at this path: the folders that may be that of its dataset, innermost first, each with its slash.

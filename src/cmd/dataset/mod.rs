@@ -1,7 +1,6 @@
 //! `quipu dataset`, and how the rows of a job become a dataset: files in a folder, and a manifest that names them.
 
 mod folder;
-mod split;
 mod write;
 
 pub(crate) use folder::{CommittedFiles, dataset_folders};

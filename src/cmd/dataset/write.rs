@@ -1,28 +1,26 @@
 //! Output to a store, or in many files. Results go through a pipe to a thread that writes them, and count only once the job has
-//! succeeded.
+//! succeeded. Where workers write the files, the results are the list of these.
 
-use super::folder::{DatasetFile, DatasetFolder, DatasetRun, Manifest, SeenManifest, file_name, new_run_id};
-use super::split::Splitter;
+use super::folder::{DatasetFolder, DatasetRun, Manifest, SeenManifest, dataset_folders, new_run_id};
 use crate::cmd::input::{object_failure, store_failure};
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::output::destination::Destination;
-use bytes::Bytes;
 use clap::Args;
-use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use quipu_calc::table::columnar::Codec;
 use quipu_calc::table::dataset::common_type;
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
-use quipu_spec::job::{JobKind, JobSpec, RowFormat, TableFormat};
-use std::collections::BTreeMap;
+use quipu_spec::dataset::{DatasetFile, DatasetSink, FILE_ROWS, ShardFiles};
+use quipu_spec::job::{JobSpec, RowFormat};
+use quipu_worker::sink::{Splitter, file_name, types_of};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufReader, BufWriter, PipeReader};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
-const FILE_ROWS: u64 = 1 << 20;
 /// How often a commit begins again because another run has come between.
 const COMMIT_TRIES_MAX: usize = 100;
 
@@ -45,6 +43,13 @@ pub(crate) struct DatasetArgs {
     /// Add to the dataset that is there
     #[arg(long)]
     append: bool,
+
+    /// Have the workers write the files into the store, and not this command
+    ///
+    /// The cluster allows that for the prefixes of cluster.output_urls. Each shard becomes files of its own, so --file-rows counts
+    /// rows of the input [default: as many as are expected to take 16 MiB].
+    #[arg(long)]
+    direct: bool,
 
     /// Write also to a store that ignores conditions, where one of two runs at the same time can be lost
     #[arg(long)]
@@ -85,7 +90,7 @@ impl StagedOutput {
         let is_folder = is_folder(target.as_ref());
         if !is_folder && args != DatasetArgs::default() {
             return Err(Failure::usage(
-                "--partition-by, --file-rows, --overwrite, --append and --unsafe-commit are for a folder",
+                "--partition-by, --file-rows, --overwrite, --append, --direct and --unsafe-commit are for a folder",
             )
             .hint("name one with a slash at its end: -o FOLDER/"));
         }
@@ -94,6 +99,11 @@ impl StagedOutput {
         }
         if is_url(&target) && ObjectUrl::parse(&target).map_err(|error| object_failure(&target, &error))?.is_web() {
             return Err(Failure::usage("web servers are only read from").hint("write to s3://, gs:// or az://"));
+        }
+        if args.direct && !is_url(&target) {
+            return Err(
+                Failure::usage("--direct is for a folder in an object store").hint("give -o s3://BUCKET/FOLDER/")
+            );
         }
         Ok((is_folder || is_url(&target)).then(|| Self {
             target,
@@ -107,8 +117,12 @@ impl StagedOutput {
         is_folder(self.target.as_ref())
     }
 
-    /// Checks that it may be written, and starts its thread.
-    pub(crate) async fn start(self, spec: &JobSpec, codec: Option<Codec>) -> Result<(Destination, Staging), Failure> {
+    /// Checks that it may be written, and starts its thread. The job learns where its workers are to write.
+    pub(crate) async fn start(
+        self,
+        spec: &mut JobSpec,
+        codec: Option<Codec>,
+    ) -> Result<(Destination, Staging), Failure> {
         let (results, pipe) = io::pipe().map_err(|error| Failure::write(&error, &self.target))?;
         let out = Destination::Stream { file: BufWriter::new(OwnedFd::from(pipe).into()), path: (&self.target).into() };
         if !self.takes_results() {
@@ -116,7 +130,9 @@ impl StagedOutput {
         }
         let writer = RunWriter::new(self, spec, codec.unwrap_or(Codec::Snappy));
         let writer = ended(tokio::task::spawn_blocking(move || writer.check().map(|()| writer))).await?;
-        Ok((out, Staging(tokio::task::spawn_blocking(move || writer.stage(results)))))
+        spec.sink = writer.sink();
+        let stage = if spec.sink.is_some() { RunWriter::collect } else { RunWriter::stage };
+        Ok((out, Staging(tokio::task::spawn_blocking(move || stage(writer, results)))))
     }
 
     fn stage_object(self, bytes: PipeReader) -> Result<Commit, Failure> {
@@ -148,16 +164,14 @@ struct RunWriter {
     run: DatasetRun,
     /// Whether a manifest may name its files.
     may_count: bool,
+    has_workers_writing: bool,
 }
 
 impl RunWriter {
     fn new(StagedOutput { target, args, stores }: StagedOutput, spec: &JobSpec, codec: Codec) -> Self {
-        let delimiter = match &spec.kind {
-            JobKind::Map { schema, .. } if schema.format == TableFormat::Csv && !spec.reduces() => schema.delimiter,
-            _ => b',',
-        };
         let (partition_by, file_rows) = (args.partition_by.clone(), args.file_rows.unwrap_or(FILE_ROWS));
-        let splitter = Splitter { format: spec.format, delimiter, partition_by, file_rows, codec };
+        let splitter =
+            Splitter { format: spec.format, delimiter: spec.output_delimiter(), partition_by, file_rows, codec };
         let formulas = spec.formulas().filter(|formula| !formula.is_empty()).map(str::to_owned).collect();
         let run = DatasetRun {
             id: new_run_id(),
@@ -166,7 +180,14 @@ impl RunWriter {
             types: BTreeMap::new(),
             files: Vec::new(),
         };
-        Self { folder: DatasetFolder { root: target, stores }, args, splitter, run, may_count: false }
+        Self {
+            folder: DatasetFolder { root: target, stores },
+            args,
+            splitter,
+            run,
+            may_count: false,
+            has_workers_writing: false,
+        }
     }
 
     fn check(&self) -> Result<(), Failure> {
@@ -199,9 +220,10 @@ impl RunWriter {
     }
 
     fn stage(mut self, results: PipeReader) -> Result<Commit, Failure> {
-        let (ending, mut failure) = (format!("{:?}", self.splitter.format).to_lowercase(), None);
+        let mut failure = None;
         let split = self.splitter.split(BufReader::new(results), &mut |folders, bytes, rows| {
-            let path = format!("{folders}{}", file_name(&self.run.id, self.run.files.len() as u64, &ending));
+            let place = format!("{:08}", self.run.files.len());
+            let path = format!("{folders}{}", file_name(&self.run.id, &place, self.splitter.format));
             if self.splitter.format == RowFormat::Parquet && self.run.files.is_empty() {
                 self.run.types = types_of(bytes)?;
             }
@@ -216,6 +238,55 @@ impl RunWriter {
         });
         split.map_err(|error| failure.unwrap_or_else(|| Failure::new(Exit::Data, error.to_string())))?;
         Ok(Box::new(move || self.commit()))
+    }
+
+    fn sink(&self) -> Option<DatasetSink> {
+        let codec = Codec::NAMES.into_iter().find(|(_, codec)| *codec == self.splitter.codec);
+        self.args.direct.then(|| DatasetSink {
+            folder: self.folder.root.clone(),
+            run: self.run.id.clone(),
+            partition_by: self.args.partition_by.clone(),
+            file_rows: self.args.file_rows,
+            compression: codec.map(|(name, _)| name.to_owned()),
+        })
+    }
+
+    /// Whether a path below the folder is that of a file of this run.
+    fn is_own(&self, path: &str) -> bool {
+        let name = path.rsplit('/').next().unwrap_or_default();
+        dataset_folders(path).contains(&"") && name.starts_with(&format!("quipu-{}-", self.run.id))
+    }
+
+    /// Takes the files that workers have written.
+    fn collect(mut self, results: PipeReader) -> Result<Commit, Failure> {
+        self.has_workers_writing = true;
+        let bad =
+            |what: String| Failure::new(Exit::Internal, format!("read the list of files that workers wrote: {what}"));
+        for shard in serde_json::Deserializer::from_reader(BufReader::new(results)).into_iter() {
+            let ShardFiles { files, mut types } = shard.map_err(|error| bad(error.to_string()))?;
+            if let Some(foreign) = files.iter().find(|file| !self.is_own(&file.path)) {
+                return Err(bad(format!("{:?} is no file of this run", foreign.path)));
+            }
+            self.run.files.extend(files);
+            self.run.types.append(&mut types);
+        }
+        // The first shard writes a file also where it has no rows.
+        if self.run.files.len() > 1 && self.run.files[0].rows == 0 {
+            self.run.files.remove(0);
+        }
+        Ok(Box::new(move || {
+            // Programs that read no manifest would have some rows twice.
+            let listed: BTreeSet<&String> = self.run.files.iter().map(|file| &file.path).collect();
+            let mut others = self.found_files()?.into_iter().filter(|path| !listed.contains(path));
+            others.try_for_each(|path| self.folder.remove(&path))?;
+            self.commit()
+        }))
+    }
+
+    /// The paths of all files of this run, also those of attempts that did not count.
+    fn found_files(&self) -> Result<Vec<String>, Failure> {
+        let found = self.folder.files_of_runs()?.into_iter().map(|(url, _)| url[self.folder.root.len()..].to_owned());
+        Ok(found.filter(|path| self.is_own(path)).collect())
     }
 
     fn commit(mut self) -> Result<(), Failure> {
@@ -238,12 +309,6 @@ impl RunWriter {
     }
 }
 
-/// The types of the columns of a file of Parquet.
-fn types_of(file: &[u8]) -> io::Result<BTreeMap<String, String>> {
-    let schema = ParquetRecordBatchReaderBuilder::try_new(Bytes::copy_from_slice(file))?.schema().clone();
-    Ok(schema.fields().iter().map(|field| (field.name().clone(), field.data_type().to_string())).collect())
-}
-
 /// Whether files whose column has these types are one table.
 fn are_read_together(one: &str, other: &str) -> bool {
     one == other
@@ -252,9 +317,14 @@ fn are_read_together(one: &str, other: &str) -> bool {
 
 impl Drop for RunWriter {
     fn drop(&mut self) {
-        if !self.may_count {
-            // What stays is for `quipu dataset clean`.
-            let _ = self.run.files.iter().try_for_each(|file| self.folder.remove(&file.path));
+        if self.may_count {
+            return;
         }
+        let paths = match self.has_workers_writing {
+            true => self.found_files().unwrap_or_default(),
+            false => self.run.files.iter().map(|file| file.path.clone()).collect(),
+        };
+        // What stays is for `quipu dataset clean`.
+        let _ = paths.iter().try_for_each(|path| self.folder.remove(path));
     }
 }

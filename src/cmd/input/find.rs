@@ -5,6 +5,7 @@ use crate::failure::{Exit, Failure};
 use globset::{GlobBuilder, GlobMatcher};
 use percent_encoding::percent_decode_str;
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectUrl, is_url};
+use quipu_spec::dataset::NO_VALUE;
 use quipu_spec::dataset::PinnedObject;
 use std::collections::HashSet;
 use std::fs;
@@ -14,8 +15,6 @@ use std::sync::Arc;
 use walkdir::WalkDir;
 
 const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
-/// What Hive and those who follow it write for a partition without a value.
-pub(crate) const NO_VALUE: &str = "__HIVE_DEFAULT_PARTITION__";
 /// How many times `limits.table_files_max` may be listed: a condition may leave most of them out.
 const LISTED_FACTOR: usize = 20;
 

@@ -9,7 +9,7 @@ mod many;
 mod part;
 mod sheet;
 
-pub(crate) use find::{NO_VALUE, names_files, object_failure, store_failure};
+pub(crate) use find::{names_files, object_failure, store_failure};
 pub(crate) use local::LocalTable;
 
 use crate::cmd::signals::Signals;
@@ -29,6 +29,7 @@ use quipu_spec::lookup::LookupJoin;
 use quipu_worker::storage::SharedStorage;
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::Seek;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tempfile::TempPath;
@@ -335,6 +336,24 @@ impl InputTable {
             (Some(path), None) => TableInput::Shared { path: path.display().to_string(), version: None },
             (None, upload) => TableInput::Dataset(Dataset { parts, upload }),
         })
+    }
+
+    /// The same without waiting for the end of the upload, where the table is one file of text.
+    pub(crate) async fn begin_hand_over(&self, session: &Session) -> Result<TableInput, Failure> {
+        let is_early = session.remote && !self.shared && !self.schema.format.is_columnar();
+        let Some(path) = self.local_file().filter(|_| is_early) else { return self.hand_over(session).await };
+        let (path, name) = (path.to_owned(), self.name.clone());
+        let digested = move || -> std::io::Result<_> {
+            let mut file = fs::File::open(path)?;
+            let digest = blake3::Hasher::new().update_reader(&file)?.finalize().to_string();
+            file.rewind().map(|()| (file, digest))
+        };
+        let (file, digest) =
+            blocking(&session.signals, move || digested().map_err(|error| Failure::read(&error, &name))).await?;
+        session.note(format_args!("uploading {}", self.name));
+        let bytes = ReaderStream::with_capacity(tokio::fs::File::from_std(file), UPLOAD_BYTES);
+        super::patience::begin_upload(session, digest.clone(), bytes.boxed()).await?;
+        Ok(TableInput::Uploaded { digest })
     }
 
     /// Sends the parts that are files of this machine as one upload, and gives them their places in it.

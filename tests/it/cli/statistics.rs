@@ -1,19 +1,52 @@
-//! Row groups of Parquet that `--where` rules out by their statistics.
+//! Row groups and pages of Parquet that `--where` rules out by their statistics.
 
 use super::datasets::Files;
 use arrow_array::{
     ArrayRef, Date32Array, Float64Array, Int32Array, RecordBatch, StringViewArray, TimestampMillisecondArray,
 };
 use parquet::arrow::ArrowWriter;
-use parquet::file::properties::{EnabledStatistics, WriterProperties};
+use parquet::basic::Compression;
+use parquet::file::metadata::ParquetMetaData;
+use parquet::file::page_index::index_reader::decode_offset_index;
+use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterPropertiesBuilder};
+use std::ops::Range;
 use std::sync::Arc;
 
 const ROWS: i32 = 20_000;
 /// No multiple of a block.
 const GROUP_ROWS: usize = 3_000;
+const PAGE_ROWS: usize = 500;
 
 /// A table whose columns grow with its rows. The pages of the row groups in `damaged` are overwritten.
 fn table(statistics: EnabledStatistics, damaged: &[usize]) -> Vec<u8> {
+    let (mut bytes, footer) = written(WriterProperties::builder().set_statistics_enabled(statistics));
+    for (start, len) in damaged.iter().flat_map(|group| footer.row_group(*group).columns()).map(|of| of.byte_range()) {
+        bytes[start as usize..(start + len) as usize].fill(0xff);
+    }
+    bytes
+}
+
+/// The same with pages of [`PAGE_ROWS`]. Those outside of `read` are damaged behind their headers.
+fn paged_table(read: &Range<i64>) -> Vec<u8> {
+    let properties = WriterProperties::builder()
+        .set_dictionary_enabled(false)
+        .set_compression(Compression::GZIP(Default::default()));
+    let (mut bytes, footer) =
+        written(properties.set_write_batch_size(PAGE_ROWS).set_data_page_row_count_limit(PAGE_ROWS));
+    for (group, first_row) in footer.row_groups().iter().zip((0..).step_by(GROUP_ROWS)) {
+        for index in group.columns().iter().map(|chunk| chunk.offset_index_range().unwrap()) {
+            let index = decode_offset_index(&bytes[index.start as usize..index.end as usize]).unwrap();
+            for page in index.page_locations().iter().filter(|page| !read.contains(&(first_row + page.first_row_index)))
+            {
+                let end = page.offset as usize + page.compressed_page_size as usize;
+                bytes[end - 16..end].fill(0xff);
+            }
+        }
+    }
+    bytes
+}
+
+fn written(properties: WriterPropertiesBuilder) -> (Vec<u8>, ParquetMetaData) {
     let float = |id: i32| match id % 1_000 {
         7 => None,
         8 => Some(f64::NAN),
@@ -27,16 +60,34 @@ fn table(statistics: EnabledStatistics, damaged: &[usize]) -> Vec<u8> {
         ("name", Arc::new(StringViewArray::from_iter_values((0..ROWS).map(|id| format!("n{id:05} of a long name"))))),
     ];
     let batch = RecordBatch::try_from_iter(columns).unwrap();
-    let properties =
-        WriterProperties::builder().set_max_row_group_row_count(Some(GROUP_ROWS)).set_statistics_enabled(statistics);
+    let properties = properties.set_max_row_group_row_count(Some(GROUP_ROWS));
     let mut bytes = Vec::new();
     let mut writer = ArrowWriter::try_new(&mut bytes, batch.schema(), Some(properties.build())).unwrap();
     writer.write(&batch).unwrap();
     let footer = writer.close().unwrap();
-    for (start, len) in damaged.iter().flat_map(|group| footer.row_group(*group).columns()).map(|of| of.byte_range()) {
-        bytes[start as usize..(start + len) as usize].fill(0xff);
+    (bytes, footer)
+}
+
+#[test]
+fn pages_that_are_ruled_out_are_not_read_and_no_bit_changes() {
+    let files = Files::of(&[]);
+    files.write("whole.parquet", table(EnabledStatistics::None, &[]));
+    for (condition, read) in [
+        ("id >= 2600 && id < 4100", 2_500..4_500),
+        ("id == 8192", 8_000..8_500),
+        ("x > 3200.0 && id < 14000", 12_500..14_000),
+        (r#"day == "1970-01-11""#, 10_000..11_000),
+        (r#"at > "1970-01-01T05:30:00Z""#, 19_500..20_000),
+        (r#"name < "n00700""#, 0..1_000),
+        ("id > 900 && id < 400", 0..0),
+    ] {
+        files.write("cut.parquet", paged_table(&read));
+        for output in ["-O csv", "--reduce count,variance,argmin"] {
+            let run = |file: &str| files.run(&format!("map 'x * id' {file} --where '{condition}' {output}")).ok();
+            assert!(run("cut.parquet") == run("whole.parquet"), "{condition} {output}");
+        }
+        files.run("map 'x * id' cut.parquet").fails(65);
     }
-    bytes
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::support::{Cluster, quipu};
 use quipu_calc::render::IpcJoiner;
 use std::process::{Command, Stdio};
 
-fn token(cluster: &Cluster) -> String {
+pub fn token(cluster: &Cluster) -> String {
     let mut command = quipu();
     command.args(["secret", "token", "--cluster-id", "test", "--secret-file"]).arg(cluster.secret());
     let output = command.output().expect("a token");
@@ -13,7 +13,7 @@ fn token(cluster: &Cluster) -> String {
     String::from_utf8(output.stdout).expect("UTF-8").trim().to_owned()
 }
 
-fn client(cluster: &Cluster) -> Client {
+pub fn client(cluster: &Cluster) -> Client {
     let address = cluster.master.address("http").trim_start_matches("http://").parse().expect("an address");
     Client::new(address, &token(cluster))
 }

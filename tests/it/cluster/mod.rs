@@ -8,3 +8,4 @@ mod logs;
 mod reductions;
 mod restart;
 mod shared;
+mod uploads;

@@ -65,3 +65,26 @@ fn large_runs_of_groups_are_merged_in_the_store_and_read_after_a_restart() {
     cluster.restart_master();
     assert!(cluster.output(&["job", "result", id.trim()]) == run(&job).ok());
 }
+
+#[test]
+fn groups_beyond_the_memory_of_a_master_are_spilled_and_outlive_it() {
+    // 25 MB of groups, each in two shards, and a result of 30 MB.
+    let job =
+        ["sweep", "--over", "i=0:1200000:1", "--by", "i * 7919 % 600000", "--reduce", "sum(i / 3.0),last(i / 7.0)"];
+    let small = |mut command: std::process::Command| {
+        command.env("QUIPU_LIMITS__JOB_MEMORY_BYTES_MAX", "12000000");
+        command
+    };
+    let mut cluster = Cluster::master_on("127.0.0.1:0", small);
+    cluster.add_worker();
+    let id = cluster.output(&[&["submit"], &job[..]].concat());
+    wait_for("half of the rows", PATIENCE, || (cluster.rows_done() >= 600_000).then_some(()));
+    cluster.restart_master_with(small);
+    let expected = run(&job).ok();
+    assert!(cluster.output(&["job", "result", id.trim()]) == expected);
+    cluster.restart_master_with(small);
+    assert!(cluster.output(&["job", "result", id.trim()]) == expected, "from its pieces");
+    cluster.output(&["job", "verify", id.trim()]);
+    cluster.master.kill();
+    run(&["store", "verify", "--data-dir", &crate::support::text(&cluster.folder.path().join("data"))]).ok();
+}

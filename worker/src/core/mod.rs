@@ -306,6 +306,11 @@ impl WorkerCore {
             WorkerCommand::BeginPass { job, start } => {
                 self.jobs.get(&job).into_iter().for_each(|job| job.begin_pass(&start));
             }
+            WorkerCommand::WriteFiles { job, sink } => {
+                if let Some(job) = self.jobs.get(&job) {
+                    job.sink.get_or_init(|| *sink);
+                }
+            }
             WorkerCommand::CloseJob { job } => self.close_job(job, effects),
             WorkerCommand::LeaseShard { lease, input: ShardInput::Pulled { len }, .. }
                 if len > SHARD_INPUT_BYTES_MAX =>

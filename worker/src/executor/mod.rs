@@ -5,6 +5,7 @@
 
 use crate::agent::AgentMessage;
 use crate::core::{CoreEvent, Slot};
+use crate::sink;
 use crate::storage::SharedStorage;
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
 use quipu_calc::memory::RunMemory;
@@ -88,6 +89,10 @@ impl ThreadLocalActor for Executor {
         let mut traced = TraceSpan::within("execute shard", SpanKind::Server, task.trace);
         let start = Instant::now();
         let result = run(&task, &state.memory, &state.storage).map_err(AttemptFailure::from);
+        let result = match task.job.sink.get() {
+            Some(to) => result.and_then(|rows| sink::write(&task, to, rows, &state.storage.stores, &state.memory)),
+            None => result,
+        };
         describe(&mut traced, &task, &result);
         drop(traced);
         let elapsed = start.elapsed();

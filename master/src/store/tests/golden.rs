@@ -7,8 +7,8 @@ use crate::store::command::{CheckpointPiece, JoinCommand, LeftOut, LogEntry, Log
 use crate::store::progress::{Checkpoint, StoredRuns};
 use crate::store::record::{
     ErrorRecord, FORMAT_VERSION, FunctionRecord, JoinTokenRecord, JoinedRecord, KeyRecord, LogoutRecord, Meta,
-    NoticeRecord, PlaceRecord, Progress, RecheckRecord, RunEnd, RunHistory, ScheduleRecord, SessionId, ShardRecord,
-    Table, TokenRecord, VerifiedRecord, decode, encode,
+    NoticeRecord, PlaceRecord, Progress, RecheckRecord, ResultPiece, RunEnd, RunHistory, ScheduleRecord, SessionId,
+    ShardRecord, Table, TokenRecord, VerifiedRecord, decode, encode,
 };
 use quipu_api::service::{Code, ErrorKind, ScheduleChange};
 use quipu_spec::access::AccessRole;
@@ -162,6 +162,8 @@ fn records_have_the_bytes_that_stores_have_on_their_disks() {
     golden.check("job-opened-by", JobRecord { opened_by: Some(300), ..job_record(JobState::Queued) });
     golden.check("result-rows", ResultHead::Rows { header: Bytes::from_static(b"a,b"), rows: 300 });
     golden.check("result-document", ResultHead::Document(Bytes::from_static(b"{}")));
+    let piece = ResultPiece { output: OutputRecord::Filed { len: 300, digest: [7; 32] }, place: None };
+    golden.check("result-pieces", ResultHead::Pieces(vec![piece]));
     golden.check(
         "schedule",
         ScheduleRecord {

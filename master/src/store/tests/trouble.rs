@@ -149,3 +149,11 @@ fn a_large_result_that_waits_for_the_disk_keeps_no_submission_out() {
     end.result = Some(crate::store::record::ResultHead::Document(vec![0; WAITING_BYTES_MAX + 1].into()));
     assert!(sequencer::bytes_of(&Command::Conclude(end)) < WAITING_BYTES_MAX / 8);
 }
+
+#[test]
+fn small_partials_of_groups_are_merged_by_the_store_only_while_their_job_has_few() {
+    let folder = filled(0);
+    let (store, of_groups, other) = (open(folder.path()), [0xf2; 100], [2; 100]);
+    assert!(!store.takes_as_run(&of_groups, 24 << 20) && store.takes_as_run(&of_groups, (24 << 20) + 1));
+    assert!(!store.takes_as_run(&other, u64::MAX));
+}

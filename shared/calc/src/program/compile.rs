@@ -699,5 +699,6 @@ fn lean(spec: &JobSpec) -> JobSpec {
         select: spec.select.clone(),
         aggregates: spec.aggregates.clone(),
         by: spec.by.clone(),
+        sink: None,
     }
 }

@@ -84,6 +84,14 @@ pub enum ReduceError {
     /// Results that can't be written in the form of the job's rows.
     #[error("write the groups: {0}")]
     Write(String),
+    /// Groups that can't be kept outside of memory, or read from there.
+    #[error("{message}")]
+    Storage {
+        /// For programs.
+        code: Code,
+        /// For people.
+        message: String,
+    },
     /// Partials of different reductions or inputs.
     #[error("a partial of other reductions or inputs can't be merged")]
     Mismatch,
@@ -124,6 +132,7 @@ impl ReduceError {
             Self::NeverExact | Self::NeedsPasses(_) => Code::NeverExact,
             Self::ResultTooLarge(_) | Self::TooLarge(_) => Code::JobMemory,
             Self::TooManyGroups(_) => Code::TooManyGroups,
+            Self::Storage { code, .. } => *code,
             Self::Write(_) => Code::ColumnWithoutForm,
             Self::Unknown { .. } => Code::UnknownReduction,
             Self::Repeated(_) => Code::RepeatedReduction,

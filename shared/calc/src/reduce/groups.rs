@@ -1,7 +1,7 @@
 //! Reductions by group: one state for each combination of keys.
 //!
 //! A shard collects its groups in a hash table ([`table`]) of bounded size, and gives them as a sorted run ([`runs`]). Runs are
-//! merged when they have piled up, and at the end. The states are those of [`laws`](super::laws), so that neither the order of
+//! merged when they have piled up, into files where they are large, and at the end. The states are those of [`laws`](super::laws), so that neither the order of
 //! rows nor that of merging matters.
 
 mod keys;
@@ -10,14 +10,15 @@ mod runs;
 mod table;
 
 pub(super) use keys::decimal_key;
+pub use runs::{RunFile, RunStorage};
 
 use super::job::{JobReducers, KeyColumn, NamedResult};
 use super::laws::{Accumulators, PassNeed};
-use super::{REDUCTIONS_MAX, ReduceError, parse};
+use super::{PARTIAL_BYTES_MAX, REDUCTIONS_MAX, ReduceError, parse};
 use bytes::Bytes;
 use quipu_spec::block::{Block, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, RowFormat};
-use runs::{RangeGroups, RunEntry, SortedRun, for_ranges, write_entry};
+use runs::{RangeGroups, RunEntry, RunWriter, SortedRun, entries_of, for_ranges, write_entry};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use table::KeyTable;
@@ -27,6 +28,8 @@ const SHARD_BYTES_MAX: u64 = 24 << 20;
 /// Runs are left as they are up to so many, and so many bytes.
 const RUNS_MAX: usize = 512;
 const UNMERGED_BYTES_MIN: usize = 16 << 20;
+/// The same for runs in files, each of which is open.
+const FILES_MAX: usize = 16;
 
 /// What is reduced by what, and how results are written.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -123,29 +126,34 @@ pub struct GroupReducers {
     table: KeyTable,
     states: Accumulators,
     /// Those of partials.
-    runs: Vec<SortedRun>,
+    runs: Vec<Arc<SortedRun>>,
     /// Bytes of runs from which on they are merged.
     merge_at_bytes: usize,
 }
 
-/// What [`GroupReducers::compacted`] gives.
+/// What [`GroupReducers::compacted`] and [`GroupReducers::spilled`] give.
 #[derive(Debug)]
 pub struct CompactedRuns {
-    made_of: Vec<Bytes>,
-    run: SortedRun,
+    made_of: Vec<Arc<SortedRun>>,
+    run: Arc<SortedRun>,
     merge_at_bytes: usize,
 }
 
 impl CompactedRuns {
     /// The bytes of its groups.
     pub fn bytes(&self) -> u64 {
-        self.run.bytes.len() as u64
+        self.run.len() as u64
     }
 
-    /// Its groups as partials of `job`, each with a range of keys and about `bytes_min` bytes.
-    pub fn partials(&self, job: &JobReducers, bytes_min: usize) -> impl Iterator<Item = Vec<u8>> + use<> {
+    /// Its groups as partials of `job`, each with a range of keys and about `bytes_min` bytes. They may be read from a file.
+    pub fn partials(
+        &self,
+        job: &JobReducers,
+        bytes_min: usize,
+    ) -> impl Iterator<Item = Result<Vec<u8>, ReduceError>> + use<> {
         let head = job.head_of_groups();
-        self.run.pieces(bytes_min).map(move |run| [&head[..], &run, &(run.len() as u64).to_le_bytes()].concat())
+        let partial = move |run: Vec<u8>| [&head[..], &run, &(run.len() as u64).to_le_bytes()].concat();
+        Arc::clone(&self.run).pieces(bytes_min).map(move |run| run.map(&partial))
     }
 }
 
@@ -159,7 +167,7 @@ impl GroupReducers {
         Ok(Self::of_runs(Arc::new(plan), Vec::new()))
     }
 
-    fn of_runs(plan: Arc<GroupPlan>, runs: Vec<SortedRun>) -> Self {
+    fn of_runs(plan: Arc<GroupPlan>, runs: Vec<Arc<SortedRun>>) -> Self {
         Self {
             states: plan.accumulators(0),
             plan,
@@ -174,12 +182,28 @@ impl GroupReducers {
         &self.plan
     }
 
-    fn run_bytes(&self) -> usize {
-        self.runs.iter().map(|run| run.bytes.len()).sum()
+    /// The bytes of its runs, wherever they are.
+    pub fn run_bytes(&self) -> usize {
+        self.runs.iter().map(|run| run.len()).sum()
+    }
+
+    fn runs_in_memory(&self) -> impl Iterator<Item = &Arc<SortedRun>> {
+        self.runs.iter().filter(|run| run.is_in_memory())
+    }
+
+    /// The bytes that [`Self::spilled`] would take out of memory.
+    pub fn unspilled_bytes(&self) -> usize {
+        self.runs_in_memory().map(|run| run.len()).sum()
+    }
+
+    /// How many of its runs are in files.
+    pub fn files(&self) -> usize {
+        self.runs.len() - self.runs_in_memory().count()
     }
 
     pub(super) fn memory_bytes(&self) -> u64 {
-        (self.table.memory_bytes() + self.states.memory_bytes() + self.run_bytes()) as u64
+        let runs: usize = self.runs.iter().map(|run| run.memory_bytes()).sum();
+        (self.table.memory_bytes() + self.states.memory_bytes() + runs) as u64
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -192,7 +216,7 @@ impl GroupReducers {
 
     /// Fails where too many groups are known of; all are counted only at the end.
     pub(super) fn check(&self) -> Result<(), ReduceError> {
-        self.plan.check_count(self.runs.iter().map(|run| run.groups).fold(self.table.len(), usize::max))
+        self.plan.check_count(self.runs.iter().map(|run| run.groups()).fold(self.table.len(), usize::max))
     }
 
     /// Takes a block: its keys, the values of each column, and the states of its rows.
@@ -204,10 +228,12 @@ impl GroupReducers {
         states: &[RowState],
     ) -> Result<(), ReduceError> {
         // A further pass begins with states that say what to look for.
-        for entry in std::mem::take(&mut self.runs).iter().flat_map(|run| run.entries_from(0)) {
-            let group = self.table.group_of((entry.prefix, entry.key));
-            self.states.resize(self.table.len());
-            self.states.absorb(group as usize, entry.states)?;
+        for run in std::mem::take(&mut self.runs) {
+            for entry in entries_of(&run.read_all()?) {
+                let group = self.table.group_of((entry.prefix, entry.key));
+                self.states.resize(self.table.len());
+                self.states.absorb(group as usize, entry.states)?;
+            }
         }
         let groups = self.table.groups_of(keys, states);
         self.states.resize(self.table.len());
@@ -222,15 +248,16 @@ impl GroupReducers {
             self.states.write(group, &mut states);
             starts.push(states.len());
         }
+        out.reserve(states.len() + self.table.key_bytes() + 4 * self.table.len());
         self.table.sorted().for_each(|(key, group)| write_entry(out, key, &states[starts[group]..starts[group + 1]]));
     }
 
     /// All groups as runs.
-    fn all_runs(&self) -> Result<Vec<SortedRun>, ReduceError> {
+    fn all_runs(&self) -> Result<Vec<Arc<SortedRun>>, ReduceError> {
         let (mut runs, mut own) = (self.runs.clone(), Vec::new());
         self.write_table(&mut own);
         runs.push(SortedRun::new(own.into())?);
-        runs.retain(|run| run.groups > 0);
+        runs.retain(|run| run.groups() > 0);
         Ok(runs)
     }
 
@@ -252,47 +279,64 @@ impl GroupReducers {
     /// Whether its runs have piled up.
     pub fn is_compaction_due(&self) -> bool {
         // Only merging tells whether there are too many.
-        let is_suspect = self.runs.iter().map(|run| run.groups as u64).sum::<u64>() / 2 > self.plan.groups_max;
-        self.can_compact() && (is_suspect || self.runs.len() > RUNS_MAX || self.run_bytes() > self.merge_at_bytes)
+        let is_suspect = self.runs.iter().map(|run| run.groups() as u64).sum::<u64>() / 2 > self.plan.groups_max;
+        let are_many = self.runs.len() > RUNS_MAX || self.files() > FILES_MAX;
+        self.can_compact() && (is_suspect || are_many || self.run_bytes() > self.merge_at_bytes)
     }
 
-    /// Merges the runs into one.
+    /// Merges the runs into one in memory.
     pub(super) fn compact(&mut self) -> Result<(), ReduceError> {
         if self.can_compact() {
-            self.adopt(self.compacted()?);
+            self.adopt(self.compacted(None)?);
         }
         Ok(())
     }
 
-    /// Its runs as one. That takes long; a clone shares the bytes of the runs, and can do it on another thread.
+    /// Its runs as one, which goes to the storage if it is large. That takes long; a clone shares the runs, and can do it on
+    /// another thread.
     ///
     /// # Errors
-    /// A partial was damaged.
-    pub fn compacted(&self) -> Result<CompactedRuns, ReduceError> {
-        let mut merged = Vec::new();
-        self.write_merged(&self.runs, &mut merged)?;
-        merged.shrink_to_fit();
+    /// A partial was damaged, or the storage fails.
+    pub fn compacted(&self, storage: Option<&dyn RunStorage>) -> Result<CompactedRuns, ReduceError> {
+        let mut merged = RunWriter::new(storage.map(|storage| (storage, storage.memory_bytes_max())));
+        self.write_merged(&self.runs, |entries| merged.push(entries))?;
+        let run = merged.finish();
         // Where hardly a key came twice, merging again soon would only copy.
-        let growth = if merged.len() > self.run_bytes() / 4 * 3 { 32 } else { 4 };
-        let merge_at_bytes = UNMERGED_BYTES_MIN.max(merged.len().saturating_mul(growth));
-        let made_of = self.runs.iter().map(|run| run.bytes.clone()).collect();
-        Ok(CompactedRuns { made_of, run: SortedRun::new(merged.into())?, merge_at_bytes })
+        let growth = if run.len() > self.run_bytes() / 4 * 3 { 32 } else { 4 };
+        let merge_at_bytes = UNMERGED_BYTES_MIN.max(run.len().saturating_mul(growth));
+        Ok(CompactedRuns { made_of: self.runs.clone(), run, merge_at_bytes })
     }
 
-    /// Puts a run in the place of those that it was made of, if these are still its first ones.
+    /// Its runs in memory as one in a file; those in files are not written again.
+    ///
+    /// # Errors
+    /// As [`Self::compacted`].
+    pub fn spilled(&self, storage: &dyn RunStorage) -> Result<CompactedRuns, ReduceError> {
+        let (made_of, mut merged): (Vec<_>, _) =
+            (self.runs_in_memory().cloned().collect(), RunWriter::new(Some((storage, 0))));
+        self.write_merged(&made_of, |entries| merged.push(entries))?;
+        Ok(CompactedRuns { made_of, run: merged.finish(), merge_at_bytes: self.merge_at_bytes })
+    }
+
+    /// Puts a run in the place of those that it was made of, if all of them are still there.
     pub fn adopt(&mut self, CompactedRuns { made_of, run, merge_at_bytes }: CompactedRuns) {
-        let is_same = |(run, bytes): (&SortedRun, &Bytes)| std::ptr::eq(&raw const run.bytes[..], &raw const bytes[..]);
-        if self.runs.len() >= made_of.len() && self.runs.iter().zip(&made_of).all(is_same) {
-            self.runs.drain(..made_of.len());
-            self.runs.insert(0, run);
-            self.merge_at_bytes = merge_at_bytes;
+        let mut runs = self.runs.clone();
+        let remove = |old| runs.iter().position(|run| Arc::ptr_eq(run, old)).map(|at| runs.remove(at)).is_some();
+        if made_of.iter().all(remove) {
+            runs.insert(0, run);
+            (self.runs, self.merge_at_bytes) = (runs, merge_at_bytes);
         }
     }
 
-    fn write_merged(&self, runs: &[SortedRun], out: &mut Vec<u8>) -> Result<(), ReduceError> {
-        if let [only] = runs {
-            out.extend_from_slice(&only.bytes);
-            return Ok(());
+    fn write_merged(
+        &self,
+        runs: &[Arc<SortedRun>],
+        mut out: impl FnMut(&[u8]) -> Result<(), ReduceError>,
+    ) -> Result<(), ReduceError> {
+        if let [only] = runs
+            && only.is_in_memory()
+        {
+            return out(&only.read_all()?);
         }
         let merge = |groups: RangeGroups<'_, '_>| {
             let (mut states, mut bytes, mut part) = (self.plan.accumulators(1), Vec::new(), Vec::new());
@@ -308,10 +352,7 @@ impl GroupReducers {
             }
             Ok(part)
         };
-        for_ranges(runs, merge, |part| {
-            out.extend(part);
-            Ok(())
-        })
+        for_ranges(runs, 0, merge, |part| out(&part))
     }
 
     /// Appends the plan, the run and its length; nothing that could be read where states are damaged.
@@ -321,7 +362,7 @@ impl GroupReducers {
         let start = out.len();
         if self.runs.is_empty() {
             self.write_table(&mut out);
-        } else if self.all_runs().and_then(|runs| self.write_merged(&runs, &mut out)).is_err() {
+        } else if self.all_runs().and_then(|runs| self.write_merged(&runs, appending(&mut out, u64::MAX))).is_err() {
             return Vec::new();
         }
         out.extend(((out.len() - start) as u64).to_le_bytes());
@@ -352,9 +393,13 @@ impl GroupReducers {
             Ok((part, is_wanted))
         };
         let (mut run, mut is_wanted) = (Vec::new(), false);
-        for_ranges(&self.all_runs()?, look, |(part, wants)| {
-            run.extend(part);
+        for_ranges(&self.all_runs()?, 0, look, |(part, wants)| {
             is_wanted |= wants;
+            match run.len() > PARTIAL_BYTES_MAX {
+                true if is_wanted => return Err(ReduceError::TooLarge(run.len())),
+                true => {}
+                false => run.extend(part),
+            }
             Ok(())
         })?;
         let runs = vec![SortedRun::new(run.into())?];
@@ -363,7 +408,27 @@ impl GroupReducers {
 
     /// A row for each group, in the order of their keys.
     pub(super) fn finish(&self, bytes_max: u64) -> Result<Vec<u8>, ReduceError> {
-        rows::GroupRows::new(&self.plan, bytes_max).write(&self.all_runs()?)
+        let mut rows = Vec::new();
+        self.write_rows(bytes_max, &mut appending(&mut rows, bytes_max))?;
+        Ok(rows)
+    }
+
+    /// Gives the bytes of those rows to `out` as they are made. The rows that are in memory at once may take `bytes_max`.
+    ///
+    /// # Errors
+    /// That of `out`, [`ReduceError::ResultTooLarge`], [`ReduceError::TooManyGroups`], and that of a reduction.
+    pub fn write_rows(&self, bytes_max: u64, out: RowsSink<'_>) -> Result<(), ReduceError> {
+        rows::GroupRows::new(&self.plan, bytes_max).write(&self.all_runs()?, out)
+    }
+}
+
+/// Takes the next bytes of a result.
+pub type RowsSink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), ReduceError>;
+
+fn appending(out: &mut Vec<u8>, bytes_max: u64) -> impl FnMut(&[u8]) -> Result<(), ReduceError> {
+    move |bytes| {
+        out.extend_from_slice(bytes);
+        if out.len() as u64 > bytes_max { Err(ReduceError::ResultTooLarge(bytes_max)) } else { Ok(()) }
     }
 }
 

@@ -25,6 +25,7 @@ mod laws;
 mod moments;
 mod parse;
 mod partial;
+mod prefetch;
 mod sketch;
 mod sum;
 mod wide;
@@ -33,7 +34,7 @@ mod wide;
 mod tests;
 
 pub use error::ReduceError;
-pub use groups::{CompactedRuns, GroupPlan, GroupReducers, result_type};
+pub use groups::{CompactedRuns, GroupPlan, GroupReducers, RowsSink, RunFile, RunStorage, result_type};
 pub(crate) use job::KeyColumn;
 pub use job::{ColumnReducers, FurtherPass, JobReducers, NamedResult};
 pub use laws::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};

@@ -70,6 +70,7 @@ fn spec(kind: JobKind) -> JobSpec {
             name: Some("t".into()),
         }],
         by: vec!["k".into()],
+        sink: None,
     }
 }
 
@@ -225,6 +226,16 @@ fn commands() -> Vec<WorkerCommand> {
         WorkerCommand::DrainWorker,
         WorkerCommand::BeginPass { job: JobId(300), start: Bytes::from_static(b"start") },
         WorkerCommand::DeliverLookup { lease: LEASE, offset: 300, bytes: Bytes::from_static(b"rows") },
+        WorkerCommand::WriteFiles {
+            job: JobId(300),
+            sink: Box::new(DatasetSink {
+                folder: "f".into(),
+                run: "r".into(),
+                partition_by: vec!["p".into()],
+                file_rows: Some(300),
+                compression: Some("c".into()),
+            }),
+        },
     ]);
     commands
 }

@@ -590,6 +590,7 @@ pub(super) fn known_keys() -> BTreeMap<String, serde_json::Value> {
         functions: None,
         shared_paths: None,
         shared_urls: None,
+        output_urls: None,
     };
     config.namespaces.insert(any.clone(), numbers);
     let named = format!("{NAMESPACES}.{any}.");

@@ -91,7 +91,9 @@ impl Config {
     fn stores_with(&self, namespaces: &BTreeMap<Namespace, NamespaceQuota>) -> ObjectStores {
         let inputs = namespaces.values().filter_map(|quota| quota.shared_urls.as_ref()).flatten();
         let inputs = self.cluster.shared_urls.iter().chain(inputs).cloned().collect();
-        ObjectStores::of_node(&self.limits, inputs, self.cluster.shared_networks.clone())
+        let outputs = namespaces.values().filter_map(|quota| quota.output_urls.as_ref()).flatten();
+        let outputs = self.cluster.output_urls.iter().chain(outputs).cloned().collect();
+        ObjectStores::of_node(&self.limits, [inputs, outputs], self.cluster.shared_networks.clone())
     }
 }
 
@@ -121,6 +123,8 @@ pub struct NamespaceQuota {
     pub shared_paths: Option<Vec<PathBuf>>,
     /// Prefixes of the objects that it may have nodes read, instead of `cluster.shared_urls`.
     pub shared_urls: Option<Vec<String>>,
+    /// Prefixes of the objects that it may have workers write, instead of `cluster.output_urls`.
+    pub output_urls: Option<Vec<String>>,
 }
 
 /// How commands reach a cluster and print results.
@@ -187,6 +191,8 @@ pub struct ClusterConfig {
     pub shared_urls: Vec<String>,
     /// Networks beside the public Internet in which the web servers of those prefixes may be.
     pub shared_networks: Vec<Network>,
+    /// Prefixes of the objects that workers write for every namespace without `output_urls` of its own.
+    pub output_urls: Vec<String>,
     /// Make nothing up: without `cluster.secret_file`, and a master without `cluster.data_dir`, a node does not start.
     pub strict: bool,
 }
@@ -204,6 +210,7 @@ impl Default for ClusterConfig {
             shared_paths: Vec::new(),
             shared_urls: Vec::new(),
             shared_networks: Vec::new(),
+            output_urls: Vec::new(),
             strict: false,
         }
     }

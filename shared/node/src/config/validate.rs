@@ -90,8 +90,10 @@ impl Config {
             let folders = quota.shared_paths.iter().flatten();
             self.check_shared_paths(&format!("namespaces.{name}.shared_paths"), folders)?;
             check_prefixes(&format!("namespaces.{name}.shared_urls"), quota.shared_urls.iter().flatten())?;
+            check_prefixes(&format!("namespaces.{name}.output_urls"), quota.output_urls.iter().flatten())?;
         }
         check_prefixes("cluster.shared_urls", self.cluster.shared_urls.iter())?;
+        check_prefixes("cluster.output_urls", self.cluster.output_urls.iter())?;
         check_telemetry(&self.telemetry)?;
         let level = tracing_subscriber::EnvFilter::try_new(&self.log.level).map_err(|error| {
             (

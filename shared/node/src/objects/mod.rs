@@ -103,6 +103,8 @@ impl From<ObjectError> for io::Error {
 pub struct ObjectStores {
     /// What its jobs may read.
     pub inputs: SharedUrls,
+    /// What they may write.
+    pub outputs: SharedUrls,
     /// Networks beside the public Internet in which web servers may be; none where all are allowed.
     networks: Option<Vec<Network>>,
     retry_for: Duration,
@@ -121,7 +123,7 @@ impl fmt::Debug for ObjectStores {
 /// Those of a node that may use none.
 impl Default for ObjectStores {
     fn default() -> Self {
-        Self::of_node(&LimitsConfig::default(), Vec::new(), Vec::new())
+        Self::of_node(&LimitsConfig::default(), Default::default(), Vec::new())
     }
 }
 
@@ -142,12 +144,21 @@ impl ObjectStores {
     pub fn of_user(limits: &LimitsConfig) -> Self {
         let (retry_for, cache_bytes) = (Duration::from_millis(limits.object_retry_ms), limits.object_cache_bytes_max);
         let (cache, clients) = Default::default();
-        Self { inputs: SharedUrls::Any, networks: None, retry_for, cache_bytes, cache, clients }
+        Self {
+            inputs: SharedUrls::Any,
+            outputs: SharedUrls::Any,
+            networks: None,
+            retry_for,
+            cache_bytes,
+            cache,
+            clients,
+        }
     }
 
-    /// For a node, which reads for others.
-    pub fn of_node(limits: &LimitsConfig, inputs: Vec<String>, networks: Vec<Network>) -> Self {
-        Self { inputs: SharedUrls::Below(inputs), networks: Some(networks), ..Self::of_user(limits) }
+    /// For a node, which reads below some prefixes for others, and writes below some.
+    pub fn of_node(limits: &LimitsConfig, prefixes: [Vec<String>; 2], networks: Vec<Network>) -> Self {
+        let [inputs, outputs] = prefixes.map(SharedUrls::Below);
+        Self { inputs, outputs, networks: Some(networks), ..Self::of_user(limits) }
     }
 
     fn client(&self, url: &ObjectUrl) -> Result<Arc<dyn ObjectStore>, ObjectError> {

@@ -99,7 +99,7 @@ pub(super) fn append_short(keys: &mut [ShortKey], column: &KeyColumn<'_>, rows: 
     fn append(keys: &mut [ShortKey], nulls: &[bool], rows: &[usize], of: impl Fn(usize) -> ShortKey) {
         for ((bits, len), row) in keys.iter_mut().zip(rows) {
             let more = if nulls.get(*row) == Some(&true) { (u128::from(NULL) << 120, 1) } else { of(*row) };
-            *bits |= more.0.unbounded_shr(8 * *len as u32);
+            *bits |= if *len == 0 { more.0 } else { more.0.unbounded_shr(8 * *len as u32) };
             *len += more.1;
         }
     }

@@ -1,20 +1,25 @@
 //! Groups as the rows of a job's result.
 
-use super::GroupPlan;
 use super::keys::read_key;
 use super::runs::{RangeGroups, SortedRun, for_ranges};
+use super::{GroupPlan, RowsSink};
 use crate::decimal::with_places;
 use crate::reduce::ReduceError;
 use crate::reduce::laws::LawResult;
-use crate::render::{ColumnarWriter, OutputCell, OutputColumns, OutputLayout, RowRenderer, RowText, columnar_header};
+use crate::render::{
+    ColumnarWriter, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, RowRenderer, RowText, columnar_header,
+};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, Scalar};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Room for the text of a range of groups, which is doubled where it is too small.
 const ROOM_BYTES: usize = 1024 * 1024;
+/// Texts are counted once they take so many bytes.
+const COUNTED_BYTES_MIN: usize = 64 << 10;
 
 /// Writes the groups of runs in the job's format.
 pub(super) struct GroupRows<'a> {
@@ -22,73 +27,85 @@ pub(super) struct GroupRows<'a> {
     types: Vec<(String, ColumnType)>,
     layout: OutputLayout,
     bytes_max: u64,
-    /// Bytes of lists and of rendered rows so far. Threads count them as they come: both may be far larger than states.
-    list_bytes: AtomicUsize,
-    text_bytes: AtomicUsize,
+    /// Bytes of texts and of rendered rows that are not written yet. Threads count them as they come: both may be far larger than
+    /// states.
+    held_bytes: AtomicUsize,
 }
 
 impl<'a> GroupRows<'a> {
     pub(super) fn new(plan: &'a GroupPlan, bytes_max: u64) -> Self {
         let types = plan.output_columns();
         let layout = OutputLayout::chosen((0..types.len()).map(OutputCell::Input).collect(), Vec::new(), 0);
-        Self { plan, types, layout, bytes_max, list_bytes: AtomicUsize::new(0), text_bytes: AtomicUsize::new(0) }
+        Self { plan, types, layout, bytes_max, held_bytes: AtomicUsize::new(0) }
     }
 
-    pub(super) fn write(&self, runs: &[SortedRun]) -> Result<Vec<u8>, ReduceError> {
-        if self.plan.format.is_columnar() { self.write_columns(runs) } else { self.write_text(runs) }
+    pub(super) fn write(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
+        if self.plan.format.is_columnar() { self.write_columns(runs, out) } else { self.write_text(runs, out) }
     }
 
-    fn write_text(&self, runs: &[SortedRun]) -> Result<Vec<u8>, ReduceError> {
+    /// About the bytes of a row, without its texts.
+    fn row_bytes(&self) -> usize {
+        self.types.iter().map(|(name, _)| name.len() + RESULT_BYTES_GUESS).sum()
+    }
+
+    fn write_text(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
         let names: Vec<String> = self.types.iter().map(|(name, _)| name.clone()).collect();
         let renderer = || RowRenderer::new(&names, &self.layout, self.plan.format);
-        let (mut out, mut count) = (renderer().header().unwrap_or_default(), 0);
+        out(&renderer().header().unwrap_or_default())?;
         let render = |groups: RangeGroups<'_, '_>| {
-            let (mut renderer, mut room, mut rows) = (renderer(), ROOM_BYTES, 0);
+            let (mut renderer, mut room, mut rows, mut held) = (renderer(), ROOM_BYTES, 0, 0);
             let mut text = RowText::with_room(room);
-            while let Some(columns) = self.next_columns(groups)? {
+            while let Some(columns) = self.next_columns(groups, &mut held)? {
                 let (block, witness) = block_of(columns, 0);
                 while !renderer.render(&block, &witness, &mut text) {
                     // Half of the room was counted before.
-                    self.count(&self.text_bytes, room / 2)?;
+                    self.hold(&mut held, room / 2)?;
                     room *= 2;
                     text.set_room(room);
                 }
                 rows += block.len;
             }
-            Ok((rows, text.into_bytes()))
+            Ok((rows, text.into_bytes(), held))
         };
-        for_ranges(runs, render, |(rows, text)| {
+        let mut count = 0;
+        for_ranges(runs, self.row_bytes(), render, |(rows, text, held)| {
             count += rows;
-            out.extend(text);
-            self.check(count, out.len())
-        })?;
-        Ok(out)
+            self.plan.check_count(count)?;
+            out(&text)?;
+            self.held_bytes.fetch_sub(held, Ordering::Relaxed);
+            Ok(())
+        })
     }
 
     /// Ranges depend on the shards, and the bytes of a file in columns on its blocks. So rows are cut into blocks anew.
-    fn write_columns(&self, runs: &[SortedRun]) -> Result<Vec<u8>, ReduceError> {
+    fn write_columns(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
         let output = OutputColumns::of_inputs(&self.types, &self.layout, Vec::new());
-        let mut out = columnar_header(self.plan.format, &output).map_err(ReduceError::Write)?;
+        let mut bytes = columnar_header(self.plan.format, &output).map_err(ReduceError::Write)?;
         let Some(mut writer) = ColumnarWriter::new(self.plan.format, output).map_err(ReduceError::Write)? else {
-            return Ok(out);
+            return out(&bytes);
         };
-        let (mut pending, mut count) = (self.builders(), 0);
+        let (mut pending, mut pending_bytes, mut count) = (self.builders(), 0, 0);
         let mut write = |columns| {
             let (block, witness) = block_of(columns, count as u64);
-            writer.write_block(&block, &witness, &mut out).map_err(ReduceError::Write)?;
+            writer.write_block(&block, &witness, &mut bytes).map_err(ReduceError::Write)?;
             count += block.len;
-            self.check(count, out.len())
+            self.plan.check_count(count)?;
+            self.check(writer.buffered_bytes())?;
+            out(&std::mem::take(&mut bytes))
         };
         let compute = |groups: RangeGroups<'_, '_>| {
-            std::iter::from_fn(|| self.next_columns(groups).transpose()).collect::<Result<Vec<_>, _>>()
+            let mut held = 0;
+            let pieces = std::iter::from_fn(|| self.next_columns(groups, &mut held).transpose());
+            Ok((pieces.collect::<Result<Vec<_>, _>>()?, held))
         };
-        for_ranges(runs, compute, |pieces| {
-            for piece in &pieces {
-                for row in 0..rows_of(piece) {
-                    pending.iter_mut().zip(piece).for_each(|(to, from)| to.push(from.get(row)));
-                    if rows_of(&pending) == BLOCK_ROWS as usize {
-                        write(std::mem::replace(&mut pending, self.builders()))?;
-                    }
+        for_ranges(runs, self.row_bytes(), compute, |(pieces, held)| {
+            pending_bytes += held;
+            for piece in pieces {
+                pending.iter_mut().zip(piece).for_each(|(to, from)| to.append(from));
+                if rows_of(&pending) >= BLOCK_ROWS as usize {
+                    let rest = pending.iter_mut().map(|column| column.split_off(BLOCK_ROWS as usize)).collect();
+                    write(std::mem::replace(&mut pending, rest))?;
+                    self.held_bytes.fetch_sub(std::mem::take(&mut pending_bytes), Ordering::Relaxed);
                 }
             }
             Ok(())
@@ -96,48 +113,56 @@ impl<'a> GroupRows<'a> {
         if rows_of(&pending) > 0 {
             write(pending)?;
         }
-        writer.finish(&mut out).map_err(ReduceError::Write)?;
-        self.check(count, out.len()).map(|()| out)
+        writer.finish(&mut bytes).map_err(ReduceError::Write)?;
+        out(&bytes)
     }
 
-    fn check(&self, groups: usize, bytes: usize) -> Result<(), ReduceError> {
-        self.plan.check_count(groups)?;
-        if bytes as u64 > self.bytes_max { Err(ReduceError::ResultTooLarge(self.bytes_max)) } else { Ok(()) }
+    fn check(&self, bytes: u64) -> Result<(), ReduceError> {
+        if bytes > self.bytes_max { Err(ReduceError::ResultTooLarge(self.bytes_max)) } else { Ok(()) }
     }
 
-    fn count(&self, bytes: &AtomicUsize, more: usize) -> Result<(), ReduceError> {
-        self.check(0, bytes.fetch_add(more, Ordering::Relaxed) + more)
+    /// Counts more bytes for a range, which has so many already.
+    fn hold(&self, own: &mut usize, more: usize) -> Result<(), ReduceError> {
+        *own += more;
+        self.check((self.held_bytes.fetch_add(more, Ordering::Relaxed) + more) as u64)
     }
 
     fn builders(&self) -> Vec<ColumnBuilder> {
-        self.types.iter().map(|(_, ty)| ColumnBuilder::new(*ty)).collect()
+        self.types.iter().map(|(_, ty)| ColumnBuilder { column: Column::of_type(*ty), nulls: Vec::new() }).collect()
     }
 
     /// The keys and results of the next block of groups.
-    fn next_columns(&self, groups: RangeGroups<'_, '_>) -> Result<Option<Vec<ColumnBuilder>>, ReduceError> {
-        let (mut columns, mut states) = (self.builders(), self.plan.accumulators(1));
+    fn next_columns(
+        &self,
+        groups: RangeGroups<'_, '_>,
+        held: &mut usize,
+    ) -> Result<Option<Vec<ColumnBuilder>>, ReduceError> {
+        let (mut columns, mut states, mut text_bytes) = (self.builders(), self.plan.accumulators(1), 0);
         for entries in groups.take(BLOCK_ROWS as usize) {
             super::merge_entries(&mut states, entries)?;
             let mut key = entries[0].key;
             for (place, (column, (_, ty))) in columns.iter_mut().zip(&self.types).enumerate() {
-                let Some(result) = place.checked_sub(self.plan.keys.len()) else {
-                    column.push(read_key(&mut key, *ty).ok_or(ReduceError::DAMAGED)?);
-                    continue;
+                let value = match place.checked_sub(self.plan.keys.len()) {
+                    None => read_key(&mut key, *ty).ok_or(ReduceError::DAMAGED)?,
+                    Some(result) => match (states.result(0, result)?, ty) {
+                        // The sum of no decimals has no places of its own.
+                        (LawResult::Scalar(Scalar::Decimal(x)), ColumnType::Decimal(Some(places))) => {
+                            Scalar::Decimal(with_places(x, *places).unwrap_or(x))
+                        }
+                        (LawResult::Scalar(value), _) => value,
+                        (LawResult::Json(value), _) => Scalar::String(value.to_string()),
+                    },
                 };
-                column.push(match (states.result(0, result)?, ty) {
-                    // The sum of no decimals has no places of its own.
-                    (LawResult::Scalar(Scalar::Decimal(x)), ColumnType::Decimal(Some(places))) => {
-                        Scalar::Decimal(with_places(x, *places).unwrap_or(x))
+                if let Scalar::String(text) = &value {
+                    text_bytes += text.len();
+                    if text_bytes >= COUNTED_BYTES_MIN {
+                        self.hold(held, std::mem::take(&mut text_bytes))?;
                     }
-                    (LawResult::Scalar(value), _) => value,
-                    (LawResult::Json(value), _) => {
-                        let list = value.to_string();
-                        self.count(&self.list_bytes, list.len())?;
-                        Scalar::String(list)
-                    }
-                });
+                }
+                column.push(value);
             }
         }
+        self.hold(held, text_bytes)?;
         Ok((rows_of(&columns) > 0).then_some(columns))
     }
 }
@@ -162,21 +187,23 @@ struct ColumnBuilder {
 }
 
 impl ColumnBuilder {
-    fn new(ty: ColumnType) -> Self {
-        let column = match ty {
-            ColumnType::Int => Column::Int(Vec::new()),
-            ColumnType::Float => Column::Float(Vec::new()),
-            ColumnType::Boolean => Column::Boolean(Vec::new()),
-            ColumnType::String => Column::String(Vec::new()),
-            ColumnType::Date => Column::Date(Vec::new()),
-            ColumnType::Timestamp => Column::Timestamp(Vec::new()),
-            ColumnType::Decimal(_) => Column::Decimal(Vec::new()),
-        };
-        Self { column, nulls: Vec::new() }
+    fn append(&mut self, mut other: Self) {
+        self.column.append(&mut other.column);
+        self.nulls.append(&mut other.nulls);
     }
 
-    fn get(&self, row: usize) -> Scalar {
-        if self.nulls[row] { Scalar::Empty } else { self.column.get(row) }
+    fn split_off(&mut self, at: usize) -> Self {
+        let column = match &mut self.column {
+            Column::Int(all) => Column::Int(all.split_off(at)),
+            Column::Float(all) => Column::Float(all.split_off(at)),
+            Column::Boolean(all) => Column::Boolean(all.split_off(at)),
+            Column::String(all) => Column::String(all.split_off(at)),
+            Column::Mixed(all) => Column::Mixed(all.split_off(at)),
+            Column::Date(all) => Column::Date(all.split_off(at)),
+            Column::Timestamp(all) => Column::Timestamp(all.split_off(at)),
+            Column::Decimal(all) => Column::Decimal(all.split_off(at)),
+        };
+        Self { column, nulls: self.nulls.split_off(at) }
     }
 
     /// A value of another type counts as null.

@@ -1,17 +1,19 @@
 //! The hash table of a shard: gives each key a number, in the order in which they come.
+//!
+//! It is probed linearly, so that the place of a key follows from its hash and can be fetched ahead.
 
-use super::keys::{PREFIX_BYTES, append_short, prefix, sorted_places, write_key, write_short};
+use super::keys::{PREFIX_BYTES, ShortKey, append_short, prefix, sorted_places, write_key, write_short};
 use crate::reduce::KeyColumn;
 use crate::reduce::laws::NO_GROUP;
-use foldhash::fast::RandomState;
-use hashbrown::HashTable;
+use crate::reduce::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
+use foldhash::quality::RandomState;
 use quipu_spec::block::{Column, RowState};
 use std::hash::BuildHasher;
 
 /// Where the key is one int, the groups of those from 0 up to this are found by their place in a list.
 const SMALL_INTS: usize = 1 << 17;
-/// Bytes for a group beside its key and its states.
-const GROUP_BYTES: usize = 48;
+/// A table has at least so many slots, and two for each group.
+const SLOTS_MIN: usize = 1 << 10;
 /// Marks the number of a group whose key is longer than its prefix.
 const IS_LONG: u32 = 1 << 31;
 
@@ -31,12 +33,21 @@ impl KeyList {
     }
 }
 
+/// A group with the prefix of its key, which mostly is all of it.
+#[derive(Clone, Copy, Debug)]
+struct KeySlot {
+    prefix: [u8; PREFIX_BYTES],
+    group: u32,
+}
+
+const FREE: KeySlot = KeySlot { prefix: [0; PREFIX_BYTES], group: NO_GROUP };
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyTable {
     /// Its seed is random, so that no table is made to collide. Nothing depends on the order of hashes.
     hasher: RandomState,
-    /// Each group with the prefix of its key, which mostly is all of it.
-    groups: HashTable<([u8; PREFIX_BYTES], u32)>,
+    /// None, or a power of two.
+    slots: Vec<KeySlot>,
     keys: KeyList,
     small: Vec<u32>,
     /// The long keys of a block.
@@ -48,47 +59,100 @@ impl KeyTable {
         self.keys.ends.len()
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        self.len() * GROUP_BYTES + self.keys.bytes.len() + self.scratch.bytes.len()
+    pub(super) fn key_bytes(&self) -> usize {
+        self.keys.bytes.len()
     }
 
-    /// The group of a key with its prefix.
-    pub(super) fn group_of(&mut self, (first, key): (u128, &[u8])) -> u32 {
-        if key.len() <= PREFIX_BYTES {
-            return self.group_of_short(first, key.len());
-        }
-        let hash = self.hasher.hash_one(key);
-        let is_it = |(known, group): &([u8; PREFIX_BYTES], u32)| {
-            *known == first.to_ne_bytes() && self.keys.get((group & !IS_LONG) as usize).1 == key
-        };
-        if let Some((_, group)) = self.groups.find(hash, is_it) {
-            return group & !IS_LONG;
-        }
-        self.keys.bytes.extend_from_slice(key);
-        self.insert(hash, first, IS_LONG)
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of_val(&*self.slots) + size_of_val(&*self.keys.ends) + self.keys.bytes.len() + self.scratch.bytes.len()
     }
 
     #[inline(always)]
-    fn group_of_short(&mut self, key: u128, len: usize) -> u32 {
-        let hash = self.hasher.hash_one(key);
-        // No longer key has this prefix, since no key is the beginning of another one.
-        if let Some((_, group)) = self.groups.find(hash, |(known, _)| u128::from_ne_bytes(*known) == key) {
-            return *group;
-        }
-        write_short(&mut self.keys.bytes, key, len);
-        self.insert(hash, key, 0)
+    fn hash(&self, (first, key): (u128, &[u8])) -> u64 {
+        if key.len() <= PREFIX_BYTES { self.hasher.hash_one(first) } else { self.hasher.hash_one(key) }
     }
 
-    /// Gives a number to the key whose bytes were just appended.
-    fn insert(&mut self, hash: u64, first: u128, mark: u32) -> u32 {
-        let Self { hasher, groups, keys, .. } = self;
-        let group = keys.ends.len() as u32;
-        keys.ends.push(keys.bytes.len());
-        groups.insert_unique(hash, (first.to_ne_bytes(), group | mark), |(first, group)| match group & IS_LONG {
-            0 => hasher.hash_one(u128::from_ne_bytes(*first)),
-            _ => hasher.hash_one(keys.get((group & !IS_LONG) as usize).1),
-        });
+    /// The group of a key with its prefix.
+    pub(super) fn group_of(&mut self, key: (u128, &[u8])) -> u32 {
+        self.make_room();
+        match key {
+            (first, short) if short.len() <= PREFIX_BYTES => self.group_of_short(self.hash(key), (first, short.len())),
+            _ => self.group_of_long(self.hash(key), key),
+        }
+    }
+
+    /// The first slot from that of a hash on that is free, or is the wanted one.
+    #[inline(always)]
+    fn probe(&self, hash: u64, is_wanted: impl Fn(&KeySlot) -> bool) -> usize {
+        let mask = self.slots.len().wrapping_sub(1);
+        let mut at = hash as usize & mask;
+        while self.slots[at].group != NO_GROUP && !is_wanted(&self.slots[at]) {
+            at = at.wrapping_add(1) & mask;
+        }
+        at
+    }
+
+    #[inline(always)]
+    fn group_of_short(&mut self, hash: u64, (key, len): ShortKey) -> u32 {
+        // No longer key has this prefix, since no key is the beginning of another one.
+        let at = self.probe(hash, |slot| u128::from_ne_bytes(slot.prefix) == key);
+        if self.slots[at].group != NO_GROUP {
+            return self.slots[at].group;
+        }
+        write_short(&mut self.keys.bytes, key, len);
+        self.insert(at, key, 0)
+    }
+
+    fn group_of_long(&mut self, hash: u64, (first, key): (u128, &[u8])) -> u32 {
+        let is_it = |slot: &KeySlot| {
+            slot.prefix == first.to_ne_bytes() && self.keys.get((slot.group & !IS_LONG) as usize).1 == key
+        };
+        let at = self.probe(hash, is_it);
+        if self.slots[at].group != NO_GROUP {
+            return self.slots[at].group & !IS_LONG;
+        }
+        self.keys.bytes.extend_from_slice(key);
+        self.insert(at, first, IS_LONG)
+    }
+
+    /// Gives a number and a free slot to the key whose bytes were just appended.
+    #[inline(never)]
+    fn insert(&mut self, at: usize, first: u128, mark: u32) -> u32 {
+        let group = self.len() as u32;
+        self.keys.ends.push(self.keys.bytes.len());
+        self.slots[at] = KeySlot { prefix: first.to_ne_bytes(), group: group | mark };
+        self.make_room();
         group
+    }
+
+    /// Leaves more than half of the slots free.
+    #[inline(always)]
+    fn make_room(&mut self) {
+        if 2 * self.len() >= self.slots.len() {
+            self.grow();
+        }
+    }
+
+    #[cold]
+    fn grow(&mut self) {
+        let more = vec![FREE; SLOTS_MIN.max(2 * self.slots.len())];
+        // In this order they fill both halves of the new slots from front to back.
+        for slot in std::mem::replace(&mut self.slots, more).into_iter().filter(|slot| slot.group != NO_GROUP) {
+            let hash = match slot.group & IS_LONG {
+                0 => self.hasher.hash_one(u128::from_ne_bytes(slot.prefix)),
+                _ => self.hash(self.keys.get((slot.group & !IS_LONG) as usize)),
+            };
+            let at = self.probe(hash, |_| false);
+            self.slots[at] = slot;
+        }
+    }
+
+    /// Fetches the slot of the key that comes some rows after the one at `place`.
+    #[inline(always)]
+    fn look_ahead(&self, hashes: &[u64], place: usize) {
+        if let Some(hash) = hashes.get(place + ROWS_AHEAD).filter(|_| is_beyond_cache(&self.slots)) {
+            prefetch(&self.slots[*hash as usize & (self.slots.len() - 1)]);
+        }
     }
 
     /// The group of each row of a block.
@@ -104,22 +168,30 @@ impl KeyTable {
         };
         let mut groups: Vec<u32> = ints.iter().zip(states).map(known).collect();
         groups.resize(states.len(), NO_GROUP);
-        let is_open = |row: &usize| groups[*row] == NO_GROUP && states[*row] != RowState::Hole;
-        let mut open = Vec::with_capacity(states.len());
-        open.extend((0..states.len()).filter(is_open));
+        let is_open = |row: &usize| (groups[*row] == NO_GROUP) & (states[*row] != RowState::Hole);
+        // Without a branch, which could not be foreseen where some groups are known.
+        let (mut open, mut count) = (vec![0; states.len()], 0);
+        for row in 0..states.len() {
+            open[count] = row;
+            count += usize::from(is_open(&row));
+        }
+        open.truncate(count);
+        self.make_room();
         let mut short = vec![(0, 0); open.len()];
         keys.iter().for_each(|key| append_short(&mut short, key, &open));
         let (mut scratch, mut long) = (std::mem::take(&mut self.scratch), Vec::new());
         scratch.bytes.clear();
         scratch.ends.clear();
-        for (row, (key, len)) in open.into_iter().zip(short) {
+        let hashes: Vec<u64> = short.iter().map(|(key, _)| self.hasher.hash_one(*key)).collect();
+        for (place, (row, (key, len))) in open.into_iter().zip(short).enumerate() {
+            self.look_ahead(&hashes, place);
             if len > PREFIX_BYTES {
                 keys.iter().for_each(|key| write_key(&mut scratch.bytes, key, row));
                 scratch.ends.push(scratch.bytes.len());
                 long.push(row);
                 continue;
             }
-            groups[row] = self.group_of_short(key, len);
+            groups[row] = self.group_of_short(hashes[place], (key, len));
             if let Some(int) = ints.get(row).and_then(|int| usize::try_from(*int).ok()).filter(|int| *int < SMALL_INTS)
             {
                 self.small.resize(self.small.len().max(int + 1), NO_GROUP);
@@ -127,8 +199,14 @@ impl KeyTable {
             }
         }
         // Keys are written first and looked up afterwards: reading a word right after its bytes were written is slow.
+        let hashes: Vec<u64> = (0..long.len()).map(|place| self.hash(scratch.get(place))).collect();
         for (place, row) in long.into_iter().enumerate() {
-            groups[row] = self.group_of(scratch.get(place));
+            self.look_ahead(&hashes, place);
+            groups[row] = match scratch.get(place) {
+                long if long.1.len() > PREFIX_BYTES => self.group_of_long(hashes[place], long),
+                // Of floats and decimals it was not known.
+                (first, short) => self.group_of_short(hashes[place], (first, short.len())),
+            };
         }
         self.scratch = scratch;
         groups

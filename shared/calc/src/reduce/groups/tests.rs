@@ -1,8 +1,8 @@
 //! Groups against the exact reductions of each group alone, however rows are cut and merged.
 
 use super::keys::{PREFIX_BYTES, append_short, prefix, read_key, write_key};
-use super::{GroupPlan, GroupReducers, KeyColumn};
-use crate::reduce::{JobReducers, NamedResult, ReducerSet, parse_reductions, reduction_name};
+use super::{GroupPlan, GroupReducers, KeyColumn, RunFile, RunStorage};
+use crate::reduce::{JobReducers, NamedResult, ReduceError, ReducerSet, parse_reductions, reduction_name};
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, RowFormat, Scalar};
@@ -170,7 +170,7 @@ fn runs_that_were_compacted_elsewhere_count_once_whatever_came_meanwhile() {
     push(&mut part, &[1], &values(Column::Int(vec![1]), &[false]));
     let mut all = GroupReducers::new(plan).unwrap();
     (0..2).for_each(|_| all.append(&part).unwrap());
-    let [first, stale] = [(); 2].map(|()| all.compacted().unwrap());
+    let [first, stale] = [(); 2].map(|()| all.compacted(None).unwrap());
     (0..2).for_each(|_| all.append(&part).unwrap());
     for compacted in [first, stale] {
         all.adopt(compacted);
@@ -186,9 +186,10 @@ fn partials_of_compacted_runs_have_each_group_once_in_any_pass() {
     let first = JobReducers::Groups(Box::new(groups)).to_bytes();
     for bytes in [[&[0xf3, 1, 0][..], &first].concat(), first] {
         let mut job = JobReducers::from_bytes(&bytes).unwrap();
-        let compacted = job.groups().unwrap().compacted().unwrap();
+        let compacted = job.groups().unwrap().compacted(None).unwrap();
         for (bytes_min, count) in [(1, 500), (usize::MAX, 1)] {
-            let partials = compacted.partials(&job, bytes_min).map(|bytes| JobReducers::from_bytes(&bytes).unwrap());
+            let partials =
+                compacted.partials(&job, bytes_min).map(|bytes| JobReducers::from_bytes(&bytes.unwrap()).unwrap());
             let mut partials: Vec<_> = partials.collect();
             assert_eq!(partials.len(), count);
             let mut merged = partials.remove(0);
@@ -212,4 +213,82 @@ fn short_and_long_keys_are_found_again_in_a_table_that_has_grown() {
     texts.sort();
     let expected: String = texts.iter().map(|text| format!("{{\"k\":\"{text}\",\"count\":2}}\n")).collect();
     assert_eq!(String::from_utf8(groups.finish(u64::MAX).unwrap()).unwrap(), expected);
+}
+
+/// Keeps no run in memory; its files are lists of bytes, of which a damaged one reads with a wrong bit.
+#[derive(Clone, Debug, Default)]
+struct Files {
+    bytes: Vec<u8>,
+    is_damaged: bool,
+}
+
+impl RunStorage for Files {
+    fn memory_bytes_max(&self) -> usize {
+        0
+    }
+
+    fn create(&self) -> Result<Box<dyn RunFile>, ReduceError> {
+        Ok(Box::new(self.clone()))
+    }
+}
+
+impl RunFile for Files {
+    fn append(&mut self, bytes: &[u8]) -> Result<(), ReduceError> {
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn read(&self, bytes: std::ops::Range<usize>) -> Result<Vec<u8>, ReduceError> {
+        let mut bytes = self.bytes[bytes].to_vec();
+        bytes.last_mut().into_iter().for_each(|last| *last ^= u8::from(self.is_damaged));
+        Ok(bytes)
+    }
+}
+
+/// Twelve partials of 50,000 groups, some with long keys. Each key is in several of them.
+fn many_groups(format: RowFormat, mut after_each: impl FnMut(usize, &mut GroupReducers)) -> GroupReducers {
+    let keys = vec![("k".into(), ColumnType::String)];
+    let plan = GroupPlan { keys, format, groups_max: 50_000, ..plan(ColumnType::Float, &[Reduction::Sum]) };
+    let mut all = GroupReducers::new(plan.clone()).unwrap();
+    for number in 0..12 {
+        let rows = || number * 12_000..(number + 1) * 12_000;
+        let key = |key: usize| format!("{key}{}", "k".repeat(if key.is_multiple_of(999) { 9_000 } else { 0 }));
+        let column = Column::String(rows().map(|row| key(row * 7_919 % 50_000)).collect());
+        let values = values(Column::Float(rows().map(|row| (row as f64).sqrt()).collect()), &[false; 12_000]);
+        let mut part = GroupReducers::new(plan.clone()).unwrap();
+        part.push(&Block::default(), &[KeyColumn { column: &column, nulls: None }], &[&values], &values.states)
+            .unwrap();
+        all.append(&part).unwrap();
+        after_each(number, &mut all);
+    }
+    all
+}
+
+#[test]
+fn runs_in_files_give_the_bytes_of_runs_in_memory() {
+    for format in [RowFormat::Csv, RowFormat::Parquet, RowFormat::Arrow] {
+        let in_memory = many_groups(format, |_, _| {});
+        let spilled = many_groups(format, |number, all| match number {
+            2 | 7 | 8 => all.adopt(all.spilled(&Files::default()).unwrap()),
+            5 => all.adopt(all.compacted(Some(&Files::default())).unwrap()),
+            _ => {}
+        });
+        assert_eq!((spilled.files(), spilled.runs.len()), (3, 6));
+        assert!(spilled.memory_bytes() < in_memory.memory_bytes() / 2);
+        assert!(spilled.finish(u64::MAX).unwrap() == in_memory.finish(u64::MAX).unwrap(), "{format:?}");
+
+        let compacted = spilled.compacted(Some(&Files::default())).unwrap();
+        let mut again = JobReducers::Groups(Box::new(GroupReducers::new(spilled.plan().clone()).unwrap()));
+        for partial in compacted.partials(&again, 100_000) {
+            again.append(JobReducers::from_bytes(&partial.unwrap()).unwrap()).unwrap();
+        }
+        assert!(again.to_bytes() == JobReducers::Groups(Box::new(in_memory)).to_bytes());
+    }
+}
+
+#[test]
+fn a_damaged_file_gives_no_rows() {
+    let mut all = many_groups(RowFormat::Csv, |_, _| {});
+    all.adopt(all.spilled(&Files { is_damaged: true, ..Files::default() }).unwrap());
+    assert_eq!(all.finish(u64::MAX), Err(ReduceError::DAMAGED));
 }

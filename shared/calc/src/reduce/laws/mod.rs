@@ -16,6 +16,7 @@ pub use quantiles::VALUES_KEPT_MAX;
 pub(super) use quantiles::{question_of, state_of_sketch};
 
 use super::ReduceError;
+use super::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
 use crate::decimal::to_float;
 use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, Scalar};
@@ -128,11 +129,25 @@ impl<L: Law> LawStates<L> {
     /// Takes the numbers of a block, each with its group.
     #[inline(always)]
     fn push_numbers(&mut self, rows: &LawRows<'_>, groups: &[u32], numbers: impl Iterator<Item = Numeric>) {
+        let ahead = self.groups_ahead(groups);
         for (row, (group, x)) in groups.iter().zip(numbers).enumerate() {
+            self.prefetch(ahead.get(row));
             // There is no state at `NO_GROUP`.
             if self.states.get_mut(*group as usize).is_some_and(|state| !self.law.add_quickly(state, x)) {
                 self.add(*group, rows, row);
             }
+        }
+    }
+
+    /// For each row the group of a later one, where states are so many that they should be fetched early.
+    fn groups_ahead<'a>(&self, groups: &'a [u32]) -> &'a [u32] {
+        groups.get(ROWS_AHEAD..).filter(|_| is_beyond_cache(&self.states)).unwrap_or_default()
+    }
+
+    #[inline(always)]
+    fn prefetch(&self, group: Option<&u32>) {
+        if let Some(state) = group.and_then(|group| self.states.get(*group as usize)) {
+            prefetch(state);
         }
     }
 
@@ -165,7 +180,9 @@ impl<L: Law> AnyStates for LawStates<L> {
             (None, column) if self.change(0, |law, state| law.add_all(state, column)) => return,
             _ => {}
         }
+        let ahead = self.groups_ahead(groups.unwrap_or_default());
         for (row, both) in states.iter().zip(&rows.second.states).enumerate() {
+            self.prefetch(ahead.get(row));
             let group = groups.map_or(0, |groups| groups[row]);
             if both == (&RowState::Valid, &RowState::Valid) && group != NO_GROUP {
                 self.change(group as usize, |law, state| law.add(state, rows, row));

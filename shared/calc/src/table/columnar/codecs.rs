@@ -38,6 +38,11 @@ impl Codec {
         ("zstd", Self::Zstd),
     ];
 
+    /// The one of this name.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::NAMES.into_iter().find(|(known, _)| *known == name).map(|(_, codec)| codec)
+    }
+
     /// As the `parquet` crate names it.
     pub fn of_parquet(self) -> Compression {
         match self {

@@ -135,15 +135,18 @@ impl ParquetFile {
         room: (&Arc<RunMemory>, &Arc<KeptPages>),
     ) -> Result<ParquetRows, TableError> {
         let is_flat = columns.iter().all(|column| !self.types.field(*column).data_type().is_nested());
-        let (mut groups, mut spans, mut skipped) = (Vec::new(), VecDeque::new(), 0);
+        let (mut groups, mut spans, mut selectors) = (Vec::new(), VecDeque::new(), Vec::new());
         for number in self.groups_of(rows) {
             let (group, start) = (self.metadata.row_group(number), self.starts[number]);
-            let is_read = !(is_flat && bounds.iter().any(|bound| self.excludes(group, bound)));
-            if is_read {
-                skipped += rows.start.saturating_sub(start);
+            let own = rows.start.saturating_sub(start)..self.starts[number + 1].min(rows.end) - start;
+            let own_spans = spans_of(&own, self.excluded_rows(group, if is_flat { bounds } else { &[] }));
+            if own_spans.iter().any(|span| span.is_read) {
                 groups.push(group.clone());
+                selectors.push(RowSelector::skip(own.start as usize));
+                let selector = |span: &RowSpan| RowSelector { row_count: span.rows as usize, skip: !span.is_read };
+                selectors.extend(own_spans.iter().map(selector));
             }
-            spans.push_back(RowSpan { is_read, rows: self.starts[number + 1].min(rows.end) - start.max(rows.start) });
+            spans.extend(own_spans);
         }
         let file = self.metadata.file_metadata().clone();
         let descriptor = self.metadata.file_metadata().schema_descr();
@@ -163,10 +166,7 @@ impl ParquetFile {
             metadata: ParquetMetaDataBuilder::new(file).set_row_groups(groups).build(),
             charges: Arc::clone(&charges),
         });
-        let wanted: u64 = spans.iter().filter(|span| span.is_read).map(|span| span.rows).sum();
-        let skipped = usize::try_from(skipped).map_err(|error| invalid(FORMAT, error))?;
-        let wanted = usize::try_from(wanted).map_err(|error| invalid(FORMAT, error))?;
-        let selection = RowSelection::from(vec![RowSelector::skip(skipped), RowSelector::select(wanted)]);
+        let selection = RowSelection::from(selectors);
         let reader = guarded(FORMAT, || {
             let levels = parquet_to_arrow_field_levels(descriptor, mask, Some(self.decoded.fields()))?;
             ParquetRecordBatchReader::try_new_with_row_groups(&levels, &window, batch_rows as usize, Some(selection))
@@ -183,12 +183,35 @@ impl ParquetFile {
         Ok(ParquetRows { reader, charges, batch_rows, gaps, _rows_charge: rows_charge })
     }
 
-    fn excludes(&self, group: &RowGroupMetaData, bound: &ColumnBound) -> bool {
+    /// Rows of a group that fail one of the bounds, as statistics show; the ranges may overlap.
+    fn excluded_rows(&self, group: &RowGroupMetaData, bounds: &[ColumnBound]) -> Vec<Range<u64>> {
         let leaves = self.metadata.file_metadata().schema_descr();
-        let leaf = (0..leaves.num_columns()).find(|leaf| leaves.get_column_root_idx(*leaf) == bound.column);
-        let statistics = leaf.and_then(|leaf| group.column(leaf).statistics());
-        statistics.is_some_and(|statistics| bound.excludes(statistics, self.types.field(bound.column).data_type()))
+        let chunks = bounds.iter().filter_map(|bound| {
+            let leaf = (0..leaves.num_columns()).find(|leaf| leaves.get_column_root_idx(*leaf) == bound.column)?;
+            Some((bound, group.column(leaf), self.types.field(bound.column).data_type()))
+        });
+        if chunks.clone().any(|(bound, chunk, ty)| chunk.statistics().is_some_and(|all| bound.excludes(all, ty))) {
+            return std::iter::once(0..group.num_rows().cast_unsigned()).collect();
+        }
+        chunks.filter_map(|(bound, chunk, ty)| bound.excluded_pages(&self.source, chunk, ty)).flatten().collect()
     }
+}
+
+/// Cuts rows into those that are read and those that are excluded.
+fn spans_of(rows: &Range<u64>, mut excluded: Vec<Range<u64>>) -> Vec<RowSpan> {
+    excluded.sort_unstable_by_key(|gap| gap.start);
+    let (mut spans, mut next) = (Vec::<RowSpan>::new(), rows.start);
+    let ends = excluded.into_iter().flat_map(|gap| [(true, gap.start), (false, gap.end)]);
+    for (is_read, end) in ends.chain([(true, rows.end)]) {
+        let len = end.clamp(next, rows.end) - next;
+        match spans.last_mut() {
+            Some(last) if last.is_read == is_read => last.rows += len,
+            _ if len > 0 => spans.push(RowSpan { is_read, rows: len }),
+            _ => {}
+        }
+        next += len;
+    }
+    spans
 }
 
 /// The same columns, each of which may have nulls.
@@ -236,7 +259,7 @@ pub(super) struct ParquetRows {
     _rows_charge: Charge,
 }
 
-/// Where row groups are not read: nulls stand for their rows, so that all others keep their numbers and their blocks.
+/// Where row groups or pages are not read: nulls stand for their rows, so that all others keep their numbers and their blocks.
 struct RowGaps {
     spans: VecDeque<RowSpan>,
     nulls: RecordBatch,
@@ -245,7 +268,7 @@ struct RowGaps {
     _charge: Charge,
 }
 
-/// The rows of a row group that are still to come.
+/// Rows that are still to come.
 struct RowSpan {
     is_read: bool,
     rows: u64,

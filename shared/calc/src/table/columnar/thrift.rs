@@ -74,6 +74,11 @@ impl PageHeader {
     }
 }
 
+/// Checks any structure: it lies within the bytes, and so has no more elements than these.
+pub(super) fn check_structure(bytes: &[u8]) -> Result<(), Trouble> {
+    Input { bytes, at: 0 }.skip(12, 0)
+}
+
 /// Checks a footer: a structure within the bytes, with a schema that does not nest too deep.
 pub(super) fn check_footer(bytes: &[u8]) -> Result<(), Trouble> {
     let mut input = Input { bytes, at: 0 };

@@ -2,8 +2,6 @@
 //!
 //! Results are the same bytes whatever computes them, so the files are too.
 
-use crate::cmd::input::NO_VALUE;
-use crate::output::fields::{Fields, text};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Date32Type;
 use arrow_array::{Array, RecordBatch, UInt32Array, downcast_integer_array};
@@ -15,7 +13,9 @@ use parquet::file::properties::WriterProperties;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use quipu_calc::render::{ParquetJoiner, write_plain};
 use quipu_calc::table::columnar::Codec;
+use quipu_spec::dataset::NO_VALUE;
 use quipu_spec::job::{RowFormat, Scalar};
+use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read};
 
@@ -26,15 +26,15 @@ const PARTITIONS_MAX: usize = 1024;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 /// Takes a file: its folders, each with a slash, its bytes and the number of its rows.
-pub(super) type FileSink<'s> = &'s mut dyn FnMut(&str, &[u8], u64) -> io::Result<()>;
+pub type FileSink<'s> = &'s mut dyn FnMut(&str, &[u8], u64) -> io::Result<()>;
 
-pub(super) struct Splitter {
-    pub(super) format: RowFormat,
-    pub(super) delimiter: u8,
-    pub(super) partition_by: Vec<String>,
-    pub(super) file_rows: u64,
+pub struct Splitter {
+    pub format: RowFormat,
+    pub delimiter: u8,
+    pub partition_by: Vec<String>,
+    pub file_rows: u64,
     /// Of Parquet.
-    pub(super) codec: Codec,
+    pub codec: Codec,
 }
 
 /// Rows that are not written yet, by their folders.
@@ -57,7 +57,7 @@ impl<T> HeldRows<T> {
 }
 
 impl Splitter {
-    pub(super) fn split(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
+    pub fn split(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
         match self.format {
             RowFormat::Csv => self.split_csv(results, sink),
             RowFormat::Parquet => self.split_parquet(results, sink),
@@ -146,11 +146,17 @@ impl Splitter {
         let next = |held: &mut HeldRows<u8>| {
             let Some(line) = lines.next().transpose()? else { return Ok(false) };
             // Objects keep their bytes, and so the members that are in their paths too.
-            let object: Option<Fields> = (!seen.is_empty()).then(|| serde_json::from_slice(&line)).transpose()?;
+            let object: Option<BTreeMap<String, &RawValue>> =
+                (!seen.is_empty()).then(|| serde_json::from_slice(&line)).transpose()?;
             let values = self.partition_by.iter().zip(&mut seen).map(|(name, seen)| {
                 let value = object.as_ref().and_then(|object| object.get(name));
                 *seen |= value.is_some();
-                value.map(text).unwrap_or_default()
+                // Texts lose their quotes, and null is empty.
+                value
+                    .and_then(|value| {
+                        serde_json::from_str(value.get()).unwrap_or_else(|_| Some(value.get().to_owned()))
+                    })
+                    .unwrap_or_default()
             });
             held.add(self.folders(values), line.iter().chain(b"\n").copied(), 1, line.len());
             has_rows = true;
@@ -217,6 +223,27 @@ impl Splitter {
         }
         Ok(())
     }
+}
+
+/// The types of the columns of a file of Parquet, as Arrow names them.
+pub fn types_of(file: &[u8]) -> io::Result<BTreeMap<String, String>> {
+    let schema = ParquetRecordBatchReaderBuilder::try_new(Bytes::copy_from_slice(file))?.schema().clone();
+    Ok(schema.fields().iter().map(|field| (field.name().clone(), field.data_type().to_string())).collect())
+}
+
+/// About the bytes that results in Parquet take when they are decoded.
+pub(super) fn decoded_bytes(mut results: &[u8]) -> io::Result<u64> {
+    const VALUE_BYTES: i64 = 16;
+    let mut bytes = 0;
+    while let Some(group) = next_group(&mut results)? {
+        let reader = ParquetRecordBatchReaderBuilder::try_new(group)?;
+        for chunk in reader.metadata().row_groups().iter().flat_map(|group| group.columns()) {
+            let width = VALUE_BYTES.max(chunk.column_descr().type_length().into());
+            let texts = chunk.unencoded_byte_array_data_bytes().unwrap_or_default();
+            bytes += (chunk.num_values() * width + texts).cast_unsigned();
+        }
+    }
+    Ok(bytes)
 }
 
 /// The next part of results in Parquet: a small file.

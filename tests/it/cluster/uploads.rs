@@ -1,0 +1,79 @@
+//! Jobs that begin while their tables are being uploaded.
+
+use super::http::{client, token};
+use crate::support::command::run;
+use crate::support::{Cluster, text, wait_for};
+use std::io::Write;
+use std::net::TcpStream;
+use std::time::Duration;
+
+const PATIENCE: Duration = Duration::from_secs(120);
+const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
+
+fn table(rows: std::ops::Range<u64>) -> String {
+    "x\n".to_owned() + &rows.map(|x| format!("{x}\n")).collect::<String>()
+}
+
+/// Sends the first half of a table, and says that it has the digest of `named`.
+fn begin_upload(cluster: &Cluster, sent: &str, named: &str) -> TcpStream {
+    let address = cluster.master.address("http").replace("http://", "");
+    let mut stream = TcpStream::connect(&address).expect("connected");
+    let (digest, token, len) = (blake3::hash(named.as_bytes()), token(cluster), sent.len());
+    let head = format!("Host: {address}\r\nAuthorization: Bearer {token}\r\nContent-Length: {len}");
+    write!(stream, "PUT /v1/uploads?digest={digest} HTTP/1.1\r\n{head}\r\n\r\n{}", &sent[..len / 2]).expect("sent");
+    stream
+}
+
+fn sum_of(table: &str, namespace: &str) -> Vec<u8> {
+    let schema =
+        serde_json::json!({"format": "csv", "delimiter": 44, "columns": [{"name": "x", "variable": "x", "ty": "int"}]});
+    let input = serde_json::json!({"uploaded": {"digest": blake3::hash(table.as_bytes()).to_string()}});
+    let map = serde_json::json!({"formula": "x", "name": "y", "schema": schema, "input": input});
+    let spec = serde_json::json!({"kind": {"map": map}, "reductions": ["sum"], "queue": {"namespace": namespace}});
+    spec.to_string().into_bytes()
+}
+
+#[test]
+fn shards_run_while_the_upload_comes_and_count_only_if_it_ends_with_its_digest() {
+    let cluster = Cluster::start(1);
+    let mut client = client(&cluster);
+    let (named, other) = (table(100_000..200_000), table(200_000..300_000));
+    for (sent, is_finished, code) in
+        [(&named, false, "upload_broken"), (&other, true, "upload_broken"), (&named, true, "")]
+    {
+        let mut upload = begin_upload(&cluster, sent, &named);
+        let mut submit =
+            |namespace| client.ask("POST", "/v1/jobs", &JSON, &sum_of(&named, namespace)).expect("an answer");
+        let job = wait_for("the upload", PATIENCE, || {
+            let answer = submit("default");
+            assert!(answer.status == 202 || answer.code() == "unknown_upload", "{answer:?}");
+            (answer.status == 202).then(|| format!("/v1/jobs/{}", answer.json()["id"]))
+        });
+        assert_eq!(submit("other").code(), "unknown_upload");
+        wait_for("rows", PATIENCE, || (client.get(&job).ok()?.json()["rows_done"].as_u64()? >= 40_000).then_some(()));
+        if is_finished {
+            upload.write_all(&sent.as_bytes()[sent.len() / 2..]).expect("sent");
+        } else {
+            drop(upload);
+        }
+        let view = wait_for("the end", PATIENCE, || {
+            Some(client.get(&job).ok()?.json()).filter(|view| view["state"] != "running")
+        });
+        assert_eq!(view["error"]["code"].as_str().unwrap_or_default(), code, "{view}");
+        if code.is_empty() {
+            let result = client.get(&format!("{job}/results")).expect("results").json();
+            assert_eq!(result["result"]["sum"], (100_000..200_000_u64).sum::<u64>());
+        }
+    }
+}
+
+#[test]
+fn a_pipelined_map_has_the_bytes_of_any_other() {
+    let cluster = Cluster::start(2);
+    for rows in [0, 10, 2_500_000] {
+        let path = cluster.folder.path().join("table.csv");
+        std::fs::write(&path, table(10_000_000..10_000_000 + rows)).expect("a table");
+        let job = ["map", "x / 3.0", &text(&path), "--types", "x=int", "--pipelined"];
+        assert!(cluster.output(&job) == run(&job).ok(), "{rows} rows");
+    }
+}

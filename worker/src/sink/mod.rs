@@ -1,0 +1,96 @@
+//! Writes the rows of a shard into an object store, as files of a dataset; what the master gets is their list.
+//!
+//! Such a job has shards of a fixed length, and a shard's rows are the same bytes on any worker. So every attempt writes the same
+//! files. Their names have a part of their digests, so that an attempt that computes something else overwrites nothing.
+
+mod split;
+
+pub use split::{Splitter, types_of};
+
+use crate::task::{AttemptFailure, ShardTask};
+use quipu_calc::memory::RunMemory;
+use quipu_calc::program::{ProgramOutput, RunError};
+use quipu_calc::table::columnar::Codec;
+use quipu_node::objects::{ObjectError, ObjectStores};
+use quipu_spec::dataset::{DatasetFile, DatasetSink, ShardFiles};
+use quipu_spec::error::Code;
+use quipu_spec::job::RowFormat;
+use std::io::{self, Read};
+use std::sync::Arc;
+
+/// Copies of a shard's rows while they become files: those that wait for their file, the file, and its request.
+const ROW_COPIES: u64 = 3;
+/// Hexadecimal digits of a file's digest in its name.
+const DIGEST_DIGITS: usize = 12;
+
+/// The name of a file of a run. Names are in the order of their `place`, and tables are read in the order of names.
+pub fn file_name(run: &str, place: &str, format: RowFormat) -> String {
+    format!("quipu-{run}-{place}.{}", format!("{format:?}").to_lowercase())
+}
+
+/// Writes an output of rows, and gives the one that names its files.
+pub(crate) fn write(
+    task: &ShardTask,
+    sink: &DatasetSink,
+    output: ProgramOutput,
+    stores: &Arc<ObjectStores>,
+    memory: &RunMemory,
+) -> Result<ProgramOutput, AttemptFailure> {
+    let (spec, header) = (&task.job.spec, task.job.program().map_err(RunError::from)?.header());
+    if spec.fails_with(output.failed) {
+        return Ok(output);
+    }
+    let final_failure = |code, reason| AttemptFailure { reason, code: Some(code) };
+    let allowed = stores.outputs.check(&sink.folder, "cluster.output_urls of a worker");
+    allowed.map_err(|error| final_failure(Code::UrlNotAllowed, error.to_string()))?;
+    let bad_rows = |error: io::Error| final_failure(Code::BadField, error.to_string());
+    let is_decoded = spec.format == RowFormat::Parquet && !sink.partition_by.is_empty();
+    let bytes = if is_decoded { split::decoded_bytes(&output.bytes).map_err(bad_rows)? } else { 0 };
+    let _charge = memory.charge(bytes + ROW_COPIES * output.bytes.len() as u64).map_err(|over| AttemptFailure {
+        reason: format!("the files of a shard need more memory than a worker has: {over}; lower --file-rows"),
+        code: over.is_final().then_some(Code::WorkerMemory),
+    })?;
+    let splitter = Splitter {
+        format: spec.format,
+        delimiter: spec.output_delimiter(),
+        partition_by: sink.partition_by.clone(),
+        file_rows: u64::MAX,
+        codec: sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy),
+    };
+    let (mut written, mut failure) = (ShardFiles::default(), None);
+    let split = splitter.split(header.chain(&output.bytes[..]), &mut |folders, bytes, rows| {
+        // One file without rows is enough to give a dataset its columns.
+        if rows == 0 && task.first_row > 0 {
+            return Ok(());
+        }
+        if spec.format == RowFormat::Parquet && rows > 0 && written.files.is_empty() {
+            written.types = types_of(bytes)?;
+        }
+        let blake3 = blake3::hash(bytes).to_string();
+        let place = format!("{:016x}-{:04}-{}", task.first_row, written.files.len(), &blake3[..DIGEST_DIGITS]);
+        let path = format!("{folders}{}", file_name(&sink.run, &place, spec.format));
+        failure = put(task, stores, &format!("{}{path}", sink.folder), bytes).err();
+        written.files.push(DatasetFile { path, rows, bytes: bytes.len() as u64, blake3 });
+        if failure.is_some() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
+    });
+    split.map_err(|error| failure.unwrap_or_else(|| bad_rows(error)))?;
+    let mut line = serde_json::to_vec(&written).map_err(|error| bad_rows(error.into()))?;
+    line.push(b'\n');
+    Ok(ProgramOutput { bytes: line.into(), charge: None, ..output })
+}
+
+fn put(task: &ShardTask, stores: &Arc<ObjectStores>, url: &str, bytes: &[u8]) -> Result<(), AttemptFailure> {
+    if task.control.is_cancelled() {
+        return Err(RunError::Cancelled.into());
+    }
+    let put = stores.stage(url, bytes).and_then(|staged| Ok(staged.finish()?));
+    put.map_err(|error| {
+        // A store that is away may be back for the next attempt. Jobs that can't succeed must not count against workers.
+        let may_pass =
+            matches!(error.get_ref().and_then(|cause| cause.downcast_ref()), Some(ObjectError::Unavailable(_)));
+        AttemptFailure {
+            reason: format!("a worker writes {url:.300}: {error}"),
+            code: (!may_pass).then_some(Code::UrlNotAllowed),
+        }
+    })
+}
