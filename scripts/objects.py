@@ -150,6 +150,14 @@ def written_by_workers(root, cluster):
     for name, condition, expected in [("late", "id >= 8000", range(8000, 9000)), ("none", "id < 0", [])]:
         quipu(f"map {root}/parquet --select id --where '{condition}' -o {root}/direct/{name}/ {direct}")
         assert ids(f"{root}/direct/{name}/", "--types id=int") == list(expected)
+    Path("empty.csv").write_text("id\n")
+    quipu(f"map 1 empty.csv -o {root}/direct/none/ --overwrite {direct}")
+    assert ids(f"{root}/direct/none/", "--types id=int") == []
+    quipu(f"{numbers(7)} -o {root}/direct/twice/ --name first {direct}")
+    quipu(f"{numbers(5)} -o {root}/direct/twice/ --overwrite {direct}")
+    quipu(f"job verify first {cluster.option}")
+    assert "not repeated" in quipu(f"job retry first {cluster.option}", 2)
+    assert quipu(f"dataset clean {root}/direct/twice/ --older-than 1ms") == ""
     quipu(f"sweep '1 / (20000 - id)' --over id=0:20001 -o {root}/direct/failed/ {direct}", 1)
     assert "has no manifest" in quipu(f"dataset clean {root}/direct/failed/", 66)
     assert "no column q" in quipu(f"{numbers(5)} -o {root}/direct/failed/ --partition-by q {direct}", 2)

@@ -1,10 +1,10 @@
 //! The work of an executor: one attempt at one shard.
 
+use crate::sink::JobSink;
 use bytes::Bytes;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{CompileError, Fingerprints, JobProgram, ProgramInput, RunControl, RunError};
 use quipu_net::wire::{FileRange, Lease};
-use quipu_spec::dataset::DatasetSink;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::evaluation::TierChoice;
@@ -25,7 +25,7 @@ pub struct OpenJob {
     /// What shards begin with in a further pass.
     start: OnceLock<Bytes>,
     /// Where its rows are written, if they do not go to the master; set before its first shard.
-    pub sink: OnceLock<DatasetSink>,
+    pub sink: OnceLock<JobSink>,
     program: OnceLock<Result<JobProgram, CompileError>>,
 }
 

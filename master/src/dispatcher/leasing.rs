@@ -50,7 +50,8 @@ impl Leasing<'_> {
             let limits = self.ctx.args.formula_limits.clone();
             self.peers.send(worker, WorkerCommand::OpenJob { job: lease.job, spec, limits, traceparent });
             if let Some(sink) = entry.admitted.spec.sink.clone() {
-                self.peers.send(worker, WorkerCommand::WriteFiles { job: lease.job, sink: Box::new(sink) });
+                let (sink, only_compares) = (Box::new(sink), entry.recheck.is_some());
+                self.peers.send(worker, WorkerCommand::WriteFiles { job: lease.job, sink, only_compares });
             }
             if let Some(start) = entry.recorded().start.clone() {
                 self.peers.send(worker, WorkerCommand::BeginPass { job: lease.job, start });

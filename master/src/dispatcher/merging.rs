@@ -25,6 +25,16 @@ const SURPLUS_BYTES_MAX: u64 = 64 << 20;
 /// About what one command of a checkpoint has.
 const PIECE_BYTES: usize = 4 << 20;
 
+/// Which runs of a job become one, and where.
+#[derive(Clone, Copy, PartialEq)]
+enum MergeGoal {
+    /// In a file if it is large.
+    All,
+    AllInMemory,
+    /// Those in memory, in a file.
+    Spill,
+}
+
 /// Runs of a job as one.
 pub(crate) struct Compaction {
     pub(super) runs: CompactedRuns,
@@ -69,7 +79,8 @@ impl Merging {
         let can_compact = groups.is_some_and(|groups| groups.can_compact());
         let can_spill = disk.is_some() && groups.is_some_and(|groups| groups.unspilled_bytes() > 0);
         let is_large = groups.zip(disk).is_some_and(|(groups, disk)| disk.should_spill(groups));
-        let (is_due, files) = groups.map_or((false, 0), |groups| (groups.is_compaction_due(), groups.files()));
+        let (is_due, files, bytes) =
+            groups.map_or((false, 0, 0), |groups| (groups.is_compaction_due(), groups.files(), groups.run_bytes()));
         drop(recorded);
         let is_behind = !fits && (can_compact || can_spill) && self.add_surplus(entry.id, new_bytes);
         if !is_behind {
@@ -78,10 +89,19 @@ impl Merging {
                 entry.charge_memory(memory)?;
             }
         }
-        let is_due = is_due || (can_compact && !self.checkpoints.contains(&entry.id) && lacks_room(entry));
-        if (is_behind || is_large || is_due) && self.running.insert(entry.id) {
-            // Before the first file, runs may well merge to one that fits.
-            self.compact(ctx, entry, can_spill && !is_due && (files > 0 || !can_compact));
+        // Where room is short, a checkpoint may win some; but a file that is not needed must not take the rest.
+        let is_short = lacks_room(entry);
+        let can_merge = can_compact && (files == 0 || !is_short || entry.results.check_partial(bytes as u64).is_ok());
+        let is_due = is_due || (is_short && can_merge && !self.checkpoints.contains(&entry.id));
+        if (is_behind || is_due || (is_large && !is_short)) && self.running.insert(entry.id) {
+            let goal = match (files, can_compact) {
+                (0, true) if is_short => MergeGoal::AllInMemory,
+                // Before the first file, runs may well merge to one that fits.
+                (0, true) => MergeGoal::All,
+                _ if can_spill && !is_due => MergeGoal::Spill,
+                _ => MergeGoal::All,
+            };
+            self.compact(ctx, entry, goal);
         }
         Ok(())
     }
@@ -93,10 +113,10 @@ impl Merging {
         }
     }
 
-    /// Merges all runs, or only spills those in memory. The run comes back as [`DispatcherMessage::Compacted`].
-    fn compact(&self, ctx: &Context, entry: &Arc<JobEntry>, only_spills: bool) {
+    /// The run comes back as [`DispatcherMessage::Compacted`].
+    fn compact(&self, ctx: &Context, entry: &Arc<JobEntry>, goal: MergeGoal) {
         let (job, namespace) = (entry.id, entry.admitted.spec.queue.namespace.clone());
-        let disk = entry.results.disk().cloned();
+        let disk = entry.results.disk().filter(|_| goal != MergeGoal::AllInMemory).cloned();
         // A job that ends while it waits gives its memory back at once.
         let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(&self.permits), ctx.myself.clone());
         tokio::spawn(async move {
@@ -107,7 +127,7 @@ impl Merging {
             });
             let Some((groups, whole)) = taken else { return };
             let compact = move || match disk.as_ref().map(|disk| disk as &dyn RunStorage) {
-                Some(disk) if only_spills => {
+                Some(disk) if goal == MergeGoal::Spill => {
                     groups.spilled(disk).map(|runs| Box::new(Compaction { runs, whole: None }))
                 }
                 disk => groups.compacted(disk).map(|runs| Box::new(Compaction { runs, whole: Some(whole) })),

@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// What a pass begins with goes to workers in one message.
 const START_BYTES_MAX: usize = 4 << 20;
 /// Longer results of groups are kept in pieces of this length, beside the job log.
-const PIECE_BYTES: usize = 4 << 20;
+pub(super) const PIECE_BYTES: usize = 4 << 20;
 /// A record must fit into a message between masters.
 pub(super) const SHARED_RECORD_BYTES_MAX: u64 = 48 << 20;
 

@@ -14,11 +14,12 @@ use quipu_spec::ids::{Epoch, JobId};
 use ractor::ActorRef;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const OPENING_MAX: usize = 16;
-/// Pause before a job is opened again that other masters or room were missing for.
+/// Pause before a job is opened again that other masters were missing for, and one whose groups had no room.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
+const REOPEN_PAUSE_FOR_ROOM: Duration = Duration::from_secs(2);
 /// Bytes of results that may wait in memory for the reader of an embedded job.
 const RESULT_WINDOW_BYTES: u64 = 32 * 1024 * 1024;
 /// Shards that may always run, however large their rows: row groups of Parquet can't be cut.
@@ -33,6 +34,8 @@ const LONG_ROWS_BYTES_MAX: u64 = 128 * 1024 * 1024;
 pub(super) struct Serving {
     /// Whether the job was cancelled in the meantime.
     opening: BTreeMap<JobId, bool>,
+    /// Since when the disk has had no room for the groups of a job.
+    without_room: BTreeMap<JobId, Instant>,
 }
 
 /// A job whose turn has come, with everything that opening it needs.
@@ -65,8 +68,10 @@ impl JobToOpen {
     pub async fn opened(self) -> Result<Arc<JobEntry>, ServiceError> {
         let job = self.job;
         let opened = tokio::task::spawn_blocking(move || self.run()).await;
-        if matches!(&opened, Ok(Err(error)) if may_open_later(error)) {
-            tokio::time::sleep(REOPEN_PAUSE).await;
+        if let Ok(Err(error)) = &opened
+            && may_open_later(error)
+        {
+            tokio::time::sleep(if lacks_disk(error) { REOPEN_PAUSE_FOR_ROOM } else { REOPEN_PAUSE }).await;
         }
         opened.unwrap_or_else(|panic| Err(ServiceError::new(Code::BadSpec, format!("open job {job}: {panic}"))))
     }
@@ -78,7 +83,24 @@ pub(super) fn may_open_later(error: &ServiceError) -> bool {
     matches!(error.known_code(), Some(Code::NoLeader | Code::Undecided | Code::TooFewCopies | Code::DiskFull))
 }
 
+fn lacks_disk(error: &ServiceError) -> bool {
+    error.known_code() == Some(Code::DiskFull)
+}
+
 impl Serving {
+    /// Notes how the opening of a job has ended; returns for how long it has had no room on the disk, if it has none.
+    pub fn note_room(&mut self, job: JobId, error: Option<&ServiceError>) -> Option<Duration> {
+        let Some(error) = error.filter(|error| lacks_disk(error)) else {
+            self.without_room.remove(&job);
+            return None;
+        };
+        let since = self.without_room.entry(job).or_insert_with(|| {
+            tracing::warn!(job_id = %job, error = error.message, "job waits until its groups have room");
+            Instant::now()
+        });
+        Some(since.elapsed())
+    }
+
     /// The next job to serve, if there is room for it.
     pub fn next(&mut self, ctx: &Context) -> Option<JobToOpen> {
         if self.opening.len() >= OPENING_MAX {

@@ -775,7 +775,8 @@ impl DispatcherState {
         // Its last rows were done meanwhile.
         let is_done = self.reducing.remove(&job);
         if let Err(error) = adopted.and_then(|()| self.follow_partials(&entry, 0)) {
-            return self.hold_or_fail(job, group_bytes(&entry), error);
+            let wanted = entry.recorded().groups().map_or(0, |groups| groups.run_bytes() as u64);
+            return self.hold_or_fail(job, wanted, error);
         }
         if is_done {
             self.end_job(job, JobOutcome::Succeeded);
@@ -832,6 +833,7 @@ impl DispatcherState {
     /// A job is open: it is scheduled.
     fn serve(&mut self, job: JobId, opened: Result<Arc<JobEntry>, ServiceError>) {
         let is_cancelled = self.serving.opened(job);
+        let is_overdue = self.serving.note_room(job, opened.as_ref().err()) >= Some(self.ctx.args.disk_wait);
         match opened {
             _ if is_cancelled => self.end_unserved(job, cancelled(job)),
             // Its end was on its way to the disk when its turn came, and may be there by now.
@@ -843,7 +845,7 @@ impl DispatcherState {
                 self.spans.begin(&entry);
                 self.schedule(&entry);
             }
-            Err(error) if serving::may_open_later(&error) => self.ctx.args.jobs.stop_serving(job, false),
+            Err(error) if serving::may_open_later(&error) && !is_overdue => self.ctx.args.jobs.stop_serving(job, false),
             Err(error) => self.end_unserved(job, error),
         }
     }
@@ -1011,7 +1013,11 @@ impl DispatcherState {
                 let Some(recheck) = &entry.recheck else { return };
                 self.end_reduced(&entry, recheck.finish(Some(digest)).map(ResultHead::Document));
             }
-            Err(error) => self.hold_or_fail(job, group_bytes(&entry), error),
+            Err(error) => {
+                // It begins again when there is more room than it has had.
+                let wanted = entry.results.drop_pieces() + reducing::PIECE_BYTES as u64;
+                self.hold_or_fail(job, wanted, error);
+            }
         }
     }
 
@@ -1162,11 +1168,6 @@ impl DispatcherState {
             }
         });
     }
-}
-
-/// About the room that a job's groups take when they are written once more.
-fn group_bytes(entry: &JobEntry) -> u64 {
-    entry.recorded().groups().map_or(0, |groups| groups.run_bytes() as u64)
 }
 
 /// The error of a job as its worker reported it. A newer worker may send a code that is unknown here.

@@ -1,6 +1,6 @@
 //! The byte offsets of each block of a table's records: found once, in the background, while shards already run.
 
-use super::uploads::ArrivingUpload;
+use super::uploads::EarlyTable;
 use crate::jobs::admission::shared_file_error;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::table::columnar::{ColumnarFile, Source};
@@ -13,7 +13,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 const READ_BYTES: usize = 1024 * 1024;
@@ -69,7 +69,7 @@ pub struct TableIndex {
     footer_bytes: AtomicU64,
     stopped: AtomicBool,
     /// Read in the place of the file, where the job began before its upload had ended.
-    arriving: Option<Arc<ArrivingUpload>>,
+    arriving: Option<EarlyTable>,
 }
 
 #[derive(Debug, Default)]
@@ -98,7 +98,8 @@ impl TableIndex {
     }
 
     /// The same for an upload of text that is still coming.
-    pub fn of_arriving((upload, path): (Arc<ArrivingUpload>, PathBuf), schema: TableSchema) -> Self {
+    pub fn of_arriving(upload: EarlyTable, schema: TableSchema) -> Self {
+        let path = upload.path.clone();
         Self { arriving: Some(upload), ..Self::new(TablePlace { path, folder: None, version: None }, schema) }
     }
 
@@ -169,7 +170,7 @@ impl TableIndex {
         self.read_rows(read, report)
     }
 
-    fn follow(&self, upload: &ArrivingUpload, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
+    fn follow(&self, upload: &EarlyTable, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
         let (mut offset, mut broken) = (0, None);
         let read = |buffer: &mut [u8]| {
             let len = upload.read_at(buffer, offset).map_err(|error| {

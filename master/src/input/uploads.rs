@@ -3,7 +3,8 @@
 //! An upload belongs to the namespaces that have sent all of its bytes: to know its digest is no right to it. The bytes
 //! are stored once; beside them stands an empty file for each owner, `DIGEST.NAMESPACE`.
 //!
-//! A sender that names the digest beforehand lets one job read the bytes while they come ([`ArrivingUpload`]).
+//! A sender that names the digest beforehand lets one job read the bytes while they come ([`ArrivingUpload`]). Until that
+//! job has read all of them it has a mark, `early-DIGEST-JOB`: a master that starts and finds it trusts none of the job's shards.
 
 use crate::ledger::{ByteLedger, StoredKind};
 use crate::store::files;
@@ -12,6 +13,7 @@ use futures_util::stream::{BoxStream, StreamExt};
 use quipu_api::service::{Code, ServiceError, Upload};
 use quipu_calc::budget::Charge;
 use quipu_spec::access::Namespace;
+use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -45,21 +47,34 @@ type ArrivingUploads = BTreeMap<(String, Namespace), Option<Arc<ArrivingUpload>>
 /// The bytes of an upload that have come so far. Only its end tells that they have their digest and are on the disk, so a job that
 /// reads them can't succeed before that, and fails if the upload does.
 #[derive(Debug)]
-pub struct ArrivingUpload {
+struct ArrivingUpload {
     file: File,
     end: OnceLock<Result<(), ServiceError>>,
 }
 
-impl ArrivingUpload {
+/// An upload that is still coming, as its job has it.
+#[derive(Debug)]
+pub struct EarlyTable {
+    upload: Arc<ArrivingUpload>,
+    /// Where it will be.
+    pub path: PathBuf,
+    mark: PathBuf,
+}
+
+impl EarlyTable {
     pub fn file(&self) -> &File {
-        &self.file
+        &self.upload.file
     }
 
     /// Reads bytes at a place: 0 at the end of the whole upload, and `None` where they have not come yet.
     pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> Result<Option<usize>, ServiceError> {
-        let is_whole = self.end.get().cloned().transpose()?.is_some();
-        let read = self.file.read_at(bytes, offset);
+        let is_whole = self.upload.end.get().cloned().transpose()?.is_some();
+        let read = self.file().read_at(bytes, offset);
         let len = read.map_err(|error| ServiceError::new(Code::SpoolRead, format!("read the upload: {error}")))?;
+        if is_whole && len == 0 {
+            // If it stays, the job fails at a restart that it could have outlived.
+            let _ = std::fs::remove_file(&self.mark);
+        }
         Ok((len > 0 || is_whole).then_some(len))
     }
 }
@@ -88,9 +103,15 @@ fn parse_name(name: &str) -> Option<(&str, Option<Namespace>)> {
     is_digest.then_some((digest, owner))
 }
 
-/// Whether a name is one of this folder's files: an upload, or the mark of an owner.
+/// The digest in the name of the mark of a job that reads unchecked bytes.
+fn early_digest(name: &str) -> Option<&str> {
+    let (digest, job) = name.strip_prefix("early-")?.split_once('-')?;
+    (matches!(parse_name(digest), Some((_, None))) && job.parse::<u64>().is_ok()).then_some(digest)
+}
+
+/// Whether a name is one of this folder's files: an upload, or a mark.
 pub fn is_upload_name(name: &str) -> bool {
-    parse_name(name).is_some()
+    parse_name(name).is_some() || early_digest(name).is_some()
 }
 
 impl Uploads {
@@ -123,10 +144,27 @@ impl Uploads {
         self.arriving().get(&(digest.to_owned(), namespace.clone())).is_some_and(Option::is_some)
     }
 
-    /// Such an upload, for the one job that may read it, with the path that it will have.
-    pub fn take_arriving(&self, digest: &str, namespace: &Namespace) -> Option<(Arc<ArrivingUpload>, PathBuf)> {
-        let upload = self.arriving().get_mut(&(digest.to_owned(), namespace.clone()))?.take()?;
-        Some((upload, self.folder.join(digest)))
+    /// Such an upload, for the one job that may read it; blocks. Fails for a job that was reading one before.
+    pub fn take_arriving(
+        &self,
+        digest: &str,
+        namespace: &Namespace,
+        job: JobId,
+    ) -> Result<Option<EarlyTable>, ServiceError> {
+        let mark = self.folder.join(format!("early-{digest}-{job}"));
+        if early_digest(&format!("early-{digest}-{job}")).is_some() && mark.exists() {
+            let message =
+                format!("job {job} was interrupted before the upload of its table had ended; submit it again");
+            return Err(ServiceError::new(Code::UploadBroken, message));
+        }
+        let is_owned = self.is_owned(digest, namespace);
+        let key = (digest.to_owned(), namespace.clone());
+        let upload = self.arriving().get_mut(&key).filter(|_| !is_owned).and_then(Option::take);
+        let Some(upload) = upload else { return Ok(None) };
+        let marked = File::create(&mark).and_then(|_| files::sync_folder(&self.folder));
+        marked
+            .map_err(|error| ServiceError::new(Code::SpoolWrite, format!("mark job {job} as begun early: {error}")))?;
+        Ok(Some(EarlyTable { upload, path: self.folder.join(digest), mark }))
     }
 
     /// Lets a job read this file while it is written, unless too many do so.
@@ -194,6 +232,7 @@ impl Uploads {
                 };
                 is_used(digest, owner.as_ref()) || (owner.is_none() && has_owner())
             });
+            let is_kept = is_kept || early_digest(&name).is_some_and(|digest| is_used(digest, None));
             if is_kept || age.is_none_or(|age| age < kept_min) {
                 continue;
             }
@@ -373,15 +412,20 @@ mod tests {
         let folder = tempfile::tempdir().expect("folder");
         let (uploads, namespace) = (open(folder.path(), 100), Namespace::default());
         let (other, digest) = ("other".parse::<Namespace>().expect("a name"), blake3::hash(b"1234").to_string());
+        let mut job = JobId(0);
         for (sent, is_finished, end) in
             [("1234", false, Err("upload_broken")), ("1235", true, Err("upload_broken")), ("1234", true, Ok(Some(0)))]
         {
+            job.0 += 1;
             let (go_on, gate) = tokio::sync::oneshot::channel::<()>();
             let bytes = stream::once(gate.map(|_| Ok(Bytes::new()))).chain(chunks(&[sent])).boxed();
             let mut receiving = Box::pin(uploads.receive_announced(&namespace, &digest, true, bytes));
             assert!((&mut receiving).now_or_never().is_none());
-            assert!(uploads.take_arriving(&digest, &other).is_none() && !uploads.is_owned(&digest, &namespace));
-            let (upload, _) = uploads.take_arriving(&digest, &namespace).expect("it comes");
+            assert!(
+                matches!(uploads.take_arriving(&digest, &other, job), Ok(None))
+                    && !uploads.is_owned(&digest, &namespace)
+            );
+            let upload = uploads.take_arriving(&digest, &namespace, job).expect("marked").expect("it comes");
             assert!(!uploads.is_arriving(&digest, &namespace), "it is taken");
             assert_eq!(upload.read_at(&mut [0; 8], 0), Ok(None));
             drop(go_on);
@@ -394,6 +438,7 @@ mod tests {
                 end.map_err(String::from)
             );
             assert_eq!(uploads.is_owned(&digest, &namespace), end.is_ok());
+            assert_eq!(uploads.take_arriving(&digest, &namespace, job).is_ok(), end.is_ok(), "opened again");
         }
     }
 

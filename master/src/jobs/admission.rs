@@ -226,7 +226,7 @@ impl Admission {
     fn check_sink(&self, spec: &JobSpec, sink: &DatasetSink) -> Result<(), ServiceError> {
         let own = self.namespaces.get(&spec.queue.namespace).and_then(|quota| quota.output_urls.clone());
         let urls = own.map_or_else(|| self.stores.outputs.clone(), SharedUrls::Below);
-        let allowed = urls.check(&sink.folder, "cluster.output_urls");
+        let allowed = urls.check(&sink.folder, "cluster.output_urls, or those of the namespace");
         allowed.map_err(|error| ServiceError::new(Code::UrlNotAllowed, error.to_string()))?;
         let has_rows = !spec.reduces() && !matches!(spec.kind, JobKind::Eval { .. });
         let problem = if !has_rows || !matches!(spec.format, RowFormat::Parquet | RowFormat::Csv | RowFormat::Ndjson) {

@@ -28,6 +28,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 
+/// Groups that could go to a file leave this part of a namespace's memory to what could not.
+const SPARED_PART: u64 = 8;
+
 /// The part of a job's recorded progress that the master keeps in memory.
 #[derive(Default)]
 pub struct Recorded {
@@ -221,7 +224,9 @@ impl JobEntry {
             let mut recorded = self.recorded();
             let is_smaller = match (recorded.groups(), self.results.disk()) {
                 (Some(groups), Some(disk)) if groups.unspilled_bytes() > 0 => {
-                    groups.spilled(disk).map(|spilled| groups.adopt(spilled)).is_ok()
+                    let spilled = groups.spilled(disk);
+                    groups.adopt(spilled.map_err(|error| ServiceError::new(error.code(), error.to_string()))?);
+                    true
                 }
                 (Some(_), None) => recorded.reducers.as_mut().is_some_and(|reducers| reducers.compact().is_ok()),
                 _ => false,
@@ -239,14 +244,16 @@ impl JobEntry {
     /// As [`Self::charge_memory`] without compacting groups, which takes long.
     pub fn charge_as_it_is(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
         let bytes = self.partial_bytes() + self.index.as_ref().map_or(0, |index| index.memory_bytes());
+        let can_spill =
+            self.results.is_on_disk() && self.recorded().groups().is_some_and(|all| all.unspilled_bytes() > 0);
+        let budget = ledger.budget(HeldKind::Jobs, Some(&self.admitted.spec.queue.namespace));
         let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
-        let charged = match &mut *memory {
+        let grows = bytes > memory.as_ref().map_or(0, Charge::bytes);
+        let spared = (can_spill && grows).then(|| budget.charge(budget.max() / SPARED_PART)).transpose();
+        let charged = spared.and_then(|_spared| match &mut *memory {
             Some(charge) => charge.resize(bytes),
-            None => {
-                let namespace = &self.admitted.spec.queue.namespace;
-                ledger.charge(HeldKind::Jobs, Some(namespace), bytes).map(|charge| *memory = Some(charge))
-            }
-        };
+            None => budget.charge(bytes).map(|charge| *memory = Some(charge)),
+        });
         charged.map_err(|over| {
             let message = format!(
                 "the master would keep {bytes} bytes of the job in memory; {} of the {} that its namespace may take are \

@@ -85,8 +85,10 @@ impl JobOpener {
         let index = match &admitted.spec.kind {
             JobKind::Map { input, schema, .. } => {
                 let namespace = &admitted.spec.queue.namespace;
-                let arriving = self.early_input(&admitted.spec);
-                Some(Arc::new(match arriving.and_then(|(uploads, digest)| uploads.take_arriving(digest, namespace)) {
+                let early = self.early_input(&admitted.spec);
+                let early =
+                    early.map_or(Ok(None), |(uploads, digest)| uploads.take_arriving(digest, namespace, job))?;
+                Some(Arc::new(match early {
                     Some(upload) => RowIndex::File(Box::new(TableIndex::of_arriving(upload, schema.clone()))),
                     None => self
                         .check_upload(&admitted.spec)
@@ -296,6 +298,9 @@ impl JobOpener {
         let defined = request.spec.symbols.definitions.len();
         let admitted = admission.admit_new(&mut request.spec)?;
         let spec = &request.spec;
+        if spec.sink.is_some() && matches!(origin, JobOrigin::Retry(_) | JobOrigin::Schedule { .. }) {
+            return Err(repeated_sink());
+        }
         if origin == JobOrigin::Client {
             self.check_input(spec)?;
         }
@@ -366,12 +371,11 @@ impl JobOpener {
         }
     }
 
-    /// The upload of a job that could read it while it comes, and that its namespace does not have yet. A job that is tried again
-    /// would keep the shards of bytes whose digest nobody has checked.
+    /// The upload of a job that could read it while it comes. One that is to be tried again after trouble could not: it would fail
+    /// for good.
     fn early_input<'a>(&'a self, spec: &'a JobSpec) -> Option<(&'a Uploads, &'a str)> {
         let JobKind::Map { input: TableInput::Uploaded { digest }, schema, .. } = &spec.kind else { return None };
-        let uploads = self.uploads.as_deref().filter(|uploads| !uploads.is_owned(digest, &spec.queue.namespace))?;
-        (!schema.format.is_columnar() && spec.queue.retries == 0).then_some((uploads, digest))
+        (!schema.format.is_columnar() && spec.queue.retries == 0).then_some((self.uploads.as_deref()?, digest))
     }
 
     /// Notes which versions of files a job is for, if others may write to them. Blocks on their disk.
@@ -530,6 +534,11 @@ pub fn gone(job: JobId) -> ServiceError {
 /// The error for an upload that does not exist or belongs to somebody else.
 pub fn unknown_upload(digest: &str) -> ServiceError {
     ServiceError::new(Code::UnknownUpload, format!("there is no upload {digest:.80}; upload the table first"))
+}
+
+pub fn repeated_sink() -> ServiceError {
+    let message = "a job whose workers write a dataset is not repeated, since nobody would commit its files; run its command again";
+    ServiceError::new(Code::BadField, message)
 }
 
 pub fn no_uploads() -> ServiceError {

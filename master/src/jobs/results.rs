@@ -316,6 +316,19 @@ impl ResultLog {
         self.put(bytes, room).map(|(stored, output)| ResultPiece { output, place: stored.place() })
     }
 
+    /// Drops the pieces of a document that was not finished; returns their bytes.
+    pub fn drop_pieces(&self) -> u64 {
+        let inner = self.lock();
+        let (bytes, file) = (inner.spooled_bytes + inner.blob_bytes, inner.file.clone());
+        drop(inner);
+        if self.rewind()
+            && let Some(Err(error)) = file.map(|file| file.set_len(0))
+        {
+            tracing::warn!(%error, "cut the file of a result");
+        }
+        bytes
+    }
+
     pub fn commit(&self, first_row: u64, rows: u64, stored: StoredRows) {
         let mut inner = self.lock();
         if let StoredRows::Memory(bytes) = &stored {

@@ -71,6 +71,9 @@ fn check(service: &MasterService, spec: &ScheduleSpec) -> Result<Vec<u8>, Servic
         .map_err(|cause| ServiceError::new(Code::BadCron, cause.to_string()))?;
     service.opener.admission.get().admit_new(&mut spec.job.clone())?;
     service.opener.check_input(&spec.job)?;
+    if spec.job.sink.is_some() {
+        return Err(crate::jobs::opening::repeated_sink());
+    }
     if spec.job.queue.not_before_ms.is_some() || !spec.job.queue.after.is_empty() {
         let message = "a recurring job runs by its pattern; it can't wait for a time or for jobs as well";
         return Err(ServiceError::new(Code::BadSchedule, message));

@@ -156,8 +156,8 @@ pub enum WorkerCommand {
     BeginPass { job: JobId, start: Bytes },
     /// The answer to [`WorkerEvent::LookupWanted`]: a chunk of one table, empty if the master no longer has it.
     DeliverLookup { lease: Lease, offset: u64, bytes: Bytes },
-    /// Follows [`Self::OpenJob`] where the job's rows go to a store.
-    WriteFiles { job: JobId, sink: Box<DatasetSink> },
+    /// Follows [`Self::OpenJob`] where the job's rows go to a store. Files that are only compared are made, but not written.
+    WriteFiles { job: JobId, sink: Box<DatasetSink>, only_compares: bool },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

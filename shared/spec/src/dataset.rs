@@ -92,6 +92,7 @@ pub struct DatasetSink {
     /// Rows of the input in each shard, rounded up to whole blocks or row groups; at most 1,048,576. Without it, rows that are
     /// expected to take 16 MiB.
     #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 1_048_576))]
     pub file_rows: Option<u64>,
     /// The codec of Parquet, by its name; Snappy without it.
     #[serde(default)]

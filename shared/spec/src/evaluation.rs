@@ -34,7 +34,7 @@ pub struct FormulaLimits {
     pub workbook_bytes_max: usize,
     /// Nodes of the parsed trees of all formulas of a job together, where it has several.
     pub job_nodes_max: usize,
-    /// Groups of a job that reduces by group. On a master they must also fit into `limits.job_memory_bytes_max`.
+    /// Groups of a job that reduces by group.
     pub groups_max: usize,
 }
 

@@ -7,15 +7,17 @@ use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::output::destination::Destination;
 use clap::Args;
+use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::Codec;
 use quipu_calc::table::dataset::common_type;
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
 use quipu_spec::dataset::{DatasetFile, DatasetSink, FILE_ROWS, ShardFiles};
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobSpec, RowFormat};
 use quipu_worker::sink::{Splitter, file_name, types_of};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, BufReader, BufWriter, PipeReader};
+use std::io::{self, BufRead, BufReader, BufWriter, PipeReader};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -48,7 +50,7 @@ pub(crate) struct DatasetArgs {
     ///
     /// The cluster allows that for the prefixes of cluster.output_urls. Each shard becomes files of its own, so --file-rows counts
     /// rows of the input [default: as many as are expected to take 16 MiB].
-    #[arg(long)]
+    #[arg(long, conflicts_with = "idempotency_key")]
     direct: bool,
 
     /// Write also to a store that ignores conditions, where one of two runs at the same time can be lost
@@ -66,6 +68,7 @@ pub(crate) struct StagedOutput {
     target: String,
     args: DatasetArgs,
     stores: Arc<ObjectStores>,
+    limits: FormulaLimits,
 }
 
 /// Makes what is staged count. If it is dropped, that is removed. Both block.
@@ -109,6 +112,7 @@ impl StagedOutput {
             target,
             args,
             stores: Arc::new(ObjectStores::of_user(limits)),
+            limits: limits.formula.clone(),
         }))
     }
 
@@ -128,11 +132,16 @@ impl StagedOutput {
         if !self.takes_results() {
             return Ok((out, Staging(tokio::task::spawn_blocking(move || self.stage_object(results)))));
         }
+        let limits = self.limits.clone();
         let writer = RunWriter::new(self, spec, codec.unwrap_or(Codec::Snappy));
         let writer = ended(tokio::task::spawn_blocking(move || writer.check().map(|()| writer))).await?;
         spec.sink = writer.sink();
-        let stage = if spec.sink.is_some() { RunWriter::collect } else { RunWriter::stage };
-        Ok((out, Staging(tokio::task::spawn_blocking(move || stage(writer, results)))))
+        let direct = spec.sink.is_some().then(|| (spec.clone(), limits));
+        let stage = move || match direct {
+            Some((spec, limits)) => writer.collect(results, spec, limits),
+            None => writer.stage(results),
+        };
+        Ok((out, Staging(tokio::task::spawn_blocking(stage))))
     }
 
     fn stage_object(self, bytes: PipeReader) -> Result<Commit, Failure> {
@@ -168,7 +177,7 @@ struct RunWriter {
 }
 
 impl RunWriter {
-    fn new(StagedOutput { target, args, stores }: StagedOutput, spec: &JobSpec, codec: Codec) -> Self {
+    fn new(StagedOutput { target, args, stores, .. }: StagedOutput, spec: &JobSpec, codec: Codec) -> Self {
         let (partition_by, file_rows) = (args.partition_by.clone(), args.file_rows.unwrap_or(FILE_ROWS));
         let splitter =
             Splitter { format: spec.format, delimiter: spec.output_delimiter(), partition_by, file_rows, codec };
@@ -220,8 +229,13 @@ impl RunWriter {
     }
 
     fn stage(mut self, results: PipeReader) -> Result<Commit, Failure> {
+        self.write_files(BufReader::new(results))?;
+        Ok(Box::new(move || self.commit()))
+    }
+
+    fn write_files(&mut self, results: impl BufRead) -> Result<(), Failure> {
         let mut failure = None;
-        let split = self.splitter.split(BufReader::new(results), &mut |folders, bytes, rows| {
+        let split = self.splitter.split(results, &mut |folders, bytes, rows| {
             let place = format!("{:08}", self.run.files.len());
             let path = format!("{folders}{}", file_name(&self.run.id, &place, self.splitter.format));
             if self.splitter.format == RowFormat::Parquet && self.run.files.is_empty() {
@@ -236,8 +250,7 @@ impl RunWriter {
             });
             if failure.is_some() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
         });
-        split.map_err(|error| failure.unwrap_or_else(|| Failure::new(Exit::Data, error.to_string())))?;
-        Ok(Box::new(move || self.commit()))
+        split.map_err(|error| failure.unwrap_or_else(|| Failure::new(Exit::Data, error.to_string())))
     }
 
     fn sink(&self) -> Option<DatasetSink> {
@@ -258,7 +271,7 @@ impl RunWriter {
     }
 
     /// Takes the files that workers have written.
-    fn collect(mut self, results: PipeReader) -> Result<Commit, Failure> {
+    fn collect(mut self, results: PipeReader, spec: JobSpec, limits: FormulaLimits) -> Result<Commit, Failure> {
         self.has_workers_writing = true;
         let bad =
             |what: String| Failure::new(Exit::Internal, format!("read the list of files that workers wrote: {what}"));
@@ -270,11 +283,13 @@ impl RunWriter {
             self.run.files.extend(files);
             self.run.types.append(&mut types);
         }
-        // The first shard writes a file also where it has no rows.
-        if self.run.files.len() > 1 && self.run.files[0].rows == 0 {
-            self.run.files.remove(0);
-        }
         Ok(Box::new(move || {
+            if self.run.files.is_empty() {
+                // A file without rows gives the dataset its columns.
+                let no_header = |error| Failure::new(Exit::Data, format!("no worker had a row, and here: {error}"));
+                let program = JobProgram::compile(&spec, &limits, TierChoice::Auto).map_err(no_header)?;
+                self.write_files(program.header())?;
+            }
             // Programs that read no manifest would have some rows twice.
             let listed: BTreeSet<&String> = self.run.files.iter().map(|file| &file.path).collect();
             let mut others = self.found_files()?.into_iter().filter(|path| !listed.contains(path));

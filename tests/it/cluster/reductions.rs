@@ -86,5 +86,5 @@ fn groups_beyond_the_memory_of_a_master_are_spilled_and_outlive_it() {
     assert!(cluster.output(&["job", "result", id.trim()]) == expected, "from its pieces");
     cluster.output(&["job", "verify", id.trim()]);
     cluster.master.kill();
-    run(&["store", "verify", "--data-dir", &crate::support::text(&cluster.folder.path().join("data"))]).ok();
+    run(&["store", "verify", "--data-dir", &cluster.folder.path().join("data").display().to_string()]).ok();
 }

@@ -2,7 +2,7 @@
 
 use super::http::{client, token};
 use crate::support::command::run;
-use crate::support::{Cluster, text, wait_for};
+use crate::support::{Cluster, wait_for};
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
@@ -68,12 +68,26 @@ fn shards_run_while_the_upload_comes_and_count_only_if_it_ends_with_its_digest()
 }
 
 #[test]
+fn shards_of_bytes_that_nobody_has_checked_do_not_outlive_their_master() {
+    let mut cluster = Cluster::start(1);
+    let (mut before, named) = (client(&cluster), table(100_000..200_000));
+    let _upload = begin_upload(&cluster, &table(200_000..300_000), &named);
+    let mut submit = || before.ask("POST", "/v1/jobs", &JSON, &sum_of(&named, "default")).ok();
+    wait_for("the upload", PATIENCE, || submit().filter(|answer| answer.status == 202));
+    wait_for("rows", PATIENCE, || (cluster.rows_done() >= 40_000).then_some(()));
+    assert_eq!(before.ask("PUT", "/v1/uploads", &[], named.as_bytes()).expect("an answer").status, 200);
+    cluster.restart_master();
+    let ended = cluster.run(&["job", "wait", "1"]);
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("before the upload of its table had ended"), "{ended:?}");
+}
+
+#[test]
 fn a_pipelined_map_has_the_bytes_of_any_other() {
     let cluster = Cluster::start(2);
     for rows in [0, 10, 2_500_000] {
         let path = cluster.folder.path().join("table.csv");
         std::fs::write(&path, table(10_000_000..10_000_000 + rows)).expect("a table");
-        let job = ["map", "x / 3.0", &text(&path), "--types", "x=int", "--pipelined"];
+        let job = ["map", "x / 3.0", &path.display().to_string(), "--types", "x=int", "--pipelined"];
         assert!(cluster.output(&job) == run(&job).ok(), "{rows} rows");
     }
 }

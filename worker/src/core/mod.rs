@@ -15,6 +15,7 @@ pub use outputs::UNACKNOWLEDGED_BYTES_MAX;
 
 use outputs::{Finished, Outputs};
 
+use crate::sink::JobSink;
 use crate::task::{AttemptFailure, OpenJob, ShardTask, TaskInput};
 use bytes::{Bytes, BytesMut};
 use quipu_calc::program::{ProgramInput, ProgramOutput, RunControl};
@@ -306,9 +307,9 @@ impl WorkerCore {
             WorkerCommand::BeginPass { job, start } => {
                 self.jobs.get(&job).into_iter().for_each(|job| job.begin_pass(&start));
             }
-            WorkerCommand::WriteFiles { job, sink } => {
+            WorkerCommand::WriteFiles { job, sink, only_compares } => {
                 if let Some(job) = self.jobs.get(&job) {
-                    job.sink.get_or_init(|| *sink);
+                    job.sink.get_or_init(|| JobSink { dataset: *sink, only_compares });
                 }
             }
             WorkerCommand::CloseJob { job } => self.close_job(job, effects),

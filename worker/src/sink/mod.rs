@@ -23,6 +23,13 @@ const ROW_COPIES: u64 = 3;
 /// Hexadecimal digits of a file's digest in its name.
 const DIGEST_DIGITS: usize = 12;
 
+#[derive(Debug)]
+pub struct JobSink {
+    pub dataset: DatasetSink,
+    /// Set where a job is verified afterwards: its dataset may have been replaced since.
+    pub only_compares: bool,
+}
+
 /// The name of a file of a run. Names are in the order of their `place`, and tables are read in the order of names.
 pub fn file_name(run: &str, place: &str, format: RowFormat) -> String {
     format!("quipu-{run}-{place}.{}", format!("{format:?}").to_lowercase())
@@ -31,7 +38,7 @@ pub fn file_name(run: &str, place: &str, format: RowFormat) -> String {
 /// Writes an output of rows, and gives the one that names its files.
 pub(crate) fn write(
     task: &ShardTask,
-    sink: &DatasetSink,
+    JobSink { dataset: sink, only_compares }: &JobSink,
     output: ProgramOutput,
     stores: &Arc<ObjectStores>,
     memory: &RunMemory,
@@ -47,7 +54,7 @@ pub(crate) fn write(
     let is_decoded = spec.format == RowFormat::Parquet && !sink.partition_by.is_empty();
     let bytes = if is_decoded { split::decoded_bytes(&output.bytes).map_err(bad_rows)? } else { 0 };
     let _charge = memory.charge(bytes + ROW_COPIES * output.bytes.len() as u64).map_err(|over| AttemptFailure {
-        reason: format!("the files of a shard need more memory than a worker has: {over}; lower --file-rows"),
+        reason: format!("the files of a shard need more memory than a worker has: {over}; write CSV with fewer --file-rows, or leave out --direct"),
         code: over.is_final().then_some(Code::WorkerMemory),
     })?;
     let splitter = Splitter {
@@ -59,17 +66,18 @@ pub(crate) fn write(
     };
     let (mut written, mut failure) = (ShardFiles::default(), None);
     let split = splitter.split(header.chain(&output.bytes[..]), &mut |folders, bytes, rows| {
-        // One file without rows is enough to give a dataset its columns.
-        if rows == 0 && task.first_row > 0 {
+        if rows == 0 {
             return Ok(());
         }
-        if spec.format == RowFormat::Parquet && rows > 0 && written.files.is_empty() {
+        if spec.format == RowFormat::Parquet && written.files.is_empty() {
             written.types = types_of(bytes)?;
         }
         let blake3 = blake3::hash(bytes).to_string();
         let place = format!("{:016x}-{:04}-{}", task.first_row, written.files.len(), &blake3[..DIGEST_DIGITS]);
         let path = format!("{folders}{}", file_name(&sink.run, &place, spec.format));
-        failure = put(task, stores, &format!("{}{path}", sink.folder), bytes).err();
+        if !only_compares {
+            failure = put(task, stores, &format!("{}{path}", sink.folder), bytes).err();
+        }
         written.files.push(DatasetFile { path, rows, bytes: bytes.len() as u64, blake3 });
         if failure.is_some() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
     });
@@ -86,11 +94,11 @@ fn put(task: &ShardTask, stores: &Arc<ObjectStores>, url: &str, bytes: &[u8]) ->
     let put = stores.stage(url, bytes).and_then(|staged| Ok(staged.finish()?));
     put.map_err(|error| {
         // A store that is away may be back for the next attempt. Jobs that can't succeed must not count against workers.
-        let may_pass =
-            matches!(error.get_ref().and_then(|cause| cause.downcast_ref()), Some(ObjectError::Unavailable(_)));
-        AttemptFailure {
-            reason: format!("a worker writes {url:.300}: {error}"),
-            code: (!may_pass).then_some(Code::UrlNotAllowed),
-        }
+        let code = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            Some(ObjectError::Unavailable(_)) => None,
+            Some(ObjectError::BadUrl(_)) => Some(Code::BadField),
+            _ => Some(Code::UrlNotAllowed),
+        };
+        AttemptFailure { reason: format!("a worker writes {url:.300}: {error}"), code }
     })
 }

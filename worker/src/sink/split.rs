@@ -81,7 +81,7 @@ impl Splitter {
                 goes_on = next(&mut held)?;
                 if held.partitions.len() > PARTITIONS_MAX {
                     return Err(io::Error::other(format!(
-                        "--partition-by: {} rows are of more than {PARTITIONS_MAX} partitions; choose columns with fewer values, or lower --file-rows",
+                        "--partition-by: {} rows are of more than {PARTITIONS_MAX} partitions; choose columns with fewer values",
                         held.rows
                     )));
                 }
@@ -97,7 +97,9 @@ impl Splitter {
     fn folders<V: AsRef<[u8]>>(&self, values: impl IntoIterator<Item = V>) -> String {
         let folder = |(name, value): (&String, V)| {
             let value = Some(value.as_ref()).filter(|value| !value.is_empty()).unwrap_or(NO_VALUE.as_bytes());
-            format!("{}={}/", percent_encode(name.as_bytes(), ESCAPED), percent_encode(value, ESCAPED))
+            // A folder that begins with a dot is hidden.
+            let name = percent_encode(name.as_bytes(), if name.starts_with('.') { NON_ALPHANUMERIC } else { ESCAPED });
+            format!("{name}={}/", percent_encode(value, ESCAPED))
         };
         self.partition_by.iter().zip(values).map(folder).collect()
     }

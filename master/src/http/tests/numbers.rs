@@ -149,7 +149,10 @@ fn bodies() -> Vec<(&'static str, Value)> {
         ("/v1/schedules", json!({ "cron": "@daily", "missed": "run", "missed_within_ms": 1, "job": job }))
     }));
     let tagged = json!({ "x": 1, "y": { "int": 1 }, "z": [1, { "tuple": ints(1) }] });
+    let sink = json!({ "folder": "s3://lake/out/", "run": "0".repeat(32), "file_rows": 1 });
     bodies.extend([
+        // No such folder is allowed, which is no judgement on a number.
+        ("/v1/jobs", with(with(draw(json!({ "bernoulli": 0.5 })), "format", json!("csv")), "sink", sink)),
         ("/v1/tokens", json!({ "name": "t", "role": "read", "expires_in_ms": 1, "requests_per_s": 1 })),
         ("/v1/jobs:forget", json!({ "jobs": "all", "schedule": 1 })),
         ("/v1/join-tokens", json!({ "uses": 1, "expires_in_ms": 1 })),

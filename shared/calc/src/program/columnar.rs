@@ -85,6 +85,10 @@ fn at(path: &str, error: TableError) -> StepError {
         TableError::Memory(_) | TableError::InPart { .. } => error.into(),
         // Another worker would get the same bytes.
         error if path == UPLOADED => RunError::Table(format!("{path}: {error}")).into(),
+        // So it would of a damaged file. Decoders pass on the error of a disk only as text, and that may be this worker's own.
+        TableError::Columnar { ref reason, .. } if !reason.contains("(os error") => {
+            RunError::Table(format!("{path}: {error}")).into()
+        }
         error => RunError::of_file(path, error).into(),
     }
 }

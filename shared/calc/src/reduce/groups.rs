@@ -352,7 +352,7 @@ impl GroupReducers {
             }
             Ok(part)
         };
-        for_ranges(runs, 0, merge, |part| out(&part))
+        for_ranges(runs, (0, usize::MAX), merge, |part| out(&part))
     }
 
     /// Appends the plan, the run and its length; nothing that could be read where states are damaged.
@@ -393,7 +393,7 @@ impl GroupReducers {
             Ok((part, is_wanted))
         };
         let (mut run, mut is_wanted) = (Vec::new(), false);
-        for_ranges(&self.all_runs()?, 0, look, |(part, wants)| {
+        for_ranges(&self.all_runs()?, (0, usize::MAX), look, |(part, wants)| {
             is_wanted |= wants;
             match run.len() > PARTIAL_BYTES_MAX {
                 true if is_wanted => return Err(ReduceError::TooLarge(run.len())),

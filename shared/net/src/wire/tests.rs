@@ -235,6 +235,7 @@ fn commands() -> Vec<WorkerCommand> {
                 file_rows: Some(300),
                 compression: Some("c".into()),
             }),
+            only_compares: true,
         },
     ]);
     commands

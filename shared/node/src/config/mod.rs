@@ -487,7 +487,7 @@ pub struct LimitsConfig {
     /// Bytes of memory for results on their way from workers to the disk; further ones wait.
     pub output_memory_bytes_max: u64,
     /// Bytes of memory for what jobs keep while they are served: merged partials and indexes of tables. One namespace gets
-    /// half of it; a job that needs more fails.
+    /// half of it; groups beyond that go to files, and a job that needs more of anything else fails.
     pub job_memory_bytes_max: u64,
     /// Requests of one client, by its address, that are answered at once, so that it does not take the places of all others.
     pub requests_per_client_max: usize,

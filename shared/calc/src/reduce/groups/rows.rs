@@ -18,6 +18,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Room for the text of a range of groups, which is doubled where it is too small.
 const ROOM_BYTES: usize = 1024 * 1024;
+/// A row group of Parquet ends early once it has so many bytes.
+const ROW_GROUP_BYTES: u64 = 32 << 20;
 /// Texts are counted once they take so many bytes.
 const COUNTED_BYTES_MIN: usize = 64 << 10;
 
@@ -43,9 +45,10 @@ impl<'a> GroupRows<'a> {
         if self.plan.format.is_columnar() { self.write_columns(runs, out) } else { self.write_text(runs, out) }
     }
 
-    /// About the bytes of a row, without its texts.
-    fn row_bytes(&self) -> usize {
-        self.types.iter().map(|(name, _)| name.len() + RESULT_BYTES_GUESS).sum()
+    /// About the bytes of a row without its texts, and those that all rows in memory may take.
+    fn sizes(&self) -> (usize, usize) {
+        let row_bytes = self.types.iter().map(|(name, _)| name.len() + RESULT_BYTES_GUESS).sum();
+        (row_bytes, usize::try_from(self.bytes_max).unwrap_or(usize::MAX))
     }
 
     fn write_text(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
@@ -68,7 +71,7 @@ impl<'a> GroupRows<'a> {
             Ok((rows, text.into_bytes(), held))
         };
         let mut count = 0;
-        for_ranges(runs, self.row_bytes(), render, |(rows, text, held)| {
+        for_ranges(runs, self.sizes(), render, |(rows, text, held)| {
             count += rows;
             self.plan.check_count(count)?;
             out(&text)?;
@@ -91,6 +94,9 @@ impl<'a> GroupRows<'a> {
             count += block.len;
             self.plan.check_count(count)?;
             self.check(writer.buffered_bytes())?;
+            if writer.buffered_bytes() >= ROW_GROUP_BYTES {
+                writer.finish(&mut bytes).map_err(ReduceError::Write)?;
+            }
             out(&std::mem::take(&mut bytes))
         };
         let compute = |groups: RangeGroups<'_, '_>| {
@@ -98,7 +104,7 @@ impl<'a> GroupRows<'a> {
             let pieces = std::iter::from_fn(|| self.next_columns(groups, &mut held).transpose());
             Ok((pieces.collect::<Result<Vec<_>, _>>()?, held))
         };
-        for_ranges(runs, self.row_bytes(), compute, |(pieces, held)| {
+        for_ranges(runs, self.sizes(), compute, |(pieces, held)| {
             pending_bytes += held;
             for piece in pieces {
                 pending.iter_mut().zip(piece).for_each(|(to, from)| to.append(from));

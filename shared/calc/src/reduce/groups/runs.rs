@@ -20,6 +20,8 @@ const RANGE_SPANS: usize = 256;
 /// A range ends sooner where its groups, and what is made of them, take so many bytes.
 const RANGE_BYTES: usize = 2 << 20;
 const THREADS_MAX: usize = 8;
+/// What is made of a range may be so many times as large as is expected, as lists in JSON are.
+const RANGE_GROWTH: usize = 16;
 
 /// Where runs go that are too large for memory.
 pub trait RunStorage: Sync {
@@ -259,14 +261,16 @@ impl<'a> RunWriter<'a> {
 pub(super) type RangeGroups<'a, 'b> = &'b mut dyn Iterator<Item = &'a [RunEntry<'a>]>;
 
 /// Gives each range of keys to `work`, on several threads where there are many, and the results to `take` in their order. `work`
-/// is expected to make about `group_bytes` of each group.
+/// is expected to make about `group_bytes` of each group, and all results that are not taken yet have `bytes_max`.
 pub(super) fn for_ranges<T: Send>(
     runs: &[Arc<SortedRun>],
-    group_bytes: usize,
+    (group_bytes, bytes_max): (usize, usize),
     work: impl Fn(RangeGroups<'_, '_>) -> Result<T, ReduceError> + Sync,
     mut take: impl FnMut(T) -> Result<(), ReduceError>,
 ) -> Result<(), ReduceError> {
-    let firsts = range_firsts(runs, group_bytes);
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+    // Each thread has one result waiting and one in the making, and one is being taken.
+    let firsts = range_firsts(runs, group_bytes, RANGE_BYTES.min(bytes_max / (2 * threads + 1) / RANGE_GROWTH));
     let range = |place: usize| {
         let (first, end) = (&firsts[place], firsts.get(place + 1));
         let spans = runs.iter().map(|run| run.read(run.index.spans_between(first, end)));
@@ -281,7 +285,7 @@ pub(super) fn for_ranges<T: Send>(
         work(&mut entries.chunk_by(|a, b| a.order(b).is_eq()))
     };
     let (range, ranges) = (&range, firsts.len());
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX).min(ranges);
+    let threads = threads.min(ranges);
     if threads <= 1 {
         return (0..ranges).try_for_each(|place| take(range(place)?));
     }
@@ -299,7 +303,7 @@ pub(super) fn for_ranges<T: Send>(
 }
 
 /// The keys with which ranges begin.
-fn range_firsts(runs: &[Arc<SortedRun>], group_bytes: usize) -> Vec<RunEntry<'_>> {
+fn range_firsts(runs: &[Arc<SortedRun>], group_bytes: usize, range_bytes_max: usize) -> Vec<RunEntry<'_>> {
     let mut spans = Vec::new();
     for SortedRun { index, .. } in runs.iter().map(Arc::as_ref) {
         let bytes = |place: usize| index.spans[place].end - index.start(place) + SPAN_GROUPS * group_bytes;
@@ -313,7 +317,7 @@ fn range_firsts(runs: &[Arc<SortedRun>], group_bytes: usize) -> Vec<RunEntry<'_>
     let spans_max = RANGE_SPANS.max(4 * runs.len());
     let (mut firsts, mut count, mut range_bytes) = (Vec::new(), spans_max, 0);
     for (first, bytes) in spans {
-        if count >= spans_max || range_bytes >= RANGE_BYTES {
+        if count >= spans_max || range_bytes >= range_bytes_max {
             firsts.push(first);
             (count, range_bytes) = (0, 0);
         }
