@@ -4,11 +4,14 @@
     benches/groups.py groups    sum and mean of two expressions in 100, 10,000 and 5 million groups, by ints and by texts
     benches/groups.py h2o       the group-by questions of h2o.ai's db-benchmark; `h2o q1 q2` for some of them
     benches/groups.py median    the exact median of ten times as many generated values, with its memory
+    benches/groups.py same      the SHA-256 of each of these and of ten formulas: embedded, and on 1, 2 and 4 workers with a kill
 
 Each reads the same Parquet file and writes its groups as CSV in the order of their keys; the start of Python is not counted,
 that of Quipu is. Quipu can't state h2o's q7 and q9 in one job, so all three give max and min, and corr, without the last step.
 """
 import argparse
+import hashlib
+import json
 import os
 import pathlib
 import subprocess
@@ -16,7 +19,7 @@ import tempfile
 import time
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-parser.add_argument("what", choices=["groups", "h2o", "median"])
+parser.add_argument("what", choices=["groups", "h2o", "median", "same"])
 parser.add_argument("only", nargs="*")
 parser.add_argument("--quipu", default=pathlib.Path(__file__).resolve().parent.parent / "target/release/quipu")
 parser.add_argument("--rows", type=int, default=10_000_000)
@@ -96,10 +99,62 @@ def compare(table):
         print(f"{name:<12} {own:6.2f} s  DuckDB {duck / own:5.2f}  polars {polar / own:5.2f} times as long", flush=True)
 
 
-if args.what == "median":
-    sample = ["sample", "x", "-n", str(10 * args.rows), "--draw", "x=uniform(0,1)", "--seed", "1"]
-    seconds, memory = timed(lambda: quipu(*sample, "--reduce", "median(exact)"))
-    print(f"{seconds:.2f} s, {memory:.0f} MB")
-else:
-    with tempfile.TemporaryDirectory() as folder:
+def same(folder):
+    import duckdb
+    import polars
+
+    jobs = {"median": MEDIAN}
+    for table, (columns, questions) in {"groups": groups(polars.col), "h2o": h2o(polars.col, polars)}.items():
+        path = f"{folder}/tables/{table}.parquet"
+        duckdb.sql(f"copy (select {', '.join(columns)} from range({args.rows}) rows(i)) to '{path}'")
+        jobs |= {name: ["map", path, "--shared", "--reduce", of, "--by", by] for name, (by, of, _) in questions.items()}
+    ten = ",".join(f"sum(math::sqrt(a * b) * {n}.5 + a)" for n in range(10))
+    jobs["ten formulas"] = ["map", f"{folder}/tables/groups.parquet", "--shared", "--reduce", ten]
+    secret = pathlib.Path(folder, "secret")
+    secret.touch(0o600)
+    secret.write_bytes(subprocess.check_output([args.quipu, "secret", "new"]))
+    os.environ.update(QUIPU_SECRET_FILE=str(secret), QUIPU_CLUSTER__SHARED_PATHS=f"{folder}/tables")
+    nodes, digests = [], {name: set() for name in jobs}
+
+    def node(*words):
+        words = [args.quipu, *words, "--gossip", "127.0.0.1:0", "--log-format", "json"]
+        nodes.append(subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL))
+        return json.loads(nodes[-1].stdout.readline())
+
+    def run_all(options, meanwhile=lambda: None):
+        for name, job in jobs.items():
+            running = subprocess.Popen([args.quipu, *job, *options, "-q", "-O", "csv", "-o", f"{folder}/out"])
+            meanwhile()
+            assert running.wait() == 0, name
+            digests[name].add(hashlib.sha256(pathlib.Path(folder, "out").read_bytes()).hexdigest())
+
+    def replace_a_worker():
+        time.sleep(0.2)
+        nodes.pop(1).kill()
+        node("worker", "--seed", master["gossip"], "--slots", "1")
+
+    run_all([])
+    for workers, shard_ms in [(1, 200), (2, 20), (4, 60)]:
+        os.environ["QUIPU_SCHEDULER__SHARD_TARGET_MS"] = str(shard_ms)
+        try:
+            master = node("master", "--http", "127.0.0.1:0", "--rpc", "127.0.0.1:0", "--data-dir", f"{folder}/data{workers}")
+            for _ in range(workers):
+                node("worker", "--seed", master["gossip"], "--slots", "1")
+            run_all(["--cluster", master["http"]], *[replace_a_worker] * (workers == 4))
+        finally:
+            while nodes:
+                nodes.pop().kill()
+    for name, found in digests.items():
+        print(f"{name:<12} {min(found) if len(found) == 1 else 'DIFFERENT'}")
+
+
+MEDIAN = ["sample", "x", "-n", str(10 * args.rows), "--draw", "x=uniform(0,1)", "--seed", "1", "--reduce", "median(exact)"]
+with tempfile.TemporaryDirectory() as folder:
+    if args.what == "median":
+        seconds, memory = timed(lambda: quipu(*MEDIAN))
+        print(f"{seconds:.2f} s, {memory:.0f} MB")
+    elif args.what == "same":
+        os.mkdir(f"{folder}/tables")
+        same(folder)
+    else:
         compare(f"{folder}/table.parquet")

@@ -3,6 +3,8 @@
 import base64
 import email.utils
 import hmac
+import http.client
+import http.server
 import json
 import os
 import random
@@ -12,6 +14,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
@@ -172,6 +175,38 @@ def moto():
     datasets("s3://lake")
 
 
+def google():
+    """No emulator of Google's XML API lists a bucket. It is that of S3 but for credentials and conditions, which are translated."""
+    [port] = free_ports(1)
+    start(["moto_server", "-H", "127.0.0.1", "-p", port])
+    ask(f"http://127.0.0.1:{port}/lake", "PUT")
+
+    class Translator(http.server.BaseHTTPRequestHandler):
+        def relay(self):
+            headers = {name.lower(): value for name, value in self.headers.items()}
+            headers["authorization"] = "AWS4-HMAC-SHA256 Credential=trial/20260101/us-east-1/s3/aws4_request"
+            if generation := headers.get("x-goog-if-generation-match"):
+                headers.update({"if-none-match": "*"} if generation == "0" else {"if-match": f'"{generation}"'})
+            store = http.client.HTTPConnection("127.0.0.1", port)
+            store.request(self.command, self.path, self.rfile.read(int(headers.get("content-length", 0))), headers)
+            answer = store.getresponse()
+            self.send_response_only(answer.status)
+            for name, value in answer.getheaders():
+                self.send_header(name, value)
+            self.send_header("x-goog-generation", answer.getheader("etag", "").strip('"'))
+            self.end_headers()
+            self.wfile.write(answer.read())
+
+        do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = relay
+
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Translator)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    account = {"client_email": "", "private_key": "", "private_key_id": "", "disable_oauth": True}
+    ENV.update(GOOGLE_SERVICE_ACCOUNT_KEY=json.dumps(account), GOOGLE_ALLOW_HTTP="true")
+    ENV.update(GOOGLE_BASE_URL=f"http://127.0.0.1:{server.server_port}")
+    datasets("gs://lake")
+
+
 def azurite():
     [port], key = free_ports(1), base64.b64encode(SECRET.encode()).decode()
     endpoint = f"http://127.0.0.1:{port}/trial"
@@ -256,7 +291,7 @@ def speed(count=1000):
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    trials = {trial.__name__: trial for trial in [moto, azurite, s3rver, seaweedfs, speed]}
+    trials = {trial.__name__: trial for trial in [moto, google, azurite, s3rver, seaweedfs, speed]}
     with tempfile.TemporaryDirectory() as folder:
         os.chdir(folder)
         ENV["HOME"] = folder

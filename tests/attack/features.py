@@ -41,6 +41,8 @@ def repeat(on, connections, ask):
 def states(on, jobs):
     """`failed job_memory x 2, running x 1`, when the attack's time is over."""
     on.rest()
+    # The master closes a connection that is idle for long.
+    on.tenant.close()
     views = [on.tenant.ask("GET", f"/v1/jobs/{job}")[1] for job in jobs]
     return statuses([f"{view.get('state')} {(view.get('error') or {}).get('code', '')}".strip() for view in views])
 

@@ -1354,9 +1354,11 @@ async fn a_long_result_of_groups_is_kept_in_pieces_and_nothing_else_of_its_job()
     let _worker = work_on(&bench, &spec).await;
     let job = bench.submit(spec).await;
     assert_eq!(end_of(&bench, job).await, None);
-    let head = bench.opener.store.result(job).expect("reads");
-    assert!(matches!(&head, Some(crate::store::record::ResultHead::Pieces(pieces)) if pieces.len() == 2), "{head:?}");
-    let result = results_of(&bench, job).await;
+    let (head, result) = (bench.opener.store.result(job).expect("reads"), results_of(&bench, job).await);
+    assert!(
+        matches!(&head, Some(crate::store::record::ResultHead::Pieces(pieces)) if pieces.len() == result.len().div_ceil(4 << 20)),
+        "{head:?}"
+    );
     let key = |line: &str| line.strip_prefix("{\"x\":")?.split_once(',')?.0.parse().ok();
     assert!(String::from_utf8_lossy(&result).lines().map(key).eq((0..16 * BLOCK_ROWS).map(Some)));
     let rest = bench.master.results_from(job, 5_000_000).await.expect("results");

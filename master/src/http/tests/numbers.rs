@@ -26,7 +26,10 @@ use std::time::{Duration, Instant};
 async fn start(folder: &std::path::Path) -> (SocketAddr, MasterTree) {
     let limits =
         LimitsConfig { rows_max: u64::MAX, tokens_max: 10_000, jobs_pending_max: 100_000, ..Default::default() };
-    let admission = Admission::new(&limits, &BTreeMap::new(), SharedFolders::Any);
+    let stores =
+        quipu_node::objects::ObjectStores::of_node(&limits, [Vec::new(), vec!["s3://lake/out".into()]], Vec::new());
+    let admission =
+        Admission { stores: stores.into(), ..Admission::new(&limits, &BTreeMap::new(), SharedFolders::Any) };
     let formula_limits = limits.formula.clone();
     let jobs = Arc::new(JobTable::new(u64::MAX, true));
     let tokens = Arc::new(TokenTable::new(Vec::new(), 10_000, 10_000));
@@ -151,7 +154,6 @@ fn bodies() -> Vec<(&'static str, Value)> {
     let tagged = json!({ "x": 1, "y": { "int": 1 }, "z": [1, { "tuple": ints(1) }] });
     let sink = json!({ "folder": "s3://lake/out/", "run": "0".repeat(32), "file_rows": 1 });
     bodies.extend([
-        // No such folder is allowed, which is no judgement on a number.
         ("/v1/jobs", with(with(draw(json!({ "bernoulli": 0.5 })), "format", json!("csv")), "sink", sink)),
         ("/v1/tokens", json!({ "name": "t", "role": "read", "expires_in_ms": 1, "requests_per_s": 1 })),
         ("/v1/jobs:forget", json!({ "jobs": "all", "schedule": 1 })),
