@@ -146,7 +146,7 @@ fn pages_that_are_broken_end_the_job_with_their_reason() {
     // Of the data, not of the footer: the row groups are where they should be, and hold nonsense.
     bytes[8..200].fill(0xa5);
     fs::write(folder.path().join("t.parquet"), &bytes).unwrap();
-    let (out, err) = run(&["map", "id + 1", "t.parquet", "--as", "r"]).ends(70);
+    let (out, err) = run(&["map", "id + 1", "t.parquet", "--as", "r"]).ends(65);
     assert!(out.is_empty() && err.contains("t.parquet: the table is no valid Parquet"), "{err}");
 }
 
