@@ -17,7 +17,7 @@ use crate::library::LibraryTable;
 use crate::masters::network::LogNetwork;
 use crate::masters::repair::RepairNotes;
 use crate::masters::replicas::LocalBlobs;
-use crate::masters::{LogPeers, SharedLog};
+use crate::masters::{LogPeers, PeersConfig, PeersError, SharedLog};
 use crate::metrics::StoreCollector;
 use crate::metrics::cluster::{CertificateCollector, GossipCollector, LinkCollector, NodesCollector};
 use crate::metrics::jobs::JobsCollector;
@@ -26,7 +26,7 @@ use crate::metrics::schedules::SchedulesCollector;
 use crate::nodes::{GossipNode, NodeTable};
 use crate::rivals::{Lookout, Rival};
 use crate::schedules::spec_of;
-use crate::service::MasterService;
+use crate::service::{MasterGroup, MasterService};
 use crate::store::raft::{LogMember, go_on_alone};
 use crate::store::reads::Reads;
 use crate::store::record::ScheduleRecord;
@@ -88,20 +88,6 @@ pub struct MasterNodeConfig {
     pub stores: Arc<ObjectStores>,
 }
 
-/// For a master that shares its job log.
-#[derive(Clone, Debug)]
-pub struct PeersConfig {
-    /// The address for the other masters; port 0 picks a free one.
-    pub bind: SocketAddr,
-    /// Whether it joins others, unless it belongs to them already. Otherwise it begins a log, with the jobs that it has.
-    pub join: bool,
-    /// This and the following are as in the section `master` of the configuration.
-    pub standby: bool,
-    pub replace: Option<NodeId>,
-    pub election_ms: u64,
-    pub scrub_ms: u64,
-}
-
 #[derive(Debug, thiserror::Error)]
 pub enum MasterNodeError {
     #[error(transparent)]
@@ -120,19 +106,24 @@ pub enum MasterNodeError {
          --join; to replace it, stop it first; to run beside it, give this one another --cluster-id and no seed of that cluster"
     )]
     Rival(Rival),
-    #[error("listen for other masters on {address}: {source}")]
-    Peers { address: SocketAddr, source: std::io::Error },
-    #[error(
-        "this master has jobs of its own, and can't join others with them; give it an empty data folder (--data-dir), or start \
-         it without --join"
-    )]
-    HasJobs,
+    #[error(transparent)]
+    Peers(PeersError),
     /// It can't follow the others any more.
     #[error("this master takes part in the job log no more: {0}")]
     LogEnded(String),
     /// Restarts did not help.
     #[error("the master's supervisor gave up; the log says why")]
     GaveUp,
+}
+
+impl From<PeersError> for MasterNodeError {
+    fn from(error: PeersError) -> Self {
+        match error {
+            PeersError::Link(error) => Self::Link(error),
+            PeersError::Store(error) => Self::Store(error),
+            error => Self::Peers(error),
+        }
+    }
 }
 
 pub struct MasterNode {
@@ -294,7 +285,7 @@ impl MasterNode {
             opener,
             tokens,
             joined: Some(joined),
-            masters: log.as_ref().map(|log| Arc::clone(&log.members)),
+            masters: log.as_ref().map(|log| Arc::clone(&log.members) as Arc<dyn MasterGroup>),
             eval: Arc::clone(&config.http.eval),
         });
         if let Some(log) = &log {

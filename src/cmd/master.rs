@@ -15,7 +15,8 @@ use quipu_api::service::{Code, MasterChange, MasterView, ServiceError};
 use quipu_calc::formula::{Definitions, split_definitions};
 use quipu_master::eval::{EvalConfig, EvalEngine};
 use quipu_master::http::{HttpConfig, HttpError};
-use quipu_master::node::{MasterNode, MasterNodeConfig, MasterNodeError, PeersConfig};
+use quipu_master::masters::{PeersConfig, PeersError};
+use quipu_master::node::{MasterNode, MasterNodeConfig, MasterNodeError};
 use quipu_master::store::StoreError;
 use quipu_net::link::LinkConfig;
 use quipu_net::trust::{CertificateFiles, ClusterSecret};
@@ -446,7 +447,7 @@ fn failure(error: MasterNodeError) -> Failure {
     let exit = match &error {
         MasterNodeError::Http(HttpError::BasePath(_))
         | MasterNodeError::Rival(_)
-        | MasterNodeError::HasJobs
+        | MasterNodeError::Peers(PeersError::HasJobs)
         | MasterNodeError::Store(
             StoreError::Locked { .. } | StoreError::Open { .. } | StoreError::Format { .. } | StoreError::Shared { .. },
         ) => Exit::Config,

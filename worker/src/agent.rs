@@ -5,7 +5,7 @@
 
 use crate::core::{CoreEffect, CoreEvent, Retirement, Slot, WorkerCore, WorkerIdentity};
 use crate::executor::ExecutorMessage;
-use quipu_net::host::HostLoad;
+use quipu_net::host::measure_load;
 use quipu_net::wire::{SPARE_SLOTS, WorkerEvent};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use std::sync::Arc;
@@ -118,7 +118,7 @@ impl Actor for Agent {
             CoreEvent::Disconnected => state.master = None,
             // In an embedded cluster there is only this worker, so its load does not matter.
             CoreEvent::ProgressDue if !state.embedded => {
-                let host = HostLoad::measure();
+                let host = measure_load();
                 state.core.step(Instant::now(), CoreEvent::HostMeasured(host), &mut state.effects);
             }
             _ => {}

@@ -1372,7 +1372,7 @@ async fn a_long_result_of_groups_is_kept_in_pieces_and_nothing_else_of_its_job()
 
 #[tokio::test]
 async fn a_new_leader_counts_the_partials_of_jobs_that_have_not_ended_and_no_others() {
-    use crate::store::tests::{complete, conclude, new_job, submit};
+    use crate::store::testing::{complete, conclude, new_job, submit};
     let bench = Bench::start(1, |kv| kv).await;
     let (store, ledger, held) = (&bench.opener.store, &bench.opener.ledger, bench.hold());
     let epoch = quipu_spec::ids::Epoch(store.meta().expect("reads").expect("somebody leads").epoch);

@@ -43,6 +43,7 @@ mod tokens;
 mod trace;
 mod workbooks;
 
+pub use crate::web::pages::{DocumentFiles, PageSources};
 pub use relay::{MasterPeers, PROTOCOL};
 pub use server::{HttpError, serve};
 
@@ -52,7 +53,6 @@ use crate::access::sessions::Sessions;
 use crate::access::tokens::TokenTable;
 use crate::eval::{EvalConfig, EvalEngine};
 use crate::feed::ClusterFeed;
-use crate::input::uploads::Uploads;
 use crate::memory::MemoryLedger;
 use crate::metrics::Metrics;
 use crate::profile::Profiler;
@@ -72,10 +72,9 @@ use pacing::{Logins, Pacing};
 use quipu_api::api::{IDEMPOTENCY_KEY_HEADER, TRACEPARENT_HEADER};
 use quipu_api::service::JobService;
 use quipu_net::trust::SessionKeys;
-use quipu_node::config::{LimitsConfig, Network, Shown};
+use quipu_node::config::{LimitsConfig, Network};
 use quipu_node::live::Live;
 use relay::Relay;
-use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -91,18 +90,6 @@ pub type TokenVerifier = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 pub type RelativeToken = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
 /// Returns whether the master takes jobs now, for `/readyz`.
 pub type ReadyProbe = Arc<dyn Fn() -> bool + Send + Sync>;
-
-/// Returns a file of `docs/` by its path there.
-pub type DocumentFiles = fn(&str) -> Option<Cow<'static, [u8]>>;
-
-/// What the dashboard shows beside what the service knows.
-#[derive(Clone)]
-pub struct PageSources {
-    pub documents: DocumentFiles,
-    /// The configuration in force.
-    pub settings: Live<Vec<Shown>>,
-    pub uploads: Option<Arc<Uploads>>,
-}
 
 #[derive(Clone)]
 pub struct HttpConfig {

@@ -2,6 +2,7 @@
 
 use super::uploads::EarlyTable;
 use crate::jobs::admission::shared_file_error;
+use crate::store::upload_names::is_upload_name;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::table::columnar::{ColumnarFile, Source};
 use quipu_calc::table::{RecordIndex, RecordIndexer, TableError, TableFile};
@@ -286,7 +287,7 @@ impl TableIndex {
 /// A table as messages name it. Where the master has an upload is no tenant's business: its digest is its name.
 fn name_of(path: &Path) -> String {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    if super::uploads::is_upload_name(name) { format!("the upload {name}") } else { path.display().to_string() }
+    if is_upload_name(name) { format!("the upload {name}") } else { path.display().to_string() }
 }
 
 #[cfg(test)]

@@ -744,7 +744,7 @@ fn queue_key(priority: i8) -> i16 {
 mod tests {
     use super::*;
     use crate::store::record::{RecheckRecord, VerifiedRecord};
-    use crate::store::tests::job_record;
+    use crate::store::testing::job_record;
 
     fn record(state: JobState, priority: i8) -> JobRecord {
         let mut record = job_record(state);

@@ -5,12 +5,15 @@ use super::directory::{Directory, entry, read_entry};
 use super::health::{self, HealthTable, MasterHealth};
 use super::network::{LogCall, LogNetwork, LogPeer};
 use super::repair::Repair;
+use crate::service::MasterGroup;
 use crate::store::raft::{LogMember, MemberId, Raft};
 use crate::store::sequencer::unix_ms;
 use crate::store::wire::FEATURE_LEVEL;
+use async_trait::async_trait;
 use futures_util::future::join_all;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
+use quipu_api::service::MasterChange;
 use quipu_api::service::{Code, MasterView, ServiceError};
 use quipu_spec::ids::NodeId;
 use serde::{Deserialize, Serialize};
@@ -83,6 +86,32 @@ impl From<ChangeError> for ServiceError {
             | ChangeError::NoVoter(_) => Self::new(Code::MastersStay, message),
             ChangeError::Refused(_) => Self::new(Code::NoLeader, message).retry_after(1),
         }
+    }
+}
+
+#[async_trait]
+impl MasterGroup for Members {
+    fn belongs(&self) -> bool {
+        Members::belongs(self)
+    }
+
+    fn views(&self) -> Vec<MasterView> {
+        Members::views(self)
+    }
+
+    async fn change(&self, master: &str, change: MasterChange) -> Result<(), ServiceError> {
+        match change {
+            MasterChange::Add => self.add(master).await?,
+            MasterChange::Remove => self.remove(master).await?,
+            MasterChange::Lead => self.transfer(master).await?,
+        }
+        Ok(())
+    }
+
+    async fn fetch_missing(&self) -> Result<(), ServiceError> {
+        self.repair.pass().await.map(drop).map_err(|error| {
+            ServiceError::new(Code::TooFewCopies, format!("fetch what this master lacks: {error}")).retry_after(1)
+        })
     }
 }
 

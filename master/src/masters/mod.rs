@@ -24,7 +24,6 @@ mod tests;
 
 use crate::jobs::entry::JobTable;
 use crate::leadership::{Lead, Leadership};
-use crate::node::{MasterNodeError, PeersConfig};
 use crate::store::StoreError;
 use crate::store::raft::LogMember;
 use directory::{Directory, entry};
@@ -47,6 +46,36 @@ use tokio::time::{sleep, timeout};
 /// How long a master that stops waits for another one to lead.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(2);
 
+/// For a master that shares its job log.
+#[derive(Clone, Debug)]
+pub struct PeersConfig {
+    /// The address for the other masters; port 0 picks a free one.
+    pub bind: SocketAddr,
+    /// Whether it joins others, unless it belongs to them already. Otherwise it begins a log, with the jobs that it has.
+    pub join: bool,
+    /// This and the following are as in the section `master` of the configuration.
+    pub standby: bool,
+    pub replace: Option<NodeId>,
+    pub election_ms: u64,
+    pub scrub_ms: u64,
+}
+
+/// Why a master cannot take part in a replicated log.
+#[derive(Debug, thiserror::Error)]
+pub enum PeersError {
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("listen for other masters on {address}: {source}")]
+    Listen { address: SocketAddr, source: std::io::Error },
+    #[error(
+        "this master has jobs of its own, and can't join others with them; give it an empty data folder (--data-dir), or start \
+         it without --join"
+    )]
+    HasJobs,
+}
+
 /// The means of a master to reach the others, before it opens its store.
 pub struct LogPeers {
     config: PeersConfig,
@@ -59,8 +88,8 @@ pub struct LogPeers {
 
 impl LogPeers {
     /// Binds the port for the others.
-    pub fn bind(config: PeersConfig, trust: &Arc<NodeTrust>) -> Result<Self, MasterNodeError> {
-        let failed = |source| MasterNodeError::Peers { address: config.bind, source };
+    pub fn bind(config: PeersConfig, trust: &Arc<NodeTrust>) -> Result<Self, PeersError> {
+        let failed = |source| PeersError::Listen { address: config.bind, source };
         let (listener, address) = LogPort::bind(config.bind).map_err(failed)?;
         let channel = MasterChannel::new(Arc::clone(trust), PROTOCOL).map_err(LinkError::from)?;
         let directory = Directory::default();
@@ -76,13 +105,13 @@ impl LogPeers {
         local: LocalBlobs,
         jobs: Arc<JobTable>,
         notes: RepairNotes,
-    ) -> Result<SharedLog, MasterNodeError> {
+    ) -> Result<SharedLog, PeersError> {
         let Self { config, listener, address, channel, directory, network } = self;
         let store = Arc::clone(&local.store);
         let replicas = Arc::new(Replicas { local, log: member.clone(), network: network.clone() });
         store.keep_replicas_with(Arc::<Replicas>::downgrade(&replicas));
         let members = Arc::new(Members::new(Arc::new(Repair::new(replicas, jobs, notes)), directory.clone()));
-        let failed = |source| MasterNodeError::Peers { address, source };
+        let failed = |source| PeersError::Listen { address, source };
         let port = LogPort::serve(listener, channel, Arc::clone(&members)).map_err(failed)?;
         let me = Candidate {
             member: member.id,
@@ -97,7 +126,7 @@ impl LogPeers {
         if !config.join && members.is_founding() {
             member.found(&entry(node_id, address).addr).await?;
         } else if config.join && !members.belongs() && store.has_jobs()? {
-            return Err(MasterNodeError::HasJobs);
+            return Err(PeersError::HasJobs);
         }
         let (lead, leads) = watch::channel(Lead::Nobody);
         let (ended, end) = watch::channel(None);

@@ -5,7 +5,7 @@ use crate::input::uploads::Uploads;
 use crate::store::blobs::Blob;
 use crate::store::command::{Command, CommandOutcome};
 use crate::store::reads::Reads;
-use crate::store::tests::{lead, new_job, open, submit};
+use crate::store::testing::{lead, new_job, open, submit};
 use crate::store::{Layout, Store, StoreError};
 use futures_util::StreamExt;
 use quipu_net::membership::{Identity, Member};
@@ -25,7 +25,7 @@ struct Master {
     log: SharedLog,
 }
 
-async fn start(folder: &Path, name: &str, join: bool) -> Result<Master, MasterNodeError> {
+async fn start(folder: &Path, name: &str, join: bool) -> Result<Master, PeersError> {
     let node_id = NodeId::try_from(name.to_owned()).expect("an id");
     let name = node_name(Role::Master, &node_id, Uuid::new_v4());
     let secret = ClusterSecret::from_bytes([7; 32]);

@@ -24,8 +24,9 @@ pub use by_label::ByLabel;
 pub use dispatch::DispatchMetrics;
 pub use eval::EvalCollector;
 pub use http::{HttpMetrics, Open, StreamsCollector, UNMATCHED_ROUTE};
-pub use store::{StoreCollector, StoreMetrics};
+pub use store::StoreCollector;
 
+use crate::store::metrics::StoreMetrics;
 use process::ProcessCollector;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{prometheus_text, text};

@@ -1,44 +1,18 @@
 //! Metrics of the job log: how long commits take and how many commands share one.
 
 use super::collect::{gauge, gauges};
-use super::histogram::{AtomicHistogram, Buckets};
 use super::jobs::{NAMESPACES_EXPORTED_MAX, OTHERS};
 use crate::ledger::{ByteLedger, StoredKind};
 use crate::memory::HeldKind;
 use crate::store::Store;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
-use prometheus_client::registry::Registry;
 use quipu_spec::access::Namespace;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
 /// The label of callers who see all namespaces; no namespace can be taken for it.
 const OF_ALL: &str = "_all";
-
-#[derive(Clone, Debug)]
-pub struct StoreMetrics {
-    /// Time of a commit, until it is on the disk.
-    pub commit: AtomicHistogram,
-    pub commit_commands: AtomicHistogram,
-}
-
-impl Default for StoreMetrics {
-    fn default() -> Self {
-        Self { commit: AtomicHistogram::new(Buckets::LATENCY), commit_commands: AtomicHistogram::new(Buckets::COUNT) }
-    }
-}
-
-impl StoreMetrics {
-    pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register(
-            "quipu_store_commit_seconds",
-            "Time of a commit of the job log, until it is on the disk",
-            self.commit.clone(),
-        );
-        registry.register("quipu_store_commit_commands", "Commands that share a commit", self.commit_commands.clone());
-    }
-}
 
 /// Reads the store's size at each scrape.
 pub struct StoreCollector {

@@ -5,8 +5,8 @@ use super::groups::{AttemptCost, Groups};
 use super::table::CountedTable;
 use super::types::{Effect, Millis};
 use super::workers::NodeKey;
-use quipu_net::wire::Lease;
 use quipu_spec::ids::{AttemptId, WorkerId};
+use quipu_spec::scheduling::Lease;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AttemptEnd {

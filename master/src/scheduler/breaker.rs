@@ -12,8 +12,8 @@
 //! however many leases there were. Any completion resets the count. A node on trial is judged by what it was leased since.
 
 use super::types::{Millis, SchedulerConfig};
-use quipu_api::service::BreakerState;
 use quipu_spec::ids::AttemptId;
+use quipu_spec::scheduling::BreakerState;
 
 /// Openings after which the time does not grow any more.
 const DOUBLINGS_MAX: u32 = 16;

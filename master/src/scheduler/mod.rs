@@ -58,8 +58,8 @@ use attempts::{Attempt, AttemptEnd, Attempts};
 use context::{SchedulerContext, TimerKey};
 use groups::{AttemptCost, GroupKey, Groups};
 use jobs::{Job, Jobs, Shard, ShardState};
-use quipu_net::wire::{HeldShard, Lease};
 use quipu_spec::ids::{AttemptId, Epoch, JobId, WorkerId};
+use quipu_spec::scheduling::{HeldShard, Lease};
 use workers::{NodeKey, Worker, Workers};
 
 /// Decides which worker executes which rows, and when a job has ended. Each part owns one concern and keeps its own

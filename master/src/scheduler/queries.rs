@@ -5,9 +5,9 @@ use super::jobs::{Job, ShardState};
 use super::types::Millis;
 use super::workers::Worker;
 use super::{Scheduler, WorkerLoad, placement};
-use quipu_api::service::{NO_WORKER, ShardCounts};
-use quipu_net::wire::Lease;
 use quipu_spec::ids::{Epoch, JobId, WorkerId};
+use quipu_spec::scheduling::Lease;
+use quipu_spec::scheduling::{NO_WORKER, ShardCounts};
 
 /// Attempts and pausing shards that [`Scheduler::explain`] names at most.
 const ATTEMPTS_EXPLAINED_MAX: usize = 5;

@@ -1,11 +1,11 @@
 //! The events and effects of the core, and its limits.
 
 use super::jobs::mix;
-use quipu_api::service::BreakerState;
-use quipu_net::host::HostLoad;
-use quipu_net::wire::{HeldShard, Lease};
-use quipu_node::config::SchedulerSettings;
 use quipu_spec::ids::{JobId, NodeId, ShardId, WorkerId};
+use quipu_spec::scheduling::BreakerState;
+use quipu_spec::scheduling::HostLoad;
+use quipu_spec::scheduling::SchedulerSettings;
+use quipu_spec::scheduling::{HeldShard, Lease};
 use std::sync::Arc;
 
 /// Milliseconds on the caller's monotonic clock.
@@ -76,8 +76,8 @@ impl From<SchedulerSettings> for SchedulerConfig {
             reject_backoff_max_ms: 1_000,
             retry_backoff_ms: 50,
             retry_backoff_max_ms: 2_000,
-            credits_per_slot_max: quipu_net::wire::CREDITS_PER_SLOT,
-            spare_credits: quipu_net::wire::SPARE_SLOTS,
+            credits_per_slot_max: quipu_spec::scheduling::CREDITS_PER_SLOT,
+            spare_credits: quipu_spec::scheduling::SPARE_SLOTS,
         }
     }
 }

@@ -12,8 +12,8 @@ use super::Scheduler;
 use super::jobs::ShardResult;
 use super::types::{Effect, JobOutcome, ResultDigest};
 use super::workers::NodeKey;
-use quipu_net::wire::Lease;
 use quipu_spec::ids::{JobId, WorkerId};
+use quipu_spec::scheduling::Lease;
 
 /// Shards without a second result that are leased in a step; the others have their turn when these are gone.
 const UNCONFIRMED_TRIED_MAX: usize = 4;

@@ -11,8 +11,8 @@ use super::placement::stride;
 use super::rate::Rate;
 use super::table::{CountedTable, visit};
 use super::types::{Effect, Millis, SchedulerConfig, WorkerFacts};
-use quipu_net::host::HostLoad;
 use quipu_spec::ids::{AttemptId, JobId, NodeId, WorkerId};
+use quipu_spec::scheduling::HostLoad;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Nodes without a connection whose breakers are remembered.

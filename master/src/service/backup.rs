@@ -37,9 +37,7 @@ impl MasterService {
         let begin = move |service: &Self| LiveBackup::begin(service.store(), &data_dir).map_err(store_error);
         let backup = self.on_blocking_thread(begin).await?;
         if let Some(members) = &self.masters {
-            members.repair.pass().await.map_err(|error| {
-                ServiceError::new(Code::TooFewCopies, format!("fetch what this master lacks: {error}")).retry_after(1)
-            })?;
+            members.fetch_missing().await?;
         }
         let (pieces, mut written) = mpsc::channel(PIECES_MAX);
         tokio::task::spawn_blocking(move || {

@@ -3,7 +3,10 @@
 mod backup;
 mod changes;
 mod detail;
+mod masters;
 mod schedules;
+
+pub use masters::MasterGroup;
 
 pub(crate) use schedules::unknown_schedule;
 
@@ -18,7 +21,6 @@ use crate::jobs::index::{Index, Opener};
 use crate::jobs::opening::{JobOpener, JobOrigin, gone, no_uploads, store_error};
 use crate::jobs::results::{ResultLog, in_pieces};
 use crate::jobs::view::view_of;
-use crate::masters::members::Members;
 use crate::memory::{HeldKind, charged_bytes};
 use crate::nodes::NodeTable;
 use crate::rivals::Rival;
@@ -78,7 +80,7 @@ pub struct MasterService {
     /// Workers without the secret; none where there is no link.
     pub joined: Option<Arc<JoinedWorkers>>,
     /// Who shares the job log, where several do.
-    pub masters: Option<Arc<Members>>,
+    pub masters: Option<Arc<dyn MasterGroup>>,
     pub eval: Arc<EvalEngine>,
 }
 
@@ -779,14 +781,7 @@ impl JobService for MasterService {
                 "the only master of this cluster shares its job log with nobody",
             ));
         };
-        let changed = async move {
-            match change {
-                MasterChange::Add => members.add(&master).await,
-                MasterChange::Remove => members.remove(&master).await,
-                MasterChange::Lead => members.transfer(&master).await,
-            }
-        };
-        to_its_end(async move { changed.await.map_err(ServiceError::from) }).await
+        to_its_end(async move { members.change(&master, change).await }).await
     }
 
     async fn revoke_node(&self, node: NodeId) -> Result<(), ServiceError> {

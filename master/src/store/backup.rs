@@ -13,7 +13,7 @@ use super::kv::{LogKv, View, Writes};
 use super::reads::Reads;
 use super::record::{FORMAT_VERSION, META_KEY, Meta, Table, decode, encode};
 use super::{Layout, Opened, Store, StoreError};
-use crate::input::uploads::is_upload_name;
+use crate::store::upload_names::is_upload_name;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;

@@ -18,20 +18,25 @@ mod frames;
 mod garbage;
 pub(crate) mod keys;
 pub mod kv;
+pub mod metrics;
 pub mod progress;
 pub mod raft;
 pub mod reads;
 pub mod record;
 pub mod sequencer;
+pub mod shared;
+#[doc(hidden)]
+pub mod testing;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
+pub mod upload_names;
 pub mod verify;
 pub mod wire;
 
 pub use error::StoreError;
 
 use crate::disk::DiskWatch;
-use crate::metrics::StoreMetrics;
+use crate::store::metrics::StoreMetrics;
 use blobs::BlobReplicas;
 use command::{Command, CommandOutcome};
 use disk::{DiskKv, FolderLock};
@@ -154,7 +159,7 @@ impl Opened {
 
     /// Opens an existing store without the check of [`Self::checked`]. Fails with [`StoreError::Missing`], or like
     /// [`Self::on_disk`].
-    fn existing(data_dir: &Path) -> Result<Self, StoreError> {
+    pub fn existing(data_dir: &Path) -> Result<Self, StoreError> {
         if !Layout::new(data_dir).store().exists() {
             return Err(StoreError::Missing { path: data_dir.to_owned() });
         }
@@ -189,7 +194,7 @@ impl Opened {
     }
 
     /// Refuses a store that has lost acknowledged commands, or promises to other masters.
-    fn checked(self, data_dir: &Path) -> Result<Self, StoreError> {
+    pub fn checked(self, data_dir: &Path) -> Result<Self, StoreError> {
         self.check_promises(data_dir)?;
         let (found, acknowledged) = (self.meta.last_applied, self.acknowledged);
         if found < acknowledged {
@@ -202,7 +207,7 @@ impl Opened {
     fn check_promises(&self, data_dir: &Path) -> Result<(), StoreError> {
         let path = Layout::new(data_dir).promises();
         let Some(disk) = self.disk.as_ref().filter(|_| path.exists()) else { return Ok(()) };
-        let ((_, promised), found) = (HighWater::open(path)?, raft::log::promises(&**disk)?);
+        let ((_, promised), found) = (HighWater::open(path)?, shared::promises(&**disk)?);
         if found < promised {
             return Err(StoreError::Forgotten { path: data_dir.to_owned(), found, promised });
         }
@@ -210,15 +215,15 @@ impl Opened {
     }
 
     /// Wraps its tables, for tests that count or break accesses.
-    #[cfg(test)]
-    pub(crate) fn through(mut self, through: impl FnOnce(Arc<dyn Kv>) -> Arc<dyn Kv>) -> Self {
+    #[doc(hidden)]
+    pub fn through(mut self, through: impl FnOnce(Arc<dyn Kv>) -> Arc<dyn Kv>) -> Self {
         self.kv = through(self.kv);
         self
     }
 
     /// Goes by another clock than the machine's.
-    #[cfg(test)]
-    pub(crate) fn by_clock(mut self, machine_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
+    #[doc(hidden)]
+    pub fn by_clock(mut self, machine_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         self.machine_ms = Box::new(machine_ms);
         self
     }
@@ -236,7 +241,7 @@ impl Opened {
 
     /// Whether it follows a log that several masters share, and must not go on without them.
     pub fn is_shared(&self) -> Result<bool, StoreError> {
-        Ok(self.disk.as_ref().map_or(Ok(0), |disk| raft::log::promises(&**disk))? > 0)
+        Ok(self.disk.as_ref().map_or(Ok(0), |disk| shared::promises(&**disk))? > 0)
     }
 
     /// Starts to take commands; `observer` is called with every change. Fails where the thread can't be started.
@@ -264,8 +269,8 @@ impl Store {
     }
 
     /// Wraps its sequencer, for tests that refuse commands.
-    #[cfg(test)]
-    pub(crate) fn through(mut self, through: impl FnOnce(Box<dyn Sequencer>) -> Box<dyn Sequencer>) -> Self {
+    #[doc(hidden)]
+    pub fn through(mut self, through: impl FnOnce(Box<dyn Sequencer>) -> Box<dyn Sequencer>) -> Self {
         self.sequencer = through(self.sequencer);
         self
     }

@@ -8,7 +8,7 @@ use super::files::HighWater;
 use super::kv::Kv;
 use super::record::Meta;
 use crate::disk::DiskWatch;
-use crate::metrics::StoreMetrics;
+use crate::store::metrics::StoreMetrics;
 use futures_util::future::BoxFuture;
 use quipu_spec::ids::JobId;
 use std::collections::VecDeque;

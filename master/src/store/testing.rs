@@ -1,13 +1,18 @@
-//! Commands and records for tests.
+//! Commands, records and stores for the tests of this crate and of those above it. They are always compiled, so that tests
+//! and the product are built with the same features.
 
-use crate::store::command::{Command, Completion, Conclusion, NewJob};
+use crate::store::command::{Command, CommandOutcome, Completion, Conclusion, NewJob};
 use crate::store::record::{JobFacts, JobRecord, OutputRecord, ResultHead};
+use crate::store::{Layout, Opened, Store};
 use bytes::Bytes;
 use quipu_api::service::JobState;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{Epoch, JobId, ShardId};
 use quipu_spec::job::{Dependency, DependencyEnd, ResultFormat};
 use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
 
 pub fn job_facts() -> JobFacts {
     JobFacts {
@@ -107,4 +112,47 @@ pub fn conclude(job: u64, epoch: Epoch, state: JobState) -> Command {
         result: (state == JobState::Succeeded).then_some(result),
         verified: None,
     }))
+}
+
+pub fn decide(store: &Store, commands: Vec<Command>) -> Vec<CommandOutcome> {
+    try_decide(store, commands).expect("decided")
+}
+
+pub fn try_decide(store: &Store, commands: Vec<Command>) -> Result<Vec<CommandOutcome>, super::StoreError> {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    store.propose(commands, Box::new(move |decided| drop(sender.send(decided))));
+    receiver.recv().expect("an answer")
+}
+
+pub fn lead(store: &Store) -> Epoch {
+    match decide(store, vec![Command::BeginLeader])[..] {
+        [CommandOutcome::Leading(epoch)] => epoch,
+        ref other => panic!("{other:?}"),
+    }
+}
+
+pub fn start(opened: Opened) -> Store {
+    opened.start(Arc::new(|_| {})).expect("starts")
+}
+
+pub fn open(data_dir: &Path) -> Store {
+    start(Opened::on_disk(data_dir).expect("opens"))
+}
+
+pub fn journal(folder: &Path) -> std::path::PathBuf {
+    let tables = Layout::new(folder).store().join("tables");
+    let files = fs::read_dir(tables).expect("tables").map(|file| file.expect("entry").path());
+    files.filter(|path| path.extension().is_some_and(|ending| ending == "jnl")).max().expect("a journal")
+}
+
+/// Where the last written byte of a journal is: it is made longer than it needs to be.
+pub fn written_len(bytes: &[u8]) -> usize {
+    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
+}
+
+/// Leaves the first half of what was written.
+pub fn cut_journal(folder: &Path) {
+    let path = journal(folder);
+    let bytes = fs::read(&path).expect("read");
+    fs::write(&path, &bytes[..written_len(&bytes) / 2]).expect("cut");
 }

@@ -2,7 +2,7 @@
 
 use super::layout::{self, Frame, Section};
 use super::{Ui, UiState, Who, format, nothing};
-use crate::http::DocumentFiles;
+use crate::web::pages::DocumentFiles;
 use axum::extract::{Extension, Path, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};

@@ -32,9 +32,9 @@ mod workbook;
 
 use crate::access::audit::AuditLog;
 use crate::feed::ClusterFeed;
-use crate::http::PageSources;
 use crate::permits::NamespacePermits;
 use crate::web::endpoint::{Access, Endpoint};
+use crate::web::pages::PageSources;
 use crate::web::places::StreamPlaces;
 use axum::extract::{Extension, FromRef, State};
 use axum::http::HeaderMap;

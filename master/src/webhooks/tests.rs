@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::store::Opened;
-use crate::store::tests::new_job;
+use crate::store::testing::new_job;
 use quipu_api::fake::{Fake, eval_spec};
 use quipu_api::service::JobState;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -20,6 +20,7 @@ use quipu_spec::block::RowError;
 pub use quipu_spec::error::{Code, CodeText, ErrorKind, Place, ServiceError};
 use quipu_spec::ids::{JobId, NodeId, Role, ScheduleId, TokenId};
 use quipu_spec::job::{Dependency, FunctionSet, JobSpec, ResultFormat, ScheduleSpec};
+pub use quipu_spec::scheduling::{BreakerState, NO_WORKER, ShardCounts};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -216,9 +217,6 @@ pub trait JobService: Send + Sync + 'static {
         Err(ServiceError::new(Code::NoJoining, "this cluster takes no further workers"))
     }
 }
-
-/// The line of an explanation that says that a job waits because nobody can run it. Clients that follow a job look for it.
-pub const NO_WORKER: &str = "no worker is connected";
 
 /// Selects and orders jobs. The default is all of them, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -495,27 +493,6 @@ impl JobView {
     }
 }
 
-/// Shards of a job by state. Shards are cut as they are leased, so there is no total before the end.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ShardCounts {
-    /// Cut, and waiting for a worker again.
-    pub queued: u64,
-    /// Leased.
-    pub leased: u64,
-    /// Done.
-    pub done: u64,
-    /// Attempts beyond each shard's first, speculative ones included.
-    pub retried: u64,
-    /// Speculative attempts.
-    pub speculative: u64,
-    /// Shards that were executed twice with the same result, to verify them.
-    #[serde(default)]
-    pub verified: u64,
-    /// Of these, shards of which one worker made both results, as there was no other.
-    #[serde(default)]
-    pub verified_alone: u64,
-}
-
 /// State of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
@@ -653,19 +630,6 @@ pub struct NodeView {
     /// Bytes of memory that are to be had on its host.
     #[serde(default)]
     pub memory_available_bytes: Option<u64>,
-}
-
-/// Where the circuit breaker of a worker stands.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum BreakerState {
-    /// It works like any other.
-    #[default]
-    Closed,
-    /// Its attempts kept failing: it gets nothing for a while.
-    Open,
-    /// That time is over: it gets one shard at a time, until one succeeds or fails.
-    HalfOpen,
 }
 
 #[cfg(test)]

@@ -17,6 +17,9 @@
 
 pub mod budget;
 pub mod calendar;
+mod columns;
+mod compare;
+mod control;
 pub mod decimal;
 pub mod engine;
 mod expression;
@@ -28,6 +31,7 @@ pub mod program;
 pub mod reduce;
 pub mod render;
 pub mod source;
+mod syntax;
 pub mod table;
 #[cfg(feature = "wasm")]
 mod wasm;
@@ -37,14 +41,12 @@ pub use expression::{
     ColumnError, ColumnEvaluator, ColumnRef, ColumnResult, CompileErrors, Compiler, Expression, Reducer, RowEvaluator,
 };
 pub use formula::{Arguments, CustomFunction, CustomFunctionError, ErrorCode, FormulaError, ValueRef};
+pub use math::NUMERICS_VERSION;
 pub use quipu_spec::block::{Column, RowError};
 pub use quipu_spec::decimal::Decimal;
 pub use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 pub use quipu_spec::job::{ColumnType, FunctionSet, Scalar, SymbolPolicy};
 pub use reduce::ReduceError;
-
-/// Names the set of math definitions; attempts of one job run on one numerics version only.
-pub const NUMERICS_VERSION: u32 = 5;
 
 /// The examples of the page are run.
 #[cfg(doctest)]

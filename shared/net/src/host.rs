@@ -4,41 +4,28 @@ mod groups;
 
 use groups::{GroupMemory, MemoryGroups};
 use procfs::{Current, FromRead};
-use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::Path;
 use std::sync::LazyLock;
 
-/// The load of a worker's host. Without any figure, as before the first report, there is no pressure.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HostLoad {
-    /// Percent of the last ten seconds in which something that could run waited for a processor.
-    pub cpu_pressure: u8,
-    /// Percent of the last ten seconds in which something waited for memory.
-    pub memory_pressure: u8,
-    /// Bytes available without swapping, to the host and to the control groups of the process; `None` if the system gives
-    /// no figure.
-    pub memory_available_bytes: Option<u64>,
-}
+pub use quipu_spec::scheduling::HostLoad;
 
-impl HostLoad {
-    /// Reads `/proc`: pressure stall information, or if the kernel has none, the load average for the processors (and
-    /// for memory only the available bytes). Values that can't be read count as no pressure.
-    pub fn measure() -> Self {
-        let cpu = procfs::CpuPressure::current().map(|pressure| percent(pressure.some.avg10));
-        let from_load = || procfs::LoadAverage::current().map_or(0, |load| waiting_percent(load.one, *HOST_CORES));
-        let waiting = |pressure: procfs::ProcResult<procfs::MemoryPressure>| {
-            pressure.map_or(0, |pressure| percent(pressure.some.avg10))
-        };
-        let groups = memory_groups();
-        let own = groups.as_ref().and_then(MemoryGroups::own);
-        let in_group = own.map_or(0, |own| waiting(procfs::MemoryPressure::from_file(own.join("memory.pressure"))));
-        let available = procfs::Meminfo::current().ok().and_then(|memory| memory.mem_available);
-        Self {
-            cpu_pressure: cpu.unwrap_or_else(|_| from_load()),
-            memory_pressure: waiting(procfs::MemoryPressure::current()).max(in_group),
-            memory_available_bytes: available.into_iter().chain(group_memory(groups.as_ref()).available_bytes).min(),
-        }
+/// Reads `/proc`: pressure stall information, or if the kernel has none, the load average for the processors (and
+/// for memory only the available bytes). Values that can't be read count as no pressure.
+pub fn measure_load() -> HostLoad {
+    let cpu = procfs::CpuPressure::current().map(|pressure| percent(pressure.some.avg10));
+    let from_load = || procfs::LoadAverage::current().map_or(0, |load| waiting_percent(load.one, *HOST_CORES));
+    let waiting = |pressure: procfs::ProcResult<procfs::MemoryPressure>| {
+        pressure.map_or(0, |pressure| percent(pressure.some.avg10))
+    };
+    let groups = memory_groups();
+    let own = groups.as_ref().and_then(MemoryGroups::own);
+    let in_group = own.map_or(0, |own| waiting(procfs::MemoryPressure::from_file(own.join("memory.pressure"))));
+    let available = procfs::Meminfo::current().ok().and_then(|memory| memory.mem_available);
+    HostLoad {
+        cpu_pressure: cpu.unwrap_or_else(|_| from_load()),
+        memory_pressure: waiting(procfs::MemoryPressure::current()).max(in_group),
+        memory_available_bytes: available.into_iter().chain(group_memory(groups.as_ref()).available_bytes).min(),
     }
 }
 
@@ -77,7 +64,7 @@ mod tests {
 
     #[test]
     fn this_host_has_memory_to_give() {
-        let host = HostLoad::measure();
+        let host = measure_load();
         assert!(host.memory_available_bytes.is_some_and(|bytes| bytes > 1 << 20), "{host:?}");
         assert!(memory_bytes_max() > host.memory_available_bytes, "{host:?}");
         assert!(host.cpu_pressure <= 100 && host.memory_pressure <= 100, "{host:?}");

@@ -8,18 +8,14 @@ use bytes::Bytes;
 use quipu_spec::dataset::DatasetSink;
 use quipu_spec::error::CodeText;
 use quipu_spec::evaluation::{EvalTier, FormulaLimits};
-use quipu_spec::ids::{AttemptId, Epoch, Generation, JobId, NodeId, ShardId};
+use quipu_spec::ids::{Epoch, Generation, JobId, NodeId};
 use quipu_spec::job::{FileVersion, JobSpec};
+pub use quipu_spec::scheduling::{CREDITS_PER_SLOT, HeldShard, Lease, SPARE_SLOTS};
 use quipu_spec::trace::TraceParent;
 use ractor::BytesConvertable;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::sync::Arc;
 
-/// Leases that a worker may hold for each of its slots: one runs and one waits. More would only wait in its queue.
-pub const CREDITS_PER_SLOT: u32 = 2;
-/// Leases that a worker takes beyond its credits, and executors that it has for them beside its slots: each for a namespace
-/// that has nothing else running and would wait for a long shard of another one.
-pub const SPARE_SLOTS: u32 = 2;
 /// Largest output that is part of [`WorkerEvent::ShardCompleted`]; larger ones are pulled in chunks.
 pub const INLINE_BYTES_MAX: usize = 256 * 1024;
 /// Size of a pulled chunk of input or output.
@@ -74,24 +70,6 @@ pub struct Hello {
     pub store: Option<uuid::Uuid>,
     /// Attempts that run here, or have finished and were not acknowledged.
     pub held: Vec<HeldShard>,
-}
-
-/// An attempt that a worker has, and may offer to a restarted master.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeldShard {
-    pub lease: Lease,
-    pub first_row: u64,
-    pub rows: u64,
-}
-
-/// The right of one worker to one attempt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Lease {
-    /// The epoch of the master that granted it.
-    pub epoch: Epoch,
-    pub job: JobId,
-    pub shard: ShardId,
-    pub attempt: AttemptId,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -44,6 +44,7 @@ pub mod evaluation;
 pub mod ids;
 pub mod job;
 pub mod lookup;
+pub mod scheduling;
 pub mod trace;
 
 /// Rows of a block: the unit of evaluation, of reduction and of cancellation. Shard boundaries are multiples of it.

@@ -10,7 +10,7 @@ use crate::http::{MasterPeers, PROTOCOL};
 use crate::leadership::{Lead, Leader, Leadership};
 use crate::store::Opened;
 use crate::store::command::Command;
-use crate::store::tests::new_job;
+use crate::store::testing::new_job;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use quipu_net::link::MasterChannel;

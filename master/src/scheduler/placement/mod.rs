@@ -14,8 +14,8 @@ mod zone_spread;
 use super::attempts::Attempts;
 use super::jobs::Job;
 use super::workers::{NodeKey, Worker, Workers};
-use quipu_node::config::PlacementPolicy;
 use quipu_spec::ids::{AttemptId, WorkerId};
+use quipu_spec::scheduling::PlacementPolicy;
 use std::collections::BTreeMap;
 
 pub(super) use weighted::stride;

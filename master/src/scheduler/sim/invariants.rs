@@ -13,8 +13,8 @@ use crate::scheduler::context::TimerKey;
 use crate::scheduler::jobs::{Job, Jobs, ShardState};
 use crate::scheduler::workers::{Worker, Workers};
 use crate::scheduler::{Effect, JobOutcome, Scheduler};
-use quipu_net::wire::{HeldShard, Lease, SPARE_SLOTS};
 use quipu_spec::ids::{NodeId, WorkerId};
+use quipu_spec::scheduling::{HeldShard, Lease, SPARE_SLOTS};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 

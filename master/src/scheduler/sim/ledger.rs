@@ -2,9 +2,9 @@
 
 use super::store::Store;
 use crate::scheduler::{Effect, JobOutcome, JobPlan, Millis, SchedulerConfig, SchedulerEvent, WorkerFacts};
-use quipu_net::host::HostLoad;
-use quipu_net::wire::{HeldShard, Lease};
 use quipu_spec::ids::{AttemptId, Epoch, JobId, NodeId, ShardId, WorkerId};
+use quipu_spec::scheduling::HostLoad;
+use quipu_spec::scheduling::{HeldShard, Lease};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

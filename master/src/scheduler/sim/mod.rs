@@ -16,7 +16,7 @@ mod world;
 
 use chance::{Counted, Counts};
 use measures::Measures;
-use quipu_node::config::PlacementPolicy;
+use quipu_spec::scheduling::PlacementPolicy;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};

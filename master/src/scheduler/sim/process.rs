@@ -1,9 +1,9 @@
 //! A worker process as far as the scheduler can tell: slots, a queue, outputs kept until acknowledged.
 
 use crate::scheduler::Millis;
-use quipu_net::host::HostLoad;
-use quipu_net::wire::{HeldShard, Lease, SPARE_SLOTS};
 use quipu_spec::ids::{Epoch, WorkerId};
+use quipu_spec::scheduling::HostLoad;
+use quipu_spec::scheduling::{HeldShard, Lease, SPARE_SLOTS};
 use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Clone, Copy, Debug)]

@@ -7,7 +7,7 @@ use crate::store::apply::apply;
 use crate::store::command::{Command, CommandOutcome, Completion, Conclusion, LogEntry};
 use crate::store::kv::{Kv, MemoryKv};
 use crate::store::record::{Meta, OutputRecord, Progress, Table, decode, job_key};
-use crate::store::tests::new_job;
+use crate::store::testing::new_job;
 use quipu_api::service::{CodeText, JobState};
 use quipu_spec::block::RowError;
 use quipu_spec::ids::{Epoch, JobId, ShardId};

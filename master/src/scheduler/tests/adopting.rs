@@ -2,8 +2,8 @@
 
 use super::{EPOCH, Fixture, JOB, Sent, cancelled, done, leases, outcome, plan};
 use crate::scheduler::{Effect, JobOutcome, JobPlan, SchedulerEvent};
-use quipu_net::wire::{HeldShard, Lease};
 use quipu_spec::ids::{AttemptId, Epoch, JobId, ShardId, WorkerId};
+use quipu_spec::scheduling::{HeldShard, Lease};
 
 /// An attempt of the epoch before.
 fn held(attempt: u64, first_row: u64, rows: u64) -> HeldShard {

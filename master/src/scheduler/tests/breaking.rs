@@ -2,8 +2,8 @@
 
 use super::{Fixture, JOB, Sent, leases, plan};
 use crate::scheduler::{Effect, JobPlan, SchedulerConfig, SchedulerEvent};
-use quipu_api::service::BreakerState;
 use quipu_spec::ids::{JobId, WorkerId};
+use quipu_spec::scheduling::BreakerState;
 
 /// What people are told of breakers.
 fn shown(effects: &[Effect]) -> Vec<(u64, BreakerState, u64)> {

@@ -17,8 +17,8 @@ use super::{
     Done, Effect, JobOutcome, JobPlan, Millis, ResultDigest, RowRange, Scheduler, SchedulerConfig, SchedulerEvent,
     Verification, WorkerFacts,
 };
-use quipu_net::wire::{HeldShard, Lease};
 use quipu_spec::ids::{Epoch, JobId, NodeId, WorkerId};
+use quipu_spec::scheduling::{HeldShard, Lease};
 
 const JOB: JobId = JobId(1);
 const EPOCH: Epoch = Epoch(7);

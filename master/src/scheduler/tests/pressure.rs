@@ -2,9 +2,9 @@
 
 use super::{Fixture, JOB, leases, plan};
 use crate::scheduler::{JobPlan, SchedulerEvent};
-use quipu_net::host::HostLoad;
-use quipu_node::config::PlacementPolicy;
 use quipu_spec::ids::WorkerId;
+use quipu_spec::scheduling::HostLoad;
+use quipu_spec::scheduling::PlacementPolicy;
 
 fn press(fixture: &mut Fixture, worker: u64, cpu_pressure: u8) -> Vec<super::Sent> {
     let host = HostLoad { cpu_pressure, ..HostLoad::default() };

@@ -4,8 +4,8 @@ use super::{Fixture, JOB, Sent, done, leases, outcome, plan};
 use crate::scheduler::{
     CutShard, Done, Effect, JobOutcome, JobPlan, ResultDigest, RowRange, SchedulerEvent, Verification,
 };
-use quipu_api::service::BreakerState;
 use quipu_spec::ids::{JobId, NodeId, WorkerId};
+use quipu_spec::scheduling::BreakerState;
 use std::collections::VecDeque;
 
 const RIGHT: ResultDigest = [1; 32];

@@ -5,6 +5,7 @@ use crate::store::StoreError;
 use crate::store::files::HighWater;
 use crate::store::kv::{Kv, LogKv, Writes};
 use crate::store::record::{Table, decode, encode, last_number};
+use crate::store::shared::TAIL_KEY;
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
@@ -16,11 +17,9 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
-/// Keys of [`Table::Member`]: for whom this master has voted, ..
+/// Key of this master's vote in [`Table::Member`].
 const VOTE_KEY: &[u8] = b"vote";
-/// .. [`TailRecord`], ..
-const TAIL_KEY: &[u8] = b"tail";
-/// .. and its [`MemberId`].
+/// Key of this master's [`MemberId`] in [`Table::Member`].
 const ID_KEY: &[u8] = b"id";
 
 /// Bytes of entries that are read for another master at once, unless a single one is larger.
@@ -32,16 +31,11 @@ const ABOVE_ALL: [u8; 9] = [0xff; 9];
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TailRecord {
     /// How often this master has written what others rely on: votes and entries. It only grows, unlike the log, whose end may
-    /// be taken back.
+    /// be taken back. It must stay the first field: [`promises`](crate::store::shared::promises) reads only that.
     pub promises: u64,
     /// The last entry that was removed, since all that it did is in the state.
     pub purged: Option<LogId>,
     pub last: Option<LogId>,
-}
-
-/// How often the log of these tables was written.
-pub fn promises(kv: &dyn Kv) -> Result<u64, StoreError> {
-    Ok(read::<TailRecord>(kv, TAIL_KEY)?.unwrap_or_default().promises)
 }
 
 pub(super) fn read<T: DeserializeOwned>(kv: &dyn Kv, key: &[u8]) -> Result<Option<T>, StoreError> {

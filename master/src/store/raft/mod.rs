@@ -42,7 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::Read;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Entries after which those before them may go. A snapshot costs nothing to make, so that the log can be short.
@@ -162,9 +162,8 @@ impl LogMember {
         N: RaftNetworkFactory<Types>,
         N::Network: NetSnapshot<Types, SnapshotData = SnapshotData>,
     {
-        let Opened { disk: Some(disk), meta, lock, metrics, .. } = opened else {
-            return Err(StoreError::Missing { path: data_dir.to_owned() });
-        };
+        let disk = opened.disk().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
+        let meta = opened.head();
         if disk.get(Table::Meta, META_KEY)?.is_none() {
             // The others get their store's id with the state, which may be there before the first command.
             disk.commit(Writes::from([((Table::Meta, META_KEY.to_vec()), Some(encode(&meta).into()))]))?;
@@ -176,20 +175,8 @@ impl LogMember {
             .map_err(|error| StoreError::io("start the log's thread", data_dir, error))?;
         let log = LogStore::open(Arc::clone(&kv), Arc::new(syncs))?;
         let machine = Machine::open(Arc::clone(&kv), meta, observer)?;
-        let (sequencer, raft) = Replicated::start(id, config(election_ms)?, network, log, machine, metrics)?;
-        let member = Self { id, raft, kv };
-        let kv = Arc::clone(&disk) as Arc<dyn Kv>;
-        let sequencer = Box::new(sequencer);
-        let store = Store {
-            kv,
-            disk: Some(disk),
-            id: meta.id,
-            is_alone: false,
-            replicas: OnceLock::new(),
-            sequencer,
-            _lock: lock,
-        };
-        Ok((store, member))
+        let (sequencer, raft) = Replicated::start(id, config(election_ms)?, network, log, machine, opened.metrics())?;
+        Ok((opened.start_replicated(Box::new(sequencer)), Self { id, raft, kv }))
     }
 
     /// Writes the state that another master sends beside this one's; blocks. Fails like [`snapshot::receive`].
@@ -245,24 +232,24 @@ pub fn recover(data_dir: &Path) -> Result<u64, StoreError> {
 /// Lets the last master of a log go on without it. Fails with [`StoreError::Shared`] where others belong to the log.
 pub fn go_on_alone(opened: &mut Opened, data_dir: &Path) -> Result<(), StoreError> {
     let shared = || StoreError::Shared { path: data_dir.to_owned() };
-    let kv: Arc<dyn LogKv> = opened.disk.clone().ok_or_else(shared)?;
+    let kv: Arc<dyn LogKv> = opened.disk().ok_or_else(shared)?;
     let me = log::member_id(&*kv)?;
-    if Machine::open(kv, opened.meta, Arc::new(|_| {}))?.last_members()? != BTreeSet::from([me]) {
+    if Machine::open(kv, opened.head(), Arc::new(|_| {}))?.last_members()? != BTreeSet::from([me]) {
         return Err(shared());
     }
-    leave_log(opened, data_dir, opened.meta.id).map(drop)
+    leave_log(opened, data_dir, opened.head().id).map(drop)
 }
 
 /// Applies the rest of the log and removes it; says how many entries that were.
 fn leave_log(opened: &mut Opened, data_dir: &Path, id: uuid::Uuid) -> Result<u64, StoreError> {
-    let kv: Arc<dyn LogKv> = opened.disk.clone().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
-    let count = Machine::open(Arc::clone(&kv), opened.meta, Arc::new(|_| {}))?.apply_rest()?;
-    let head = kv.get(Table::Meta, META_KEY)?.map_or(Ok(opened.meta), |bytes| decode(Table::Meta, &bytes))?;
-    opened.meta = Meta { id, ..head };
+    let kv: Arc<dyn LogKv> = opened.disk().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
+    let count = Machine::open(Arc::clone(&kv), opened.head(), Arc::new(|_| {}))?.apply_rest()?;
+    let head = kv.get(Table::Meta, META_KEY)?.map_or(Ok(opened.head()), |bytes| decode(Table::Meta, &bytes))?;
+    opened.set_head(Meta { id, ..head });
     // Without this file the promises count for nothing; then they go, too.
     let promises = Layout::new(data_dir).promises();
     HighWater::reset(&promises)?;
-    let mut writes = Writes::from([((Table::Meta, META_KEY.to_vec()), Some(encode(&opened.meta).into()))]);
+    let mut writes = Writes::from([((Table::Meta, META_KEY.to_vec()), Some(encode(&opened.head()).into()))]);
     for table in [Table::Log, Table::Member] {
         kv.scan(table, &[], &[0xff; 9], &mut |key, _| {
             // That one says which tables have the state, if it came from another master.

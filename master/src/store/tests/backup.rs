@@ -1,6 +1,5 @@
 //! Backups and the look over a store: what is whole passes, each kind of damage is told, and a restore is all or nothing.
 
-use super::trouble::cut_journal;
 use super::*;
 use crate::store::backup::{export, import};
 use crate::store::kv::Writes;

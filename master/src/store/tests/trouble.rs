@@ -58,24 +58,6 @@ fn a_store_of_another_version_is_refused() {
     assert!(matches!(refusal(folder.path()), StoreError::Format { .. }));
 }
 
-fn journal(folder: &Path) -> std::path::PathBuf {
-    let tables = Layout::new(folder).store().join("tables");
-    let files = fs::read_dir(tables).expect("tables").map(|file| file.expect("entry").path());
-    files.filter(|path| path.extension().is_some_and(|ending| ending == "jnl")).max().expect("a journal")
-}
-
-/// Where the last written byte of a journal is: it is made longer than it needs to be.
-fn written_len(bytes: &[u8]) -> usize {
-    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
-}
-
-/// Leaves the first half of what was written.
-pub fn cut_journal(folder: &Path) {
-    let path = journal(folder);
-    let bytes = fs::read(&path).expect("read");
-    fs::write(&path, &bytes[..written_len(&bytes) / 2]).expect("cut");
-}
-
 #[test]
 fn a_cut_journal_is_noticed() {
     let folder = filled(20);

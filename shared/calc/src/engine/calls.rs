@@ -4,10 +4,10 @@
 //! is marked, and evalexpr decides it with all its fuel.
 
 use super::lanes::Lanes;
+use crate::control::RunControl;
 use crate::formula::CustomFunction;
 use crate::formula::typed::ExpensiveFunction;
 use crate::math::DistributionFunction;
-use crate::program::RunControl;
 use std::sync::Arc;
 
 /// Rows between two looks at whether the run is over: each takes a millisecond at most.

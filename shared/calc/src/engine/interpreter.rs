@@ -4,6 +4,7 @@
 
 use super::lanes::{self, Lanes, RowChecks};
 use super::wide::WideRegisters;
+use crate::columns::make_canonical;
 use crate::formula::typed::{Operation, RegisterType, TypedFormula};
 
 /// Rows of a chunk: a register of it is 8 KiB, a few of them fit into the first level of cache, many into the second.
@@ -170,7 +171,7 @@ impl RegisterProgram {
                     }
                 }
                 if *is_float {
-                    lanes::make_canonical(out);
+                    make_canonical(out);
                 }
             }
         }

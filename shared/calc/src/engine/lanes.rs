@@ -503,18 +503,6 @@ pub(super) fn select(condition: Lanes<'_>, yes: Lanes<'_>, no: Lanes<'_>, out: &
     }
 }
 
-/// Makes every NaN the one that results have.
-#[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
-pub(crate) fn make_canonical(values: &mut [u64]) {
-    // NaNs are rare. The check only reads, so the common case writes nothing.
-    let any = values.iter().fold(false, |any, value| any | float(*value).is_nan());
-    if any {
-        for value in values {
-            *value = math::canonical(float(*value)).to_bits();
-        }
-    }
-}
-
 /// The least and the greatest of some ints; of none, the wrong way round.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn bounds(values: &[i64]) -> (i64, i64) {

@@ -23,16 +23,15 @@ mod tests;
 mod wide;
 
 pub(crate) use joined::no_column;
-pub(crate) use lanes::make_canonical;
 pub use plan::{FormulaFacts, JIT_ROWS_MIN, Plan};
 pub(crate) use row::RowProgram;
 
 use crate::budget::OverBudget;
+use crate::columns::become_type;
+use crate::control::RunControl;
 use crate::formula::typed::{Input, RegisterType, TextTest, TypedFormula};
 use crate::formula::{Evaluator, ValueCharge};
 use crate::memory::RunMemory;
-use crate::program::RunControl;
-use crate::table::columnar::become_type;
 use interpreter::Registers;
 use lanes::RowChecks;
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};

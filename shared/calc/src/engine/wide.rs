@@ -7,6 +7,7 @@
 use super::calls::CallContext;
 use super::interpreter::{REGISTERS_MAX, RegisterProgram, Registers};
 use super::lanes::{self, Lanes, RowChecks};
+use crate::columns::make_canonical;
 use crate::decimal::{self, DecimalPair};
 use crate::formula::typed::{
     BinaryOperation, Instruction, Operation, Register, RegisterType, TypedFormula, UnaryOperation,
@@ -123,7 +124,7 @@ impl WideProgram {
                         let out = &mut out[rows.clone()];
                         self.bits(*result, registers, inputs, &rows).write(out);
                         if self.instructions[*result as usize].ty == RegisterType::Float {
-                            lanes::make_canonical(out);
+                            make_canonical(out);
                         }
                     }
                 }

@@ -2,9 +2,10 @@
 
 use super::{CompiledExpression, Expression};
 use crate::calendar::NO_DATE;
+use crate::columns::become_type;
 use crate::engine::Engine;
 use crate::render::{date_array, decimal_array, timestamp_array};
-use crate::table::columnar::{become_type, default_type, fill, reads_as};
+use crate::table::columnar::{default_type, fill, reads_as};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch, StringArray};
 use arrow_buffer::{BooleanBuffer, NullBuffer};

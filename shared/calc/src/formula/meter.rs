@@ -2,7 +2,7 @@
 
 use super::error::ErrorCode;
 use super::value::Value;
-use crate::program::RunControl;
+use crate::control::RunControl;
 use quipu_spec::evaluation::FormulaLimits;
 use std::cell::Cell;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
 //! The rows of a lookup in memory: a hash table of their keys, and the rows of each key in order.
 
-use super::keys::{is_null, order, shown, value, write_key};
+use super::keys::{is_null, shown, value, write_key};
 use super::{JoinColumns, check_size};
 use crate::budget::Charge;
+use crate::compare::order;
 use crate::memory::RunMemory;
 use crate::program::{CompileError, RunControl, RunError, StepError};
 use crate::table::columnar::{ColumnarFile, Decode, KeptPages, RowsRequest, Source};

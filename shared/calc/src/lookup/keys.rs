@@ -1,6 +1,6 @@
 //! Equality and order of keys. Numbers are compared by their values, whatever their types.
 
-use crate::{decimal, math};
+use crate::math;
 use quipu_spec::block::{Block, Column};
 use quipu_spec::job::Scalar;
 use std::cmp::Ordering;
@@ -68,24 +68,6 @@ fn write_value(key: &mut Vec<u8>, value: &Scalar) {
         }
         Scalar::String(text) => write_text(key, text),
         Scalar::Empty | Scalar::Tuple(_) => key.push(KeyTag::Null as u8),
-    }
-}
-
-/// The order of two values; none with a null or NaN.
-pub(crate) fn order(first: &Scalar, second: &Scalar) -> Option<Ordering> {
-    use Scalar::{Boolean, Date, Decimal, Float, Int, String, Timestamp};
-    match (first, second) {
-        (Int(a), Int(b)) | (Date(a), Date(b)) | (Timestamp(a), Timestamp(b)) => Some(a.cmp(b)),
-        (Float(a), Float(b)) => a.partial_cmp(b),
-        (String(a), String(b)) => Some(a.cmp(b)),
-        (Boolean(a), Boolean(b)) => Some(a.cmp(b)),
-        (Int(a), Float(b)) => math::order(*a, *b),
-        (Decimal(a), Decimal(b)) => Some(decimal::order(*a, *b)),
-        (Decimal(a), Int(b)) => Some(decimal::order(*a, (*b).into())),
-        // A bound of 0.1 that was read as a float is meant to be the decimal 0.1.
-        (Decimal(a), Float(b)) => decimal::to_float(*a).partial_cmp(b),
-        (Float(_), Int(_)) | (Int(_) | Float(_), Decimal(_)) => order(second, first).map(Ordering::reverse),
-        _ => None,
     }
 }
 

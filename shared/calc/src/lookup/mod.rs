@@ -6,7 +6,6 @@ mod keys;
 mod tests;
 
 pub(crate) use index::LookupIndex;
-pub(crate) use keys::order;
 
 use crate::budget::ByteBudget;
 use crate::memory::{KeptMemory, RunMemory};

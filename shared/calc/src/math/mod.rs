@@ -39,6 +39,9 @@ use blocks::{Kernel1, Kernel2};
 use kernels::Swapped;
 use std::cmp::Ordering;
 
+/// Names the set of math definitions; attempts of one job run on one numerics version only.
+pub const NUMERICS_VERSION: u32 = 5;
+
 /// `$body` with the kernel of a function as type `$kernel`.
 macro_rules! with_kernel1 {
     ($function:expr, $kernel:ident => $body:expr) => {

@@ -3,6 +3,7 @@
 use super::columnar::OpenFile;
 use super::formulas::{FormulaSet, Reduced};
 use crate::engine::{FormulaFacts, Plan};
+use crate::formula::FormulaType;
 use crate::formula::typed::TypedFormula;
 use crate::formula::{
     Definitions, ERRORS_EACH_MAX, Formula, FormulaError, FormulaLimits, Symbols, become_type, constant, declare,
@@ -344,8 +345,7 @@ impl JobProgram {
         let spec = Arc::clone(&self.spec);
         let Some(formulas) = self.formulas.as_ref().filter(|_| !spec.reduces()) else { return Ok(()) };
         if spec.format.is_columnar() {
-            let results =
-                self.layout.formulas().map(|place| ResultColumn::of(&formulas.formulas[place].plan)).collect();
+            let results = self.layout.formulas().map(|place| result_column(&formulas.formulas[place].plan)).collect();
             let (output, inputs) = match &spec.kind {
                 JobKind::Map { schema, .. } => {
                     let output = OutputColumns::of_table(schema, &self.layout, results);
@@ -700,5 +700,19 @@ fn lean(spec: &JobSpec) -> JobSpec {
         aggregates: spec.aggregates.clone(),
         by: spec.by.clone(),
         sink: None,
+    }
+}
+
+/// Returns the type of the output column that holds a formula's values.
+fn result_column(plan: &Plan) -> ResultColumn {
+    match plan.value_type() {
+        FormulaType::One(ColumnType::Int) => ResultColumn::Int,
+        FormulaType::One(ColumnType::Float) | FormulaType::IntOrFloat => ResultColumn::Float,
+        FormulaType::One(ColumnType::Boolean) => ResultColumn::Boolean,
+        FormulaType::One(ColumnType::Date) => ResultColumn::Date,
+        FormulaType::One(ColumnType::Timestamp) => ResultColumn::Timestamp,
+        FormulaType::One(ColumnType::Decimal(Some(places))) => ResultColumn::Decimal(places),
+        // Decimals whose places depend on the row keep them as text.
+        FormulaType::One(ColumnType::Decimal(None) | ColumnType::String) | FormulaType::Any => ResultColumn::Text,
     }
 }

@@ -11,6 +11,7 @@ use super::sheet::ValueSource;
 use super::supplied::SupplyRun;
 use super::{CompileError, JobProgram, ProgramInput, ProgramOutput, RunControl};
 use crate::budget::{Charge, OverBudget};
+use crate::control::Interrupted;
 use crate::engine::Engine;
 use crate::formula::{Evaluator, Formula, Symbols};
 use crate::lookup::LoadedLookup;
@@ -99,6 +100,21 @@ pub(crate) enum StepError {
 impl From<OverBudget> for StepError {
     fn from(over: OverBudget) -> Self {
         Self::Memory(over)
+    }
+}
+
+impl From<Interrupted> for RunError {
+    fn from(reason: Interrupted) -> Self {
+        match reason {
+            Interrupted::Cancelled => Self::Cancelled,
+            Interrupted::DeadlinePassed => Self::DeadlinePassed,
+        }
+    }
+}
+
+impl From<Interrupted> for StepError {
+    fn from(reason: Interrupted) -> Self {
+        Self::Run(reason.into())
     }
 }
 

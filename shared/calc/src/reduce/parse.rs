@@ -2,6 +2,7 @@
 
 use super::error::ReduceError;
 use super::histogram;
+use crate::syntax::split_at_commas;
 use quipu_spec::job::{Aggregate, QuantileMethod, Reduction};
 
 /// Reductions of one job. Each costs a pass over every block; nobody has use for more.
@@ -156,38 +157,10 @@ pub(crate) fn check_aggregates(aggregates: &[Aggregate]) -> Result<(), ReduceErr
 
 /// Splits at commas that are neither in parentheses nor in quotes.
 pub fn split_list(text: &str) -> Result<Vec<&str>, ReduceError> {
-    let syntax = |problem: &str| ReduceError::Syntax { text: text.to_owned(), problem: problem.to_owned() };
     if text.trim().is_empty() {
         return Err(ReduceError::Empty);
     }
-    let (mut parts, mut start, mut open) = (Vec::new(), 0, 0_usize);
-    let (mut is_quoted, mut is_escaped) = (false, false);
-    for (at, letter) in text.char_indices() {
-        match letter {
-            _ if is_escaped => is_escaped = false,
-            '\\' if is_quoted => is_escaped = true,
-            '"' => is_quoted = !is_quoted,
-            _ if is_quoted => {}
-            '(' => open += 1,
-            ')' => open = open.checked_sub(1).ok_or_else(|| syntax("a ) has no ("))?,
-            ',' if open == 0 => {
-                parts.push(text[start..at].trim());
-                start = at + 1;
-            }
-            _ => {}
-        }
-    }
-    parts.push(text[start..].trim());
-    if open > 0 {
-        return Err(syntax("a ( is not closed"));
-    }
-    if is_quoted {
-        return Err(syntax("a quote is not closed"));
-    }
-    if parts.iter().any(|part| part.is_empty()) {
-        return Err(syntax("there is nothing between two commas"));
-    }
-    Ok(parts)
+    split_at_commas(text).map_err(|problem| ReduceError::Syntax { text: text.to_owned(), problem: problem.to_owned() })
 }
 
 /// The name of a reduction's result: `sum`, `histogram`, `quantile(0.5)`.

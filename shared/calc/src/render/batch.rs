@@ -9,8 +9,6 @@ use super::layout::own_names;
 use super::{Cell, OutputCell, OutputLayout};
 use crate::calendar::{date_text, timestamp_text};
 use crate::decimal::with_places;
-use crate::engine::Plan;
-use crate::formula::FormulaType;
 use crate::table::{TableError, arrow_schema};
 use arrow_array::{
     Array, ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringArray,
@@ -44,20 +42,6 @@ pub enum ResultColumn {
 }
 
 impl ResultColumn {
-    /// The type of a formula's values.
-    pub fn of(plan: &Plan) -> Self {
-        match plan.value_type() {
-            FormulaType::One(ColumnType::Int) => Self::Int,
-            FormulaType::One(ColumnType::Float) | FormulaType::IntOrFloat => Self::Float,
-            FormulaType::One(ColumnType::Boolean) => Self::Boolean,
-            FormulaType::One(ColumnType::Date) => Self::Date,
-            FormulaType::One(ColumnType::Timestamp) => Self::Timestamp,
-            FormulaType::One(ColumnType::Decimal(Some(places))) => Self::Decimal(places),
-            // Decimals whose places depend on the row keep them as text.
-            FormulaType::One(ColumnType::Decimal(None) | ColumnType::String) | FormulaType::Any => Self::Text,
-        }
-    }
-
     fn data_type(self) -> DataType {
         match self {
             Self::Int => type_of(ColumnType::Int),

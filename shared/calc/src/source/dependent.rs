@@ -2,7 +2,7 @@
 
 use super::text::literal;
 use crate::formula::{Formula, FormulaLimits};
-use crate::reduce::split_list;
+use crate::syntax::split_at_commas;
 use quipu_spec::job::Distribution;
 
 const UNIFORM: Distribution = Distribution::Uniform(0.0, 1.0);
@@ -18,7 +18,7 @@ pub(super) fn dependent(variable: &str, text: &str) -> Option<Result<(Distributi
         bounds = [lo, hi].map(|bound| Some(bound.trim()).filter(|bound| !bound.is_empty()));
         (name, arguments) = call(inner)?;
     }
-    let arguments = split_list(arguments).ok()?;
+    let arguments = split_at_commas(arguments).ok()?;
     let all = || arguments.iter().chain(bounds.iter().flatten());
     if all().all(|argument| literal(argument).is_ok()) {
         return None;

@@ -2,7 +2,7 @@
 
 use super::error::SourceError;
 use crate::formula::parse_literal;
-use crate::table::{VARIABLE_BYTES_MAX, is_identifier};
+use crate::syntax::{VARIABLE_BYTES_MAX, is_identifier};
 use quipu_spec::job::{ColumnType, Scalar};
 use std::collections::HashSet;
 

@@ -6,6 +6,7 @@ use super::{
     BOM, COLUMNS_MAX, CsvCursor, Field, HEADER_BYTES_MAX, INFER_BYTES_MAX, INFER_ROWS_MAX, JsonCursor, KeySink,
     NOTES_MAX, RecordIndexer, TableError, check_delimiter, columnar, names, scan_object, shorten,
 };
+use crate::syntax::is_identifier;
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
 use std::collections::HashMap;
 use std::io::Read;
@@ -107,7 +108,7 @@ impl Inferred {
         }
         let columns = &mut self.schema.columns;
         for (name, seen) in keys.headers.into_iter().zip(keys.seen) {
-            if names::is_identifier(&name) && columns.iter().all(|column| column.variable != name) {
+            if is_identifier(&name) && columns.iter().all(|column| column.variable != name) {
                 self.empty.extend((seen.filled() == 0).then_some(columns.len()));
                 columns.push(seen.column(name.clone(), name));
             }

@@ -23,12 +23,13 @@ mod read;
 mod scan;
 mod types;
 
+pub use crate::syntax::{VARIABLE_BYTES_MAX, is_identifier};
 pub use columnar::{arrow_schema, check_formula_inputs, check_text_output, infer_columnar};
 pub use error::TableError;
 pub use file::TableFile;
 pub use index::{RecordIndex, RecordIndexer};
 pub use infer::{InferOptions, Inferred, delimiter_of, infer, infer_bytes, read_sample, warns_of};
-pub use names::{is_identifier, words};
+pub use names::words;
 pub use read::TableReader;
 pub use types::{apply_types, check_name, check_output_name, check_schema, column_of};
 
@@ -52,8 +53,6 @@ pub const COLUMNS_MAX: usize = 16_384;
 /// Bytes of all columns' names together. An object made from a CSV row repeats them, however short the row is, so that
 /// this bounds what a block of rows comes to: 512 MiB.
 pub const HEADER_BYTES_MAX: usize = 128 * 1024;
-/// Longest name that a formula may use for a column (a formula has 8 KiB in all).
-pub const VARIABLE_BYTES_MAX: usize = 256;
 /// Longest text that a formula may read from a cell: formulas bound what strings they build.
 pub const STRING_CELL_BYTES_MAX: usize = 32 * 1024;
 /// Notes that inference makes at most; a table of thousands of odd columns needs no thousands of lines.

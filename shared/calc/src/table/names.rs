@@ -6,32 +6,11 @@
 //! 3. what is empty then, or longer than [`VARIABLE_BYTES_MAX`], becomes `column_N`, N counted from 1;
 //! 4. a name that is taken gets `_2`, `_3`, ... Headers that are identifiers choose first.
 
-use super::VARIABLE_BYTES_MAX;
+use crate::syntax::{VARIABLE_BYTES_MAX, is_identifier, is_literal, is_name_char};
 use std::collections::{HashMap, HashSet};
 
 /// Room for `_` and a column's number.
 const NUMBER_BYTES: usize = 8;
-
-/// Whether a formula can have the character in an identifier: evalexpr takes for one whatever is no blank, quote or
-/// operator. Control characters, which it would take too, only make names that look alike.
-fn is_name_char(c: char) -> bool {
-    !(c.is_whitespace() || c.is_control() || "+-*/%^(),;=!><&|\"".contains(c))
-}
-
-/// Whether a formula reads the text as a literal: a boolean, `null`, or what Rust takes for a number.
-fn is_literal(text: &str) -> bool {
-    text.parse::<bool>().is_ok() || text.parse::<f64>().is_ok() || text == "null"
-}
-
-/// Whether a formula can name a column so. What begins with a digit or a point is never taken, as `5e` would be a
-/// number in `5e-3`.
-pub fn is_identifier(text: &str) -> bool {
-    text.len() <= VARIABLE_BYTES_MAX
-        && !text.starts_with(|c: char| c.is_ascii_digit() || c == '.')
-        && !text.is_empty()
-        && text.chars().all(is_name_char)
-        && !is_literal(text)
-}
 
 /// Whether the name stays within the limit with a number behind it.
 fn has_room(name: &str) -> bool {

@@ -4,12 +4,13 @@ use super::cell::{
     MomentKind, is_long_int, null_hint, parse_decimal, parse_flag, parse_float, parse_int, plain_float, plain_int,
     trim, type_that_reads,
 };
-use super::columnar::{become_type, format_name};
+use super::columnar::format_name;
 use super::{
     CsvCursor, Field, JsonCursor, KeySink, NestedNames, RECORD_BYTES_MAX, STRING_CELL_BYTES_MAX, TableError,
     check_delimiter, scan_object, shorten,
 };
 use crate::calendar::{parse_date, parse_timestamp};
+use crate::columns::become_type;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError};
 use quipu_spec::decimal::Decimal;

@@ -1,7 +1,8 @@
 //! Schemas: overriding types, and checking what others made.
 
 use super::columnar::check_columnar;
-use super::{COLUMNS_MAX, HEADER_BYTES_MAX, Inferred, TableError, check_delimiter, names};
+use super::{COLUMNS_MAX, HEADER_BYTES_MAX, Inferred, TableError, check_delimiter};
+use crate::syntax::is_identifier;
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
 use std::collections::HashSet;
 
@@ -45,7 +46,7 @@ impl Inferred {
                 let name = name.trim();
                 let is_known =
                     self.schema.columns.iter().any(|column| column.variable == name || column.name.trim() == name);
-                if !is_known && names::is_identifier(name) {
+                if !is_known && is_identifier(name) {
                     self.schema.columns.push(TableColumn::new(name, name, ColumnType::String));
                 }
             }
@@ -124,7 +125,7 @@ pub fn check_schema(schema: &TableSchema) -> Result<(), TableError> {
     }
     let (mut seen, mut keys) = (HashSet::new(), HashSet::new());
     for TableColumn { name, variable, .. } in &schema.columns {
-        if !names::is_identifier(variable) {
+        if !is_identifier(variable) {
             return Err(TableError::BadSchema { reason: format!("{variable:?} is no identifier") });
         }
         if !seen.insert(variable) {

@@ -13,8 +13,8 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
+use crate::control::RunControl;
 use crate::math;
-use crate::program::RunControl;
 use instrument::{BATCH_ROWS, FUEL, RESULTS, SKIPPED, argument_column};
 use quipu_spec::job::ColumnType;
 use runtime::{ModuleInstance, PreparedModule};

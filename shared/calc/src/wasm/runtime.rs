@@ -6,7 +6,7 @@
 use super::CallFailure;
 use super::instrument::{BATCH, DEPTH, DEPTH_MAX, FUEL, LOG_BYTES, LOGGED, ROW, SCRATCH};
 use super::survey::{MEMORY_BYTES_MAX, TABLE_ELEMENTS_MAX};
-use crate::program::RunControl;
+use crate::control::RunControl;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -2,8 +2,8 @@
 
 use super::runtime::CompilerPermit;
 use super::{CallFailure, WasmFunction, instrument, survey};
+use crate::control::RunControl;
 use crate::formula::{Definitions, define_module};
-use crate::program::RunControl;
 use quipu_spec::job::ColumnType::{Float, Int};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

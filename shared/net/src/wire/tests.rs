@@ -5,6 +5,7 @@ use super::*;
 use crate::PROTOCOL_VERSION;
 use quipu_spec::block::RowError;
 use quipu_spec::error::Code;
+use quipu_spec::ids::{AttemptId, ShardId};
 use quipu_spec::job::{
     Aggregate, Axis, AxisValues, ColumnType, Correlation, Dependency, DependencyEnd, Distribution, Draw, FileVersion,
     FunctionSet, JobKind, OnError, QueueOptions, Reduction, RowFormat, SampleMethod, Scalar, SymbolPolicy, TableColumn,

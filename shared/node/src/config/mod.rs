@@ -27,6 +27,7 @@ use quipu_spec::access::Namespace;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::ids::NodeId;
 use quipu_spec::job::FunctionSet;
+pub use quipu_spec::scheduling::{PlacementPolicy, SchedulerSettings};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -650,75 +651,6 @@ impl Default for LimitsConfig {
             // About what the way to another thread and back costs.
             eval_inline_cost_ns_max: 20_000,
             formula: FormulaLimits::default(),
-        }
-    }
-}
-
-/// How work is cut and watched.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct SchedulerSettings {
-    /// How long a lease lives without news of it; workers report each second.
-    pub lease_ttl_ms: u64,
-    /// Execution time that a shard is cut for.
-    pub shard_target_ms: u64,
-    /// Deaths after which a shard is poison and its job fails.
-    pub attempts_max: u32,
-    /// Which of the workers with room gets a shard.
-    pub placement: PlacementPolicy,
-    /// Percent of the time in which something waits for a processor on a worker's host, past which it gets nothing
-    /// while others can work; 100 is never passed.
-    pub cpu_pressure_max: u8,
-    /// The same for memory.
-    pub memory_pressure_max: u8,
-    /// Bytes of memory that must be available on a worker's host, or it gets nothing while others can work.
-    pub memory_available_min_bytes: u64,
-    /// Failures in a row after which a worker is quarantined.
-    pub breaker_failures: u32,
-    /// First time of quarantine; doubles each time that the worker then fails its trial.
-    pub breaker_open_ms: u64,
-    /// Longest time of quarantine.
-    pub breaker_open_max_ms: u64,
-}
-
-/// Which of the workers with room gets a shard.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum PlacementPolicy {
-    /// The one with the fewest leases for its slots, and of these the fastest.
-    #[default]
-    LeastLoaded,
-    /// The one that has waited longest.
-    RoundRobin,
-    /// In proportion to `worker.weight`.
-    Weighted,
-    /// The same formula to the same workers, as far as they have room.
-    ConsistentHash,
-    /// Each job evenly over the zones.
-    ZoneSpread,
-}
-
-quipu_spec::named!(PlacementPolicy {
-    LeastLoaded = "least-loaded",
-    RoundRobin = "round-robin",
-    Weighted = "weighted",
-    ConsistentHash = "consistent-hash",
-    ZoneSpread = "zone-spread",
-});
-
-impl Default for SchedulerSettings {
-    fn default() -> Self {
-        Self {
-            lease_ttl_ms: 10_000,
-            shard_target_ms: 100,
-            attempts_max: 4,
-            placement: PlacementPolicy::LeastLoaded,
-            cpu_pressure_max: 95,
-            memory_pressure_max: 40,
-            memory_available_min_bytes: 128 << 20,
-            breaker_failures: 5,
-            breaker_open_ms: 5_000,
-            breaker_open_max_ms: 120_000,
         }
     }
 }

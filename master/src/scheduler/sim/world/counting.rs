@@ -3,8 +3,8 @@
 use super::World;
 use crate::scheduler::sim::chance::Counted;
 use crate::scheduler::{Effect, JobOutcome, SchedulerEvent};
-use quipu_api::service::BreakerState;
-use quipu_node::config::PlacementPolicy;
+use quipu_spec::scheduling::BreakerState;
+use quipu_spec::scheduling::PlacementPolicy;
 use std::cmp::Reverse;
 
 impl World {

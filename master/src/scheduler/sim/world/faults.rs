@@ -5,9 +5,9 @@ use crate::scheduler::sim::chance::{Chance, Counted};
 use crate::scheduler::sim::process::{Fate, Report};
 use crate::scheduler::sim::workload::GROUP;
 use crate::scheduler::{GroupTerms, SchedulerConfig, SchedulerEvent};
-use quipu_net::host::HostLoad;
-use quipu_net::wire::Lease;
-use quipu_node::config::{PlacementPolicy, SchedulerSettings};
+use quipu_spec::scheduling::HostLoad;
+use quipu_spec::scheduling::Lease;
+use quipu_spec::scheduling::{PlacementPolicy, SchedulerSettings};
 
 impl World {
     pub(super) fn inject_fault(&mut self) {

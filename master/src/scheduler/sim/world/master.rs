@@ -6,8 +6,8 @@ use crate::scheduler::sim::invariants::{AFTER_STEP, ON_EFFECT, SAMPLED, SAMPLED_
 use crate::scheduler::sim::process::{Command, Output, Report};
 use crate::scheduler::sim::store::Record;
 use crate::scheduler::{Effect, JobOutcome, Scheduler, SchedulerEvent};
-use quipu_net::wire::Lease;
 use quipu_spec::ids::{Epoch, JobId, WorkerId};
+use quipu_spec::scheduling::Lease;
 
 impl World {
     /// Steps the core, holds it against the invariants and carries its effects out.

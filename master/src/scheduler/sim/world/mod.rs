@@ -17,9 +17,9 @@ use super::process::{Command, Fate, Output, Process, Report};
 use super::store::Store;
 use super::workload::{self, JobTruth};
 use crate::scheduler::{Effect, JobOutcome, Millis, Scheduler, SchedulerEvent, Verification};
-use quipu_net::wire::Lease;
-use quipu_node::config::PlacementPolicy;
 use quipu_spec::ids::{Epoch, JobId, WorkerId};
+use quipu_spec::scheduling::Lease;
+use quipu_spec::scheduling::PlacementPolicy;
 use sharing::Sharing;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

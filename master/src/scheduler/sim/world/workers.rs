@@ -3,9 +3,9 @@
 use super::{Act, PERIODS_UNANSWERED_MAX, PROGRESS_MS, World};
 use crate::scheduler::sim::chance::Counted;
 use crate::scheduler::sim::process::{Command, Fate, Kept, Output, Report, Run};
-use quipu_net::host::HostLoad;
-use quipu_net::wire::Lease;
 use quipu_spec::ids::WorkerId;
+use quipu_spec::scheduling::HostLoad;
+use quipu_spec::scheduling::Lease;
 
 impl World {
     pub(super) fn reach_worker(&mut self, link: WorkerId, command: Command) {

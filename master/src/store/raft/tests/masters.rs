@@ -7,7 +7,7 @@ use crate::store::raft::snapshot::{Outgoing, SnapshotData, receive};
 use crate::store::raft::{LogMember, Types, recover};
 use crate::store::reads::Reads;
 use crate::store::record::{OutputRecord, Table, job_key};
-use crate::store::tests::{complete, conclude, lead, new_job, open, submit, trouble};
+use crate::store::testing::{complete, conclude, cut_journal, lead, new_job, open, submit};
 use crate::store::verify::verify;
 use crate::store::{Layout, Store, StoreError};
 use bytes::Bytes;
@@ -174,7 +174,7 @@ async fn jobs_that_wait_are_settled_by_who_leads() {
     };
     decide(&master, vec![submit(new_job(None))]).await;
     for job in 1..20 {
-        let waiting = crate::store::tests::waiting_job(&[(job, quipu_spec::job::DependencyEnd::Success)]);
+        let waiting = crate::store::testing::waiting_job(&[(job, quipu_spec::job::DependencyEnd::Success)]);
         decide(&master, vec![submit(waiting)]).await;
     }
     decide(&master, vec![conclude(1, epoch, JobState::Failed)]).await;
@@ -207,7 +207,7 @@ async fn a_master_that_has_forgotten_its_promises_votes_no_more_and_a_new_one_ta
         caught_up(&third, &first).await;
     }
     masters.stop(third);
-    trouble::cut_journal(lost.path());
+    cut_journal(lost.path());
     let refused = masters.start(lost.path()).err().expect("refused").to_string();
     assert!(
         refused.contains("has lost what this master has promised") && refused.contains("join as a new master"),

@@ -16,7 +16,7 @@ use crate::store::apply::{Changes, apply};
 use crate::store::command::LogEntry;
 use crate::store::kv::{Kv, LogKv};
 use crate::store::record::{JobRecord, META_KEY, Meta, Table, decode};
-use crate::store::tests::{new_job, submit};
+use crate::store::testing::{new_job, submit};
 use clients::Clients;
 use disk::{Broken, Disk, Fault, Handle, SimSyncs, States};
 use openraft::async_runtime::AsyncRuntime;

@@ -2,8 +2,8 @@
 
 use super::eval_with;
 use super::reference::{evalexpr_says, ulps};
-use crate::NUMERICS_VERSION;
 use crate::formula::FormulaError;
+use crate::math::NUMERICS_VERSION;
 use quipu_spec::job::Scalar;
 
 /// Functions of one number that IEEE 754 defines exactly.

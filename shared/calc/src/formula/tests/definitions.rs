@@ -1,11 +1,9 @@
 //! Functions of one's own: what they give, what they see, and how they are refused.
 
-use crate::engine::Plan;
 use crate::formula::{
     Definitions, ErrorCode, Evaluator, Formula, FormulaError, FormulaLimits, Symbols, split_definitions,
 };
-use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{ColumnType, FunctionSet, Scalar, SymbolPolicy};
+use quipu_spec::job::{FunctionSet, Scalar, SymbolPolicy};
 
 const LIBRARY: [&str; 10] = [
     "bmi(kg, m) = kg / (m * m)",
@@ -80,25 +78,6 @@ fn functions_see_their_parameters_and_nothing_else() {
         message,
         "in the function tax (at character 14): unknown variable rate: a function sees its parameters only"
     );
-}
-
-#[test]
-fn a_call_is_computed_as_the_formula_would_be() {
-    let columns = [("w", ColumnType::Float), ("h", ColumnType::Float), ("n", ColumnType::Int)];
-    let columns = columns.map(|(name, ty)| (name.to_owned(), ty));
-    for (call, written) in [
-        ("bmi(w, h)", "w / (h * h)"),
-        ("share(n, 7)", "if(7 == 0, 0, 100 * n / 7)"),
-        ("area(w) + area(h)", "3.141592653589793 * (w * w) + 3.141592653589793 * (h * h)"),
-        ("if(is_null(w), 0, share(n, n))", "if(is_null(w), 0, if(n == 0, 0, 100 * n / n))"),
-        ("if(h > 1.0, steps(n), 0)", "if(h > 1.0, (u = n + 1; u *= 2; u - n), 0)"),
-    ] {
-        let typed = |formula: Formula| {
-            let plan = Plan::new(&formula, &columns, &[], &FormulaLimits::default(), TierChoice::Auto);
-            plan.typed().unwrap_or_else(|untyped| panic!("{call}: {untyped}")).clone()
-        };
-        assert_eq!(typed(parse(call, &LIBRARY).unwrap()), typed(parse(written, &[]).unwrap()), "{call}");
-    }
 }
 
 #[test]

@@ -15,8 +15,6 @@ mod hostile;
 mod language;
 mod limits;
 mod literals;
-#[cfg(feature = "wasm")]
-mod modules;
 mod nulls;
 mod numbers;
 mod reference;

@@ -1,10 +1,8 @@
 //! Tables that stand in a formula, sets and polynomials.
 
 use super::{code, eval, eval_with};
-use crate::engine::Plan;
 use crate::formula::{ErrorCode, Evaluator, Formula, FormulaLimits};
-use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{ColumnType, Scalar};
+use quipu_spec::job::Scalar;
 
 #[test]
 fn tables_give_what_stands_in_them() {
@@ -66,20 +64,6 @@ fn numbers_in_tables_cost_no_fuel_and_are_no_value() {
     assert_eq!(value("lookup(x, (1, 2), (7, 9), 0)"), Ok(Scalar::Int(9)));
     // A tuple that a variable holds is a value.
     assert_eq!(value("t = (1, 2, 3); contains(t, x)").map_err(|error| error.code), Err(ErrorCode::TooMuchWork));
-}
-
-#[test]
-fn tables_of_numbers_have_a_typed_form() {
-    let columns = [("x".to_owned(), ColumnType::Int), ("y".to_owned(), ColumnType::Float)];
-    let plan = |text: &str| {
-        let formula = Formula::parse(text, &FormulaLimits::default()).unwrap();
-        Plan::new(&formula, &columns, &[], &FormulaLimits::default(), TierChoice::Auto)
-    };
-    for text in [&set(3), "interpolate(y, (0, 1), (x, 2), (3, 4))", "lookup(x, (1, 2), (2, 2.5), 0)"] {
-        assert_eq!(plan(text).form().because, None, "{text}");
-    }
-    // As fast as comparisons: nothing else is in it.
-    assert!(plan(&set(3)).form().cost_ns < 1.0, "{:?}", plan(&set(3)).form());
 }
 
 #[test]

@@ -781,7 +781,7 @@ impl Lowerer<'_> {
                 self.all(&[a, b], RegisterType::Boolean, sign)?;
                 self.binary(operation, a, b, RegisterType::Boolean)
             }
-            _ => match Comparison::of(operator) {
+            _ => match crate::formula::typed::comparison_of(operator) {
                 Some(comparison) => self.comparison(comparison, a, b),
                 None => untyped("it has an operator that is not for numbers"),
             },

@@ -26,11 +26,11 @@ pub use texts::TextTest;
 
 pub use crate::calendar::{DateFunction, DatePair, Precision};
 use crate::calendar::{date_text, timestamp_text};
+pub use crate::compare::Comparison;
 use crate::decimal::{DecimalFunction, DecimalPair};
 use crate::math::{DistributionFunction, Function1, Function2, IntFunction};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::ColumnType;
-use std::cmp::Ordering;
 use std::fmt;
 
 /// Most instructions of a typed form; a longer formula stays with evalexpr.
@@ -212,23 +212,6 @@ pub enum ExpensiveFunction {
     Module(u32),
     /// One of a distribution.
     Distribution(DistributionFunction),
-}
-
-/// How two numbers compare.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Comparison {
-    /// `==`
-    Equal,
-    /// `!=`
-    NotEqual,
-    /// `<`
-    Less,
-    /// `<=`
-    LessEqual,
-    /// `>`
-    Greater,
-    /// `>=`
-    GreaterEqual,
 }
 
 /// A column that the formula reads.
@@ -419,45 +402,6 @@ impl Operation {
     }
 }
 
-impl Comparison {
-    /// The one that an operator makes.
-    pub(crate) fn of(operator: &evalexpr::Operator) -> Option<Self> {
-        use evalexpr::Operator;
-        Some(match operator {
-            Operator::Eq => Self::Equal,
-            Operator::Neq => Self::NotEqual,
-            Operator::Lt => Self::Less,
-            Operator::Leq => Self::LessEqual,
-            Operator::Gt => Self::Greater,
-            Operator::Geq => Self::GreaterEqual,
-            _ => return None,
-        })
-    }
-
-    /// Whether two numbers of this order compare so; `None` is that of a NaN with anything.
-    pub fn holds(self, order: Option<Ordering>) -> bool {
-        match self {
-            Self::Equal => order == Some(Ordering::Equal),
-            Self::NotEqual => order != Some(Ordering::Equal),
-            Self::Less => order.is_some_and(Ordering::is_lt),
-            Self::LessEqual => order.is_some_and(Ordering::is_le),
-            Self::Greater => order.is_some_and(Ordering::is_gt),
-            Self::GreaterEqual => order.is_some_and(Ordering::is_ge),
-        }
-    }
-
-    /// The same comparison with its operands exchanged.
-    pub fn exchanged(self) -> Self {
-        match self {
-            Self::Equal | Self::NotEqual => self,
-            Self::Less => Self::Greater,
-            Self::LessEqual => Self::GreaterEqual,
-            Self::Greater => Self::Less,
-            Self::GreaterEqual => Self::LessEqual,
-        }
-    }
-}
-
 impl RegisterType {
     /// The type of a column's register; `None` for text.
     pub fn of_column(ty: ColumnType) -> Option<Self> {
@@ -541,4 +485,18 @@ impl fmt::Display for TypedFormula {
             None => Ok(()),
         }
     }
+}
+
+/// Returns the comparison that an operator stands for, if it is one.
+pub(crate) fn comparison_of(operator: &evalexpr::Operator) -> Option<Comparison> {
+    use evalexpr::Operator;
+    Some(match operator {
+        Operator::Eq => Comparison::Equal,
+        Operator::Neq => Comparison::NotEqual,
+        Operator::Lt => Comparison::Less,
+        Operator::Leq => Comparison::LessEqual,
+        Operator::Gt => Comparison::Greater,
+        Operator::Geq => Comparison::GreaterEqual,
+        _ => return None,
+    })
 }

@@ -72,7 +72,7 @@ impl Lowerer<'_> {
 
     /// A comparison of a text column with a text; `None` for others.
     pub(super) fn text_comparison(&mut self, operator: &Operator, [left, right]: [&Node; 2]) -> Option<Lowered<Term>> {
-        let comparison = Comparison::of(operator)?;
+        let comparison = crate::formula::typed::comparison_of(operator)?;
         let (column, test) = match (self.text_column(left), self.text_column(right)) {
             (Some(column), None) => (column, TextTest::Compare(comparison, self.text(right)?)),
             (None, Some(column)) => (column, TextTest::Compare(comparison.exchanged(), self.text(left)?)),

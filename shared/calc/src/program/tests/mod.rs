@@ -1,5 +1,10 @@
 //! Shards whose rows are longer than they seemed, within a small memory.
 
+#[cfg(feature = "wasm")]
+mod modules;
+mod plans;
+mod reductions;
+
 use super::{JobProgram, ProgramInput, ProgramOutput, RunControl, RunError};
 use crate::budget::ByteBudget;
 use crate::memory::RunMemory;

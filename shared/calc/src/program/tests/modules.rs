@@ -1,9 +1,9 @@
 //! Functions in WebAssembly: what they see, what they may cost, and what hostile ones can do.
 
-use super::super::modules::{define_module, shown_definition};
-use super::super::{Definitions, Evaluator, Formula, FormulaError, Symbols};
 use crate::budget::ByteBudget;
 use crate::engine::{Engine, Plan};
+use crate::formula::{Definitions, Evaluator, Formula, FormulaError, Symbols};
+use crate::formula::{define_module, shown_definition};
 use crate::memory::RunMemory;
 use crate::program::{JobProgram, ProgramInput, RunControl};
 use quipu_spec::block::{Block, Column, RowState, Values};

@@ -1,7 +1,6 @@
 //! The laws, against references that are written another way.
 
 mod exact;
-mod jobs;
 mod laws;
 mod moments;
 mod natural;

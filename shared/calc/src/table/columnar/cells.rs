@@ -1,7 +1,7 @@
 //! Columns of a file as columns of a block.
 
+use crate::columns::{become_type, make_canonical};
 use crate::decimal::{nearest_float, of_float, with_places};
-use crate::engine::make_canonical;
 use crate::math::canonical;
 use crate::table::STRING_CELL_BYTES_MAX;
 use arrow_array::cast::AsArray;
@@ -58,26 +58,6 @@ pub(crate) fn fill(
         }
         Column::String(values) => cells.strings(values, faults),
         Column::Mixed(values) => values.clear(),
-    }
-}
-
-/// Makes the column one of this type; its values are overwritten.
-pub(crate) fn become_type(column: &mut Column, ty: ColumnType) {
-    match (&column, ty) {
-        (Column::Int(_), ColumnType::Int)
-        | (Column::Float(_), ColumnType::Float)
-        | (Column::Boolean(_), ColumnType::Boolean)
-        | (Column::String(_), ColumnType::String)
-        | (Column::Date(_), ColumnType::Date)
-        | (Column::Timestamp(_), ColumnType::Timestamp)
-        | (Column::Decimal(_), ColumnType::Decimal(_)) => {}
-        (_, ColumnType::Int) => *column = Column::Int(Vec::new()),
-        (_, ColumnType::Float) => *column = Column::Float(Vec::new()),
-        (_, ColumnType::Boolean) => *column = Column::Boolean(Vec::new()),
-        (_, ColumnType::String) => *column = Column::String(Vec::new()),
-        (_, ColumnType::Date) => *column = Column::Date(Vec::new()),
-        (_, ColumnType::Timestamp) => *column = Column::Timestamp(Vec::new()),
-        (_, ColumnType::Decimal(_)) => *column = Column::Decimal(Vec::new()),
     }
 }
 

@@ -35,7 +35,7 @@ pub use statistics::ColumnBound;
 
 pub(crate) use nested::nested_variables;
 
-pub(crate) use cells::{become_type, fill};
+pub(crate) use cells::fill;
 pub(crate) use file::unfolded_bytes;
 pub(crate) use guard::name as format_name;
 pub(crate) use schema::{check_columnar, default_type, encode as encode_types, infer_file, reads_as};

@@ -3,8 +3,7 @@
 use super::guard::guarded;
 use super::source::Source;
 use super::thrift::check_structure;
-use crate::formula::typed::Comparison;
-use crate::lookup::order;
+use crate::compare::{Comparison, order};
 use arrow_schema::{DataType, TimeUnit};
 use parquet::file::metadata::ColumnChunkMetaData;
 use parquet::file::page_index::column_index::{ColumnIndexMetaData, PrimitiveColumnIndex};

@@ -7,7 +7,7 @@ use crate::store::command::{Command, CommandOutcome, LogEntry};
 use crate::store::kv::Kv;
 use crate::store::raft::Proposal;
 use crate::store::record::{KeyRecord, OutputRecord, Table, decode};
-use crate::store::tests::{complete, conclude, new_job, submit, waiting_job};
+use crate::store::testing::{complete, conclude, new_job, submit, waiting_job};
 use openraft::async_runtime::AsyncRuntime;
 use openraft::type_config::alias::JoinHandleOf;
 use openraft_rt_sim::{SimInstant, SimRuntime};
