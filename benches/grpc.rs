@@ -9,8 +9,8 @@ mod support;
 
 use anyhow::{Context as _, ensure};
 use futures_util::stream;
-use quipu_master::http::grpc::proto::quipu_client::QuipuClient;
-use quipu_master::http::grpc::proto::{EvaluateRequest, Value, value};
+use quipu_master_server::http::grpc::proto::quipu_client::QuipuClient;
+use quipu_master_server::http::grpc::proto::{EvaluateRequest, Value, value};
 use std::time::Instant;
 use support::Cluster;
 use tokio::sync::mpsc;

@@ -4,10 +4,10 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 
 use bytes::Bytes;
-use quipu_master::metrics::{Exposition, Metrics};
-use quipu_master::scheduler::AttemptCounts;
-use quipu_master::store::metrics::StoreMetrics;
+use quipu_master_server::metrics::{Exposition, Metrics};
+use quipu_master_store::metrics::StoreMetrics;
 use quipu_net::wire::{Payload, ShardOutput};
+use quipu_scheduler::AttemptCounts;
 use quipu_spec::evaluation::EvalTier;
 use std::hint::black_box;
 use std::time::{Duration, Instant};

@@ -34,17 +34,4 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-#![warn(missing_docs)]
-
-pub mod client;
-pub mod embedded;
-mod library;
-
-pub use library::cluster::{Cluster, Running};
-pub use library::error::Error;
-pub use library::jobs::{Job, Sample, Sweep};
-pub use library::output::Output;
-pub use quipu_api::service;
-pub use quipu_api::workbook::{WorkbookInput, WorkbookRequest};
-pub use quipu_calc::render::{EvalFailure, EvalOutcome, EvalResult};
-pub use quipu_spec::job as spec;
+pub use quipu_sdk::*;

@@ -1,13 +1,5 @@
-//! The `quipu` binary: the command line of the library's clusters.
-
-mod cmd;
-mod failure;
-mod init;
-mod output;
-#[cfg(feature = "top")]
-mod top;
-mod up;
+//! The `quipu` binary. Its code is a library, so that it compiles in parallel with the crates that it uses.
 
 fn main() -> std::process::ExitCode {
-    cmd::main()
+    quipu_cli::main()
 }

@@ -2,9 +2,9 @@
 
 use crate::support::{Cluster, START_PATIENCE};
 use futures_util::{StreamExt, stream};
-use quipu_master::http::grpc::proto::evaluate_response::Outcome;
-use quipu_master::http::grpc::proto::quipu_client::QuipuClient;
-use quipu_master::http::grpc::proto::{
+use quipu_master_server::http::grpc::proto::evaluate_response::Outcome;
+use quipu_master_server::http::grpc::proto::quipu_client::QuipuClient;
+use quipu_master_server::http::grpc::proto::{
     EvaluateRequest, Formulas, JobState, ResultsRequest, SubmitRequest, Value, WatchRequest, WorkbookCall,
     submit_request, value,
 };

@@ -79,7 +79,7 @@ impl Source {
 
 fn is_test_attribute(line: &str) -> bool {
     let is_condition = line.starts_with("#[cfg(") && !line.contains("not(");
-    is_condition && ["(test)", "(test,", "feature = \"fake\""].iter().any(|word| line.contains(word))
+    is_condition && ["(test)", "(test,"].iter().any(|word| line.contains(word))
 }
 
 /// Name of the module that a line declares in a file of its own.
@@ -230,31 +230,90 @@ fn a_name_of_a_type_has_one_meaning() {
     assert_none("names in the list that fewer types share by now", &stale);
 }
 
-/// Crates of this workspace that each one may name, in its tests too.
-const LAYERS: [(&str, &[&str]); 8] = [
-    ("quipu-spec", &[]),
-    ("quipu-calc", &["quipu-spec"]),
-    ("quipu-net", &["quipu-spec"]),
-    ("quipu-api", &["quipu-spec", "quipu-calc"]),
-    ("quipu-node", &["quipu-spec", "quipu-net"]),
-    ("quipu-worker", &["quipu-spec", "quipu-calc", "quipu-net", "quipu-node"]),
-    ("quipu-master", &["quipu-spec", "quipu-calc", "quipu-net", "quipu-node", "quipu-api"]),
-    ("quipu", &["quipu-spec", "quipu-calc", "quipu-net", "quipu-node", "quipu-api", "quipu-master", "quipu-worker"]),
+/// The crates that each crate may depend on, without the prefix `quipu-`. It may also depend on what those may.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("spec", &[]),
+    ("kernel", &["spec"]),
+    ("formula", &["kernel"]),
+    ("engine", &["formula"]),
+    ("table", &["kernel"]),
+    ("reduce", &["table"]),
+    ("calc", &["engine", "reduce"]),
+    ("api", &["calc"]),
+    ("chart", &["calc"]),
+    ("net", &["spec"]),
+    ("node", &["net"]),
+    ("worker", &["calc", "node"]),
+    ("scheduler", &["spec"]),
+    ("master-store", &["api", "node"]),
+    ("master-core", &["scheduler", "master-store"]),
+    ("master-replication", &["master-core"]),
+    ("master-server", &["master-core", "chart"]),
+    ("master", &["master-replication", "master-server"]),
+    ("sdk", &["master-core", "worker"]),
+    ("cli", &["sdk", "master"]),
+    ("quipu", &["cli"]),
 ];
+
+/// What the tests of a crate may use besides: the simulator commits to a real store, and the client talks to a real server.
+const TEST_LAYERS: [(&str, &str); 2] = [("scheduler", "master-store"), ("sdk", "master-server")];
+
+fn layer_of(package: &str) -> &str {
+    package.strip_prefix("quipu-").unwrap_or(package)
+}
+
+/// Returns whether `upper` is `lower` or may depend on it.
+fn reaches(upper: &str, lower: &str) -> bool {
+    let (_, below) = LAYERS.iter().find(|(name, _)| *name == upper).unwrap_or_else(|| panic!("{upper} has no layer"));
+    upper == lower || below.iter().any(|next| reaches(next, lower))
+}
 
 #[test]
 fn dependencies_run_one_way() {
     let packages = packages("Cargo.toml");
     for package in &packages {
-        let name = package["name"].as_str().expect("a name");
-        let (_, allowed) = LAYERS.iter().find(|(known, _)| *known == name).unwrap_or_else(|| panic!("{name} is new"));
-        let dependencies = package["dependencies"].as_array().expect("dependencies");
-        let needed: BTreeSet<&str> = dependencies.iter().filter_map(|dependency| dependency["name"].as_str()).collect();
-        let wrong: Vec<_> =
-            needed.iter().filter(|needed| needed.starts_with("quipu") && !allowed.contains(needed)).collect();
-        assert!(wrong.is_empty(), "{name} must not depend on {wrong:?}");
+        let name = layer_of(package["name"].as_str().expect("a name"));
+        for dependency in package["dependencies"].as_array().expect("dependencies") {
+            let Some(needed) = dependency["name"].as_str().expect("a name").strip_prefix("quipu-") else { continue };
+            let for_tests = TEST_LAYERS.iter().any(|(of, extra)| *of == name && reaches(extra, needed));
+            let is_allowed = reaches(name, needed) || (dependency["kind"] == "dev" && for_tests);
+            assert!(is_allowed, "{name} must not depend on {needed}");
+        }
     }
     assert_eq!(packages.len(), LAYERS.len(), "every crate has its layer");
+}
+
+#[test]
+fn no_crate_has_more_than_16000_lines() {
+    let sources = sources();
+    for package in packages("Cargo.toml") {
+        let directory = Path::new(package["manifest_path"].as_str().expect("a path")).with_file_name("src");
+        let own = sources.values().filter(|source| !source.is_test && source.path.starts_with(&directory));
+        // Comments and blank lines count; a file's unit tests stand at its end.
+        let product = own.filter_map(|source| source.text.split("\n#[cfg(test)]\nmod tests {").next());
+        let lines: usize = product.map(|text| text.lines().count()).sum();
+        assert!(lines <= 16_000, "{} has {lines} lines: split it by subject", package["name"]);
+    }
+}
+
+#[test]
+fn tests_and_binary_share_one_build() {
+    let built = |edges| -> BTreeSet<String> {
+        let args = ["tree", "--locked", "--offline", "--prefix", "none", "--format", "{p} {f}", "--edges", edges];
+        cargo(&args).lines().map(|line| line.trim_end_matches("(*)").trim_end().to_owned()).collect()
+    };
+    let rebuilt: Vec<String> = built("normal,build").difference(&built("normal,build,dev")).cloned().collect();
+    assert_none("dev-dependencies change the features of", &rebuilt);
+}
+
+#[test]
+fn sdk_needs_no_raft_or_dashboard() {
+    let tree = built_into("quipu-sdk");
+    let names: BTreeSet<&str> = tree.lines().filter_map(|line| line.split_whitespace().next()).collect();
+    assert!(names.contains("quipu-master-core"), "{names:?}");
+    for refused in ["openraft", "maud", "tonic-reflection", "quipu-master-server", "clap"] {
+        assert!(!names.contains(refused), "{refused} is built into the sdk");
+    }
 }
 
 /// Everything that is built into a package, features included.
@@ -287,23 +346,16 @@ fn what_a_job_is_takes_next_to_nothing() {
 }
 
 #[test]
-fn the_product_has_no_fake_in_it() {
-    let tree = built_into("quipu");
-    assert!(tree.contains("quipu-api"), "{tree}");
-    assert!(!tree.contains("feature \"fake\""), "the fake cluster is for dev-dependencies");
-}
-
-#[test]
 fn pure_modules_name_no_clock_and_no_unordered_map() {
     let impure = ["async ", "tokio", "SystemTime", "rand::", "HashMap", "HashSet", "std::fs", "std::net", "ractor::"];
     // What Cargo can't say, since these are parts of crates that do more.
     let pure = [
-        "master/src/scheduler/",
-        "master/src/store/apply.rs",
-        "master/src/store/record.rs",
-        "master/src/store/command.rs",
-        "master/src/jobs/index.rs",
-        "master/src/calendar.rs",
+        "master/scheduler/src/",
+        "master/store/src/apply.rs",
+        "master/store/src/record.rs",
+        "master/store/src/command.rs",
+        "master/core/src/jobs/index.rs",
+        "master/core/src/calendar.rs",
         "worker/src/core/",
     ];
     for part in pure {
@@ -323,8 +375,9 @@ fn nothing_is_left_half_done() {
 #[test]
 fn formulas_are_parsed_in_one_place() {
     let parser = concat!("build_operator", "_tree");
-    let is_product =
-        |source: &Source| ["src/", "shared/", "master/", "worker/"].iter().any(|f| source.name().starts_with(f));
+    let is_product = |source: &Source| {
+        ["cli/", "sdk/", "shared/", "master/", "worker/"].iter().any(|f| source.name().starts_with(f))
+    };
     let found = offences(
         |source| is_product(source) && !source.is_test,
         |line| line.contains(parser) && !line.contains("use "),
@@ -351,7 +404,12 @@ fn messages_and_documents_name_keys_that_there_are() {
     let keys: BTreeSet<&str> = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
     let is_known = |named: &str| keys.iter().any(|key| *key == named || key.starts_with(&format!("{named}.")));
     let mut unknown = offences(
-        |source| !source.is_test && !source.name().starts_with("shared/calc"),
+        |source| {
+            !source.is_test
+                && !["calc", "engine", "formula", "kernel", "reduce", "table"]
+                    .iter()
+                    .any(|name| source.name().starts_with(&format!("shared/{name}/")))
+        },
         |line| {
             let texts = line.split('"').skip(1).step_by(2);
             texts.flat_map(named_limits).any(|named| !is_known(named))

@@ -10,7 +10,6 @@
 pub mod api;
 pub mod detail;
 pub mod eval;
-#[cfg(feature = "fake")]
 #[allow(missing_docs, reason = "for tests")]
 pub mod fake;
 pub mod library;

@@ -15,26 +15,10 @@
 #![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
-pub mod budget;
-pub mod calendar;
-mod columns;
-mod compare;
-mod control;
-pub mod decimal;
-pub mod engine;
 mod expression;
-pub mod formula;
 pub mod lookup;
-pub mod math;
-pub mod memory;
 pub mod program;
-pub mod reduce;
 pub mod render;
-pub mod source;
-mod syntax;
-pub mod table;
-#[cfg(feature = "wasm")]
-mod wasm;
 pub mod workbook;
 
 pub use expression::{
@@ -42,10 +26,15 @@ pub use expression::{
 };
 pub use formula::{Arguments, CustomFunction, CustomFunctionError, ErrorCode, FormulaError, ValueRef};
 pub use math::NUMERICS_VERSION;
+pub use quipu_engine::{self as engine, source};
+pub use quipu_formula as formula;
+pub use quipu_kernel::{budget, calendar, decimal, math, memory};
+pub use quipu_reduce as reduce;
 pub use quipu_spec::block::{Column, RowError};
 pub use quipu_spec::decimal::Decimal;
 pub use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 pub use quipu_spec::job::{ColumnType, FunctionSet, Scalar, SymbolPolicy};
+pub use quipu_table as table;
 pub use reduce::ReduceError;
 
 /// The examples of the page are run.

@@ -1,7 +1,7 @@
 //! Charts in the terminal and as SVG.
 
 use crate::support::command::{run, run_in};
-use quipu_master::chart::{ChartKeys, charts_of, svg_document};
+use quipu_chart::{ChartKeys, charts_of, svg_document};
 use quipu_spec::job::ResultFormat;
 
 fn svg(args: &[&str]) -> String {

@@ -1,21 +1,21 @@
 //! Columns into a column, block by block.
 
 use super::{CompiledExpression, Expression};
-use crate::calendar::NO_DATE;
-use crate::columns::become_type;
-use crate::engine::Engine;
-use crate::render::{date_array, decimal_array, timestamp_array};
-use crate::table::columnar::{default_type, fill, reads_as};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch, StringArray};
 use arrow_buffer::{BooleanBuffer, NullBuffer};
 use arrow_schema::DataType;
+use quipu_engine::Engine;
+use quipu_kernel::calendar::NO_DATE;
+use quipu_kernel::columns::become_type;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, OnError, Scalar, TableColumn};
+use quipu_table::columnar::{default_type, fill, reads_as};
+use quipu_table::render::{date_array, decimal_array, timestamp_array};
 use std::sync::Arc;
 
 /// A column that the caller lends: its values, and which of them are null.

@@ -14,14 +14,14 @@ pub use columns::{ColumnError, ColumnEvaluator, ColumnRef, ColumnResult};
 pub use reduce::Reducer;
 pub use row::RowEvaluator;
 
-use crate::engine::{Plan, RowProgram};
-use crate::formula::typed::TypedFormula;
-use crate::formula::{CustomFunction, Definitions, ERRORS_EACH_MAX, Formula, FormulaError, Symbols, ValueRef, declare};
-use crate::reduce::{ReduceError, ReducerSet, parse_reductions};
-use crate::table::columnar::default_type;
 use arrow_schema::Schema;
+use quipu_engine::{Plan, RowProgram};
+use quipu_formula::typed::TypedFormula;
+use quipu_formula::{CustomFunction, Definitions, ERRORS_EACH_MAX, Formula, FormulaError, Symbols, ValueRef, declare};
+use quipu_reduce::{ReduceError, ReducerSet, parse_reductions};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{ColumnType, Scalar, SymbolPolicy};
+use quipu_table::columnar::default_type;
 use std::fmt;
 use std::sync::Arc;
 

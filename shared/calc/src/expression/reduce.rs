@@ -2,9 +2,9 @@
 
 use super::columns::{ColumnError, ColumnRef, LentRows, extend};
 use super::{CompiledExpression, Expression};
-use crate::engine::Engine;
-use crate::reduce::{ReduceError, ReducerSet};
 use arrow_array::RecordBatch;
+use quipu_engine::Engine;
+use quipu_reduce::{ReduceError, ReducerSet};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, ERRORS_KEPT_MAX, RowError, RowState, Values};
 use quipu_spec::job::OnError;

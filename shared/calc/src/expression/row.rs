@@ -1,8 +1,8 @@
 //! One row at a time.
 
 use super::Expression;
-use crate::calendar::NO_DATE;
-use crate::formula::{ErrorCode, Evaluator, FormulaError, ValueRef};
+use quipu_formula::{ErrorCode, Evaluator, FormulaError, ValueRef};
+use quipu_kernel::calendar::NO_DATE;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, Scalar};
 

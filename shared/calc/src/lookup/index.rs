@@ -2,18 +2,18 @@
 
 use super::keys::{is_null, shown, value, write_key};
 use super::{JoinColumns, check_size};
-use crate::budget::Charge;
-use crate::compare::order;
-use crate::memory::RunMemory;
 use crate::program::{CompileError, RunControl, RunError, StepError};
-use crate::table::columnar::{ColumnarFile, Decode, KeptPages, RowsRequest, Source};
-use crate::table::{RecordIndexer, TableError, TableReader};
 use bytes::Bytes;
+use quipu_kernel::budget::Charge;
+use quipu_kernel::compare::order;
+use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::error::Code;
 use quipu_spec::job::{Scalar, TableSchema};
 use quipu_spec::lookup::JobLookup;
+use quipu_table::columnar::{ColumnarFile, Decode, KeptPages, RowsRequest, Source};
+use quipu_table::{RecordIndexer, TableError, TableReader};
 use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::ops::Range;

@@ -1,6 +1,6 @@
 //! Equality and order of keys. Numbers are compared by their values, whatever their types.
 
-use crate::math;
+use quipu_kernel::math;
 use quipu_spec::block::{Block, Column};
 use quipu_spec::job::Scalar;
 use std::cmp::Ordering;

@@ -7,14 +7,14 @@ mod tests;
 
 pub(crate) use index::LookupIndex;
 
-use crate::budget::ByteBudget;
-use crate::memory::{KeptMemory, RunMemory};
 use crate::program::{CompileError, RunControl, RunError, StepError};
-use crate::table::{arrow_schema, check_formula_inputs, check_schema, column_of};
 use bytes::Bytes;
+use quipu_kernel::budget::ByteBudget;
+use quipu_kernel::memory::{KeptMemory, RunMemory};
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, TableSchema};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
+use quipu_table::{arrow_schema, check_formula_inputs, check_schema, column_of};
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -158,7 +158,7 @@ impl JoinColumns {
         let place = |name: &String| {
             let header = || schema.columns.iter().position(|column| column.name == *name);
             column_of(schema, name).or_else(header).ok_or_else(|| {
-                let known: Vec<&str> = crate::table::variables(schema).take(LOOKUPS_MAX).collect();
+                let known: Vec<&str> = quipu_table::variables(schema).take(LOOKUPS_MAX).collect();
                 refused(format!("its table has no column {name:.80}, only {}", known.join(", ")))
             })
         };

@@ -1,11 +1,11 @@
 //! The memory of an index is that of the runs.
 
 use super::{LoadedLookup, describe_table};
-use crate::budget::ByteBudget;
-use crate::memory::RunMemory;
 use crate::program::{RunControl, RunError, StepError};
-use crate::table::infer_bytes;
+use quipu_kernel::budget::ByteBudget;
+use quipu_kernel::memory::RunMemory;
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey};
+use quipu_table::infer_bytes;
 
 const BYTES_MAX: u64 = 1 << 30;
 

@@ -3,15 +3,15 @@
 use super::output::ShardText;
 use super::run::{Rows, RunError, StepError};
 use super::{JobProgram, ProgramInput};
-use crate::budget::Charge;
-use crate::memory::RunMemory;
-use crate::render::{ColumnarWriter, ColumnsRenderer};
-use crate::table::columnar::{ColumnarFile, ColumnarReader, KeptPages, RowsRequest, Source, unfolded_bytes, unpack};
-use crate::table::dataset::OpenParts;
-use crate::table::{TableError, TableFile};
 use arrow_array::{Array, RecordBatch};
+use quipu_kernel::budget::Charge;
+use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Column, Values};
 use quipu_spec::job::{Scalar, TableFormat, TableSchema};
+use quipu_table::columnar::{ColumnarFile, ColumnarReader, KeptPages, RowsRequest, Source, unfolded_bytes, unpack};
+use quipu_table::dataset::OpenParts;
+use quipu_table::render::{ColumnarWriter, ColumnsRenderer};
+use quipu_table::{TableError, TableFile};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -2,23 +2,23 @@
 
 use super::columnar::OpenFile;
 use super::formulas::{FormulaSet, Reduced};
-use crate::engine::{FormulaFacts, Plan};
-use crate::formula::FormulaType;
-use crate::formula::typed::TypedFormula;
-use crate::formula::{
+use quipu_engine::source::{RowSource, SampleSource, SweepSource, SweptSample};
+use quipu_engine::{FormulaFacts, Plan};
+use quipu_formula::FormulaType;
+use quipu_formula::typed::TypedFormula;
+use quipu_formula::{
     Definitions, ERRORS_EACH_MAX, Formula, FormulaError, FormulaLimits, Symbols, become_type, constant, declare,
 };
-use crate::reduce::{JobReducers, ReduceError, ReducerSet};
-use crate::render::{
-    MapRenderer, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, ResultColumn, RowRenderer, columnar_header,
-    unit_rows as unit_rows_of,
-};
-use crate::source::{RowSource, SampleSource, SweepSource, SweptSample};
-use crate::table::columnar::{ColumnBound, Decode, RowsRequest, default_type, nested_variables};
-use crate::table::{arrow_schema, check_formula_inputs, check_output_name, check_schema, check_text_output, column_of};
+use quipu_reduce::{JobReducers, ReduceError, ReducerSet};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{ColumnType, Draw, JobKind, JobSpec, QueueOptions, RowFormat, Scalar, SymbolPolicy, TableInput};
+use quipu_table::columnar::{ColumnBound, Decode, RowsRequest, default_type, nested_variables};
+use quipu_table::render::{
+    MapRenderer, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, ResultColumn, RowRenderer, columnar_header,
+    unit_rows as unit_rows_of,
+};
+use quipu_table::{arrow_schema, check_formula_inputs, check_output_name, check_schema, check_text_output, column_of};
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Display;
 use std::ops::Range;

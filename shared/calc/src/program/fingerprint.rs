@@ -4,10 +4,10 @@
 //! Where the input lies, and what the job is called, are no part of it.
 
 use super::{JobProgram, ProgramInput, RunControl};
-use crate::table::TableError;
-use crate::table::dataset::PartBytes;
 use blake3::{Hash, Hasher};
 use quipu_spec::job::{JobKind, JobSpec, TableInput};
+use quipu_table::TableError;
+use quipu_table::dataset::PartBytes;
 use serde::Serialize;
 use std::collections::HashMap;
 use std::ops::Range;

@@ -9,18 +9,18 @@ mod run;
 mod sheet;
 mod supplied;
 
-pub use crate::control::RunControl;
 pub use compile::{CompileError, FormulaProgram, FormulaSurroundings, JobProgram, RefusedFormula};
 pub use fingerprint::Fingerprints;
+pub use quipu_kernel::control::RunControl;
 pub use run::RunError;
 pub(crate) use run::StepError;
 
-use crate::budget::Charge;
-use crate::table::TableFile;
-use crate::table::dataset::Pieces;
 use bytes::Bytes;
+use quipu_kernel::budget::Charge;
 use quipu_spec::block::RowError;
 use quipu_spec::evaluation::EvalTier;
+use quipu_table::TableFile;
+use quipu_table::dataset::Pieces;
 use std::sync::Arc;
 
 /// The input of a shard, once it is here.

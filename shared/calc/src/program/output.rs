@@ -1,8 +1,8 @@
 //! The output of a shard while it is written. Its memory is charged before it is allocated.
 
-use crate::budget::{Charge, OverBudget};
-use crate::memory::RunMemory;
-use crate::render::RowText;
+use quipu_kernel::budget::{Charge, OverBudget};
+use quipu_kernel::memory::RunMemory;
+use quipu_table::render::RowText;
 use std::sync::Arc;
 
 /// The smallest step by which the room of an output grows.

@@ -4,16 +4,16 @@ use super::compile::refuse;
 use super::formulas::{FormulaSet, Reduced};
 use super::supplied::{Supplied, Supplies, drawn_name};
 use super::{CompileError, JobProgram};
-use crate::engine::Plan;
-use crate::formula::{Definitions, Formula, FormulaError, FormulaLimits, Symbols, constant};
-use crate::reduce::{
+use quipu_engine::Plan;
+use quipu_formula::{Definitions, Formula, FormulaError, FormulaLimits, Symbols, constant};
+use quipu_reduce::{
     ColumnReducers, GroupPlan, GroupReducers, JobReducers, NamedResult, ReduceError, aggregate_name, check_aggregates,
 };
-use crate::render::{OutputCell, OutputLayout};
-use crate::table::check_name;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{Aggregate, ColumnType, JobKind, JobSpec, Reduction, Scalar, SymbolPolicy};
+use quipu_table::check_name;
+use quipu_table::render::{OutputCell, OutputLayout};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 

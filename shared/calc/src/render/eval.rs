@@ -1,11 +1,11 @@
 //! Results of `eval`: one JSON object a formula, and what is made from it.
 
-use super::{Cell, end_csv_line, write_csv_text, write_json, write_json_text, write_plain};
-use crate::calendar::{parse_date, parse_timestamp};
-use crate::formula::FormulaError;
+use quipu_formula::FormulaError;
+use quipu_kernel::calendar::{parse_date, parse_timestamp};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::error::{Code, CodeText, ErrorKind};
 use quipu_spec::job::{Scalar, named_float};
+use quipu_table::render::{Cell, end_csv_line, write_csv_text, write_json, write_json_text, write_plain};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::fmt::Write as _;
@@ -178,7 +178,7 @@ pub fn write_eval_object(out: &mut Vec<u8>, index: u64, result: &Result<Scalar, 
 /// Writes the members of a value, as in `"type":"int","value":16`.
 pub fn write_typed_value(out: &mut Vec<u8>, value: &Scalar) {
     out.extend_from_slice(b"\"type\":\"");
-    out.extend_from_slice(super::type_name(value).as_bytes());
+    out.extend_from_slice(quipu_table::render::type_name(value).as_bytes());
     out.extend_from_slice(b"\",\"value\":");
     write_json(out, value);
 }
@@ -397,7 +397,7 @@ mod tests {
             (tuple, "(1, 2, NaN, \"a\\\"b\", (()))", "\"(1, 2, NaN, \"\"a\\\"\"b\"\", (()))\""),
         ];
         for (value, plain, csv) in table {
-            let ty = super::super::type_name(&value);
+            let ty = quipu_table::render::type_name(&value);
             let outcome = outcome(Ok(value));
             assert_eq!(plain_of(&outcome), plain);
             assert_eq!(csv_of(&outcome), format!("7,{ty},{csv},,\n"));

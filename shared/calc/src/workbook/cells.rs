@@ -1,10 +1,10 @@
 //! The cells of a workbook as a graph: what each reads, its type, and how many passes must come before it.
 
 use super::{BookError, BookSchemas, BookSpan, BookText, ERRORS_MAX, REDUCE, Workbook};
-use crate::engine::Plan;
-use crate::formula::{Definitions, Formula, FormulaError, Symbols, constant};
 use crate::lookup::{JoinColumns, check_keys};
-use crate::reduce::result_type;
+use quipu_engine::Plan;
+use quipu_formula::{Definitions, Formula, FormulaError, Symbols, constant};
+use quipu_reduce::result_type;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{Aggregate, ColumnType, Scalar, SymbolPolicy};

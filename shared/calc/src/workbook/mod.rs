@@ -13,7 +13,7 @@ pub use cells::{BookCell, BookCellKind};
 pub use passes::{BookPass, BookPlan};
 pub use schema::json_schema;
 
-use crate::formula::{FormulaError, become_type};
+use quipu_formula::{FormulaError, become_type};
 use quipu_spec::error::{Code, CodeText};
 use quipu_spec::job::{Aggregate, OnError, Scalar, SymbolPolicy, TableSchema};
 use quipu_spec::lookup::LookupJoin;

@@ -2,14 +2,14 @@
 
 use super::schema::DIALECT;
 use super::{BookGroup, BookLookup, BookSpan, BookTable, BookTest, BookText, REDUCE, ROWS, Workbook};
-use crate::calendar;
 use crate::lookup::LOOKUPS_MAX;
-use crate::reduce::parse_aggregates;
-use crate::table::is_identifier;
+use quipu_kernel::calendar;
+use quipu_reduce::parse_aggregates;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{Aggregate, ColumnType, OnError, Reduction, Scalar};
 use quipu_spec::lookup::{LookupKey, OnMissing};
+use quipu_table::is_identifier;
 use std::collections::HashMap;
 use toml_edit::{ImDocument, Item, TableLike, Value};
 

@@ -56,5 +56,5 @@ fn text_that_does_not_parse_has_one_error_with_its_place() {
 #[test]
 fn many_unknown_names_are_cut_off() {
     let text = (0..500).map(|n| format!("unknown_{n}")).collect::<Vec<_>>().join(" + ");
-    assert_eq!(Compiler::new().compile(&text).unwrap_err().errors().len(), crate::formula::ERRORS_EACH_MAX);
+    assert_eq!(Compiler::new().compile(&text).unwrap_err().errors().len(), quipu_formula::ERRORS_EACH_MAX);
 }

@@ -1,8 +1,8 @@
 //! Several formulas of a job: the same bytes whoever evaluates them and however the job is cut.
 
 use super::super::{CompileError, JobProgram, ProgramInput, RunControl};
-use crate::budget::ByteBudget;
-use crate::memory::RunMemory;
+use quipu_kernel::budget::ByteBudget;
+use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::RowError;
 use quipu_spec::error::Code;

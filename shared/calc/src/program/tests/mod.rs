@@ -6,8 +6,8 @@ mod plans;
 mod reductions;
 
 use super::{JobProgram, ProgramInput, ProgramOutput, RunControl, RunError};
-use crate::budget::ByteBudget;
-use crate::memory::RunMemory;
+use quipu_kernel::budget::ByteBudget;
+use quipu_kernel::memory::RunMemory;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, QueueOptions, Reduction, RowFormat, Scalar};

@@ -1,11 +1,11 @@
 //! Functions in WebAssembly: what they see, what they may cost, and what hostile ones can do.
 
-use crate::budget::ByteBudget;
-use crate::engine::{Engine, Plan};
-use crate::formula::{Definitions, Evaluator, Formula, FormulaError, Symbols};
-use crate::formula::{define_module, shown_definition};
-use crate::memory::RunMemory;
 use crate::program::{JobProgram, ProgramInput, RunControl};
+use quipu_engine::{Engine, Plan};
+use quipu_formula::{Definitions, Evaluator, Formula, FormulaError, Symbols};
+use quipu_formula::{define_module, shown_definition};
+use quipu_kernel::budget::ByteBudget;
+use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{ColumnType, JobSpec, OnError, Scalar};

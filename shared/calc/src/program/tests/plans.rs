@@ -1,7 +1,7 @@
 //! Formulas that must have an intermediate representation.
 
-use crate::engine::Plan;
-use crate::formula::{Definitions, Formula, FormulaError, FormulaLimits};
+use quipu_engine::Plan;
+use quipu_formula::{Definitions, Formula, FormulaError, FormulaLimits};
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::ColumnType;
 

@@ -1,9 +1,9 @@
 //! Whole jobs, shard by shard and pass by pass.
 
-use crate::budget::ByteBudget;
-use crate::memory::RunMemory;
 use crate::program::{JobProgram, ProgramInput};
-use crate::reduce::{JobReducers, ReduceError, parse_aggregates};
+use quipu_kernel::budget::ByteBudget;
+use quipu_kernel::memory::RunMemory;
+use quipu_reduce::{JobReducers, ReduceError, parse_aggregates};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, RowFormat};

@@ -1,0 +1,31 @@
+//! Lists the documents that an optimised binary carries, for its master to serve. Other builds read them from the tree,
+//! so that an edit of a document compiles nothing.
+
+use std::error::Error;
+use std::fmt::Write;
+use std::path::Path;
+use std::{env, fs};
+
+fn main() -> Result<(), Box<dyn Error>> {
+    println!("cargo::rerun-if-changed=build.rs");
+    let mut list = String::new();
+    if env::var("PROFILE")? == "release" {
+        // A new document changes the summary. The compiler itself follows what is in the files.
+        println!("cargo::rerun-if-changed=../docs/SUMMARY.md");
+        println!("cargo::rerun-if-changed=../docs/images");
+        let mut names = Vec::new();
+        for folder in ["", "images/"] {
+            for entry in fs::read_dir(Path::new("../docs").join(folder))? {
+                names.push(format!("{folder}{}", entry?.file_name().to_string_lossy()));
+            }
+        }
+        names.sort();
+        for name in names.iter().filter(|name| [".md", ".png", ".svg"].iter().any(|ending| name.ends_with(ending))) {
+            writeln!(
+                list,
+                r#"({name:?}, include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/", {name:?}))),"#
+            )?;
+        }
+    }
+    Ok(fs::write(Path::new(&env::var("OUT_DIR")?).join("documents.rs"), format!("&[{list}]"))?)
+}

@@ -1,0 +1,13 @@
+//! The files of `docs/`, which a master serves. They are here, so that an edit does not compile the master again.
+
+use std::borrow::Cow;
+
+/// Empty in a development build.
+static CARRIED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/documents.rs"));
+
+pub(super) fn file(name: &str) -> Option<Cow<'static, [u8]>> {
+    if CARRIED.is_empty() {
+        return std::fs::read(format!("{}/../docs/{name}", env!("CARGO_MANIFEST_DIR"))).ok().map(Cow::Owned);
+    }
+    CARRIED.iter().find(|(known, _)| *known == name).map(|(_, bytes)| Cow::Borrowed(*bytes))
+}

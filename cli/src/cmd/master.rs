@@ -1,0 +1,461 @@
+//! `quipu master`: runs a master node.
+
+use super::reload::Follower;
+use super::serve::{
+    Lifeline, NodeParts, certificate_files, check_reach, export_traces, print_ready, secret_file, shutdown,
+};
+use super::{Context, Session, parse};
+use crate::cmd::job::print_list;
+use crate::failure::{Exit, Failure};
+use crate::output::Format;
+use crate::output::destination::Destination;
+use futures_util::{FutureExt, StreamExt};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use quipu_api::service::{Code, MasterChange, MasterView, ServiceError};
+use quipu_calc::formula::{Definitions, split_definitions};
+use quipu_master::node::{MasterNode, MasterNodeConfig, MasterNodeError};
+use quipu_master_core::eval::{EvalConfig, EvalEngine};
+use quipu_master_replication::{PeersConfig, PeersError};
+use quipu_master_server::http::{HttpConfig, HttpError};
+use quipu_master_store::StoreError;
+use quipu_net::link::LinkConfig;
+use quipu_net::trust::{CertificateFiles, ClusterSecret};
+use quipu_node::config::{Config, GOSSIP_PORT, HTTP_PORT, Overrides, PEERS_PORT, RPC_PORT, parse_ip};
+use quipu_node::live::Live;
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::{NodeId, Role};
+use std::fs;
+use std::io::{self, Write};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+const EXAMPLES: &str = "\
+Examples:
+  quipu master
+  quipu master --http 0.0.0.0:7402 --rpc 0.0.0.0:7401 --gossip 0.0.0.0:7400 --advertise 10.0.0.1 \\
+      --secret-file /etc/quipu/secret --data-dir /var/lib/quipu
+  quipu master --http 10.0.0.2 --rpc 10.0.0.2 --gossip 10.0.0.2 --peers 10.0.0.2 \\
+      --join --seed 10.0.0.1:7400 --secret-file /etc/quipu/secret --data-dir /var/lib/quipu
+  quipu master list
+  quipu master transfer master-2
+  quipu master remove master-3
+
+Without --secret-file a secret is made in the state folder. Beyond loopback HTTP is served over TLS. The data folder
+holds jobs, results and uploads: a master that is started on it again goes on with them. Without --data-dir they go with
+the process. `quipu store` checks and backs up a data folder.
+
+Exit codes: 78 where the data folder is in use or of another version, or the cluster has a master with another store;
+65 where the folder is damaged or has lost jobs.";
+
+/// Run a master node, or manage those that share a job log
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = EXAMPLES, args_conflicts_with_subcommands = true)]
+pub(crate) struct MasterArgs {
+    #[command(subcommand)]
+    pub(crate) manage: Option<MasterCommand>,
+
+    /// Address to serve clients on; port 0 takes a free one
+    #[arg(long, value_name = "ADDR", value_parser = parse::address::<HTTP_PORT>)]
+    http: Option<SocketAddr>,
+
+    /// Address to listen for workers on; port 0 takes a free one
+    #[arg(long, value_name = "ADDR", value_parser = parse::address::<RPC_PORT>)]
+    rpc: Option<SocketAddr>,
+
+    /// Address for other masters, where several share a job log; port 0 takes a free one
+    ///
+    /// The first one begins the log with the jobs that it has, the others --join it.
+    #[arg(long, value_name = "ADDR", value_parser = parse::address::<PEERS_PORT>)]
+    peers: Option<SocketAddr>,
+
+    /// Take part in the job log of the masters that a --seed leads to
+    ///
+    /// With an empty data folder the first time; afterwards it changes nothing. The master is ready when it has a vote.
+    #[arg(long)]
+    join: bool,
+    /// With --join: follow the log without a vote, until `quipu master add`
+    #[arg(long, conflicts_with = "replace")]
+    standby: bool,
+    /// With --join: take the place of this master, which is removed once the new one has caught up
+    #[arg(long, value_name = "NODE", value_parser = |text: &str| NodeId::try_from(text.to_owned()))]
+    replace: Option<NodeId>,
+
+    /// Address to gossip on; port 0 takes a free one
+    #[arg(long, value_name = "ADDR", value_parser = parse::address::<GOSSIP_PORT>)]
+    gossip: Option<SocketAddr>,
+
+    /// IP or IP:PORT that others reach this node at, where that is not the bound address; `auto` finds it out
+    ///
+    /// It is then the address of the route to the first seed, or else to the world.
+    #[arg(long, value_name = "IP")]
+    advertise: Option<String>,
+
+    /// A node to join through; repeatable
+    #[arg(long = "seed", value_name = "HOST:PORT")]
+    seeds: Vec<String>,
+
+    /// Further host names that clients may call this master by; repeatable
+    #[arg(long = "host-name", value_name = "NAME")]
+    host_names: Vec<String>,
+
+    /// Own certificate for HTTP and gRPC (PEM), such as browsers take; HTTP is then TLS on loopback, too
+    #[arg(long, value_name = "FILE")]
+    http_cert: Option<PathBuf>,
+
+    /// Its private key (PEM)
+    #[arg(long, value_name = "FILE")]
+    http_key: Option<PathBuf>,
+
+    /// Name of the node [default: a fresh one at every start]
+    #[arg(long, value_name = "ID", value_parser = |text: &str| NodeId::try_from(text.to_owned()))]
+    node_id: Option<NodeId>,
+
+    /// Folder for jobs, results and uploads [default: a temporary one]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+
+    /// Own certificate of this node (PEM), instead of one signed by the secret's authority
+    #[arg(long, value_name = "FILE")]
+    tls_cert: Option<PathBuf>,
+
+    /// Its private key (PEM)
+    #[arg(long, value_name = "FILE")]
+    tls_key: Option<PathBuf>,
+
+    /// The authority that signed the nodes' certificates (PEM)
+    #[arg(long, value_name = "FILE")]
+    tls_ca: Option<PathBuf>,
+
+    /// Log to this file instead of standard error; opened again on SIGHUP
+    #[arg(long, value_name = "FILE")]
+    log_file: Option<PathBuf>,
+
+    #[command(flatten)]
+    lifeline: Lifeline,
+}
+
+/// Of a running cluster whose masters share a job log.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum MasterCommand {
+    /// List the masters that share the job log
+    List {
+        /// Form of the output
+        #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+        format: Format,
+    },
+    /// Say whether the masters are well, and what to do if not
+    ///
+    /// The master at hand answers, also while none leads. Exit codes: 0 all are well; 75 one leads, but another is away, in
+    /// trouble or lacks results; 69 none leads.
+    #[command(after_long_help = "Examples:\n  quipu master status\n  quipu master status -O json")]
+    Status {
+        /// Form of the output
+        #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+        format: Format,
+    },
+    /// Give a vote to a master that was started with --join --standby
+    ///
+    /// Waits until it has all jobs, results and uploads.
+    #[command(after_long_help = "Examples:\n  quipu master add master-4")]
+    Add {
+        /// The master's node
+        #[arg(value_name = "NODE")]
+        node: String,
+    },
+    /// Write everything that a running cluster keeps to one file
+    ///
+    /// Jobs, results, uploads, schedules, functions and tokens as of one moment, of one master or several.
+    /// `quipu store import` makes a data folder of the file.
+    #[command(after_long_help = "Examples:\n  quipu master backup backup.tar")]
+    Backup {
+        /// The file, which appears once it is whole; - is standard output
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+    },
+    /// Take a master out of them, dead or alive
+    ///
+    /// A new one can take its place (`quipu master --join`), with an empty data folder.
+    Remove {
+        /// The master's node
+        #[arg(value_name = "NODE")]
+        node: String,
+    },
+    /// Let another master lead, before this one is stopped for long
+    Transfer {
+        /// The master's node
+        #[arg(value_name = "NODE")]
+        node: String,
+    },
+}
+
+const HEADER: [&str; 8] = ["master", "leads", "votes", "up", "behind", "missing", "version", "address"];
+
+impl MasterCommand {
+    async fn run(&self, context: &Context) -> Result<(), Failure> {
+        context.require_cluster()?;
+        let session = Session::open(context).await?;
+        match self {
+            Self::List { format } => print(*format, &session.service.masters().await?)?,
+            Self::Status { format } => {
+                let masters = session.service.masters_at_hand().await?;
+                print(*format, &masters)?;
+                verdict(&masters)?;
+            }
+            Self::Backup { file } => backup(&session, file).await?,
+            Self::Add { node } => session.service.change_master(node.clone(), MasterChange::Add).await?,
+            Self::Remove { node } => session.service.change_master(node.clone(), MasterChange::Remove).await?,
+            Self::Transfer { node } => session.service.change_master(node.clone(), MasterChange::Lead).await?,
+        }
+        Ok(())
+    }
+}
+
+fn print(format: Format, masters: &[MasterView]) -> Result<(), Failure> {
+    print_list(format, masters, &HEADER, cells, &mut io::stdout().lock())
+        .map_err(|error| Failure::write(&error, &"standard output"))
+}
+
+/// Fails with what is wrong with these masters.
+fn verdict(masters: &[MasterView]) -> Result<(), Failure> {
+    if !masters.is_empty() && !masters.iter().any(|master| master.leader) {
+        let voters = masters.iter().filter(|master| master.votes);
+        let (all, up) = (voters.clone().count(), voters.filter(|master| master.up).count());
+        let message = format!("no master leads: {up} of {all} that vote are up, and it takes {}", all / 2 + 1);
+        let hint = "start those that are away; if they are gone for good, see `quipu store recover --help`";
+        return Err(Failure::from(ServiceError::new(Code::NoLeader, message)).hint(hint));
+    }
+    let lacks = |master: &MasterView| {
+        let missing = master.missing.filter(|missing| *missing > 0)?;
+        Some(format!("master {} still lacks {missing} outputs or uploads", master.id))
+    };
+    let wrong: Vec<String> = masters.iter().filter_map(|master| master.warning().or_else(|| lacks(master))).collect();
+    if wrong.is_empty() { Ok(()) } else { Err(Failure::new(Exit::TryAgain, wrong.join("; "))) }
+}
+
+async fn backup(session: &Session, file: &Path) -> Result<(), Failure> {
+    let mut out = Destination::open(Some(file))?;
+    session.signals.leftover(out.temporary());
+    if let Some(temporary) = out.temporary() {
+        // It has the data of every namespace.
+        fs::set_permissions(temporary, fs::Permissions::from_mode(0o600)).map_err(|error| out.failure(&error))?;
+    }
+    let copy = async {
+        let mut pieces = session.service.backup().await?;
+        while let Some(piece) = pieces.next().await {
+            out.write_all(&piece?).map_err(|error| out.failure(&error))?;
+        }
+        out.commit()
+    };
+    tokio::select! {
+        copied = copy => copied,
+        () = session.signals.first() => Err(super::runner::interrupted()),
+    }
+}
+
+fn cells(master: &MasterView) -> Vec<String> {
+    let yes = |is: bool| if is { "yes" } else { "no" }.to_owned();
+    vec![
+        master.id.clone(),
+        yes(master.leader),
+        yes(master.votes),
+        yes(master.up),
+        master.behind.map(|entries| entries.to_string()).unwrap_or_default(),
+        master.missing.map(|blobs| blobs.to_string()).unwrap_or_default(),
+        master.version.clone().unwrap_or_default(),
+        master.address.clone().unwrap_or_default(),
+    ]
+}
+
+impl MasterArgs {
+    pub(crate) fn override_config(&self, overrides: &mut Overrides) {
+        overrides
+            .set("--http", "master.http", self.http)
+            .set("--rpc", "master.rpc", self.rpc)
+            .set("--gossip", "master.gossip", self.gossip)
+            .set("--peers", "master.peers", self.peers)
+            .set("--join", "master.join", self.join.then_some(true))
+            .set("--standby", "master.standby", self.standby.then_some(true))
+            .set("--replace", "master.replace", self.replace.as_ref())
+            .set("--advertise", "gossip.advertise", self.advertise.as_ref())
+            .set("--seed", "gossip.seeds", (!self.seeds.is_empty()).then_some(&self.seeds))
+            .set("--host-name", "master.host_names", (!self.host_names.is_empty()).then_some(&self.host_names))
+            .set("--http-cert", "master.http_cert", self.http_cert.as_ref())
+            .set("--http-key", "master.http_key", self.http_key.as_ref())
+            .set("--node-id", "master.node_id", self.node_id.as_ref())
+            .set("--data-dir", "cluster.data_dir", self.data_dir.as_ref())
+            .set("--log-file", "log.file", self.log_file.as_ref())
+            .set("--tls-cert", "cluster.tls_cert", self.tls_cert.as_ref())
+            .set("--tls-key", "cluster.tls_key", self.tls_key.as_ref())
+            .set("--tls-ca", "cluster.tls_ca", self.tls_ca.as_ref());
+    }
+
+    pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        if let Some(command) = &self.manage {
+            return command.run(context).await;
+        }
+        let config = context.config();
+        let functions = split_definitions(&config.functions.define);
+        Definitions::parse(&functions, &config.limits.formula, &[])
+            .map_err(|error| Failure::new(Exit::Config, format!("functions.define is wrong: {error}")))?;
+        make_room_for_connections(config.limits.connections_max);
+        let failed = |error: &dyn std::fmt::Display| Failure::new(Exit::Internal, error.to_string());
+        let node_id = config.master.node_id.clone();
+        let parts = NodeParts::new(config, Role::Master, node_id, config.master.gossip, 0).await?;
+        check_reach(&parts.gossip).await?;
+        let shutdown = shutdown(&self.lifeline)?;
+        let identity = parts.gossip.identity.clone();
+        export_traces(config, &identity)?;
+        super::heap::keep_trimmed();
+
+        let secret = Live::new(parts.secret);
+        let tokens = Live::new(secret.get().http_tokens(&config.cluster.id));
+        let (verified, relatives, cluster_id) = (tokens.clone(), tokens.clone(), config.cluster.id.clone());
+        let mut http = HttpConfig::new(config.master.http, Arc::new(move |token| verified.get().verify(token)));
+        http.relatives = Arc::new(move |token: &str| relatives.get().is_relative(token).then(|| cluster_id.clone()));
+        let session_keys = Live::new(secret.get().session_keys(&config.cluster.id));
+        http.session_keys = session_keys.clone();
+        http.cors_origins.clone_from(&config.master.cors_origins);
+        let settings = Live::new(context.loaded.show());
+        http.pages.settings = settings.clone();
+        http.pages.documents = super::documents::file;
+        http.base_path.clone_from(&config.master.base_path);
+        http.trusted_proxies.clone_from(&config.master.trusted_proxies);
+        http.eval = EvalEngine::new(EvalConfig { limits: config.limits.clone(), threads: config.master.eval_threads });
+        let without_brackets = |name: &String| parse_ip(name).map_or_else(|| name.clone(), |ip| ip.to_string());
+        http.allowed_hosts = config.master.host_names.iter().map(without_brackets).collect();
+        http.allowed_hosts.extend(parts.gossip.advertise.map(|address| address.ip().to_string()));
+        let files = config.master.http_cert.clone().zip(config.master.http_key.clone());
+        let files = files.map(|(certificate, key)| CertificateFiles {
+            certificate,
+            key,
+            accept_expired: config.cluster.accept_expired,
+        });
+        let secure = files.is_some() || !config.master.http.ip().to_canonical().is_loopback();
+        if secure {
+            let mut hosts = http.allowed_hosts.clone();
+            if !config.master.http.ip().is_unspecified() {
+                hosts.push(config.master.http.ip().to_string());
+            }
+            let tls = parts.trust.http_server_config(&hosts, files.as_ref(), SystemTime::now());
+            http.tls = Some(tls.map_err(|error| Failure::new(Exit::Config, error.to_string()))?);
+        }
+
+        if config.cluster.strict && config.cluster.data_dir.is_none() {
+            return Err(Failure::new(Exit::Config, "cluster.strict is set, and no data folder is given".to_owned())
+                .hint("set cluster.data_dir (--data-dir), or choose another profile"));
+        }
+        // Kept until the end, because dropping it removes the folder.
+        let temporary = match config.cluster.data_dir {
+            Some(_) => None,
+            None => Some(tempfile::Builder::new().prefix("quipu-").tempdir().map_err(|error| failed(&error))?),
+        };
+        if temporary.is_some() {
+            tracing::warn!("no data folder is given: jobs end with this master; --data-dir keeps them");
+        }
+        let data_dir = config.cluster.data_dir.clone().or_else(|| Some(temporary.as_ref()?.path().to_owned()));
+        let (signing, cluster_id) = (secret.clone(), config.cluster.id.clone());
+        let webhook_key = move |namespace: &Namespace| signing.get().webhook_key(&cluster_id, namespace.as_str());
+        let trust = Arc::clone(&parts.trust);
+        tokio::spawn(Arc::clone(&trust).keep_renewed());
+        let mut link = LinkConfig::new(parts.trust);
+        link.limits.refusals_logged_per_s_max = config.limits.stranger_logs_per_s_max;
+        let join = config.master.join;
+        let bind = config.master.peers.or_else(|| join.then(|| (Ipv4Addr::LOCALHOST, PEERS_PORT).into()));
+        let peers = bind.map(|bind| PeersConfig {
+            bind,
+            join,
+            standby: config.master.standby,
+            replace: config.master.replace.clone(),
+            election_ms: config.master.election_ms,
+            scrub_ms: config.master.scrub_ms,
+        });
+        if peers.is_some() && config.cluster.data_dir.is_none() {
+            return Err(Failure::new(Exit::Config, "a master that shares its job log needs a data folder".to_owned())
+                .hint("give --data-dir: without it, this master would be a new one at every start"));
+        }
+        let node = MasterNode::start(MasterNodeConfig {
+            gossip: parts.gossip,
+            link,
+            rpc: config.master.rpc,
+            http,
+            limits: config.limits.clone(),
+            scheduler: config.scheduler.clone(),
+            namespaces: config.namespaces.clone(),
+            shared_paths: config.cluster.shared_paths.clone(),
+            stores: config.master_stores().into(),
+            functions: functions.into_iter().collect(),
+            webhook_hosts: config.master.webhook_hosts.clone(),
+            webhook_key: Arc::new(webhook_key),
+            data_dir: data_dir.unwrap_or_default(),
+            peers,
+        })
+        .await
+        .map_err(failure)?;
+        let tuner = node.tuner();
+        let follower = Follower::new(Role::Master, context.sources.clone(), context.loaded.clone()).showing(settings);
+        let mut follower = follower.watch(certificate_files(config), move || trust.renew());
+        if let Some(file) = secret_file(&config.cluster) {
+            let cluster_id = config.cluster.id.clone();
+            follower = follower.watch(vec![file.clone()], move || match ClusterSecret::read(&file) {
+                Ok(new) if new != *secret.get() => {
+                    tokens.set(new.http_tokens(&cluster_id));
+                    session_keys.set(new.session_keys(&cluster_id));
+                    secret.set(new);
+                    tracing::warn!("secret changed: its bearer tokens count now; gossip and links need a restart");
+                }
+                Ok(_) => {}
+                Err(error) => tracing::error!(%error, "secret not read again; the one before counts"),
+            });
+        }
+        let apply = move |config: &Config| tuner.apply(&config.limits, &config.scheduler, &config.namespaces);
+        follower.spawn(apply).map_err(|error| failed(&error))?;
+        let url = format!("{}://{}", if secure { "https" } else { "http" }, node.http_addr());
+        let shutdown = shutdown.shared();
+        tokio::select! {
+            () = node.joined() => {
+                print_ready(&identity, Some(url), Some(node.rpc_addr()), Some(node.gossip_addr()))?;
+            }
+            () = shutdown.clone() => {}
+        }
+        node.run(shutdown).await.map_err(failure)
+    }
+}
+
+/// Files that a master has open beside its connections: links, tables, results, the store.
+const FILES_BESIDE: u64 = 1_024;
+
+/// Raises this process's limit of open files as far as the system allows: many systems start services with 1,024.
+fn make_room_for_connections(connections: usize) {
+    let wanted = connections as u64 + FILES_BESIDE;
+    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return };
+    let raised = soft >= wanted || setrlimit(Resource::RLIMIT_NOFILE, wanted.min(hard), hard).is_ok();
+    if !raised || hard < wanted {
+        tracing::warn!(
+            files = hard.min(wanted),
+            connections,
+            "fewer files may be open than connections are allowed; raise LimitNOFILE, or lower limits.connections_max"
+        );
+    }
+}
+
+/// The exit code of a master's error: it distinguishes errors that a person must fix, damaged data, and errors that a
+/// restart may not meet again.
+fn failure(error: MasterNodeError) -> Failure {
+    let exit = match &error {
+        MasterNodeError::Http(HttpError::BasePath(_))
+        | MasterNodeError::Rival(_)
+        | MasterNodeError::Peers(PeersError::HasJobs)
+        | MasterNodeError::Store(
+            StoreError::Locked { .. } | StoreError::Open { .. } | StoreError::Format { .. } | StoreError::Shared { .. },
+        ) => Exit::Config,
+        MasterNodeError::Gossip(error) if error.is_of_configuration() => Exit::Config,
+        MasterNodeError::Store(
+            StoreError::Truncated { .. } | StoreError::Forgotten { .. } | StoreError::Corrupt { .. },
+        ) => Exit::Data,
+        _ => Exit::Internal,
+    };
+    Failure::new(exit, error.to_string())
+}

@@ -1,0 +1,393 @@
+//! Runs one job to its end: submits it, shows progress, writes results, and cancels it on Ctrl-C or when the reader has
+//! gone.
+
+use crate::cmd::patience::Patience;
+use crate::cmd::waiting::warn_without_workers;
+use crate::cmd::{Session, notes};
+use crate::failure::{Exit, Failure};
+use crate::output::destination::Destination;
+use crate::output::encoder::Encoder;
+use crate::output::progress::ProgressDisplay;
+use futures_util::StreamExt;
+use quipu_api::service::{ErrorKind, JobService, JobState, JobView, ServiceError, SubmitRequest};
+use quipu_spec::ids::JobId;
+use quipu_spec::job::JobSpec;
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long to try to cancel a job that nobody will read.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an interrupted command waits for a master that is away, to cancel its job.
+const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) struct Submission {
+    pub(crate) spec: JobSpec,
+    /// Its idempotency key.
+    pub(crate) key: String,
+    /// Whether a busy cluster is a failure at once.
+    pub(crate) no_wait: bool,
+}
+
+impl Submission {
+    pub(crate) fn request(self, session: &Session) -> SubmitRequest {
+        let Self { spec, key, no_wait: _ } = self;
+        SubmitRequest { spec, traceparent: Some(session.traceparent.clone()), idempotency_key: Some(key), token: None }
+    }
+}
+
+/// Submits a job, writes its results through `encoder` and returns its final view.
+pub(crate) async fn run(
+    session: &Session,
+    submission: Submission,
+    encoder: &mut dyn Encoder,
+    out: &mut Destination,
+    progress: ProgressDisplay,
+) -> Result<JobView, Failure> {
+    notes::tell(session, &submission.spec);
+    let mut patience = Patience::new(session, submission.no_wait);
+    let may_estimate = notes::may_estimate(&submission.spec);
+    let job = patience.submit(submission.request(session)).await?.id;
+    let view = follow(session, job, encoder, out, progress, OnInterrupt::Cancel).await?;
+    if may_estimate {
+        notes::tell_of_estimates(session, view.rows_done);
+    }
+    Ok(view)
+}
+
+/// The job's fate after an interrupt, or when the reader of the output has gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnInterrupt {
+    /// This command has started the job: cancel it.
+    Cancel,
+    /// Another command has started the job: let it continue.
+    Leave,
+}
+
+/// Writes the results of a submitted job and returns its final view.
+pub(crate) async fn follow(
+    session: &Session,
+    job: JobId,
+    encoder: &mut dyn Encoder,
+    out: &mut Destination,
+    progress: ProgressDisplay,
+    on_interrupt: OnInterrupt,
+) -> Result<JobView, Failure> {
+    let service = &session.service;
+    let shown = ShownProgress::start(service, job, progress);
+    let result = tokio::select! {
+        result = copy(session, job, encoder, out, on_interrupt) => result,
+        never = warn_without_workers(session, job) => match never {},
+    };
+    shown.stop().await;
+    match result {
+        Ok(()) => Ok(service.job(job).await?),
+        Err(RunTrouble::Job(failure)) => Err(failure),
+        Err(RunTrouble::Write(error)) => {
+            // Nobody needs the job any more; an error of the cancellation does not matter to the user.
+            if on_interrupt == OnInterrupt::Cancel {
+                let _ = tokio::time::timeout(CANCEL_TIMEOUT, service.cancel(job)).await;
+            }
+            Err(match error.kind() {
+                _ if error.get_ref().is_some_and(|cause| cause.is::<quipu_chart::ChartError>()) => {
+                    Failure::usage(error.to_string())
+                        .hint("draw a sweep of a few thousand points, groups (--by), or --reduce 'histogram(auto,40)'")
+                }
+                io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof | io::ErrorKind::Other => {
+                    Failure::new(Exit::Internal, format!("read results of job {job}: {error}"))
+                }
+                _ => out.failure(&error),
+            })
+        }
+    }
+}
+
+enum RunTrouble {
+    /// The job failed, or the service did.
+    Job(Failure),
+    Write(io::Error),
+}
+
+async fn copy(
+    session: &Session,
+    job: JobId,
+    encoder: &mut dyn Encoder,
+    out: &mut Destination,
+    on_interrupt: OnInterrupt,
+) -> Result<(), RunTrouble> {
+    let service = &session.service;
+    let mut cancelled = false;
+    let opened = tokio::select! {
+        biased;
+        () = session.signals.first() => {
+            interrupt(session, job, on_interrupt).await?;
+            return Err(RunTrouble::Job(interrupted()));
+        }
+        opened = service.results(job) => opened,
+    };
+    let mut results = opened.map_err(|error| RunTrouble::Job(error.into()))?;
+    loop {
+        let piece = tokio::select! {
+            biased;
+            () = session.signals.first(), if !cancelled => {
+                interrupt(session, job, on_interrupt).await?;
+                cancelled = true;
+                continue;
+            }
+            piece = results.next() => piece,
+        };
+        match piece {
+            // The job may have succeeded in the same moment, but the user has asked for its end.
+            None | Some(Err(_)) if cancelled => return Err(RunTrouble::Job(interrupted())),
+            Some(Ok(_)) if cancelled => {}
+            Some(Ok(bytes)) => {
+                encoder.push(&bytes, out).map_err(RunTrouble::Write)?;
+                // Rows for a terminal or pipe are written at once.
+                if out.is_stdout() {
+                    out.flush().map_err(RunTrouble::Write)?;
+                }
+            }
+            Some(Err(error)) => return Err(RunTrouble::Job(error.into())),
+            None => return encoder.finish(out).map_err(RunTrouble::Write),
+        }
+    }
+}
+
+/// Cancels the job of an interrupted command. An error means that there is nothing more to wait for.
+async fn interrupt(session: &Session, job: JobId, on_interrupt: OnInterrupt) -> Result<(), RunTrouble> {
+    if on_interrupt == OnInterrupt::Leave {
+        return Err(RunTrouble::Job(interrupted()));
+    }
+    session.note(format_args!("cancelling job {job}; press Ctrl-C again to leave at once"));
+    match tokio::time::timeout(INTERRUPT_TIMEOUT, session.service.cancel(job)).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(ServiceError { kind: ErrorKind::Unreachable, .. })) | Err(_) => {
+            let message = format!("interrupted; the master does not answer, so job {job} is not cancelled and goes on");
+            let failure = Failure::new(Exit::Interrupted, message);
+            Err(RunTrouble::Job(failure.hint(format!("once the master is back: quipu job cancel {job}"))))
+        }
+        Ok(Err(_)) => Err(RunTrouble::Job(interrupted())),
+    }
+}
+
+pub(crate) fn interrupted() -> Failure {
+    Failure::new(Exit::Interrupted, "interrupted")
+}
+
+/// Shows progress in a task of its own, so that slow readers do not freeze it.
+struct ShownProgress(Option<tokio::task::JoinHandle<()>>);
+
+impl ShownProgress {
+    fn start(service: &Arc<dyn JobService>, job: JobId, progress: ProgressDisplay) -> Self {
+        if !progress.is_on() {
+            return Self(None);
+        }
+        let service = Arc::clone(service);
+        Self(Some(tokio::spawn(async move {
+            /// Removes the bar even if the task is aborted.
+            struct Cleared(ProgressDisplay);
+            impl Drop for Cleared {
+                fn drop(&mut self) {
+                    self.0.clear();
+                }
+            }
+            let mut shown = Cleared(progress);
+            // Without a watch the job still runs, only without progress.
+            if let Ok(mut views) = service.watch(job).await {
+                while let Some(view) = views.next().await {
+                    shown.0.update(&view);
+                }
+            }
+        })))
+    }
+
+    async fn stop(self) {
+        if let Some(task) = self.0 {
+            task.abort();
+            // The task has removed the bar, so further output starts on a clean line.
+            let _ = task.await;
+        }
+    }
+}
+
+/// What a job's end means for the exit code: its state says whether it succeeded. Failed rows that `--on-error` allows are
+/// reported.
+pub(crate) fn verdict(session: &Session, job: &JobView) -> Result<(), Failure> {
+    match (job.state, &job.error) {
+        (JobState::Succeeded, _) => {
+            if job.rows_failed > 0 {
+                session.ui.warn(&failed_rows(job));
+            }
+            Ok(())
+        }
+        (JobState::Failed | JobState::Cancelled, Some(error)) => Err(error.clone().into()),
+        (JobState::Cancelled, None) => Err(Failure::new(Exit::Interrupted, format!("job {} was cancelled", job.id))),
+        (JobState::Failed, None) => Err(Failure::new(Exit::Internal, format!("job {} failed", job.id))),
+        (JobState::Scheduled | JobState::Waiting | JobState::Queued | JobState::Running, _) => {
+            Err(Failure::new(Exit::Unavailable, format!("the cluster stopped reporting job {}", job.id)))
+        }
+    }
+}
+
+fn failed_rows(job: &JobView) -> String {
+    let total = job.rows_total.unwrap_or(job.rows_done);
+    let mut message = format!("{} of {total} rows failed", job.rows_failed);
+    if let Some(first) = job.row_errors.first() {
+        message.push_str(&format!("; first: {first} ({})", first.code));
+    }
+    for error in job.row_errors.iter().skip(1) {
+        message.push_str(&format!("\n  {error} ({})", error.code));
+    }
+    message
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cmd::harness::{endless, error, refusing, session, view, was_cancelled, with};
+    use crate::output::Format;
+    use crate::output::encoder::for_rows;
+    use crate::output::progress::ProgressMode;
+    use bytes::Bytes;
+    use quipu_spec::error::Code;
+    use quipu_spec::job::{Axis, AxisValues, JobKind, Scalar};
+    use std::path::Path;
+
+    fn spec() -> JobSpec {
+        let axes = vec![Axis { name: "x".into(), values: AxisValues::List(vec![Scalar::Int(1)]) }];
+        JobSpec::new(JobKind::Sweep { formula: "x".into(), name: "result".into(), axes })
+    }
+
+    fn submission() -> Submission {
+        Submission { spec: spec(), key: "k".into(), no_wait: true }
+    }
+
+    fn off() -> ProgressDisplay {
+        ProgressDisplay::new(ProgressMode::Never, true, false, false)
+    }
+
+    async fn run_into(session: &Session, path: &Path) -> Result<JobView, Failure> {
+        let mut out = Destination::open(Some(path))?;
+        let job = run(session, submission(), for_rows(Format::Csv).as_mut(), &mut out, off()).await?;
+        out.commit()?;
+        Ok(job)
+    }
+
+    fn rows(text: &'static str) -> Result<Bytes, ServiceError> {
+        Ok(Bytes::from_static(text.as_bytes()))
+    }
+
+    #[tokio::test]
+    async fn results_are_written_in_order_and_submitted_with_a_trace_and_a_key() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("out.csv");
+        let cluster = Arc::new(with(vec![rows("x,result\n"), rows("1,1\n")]));
+        let (_interrupt, session) = session(Arc::clone(&cluster));
+        run_into(&session, &path).await.unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "x,result\n1,1\n");
+        let submitted = cluster.asked.lock().unwrap();
+        assert!(submitted[0].traceparent.as_deref().is_some_and(|t| t.len() == 55), "{submitted:?}");
+        assert_eq!(submitted[0].idempotency_key.as_deref(), Some("k"));
+        assert!(!was_cancelled(&cluster));
+    }
+
+    #[tokio::test]
+    async fn failed_job_leaves_old_output() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("out.csv");
+        std::fs::write(&path, "old").unwrap();
+        let trouble = error(ErrorKind::Evaluation, "row 3 failed");
+        let (_interrupt, session) = session(Arc::new(with(vec![rows("x\n"), Err(trouble)])));
+        let failure = run_into(&session, &path).await.unwrap_err();
+        assert_eq!((failure.exit, failure.message.as_str()), (Exit::Evaluation, "row 3 failed"));
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "old");
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+
+    #[tokio::test]
+    async fn refused_job_is_the_failure_of_its_kind() {
+        for (kind, exit) in [
+            (ErrorKind::Invalid, Exit::Data),
+            (ErrorKind::Busy, Exit::TryAgain),
+            (ErrorKind::Deadline, Exit::Deadline),
+            (ErrorKind::Forbidden, Exit::NotAllowed),
+            (ErrorKind::Unreachable, Exit::Unavailable),
+        ] {
+            let (_interrupt, session) = session(Arc::new(refusing(error(kind, "no"))));
+            let failure = run_into(&session, Path::new("/dev/null")).await.unwrap_err();
+            assert_eq!(failure.exit, exit, "{kind:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn interrupt_cancels_the_job_and_waits_for_its_end() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("out.csv");
+        let (cluster, streaming) = endless(vec![rows("x,result\n")]);
+        let cluster = Arc::new(cluster);
+        let (interrupt, session) = session(Arc::clone(&cluster));
+        let pressed = tokio::spawn(async move {
+            while !streaming.load(std::sync::atomic::Ordering::SeqCst) {
+                tokio::task::yield_now().await;
+            }
+            interrupt.send_replace(true);
+            interrupt
+        });
+        let failure = run_into(&session, &path).await.unwrap_err();
+        pressed.await.unwrap();
+        assert_eq!(failure.exit, Exit::Interrupted);
+        assert!(was_cancelled(&cluster));
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    }
+
+    #[tokio::test]
+    async fn reader_that_has_gone_cancels_the_job() {
+        struct Gone;
+        impl Encoder for Gone {
+            fn push(&mut self, _bytes: &[u8], _out: &mut dyn Write) -> io::Result<()> {
+                Err(io::ErrorKind::BrokenPipe.into())
+            }
+            fn finish(&mut self, _out: &mut dyn Write) -> io::Result<()> {
+                Ok(())
+            }
+        }
+        let cluster = Arc::new(endless(vec![rows("x\n")]).0);
+        let (_interrupt, session) = session(Arc::clone(&cluster));
+        let mut out = Destination::open(Some(Path::new("/dev/null"))).unwrap();
+        let failure = run(&session, submission(), &mut Gone, &mut out, off()).await.unwrap_err();
+        assert_eq!((failure.exit, failure.message.as_str()), (Exit::BrokenPipe, ""));
+        assert!(was_cancelled(&cluster));
+    }
+
+    #[tokio::test]
+    async fn job_of_somebody_else_outlives_an_interrupt() {
+        let cluster = Arc::new(endless(Vec::new()).0);
+        let job = cluster.add(&spec());
+        let (interrupt, session) = session(Arc::clone(&cluster));
+        interrupt.send_replace(true);
+        let mut out = Destination::open(Some(Path::new("/dev/null"))).unwrap();
+        let mut encoder = for_rows(Format::Csv);
+        let followed = follow(&session, job, encoder.as_mut(), &mut out, off(), OnInterrupt::Leave).await.unwrap_err();
+        assert_eq!(followed.exit, Exit::Interrupted);
+        assert!(!was_cancelled(&cluster));
+    }
+
+    #[test]
+    fn state_decides_on_the_exit_code_whatever_rows_failed() {
+        let (_interrupt, session) = session(Arc::new(with(Vec::new())));
+        let mut job = view(JobId(1));
+        job.rows_failed = 3;
+        job.row_errors =
+            (7..9).map(|row| quipu_spec::block::RowError::new(row, Code::IntOverflow, "too large")).collect();
+        assert!(verdict(&session, &job).is_ok());
+        assert_eq!(
+            failed_rows(&job),
+            "3 of 10 rows failed; first: row 8: too large (int_overflow)\n  row 9: too large (int_overflow)"
+        );
+        job.state = JobState::Failed;
+        job.error = Some(ServiceError::new(Code::FormulasFailed, "3 of 10 formulas failed"));
+        assert_eq!(verdict(&session, &job).unwrap_err().exit, Exit::Evaluation);
+        (job.state, job.error) = (JobState::Cancelled, None);
+        assert_eq!(verdict(&session, &job).unwrap_err().exit, Exit::Interrupted);
+    }
+}

@@ -1,0 +1,278 @@
+//! Tokens: made by an operator, shown once, stored as a digest in the job log and in memory.
+
+use crate::access::rate::UnitRate;
+use crate::jobs::opening::store_error;
+use quipu_api::service::{Code, ErrorKind, ServiceError};
+use quipu_master_store::Store;
+use quipu_master_store::apply::Changes;
+use quipu_master_store::command::{Command, CommandOutcome};
+use quipu_master_store::record::TokenRecord;
+use quipu_master_store::sequencer::unix_ms;
+use quipu_net::trust::random_token;
+use quipu_spec::access::{Caller, IssuedToken, Namespace, NewToken, TOKEN_NAME_BYTES_MAX, TokenView};
+use quipu_spec::ids::TokenId;
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// The first characters of each token, by which people and scanners for secrets recognise it.
+pub const TOKEN_PREFIX: &str = "qp_";
+/// Longest life of a token that expires.
+const EXPIRES_MAX_MS: u64 = 100 * 365 * 24 * 3_600_000;
+/// Time of a thread for expensive formulas that counts like a request: at the default rate, a token has one such thread.
+const TIME_OF_REQUEST: Duration = Duration::from_micros(100);
+
+pub struct Token {
+    pub caller: Caller,
+    digest: [u8; 32],
+    view: TokenView,
+    rate: UnitRate,
+    revoked: CancellationToken,
+}
+
+impl Token {
+    fn new(id: TokenId, record: &TokenRecord, requests_per_s: u32) -> Self {
+        let rate = UnitRate::per_second(record.requests_per_s.unwrap_or(requests_per_s));
+        let caller = Caller {
+            token: Some(id),
+            name: record.name.as_str().into(),
+            role: record.role,
+            namespace: record.namespace.clone(),
+        };
+        let view = TokenView {
+            id,
+            name: record.name.clone(),
+            role: record.role,
+            namespace: record.namespace.clone(),
+            created_at_ms: record.created_at_ms,
+            expires_at_ms: record.expires_at_ms,
+            requests_per_s: record.requests_per_s,
+        };
+        Self { caller, digest: record.digest, view, rate, revoked: CancellationToken::new() }
+    }
+
+    pub fn id(&self) -> TokenId {
+        self.view.id
+    }
+
+    /// Counts a request. An error says how long to wait, where the token's rate is used up.
+    pub fn count_request(&self) -> Result<(), Duration> {
+        self.rate.take_one()
+    }
+
+    /// Counts the further formulas of a request: each is as good as a request of its own.
+    pub fn charge_formulas(&self, count: usize) {
+        self.rate.charge(count as u64);
+    }
+
+    /// Counts what expensive formulas have taken.
+    pub fn charge_time(&self, time: Duration) {
+        self.rate.charge((time.as_nanos() / TIME_OF_REQUEST.as_nanos()) as u64);
+    }
+
+    /// Cancelled when it is revoked: what was opened with it ends.
+    pub fn revoked(&self) -> &CancellationToken {
+        &self.revoked
+    }
+
+    /// How long it is still good; none where it has no end.
+    pub fn expires_in(&self) -> Option<Duration> {
+        self.view.expires_at_ms.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(unix_ms())))
+    }
+
+    fn has_expired(&self) -> bool {
+        self.view.expires_at_ms.is_some_and(|at_ms| at_ms <= unix_ms())
+    }
+}
+
+#[derive(Default)]
+pub struct TokenTable {
+    inner: RwLock<TokenIndexes>,
+    tokens_max: usize,
+    /// For tokens without a rate of their own.
+    requests_per_s: u32,
+}
+
+impl fmt::Debug for TokenTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TokenTable").finish_non_exhaustive()
+    }
+}
+
+#[derive(Default)]
+struct TokenIndexes {
+    by_id: BTreeMap<TokenId, Arc<Token>>,
+    by_digest: HashMap<[u8; 32], Arc<Token>>,
+    /// How many tokens are kept to a namespace.
+    namespaces: BTreeMap<Namespace, usize>,
+}
+
+impl TokenTable {
+    pub fn new(records: Vec<(TokenId, TokenRecord)>, tokens_max: usize, requests_per_s: u32) -> Self {
+        let table = Self { inner: RwLock::default(), tokens_max, requests_per_s };
+        for (id, record) in records {
+            table.insert(id, &record);
+        }
+        table
+    }
+
+    fn insert(&self, id: TokenId, record: &TokenRecord) {
+        let token = Arc::new(Token::new(id, record, self.requests_per_s));
+        let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
+        inner.by_digest.insert(token.digest, Arc::clone(&token));
+        if let Some(namespace) = &record.namespace {
+            *inner.namespaces.entry(namespace.clone()).or_default() += 1;
+        }
+        inner.by_id.insert(id, token);
+    }
+
+    /// Ends a token; false if there was none.
+    fn remove(&self, id: TokenId) -> bool {
+        let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
+        let Some(token) = inner.by_id.remove(&id) else { return false };
+        inner.by_digest.remove(&token.digest);
+        token.revoked.cancel();
+        if let Some(namespace) = &token.caller.namespace
+            && let Some(count) = inner.namespaces.get_mut(namespace)
+        {
+            *count -= 1;
+            if *count == 0 {
+                inner.namespaces.remove(namespace);
+            }
+        }
+        true
+    }
+
+    /// Follows the store, whoever has made or revoked a token.
+    pub fn apply(&self, changes: &Changes) {
+        for (id, record) in &changes.tokens {
+            match record {
+                Some(record) => self.insert(*id, record),
+                None => drop(self.remove(*id)),
+            }
+        }
+    }
+
+    /// The token of this text, unless it has expired. Tokens are found by digest, so the time of the search reveals
+    /// nothing of their texts.
+    pub fn find(&self, text: &str) -> Option<Arc<Token>> {
+        if !text.starts_with(TOKEN_PREFIX) {
+            return None;
+        }
+        let digest = digest_of(text);
+        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
+        inner.by_digest.get(&digest).filter(|token| !token.has_expired()).cloned()
+    }
+
+    /// A token that is neither revoked nor expired.
+    pub fn get(&self, id: TokenId) -> Option<Arc<Token>> {
+        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
+        inner.by_id.get(&id).filter(|token| !token.has_expired()).cloned()
+    }
+
+    /// Whether a token is kept to this namespace.
+    pub fn names(&self, namespace: &Namespace) -> bool {
+        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
+        inner.namespaces.contains_key(namespace)
+    }
+
+    /// Every token, by id; expired ones too, until they are revoked.
+    pub fn all(&self) -> Vec<TokenView> {
+        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
+        inner.by_id.values().map(|token| token.view.clone()).collect()
+    }
+
+    /// Makes a token; it is valid once it is durable.
+    pub(crate) async fn issue(&self, store: &Store, new: NewToken) -> Result<IssuedToken, ServiceError> {
+        if !store.is_durable() {
+            return Err(ServiceError::new(Code::NoTokens, "an embedded cluster takes no tokens; give --cluster"));
+        }
+        if new.name.is_empty() || new.name.len() > TOKEN_NAME_BYTES_MAX || new.name.chars().any(char::is_control) {
+            let message = format!("a token's name has 1 to {TOKEN_NAME_BYTES_MAX} bytes and no control characters");
+            return Err(ServiceError::new(Code::BadTokenName, message));
+        }
+        if new.requests_per_s == Some(0) {
+            return Err(ServiceError::new(
+                Code::BadTokenRate,
+                "a token that is good for 0 requests a second is good for nothing",
+            ));
+        }
+        if new.expires_in_ms.is_some_and(|ms| ms == 0 || ms > EXPIRES_MAX_MS) {
+            return Err(ServiceError::new(
+                Code::BadTokenExpiry,
+                format!("a token expires after 1 to {EXPIRES_MAX_MS} ms, or never"),
+            ));
+        }
+        let count = self.inner.read().unwrap_or_else(PoisonError::into_inner).by_id.len();
+        if count >= self.tokens_max {
+            let message = format!("there are {count} tokens already (limits.tokens_max); revoke some");
+            return Err(ServiceError::new(Code::TooManyTokens, message).of_kind(ErrorKind::TooLarge));
+        }
+        let secret = random_token(TOKEN_PREFIX)
+            .map_err(|cause| ServiceError::new(Code::NoRandom, format!("make a token: {cause}")))?;
+        let now_ms = unix_ms();
+        let record = TokenRecord {
+            name: new.name,
+            role: new.role,
+            namespace: new.namespace,
+            digest: digest_of(&secret),
+            created_at_ms: now_ms,
+            expires_at_ms: new.expires_in_ms.map(|ms| now_ms.saturating_add(ms)),
+            requests_per_s: new.requests_per_s,
+        };
+        let outcome = store.decide(vec![Command::AddToken(Box::new(record.clone()))]).await.map_err(store_error)?;
+        let [CommandOutcome::TokenAdded(id)] = outcome[..] else {
+            return Err(ServiceError::new(Code::Store, format!("the store answered {outcome:?}")));
+        };
+        let token = Token::new(id, &record, self.requests_per_s).view;
+        Ok(IssuedToken { token, secret: secret.as_str().to_owned() })
+    }
+
+    /// Revokes a token: from the next request on, whether or not that is durable yet.
+    pub(crate) async fn revoke(&self, store: &Store, id: TokenId) -> Result<(), ServiceError> {
+        let was_there = self.remove(id);
+        let outcome = store.decide(vec![Command::RevokeToken(id)]).await.map_err(store_error)?;
+        match (was_there, &outcome[..]) {
+            (false, [CommandOutcome::Unknown]) => {
+                let message = format!("there is no token {id}; `quipu token list` shows those there are");
+                Err(ServiceError::new(Code::UnknownToken, message))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+pub fn digest_of(text: &str) -> [u8; 32] {
+    *blake3::hash(text.as_bytes()).as_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_master_store::Opened;
+    use quipu_spec::access::AccessRole;
+
+    #[tokio::test]
+    async fn tokens_are_known_and_forgotten_whoever_has_proposed_that() {
+        let table = Arc::new(TokenTable::new(Vec::new(), 10, 1));
+        let observer = Arc::clone(&table);
+        let store = Opened::in_memory().start(Arc::new(move |changes| observer.apply(changes))).expect("starts");
+        let record = TokenRecord {
+            name: "reader".into(),
+            role: AccessRole::Read,
+            namespace: Some(Namespace::default()),
+            digest: digest_of("qp_text"),
+            created_at_ms: 0,
+            expires_at_ms: None,
+            requests_per_s: None,
+        };
+        store.decide(vec![Command::AddToken(Box::new(record))]).await.expect("decided");
+        let token = table.find("qp_text").expect("it is known");
+        assert!(table.names(&Namespace::default()) && !token.revoked().is_cancelled());
+        store.decide(vec![Command::RevokeToken(token.id())]).await.expect("decided");
+        assert!(table.find("qp_text").is_none() && !table.names(&Namespace::default()));
+        assert!(token.revoked().is_cancelled(), "what was opened with it ends");
+    }
+}

@@ -1,0 +1,320 @@
+//! Work that is due by the clock: scheduled jobs to release, jobs whose deadline passed while they waited, ended jobs to
+//! forget, runs of schedules. The store is read, and the jobs of schedules are compiled, on a thread that may block.
+
+use super::{Context, DispatcherArgs, DispatcherMessage};
+use crate::calendar::CronPattern;
+use crate::input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};
+use crate::jobs::entry::ArrivingJobs;
+use crate::jobs::index::Opener;
+use crate::jobs::opening::{JobOrigin, store_error};
+use crate::metrics::schedules::ScheduleFigures;
+use crate::schedules::{EarlierRuns, RunRules, ScheduleDecision, ScheduledUploads, SkipReason, decide, spec_of};
+use quipu_api::service::{ServiceError, SubmitRequest};
+use quipu_calc::budget::Charge;
+use quipu_master_store::command::{Command, CommandOutcome, LeftOut};
+use quipu_master_store::reads::Reads;
+use quipu_master_store::record::ScheduleRecord;
+use quipu_master_store::sequencer::unix_ms;
+use quipu_master_store::{Store, StoreError};
+use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
+use quipu_spec::ids::{JobId, ScheduleId};
+use quipu_spec::job::{Dependency, DependencyEnd, ScheduleSpec};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::task::AbortHandle;
+
+/// Changes of one kind that are made at once.
+const BATCH_MAX: usize = 1_000;
+/// The clock is read at least this often, because somebody may have set it.
+const PERIOD_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Chores {
+    under_way: bool,
+    timer: Option<AbortHandle>,
+    swept_at: Option<Instant>,
+    results_swept: bool,
+    schedules_read: bool,
+    schedules: Arc<Vec<Recurring>>,
+    /// When one of these is due.
+    schedule_due_ms: Option<u64>,
+}
+
+/// A schedule with its pattern, which takes longer to read than to follow.
+struct Recurring {
+    id: ScheduleId,
+    record: ScheduleRecord,
+    spec: ScheduleSpec,
+    pattern: CronPattern,
+}
+
+impl Recurring {
+    fn figures(&self) -> ScheduleFigures {
+        ScheduleFigures {
+            schedule: self.id,
+            namespace: self.spec.job.queue.namespace.clone(),
+            left_out: self.record.missed,
+            history: self.record.history.clone(),
+        }
+    }
+}
+
+/// Jobs and schedules that are due, as read from the store.
+pub struct DueRead {
+    /// Jobs whose deadline has passed while they waited, and how long that was.
+    pub(super) overdue: Vec<(JobId, u64)>,
+    schedules: Arc<Vec<Recurring>>,
+    runs: DueRuns,
+}
+
+/// The place of a run among the jobs, and the memory of the functions that it calls.
+type RunRoom = (ArrivingJobs, Option<Charge>);
+
+/// The commands of schedules that are due, at most one for each schedule.
+#[derive(Default)]
+struct DueRuns {
+    commands: Vec<Command>,
+    /// For each command the jobs that its job takes the place of.
+    replaced: Vec<Vec<JobId>>,
+    /// The room of those that submit a job.
+    arriving: Vec<RunRoom>,
+    next_due_ms: Option<u64>,
+}
+
+fn deadline_ms(store: &Store, job: JobId) -> u64 {
+    let facts = store.job(job).ok().flatten().map(|record| record.fixed);
+    facts.map_or(0, |facts| facts.deadline_at_ms.unwrap_or(0).saturating_sub(facts.submitted_at_ms))
+}
+
+impl DueRuns {
+    fn find(schedules: &[Recurring], args: &DispatcherArgs, now_ms: u64) -> Self {
+        let mut due = Self::default();
+        for schedule in schedules.iter().filter(|schedule| !schedule.record.paused) {
+            let unfinished = args.jobs.index(|index| index.unfinished_runs(schedule.id));
+            let ScheduleSpec { missed, missed_within_ms, overlap, .. } = schedule.spec;
+            let rules = RunRules { missed, missed_within_ms, catch_up_max: args.catch_up_max, overlap };
+            match decide(&schedule.pattern, schedule.record.decided_at(now_ms), &rules, !unfinished.is_empty(), now_ms)
+            {
+                ScheduleDecision::Wait(at_ms) => due.next_due_ms = due.next_due_ms.into_iter().chain(at_ms).min(),
+                ScheduleDecision::Skip { runs, up_to_ms, reason } => {
+                    let reason = match reason {
+                        SkipReason::Missed => LeftOut::Missed,
+                        SkipReason::Overlap => LeftOut::Overlap,
+                    };
+                    due.leave_out(schedule.id, up_to_ms, runs, reason);
+                }
+                ScheduleDecision::Run { due_ms, earlier } => {
+                    let after = unfinished.last().filter(|_| earlier == EarlierRuns::GoFirst);
+                    match run(args, schedule, due_ms, after.copied()) {
+                        Ok((command, room)) => {
+                            due.arriving.push(room);
+                            due.commands.push(command);
+                            due.replaced.push(if earlier == EarlierRuns::End { unfinished } else { Vec::new() });
+                        }
+                        Err(error) => due.leave_out(schedule.id, due_ms, 1, LeftOut::Refused(error.into())),
+                    }
+                }
+            }
+        }
+        due
+    }
+
+    fn leave_out(&mut self, schedule: ScheduleId, up_to_ms: u64, runs: u64, reason: LeftOut) {
+        match &reason {
+            LeftOut::Missed => tracing::warn!(schedule_id = %schedule, runs, "missed runs of a schedule left out"),
+            LeftOut::Overlap => {
+                tracing::info!(schedule_id = %schedule, "run of a schedule left out beside an earlier one");
+            }
+            LeftOut::Refused(error) => {
+                tracing::warn!(schedule_id = %schedule, error = error.message, "run of a schedule refused, and left out");
+            }
+        }
+        self.commands.push(Command::SkipRuns { schedule, up_to_ms, runs, reason });
+        self.replaced.push(Vec::new());
+    }
+}
+
+impl Chores {
+    /// Reads from the store what is due, on a thread that may block; it comes as [`DispatcherMessage::DueRead`].
+    pub fn begin(&mut self, ctx: &Context) {
+        if std::mem::replace(&mut self.under_way, true) {
+            return;
+        }
+        self.sweep_uploads(ctx);
+        if !std::mem::replace(&mut self.results_swept, true) {
+            let (opener, jobs) = (ctx.args.opener.clone(), Arc::clone(&ctx.args.jobs));
+            tokio::task::spawn_blocking(move || {
+                opener.sweep_results(&jobs);
+                if opener.store.is_durable() {
+                    opener.count_documents(&jobs);
+                }
+            });
+        }
+        let now_ms = unix_ms();
+        let overdue = ctx.args.jobs.index(|index| index.overdue(now_ms, BATCH_MAX));
+        // A dispatcher that was started again has no schedules, whatever became of the last one's.
+        let changed = ctx.args.jobs.take_schedules_changed() || !std::mem::replace(&mut self.schedules_read, true);
+        let is_due = changed || self.schedule_due_ms.is_some_and(|due_ms| due_ms <= now_ms);
+        if overdue.is_empty() && !is_due {
+            return self.propose(ctx, DueRuns { next_due_ms: self.schedule_due_ms, ..DueRuns::default() });
+        }
+        let (store, dispatcher) = (Arc::clone(ctx.store()), ctx.myself.clone());
+        let (mut schedules, next_due_ms) = (Arc::clone(&self.schedules), self.schedule_due_ms);
+        let args = ctx.args.clone();
+        let read = move || {
+            if changed {
+                match store.schedules() {
+                    Ok(records) => {
+                        schedules = Arc::new(records.into_iter().filter_map(recurring).collect());
+                        args.jobs.set_schedule_figures(schedules.iter().map(Recurring::figures).collect());
+                    }
+                    Err(error) => tracing::error!(error = %error, "read the schedules"),
+                }
+            }
+            let runs = match is_due {
+                true => DueRuns::find(&schedules, &args, now_ms),
+                false => DueRuns { next_due_ms, ..DueRuns::default() },
+            };
+            let overdue = overdue.into_iter().map(|job| (job, deadline_ms(&store, job))).collect();
+            DueRead { overdue, schedules, runs }
+        };
+        tokio::spawn(async move {
+            match tokio::task::spawn_blocking(read).await {
+                // A dispatcher that is gone is started again, and finds what is due.
+                Ok(read) => drop(dispatcher.cast(DispatcherMessage::DueRead(read))),
+                // The read panicked. Stop the dispatcher, so that its supervisor restarts it.
+                Err(_) => dispatcher.kill(),
+            }
+        });
+    }
+
+    pub fn go_on(&mut self, ctx: &Context, read: DueRead) {
+        self.schedules = read.schedules;
+        self.propose(ctx, read.runs);
+    }
+
+    fn propose(&mut self, ctx: &Context, runs: DueRuns) {
+        let DueRuns { commands: schedule_commands, replaced, arriving, next_due_ms } = runs;
+        self.schedule_due_ms = next_due_ms;
+        let now_ms = unix_ms();
+        let kept_max = ctx.args.jobs_kept_max;
+        let due = ctx.args.jobs.index(|index| index.due(now_ms, BATCH_MAX));
+        let outdated = ctx.args.jobs.index(|index| index.outdated(now_ms, kept_max, BATCH_MAX));
+        let more = !schedule_commands.is_empty() || due.len() == BATCH_MAX || outdated.len() == BATCH_MAX;
+        let mut commands: Vec<Command> = due.iter().map(|&job| Command::Release { job }).collect();
+        commands.extend(outdated.iter().map(|&job| Command::Forget { job }));
+        commands.extend(schedule_commands);
+        if commands.is_empty() {
+            self.under_way = false;
+            return self.watch_clock(ctx);
+        }
+        let dispatcher = ctx.myself.clone();
+        ctx.store().propose(
+            commands,
+            Box::new(move |decided| {
+                // The jobs count themselves now.
+                drop(arriving);
+                if decided.as_ref().is_err_and(StoreError::is_of_leadership) {
+                    // The next dispatcher finds what is due; this one would wait for these chores for ever.
+                    dispatcher.kill();
+                }
+                if let Ok(outcomes) = decided {
+                    let refused = |outcome: &&CommandOutcome| {
+                        matches!(outcome, CommandOutcome::Unknown | CommandOutcome::KeyReused(_))
+                    };
+                    let of_schedules =
+                        outcomes.get(outcomes.len().saturating_sub(replaced.len())..).unwrap_or_default();
+                    if let Some(outcome) = of_schedules.iter().find(refused) {
+                        tracing::warn!(outcome = ?outcome, "run of a schedule not submitted");
+                    }
+                    let accepted = of_schedules.iter().map(|outcome| matches!(outcome, CommandOutcome::Accepted(_)));
+                    let ended = accepted.zip(replaced).filter(|(is_accepted, _)| *is_accepted);
+                    // A dispatcher that is gone is started again: the earlier runs then go on to their end.
+                    let _ = dispatcher.cast(DispatcherMessage::Cancel(ended.flat_map(|(_, jobs)| jobs).collect()));
+                    // A dispatcher that is gone is started again, and finds what is due.
+                    let _ = dispatcher.cast(DispatcherMessage::ChoresDone { forgotten: outdated, more });
+                }
+            }),
+        );
+    }
+
+    /// Removes uploads that no job reads, once in [`SWEEP_PERIOD`]. A new upload may still wait for its job.
+    fn sweep_uploads(&mut self, ctx: &Context) {
+        if self.swept_at.is_some_and(|at| at.elapsed() < SWEEP_PERIOD) {
+            return;
+        }
+        self.swept_at = Some(Instant::now());
+        let Some(uploads) = ctx.args.opener.uploads.clone() else { return };
+        let (jobs, store) = (Arc::clone(&ctx.args.jobs), Arc::clone(ctx.store()));
+        tokio::task::spawn_blocking(move || {
+            let specs: Result<Vec<_>, _> = store
+                .schedules()
+                .map_err(store_error)
+                .and_then(|records| records.iter().map(|(_, record)| spec_of(record)).collect());
+            match specs.map(|specs| ScheduledUploads::of(&specs)) {
+                Ok(scheduled) => uploads.sweep(UPLOAD_KEPT_MIN, |digest, owner| {
+                    scheduled.reads(digest, owner) || jobs.index(|index| index.uses_upload(digest, owner))
+                }),
+                Err(error) => tracing::error!(error = %error, "read the schedules; unused uploads stay"),
+            }
+        });
+    }
+
+    pub fn done(&mut self, ctx: &Context, forgotten: Vec<JobId>) {
+        self.under_way = false;
+        if !forgotten.is_empty() {
+            let opener = ctx.args.opener.clone();
+            tokio::task::spawn_blocking(move || forgotten.into_iter().for_each(|job| opener.remove_results(job)));
+        }
+    }
+
+    /// Sets a timer for what is due next.
+    pub fn watch_clock(&mut self, ctx: &Context) {
+        let now_ms = unix_ms();
+        let due_ms = ctx.args.jobs.index(|index| index.next_due_ms());
+        let due_ms = due_ms.into_iter().chain(self.schedule_due_ms).min();
+        let wait = due_ms.map_or(PERIOD_MAX, |at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms).max(1)));
+        if let Some(timer) = self.timer.take() {
+            timer.abort();
+        }
+        let timer = ctx.myself.send_after(wait.min(PERIOD_MAX), || DispatcherMessage::Tick);
+        self.timer = Some(timer.abort_handle());
+    }
+}
+
+fn recurring((id, record): (ScheduleId, ScheduleRecord)) -> Option<Recurring> {
+    let spec = spec_of(&record).map_err(|error| error.message);
+    let pattern = spec.and_then(|spec| match CronPattern::parse(&spec.cron, &spec.time_zone) {
+        Ok(pattern) => Ok((spec, pattern)),
+        Err(error) => Err(error.to_string()),
+    });
+    match pattern {
+        Ok((spec, pattern)) => Some(Recurring { id, record, spec, pattern }),
+        Err(error) => {
+            tracing::error!(schedule_id = %id, error, "schedule can't be followed");
+            None
+        }
+    }
+}
+
+/// Submits a run, under the rules and quotas that its namespace has now; it waits for the end of `after`.
+fn run(
+    args: &DispatcherArgs,
+    schedule: &Recurring,
+    due_ms: u64,
+    after: Option<JobId>,
+) -> Result<(Command, RunRoom), ServiceError> {
+    let (mut spec, opener) = (schedule.spec.job.clone(), &args.opener);
+    spec.queue.after = after.into_iter().map(|job| Dependency { job, on: DependencyEnd::Any }).collect();
+    let one = [(spec.queue.namespace.clone(), 1)].into();
+    let room = args.jobs.make_room(&opener.admission.get(), Opener::Cluster, one)?;
+    let memory = opener.charge_functions(&spec)?;
+    // A scheduled run has no client request, so it starts a new trace.
+    let mut span = TraceSpan::begin("submit scheduled job", SpanKind::Internal, None);
+    span.set_number("quipu.schedule.id", schedule.id.0);
+    let traceparent = span.context().map(|context| context.to_string());
+    let request = SubmitRequest { spec, traceparent, idempotency_key: None, token: None };
+    let (command, _) =
+        opener.submission(request, JobOrigin::Schedule { schedule: schedule.id, due_ms: Some(due_ms) })?;
+    Ok((command, (room, memory)))
+}

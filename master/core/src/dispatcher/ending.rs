@@ -1,0 +1,294 @@
+//! The end of a job: its result is made, its end recorded, and only then published.
+
+use super::spans::JobSpans;
+use super::{Context, DispatcherMessage};
+use crate::jobs::entry::JobEntry;
+use quipu_api::service::{Code, ErrorKind, JobState, ServiceError};
+use quipu_master_store::command::{Command, Conclusion};
+use quipu_master_store::record::ResultHead;
+use quipu_master_store::sequencer::unix_ms;
+use quipu_node::telemetry::spans::TraceSpan;
+use quipu_scheduler::JobOutcome;
+use quipu_spec::block::RowError;
+use quipu_spec::ids::{JobId, WorkerId};
+use quipu_spec::trace::trace_id_of;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Pause before a job is tried again after a failure that it did not cause; doubled with each try, and spread by half.
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+/// Longest such pause, before it is spread.
+const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(300);
+
+/// The end of a job, or of one try of it.
+#[derive(Clone)]
+pub(super) struct Ending {
+    /// A final state, or [`JobState::Scheduled`] for a job that is tried again.
+    pub state: JobState,
+    pub error: Option<ServiceError>,
+    pub result: Option<ResultHead>,
+    /// Set where only the lowest failed row is reported.
+    pub only_row: Option<u64>,
+}
+
+impl Ending {
+    pub fn without_result(error: ServiceError) -> Self {
+        let state = if error.kind == ErrorKind::Cancelled { JobState::Cancelled } else { JobState::Failed };
+        Self { state, error: Some(error), result: None, only_row: None }
+    }
+
+    /// The end of a job whose rows are all done.
+    pub fn of_result(entry: &JobEntry, result: Result<ResultHead, ServiceError>) -> Self {
+        result.map_or_else(Self::without_result, |result| {
+            let error = formulas_failed(entry);
+            let state = if error.is_some() { JobState::Failed } else { JobState::Succeeded };
+            Self { state, error, result: Some(result), only_row: None }
+        })
+    }
+
+    /// `last_failure` is why the job's last attempt died, and `node` names the node of a worker.
+    pub fn of(
+        entry: &JobEntry,
+        outcome: JobOutcome,
+        last_failure: Option<&String>,
+        node: impl Fn(WorkerId) -> String,
+    ) -> Self {
+        let job = entry.id;
+        match outcome {
+            JobOutcome::Succeeded => Self::of_result(entry, finish_results(entry)),
+            JobOutcome::Cancelled => Self::without_result(cancelled(job)),
+            JobOutcome::Disputed { first_row, rows, workers, wrong } => {
+                let verdict = match wrong {
+                    Some(wrong) => {
+                        format!("a third one agrees with the other, so that worker {} is wrong", node(wrong))
+                    }
+                    None => "no third one could settle which is wrong".to_owned(),
+                };
+                let message = format!(
+                    "rows {first_row} to {} of job {job} have different results on worker {} and worker {}; {verdict}",
+                    first_row + rows - 1,
+                    node(workers.0),
+                    node(workers.1)
+                );
+                Self::without_result(ServiceError::new(Code::ResultsDiffer, message))
+            }
+            JobOutcome::DeadlinePassed => {
+                Self::without_result(deadline_passed(job, entry.admitted.spec.deadline_ms.unwrap_or_default()))
+            }
+            // The number of failed rows above it depends on timing, so only the lowest is reported.
+            JobOutcome::FailedRow { row } => {
+                Self { only_row: Some(row), ..Self::without_result(row_failed(entry, row)) }
+            }
+            JobOutcome::Poisoned { shard, first_row, rows, attempts } => {
+                let last_row = first_row + rows - 1;
+                let reason = last_failure.map(|reason| format!(": {reason}")).unwrap_or_default();
+                let message = format!(
+                    "shard {shard} (rows {first_row} to {last_row}) of job {job} failed {attempts} times{reason}; \
+                     find the row with a smaller input"
+                );
+                Self::without_result(ServiceError::new(Code::PoisonShard, message))
+            }
+        }
+    }
+
+    /// Tells those who wait for a job how it stands.
+    pub fn publish(&self, ctx: &Context, spans: &mut JobSpans, job: JobId) {
+        let Some(entry) = ctx.job(job) else { return };
+        let Self { state, error, result, only_row } = self;
+        entry.update(|view| {
+            if let Some(row) = only_row {
+                view.rows_failed = 1;
+                view.row_errors.retain(|error| error.row == *row);
+            }
+            (view.shards.queued, view.shards.leased) = (0, 0);
+        });
+        let became = entry.become_state(*state, error.clone());
+        spans.end(job, || {
+            let mut view = entry.view();
+            view.shards.done = entry.recorded().progress.shards;
+            view
+        });
+        if became {
+            let (view, trace_id) = (entry.view(), trace_id_of(entry.traceparent.as_deref()));
+            if state.is_final() {
+                ctx.args.metrics.job_duration.observe_time(Duration::from_millis(view.elapsed_ms));
+            }
+            match error {
+                Some(error) if error.kind == ErrorKind::Cancelled => {
+                    tracing::info!(job_id = %job, trace_id, elapsed_ms = view.elapsed_ms, "job cancelled");
+                }
+                Some(error) => {
+                    tracing::warn!(job_id = %job, trace_id, code = error.code.as_str(), error = error.message, elapsed_ms = view.elapsed_ms, "job did not succeed");
+                }
+                None => {
+                    tracing::info!(job_id = %job, trace_id, rows = view.rows_done, retried = view.shards.retried, elapsed_ms = view.elapsed_ms, "job succeeded");
+                }
+            }
+        }
+        match (result, error) {
+            (Some(result), _) => entry.results.finish_with(result),
+            (None, Some(error)) if state.is_final() => {
+                entry.results.finish_error(error.clone());
+                let opener = ctx.args.opener.clone();
+                tokio::task::spawn_blocking(move || opener.remove_results(job));
+            }
+            (None, _) => {}
+        }
+        ctx.args.jobs.stop_serving(job, state.is_final());
+    }
+
+    /// Whether the job may be tried again instead.
+    pub fn may_be_tried_again(&self, entry: &JobEntry, ctx: &Context) -> bool {
+        let passes = |error: &ServiceError| {
+            matches!(error.kind, ErrorKind::Internal | ErrorKind::Busy)
+                && error.known_code().is_some_and(Code::is_passing)
+        };
+        entry.retries_left > 0 && self.error.as_ref().is_some_and(passes) && ctx.store().is_durable()
+    }
+}
+
+/// An end whose record is being written.
+pub(super) struct ProposedEnding {
+    pub ending: Ending,
+    /// Whether the job was cancelled in the meantime, which matters only if it is to be tried again.
+    pub cancelled: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Endings {
+    /// Ends that wait for completions whose records are being written: the result is made of everything that is
+    /// recorded.
+    waiting: BTreeMap<JobId, JobOutcome>,
+    proposed: BTreeMap<JobId, ProposedEnding>,
+    /// Why the last attempt of a job failed, as its worker reported it.
+    failures: BTreeMap<JobId, String>,
+}
+
+impl Endings {
+    pub fn is_proposed(&self, job: JobId) -> bool {
+        self.proposed.contains_key(&job)
+    }
+
+    /// Keeps an end until the job's completions are recorded.
+    pub fn wait(&mut self, job: JobId, outcome: JobOutcome) {
+        self.waiting.insert(job, outcome);
+    }
+
+    pub fn take_waiting(&mut self, job: JobId) -> Option<JobOutcome> {
+        self.waiting.remove(&job)
+    }
+
+    pub fn attempt_failed(&mut self, job: JobId, reason: String) {
+        self.failures.insert(job, reason);
+    }
+
+    pub fn last_failure(&self, job: JobId) -> Option<&String> {
+        self.failures.get(&job)
+    }
+
+    /// Notes the cancellation of a job whose end is being written; false if there is none.
+    pub fn cancel(&mut self, job: JobId) -> bool {
+        self.proposed.get_mut(&job).map(|proposed| proposed.cancelled = true).is_some()
+    }
+
+    pub fn take_proposed(&mut self, job: JobId) -> Option<ProposedEnding> {
+        self.proposed.remove(&job)
+    }
+
+    /// Records a job's end.
+    pub fn conclude(&mut self, ctx: &Context, commit: TraceSpan, job: JobId, ending: Ending) {
+        let verified = ctx.job(job).and_then(|entry| entry.verified());
+        let command = Command::Conclude(Box::new(Conclusion {
+            job,
+            epoch: ctx.epoch,
+            state: ending.state,
+            error: ending.error.clone().map(Into::into),
+            only_row: ending.only_row,
+            result: ending.result.clone(),
+            verified,
+        }));
+        self.propose(ctx, commit, job, ending, command);
+    }
+
+    /// Records that a job is tried again; its completed shards stay completed.
+    pub fn postpone(&mut self, ctx: &Context, commit: TraceSpan, entry: &JobEntry, error: ServiceError) {
+        let job = entry.id;
+        let pause = RETRY_BACKOFF.saturating_mul(1 << entry.retries.min(16)).min(RETRY_BACKOFF_MAX);
+        let pause = pause.mul_f64(rand::random_range(0.5..1.5));
+        tracing::warn!(job_id = %job, code = error.code.as_str(), error = error.message, pause_ms = pause.as_millis() as u64, "job is tried again");
+        let not_before_ms = unix_ms().saturating_add(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
+        let command = Command::Postpone { job, epoch: ctx.epoch, not_before_ms, error: error.clone().into() };
+        let ending = Ending { state: JobState::Scheduled, ..Ending::without_result(error) };
+        self.propose(ctx, commit, job, ending, command);
+    }
+
+    fn propose(&mut self, ctx: &Context, commit: TraceSpan, job: JobId, ending: Ending, command: Command) {
+        self.waiting.remove(&job);
+        self.failures.remove(&job);
+        self.proposed.insert(job, ProposedEnding { ending, cancelled: false });
+        ctx.propose(command, move |outcome| {
+            drop(commit);
+            DispatcherMessage::Concluded(job, outcome)
+        });
+    }
+}
+
+/// The results of a job whose rows are all done.
+fn finish_results(entry: &JobEntry) -> Result<ResultHead, ServiceError> {
+    let (rows, failed, reducers) = {
+        let mut recorded = entry.recorded();
+        (recorded.progress.rows(), recorded.progress.failed, recorded.reducers.take())
+    };
+    let Some(reducers) = reducers else {
+        if let Some(recheck) = &entry.recheck {
+            return recheck.finish(None).map(ResultHead::Document);
+        }
+        return Ok(ResultHead::Rows { header: entry.results.header().clone(), rows });
+    };
+    let document = reducers.finish(rows, failed).map_err(super::reducing::job_error)?;
+    match &entry.recheck {
+        Some(recheck) => recheck.finish(Some(blake3::hash(&document))).map(ResultHead::Document),
+        None => Ok(ResultHead::Document(document.into())),
+    }
+}
+
+/// Why a job whose rows are all done failed, if it did: its formulas have their outcomes, and some no value.
+fn formulas_failed(entry: &JobEntry) -> Option<ServiceError> {
+    let recorded = entry.recorded();
+    let (rows, failed) = (recorded.progress.rows(), recorded.progress.failed);
+    if !entry.admitted.spec.fails_with(failed) {
+        return None;
+    }
+    let first = recorded.progress.errors.first();
+    let told = first.map(|first| format!("; first: formula {}: {} ({})", first.row, first.message, first.code));
+    let message = format!("{failed} of {rows} formulas failed{}", told.unwrap_or_default());
+    let error = ServiceError::new(Code::FormulasFailed, message);
+    // One that is alone and does not even parse is wrong data, as it is for `quipu eval`.
+    let is_refused = |first: &RowError| first.code.parse::<Code>().is_ok_and(|code| code.kind() == ErrorKind::Invalid);
+    let is_wrong = rows == 1 && first.is_some_and(is_refused);
+    Some(if is_wrong { error.of_kind(ErrorKind::Invalid) } else { error })
+}
+
+pub(super) fn cancelled(job: JobId) -> ServiceError {
+    ServiceError::new(Code::Cancelled, format!("job {job} was cancelled"))
+}
+
+pub(super) fn deadline_passed(job: JobId, deadline_ms: u64) -> ServiceError {
+    let message = format!("job {job} did not end within its deadline of {deadline_ms} ms");
+    ServiceError::new(Code::DeadlinePassed, message)
+}
+
+fn row_failed(entry: &JobEntry, row: u64) -> ServiceError {
+    let view = entry.view();
+    let known = view.row_errors.iter().find(|error| error.row == row);
+    ServiceError {
+        kind: ErrorKind::Evaluation,
+        code: known.map_or_else(|| Code::RowFailed.into(), |error| error.code.clone()),
+        message: known.map_or_else(
+            || format!("row {} failed", row + 1),
+            |error| format!("{error}; use --on-error null or skip to go on past such rows"),
+        ),
+        place: None,
+        retry_after_s: None,
+    }
+}

@@ -1,0 +1,106 @@
+//! The dispatcher's handle for the rest of the master.
+
+use super::transfers::{Transfers, WorkerConnection};
+use super::{Dispatcher, DispatcherArgs, DispatcherMessage};
+use quipu_api::service::{Code, ServiceError};
+use quipu_net::wire::WorkerEvent;
+use quipu_spec::ids::{JobId, NodeId, WorkerId};
+use ractor::{Actor, ActorCell, ActorRef, RpcReplyPort, SpawnErr};
+use std::sync::Arc;
+
+/// How long the dispatcher may take to answer.
+const ANSWER_MS_MAX: u64 = 10_000;
+
+/// A running dispatcher. Messages to one that has stopped are lost: its successor finds accepted jobs in the store, and
+/// every worker reports to it anew.
+#[derive(Clone)]
+pub struct DispatcherHandle {
+    actor: ActorRef<DispatcherMessage>,
+    transfers: Arc<Transfers>,
+}
+
+impl DispatcherHandle {
+    pub async fn start(args: DispatcherArgs, supervisor: ActorCell) -> Result<Self, SpawnErr> {
+        let transfers = Arc::new(Transfers::default());
+        let (actor, _) = Actor::spawn_linked(None, Dispatcher, (args, Arc::clone(&transfers)), supervisor).await?;
+        Ok(Self { actor, transfers })
+    }
+
+    /// Its cell, for supervision and for tests that kill it.
+    pub fn cell(&self) -> ActorCell {
+        self.actor.get_cell()
+    }
+
+    pub(super) fn tell(&self, message: DispatcherMessage) {
+        let _ = self.actor.cast(message);
+    }
+
+    async fn ask<T: Send + 'static>(
+        &self,
+        question: impl FnOnce(RpcReplyPort<T>) -> DispatcherMessage,
+    ) -> Result<T, ServiceError> {
+        ractor::call_t!(self.actor, question, ANSWER_MS_MAX)
+            .map_err(|_| ServiceError::new(Code::Restarting, "the master's dispatcher does not answer").retry_after(1))
+    }
+
+    /// Jobs are in the store.
+    pub fn jobs_submitted(&self) {
+        self.tell(DispatcherMessage::Submitted);
+    }
+
+    /// Jobs were paused or resumed, or have other priorities; the index has it.
+    pub fn jobs_changed(&self) {
+        self.tell(DispatcherMessage::JobsChanged);
+    }
+
+    pub fn tunables_changed(&self) {
+        self.tell(DispatcherMessage::TunablesChanged);
+    }
+
+    /// Fails while the dispatcher is being restarted.
+    pub fn cancel(&self, jobs: Vec<JobId>) -> Result<(), ServiceError> {
+        self.actor
+            .cast(DispatcherMessage::Cancel(jobs))
+            .map_err(|_| ServiceError::new(Code::Restarting, "the master's dispatcher is restarting").retry_after(1))
+    }
+
+    /// Says why a job is in its present state.
+    pub async fn explain(&self, job: JobId) -> Result<Vec<String>, ServiceError> {
+        self.ask(|reply| DispatcherMessage::Explain(job, reply)).await
+    }
+
+    /// Fails where the worker is not connected, or the dispatcher does not answer.
+    pub async fn drain(&self, node: NodeId) -> Result<(), ServiceError> {
+        self.ask(|reply| DispatcherMessage::Drain(node, reply)).await?
+    }
+
+    /// A worker has connected, under an id that was never used before.
+    pub fn worker_connected(&self, worker: WorkerId, link: Arc<dyn WorkerConnection>) {
+        self.tell(DispatcherMessage::WorkerConnected(worker, link));
+    }
+
+    /// Passes a worker's event on. Bytes of inputs and outputs go to the transfers and do not wait for the dispatcher.
+    pub fn worker_said(&self, worker: WorkerId, event: WorkerEvent) {
+        match event {
+            WorkerEvent::OutputDelivered { lease, offset, bytes } => {
+                self.transfers.output_delivered(worker, lease, offset, bytes);
+            }
+            WorkerEvent::LookupWanted { lease, offset } if self.transfers.lookup_wanted(worker, lease, offset) => {}
+            WorkerEvent::InputWanted { lease, offset } if self.transfers.input_wanted(worker, lease, offset) => {}
+            event => self.tell(DispatcherMessage::WorkerSaid(worker, event)),
+        }
+    }
+
+    pub fn worker_disconnected(&self, worker: WorkerId) {
+        self.tell(DispatcherMessage::WorkerDisconnected(worker));
+    }
+
+    pub fn worker_expelled(&self, worker: WorkerId) {
+        self.tell(DispatcherMessage::WorkerExpelled(worker));
+    }
+
+    /// A worker's connection is gone, because the same process has a newer one.
+    pub fn worker_replaced(&self, worker: WorkerId) {
+        self.tell(DispatcherMessage::WorkerReplaced(worker));
+    }
+}

@@ -1,0 +1,153 @@
+//! Sends leases to workers, with the data that a worker needs for them.
+
+use super::Context;
+use super::peers::Peers;
+use super::spans::JobSpans;
+use super::transfers::{TransferPeer, Transfers};
+use crate::input::table_index::TablePlace;
+use crate::jobs::attempts::{AttemptPhase, NewAttempt};
+use crate::jobs::entry::JobEntry;
+use quipu_api::service::{Code, ServiceError};
+use quipu_master_store::sequencer::unix_ms;
+use quipu_net::wire::{FileRange, Lease, ShardInput, WorkerCommand};
+use quipu_scheduler::RowRange;
+use quipu_spec::ids::WorkerId;
+use quipu_spec::job::JobKind;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The parts of the dispatcher that a lease changes.
+pub(super) struct Leasing<'a> {
+    pub ctx: &'a Context,
+    pub peers: &'a mut Peers,
+    pub spans: &'a mut JobSpans,
+    pub transfers: &'a Transfers,
+}
+
+impl Leasing<'_> {
+    /// Sends a shard. An error concerns its job, not the worker.
+    pub fn lease(
+        &mut self,
+        entry: &JobEntry,
+        worker: WorkerId,
+        lease: Lease,
+        range: RowRange,
+        speculative: bool,
+    ) -> Result<(), ServiceError> {
+        let RowRange { first_row, rows } = range;
+        let input = self
+            .input_of(entry, range)
+            .ok_or_else(|| ServiceError::new(Code::NoInput, format!("rows {first_row}.. have no known place")))?;
+        if speculative {
+            tracing::debug!(job_id = %lease.job, shard_id = %lease.shard, attempt = %lease.attempt, worker_id = %worker, "speculative attempt");
+        } else {
+            tracing::debug!(job_id = %lease.job, shard_id = %lease.shard, attempt = %lease.attempt, worker_id = %worker, first_row, rows, "shard leased");
+        }
+        let Some(node) = self.peers.hello(worker).map(|hello| hello.node_id.clone()) else { return Ok(()) };
+        if self.peers.open_job(worker, lease.job) {
+            let (spec, traceparent) = (Arc::clone(&entry.admitted.lean_spec), entry.traceparent.clone());
+            let limits = self.ctx.args.formula_limits.clone();
+            self.peers.send(worker, WorkerCommand::OpenJob { job: lease.job, spec, limits, traceparent });
+            if let Some(sink) = entry.admitted.spec.sink.clone() {
+                let (sink, only_compares) = (Box::new(sink), entry.recheck.is_some());
+                self.peers.send(worker, WorkerCommand::WriteFiles { job: lease.job, sink, only_compares });
+            }
+            if let Some(start) = entry.recorded().start.clone() {
+                self.peers.send(worker, WorkerCommand::BeginPass { job: lease.job, start });
+            }
+        }
+        let deadline_ms = entry.admitted.spec.deadline_ms.map(|ms| ms.saturating_sub(entry.age_ms()));
+        let span = self.spans.lease(lease, &node, first_row, rows, speculative);
+        let trace = span.as_ref().and_then(|span| span.context());
+        self.offer_input(entry, worker, lease, range);
+        self.offer_lookups(entry, worker, lease);
+        self.peers.send(worker, WorkerCommand::LeaseShard { lease, first_row, rows, input, deadline_ms, trace });
+        let phase = AttemptPhase::Offered { since: Instant::now() };
+        let now_ms = unix_ms();
+        self.ctx.attempts().begin(NewAttempt {
+            lease,
+            worker,
+            node,
+            first_row,
+            rows,
+            speculative,
+            now_ms,
+            phase,
+            span,
+        });
+        Ok(())
+    }
+
+    /// Lets a worker continue an attempt of an older epoch.
+    pub fn adopt(&mut self, worker: WorkerId, held: Lease, lease: Lease, range: RowRange) {
+        let Some(node) = self.peers.hello(worker).map(|hello| hello.node_id.clone()) else { return };
+        if let Some(entry) = self.ctx.job(lease.job) {
+            self.offer_input(&entry, worker, lease, range);
+        }
+        let RowRange { first_row, rows } = range;
+        let (speculative, phase, now_ms) = (false, AttemptPhase::Running, unix_ms());
+        self.ctx.attempts().begin(NewAttempt {
+            lease,
+            worker,
+            node,
+            first_row,
+            rows,
+            speculative,
+            now_ms,
+            phase,
+            span: None,
+        });
+        self.peers.send(worker, WorkerCommand::AdoptShard { held, lease });
+    }
+
+    fn offer_lookups(&self, entry: &JobEntry, worker: WorkerId, lease: Lease) {
+        if let Some(peer) = self.peers.get(worker).filter(|_| !entry.admitted.spec.lookups.is_empty()) {
+            let to = TransferPeer { worker, link: Arc::clone(&peer.link), lease };
+            let files = Arc::clone(&entry.lookups);
+            self.transfers.offer_lookups(to, Arc::new(move |offset, len| files.read(offset, len)));
+        }
+    }
+
+    fn input_of(&self, entry: &JobEntry, range: RowRange) -> Option<ShardInput> {
+        let RowRange { first_row, rows } = range;
+        match &entry.admitted.spec.kind {
+            JobKind::Eval { formulas } => {
+                let first = usize::try_from(first_row).ok()?;
+                let formulas = formulas.get(first..first + usize::try_from(rows).ok()?)?;
+                Some(ShardInput::Formulas(formulas.to_vec()))
+            }
+            JobKind::Sweep { .. } | JobKind::Sample { .. } => Some(ShardInput::Generated),
+            JobKind::Map { .. } => {
+                let index = entry.index.as_ref()?;
+                if let Some(index) = index.as_file().filter(|_| self.opens_files(entry)) {
+                    let (offset, len) = index.range(first_row, rows)?;
+                    let TablePlace { path, folder, version } = index.place();
+                    let text = |path: &PathBuf| path.to_str().map(str::to_owned);
+                    let (path, folder) = (text(path)?, folder.as_ref().and_then(text));
+                    Some(ShardInput::File(FileRange { path, folder, version: *version, offset, len }))
+                } else {
+                    Some(ShardInput::Pulled { len: index.pulled_bytes(first_row, rows)? })
+                }
+            }
+        }
+    }
+
+    /// Whether workers open a job's table by its path.
+    fn opens_files(&self, entry: &JobEntry) -> bool {
+        self.ctx.args.shared_files || entry.admitted.shared_input
+    }
+
+    /// Lets a worker pull a table that it can't open itself.
+    fn offer_input(&self, entry: &JobEntry, worker: WorkerId, lease: Lease, range: RowRange) {
+        if let Some(index) = entry.index.clone()
+            && !(self.opens_files(entry) && index.as_file().is_some())
+            && let Some(peer) = self.peers.get(worker)
+        {
+            let to = TransferPeer { worker, link: Arc::clone(&peer.link), lease };
+            let RowRange { first_row, rows } = range;
+            let read = move |offset, len| index.read_pulled(first_row, rows, offset, len);
+            self.transfers.offer_input(to, Arc::new(read));
+        }
+    }
+}

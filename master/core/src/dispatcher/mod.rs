@@ -1,0 +1,307 @@
+//! The dispatcher: the actor around the scheduler.
+//!
+//! Owned by the master's supervisor. It converts messages to events, lets the scheduler take a step and carries out the
+//! effects in order: a record before its acknowledgement. When it dies it is started again under a new epoch and takes
+//! its jobs from the table, with the shards that are recorded; workers are welcomed again under that epoch. A master
+//! that is started again has an empty table, and serves what the store has queued.
+//!
+//! ```text
+//!   handle --+-- control --> actor: state --+-- core        scheduler, clock, queue of events
+//!            |                              |-- peers       who is connected, and knows of which job
+//!            |                              |-- recorder    completions on their way into the store
+//!            |                              |-- endings     jobs that are about to end
+//!            |                              |-- serving     jobs that are being opened
+//!            |                              |-- holding     jobs whose results have no room on the disk
+//!            |                              |-- merging     groups that are being compacted
+//!            |                              `-- chores      what is due by the clock
+//!            `-- bytes ----> transfers      inputs and outputs, which never wait for the actor
+//! ```
+//! Each part owns its fields and changes nothing else; [`state`] calls them. Everything that is known of an attempt is
+//! in one table, [`crate::jobs::attempts`].
+
+mod chores;
+mod core;
+mod ending;
+mod handle;
+mod holding;
+mod leasing;
+mod merging;
+mod peers;
+mod recording;
+mod reducing;
+mod serving;
+pub(crate) mod spans;
+mod state;
+#[cfg(test)]
+mod tests;
+mod transfers;
+
+pub use handle::DispatcherHandle;
+pub use transfers::WorkerConnection;
+
+use crate::input::table_index::IndexProgress;
+use crate::jobs::attempts::AttemptTable;
+use crate::jobs::entry::{JobEntry, JobTable};
+use crate::jobs::opening::JobOpener;
+use crate::metrics::DispatchMetrics;
+use crate::nodes::NodeTable;
+use chores::DueRead;
+use quipu_api::service::ServiceError;
+use quipu_master_store::command::{Command, CommandOutcome};
+use quipu_master_store::{Store, StoreError};
+use quipu_net::wire::{Lease, ShardOutput, WorkerEvent};
+use quipu_node::config::{NamespaceQuota, SchedulerSettings};
+use quipu_node::live::Live;
+use quipu_scheduler::{GroupTerms, SchedulerConfig, SchedulerEvent};
+use quipu_spec::access::Namespace;
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::ids::{Epoch, JobId, NodeId, WorkerId};
+use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
+use recording::RecordedShard;
+use state::DispatcherState;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use transfers::{StoredOutput, TransferError, Transfers};
+
+#[derive(Clone)]
+pub struct DispatcherArgs {
+    pub tunables: Live<Tunables>,
+    pub formula_limits: FormulaLimits,
+    pub jobs: Arc<JobTable>,
+    pub nodes: Arc<NodeTable>,
+    /// The store, and what opening a job needs.
+    pub opener: JobOpener,
+    /// Jobs that are served at once.
+    pub jobs_active_max: usize,
+    /// Ended jobs that are kept at most.
+    pub jobs_kept_max: usize,
+    /// How many missed runs of a schedule are made up for.
+    pub catch_up_max: u32,
+    /// How long a job waits for room on the disk.
+    pub disk_wait: Duration,
+    /// Whether workers open a table's file themselves, by its path.
+    pub shared_files: bool,
+    pub metrics: DispatchMetrics,
+}
+
+/// Settings of a dispatcher that may be changed while it works.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tunables {
+    pub scheduler: SchedulerConfig,
+    /// The common limits of a namespace's jobs, for namespaces that are named in the configuration.
+    pub namespaces: BTreeMap<Arc<str>, GroupTerms>,
+    /// How many shards of a thousand of a namespace are verified at least, where that is configured.
+    pub verified_permille: BTreeMap<Arc<str>, u32>,
+}
+
+impl Tunables {
+    pub fn new(scheduler: &SchedulerSettings, namespaces: &BTreeMap<Namespace, NamespaceQuota>) -> Self {
+        let terms = |(name, quota): (&Namespace, &NamespaceQuota)| {
+            let weight = quota.weight.unwrap_or(GroupTerms::default().weight);
+            (name.to_string().into(), GroupTerms { weight, rows_per_s: quota.rows_per_s_max })
+        };
+        let verified =
+            |(name, quota): (&Namespace, &NamespaceQuota)| Some((name.to_string().into(), quota.verify_permille?));
+        Self {
+            scheduler: scheduler.clone().into(),
+            namespaces: namespaces.iter().map(terms).collect(),
+            verified_permille: namespaces.iter().filter_map(verified).collect(),
+        }
+    }
+}
+
+/// Values that do not change while a dispatcher lives.
+struct Context {
+    args: DispatcherArgs,
+    myself: ActorRef<DispatcherMessage>,
+    epoch: Epoch,
+}
+
+impl Context {
+    fn store(&self) -> &Arc<Store> {
+        &self.args.opener.store
+    }
+
+    fn attempts(&self) -> &AttemptTable {
+        &self.args.jobs.attempts
+    }
+
+    fn job(&self, job: JobId) -> Option<Arc<JobEntry>> {
+        self.args.jobs.get(job)
+    }
+
+    fn tell(&self, message: DispatcherMessage) {
+        // The cast fails only while this actor stops; the message is then not needed.
+        let _ = self.myself.cast(message);
+    }
+
+    /// After an error of the store. If another master leads, or is about to, this dispatcher may not know what is done: it
+    /// ends, and whoever leads next begins with what is recorded. So it does where an older master has joined just now.
+    fn not_recorded(&self, job: JobId, what: &str, error: &StoreError) {
+        if error.is_of_leadership() || matches!(error, StoreError::OlderMaster { .. }) {
+            tracing::info!(job_id = %job, %error, "{what} is left to the next leader");
+            self.myself.kill();
+        } else {
+            tracing::error!(job_id = %job, %error, "{what} not recorded");
+        }
+    }
+
+    /// Proposes a command; its outcome comes back as a message.
+    fn propose(
+        &self,
+        command: Command,
+        message: impl FnOnce(Result<CommandOutcome, StoreError>) -> DispatcherMessage + Send + 'static,
+    ) {
+        let dispatcher = self.myself.clone();
+        self.store().propose(
+            vec![command],
+            Box::new(move |decided| {
+                let outcome = decided.map(|outcomes| outcomes.into_iter().next().unwrap_or(CommandOutcome::Ignored));
+                // A dispatcher that is gone is started again, and reads what is recorded.
+                let _ = dispatcher.cast(message(outcome));
+            }),
+        );
+    }
+}
+
+pub(crate) enum DispatcherMessage {
+    Submitted,
+    /// A job has been opened, or can't be.
+    Opened(JobId, Result<Arc<JobEntry>, ServiceError>),
+    /// The store has decided about a completion.
+    Recorded(Box<RecordedShard>, Result<CommandOutcome, StoreError>),
+    Concluded(JobId, Result<CommandOutcome, StoreError>),
+    /// The partials of all rows of a job are merged.
+    PassEnded(JobId, Result<reducing::PassEnd, ServiceError>),
+    /// Runs of a job's groups have become one.
+    Compacted(JobId, Result<Box<merging::Compaction>, ServiceError>),
+    CheckpointEnded(JobId, merging::CheckpointEnd),
+    /// Records of what is due have been read from the store.
+    DueRead(DueRead),
+    /// The commands for what was due have been decided.
+    ChoresDone {
+        forgotten: Vec<JobId>,
+        /// Whether more are due.
+        more: bool,
+    },
+    TunablesChanged,
+    /// Jobs were paused or resumed, or have other priorities.
+    JobsChanged,
+    /// Time to look at what is due.
+    Tick,
+    /// Say why a job is in its present state.
+    Explain(JobId, RpcReplyPort<Vec<String>>),
+    Cancel(Vec<JobId>),
+    Drain(NodeId, RpcReplyPort<Result<(), ServiceError>>),
+    /// A worker has connected, under an id that was never used before.
+    WorkerConnected(WorkerId, Arc<dyn WorkerConnection>),
+    WorkerSaid(WorkerId, WorkerEvent),
+    WorkerDisconnected(WorkerId),
+    /// The same, because its process has a newer one.
+    WorkerReplaced(WorkerId),
+    /// The same, because it was revoked.
+    WorkerExpelled(WorkerId),
+    /// The index of a table has more rows.
+    Indexed(JobId, Result<IndexProgress, ServiceError>),
+    /// The reader of an embedded job has taken its results up to this row.
+    ResultsTaken(JobId, u64),
+    /// Bytes of an output have arrived.
+    PullProgressed(WorkerId, Lease),
+    /// An output is stored, or did not arrive.
+    Delivered(Box<Delivered>),
+    /// Time to look whether jobs that are held have room.
+    LookForRoom,
+    TimerFired,
+    /// Handle nothing until the other end is dropped.
+    #[cfg(test)]
+    Hold(tokio::sync::oneshot::Receiver<()>),
+}
+
+impl ractor::Message for DispatcherMessage {}
+
+pub(crate) struct Delivered {
+    worker: WorkerId,
+    lease: Lease,
+    busy_us: u64,
+    counts: ShardOutput,
+    stored: Result<StoredOutput, TransferError>,
+}
+
+pub(crate) struct Dispatcher;
+
+impl Actor for Dispatcher {
+    type Msg = DispatcherMessage;
+    type State = DispatcherState;
+    type Arguments = (DispatcherArgs, Arc<Transfers>);
+
+    async fn pre_start(
+        &self,
+        myself: ActorRef<DispatcherMessage>,
+        (args, transfers): (DispatcherArgs, Arc<Transfers>),
+    ) -> Result<DispatcherState, ActorProcessingErr> {
+        let began = args.opener.store.decide(vec![Command::BeginLeader]).await?;
+        let [CommandOutcome::Leading(epoch)] = began[..] else {
+            return Err("the store did not let this master lead".into());
+        };
+        args.metrics.starts.inc();
+        let mut state = DispatcherState::new(Context { args, myself, epoch }, transfers);
+        state.follow_tunables();
+        state.take_over().await?;
+        Ok(state)
+    }
+
+    async fn handle(
+        &self,
+        _myself: ActorRef<DispatcherMessage>,
+        message: DispatcherMessage,
+        state: &mut DispatcherState,
+    ) -> Result<(), ActorProcessingErr> {
+        match message {
+            DispatcherMessage::Submitted => state.jobs_submitted(),
+            DispatcherMessage::Opened(job, opened) => state.job_opened(job, opened),
+            DispatcherMessage::Recorded(shard, outcome) => state.shard_recorded(*shard, outcome),
+            DispatcherMessage::Concluded(job, outcome) => state.job_concluded(job, outcome),
+            DispatcherMessage::PassEnded(job, end) => state.pass_ended(job, end),
+            DispatcherMessage::Compacted(job, compacted) => state.compacted(job, compacted),
+            DispatcherMessage::CheckpointEnded(job, end) => state.checkpoint_ended(job, &end),
+            DispatcherMessage::DueRead(read) => state.due_read(read),
+            DispatcherMessage::ChoresDone { forgotten, more } => state.chores_done(forgotten, more),
+            DispatcherMessage::TunablesChanged => state.follow_tunables(),
+            DispatcherMessage::JobsChanged => state.jobs_changed(),
+            DispatcherMessage::Tick => state.begin_chores(),
+            DispatcherMessage::Explain(job, reply) => {
+                // A caller that is gone has no use for the answer.
+                let _ = reply.send(state.explain(job));
+            }
+            DispatcherMessage::Cancel(jobs) => jobs.into_iter().for_each(|job| state.cancel(job)),
+            DispatcherMessage::Drain(node, reply) => {
+                // A caller that is gone has no use for the answer.
+                let _ = reply.send(state.drain(&node));
+            }
+            DispatcherMessage::WorkerConnected(worker, link) => state.worker_connected(worker, link),
+            DispatcherMessage::WorkerSaid(worker, event) => state.worker_said(worker, event),
+            DispatcherMessage::WorkerDisconnected(worker) => state.worker_disconnected(worker),
+            DispatcherMessage::WorkerReplaced(worker) => state.worker_replaced(worker),
+            DispatcherMessage::WorkerExpelled(worker) => state.worker_expelled(worker),
+            DispatcherMessage::Indexed(job, found) => state.rows_indexed(job, found),
+            DispatcherMessage::ResultsTaken(job, row) => state.results_taken(job, row),
+            DispatcherMessage::PullProgressed(worker, lease) => state.pull_progressed(worker, lease),
+            DispatcherMessage::Delivered(delivered) => state.delivered(*delivered),
+            DispatcherMessage::LookForRoom => state.look_for_room(),
+            DispatcherMessage::TimerFired => state.step(SchedulerEvent::TimerFired),
+            #[cfg(test)]
+            DispatcherMessage::Hold(gate) => drop(gate.await),
+        }
+        Ok(())
+    }
+
+    async fn post_stop(
+        &self,
+        _myself: ActorRef<DispatcherMessage>,
+        state: &mut DispatcherState,
+    ) -> Result<(), ActorProcessingErr> {
+        state.stop();
+        Ok(())
+    }
+}

@@ -1,0 +1,173 @@
+//! What becomes of a job's merged partials when all its rows are done: its result, or a further pass over the rows.
+//!
+//! A further pass is the same job, scheduled anew. Nothing is recorded when it begins: its first partial makes the store forget
+//! the pass before, and a master that starts before that comes to the same pass again.
+
+use super::{Context, DispatcherMessage};
+use crate::jobs::entry::JobEntry;
+use crate::jobs::spill::storage_error;
+use crate::permits::{NamespacePermit, NamespacePermits};
+use bytes::Bytes;
+use quipu_api::service::{Code, ErrorKind, ServiceError};
+use quipu_calc::reduce::{GroupReducers, JobReducers, ReduceError};
+use quipu_master_store::memory::HeldKind;
+use quipu_master_store::record::ResultHead;
+use quipu_master_store::sequencer::COUNTED_RESULT_BYTES_MAX;
+use std::sync::Arc;
+
+/// What a pass begins with goes to workers in one message.
+const START_BYTES_MAX: usize = 4 << 20;
+/// Longer results of groups are kept in pieces of this length, beside the job log.
+pub(super) const PIECE_BYTES: usize = 4 << 20;
+/// A record must fit into a message between masters.
+pub(super) const SHARED_RECORD_BYTES_MAX: u64 = 48 << 20;
+
+pub(crate) enum PassEnd {
+    Result(ResultHead, Option<NamespacePermit>),
+    /// Of a result that is only compared.
+    Digest(blake3::Hash),
+    /// The reducers that the next pass begins with, and their bytes.
+    Again(Box<JobReducers>, Bytes),
+}
+
+/// Whether a job's partials are merged in its entry alone. A store in memory would merge millions of groups a second time for
+/// nothing: the entry outlives a dispatcher as well.
+pub(super) fn bypasses_store(ctx: &Context, entry: &JobEntry) -> bool {
+    let is_one_pass =
+        |reducers: &JobReducers| matches!(reducers, JobReducers::Groups(_)) && !reducers.may_take_passes();
+    !ctx.store().is_durable() && entry.admitted.reducers.as_ref().is_some_and(is_one_pass)
+}
+
+/// Ends a pass on a thread that may block; that comes back as [`DispatcherMessage::PassEnded`]. False for a job whose result
+/// is made at once.
+pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<NamespacePermits>) -> bool {
+    let mut recorded = entry.recorded();
+    let has_groups = recorded.groups().is_some();
+    if !has_groups && !recorded.reducers.as_ref().is_some_and(JobReducers::may_take_passes) {
+        return false;
+    }
+    let limit = ResultLimit::of(ctx, entry);
+    let work = move |entry: &JobEntry, permit| {
+        let recorded = entry.recorded();
+        let (reducers, counts) = (recorded.reducers.clone(), (recorded.progress.rows(), recorded.progress.failed));
+        drop(recorded);
+        let reducers = reducers.ok_or_else(|| super::ending::cancelled(entry.id))?;
+        match reducers.next_pass().map_err(job_error)? {
+            Some(next) => again(next),
+            None => result(entry, reducers, counts, limit, permit).map_err(|error| limit.error(error)),
+        }
+    };
+    let (job, namespace) = (entry.id, entry.admitted.spec.queue.namespace.clone());
+    let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(permits), ctx.myself.clone());
+    tokio::spawn(async move {
+        // The rows of groups may be far larger than their states, and no ledger counts them yet.
+        let permit = if has_groups { Some(permits.take(Some(&namespace)).await) } else { None };
+        let Some(entry) = entry.upgrade() else { return };
+        let died = |panic| Err(ServiceError::new(Code::BadPartial, format!("merge the partials: {panic}")));
+        let end = tokio::task::spawn_blocking(move || work(&entry, permit)).await.unwrap_or_else(died);
+        // A dispatcher that is gone is started again, and finds the rows done.
+        let _ = dispatcher.cast(DispatcherMessage::PassEnded(job, end));
+    });
+    true
+}
+
+/// What the reducers of all rows come to, so many of which have failed; blocks.
+fn result(
+    entry: &JobEntry,
+    mut reducers: JobReducers,
+    (rows, failed): (u64, u64),
+    limit: ResultLimit,
+    permit: Option<NamespacePermit>,
+) -> Result<PassEnd, ReduceError> {
+    let head = match reducers.groups() {
+        Some(groups) if entry.recheck.is_some() => {
+            let mut hasher = blake3::Hasher::new();
+            groups.write_rows(limit.bytes_max, &mut |bytes| {
+                hasher.update(bytes);
+                Ok(())
+            })?;
+            return Ok(PassEnd::Digest(hasher.finalize()));
+        }
+        Some(groups) if limit.takes_pieces => in_pieces(entry, groups, limit.bytes_max)?,
+        _ => ResultHead::Document(reducers.finish_within(rows, failed, limit.bytes_max)?.into()),
+    };
+    Ok(match &head {
+        ResultHead::Document(document) if entry.recheck.is_some() => PassEnd::Digest(blake3::hash(document)),
+        // Kept until it is recorded, so that large results do not pile up before the store.
+        ResultHead::Document(document) if document.len() > COUNTED_RESULT_BYTES_MAX => PassEnd::Result(head, permit),
+        _ => PassEnd::Result(head, None),
+    })
+}
+
+/// Stores the rows of groups as they are made, unless they are few.
+fn in_pieces(entry: &JobEntry, groups: &GroupReducers, bytes_max: u64) -> Result<ResultHead, ReduceError> {
+    let put = |piece: Vec<u8>| entry.results.put_piece(piece.into()).map_err(storage_error);
+    let (mut pieces, mut last) = (Vec::new(), Vec::new());
+    groups.write_rows(bytes_max, &mut |mut bytes| {
+        while let Some(filling) = bytes.split_off(..PIECE_BYTES - last.len()) {
+            last.extend_from_slice(filling);
+            pieces.push(put(std::mem::replace(&mut last, Vec::with_capacity(PIECE_BYTES)))?);
+        }
+        last.extend_from_slice(bytes);
+        Ok(())
+    })?;
+    if pieces.is_empty() {
+        return Ok(ResultHead::Document(last.into()));
+    }
+    if !last.is_empty() {
+        pieces.push(put(last)?);
+    }
+    Ok(ResultHead::Pieces(pieces))
+}
+
+fn again(next: JobReducers) -> Result<PassEnd, ServiceError> {
+    let start = next.to_bytes();
+    if start.len() > START_BYTES_MAX {
+        let message = format!(
+            "what a further pass has to look for takes more than {START_BYTES_MAX} bytes; ask for fewer exact quantiles or \
+             bins in one job"
+        );
+        return Err(ServiceError::new(Code::JobMemory, message));
+    }
+    Ok(PassEnd::Again(Box::new(next), start.into()))
+}
+
+/// The bytes that the rows of groups may take in memory.
+#[derive(Clone, Copy)]
+struct ResultLimit {
+    bytes_max: u64,
+    /// Whose limit that is.
+    name: &'static str,
+    /// Whether those are only the rows that are not stored yet.
+    takes_pieces: bool,
+}
+
+impl ResultLimit {
+    fn of(ctx: &Context, entry: &JobEntry) -> Self {
+        let namespace = &entry.admitted.spec.queue.namespace;
+        let memory = ctx.args.opener.ledger.memory().budget(HeldKind::Jobs, Some(namespace)).max();
+        let memory = (memory, "half of limits.job_memory_bytes_max");
+        let takes_pieces = ctx.store().takes_pieces();
+        let (bytes_max, name) = match ctx.store().is_shared() && !takes_pieces {
+            true => memory.min((SHARED_RECORD_BYTES_MAX, "a record that older masters share")),
+            false => memory,
+        };
+        Self { bytes_max, name, takes_pieces }
+    }
+
+    fn error(self, error: ReduceError) -> ServiceError {
+        let ReduceError::ResultTooLarge(_) = error else { return job_error(error) };
+        let fix = "keep shorter lists and texts, or reduce a part of the keys in each job (--where)";
+        ServiceError::new(error.code(), format!("{error} ({}); {fix}", self.name))
+    }
+}
+
+/// The error of a job whose partials give no result.
+pub(super) fn job_error(error: ReduceError) -> ServiceError {
+    let failure = ServiceError::new(error.code(), error.to_string());
+    match error.code() {
+        Code::TooManyGroups | Code::BadPartial => failure,
+        _ if matches!(error, ReduceError::Storage { .. }) => failure,
+        _ => failure.of_kind(ErrorKind::Evaluation),
+    }
+}

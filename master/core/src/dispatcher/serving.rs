@@ -1,0 +1,270 @@
+//! Chooses which jobs are served: the store may have any number of them queued, and the scheduler gets a bounded
+//! number.
+
+use super::{Context, DispatcherMessage};
+use crate::jobs::admission::{AdmittedJob, SHARD_BYTES_TARGET};
+use crate::jobs::entry::{JobEntry, Recorded};
+use crate::jobs::opening::JobOpener;
+use quipu_api::service::{Code, JobState, ServiceError};
+use quipu_master_store::StoreError;
+use quipu_master_store::reads::Reads;
+use quipu_master_store::record::{JobRecord, ResultHead};
+use quipu_scheduler::{Done, JobPlan, Millis, RowRange, SchedulerEvent, Verification};
+use quipu_spec::ids::{Epoch, JobId};
+use ractor::ActorRef;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const OPENING_MAX: usize = 16;
+/// Pause before a job is opened again that other masters were missing for, and one whose groups had no room.
+const REOPEN_PAUSE: Duration = Duration::from_millis(200);
+const REOPEN_PAUSE_FOR_ROOM: Duration = Duration::from_secs(2);
+/// Bytes of results that may wait in memory for the reader of an embedded job.
+const RESULT_WINDOW_BYTES: u64 = 32 * 1024 * 1024;
+/// Shards that may always run, however large their rows: row groups of Parquet can't be cut.
+const RESULT_WINDOW_SHARDS: u64 = 6;
+/// A row is long if it has more than this many times the expected bytes. The window is then computed from its real size.
+const LONG_ROWS_FACTOR: u64 = 4;
+/// Limit on the bytes of those shards if rows are long.
+const LONG_ROWS_BYTES_MAX: u64 = 128 * 1024 * 1024;
+
+/// Jobs that are being opened.
+#[derive(Default)]
+pub(super) struct Serving {
+    /// Whether the job was cancelled in the meantime.
+    opening: BTreeMap<JobId, bool>,
+    /// Since when the disk has had no room for the groups of a job.
+    without_room: BTreeMap<JobId, Instant>,
+}
+
+/// A job whose turn has come, with everything that opening it needs.
+pub(super) struct JobToOpen {
+    job: JobId,
+    /// The admitted job, if it is in memory.
+    admitted: Option<AdmittedJob>,
+    epoch: Epoch,
+    opener: JobOpener,
+    dispatcher: ActorRef<DispatcherMessage>,
+}
+
+impl JobToOpen {
+    pub fn job(&self) -> JobId {
+        self.job
+    }
+
+    /// Opens it; blocks on the disk.
+    fn run(self) -> Result<Arc<JobEntry>, ServiceError> {
+        let Self { job, admitted, epoch, opener, dispatcher } = self;
+        opener.run_lost_again(job, epoch)?;
+        let taken = move |row| {
+            // A dispatcher that is gone is started again with a fresh window.
+            let _ = dispatcher.cast(DispatcherMessage::ResultsTaken(job, row));
+        };
+        opener.open(job, admitted, taken).map(Arc::new)
+    }
+
+    /// Opens it on a thread that may block.
+    pub async fn opened(self) -> Result<Arc<JobEntry>, ServiceError> {
+        let job = self.job;
+        let opened = tokio::task::spawn_blocking(move || self.run()).await;
+        if let Ok(Err(error)) = &opened
+            && may_open_later(error)
+        {
+            tokio::time::sleep(if lacks_disk(error) { REOPEN_PAUSE_FOR_ROOM } else { REOPEN_PAUSE }).await;
+        }
+        opened.unwrap_or_else(|panic| Err(ServiceError::new(Code::BadSpec, format!("open job {job}: {panic}"))))
+    }
+}
+
+/// Whether a job was not opened because other masters did not answer, or the disk has no room for its groups. That is no reason
+/// for it to fail.
+pub(super) fn may_open_later(error: &ServiceError) -> bool {
+    matches!(error.known_code(), Some(Code::NoLeader | Code::Undecided | Code::TooFewCopies | Code::DiskFull))
+}
+
+fn lacks_disk(error: &ServiceError) -> bool {
+    error.known_code() == Some(Code::DiskFull)
+}
+
+impl Serving {
+    /// Notes how the opening of a job has ended; returns for how long it has had no room on the disk, if it has none.
+    pub fn note_room(&mut self, job: JobId, error: Option<&ServiceError>) -> Option<Duration> {
+        let Some(error) = error.filter(|error| lacks_disk(error)) else {
+            self.without_room.remove(&job);
+            return None;
+        };
+        let since = self.without_room.entry(job).or_insert_with(|| {
+            tracing::warn!(job_id = %job, error = error.message, "job waits until its groups have room");
+            Instant::now()
+        });
+        Some(since.elapsed())
+    }
+
+    /// The next job to serve, if there is room for it.
+    pub fn next(&mut self, ctx: &Context) -> Option<JobToOpen> {
+        if self.opening.len() >= OPENING_MAX {
+            return None;
+        }
+        let job = ctx.args.jobs.activate_next(ctx.args.jobs_active_max)?;
+        self.opening.insert(job, false);
+        let admitted = ctx.args.jobs.take_admitted(job).map(|admitted| *admitted);
+        let (opener, dispatcher) = (ctx.args.opener.clone(), ctx.myself.clone());
+        Some(JobToOpen { job, admitted, epoch: ctx.epoch, opener, dispatcher })
+    }
+
+    /// Opens jobs as long as there is room; each comes back as [`DispatcherMessage::Opened`].
+    pub fn open_next(&mut self, ctx: &Context) {
+        while let Some(open) = self.next(ctx) {
+            let job = open.job;
+            if ctx.store().is_durable() {
+                let dispatcher = ctx.myself.clone();
+                tokio::spawn(async move {
+                    let opened = open.opened().await;
+                    // A dispatcher that is gone is started again, and finds the job queued.
+                    let _ = dispatcher.cast(DispatcherMessage::Opened(job, opened));
+                });
+            } else {
+                // Everything is in memory.
+                ctx.tell(DispatcherMessage::Opened(job, open.run()));
+            }
+        }
+    }
+
+    pub fn is_opening(&self, job: JobId) -> bool {
+        self.opening.contains_key(&job)
+    }
+
+    /// Notes the cancellation of a job that is being opened; false if it is not.
+    pub fn cancel(&mut self, job: JobId) -> bool {
+        self.opening.get_mut(&job).map(|cancelled| *cancelled = true).is_some()
+    }
+
+    /// Opening has ended; returns whether the job was cancelled in the meantime.
+    pub fn opened(&mut self, job: JobId) -> bool {
+        self.opening.remove(&job).unwrap_or(false)
+    }
+}
+
+/// The stored state of a job that the dispatcher before this one has served.
+pub(super) enum Found {
+    /// It continues, with its recorded progress.
+    Unfinished(Box<Recorded>),
+    /// It has ended, or waits again.
+    Ended(Box<JobRecord>, Option<ResultHead>),
+    /// It was forgotten.
+    Gone,
+}
+
+impl Found {
+    /// Reads the stored state of a job; blocks on the disk.
+    pub fn read(opener: &JobOpener, entry: &JobEntry) -> Result<Self, StoreError> {
+        Ok(match opener.store.job(entry.id)? {
+            Some(record) if record.state == JobState::Queued => {
+                entry.results.find_recorded()?;
+                let recorded = opener.recorded(entry.id, &entry.admitted);
+                Self::Unfinished(Box::new(recorded.map_err(|error| StoreError::Stopped(error.message))?))
+            }
+            Some(record) => Self::Ended(Box::new(record), opener.store.result(entry.id)?),
+            None => Self::Gone,
+        })
+    }
+}
+
+/// The event that brings a job into the schedule, with its priority and whether it is paused.
+pub(super) fn submission(
+    entry: &JobEntry,
+    now: Millis,
+    verified_permille: u32,
+    (priority, is_paused): (i8, bool),
+) -> SchedulerEvent {
+    let mut plan = JobPlan { priority, is_paused, ..entry.admitted.plan.clone() };
+    plan.verification.permille = plan.verification.permille.max(verified_permille);
+    let deadline_ms = entry.admitted.spec.deadline_ms;
+    plan.deadline_at = deadline_ms.map(|ms| now.saturating_add(ms.saturating_sub(entry.age_ms())));
+    plan.up_to_row = window(entry, 0);
+    let job = entry.id;
+    let progress = &entry.recorded().progress;
+    if let Some(recheck) = &entry.recheck {
+        plan.verification = Verification::default();
+        let done = recheck.schedule(&mut plan, progress);
+        return SchedulerEvent::JobRecovered { job, plan, done };
+    }
+    if progress.shards == 0 {
+        return SchedulerEvent::JobSubmitted { job, plan };
+    }
+    let range = |&(first_row, end_row): &(u64, u64)| RowRange { first_row, rows: end_row - first_row };
+    let done = Done {
+        ranges: progress.ranges.iter().map(range).collect(),
+        shards: progress.shards,
+        next_shard: progress.next_shard,
+        failed_row: progress.errors.first().map(|error| error.row).filter(|_| plan.fail_fast),
+        cut: Vec::new(),
+    };
+    // The index is made anew, but the recorded rows exist.
+    let done_rows = progress.ranges.last().map_or(0, |&(_, end_row)| end_row);
+    plan.rows_known = plan.rows_known.max(done_rows);
+    SchedulerEvent::JobRecovered { job, plan, done }
+}
+
+/// Whether rows before those that are recorded have no known place, since the job's table is to be read again.
+pub(super) fn lacks_places(entry: &JobEntry) -> bool {
+    let recorded = entry.recorded().progress.ranges.last().map_or(0, |&(_, end_row)| end_row);
+    entry.index.as_ref().is_some_and(|index| index.rows_known() < recorded)
+}
+
+/// Bytes for which there must be room before anything of a job runs: those of its next output, as far as it is known.
+pub(super) fn bytes_wanted(entry: &JobEntry) -> u64 {
+    if entry.admitted.reducers.is_some() || entry.recheck.is_some() {
+        return 0;
+    }
+    let left = entry.admitted.plan.rows_known.saturating_sub(entry.recorded().progress.rows());
+    left.saturating_mul(entry.admitted.row_bytes).min(SHARD_BYTES_TARGET)
+}
+
+/// The row up to which shards may be leased when the reader has taken rows up to `taken`.
+pub(super) fn window(entry: &JobEntry, taken: u64) -> u64 {
+    if entry.results.is_on_disk() || entry.admitted.reducers.is_some() {
+        return u64::MAX;
+    }
+    let shards_rows = RESULT_WINDOW_SHARDS * entry.admitted.plan.granule;
+    let rows = match long_row_bytes(entry) {
+        Some(bytes) => (RESULT_WINDOW_BYTES / bytes).max(shards_rows.min(LONG_ROWS_BYTES_MAX / bytes)),
+        None => (RESULT_WINDOW_BYTES / entry.admitted.row_bytes.max(1)).max(shards_rows),
+    };
+    taken.saturating_add(rows)
+}
+
+/// The window again, if rows are much longer than expected.
+pub(super) fn narrowed_window(entry: &JobEntry) -> Option<u64> {
+    long_row_bytes(entry).map(|_| window(entry, entry.results.rows_taken()))
+}
+
+fn long_row_bytes(entry: &JobEntry) -> Option<u64> {
+    let found = entry.results.row_bytes();
+    (found / LONG_ROWS_FACTOR > entry.admitted.row_bytes).then_some(found)
+}
+
+/// Reads a job's table in the background, if it has one, and reports the rows as they are found.
+pub(super) fn index_rows(ctx: &Context, entry: &Arc<JobEntry>) {
+    let (Some(index), dispatcher) = (entry.index.clone(), ctx.myself.clone()) else { return };
+    let (entry, memory) = (Arc::clone(entry), Arc::clone(ctx.args.opener.ledger.memory()));
+    tokio::task::spawn_blocking(move || {
+        // A dispatcher that is gone is started again, and reads the file again.
+        let tell = |found| drop(dispatcher.cast(DispatcherMessage::Indexed(entry.id, found)));
+        index.measure();
+        let built = entry.charge_memory(&memory).and_then(|()| {
+            let report = |progress| match entry.charge_memory(&memory) {
+                Ok(()) => tell(Ok(progress)),
+                Err(error) => {
+                    index.stop();
+                    tell(Err(error));
+                }
+            };
+            index.build(report)
+        });
+        if let Err(error) = built {
+            tell(Err(error));
+        }
+    });
+}

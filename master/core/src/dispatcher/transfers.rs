@@ -1,0 +1,544 @@
+//! Bytes between master and workers: tables that workers pull, and outputs that the master pulls and stores.
+//!
+//! They do not go through the dispatcher's mailbox. [`super::DispatcherHandle`] brings requests and chunks here; the
+//! dispatcher says what may be read and what is wanted, and is told only of the end. Tables are read and outputs
+//! written on threads that may block; each pull is a task of its own, which ends when nothing refers to it any more.
+
+use crate::jobs::results::{ResultLog, StoredRows};
+use bytes::{Bytes, BytesMut};
+use quipu_api::service::ServiceError;
+use quipu_master_store::ledger::StorageRoom;
+use quipu_master_store::memory::{MemoryLedger, OutputRoom};
+use quipu_master_store::record::OutputRecord;
+use quipu_net::wire::{CHUNK_BYTES, CHUNKS_IN_FLIGHT, Lease, ShardOutput, WorkerCommand};
+use quipu_scheduler::ResultDigest;
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::{AttemptId, Epoch, JobId, ShardId, WorkerId};
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+/// Largest output of one shard that a master pulls.
+pub(super) const SHARD_OUTPUT_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// How long the next chunk of an output may take: others wait for the memory that is set aside for it.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Shortest time between two renewals of a lease whose output waits for memory.
+const RENEWAL_PERIOD_MIN: Duration = Duration::from_millis(10);
+
+pub trait WorkerConnection: Send + Sync + 'static {
+    /// Sends a command. Never blocks; a command that can't be sent is lost with the connection, and its lease expires.
+    fn send(&self, command: WorkerCommand);
+    /// Closes the connection; its end is reported like any other.
+    fn close(&self);
+    /// Whether the worker holds the cluster's secret, and so is believed in all that it says.
+    fn holds_secret(&self) -> bool {
+        true
+    }
+}
+
+/// Reads a chunk of a shard's input: offset and greatest length. May block.
+pub(super) type ReadInput = Arc<dyn Fn(u64, usize) -> io::Result<Vec<u8>> + Send + Sync>;
+
+/// One end of a transfer.
+#[derive(Clone)]
+pub(super) struct TransferPeer {
+    pub worker: WorkerId,
+    pub link: Arc<dyn WorkerConnection>,
+    pub lease: Lease,
+}
+
+pub(super) enum OutputDestination {
+    /// Into the shard's record, as a partial.
+    Partial,
+    /// Dropped: a row failed before the lowest failing row was known, and this output is in no result.
+    Nowhere,
+    /// To the job's rows, which have room for it.
+    Rows(Arc<ResultLog>, StorageRoom),
+}
+
+impl OutputDestination {
+    pub fn blocks(&self) -> bool {
+        matches!(self, Self::Rows(results, _) if results.is_on_disk())
+    }
+
+    pub fn store(self, bytes: Bytes) -> Result<StoredOutput, ServiceError> {
+        Ok(match self {
+            Self::Partial => StoredOutput { rows: None, record: OutputRecord::Partial(bytes) },
+            Self::Nowhere => StoredOutput { rows: None, record: OutputRecord::None },
+            Self::Rows(results, room) => {
+                let (stored, record) = results.put(bytes, room)?;
+                StoredOutput { rows: Some(stored), record }
+            }
+        })
+    }
+}
+
+#[derive(Debug)]
+pub struct StoredOutput {
+    pub rows: Option<StoredRows>,
+    pub record: OutputRecord,
+}
+
+impl StoredOutput {
+    /// The digest of those parts of a shard's result that do not depend on its worker.
+    pub fn digest(&self, counts: &ShardOutput) -> ResultDigest {
+        let mut hasher = blake3::Hasher::new();
+        match (&self.record, &self.rows) {
+            (OutputRecord::Partial(bytes) | OutputRecord::Run(bytes) | OutputRecord::Inline(bytes), _)
+            | (_, Some(StoredRows::Memory(bytes))) => {
+                hasher.update(blake3::hash(bytes).as_bytes());
+            }
+            (OutputRecord::Spooled { digest, .. } | OutputRecord::Filed { digest, .. }, _)
+            | (_, Some(StoredRows::Spooled { digest, .. })) => {
+                hasher.update(digest);
+            }
+            (OutputRecord::None, _) => {}
+        }
+        hasher.update(&counts.rows.to_le_bytes()).update(&counts.failed.to_le_bytes());
+        hasher.update(&counts.rows_left.to_le_bytes());
+        for error in &counts.errors {
+            hasher.update(&error.row.to_le_bytes()).update(error.code.as_bytes());
+        }
+        *hasher.finalize().as_bytes()
+    }
+}
+
+/// Why an output did not arrive.
+#[derive(Debug)]
+pub enum TransferError {
+    /// The worker does not have the output, or sent something else: its attempt has failed.
+    Broken(String),
+    /// It can't be stored: its job has failed, or has to wait for room.
+    NotStored(ServiceError),
+}
+
+/// A result that is pulled.
+pub(super) struct PullRequest {
+    pub from: TransferPeer,
+    /// Of its job.
+    pub namespace: Namespace,
+    pub len: u64,
+    pub digest: [u8; 32],
+    pub destination: OutputDestination,
+    /// The lease is renewed this often while it waits for memory, and while bytes arrive.
+    pub renew_every: Duration,
+    /// Gives it memory until it is stored.
+    pub memory: Arc<MemoryLedger>,
+}
+
+struct Input {
+    to: TransferPeer,
+    read: ReadInput,
+    /// Chunks that are being read: no worker asks for more than a few at once.
+    reading: Arc<AtomicUsize>,
+}
+
+struct Pull {
+    worker: WorkerId,
+    /// Tells this pull from an earlier one under the same lease.
+    number: u64,
+    /// Gone when more chunks came than were asked for.
+    chunks: Option<mpsc::Sender<(u64, Bytes)>>,
+}
+
+#[derive(Default)]
+struct OpenTransfers {
+    inputs: BTreeMap<Lease, Input>,
+    lookups: BTreeMap<Lease, Input>,
+    pulls: BTreeMap<Lease, Pull>,
+    last_pull: u64,
+}
+
+#[derive(Default)]
+pub struct Transfers {
+    inner: Mutex<OpenTransfers>,
+}
+
+impl Transfers {
+    fn lock(&self) -> MutexGuard<'_, OpenTransfers> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lets a worker pull the input of an attempt. Comes before its lease is sent.
+    pub(super) fn offer_input(&self, to: TransferPeer, read: ReadInput) {
+        self.lock().inputs.insert(to.lease, Input { to, read, reading: Arc::default() });
+    }
+
+    /// The same for the tables of its job's lookups.
+    pub(super) fn offer_lookups(&self, to: TransferPeer, read: ReadInput) {
+        self.lock().lookups.insert(to.lease, Input { to, read, reading: Arc::default() });
+    }
+
+    /// An attempt has ended: its input is not read any more. A pull of its output continues, because the output may
+    /// still count.
+    pub(super) fn end_input(&self, lease: &Lease) {
+        let mut inner = self.lock();
+        inner.inputs.remove(lease);
+        inner.lookups.remove(lease);
+    }
+
+    pub(super) fn end_job(&self, epoch: Epoch, job: JobId) {
+        let lease = |shard, attempt| Lease { epoch, job, shard: ShardId(shard), attempt: AttemptId(attempt) };
+        let (first, last) = (lease(0, 0), lease(u64::MAX, u64::MAX));
+        let mut inner = self.lock();
+        let inputs: Vec<Lease> = inner.inputs.range(first..=last).map(|(lease, _)| *lease).collect();
+        let pulls: Vec<Lease> = inner.pulls.range(first..=last).map(|(lease, _)| *lease).collect();
+        inner.lookups.retain(|lease, _| !(first..=last).contains(lease));
+        inputs.iter().for_each(|lease| drop(inner.inputs.remove(lease)));
+        pulls.iter().for_each(|lease| drop(inner.pulls.remove(lease)));
+    }
+
+    pub(super) fn end_worker(&self, worker: WorkerId) {
+        let mut inner = self.lock();
+        inner.inputs.retain(|_, input| input.to.worker != worker);
+        inner.lookups.retain(|_, input| input.to.worker != worker);
+        inner.pulls.retain(|_, pull| pull.worker != worker);
+    }
+
+    /// Reads a requested chunk of input on a thread that may block, and sends it from there. False if the attempt has
+    /// no input.
+    pub(super) fn input_wanted(&self, worker: WorkerId, lease: Lease, offset: u64) -> bool {
+        let deliver = move |bytes| WorkerCommand::DeliverInput { lease, offset, bytes };
+        Self::send_chunk(self.lock().inputs.get(&lease), worker, offset, deliver)
+    }
+
+    /// The same for a chunk of a lookup.
+    pub(super) fn lookup_wanted(&self, worker: WorkerId, lease: Lease, offset: u64) -> bool {
+        let deliver = move |bytes| WorkerCommand::DeliverLookup { lease, offset, bytes };
+        Self::send_chunk(self.lock().lookups.get(&lease), worker, offset, deliver)
+    }
+
+    fn send_chunk(
+        input: Option<&Input>,
+        worker: WorkerId,
+        offset: u64,
+        deliver: impl FnOnce(Bytes) -> WorkerCommand + Send + 'static,
+    ) -> bool {
+        let (lease, link, read, reading) = match input {
+            Some(input) if input.to.worker == worker => {
+                (input.to.lease, Arc::clone(&input.to.link), Arc::clone(&input.read), Arc::clone(&input.reading))
+            }
+            _ => return false,
+        };
+        if reading.fetch_add(1, Ordering::Relaxed) >= CHUNKS_IN_FLIGHT {
+            // It would have the disk read for nothing; what it asked for before is on its way.
+            reading.fetch_sub(1, Ordering::Relaxed);
+            return true;
+        }
+        tokio::task::spawn_blocking(move || {
+            let bytes = read(offset, CHUNK_BYTES).unwrap_or_else(|error| {
+                tracing::error!(job_id = %lease.job, shard_id = %lease.shard, error = %error, "read a table for a worker");
+                Vec::new()
+            });
+            // Before it is sent: the answer asks for the next one.
+            reading.fetch_sub(1, Ordering::Relaxed);
+            link.send(deliver(bytes.into()));
+        });
+        true
+    }
+
+    /// Takes a chunk of output; drops it if no pull waits for it.
+    pub(super) fn output_delivered(&self, worker: WorkerId, lease: Lease, offset: u64, bytes: Bytes) {
+        let mut inner = self.lock();
+        if let Some(pull) = inner.pulls.get_mut(&lease)
+            && pull.worker == worker
+            && let Some(chunks) = &pull.chunks
+            && chunks.try_send((offset, bytes)).is_err()
+        {
+            pull.chunks = None;
+        }
+    }
+
+    /// Stores an output that came with its message. `done` is called on a thread that may block.
+    pub(super) fn store(
+        destination: OutputDestination,
+        bytes: Bytes,
+        done: impl FnOnce(Result<StoredOutput, TransferError>) + Send + 'static,
+    ) {
+        tokio::task::spawn_blocking(move || done(destination.store(bytes).map_err(TransferError::NotStored)));
+    }
+
+    /// Pulls an output and stores it; does nothing if a pull is running already. `renew` is called while bytes arrive;
+    /// `done` at the end, unless the job or the connection ended before.
+    pub(super) fn pull(
+        self: &Arc<Self>,
+        request: PullRequest,
+        renew: impl Fn() + Send + Sync + 'static,
+        done: impl FnOnce(Result<StoredOutput, TransferError>) + Send + 'static,
+    ) {
+        let (sender, chunks) = mpsc::channel(CHUNKS_IN_FLIGHT);
+        let PullRequest { from, namespace, len, digest, destination, renew_every, memory } = request;
+        let number = {
+            let mut inner = self.lock();
+            if inner.pulls.get(&from.lease).is_some_and(|pull| pull.worker == from.worker) {
+                return;
+            }
+            inner.last_pull += 1;
+            let number = inner.last_pull;
+            inner.pulls.insert(from.lease, Pull { worker: from.worker, number, chunks: Some(sender) });
+            number
+        };
+        // Ending the transfers drops the sender, and this task ends with it.
+        let transfers = Arc::downgrade(self);
+        tokio::spawn(async move {
+            let lease = from.lease;
+            let is_wanted =
+                |transfers: &OpenTransfers| transfers.pulls.get(&lease).is_some_and(|pull| pull.number == number);
+            let mut room = pin!(memory.output(&namespace, len));
+            let room: OutputRoom = loop {
+                match timeout(renew_every.max(RENEWAL_PERIOD_MIN), &mut room).await {
+                    Ok(room) => break room,
+                    Err(_) => match transfers.upgrade() {
+                        Some(transfers) if is_wanted(&transfers.lock()) => renew(),
+                        _ => return,
+                    },
+                }
+            };
+            let received = receive(&from, len, chunks, renew_every, renew).await;
+            let Some(transfers) = transfers.upgrade() else { return };
+            {
+                let mut inner = transfers.lock();
+                if !is_wanted(&inner) {
+                    return;
+                }
+                inner.pulls.remove(&lease);
+            }
+            let store = move || {
+                let _room = room;
+                done(received.and_then(|bytes| {
+                    if *blake3::hash(&bytes).as_bytes() != digest {
+                        let reason = "the output does not have the digest that was announced";
+                        return Err(TransferError::Broken(reason.into()));
+                    }
+                    destination.store(bytes).map_err(TransferError::NotStored)
+                }));
+            };
+            tokio::task::spawn_blocking(store);
+        });
+    }
+}
+
+/// Requests chunks, a few at once, until the output is complete.
+async fn receive(
+    from: &TransferPeer,
+    len: u64,
+    mut chunks: mpsc::Receiver<(u64, Bytes)>,
+    renew_every: Duration,
+    renew: impl Fn(),
+) -> Result<Bytes, TransferError> {
+    let broken = |reason: String| Err(TransferError::Broken(reason));
+    let (mut bytes, mut asked) = (BytesMut::with_capacity(len as usize), 0);
+    let mut renewed_at = Instant::now();
+    while (bytes.len() as u64) < len {
+        let bound = (bytes.len() + CHUNKS_IN_FLIGHT * CHUNK_BYTES) as u64;
+        while asked < len && asked < bound {
+            from.link.send(WorkerCommand::FetchOutput { lease: from.lease, offset: asked });
+            asked += CHUNK_BYTES as u64;
+        }
+        let (offset, chunk) = match timeout(CHUNK_TIMEOUT, chunks.recv()).await {
+            Ok(Some(chunk)) => chunk,
+            Ok(None) => return broken("more chunks came than were asked for".into()),
+            Err(_) => return broken(format!("nothing came for {} s", CHUNK_TIMEOUT.as_secs())),
+        };
+        let expected = bytes.len() as u64;
+        if offset != expected || chunk.is_empty() || expected + chunk.len() as u64 > len {
+            return broken(format!("chunk at {offset} of {} bytes where {expected} was expected", chunk.len()));
+        }
+        bytes.extend_from_slice(&chunk);
+        if renewed_at.elapsed() >= renew_every {
+            renewed_at = Instant::now();
+            renew();
+        }
+    }
+    Ok(bytes.freeze())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Condvar;
+    use tokio::sync::oneshot;
+
+    const CHUNK: u64 = CHUNK_BYTES as u64;
+
+    struct Sent(mpsc::UnboundedSender<WorkerCommand>);
+
+    impl WorkerConnection for Sent {
+        fn send(&self, command: WorkerCommand) {
+            // The test may have ended and no longer listen.
+            let _ = self.0.send(command);
+        }
+
+        fn close(&self) {}
+    }
+
+    fn lease(job: u64) -> Lease {
+        Lease { epoch: Epoch(1), job: JobId(job), shard: ShardId(0), attempt: AttemptId(0) }
+    }
+
+    fn peer(job: u64) -> (TransferPeer, mpsc::UnboundedReceiver<WorkerCommand>) {
+        let (sender, sent) = mpsc::unbounded_channel();
+        (TransferPeer { worker: WorkerId(1), link: Arc::new(Sent(sender)), lease: lease(job) }, sent)
+    }
+
+    type Done = oneshot::Receiver<Result<StoredOutput, TransferError>>;
+
+    /// Begins a pull of these bytes; returns its end, and how often the lease was renewed.
+    fn pull(transfers: &Arc<Transfers>, from: &TransferPeer, bytes: &[u8]) -> (Done, Arc<AtomicUsize>) {
+        pull_within(&Arc::default(), transfers, from, bytes)
+    }
+
+    fn pull_within(
+        memory: &Arc<MemoryLedger>,
+        transfers: &Arc<Transfers>,
+        from: &TransferPeer,
+        bytes: &[u8],
+    ) -> (Done, Arc<AtomicUsize>) {
+        let (sender, done) = oneshot::channel();
+        let renewed = Arc::new(AtomicUsize::new(0));
+        let renewals = Arc::clone(&renewed);
+        let request = PullRequest {
+            from: from.clone(),
+            len: bytes.len() as u64,
+            digest: *blake3::hash(bytes).as_bytes(),
+            destination: OutputDestination::Partial,
+            renew_every: Duration::ZERO,
+            namespace: Namespace::default(),
+            memory: Arc::clone(memory),
+        };
+        let renew = move || {
+            renewals.fetch_add(1, Ordering::Relaxed);
+        };
+        transfers.pull(request, renew, move |result| drop(sender.send(result)));
+        (done, renewed)
+    }
+
+    async fn asked(sent: &mut mpsc::UnboundedReceiver<WorkerCommand>) -> u64 {
+        match sent.recv().await {
+            Some(WorkerCommand::FetchOutput { offset, .. }) => offset,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn chunks_are_pulled_two_at_a_time_until_whole() {
+        let bytes = vec![7; CHUNK_BYTES * 3 + 1];
+        let (transfers, (from, mut sent)) = (Arc::new(Transfers::default()), peer(1));
+        let (done, renewed) = pull(&transfers, &from, &bytes);
+        assert_eq!([asked(&mut sent).await, asked(&mut sent).await], [0, CHUNK]);
+        let (mut again, _) = pull(&transfers, &from, &bytes);
+        assert!(again.try_recv().is_err() && sent.try_recv().is_err(), "a repeated announcement asks for nothing");
+        for (number, chunk) in bytes.chunks(CHUNK_BYTES).enumerate() {
+            let offset = number as u64 * CHUNK;
+            transfers.output_delivered(WorkerId(2), from.lease, offset, Bytes::from_static(b"of another worker"));
+            transfers.output_delivered(from.worker, from.lease, offset, chunk.to_vec().into());
+            if number < 2 {
+                assert_eq!(asked(&mut sent).await, offset + 2 * CHUNK);
+            }
+        }
+        let stored = done.await.expect("an end").expect("whole");
+        assert_eq!(stored.record, OutputRecord::Partial(bytes.into()));
+        assert_eq!(renewed.load(Ordering::Relaxed), 4, "each chunk renews the lease");
+        assert!(transfers.lock().pulls.is_empty());
+    }
+
+    #[tokio::test]
+    async fn output_without_memory_waits_and_keeps_its_lease() {
+        let memory = Arc::new(MemoryLedger::new([0, CHUNK, 0]));
+        let transfers = Arc::new(Transfers::default());
+        let ((first, mut first_sent), (second, mut second_sent)) = (peer(1), peer(2));
+        let bytes = vec![7; CHUNK_BYTES];
+        let (first_done, _) = pull_within(&memory, &transfers, &first, &bytes);
+        asked(&mut first_sent).await;
+        let (second_done, renewed) = pull_within(&memory, &transfers, &second, &bytes);
+        while renewed.load(Ordering::Relaxed) == 0 {
+            tokio::task::yield_now().await;
+        }
+        assert!(second_sent.try_recv().is_err(), "nothing is fetched without memory for it");
+        transfers.output_delivered(first.worker, first.lease, 0, bytes.clone().into());
+        assert!(matches!(first_done.await, Ok(Ok(_))));
+        assert_eq!(asked(&mut second_sent).await, 0);
+        transfers.output_delivered(second.worker, second.lease, 0, bytes.into());
+        assert!(matches!(second_done.await, Ok(Ok(_))));
+    }
+
+    #[tokio::test]
+    async fn wrong_bytes_are_noticed() {
+        for wrong in [&b"abd"[..], b"", b"abcd"] {
+            let (transfers, (from, mut sent)) = (Arc::new(Transfers::default()), peer(1));
+            let (done, _) = pull(&transfers, &from, b"abc");
+            asked(&mut sent).await;
+            transfers.output_delivered(from.worker, from.lease, 0, Bytes::from_static(wrong));
+            assert!(matches!(done.await, Ok(Err(TransferError::Broken(_)))), "{wrong:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn more_chunks_than_were_asked_for_break_a_pull() {
+        let bytes = vec![7; CHUNK_BYTES * 9];
+        let (transfers, (from, _sent)) = (Arc::new(Transfers::default()), peer(1));
+        let (done, _) = pull(&transfers, &from, &bytes);
+        // The test has not yielded, so the task has taken none of these.
+        for number in 0..=CHUNKS_IN_FLIGHT as u64 {
+            transfers.output_delivered(from.worker, from.lease, number * CHUNK, vec![7; CHUNK_BYTES].into());
+        }
+        assert!(matches!(done.await, Ok(Err(TransferError::Broken(_)))));
+    }
+
+    #[tokio::test]
+    async fn transfers_end_with_their_job_their_worker_and_their_dispatcher() {
+        for end in 0..3 {
+            let (transfers, (from, mut sent)) = (Arc::new(Transfers::default()), peer(1));
+            let (other, mut others) = peer(2);
+            let other = TransferPeer { worker: WorkerId(2), ..other };
+            for to in [&from, &other] {
+                transfers.offer_input(to.clone(), Arc::new(|_, _| Ok(vec![1])));
+            }
+            let ((done, _), (mut kept, _)) = (pull(&transfers, &from, b"abc"), pull(&transfers, &other, b"abc"));
+            asked(&mut sent).await;
+            asked(&mut others).await;
+            match end {
+                0 => transfers.end_job(Epoch(1), JobId(1)),
+                1 => transfers.end_worker(WorkerId(1)),
+                _ => drop(transfers),
+            }
+            assert!(done.await.is_err(), "nobody is told");
+            if end < 2 {
+                assert!(matches!(kept.try_recv(), Err(oneshot::error::TryRecvError::Empty)), "it goes on");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn input_that_blocks_delays_no_other_and_ends_with_its_attempt() {
+        let gate = Arc::new((Mutex::new(false), Condvar::new()));
+        let (transfers, (slow, mut to_slow), (quick, mut to_quick)) = (Transfers::default(), peer(1), peer(2));
+        let theirs = Arc::clone(&gate);
+        let read: ReadInput = Arc::new(move |offset, _| {
+            let (open, changed) = &*theirs;
+            let closed = open.lock().expect("no panic");
+            let _open = changed.wait_while(closed, |open| !*open).expect("no panic");
+            Ok(vec![offset as u8])
+        });
+        transfers.offer_input(slow.clone(), read);
+        transfers.offer_input(quick.clone(), Arc::new(|offset, len| Ok(vec![offset as u8; len.min(3)])));
+        assert!(transfers.input_wanted(slow.worker, slow.lease, 1));
+        assert!(transfers.input_wanted(quick.worker, quick.lease, 2));
+        match to_quick.recv().await {
+            Some(WorkerCommand::DeliverInput { offset: 2, bytes, .. }) => assert_eq!(bytes, [2; 3][..]),
+            other => panic!("{other:?}"),
+        }
+        assert!(to_slow.try_recv().is_err(), "its gate is shut");
+        *gate.0.lock().expect("no panic") = true;
+        gate.1.notify_all();
+        assert!(matches!(to_slow.recv().await, Some(WorkerCommand::DeliverInput { offset: 1, .. })));
+        transfers.end_input(&quick.lease);
+        assert!(!transfers.input_wanted(quick.worker, quick.lease, 2));
+        assert!(!transfers.input_wanted(WorkerId(9), slow.lease, 2), "of another worker");
+    }
+}

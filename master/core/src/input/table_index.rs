@@ -1,0 +1,323 @@
+//! The byte offsets of each block of a table's records: found once, in the background, while shards already run.
+
+use super::uploads::EarlyTable;
+use crate::jobs::admission::shared_file_error;
+use quipu_api::service::{Code, ServiceError};
+use quipu_calc::table::columnar::{ColumnarFile, Source};
+use quipu_calc::table::{RecordIndex, RecordIndexer, TableError, TableFile};
+use quipu_master_store::upload_names::is_upload_name;
+use quipu_node::files::open_below;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::job::{FileVersion, TableSchema};
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{OnceLock, PoisonError, RwLock};
+use std::time::Duration;
+
+const READ_BYTES: usize = 1024 * 1024;
+/// Pause before more bytes of an upload are looked for.
+const ARRIVAL_PAUSE: Duration = Duration::from_millis(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IndexProgress {
+    /// Rows whose bytes are known.
+    pub rows: u64,
+    /// Whether these are all.
+    pub last: bool,
+}
+
+/// Where the master finds a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TablePlace {
+    pub path: PathBuf,
+    /// The folder that it must not leave by a link.
+    pub folder: Option<PathBuf>,
+    /// The version that the job is for, where others may write to the file.
+    pub version: Option<FileVersion>,
+}
+
+impl TablePlace {
+    /// Opens the file as it was when its job was submitted.
+    pub fn open(&self) -> Result<TableFile, ServiceError> {
+        let name = name_of(&self.path);
+        let file = match &self.folder {
+            Some(folder) => open_below(folder, &self.path).map_err(|error| shared_file_error(&error))?,
+            None => File::open(&self.path).map_err(|error| table_error(&name, &error.into()))?,
+        };
+        TableFile::new(name.clone(), file, self.version).map_err(|error| table_error(&name, &error))
+    }
+}
+
+fn table_error(name: &str, error: &TableError) -> ServiceError {
+    ServiceError::new(table_code(error), format!("{name}: {error}"))
+}
+
+pub(super) fn table_code(error: &TableError) -> Code {
+    if matches!(error.cause(), TableError::Changed) { Code::TableChanged } else { Code::UnreadableTable }
+}
+
+#[derive(Debug)]
+pub struct TableIndex {
+    place: TablePlace,
+    schema: TableSchema,
+    blocks: RwLock<Blocks>,
+    /// For a table in columns: its file, whose footer has the number of rows.
+    file: OnceLock<ColumnarFile>,
+    /// Memory that its footer takes, once that is measured.
+    footer_bytes: AtomicU64,
+    stopped: AtomicBool,
+    /// Read in the place of the file, where the job began before its upload had ended.
+    arriving: Option<EarlyTable>,
+}
+
+#[derive(Debug, Default)]
+struct Blocks {
+    /// First byte of block i.
+    offsets: Vec<u64>,
+    /// First byte past the last record, once known.
+    end: Option<u64>,
+    /// Rows in all, once the end is known.
+    rows: u64,
+}
+
+impl TableIndex {
+    /// An index of a file that is still to be read.
+    pub fn new(place: TablePlace, schema: TableSchema) -> Self {
+        let (blocks, file) = (RwLock::default(), OnceLock::new());
+        Self {
+            place,
+            schema,
+            blocks,
+            file,
+            footer_bytes: AtomicU64::new(0),
+            stopped: AtomicBool::new(false),
+            arriving: None,
+        }
+    }
+
+    /// The same for an upload of text that is still coming.
+    pub fn of_arriving(upload: EarlyTable, schema: TableSchema) -> Self {
+        let path = upload.path.clone();
+        Self { arriving: Some(upload), ..Self::new(TablePlace { path, folder: None, version: None }, schema) }
+    }
+
+    pub fn place(&self) -> &TablePlace {
+        &self.place
+    }
+
+    /// Finds out how much memory [`Self::build`] takes at once; the rest of it comes bit by bit. Where the file can't be
+    /// read, that says so.
+    pub fn measure(&self) {
+        if self.schema.format.is_columnar() {
+            self.footer_bytes.store(self.opened_bytes().unwrap_or(0), Ordering::Relaxed);
+        }
+    }
+
+    fn opened_bytes(&self) -> Option<u64> {
+        let source = Source::file(self.place.open().ok()?.file().try_clone().ok()?).ok()?;
+        ColumnarFile::opened_bytes(self.schema.format, &source).ok()
+    }
+
+    /// About the bytes of memory that it takes.
+    pub fn memory_bytes(&self) -> u64 {
+        let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+        size_of_val(&*blocks.offsets) as u64 + self.footer_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Rows whose places are known.
+    pub fn rows_known(&self) -> u64 {
+        if let Some(file) = self.file.get() {
+            return file.rows();
+        }
+        let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+        match blocks.end {
+            Some(_) => blocks.rows,
+            None => (blocks.offsets.len() as u64).saturating_sub(1) * BLOCK_ROWS,
+        }
+    }
+
+    /// Makes [`Self::build`] return early.
+    pub fn stop(&self) {
+        self.stopped.store(true, Ordering::Relaxed);
+    }
+
+    /// Reads the file and reports rows as their offsets become known; blocks. Fails where the file can't be read, or a
+    /// record is over the limit; the message names the file and the row. What was read to its end is not read again.
+    pub fn build(&self, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
+        if let Some(upload) = &self.arriving {
+            return self.follow(upload, report);
+        }
+        let table = self.place.open()?;
+        let built = match self.schema.format.is_columnar() {
+            true => self.open_columns(&table, report),
+            false => self.read_file(&table, report),
+        };
+        // What looks like damage may be the work of somebody who writes to the file.
+        table.check().and(built).map_err(|error| table_error(table.path(), &error))
+    }
+
+    fn read_file(&self, table: &TableFile, report: impl FnMut(IndexProgress)) -> Result<(), TableError> {
+        if self.place.version.is_some() {
+            table.check_columns(&self.schema)?;
+        }
+        let read = |buffer: &mut [u8]| match table.file().read(buffer) {
+            Ok(0) => table.check().map(|()| Some(0)),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(None),
+            read => Ok(Some(read?)),
+        };
+        self.read_rows(read, report)
+    }
+
+    fn follow(&self, upload: &EarlyTable, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
+        let (mut offset, mut broken) = (0, None);
+        let read = |buffer: &mut [u8]| {
+            let len = upload.read_at(buffer, offset).map_err(|error| {
+                broken = Some(error);
+                io::Error::from(io::ErrorKind::Other)
+            })?;
+            match len {
+                Some(len) => offset += len as u64,
+                None => std::thread::sleep(ARRIVAL_PAUSE),
+            }
+            Ok(len)
+        };
+        let built = self.read_rows(read, report);
+        built.map_err(|error| broken.unwrap_or_else(|| table_error(&name_of(&self.place.path), &error)))
+    }
+
+    /// `read` gives the next bytes: 0 at the end, and `None` where it is to be asked again.
+    fn read_rows(
+        &self,
+        mut read: impl FnMut(&mut [u8]) -> Result<Option<usize>, TableError>,
+        mut report: impl FnMut(IndexProgress),
+    ) -> Result<(), TableError> {
+        let known = {
+            let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+            blocks.end.map(|_| blocks.rows)
+        };
+        if let Some(rows) = known {
+            report(IndexProgress { rows, last: true });
+            return Ok(());
+        }
+        let mut indexer = RecordIndexer::new(&self.schema)?;
+        let mut buffer = vec![0; READ_BYTES];
+        let mut known = 0;
+        while !self.stopped.load(Ordering::Relaxed) {
+            let Some(len) = read(&mut buffer)? else { continue };
+            if len == 0 {
+                let RecordIndex { blocks, records, bytes } = indexer.finish()?;
+                *self.blocks.write().unwrap_or_else(PoisonError::into_inner) =
+                    Blocks { offsets: blocks, end: Some(bytes), rows: records };
+                report(IndexProgress { rows: records, last: true });
+                return Ok(());
+            }
+            indexer.push(&buffer[..len])?;
+            let found = indexer.offsets();
+            // The bytes of a block are known when the next one begins.
+            let whole = (found.len() as u64).saturating_sub(1) * BLOCK_ROWS;
+            if whole > known {
+                let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
+                // Another pass may have come further: one begins after a hold, and for a new dispatcher.
+                if let Some(new) = found.get(blocks.offsets.len()..) {
+                    blocks.offsets.extend_from_slice(new);
+                }
+                drop(blocks);
+                known = whole;
+                report(IndexProgress { rows: known, last: false });
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the footer of a table in columns, which has the number of its rows.
+    fn open_columns(&self, table: &TableFile, mut report: impl FnMut(IndexProgress)) -> Result<(), TableError> {
+        let file = ColumnarFile::open(self.schema.format, Source::file(table.file().try_clone()?)?)?;
+        file.check(&self.schema)?;
+        table.check()?;
+        report(IndexProgress { rows: self.file.get_or_init(|| file).rows(), last: true });
+        Ok(())
+    }
+
+    /// The number of bytes that a worker pulls for these rows if it can't open the file; see [`Self::range`] for the
+    /// rows.
+    pub fn pulled_bytes(&self, first_row: u64, rows: u64) -> Option<u64> {
+        match self.file.get() {
+            Some(file) => Some(file.packing(&(first_row..first_row + rows)).bytes()),
+            None => self.range(first_row, rows).map(|(_, len)| len),
+        }
+    }
+
+    /// Reads up to `len` of those bytes, from `offset` on; blocks. Fails where the file can't be read, or the rows'
+    /// offset is not known.
+    pub fn read_pulled(&self, first_row: u64, rows: u64, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        if let Some(file) = self.file.get() {
+            return file.packing(&(first_row..first_row + rows)).read(file.source(), offset, len);
+        }
+        let (first, bytes) = self.range(first_row, rows).ok_or(io::ErrorKind::NotFound)?;
+        let left = usize::try_from(bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let mut out = vec![0; left.min(len)];
+        match &self.arriving {
+            Some(upload) => upload.file().read_exact_at(&mut out, first + offset)?,
+            None => File::open(&self.place.path)?.read_exact_at(&mut out, first + offset)?,
+        }
+        Ok(out)
+    }
+
+    /// First byte and length of these rows; `first_row` is a multiple of [`BLOCK_ROWS`], and so is its end, or it is
+    /// the end of the file. For a table in columns, the whole file.
+    pub fn range(&self, first_row: u64, rows: u64) -> Option<(u64, u64)> {
+        if self.schema.format.is_columnar() {
+            // The worker finds the rows in the file.
+            return self.file.get().map(|file| (0, file.bytes()));
+        }
+        let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+        let first = *blocks.offsets.get(usize::try_from(first_row / BLOCK_ROWS).ok()?)?;
+        let next_block = usize::try_from((first_row + rows).div_ceil(BLOCK_ROWS)).ok()?;
+        let end = match blocks.offsets.get(next_block) {
+            Some(end) if (first_row + rows).is_multiple_of(BLOCK_ROWS) => *end,
+            _ => blocks.end?,
+        };
+        Some((first, end - first))
+    }
+}
+
+/// A table as messages name it. Where the master has an upload is no tenant's business: its digest is its name.
+fn name_of(path: &Path) -> String {
+    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    if is_upload_name(name) { format!("the upload {name}") } else { path.display().to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_spec::job::{ColumnType, TableColumn, TableFormat};
+
+    #[test]
+    fn file_may_be_read_again() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let rows = 3 * READ_BYTES as u64 / 2;
+        std::fs::write(file.path(), "x\n".to_owned() + &"1\n".repeat(rows as usize)).expect("written");
+        let column = TableColumn::new("x", "x", ColumnType::Int);
+        let schema = TableSchema { format: TableFormat::Csv, delimiter: b',', columns: vec![column], arrow: None };
+        let place = TablePlace { path: file.path().to_owned(), folder: None, version: None };
+        let index = TableIndex::new(place, schema);
+        let read = |meanwhile: &dyn Fn()| {
+            let mut told = Vec::new();
+            let report = |progress| {
+                if told.is_empty() {
+                    meanwhile();
+                }
+                told.push(progress);
+            };
+            index.build(report).expect("an index");
+            assert_eq!(told.last(), Some(&IndexProgress { rows, last: true }));
+            assert_eq!(index.range(BLOCK_ROWS, BLOCK_ROWS), Some((2 + 2 * BLOCK_ROWS, 2 * BLOCK_ROWS)));
+            told.len()
+        };
+        assert!(read(&|| assert!(read(&|| {}) > 1)) > 1, "two passes at once");
+        assert_eq!(read(&|| {}), 1, "all of it is known");
+    }
+}

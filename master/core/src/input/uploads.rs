@@ -1,0 +1,448 @@
+//! Tables that clients have uploaded: files named by the digest of their bytes.
+//!
+//! An upload belongs to the namespaces that have sent all of its bytes: to know its digest is no right to it. The bytes
+//! are stored once; beside them stands an empty file for each owner, `DIGEST.NAMESPACE`.
+//!
+//! A sender that names the digest beforehand lets one job read the bytes while they come ([`ArrivingUpload`]). Until that
+//! job has read all of them it has a mark, `early-DIGEST-JOB`: a master that starts and finds it trusts none of the job's shards.
+
+use bytes::Bytes;
+use futures_util::stream::{BoxStream, StreamExt};
+use quipu_api::service::{Code, ServiceError, Upload};
+use quipu_calc::budget::Charge;
+use quipu_master_store::files;
+use quipu_master_store::ledger::{ByteLedger, StoredKind};
+use quipu_master_store::upload_names::{early_digest, parse_name};
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::JobId;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+use tempfile::NamedTempFile;
+use tokio::io::AsyncWriteExt;
+
+/// Unused uploads are looked for this often.
+pub const SWEEP_PERIOD: Duration = Duration::from_secs(600);
+/// An upload without a job is kept this long: its job may be on its way.
+pub const UPLOAD_KEPT_MIN: Duration = Duration::from_secs(3600);
+/// Uploads that may be read while they come, in all and of one namespace. Each has a thread waiting for it.
+const ARRIVING_MAX: usize = 32;
+const NAMESPACE_ARRIVING_MAX: usize = 4;
+
+#[derive(Debug)]
+pub struct Uploads {
+    folder: PathBuf,
+    bytes_max: u64,
+    ledger: Arc<ByteLedger>,
+    /// By digest and owner: what it counts there.
+    owned: Mutex<BTreeMap<(String, Namespace), Option<Charge>>>,
+    arriving: Mutex<ArrivingUploads>,
+}
+
+/// By digest and sender; each is there until a job takes it.
+type ArrivingUploads = BTreeMap<(String, Namespace), Option<Arc<ArrivingUpload>>>;
+
+/// The bytes of an upload that have come so far. Only its end tells that they have their digest and are on the disk, so a job that
+/// reads them can't succeed before that, and fails if the upload does.
+#[derive(Debug)]
+struct ArrivingUpload {
+    file: File,
+    end: OnceLock<Result<(), ServiceError>>,
+}
+
+/// An upload that is still coming, as its job has it.
+#[derive(Debug)]
+pub struct EarlyTable {
+    upload: Arc<ArrivingUpload>,
+    /// Where it will be.
+    pub path: PathBuf,
+    mark: PathBuf,
+}
+
+impl EarlyTable {
+    pub fn file(&self) -> &File {
+        &self.upload.file
+    }
+
+    /// Reads bytes at a place: 0 at the end of the whole upload, and `None` where they have not come yet.
+    pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> Result<Option<usize>, ServiceError> {
+        let is_whole = self.upload.end.get().cloned().transpose()?.is_some();
+        let read = self.file().read_at(bytes, offset);
+        let len = read.map_err(|error| ServiceError::new(Code::SpoolRead, format!("read the upload: {error}")))?;
+        if is_whole && len == 0 {
+            // If it stays, the job fails at a restart that it could have outlived.
+            let _ = std::fs::remove_file(&self.mark);
+        }
+        Ok((len > 0 || is_whole).then_some(len))
+    }
+}
+
+/// Keeps an upload among those that arrive. If it is dropped before the end, the upload has broken off.
+struct Announcement<'a> {
+    uploads: &'a Uploads,
+    key: (String, Namespace),
+    upload: Arc<ArrivingUpload>,
+}
+
+impl Drop for Announcement<'_> {
+    fn drop(&mut self) {
+        self.upload.end.get_or_init(|| Err(ServiceError::new(Code::UploadBroken, "the upload of the table broke off")));
+        self.uploads.arriving().remove(&self.key);
+    }
+}
+
+impl Uploads {
+    /// Uses `folder`, which is created where it is missing; one upload has at most `bytes_max`. Fails where the folder
+    /// can't be created.
+    pub fn open(folder: PathBuf, bytes_max: u64, ledger: Arc<ByteLedger>) -> std::io::Result<Self> {
+        std::fs::create_dir_all(&folder)?;
+        let mut owned = BTreeMap::new();
+        for file in std::fs::read_dir(&folder)?.flatten() {
+            if let Some((digest, Some(owner))) = file.file_name().to_str().and_then(parse_name)
+                && let Ok(bytes) = std::fs::metadata(folder.join(digest))
+            {
+                let charge = ledger.found(&owner, StoredKind::Uploads, bytes.len());
+                owned.insert((digest.to_owned(), owner), charge);
+            }
+        }
+        Ok(Self { folder, bytes_max, ledger, owned: Mutex::new(owned), arriving: Mutex::default() })
+    }
+
+    fn owned(&self) -> MutexGuard<'_, BTreeMap<(String, Namespace), Option<Charge>>> {
+        self.owned.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn arriving(&self) -> MutexGuard<'_, ArrivingUploads> {
+        self.arriving.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a namespace is sending these bytes, and no job reads them yet.
+    pub fn is_arriving(&self, digest: &str, namespace: &Namespace) -> bool {
+        self.arriving().get(&(digest.to_owned(), namespace.clone())).is_some_and(Option::is_some)
+    }
+
+    /// Such an upload, for the one job that may read it; blocks. Fails for a job that was reading one before.
+    pub fn take_arriving(
+        &self,
+        digest: &str,
+        namespace: &Namespace,
+        job: JobId,
+    ) -> Result<Option<EarlyTable>, ServiceError> {
+        let mark = self.folder.join(format!("early-{digest}-{job}"));
+        if early_digest(&format!("early-{digest}-{job}")).is_some() && mark.exists() {
+            let message =
+                format!("job {job} was interrupted before the upload of its table had ended; submit it again");
+            return Err(ServiceError::new(Code::UploadBroken, message));
+        }
+        let is_owned = self.is_owned(digest, namespace);
+        let key = (digest.to_owned(), namespace.clone());
+        let upload = self.arriving().get_mut(&key).filter(|_| !is_owned).and_then(Option::take);
+        let Some(upload) = upload else { return Ok(None) };
+        let marked = File::create(&mark).and_then(|_| files::sync_folder(&self.folder));
+        marked
+            .map_err(|error| ServiceError::new(Code::SpoolWrite, format!("mark job {job} as begun early: {error}")))?;
+        Ok(Some(EarlyTable { upload, path: self.folder.join(digest), mark }))
+    }
+
+    /// Lets a job read this file while it is written, unless too many do so.
+    fn announce(&self, digest: &str, namespace: &Namespace, file: File) -> Option<Announcement<'_>> {
+        let (key, mut arriving) = ((digest.to_owned(), namespace.clone()), self.arriving());
+        let own = arriving.keys().filter(|(_, sender)| sender == namespace).count();
+        let has_room = arriving.len() < ARRIVING_MAX && own < NAMESPACE_ARRIVING_MAX;
+        if !has_room || arriving.contains_key(&key) || !matches!(parse_name(digest), Some((_, None))) {
+            return None;
+        }
+        let upload = Arc::new(ArrivingUpload { file, end: OnceLock::new() });
+        arriving.insert(key.clone(), Some(Arc::clone(&upload)));
+        Some(Announcement { uploads: self, key, upload })
+    }
+
+    /// The file of an upload, if it exists. `digest` is checked to be one, so that the path can't leave the folder.
+    pub fn path(&self, digest: &str) -> Option<PathBuf> {
+        let path = self.folder.join(digest);
+        (matches!(parse_name(digest), Some((_, None))) && path.is_file()).then_some(path)
+    }
+
+    /// Up to `max` uploads of a namespace or of all, each with its Unix time and its owner, the newest first. Blocks on the
+    /// disk.
+    pub fn list(&self, namespace: Option<&Namespace>, max: usize) -> Vec<(u64, Namespace, Upload)> {
+        let is_asked = |(_, owner): &&(String, Namespace)| namespace.is_none_or(|namespace| namespace == owner);
+        let owned: Vec<_> = self.owned().keys().filter(is_asked).take(max).cloned().collect();
+        let described = |(digest, owner): (String, Namespace)| {
+            let bytes = std::fs::metadata(self.folder.join(&digest)).ok()?.len();
+            // The time of the bytes would tell when another namespace has sent the same ones.
+            let sent = std::fs::metadata(self.folder.join(format!("{digest}.{owner}"))).ok()?.modified().ok()?;
+            Some((sent.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs() * 1000, owner, Upload { digest, bytes }))
+        };
+        let mut listed: Vec<_> = owned.into_iter().filter_map(described).collect();
+        listed.sort_by_key(|(at_ms, ..)| std::cmp::Reverse(*at_ms));
+        listed
+    }
+
+    pub fn bytes_max(&self) -> u64 {
+        self.bytes_max
+    }
+
+    /// Whether a namespace has sent these bytes.
+    pub fn is_owned(&self, digest: &str, namespace: &Namespace) -> bool {
+        self.owned().contains_key(&(digest.to_owned(), namespace.clone()))
+    }
+
+    /// Removes uploads that are older than `kept_min` and not in use, and what broken ones have left. `is_used` says
+    /// whether jobs read a digest: those of one namespace, or any.
+    pub fn sweep(&self, kept_min: Duration, is_used: impl Fn(&str, Option<&Namespace>) -> bool) {
+        let Ok(files) = std::fs::read_dir(&self.folder) else { return };
+        let mut names: Vec<String> = files.flatten().filter_map(|file| file.file_name().into_string().ok()).collect();
+        // Owners before the bytes that they own.
+        names.sort_by_key(|name| std::cmp::Reverse(name.len()));
+        for name in names {
+            let path = self.folder.join(&name);
+            let age = std::fs::metadata(&path).and_then(|file| file.modified()).ok().and_then(|at| at.elapsed().ok());
+            let mut owned = self.owned();
+            let is_kept = parse_name(&name).is_some_and(|(digest, owner)| {
+                // The owners of a digest stand together, so one of them is next to this place.
+                let at = (digest.to_owned(), Namespace::default());
+                let has_owner = || {
+                    let before = owned.range::<(String, Namespace), _>(..&at).next_back();
+                    let after = owned.range::<(String, Namespace), _>(&at..).next();
+                    [before, after].into_iter().flatten().any(|((other, _), _)| other == digest)
+                };
+                is_used(digest, owner.as_ref()) || (owner.is_none() && has_owner())
+            });
+            let is_kept = is_kept || early_digest(&name).is_some_and(|digest| is_used(digest, None));
+            if is_kept || age.is_none_or(|age| age < kept_min) {
+                continue;
+            }
+            match std::fs::remove_file(&path) {
+                Ok(()) => {
+                    if let Some((digest, Some(owner))) = parse_name(&name) {
+                        owned.remove(&(digest.to_owned(), owner));
+                    }
+                }
+                Err(error) => tracing::warn!(error = %error, path = %path.display(), "remove an upload"),
+            }
+        }
+    }
+
+    /// Takes bytes of a namespace as they come; the file appears under its digest when it is whole. Fails where the
+    /// stream breaks, there are too many bytes, or no room for them: on the disk, or in the namespace's quota.
+    pub async fn receive(
+        &self,
+        namespace: &Namespace,
+        bytes: BoxStream<'static, std::io::Result<Bytes>>,
+    ) -> Result<Upload, ServiceError> {
+        self.write(self.new_part()?, namespace, None, bytes).await
+    }
+
+    /// The same for bytes that must have this digest; if `is_read_early`, a job may read them while they come.
+    pub async fn receive_announced(
+        &self,
+        namespace: &Namespace,
+        digest: &str,
+        is_read_early: bool,
+        bytes: BoxStream<'static, std::io::Result<Bytes>>,
+    ) -> Result<Upload, ServiceError> {
+        let part = self.new_part()?;
+        let file = part.reopen().ok().filter(|_| is_read_early);
+        let announcement = file.and_then(|file| self.announce(digest, namespace, file));
+        let received = self.write(part, namespace, Some(digest), bytes).await;
+        if let Some(announcement) = &announcement {
+            announcement.upload.end.get_or_init(|| received.clone().map(drop));
+        }
+        received
+    }
+
+    fn new_part(&self) -> Result<NamedTempFile, ServiceError> {
+        let part = tempfile::Builder::new().prefix(".part-").tempfile_in(&self.folder);
+        part.map_err(|error| disk("create a file for the upload", &self.folder, &error))
+    }
+
+    async fn write(
+        &self,
+        part: NamedTempFile,
+        namespace: &Namespace,
+        announced: Option<&str>,
+        mut bytes: BoxStream<'static, std::io::Result<Bytes>>,
+    ) -> Result<Upload, ServiceError> {
+        let handle = part.reopen().map_err(|error| disk("open the upload's file", part.path(), &error))?;
+        let mut file = tokio::fs::File::from_std(handle);
+        let mut hasher = blake3::Hasher::new();
+        let mut len = 0_u64;
+        let mut charge = self.ledger.room(namespace, StoredKind::Uploads, 0)?.written();
+        while let Some(chunk) = bytes.next().await {
+            let chunk = chunk.map_err(|error| {
+                ServiceError::new(Code::UploadBroken, format!("the upload broke off after {len} bytes: {error}"))
+            })?;
+            len += chunk.len() as u64;
+            if len > self.bytes_max {
+                return Err(ServiceError::new(
+                    Code::UploadTooLarge,
+                    format!("the upload is over the limit of {} bytes (limits.upload_bytes_max)", self.bytes_max),
+                ));
+            }
+            let room = self.ledger.room(namespace, StoredKind::Uploads, chunk.len() as u64)?;
+            hasher.update(&chunk);
+            file.write_all(&chunk).await.map_err(|error| disk("write the upload", part.path(), &error))?;
+            if let (Some(all), Some(more)) = (&mut charge, room.written()) {
+                all.absorb(more);
+            }
+        }
+        file.flush().await.map_err(|error| disk("write the upload", part.path(), &error))?;
+        // The job that reads the upload may be acknowledged next, so the file must be durable.
+        file.sync_all().await.map_err(|error| disk("sync the upload", part.path(), &error))?;
+        let digest = hasher.finalize().to_hex().to_string();
+        if announced.is_some_and(|announced| announced != digest) {
+            let message =
+                format!("the upload has the digest {digest}, and not the one that was named; has its file changed?");
+            return Err(ServiceError::new(Code::UploadBroken, message));
+        }
+        let target = self.folder.join(&digest);
+        let mark = self.folder.join(format!("{digest}.{namespace}"));
+        {
+            // Under this lock, nothing is swept between the storing of the bytes and of their owner.
+            let mut owned = self.owned();
+            part.persist(&target).map_err(|error| disk("name the upload", &target, &error.error))?;
+            File::create(&mark).map_err(|error| disk("mark the upload's owner", &mark, &error))?;
+            owned.insert((digest.clone(), namespace.clone()), charge);
+        }
+        let folder = self.folder.clone();
+        let synced = tokio::task::spawn_blocking(move || files::sync_folder(&folder)).await;
+        synced
+            .unwrap_or_else(|panic| Err(std::io::Error::other(panic)))
+            .map_err(|error| disk("sync the folder of uploads", &self.folder, &error))?;
+        Ok(Upload { digest, bytes: len })
+    }
+}
+
+fn disk(doing: &str, path: &Path, error: &std::io::Error) -> ServiceError {
+    match error.kind() {
+        std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
+            ServiceError::new(Code::DiskFull, format!("{doing}: {error}")).retry_after(5)
+        }
+        _ => ServiceError::new(Code::SpoolWrite, format!("{doing} ({}): {error}", path.display())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::stream;
+    use quipu_api::service::ErrorKind;
+
+    fn chunks(parts: &[&'static str]) -> BoxStream<'static, std::io::Result<Bytes>> {
+        let parts: Vec<_> = parts.iter().map(|part| Ok(Bytes::from_static(part.as_bytes()))).collect();
+        stream::iter(parts).boxed()
+    }
+
+    fn open(folder: &Path, bytes_max: u64) -> Uploads {
+        Uploads::open(folder.to_owned(), bytes_max, Arc::default()).expect("open")
+    }
+
+    #[tokio::test]
+    async fn upload_is_found_by_its_digest() {
+        let folder = tempfile::tempdir().expect("folder");
+        let uploads = open(&folder.path().join("uploads"), 100);
+        let upload = uploads.receive(&Namespace::default(), chunks(&["a,b\n", "1,2\n"])).await.expect("received");
+        assert_eq!(upload.bytes, 8);
+        let path = uploads.path(&upload.digest).expect("found");
+        assert_eq!(std::fs::read(path).expect("read"), b"a,b\n1,2\n");
+        assert_eq!(uploads.path("../../etc/passwd"), None);
+        assert_eq!(uploads.path(&format!("{}.default", upload.digest)), None, "a mark is no table");
+    }
+
+    #[tokio::test]
+    async fn who_knows_a_digest_has_no_right_to_it_and_who_sends_the_bytes_has_one_after_a_restart_too() {
+        let folder = tempfile::tempdir().expect("folder");
+        let [one, other] = ["one", "other"].map(|name| name.parse::<Namespace>().expect("a name"));
+        let uploads = open(folder.path(), 100);
+        let digest = uploads.receive(&one, chunks(&["1234"])).await.expect("received").digest;
+        assert_eq!([&one, &other].map(|name| uploads.is_owned(&digest, name)), [true, false]);
+        assert_eq!(uploads.receive(&other, chunks(&["12", "34"])).await.expect("received").digest, digest);
+        drop(uploads);
+        let uploads = open(folder.path(), 100);
+        assert_eq!([&one, &other].map(|name| uploads.is_owned(&digest, name)), [true, true]);
+        assert_eq!(uploads.ledger.stored(), [(one.clone(), [0, 4, 0]), (other.clone(), [0, 4, 0])]);
+        uploads.sweep(Duration::ZERO, |_, owner| owner == Some(&other));
+        assert_eq!([&one, &other].map(|name| uploads.is_owned(&digest, name)), [false, true]);
+        assert!(uploads.path(&digest).is_some(), "the other one has it still");
+        assert_eq!(uploads.ledger.stored(), [(one, [0; 3]), (other, [0, 4, 0])]);
+        uploads.sweep(Duration::ZERO, |_, _| false);
+        assert_eq!(std::fs::read_dir(folder.path()).expect("folder").count(), 0);
+    }
+
+    #[tokio::test]
+    async fn uploads_that_no_job_reads_are_removed_in_time() {
+        let folder = tempfile::tempdir().expect("folder");
+        let uploads = open(folder.path(), 100);
+        let namespace = Namespace::default();
+        let used = uploads.receive(&namespace, chunks(&["1"])).await.expect("received").digest;
+        let unused = uploads.receive(&namespace, chunks(&["2"])).await.expect("received").digest;
+        uploads.sweep(Duration::from_secs(60), |_, _| false);
+        assert!(uploads.path(&unused).is_some(), "its job may be on its way");
+        uploads.sweep(Duration::ZERO, |digest, _| digest == used);
+        assert_eq!((uploads.path(&used).is_some(), uploads.path(&unused)), (true, None));
+    }
+
+    #[tokio::test]
+    async fn one_job_of_its_namespace_reads_an_announced_upload_and_hears_of_its_end() {
+        use futures_util::FutureExt;
+        let folder = tempfile::tempdir().expect("folder");
+        let (uploads, namespace) = (open(folder.path(), 100), Namespace::default());
+        let (other, digest) = ("other".parse::<Namespace>().expect("a name"), blake3::hash(b"1234").to_string());
+        let mut job = JobId(0);
+        for (sent, is_finished, end) in
+            [("1234", false, Err("upload_broken")), ("1235", true, Err("upload_broken")), ("1234", true, Ok(Some(0)))]
+        {
+            job.0 += 1;
+            let (go_on, gate) = tokio::sync::oneshot::channel::<()>();
+            let bytes = stream::once(gate.map(|_| Ok(Bytes::new()))).chain(chunks(&[sent])).boxed();
+            let mut receiving = Box::pin(uploads.receive_announced(&namespace, &digest, true, bytes));
+            assert!((&mut receiving).now_or_never().is_none());
+            assert!(
+                matches!(uploads.take_arriving(&digest, &other, job), Ok(None))
+                    && !uploads.is_owned(&digest, &namespace)
+            );
+            let upload = uploads.take_arriving(&digest, &namespace, job).expect("marked").expect("it comes");
+            assert!(!uploads.is_arriving(&digest, &namespace), "it is taken");
+            assert_eq!(upload.read_at(&mut [0; 8], 0), Ok(None));
+            drop(go_on);
+            if is_finished {
+                assert_eq!((&mut receiving).await.is_ok(), end.is_ok());
+            }
+            drop(receiving);
+            assert_eq!(
+                upload.read_at(&mut [0; 8], 4).map_err(|error| error.code.to_string()),
+                end.map_err(String::from)
+            );
+            assert_eq!(uploads.is_owned(&digest, &namespace), end.is_ok());
+            assert_eq!(uploads.take_arriving(&digest, &namespace, job).is_ok(), end.is_ok(), "opened again");
+        }
+    }
+
+    #[tokio::test]
+    async fn too_large_an_upload_leaves_nothing_and_counts_nothing() {
+        let folder = tempfile::tempdir().expect("folder");
+        let uploads = open(folder.path(), 5);
+        let error = uploads.receive(&Namespace::default(), chunks(&["123", "456"])).await.expect_err("too large");
+        assert_eq!(error.kind, ErrorKind::TooLarge);
+        assert_eq!(std::fs::read_dir(folder.path()).expect("folder").count(), 0);
+        assert_eq!(uploads.ledger.stored(), [(Namespace::default(), [0; 3])]);
+    }
+
+    #[tokio::test]
+    async fn an_upload_that_has_begun_ends_where_the_room_does() {
+        use quipu_master_store::disk_space::DiskWatch;
+        let folder = tempfile::tempdir().expect("folder");
+        let limits = quipu_node::config::LimitsConfig { namespace_upload_bytes_max: 5, ..Default::default() };
+        for (free_min, code) in [(0, "namespace_storage"), (u64::MAX, "disk_full")] {
+            let ledger = ByteLedger::new(DiskWatch::new(folder.path().into(), free_min), &limits, &BTreeMap::new());
+            let uploads = Uploads::open(folder.path().to_owned(), 100, Arc::new(ledger)).expect("open");
+            let error = uploads.receive(&Namespace::default(), chunks(&["123", "456"])).await.expect_err("no room");
+            assert_eq!((error.kind, error.code.as_str()), (ErrorKind::Busy, code));
+            assert_eq!(std::fs::read_dir(folder.path()).expect("folder").count(), 0);
+        }
+    }
+}

@@ -1,0 +1,613 @@
+//! Checks jobs before they are accepted, and computes their plan for the scheduler.
+
+use crate::access::tokens::TokenTable;
+use crate::jobs::index::{Index, Opener};
+use crate::library::LibraryTable;
+use crate::webhooks::WebhookHosts;
+use quipu_api::eval::VARIABLES_MAX;
+use quipu_api::service::{Code, ErrorKind, Place, ServiceError};
+use quipu_calc::program::{CompileError, JobProgram};
+use quipu_calc::reduce::JobReducers;
+use quipu_calc::table::columnar::Codec;
+use quipu_calc::table::dataset::check_dataset;
+use quipu_node::config::{LimitsConfig, NamespaceQuota};
+use quipu_node::files::{SharedFileError, SharedFolders};
+use quipu_node::objects::{ObjectStores, SharedUrls};
+use quipu_scheduler::{JobPlan, Verification};
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::access::Namespace;
+use quipu_spec::dataset::{Dataset, DatasetSink, FILE_ROWS, PartPlace};
+use quipu_spec::evaluation::TierChoice;
+use quipu_spec::job::{
+    FunctionSet, JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SymbolPolicy, TableInput,
+};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Shards are cut for this many bytes of output, so that a worker's memory does not grow with a job's rows.
+pub const SHARD_BYTES_TARGET: u64 = 4 * 1024 * 1024;
+/// Bytes of a job's name, which is shown in tables and logs.
+const NAME_BYTES_MAX: usize = 128;
+/// Bytes of a label's name, and of its value.
+const LABEL_BYTES_MAX: usize = 128;
+/// Bytes of the variables of a job that have fixed values, and of those that its formulas may name: about as many as a
+/// formula that is evaluated at once may have.
+const BINDING_BYTES_MAX: usize = 1 << 20;
+/// Bytes that a value takes in memory, what it points to apart.
+const SCALAR_BYTES: usize = size_of::<Scalar>();
+/// Highest priority, and with a minus the lowest.
+pub const PRIORITY_MAX: i8 = 100;
+/// Times that a job may be tried again.
+const RETRIES_MAX: u32 = 100;
+/// Formulas of a worker's first shard of an `eval`, before its rate is measured.
+const EVAL_INITIAL_ROWS: u64 = 64;
+/// Formulas of one shard of an `eval`: they travel with the lease.
+const EVAL_SHARD_ROWS_MAX: u64 = 4096;
+/// The first shards of generated rows are cut for this time, nanoseconds: long beside a round trip, short beside a job.
+const INITIAL_NS: f64 = 5e6;
+/// Rows of the first shards at most: estimates may be wrong.
+const INITIAL_ROWS_MAX: u64 = 1 << 20;
+/// Rows of the first shards of a table in columns, and at least of the largest: a page holds about so many.
+const COLUMNAR_ROWS: u64 = 8 * BLOCK_ROWS;
+
+/// Rows of a shard of an uploaded table in columns: its row groups are pulled as a whole, and many writers make them of
+/// this size, so that none is pulled twice.
+const PULLED_COLUMNAR_ROWS: u64 = 30 * BLOCK_ROWS;
+/// Each shard of a table finds, sorts and sends its groups anew: in short ones that is most of the work.
+const GROUPED_TIME_FACTOR: u64 = 8;
+/// Rows of a shard whose output is cached, where nothing else bounds them; more where a job would have more shards than these.
+const CACHED_ROWS: u64 = 64 * BLOCK_ROWS;
+const CACHED_SHARDS: u64 = 4_096;
+/// Shards that workers write as files are cut for so many bytes.
+const FILE_BYTES_TARGET: u64 = 16 << 20;
+/// Columns that the folders of a dataset are made by.
+const PARTITION_COLUMNS_MAX: usize = 16;
+
+#[derive(Clone, Debug)]
+pub struct Admission {
+    pub limits: LimitsConfig,
+    /// The quotas of namespaces that are named in the configuration.
+    pub namespaces: BTreeMap<Namespace, NamespaceQuota>,
+    /// The tokens, some of which name a namespace.
+    pub tokens: Arc<TokenTable>,
+    /// Where a `map` may name a file by its path, unless its namespace has folders of its own. On a cluster only the
+    /// operator may allow that, since nodes read what the tenant could not.
+    pub folders: SharedFolders,
+    /// The same for objects.
+    pub stores: Arc<ObjectStores>,
+    /// Whom the ends of jobs may be told.
+    pub webhooks: Arc<WebhookHosts>,
+    /// Functions that formulas may call without defining them.
+    pub library: Arc<LibraryTable>,
+}
+
+pub struct AdmittedJob {
+    pub spec: Arc<JobSpec>,
+    /// The spec for workers: without the formulas of an `eval`, which come with each shard.
+    pub lean_spec: Arc<JobSpec>,
+    pub plan: JobPlan,
+    /// An empty set, where the job has reductions.
+    pub reducers: Option<JobReducers>,
+    /// The first bytes of the results.
+    pub header: Vec<u8>,
+    /// Bytes of results that a row is expected to make.
+    pub row_bytes: u64,
+    /// Whether workers open the table themselves.
+    pub shared_input: bool,
+}
+
+impl Admission {
+    /// Takes the limits, and the quotas of the namespaces that are named in the configuration.
+    pub fn new(
+        limits: &LimitsConfig,
+        namespaces: &BTreeMap<Namespace, NamespaceQuota>,
+        folders: SharedFolders,
+    ) -> Self {
+        let (limits, namespaces) = (limits.clone(), namespaces.clone());
+        let (tokens, webhooks, library) = (Arc::default(), Arc::default(), Arc::default());
+        Self { limits, namespaces, tokens, folders, stores: Arc::default(), webhooks, library }
+    }
+
+    /// Checks a job that is new: its formulas may name what its namespace allows now, whatever the spec says, its end is
+    /// told to hosts that are allowed now, and it keeps to limits that one which was accepted before may be over by now.
+    /// Fails as [`Self::admit`].
+    pub fn admit_new(&self, spec: &mut JobSpec) -> Result<AdmittedJob, ServiceError> {
+        self.check_queue_options(&spec.queue)?;
+        if let Some(url) = &spec.queue.notify {
+            self.webhooks.check(url)?;
+        }
+        let verified = self.namespaces.get(&spec.queue.namespace).and_then(|quota| quota.verify_permille);
+        spec.queue.cache &= verified.unwrap_or_default() == 0;
+        let mut symbols = std::mem::take(&mut spec.symbols);
+        self.complete(&spec.queue.namespace, &mut symbols, spec.formulas());
+        spec.symbols = symbols;
+        self.admit(spec)
+    }
+
+    fn check_queue_options(&self, queue: &QueueOptions) -> Result<(), ServiceError> {
+        let long = |text: &String| text.is_empty() || text.len() > LABEL_BYTES_MAX;
+        let LimitsConfig { labels_max, dependencies_max, .. } = self.limits;
+        if queue.labels.len() > labels_max
+            || queue.labels.iter().any(|(key, value)| long(key) || value.len() > LABEL_BYTES_MAX)
+        {
+            let message = format!(
+                "a job has at most {labels_max} labels (limits.labels_max), of 1 to {LABEL_BYTES_MAX} bytes each"
+            );
+            return Err(ServiceError::new(Code::BadLabel, message));
+        }
+        if queue.limits.len() > labels_max || queue.limits.keys().any(long) {
+            let message = format!(
+                "a job has at most {labels_max} named limits (limits.labels_max), with names of 1 to {LABEL_BYTES_MAX} \
+                 bytes each"
+            );
+            return Err(ServiceError::new(Code::BadLabel, message));
+        }
+        check_priority(queue.priority)?;
+        if queue.after.len() > dependencies_max {
+            return Err(ServiceError::new(
+                Code::TooManyDependencies,
+                format!("a job waits for at most {dependencies_max} others (limits.dependencies_max)"),
+            ));
+        }
+        if queue.verify_permille > 1_000 {
+            return Err(ServiceError::new(
+                Code::BadVerify,
+                "at most all shards of a job can be verified: 1000 of a thousand",
+            ));
+        }
+        if queue.retries > RETRIES_MAX {
+            return Err(ServiceError::new(
+                Code::TooManyRetries,
+                format!("a job is tried again at most {RETRIES_MAX} times"),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks a job and plans it. Fails with [`ErrorKind::Invalid`] for a formula, with its position, and with
+    /// [`ErrorKind::Usage`] for the rest.
+    pub fn admit(&self, spec: &JobSpec) -> Result<AdmittedJob, ServiceError> {
+        if let Some(name) = &spec.name
+            && name.len() > NAME_BYTES_MAX
+        {
+            return Err(ServiceError::new(
+                Code::NameTooLong,
+                format!("a job's name has at most {NAME_BYTES_MAX} bytes"),
+            ));
+        }
+        check_variables(spec)?;
+        if let JobKind::Map { input: TableInput::Shared { path, .. }, .. } = &spec.kind {
+            self.folder_of(&spec.queue.namespace, path)?;
+        }
+        if let JobKind::Map { input: TableInput::Dataset(dataset), schema, .. } = &spec.kind {
+            check_dataset(dataset, schema).map_err(|error| ServiceError::new(Code::BadSchema, error.to_string()))?;
+            self.check_parts(&spec.queue.namespace, dataset)?;
+        }
+        spec.sink.iter().try_for_each(|sink| self.check_sink(spec, sink))?;
+        let program = JobProgram::compile(spec, &self.limits.formula, TierChoice::Auto).map_err(refused)?;
+        self.check_rows(spec, program.rows())?;
+        Ok(AdmittedJob {
+            spec: Arc::new(spec.clone()),
+            lean_spec: Arc::clone(program.spec()),
+            plan: plan(&program, spec),
+            reducers: program.reducers().cloned(),
+            header: if spec.sink.is_some() { Vec::new() } else { program.header().to_vec() },
+            row_bytes: program.row_bytes(),
+            shared_input: spec.reads_shared_file(),
+        })
+    }
+
+    /// Refuses a table of too many files.
+    pub fn check_files(&self, input: &TableInput) -> Result<(), ServiceError> {
+        match (input, self.limits.table_files_max) {
+            (TableInput::Dataset(Dataset { parts, .. }), max) if parts.len() > max => {
+                let message = format!("{} files are over the limit of {max} (limits.table_files_max)", parts.len());
+                Err(ServiceError::new(Code::TooManyFiles, message))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses parts that the namespace may not have nodes open.
+    fn check_parts(&self, namespace: &Namespace, dataset: &Dataset) -> Result<(), ServiceError> {
+        let own = self.namespaces.get(namespace).and_then(|quota| quota.shared_urls.clone());
+        let urls = own.map_or_else(|| self.stores.inputs.clone(), SharedUrls::Below);
+        dataset.parts.iter().try_for_each(|part| match &part.place {
+            PartPlace::Shared { path, .. } => self.folder_of(namespace, path).map(drop),
+            PartPlace::Object(object) => urls
+                .check(&object.url, "cluster.shared_urls")
+                .map_err(|error| ServiceError::new(Code::UrlNotAllowed, error.to_string())),
+            PartPlace::Uploaded { .. } => Ok(()),
+        })
+    }
+
+    /// Refuses a sink that the namespace may not have workers write to, or that does not fit its job.
+    fn check_sink(&self, spec: &JobSpec, sink: &DatasetSink) -> Result<(), ServiceError> {
+        let own = self.namespaces.get(&spec.queue.namespace).and_then(|quota| quota.output_urls.clone());
+        let urls = own.map_or_else(|| self.stores.outputs.clone(), SharedUrls::Below);
+        let allowed = urls.check(&sink.folder, "cluster.output_urls, or those of the namespace");
+        allowed.map_err(|error| ServiceError::new(Code::UrlNotAllowed, error.to_string()))?;
+        let has_rows = !spec.reduces() && !matches!(spec.kind, JobKind::Eval { .. });
+        let problem = if !has_rows || !matches!(spec.format, RowFormat::Parquet | RowFormat::Csv | RowFormat::Ndjson) {
+            "takes the rows of a map, sweep or sample as parquet, csv or ndjson, and no reductions".into()
+        } else if !sink.folder.ends_with('/') || sink.folder.starts_with("http") {
+            "is a folder in an object store, with a slash at its end".into()
+        } else if sink.run.len() != 32 || !sink.run.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            "has a run of 32 hexadecimal digits".into()
+        } else if sink.file_rows.is_some_and(|rows| !(1..=FILE_ROWS).contains(&rows)) {
+            format!("has files of 1 to {FILE_ROWS} rows")
+        } else if sink.partition_by.len() > PARTITION_COLUMNS_MAX
+            || sink.partition_by.iter().any(|name| name.len() > NAME_BYTES_MAX)
+        {
+            format!(
+                "has partitions by at most {PARTITION_COLUMNS_MAX} columns, with names of at most {NAME_BYTES_MAX} bytes"
+            )
+        } else if sink.compression.as_deref().is_some_and(|name| Codec::named(name).is_none()) {
+            format!("is compressed with one of {}", Codec::NAMES.map(|(name, _)| name).join(", "))
+        } else {
+            return Ok(());
+        };
+        Err(ServiceError::new(Code::BadField, format!("a dataset that workers write {problem}")))
+    }
+
+    pub fn folders_of(&self, namespace: &Namespace) -> SharedFolders {
+        let own = self.namespaces.get(namespace).and_then(|quota| quota.shared_paths.clone());
+        own.map_or_else(|| self.folders.clone(), SharedFolders::Below)
+    }
+
+    /// The folder that a table must be opened below. Fails where its namespace may not open it by its path.
+    pub fn folder_of(&self, namespace: &Namespace, path: &str) -> Result<Option<PathBuf>, ServiceError> {
+        let folders = self.folders_of(namespace);
+        let folder = folders.folder_of(Path::new(path)).map(|folder| folder.map(Path::to_owned));
+        folder.map_err(|error| shared_file_error(&error))
+    }
+
+    /// How a job is cut that was admitted before; none where it is not understood any more.
+    pub fn plan_of(&self, spec: &JobSpec) -> Option<JobPlan> {
+        JobProgram::compile(spec, &self.limits.formula, TierChoice::Auto).ok().map(|program| plan(&program, spec))
+    }
+
+    fn check_rows(&self, spec: &JobSpec, rows: Option<u64>) -> Result<(), ServiceError> {
+        let rows = rows.unwrap_or_default();
+        let (max, code, what, limit) = match spec.kind {
+            JobKind::Eval { .. } => (
+                self.limits.formulas_per_job_max as u64,
+                Code::TooManyFormulas,
+                "formulas are over the limit of {} a job",
+                "limits.formulas_per_job_max",
+            ),
+            _ => (self.limits.rows_max, Code::TooManyRows, "rows are over the limit of {}", "limits.rows_max"),
+        };
+        if rows <= max {
+            return Ok(());
+        }
+        let message = format!("{rows} {} ({limit})", what.replace("{}", &max.to_string()));
+        Err(ServiceError::new(code, message))
+    }
+
+    /// Counts jobs that are being submitted, so many in each namespace, unless too many have not ended. They count
+    /// until [`Index::arrived`], so that requests that come at the same time do not take the same room. Fails with
+    /// [`ErrorKind::Busy`] and the time after which to try again.
+    pub fn make_room(
+        &self,
+        jobs: &mut Index,
+        opener: Opener,
+        more: &BTreeMap<Namespace, usize>,
+    ) -> Result<(), ServiceError> {
+        self.check_room(jobs, more.values().sum())?;
+        for (taken, (namespace, count)) in more.iter().enumerate() {
+            if let Err(refused) = self.check_namespace(jobs, opener, namespace, *count) {
+                more.iter().take(taken).for_each(|(namespace, count)| jobs.arrived(namespace, *count));
+                return Err(refused);
+            }
+            let is_named = self.has_place(namespace);
+            jobs.expect(namespace, *count, (!is_named).then_some(opener));
+        }
+        Ok(())
+    }
+
+    fn check_room(&self, jobs: &Index, more: usize) -> Result<(), ServiceError> {
+        let (pending, bytes) = (jobs.pending_count(), jobs.pending_bytes());
+        let message = if pending + jobs.arriving_count() + more > self.limits.jobs_pending_max {
+            format!("{pending} jobs have not ended, and {} may (limits.jobs_pending_max)", self.limits.jobs_pending_max)
+        } else if bytes > self.limits.pending_bytes_max {
+            format!(
+                "the specs of jobs that have not ended take {bytes} bytes, and {} may be (limits.pending_bytes_max)",
+                self.limits.pending_bytes_max
+            )
+        } else {
+            return Ok(());
+        };
+        Err(ServiceError::new(Code::TooManyJobs, message).retry_after(1))
+    }
+
+    /// Whether an operator has named a namespace, in the configuration or with a token that is kept to it.
+    pub fn has_place(&self, namespace: &Namespace) -> bool {
+        namespace.is_default() || self.namespaces.contains_key(namespace) || self.tokens.names(namespace)
+    }
+
+    fn check_namespace(
+        &self,
+        jobs: &Index,
+        opener: Opener,
+        namespace: &Namespace,
+        more: usize,
+    ) -> Result<(), ServiceError> {
+        let (usage, arriving) = (jobs.usage(namespace), jobs.arriving_at(namespace));
+        if !jobs.is_open(namespace) && !self.has_place(namespace) {
+            let (own, all) = jobs.opened(opener);
+            let of_token = (own, self.limits.namespaces_per_token_max, "limits.namespaces_per_token_max");
+            let of_all = (all, self.limits.namespaces_max, "limits.namespaces_max");
+            if let Some((count, _, limit)) = [of_token, of_all].into_iter().find(|(count, max, _)| count >= max) {
+                let message = format!(
+                    "{count} namespaces that no operator has named have jobs already ({limit}), and {namespace} is new; \
+                     an operator names it in the configuration, or with a token that is kept to it"
+                );
+                return Err(ServiceError::new(Code::TooManyNamespaces, message).retry_after(1));
+            }
+        }
+        let Some(quota) = self.namespaces.get(namespace) else { return Ok(()) };
+        if let Some(max) = quota.jobs_pending_max
+            && usage.pending + arriving + more > max
+        {
+            let message = format!(
+                "{} jobs of namespace {namespace} have not ended, and {max} may \
+                 (namespaces.{namespace}.jobs_pending_max)",
+                usage.pending
+            );
+            return Err(ServiceError::new(Code::NamespaceJobs, message).retry_after(1));
+        }
+        if let Some(max) = quota.pending_bytes_max
+            && usage.pending_bytes > max
+        {
+            let message = format!(
+                "the specs of jobs of namespace {namespace} that have not ended take {} bytes, and {max} may be \
+                 (namespaces.{namespace}.pending_bytes_max)",
+                usage.pending_bytes
+            );
+            return Err(ServiceError::new(Code::NamespaceBytes, message).retry_after(1));
+        }
+        Ok(())
+    }
+
+    /// Removes the symbols that the namespace of formulas does not allow, and adds the functions of the namespace and of the
+    /// cluster that they call.
+    pub fn complete<'f>(
+        &self,
+        namespace: &Namespace,
+        symbols: &mut SymbolPolicy,
+        formulas: impl Iterator<Item = &'f str>,
+    ) {
+        self.library.complete(namespace, &mut symbols.definitions, formulas);
+        symbols.functions = std::cmp::min(symbols.functions, self.function_set(namespace));
+    }
+
+    pub fn function_set(&self, namespace: &Namespace) -> FunctionSet {
+        self.namespaces.get(namespace).and_then(|quota| quota.functions).unwrap_or(FunctionSet::All)
+    }
+}
+
+/// The error of a file that can't be opened by its path.
+pub fn shared_file_error(error: &SharedFileError) -> ServiceError {
+    let code = if error.is_refusal() { Code::SharedPathsOff } else { Code::UnreadableTable };
+    ServiceError::new(code, error.to_string())
+}
+
+/// Fixed variables are kept in memory by the master and by every worker for as long as the job runs.
+fn check_variables(spec: &JobSpec) -> Result<(), ServiceError> {
+    let named = spec.symbols.vars_only.iter().flatten().map(|(name, _)| SCALAR_BYTES + name.len());
+    let bytes = spec.bindings.iter().map(|(name, value)| name.len() + memory_bytes(value)).chain(named).sum::<usize>();
+    let count = spec.bindings.len();
+    if count <= VARIABLES_MAX && bytes <= BINDING_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "{count} variables with fixed values take {bytes} bytes of memory; a job has at most {VARIABLES_MAX}, of \
+         {BINDING_BYTES_MAX} bytes in all: make them columns of a table"
+    );
+    Err(ServiceError::new(Code::TooManyVariables, message))
+}
+
+fn memory_bytes(value: &Scalar) -> usize {
+    SCALAR_BYTES
+        + match value {
+            Scalar::String(text) => text.len(),
+            Scalar::Tuple(values) => values.iter().map(memory_bytes).sum(),
+            _ => 0,
+        }
+}
+
+pub fn check_priority(priority: i8) -> Result<(), ServiceError> {
+    if (-PRIORITY_MAX..=PRIORITY_MAX).contains(&priority) {
+        return Ok(());
+    }
+    let message = format!("priority {priority} is not from -{PRIORITY_MAX} to {PRIORITY_MAX}");
+    Err(ServiceError::new(Code::BadPriority, message))
+}
+
+/// How the scheduler cuts and serves a job.
+fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
+    let in_columns = matches!(&spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());
+    let pulled = in_columns && matches!(&spec.kind, JobKind::Map { input, .. } if input.upload().is_some());
+    let unit_rows = program.unit_rows();
+    let granule = match (&spec.kind, unit_rows) {
+        (JobKind::Eval { .. }, _) => 1,
+        // A row group can't be cut.
+        (_, Some(unit)) if spec.format == RowFormat::Parquet => unit,
+        _ if pulled => PULLED_COLUMNAR_ROWS,
+        (_, unit) => unit.unwrap_or(BLOCK_ROWS),
+    };
+    let initial_rows = match &spec.kind {
+        JobKind::Eval { .. } => EVAL_INITIAL_ROWS,
+        JobKind::Map { .. } if pulled => PULLED_COLUMNAR_ROWS,
+        JobKind::Map { .. } if in_columns && !spec.by.is_empty() => {
+            let rows = (GROUPED_TIME_FACTOR as f64 * INITIAL_NS / program.row_cost_ns()) as u64;
+            rows.clamp(COLUMNAR_ROWS, GROUPED_TIME_FACTOR * COLUMNAR_ROWS).next_multiple_of(BLOCK_ROWS)
+        }
+        JobKind::Map { .. } => unit_rows.unwrap_or(if in_columns { COLUMNAR_ROWS } else { BLOCK_ROWS }),
+        // A few milliseconds by the formula's price, before a rate is measured.
+        JobKind::Sweep { .. } | JobKind::Sample { .. } => ((INITIAL_NS / program.row_cost_ns()) as u64)
+            .clamp(1, INITIAL_ROWS_MAX)
+            .next_multiple_of(BLOCK_ROWS)
+            .next_multiple_of(granule),
+    };
+    let target_rows = (SHARD_BYTES_TARGET / program.row_bytes().max(1)).max(1).next_multiple_of(BLOCK_ROWS);
+    let reduces = program.reducers().is_some();
+    let shard_rows_max = match &spec.kind {
+        _ if !reduces && spec.format == RowFormat::Parquet => granule,
+        JobKind::Eval { .. } => EVAL_SHARD_ROWS_MAX,
+        // Whole row groups are pulled for it.
+        JobKind::Map { .. } if pulled => granule,
+        // Blocks are read one by one, whatever their number; small shards would decode the pages between them twice.
+        JobKind::Map { .. } if in_columns && reduces => u64::MAX,
+        JobKind::Map { .. } if in_columns => target_rows.max(COLUMNAR_ROWS),
+        // The master merges each group once for every shard that has it.
+        JobKind::Map { .. } if !spec.by.is_empty() => 4 * target_rows,
+        JobKind::Map { .. } => target_rows,
+        JobKind::Sweep { .. } | JobKind::Sample { .. } if reduces => u64::MAX,
+        JobKind::Sweep { .. } | JobKind::Sample { .. } => target_rows,
+    };
+    // A cache knows a shard by its rows, so these must be the same in every run, whatever the workers' rates.
+    let cached_rows = CACHED_ROWS.max(program.rows().unwrap_or_default() / CACHED_SHARDS).min(shard_rows_max);
+    // So must those of a file.
+    let file_rows = |sink: &DatasetSink| sink.file_rows.unwrap_or(FILE_BYTES_TARGET / program.row_bytes().max(1));
+    let [granule, initial_rows, shard_rows_max] =
+        match spec.sink.as_ref().map(file_rows).or(spec.queue.cache.then_some(cached_rows)) {
+            Some(rows) => [rows.max(1).next_multiple_of(granule); 3],
+            None => [granule, initial_rows, shard_rows_max],
+        };
+    JobPlan {
+        granule,
+        rows_known: program.rows().unwrap_or_default(),
+        rows_final: program.rows().is_some(),
+        initial_rows,
+        shard_rows_max,
+        time_factor: if spec.by.is_empty() || !matches!(spec.kind, JobKind::Map { .. }) {
+            1
+        } else {
+            GROUPED_TIME_FACTOR
+        },
+        fail_fast: spec.on_error == OnError::Fail && !matches!(spec.kind, JobKind::Eval { .. }),
+        deadline_at: None,
+        up_to_row: u64::MAX,
+        priority: spec.queue.priority,
+        is_paused: false,
+        affinity: affinity(spec),
+        group: spec.queue.namespace.to_string().into(),
+        verification: Verification { permille: spec.queue.verify_permille, key: rand::random() },
+    }
+}
+
+/// Equal for jobs of the same formulas, whatever their rows.
+fn affinity(spec: &JobSpec) -> u64 {
+    let mut hasher = blake3::Hasher::new();
+    for formula in spec.formulas() {
+        hasher.update(formula.as_bytes());
+    }
+    let mut first = [0; 8];
+    first.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
+    u64::from_le_bytes(first)
+}
+
+fn refused(error: CompileError) -> ServiceError {
+    let (text, error) = match error {
+        CompileError::Formula { text, error } => (text, error),
+        CompileError::Spec { code, message } => return ServiceError::new(code, message),
+    };
+    let place = error.line.zip(error.column).map(|(line, column)| Place { formula: text, line, column });
+    ServiceError::new(error.code, error.message).of_kind(ErrorKind::Invalid).at(place)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_spec::ids::{JobId, TokenId};
+    use quipu_spec::job::Dependency;
+
+    #[test]
+    fn jobs_that_are_being_submitted_take_room() {
+        let name: Namespace = "a".parse().expect("a name");
+        let quota = NamespaceQuota { jobs_pending_max: Some(3), ..NamespaceQuota::default() };
+        let limits = LimitsConfig { jobs_pending_max: 4, ..LimitsConfig::default() };
+        let admission = Admission::new(&limits, &[(name.clone(), quota)].into(), SharedFolders::Below(Vec::new()));
+        let mut index = Index::new(1_000);
+        let opener = Opener::Token(TokenId(1));
+        let ask = |index: &mut Index, name: &Namespace, count| {
+            let more = [(name.clone(), count)].into();
+            admission.make_room(index, opener, &more).map_err(|refused| refused.code.to_string())
+        };
+        assert_eq!(ask(&mut index, &name, 2), Ok(()));
+        assert_eq!(ask(&mut index, &name, 2), Err("namespace_jobs".into()), "as if the first two were there");
+        assert_eq!(ask(&mut index, &Namespace::default(), 3), Err("too_many_jobs".into()));
+        index.arrived(&name, 2);
+        assert_eq!((ask(&mut index, &name, 3), index.opened(opener)), (Ok(()), (0, 0)));
+    }
+
+    #[test]
+    fn a_new_job_may_name_what_its_namespace_allows_now() {
+        let quota = NamespaceQuota { functions: Some(FunctionSet::None), ..NamespaceQuota::default() };
+        let admission = Admission::new(
+            &LimitsConfig::default(),
+            &[(Namespace::default(), quota)].into(),
+            SharedFolders::Below(Vec::new()),
+        );
+        let mut spec: JobSpec = serde_json::from_str(
+            r#"{"kind":{"sweep":{"formula":"math::sqrt(4.0) + x","name":"y",
+                "axes":[{"name":"x","values":{"int_range":{"start":0,"stop":9,"step":1}}}]}}}"#,
+        )
+        .expect("a spec");
+        assert!(admission.admit(&spec).is_ok(), "it was admitted before");
+        assert!(admission.admit_new(&mut spec).is_err_and(|refused| refused.code == "function_not_allowed"));
+    }
+
+    #[test]
+    fn formulas_get_the_functions_of_the_cluster_that_they_call() {
+        let admission = |functions: &[&str]| Admission {
+            library: Arc::new(LibraryTable::new(functions.iter().map(ToString::to_string).collect(), Vec::new())),
+            ..Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedFolders::Any)
+        };
+        let sweep = r#"{"kind":{"sweep":{"formula":"f(x) + h(x)","name":"y",
+            "axes":[{"name":"x","values":{"int_range":{"start":0,"stop":9,"step":1}}}]}},
+            "symbols":{"definitions":["h(x) = 3"]}}"#;
+        let mut spec: JobSpec = serde_json::from_str(sweep).expect("a spec");
+        let (first, later) =
+            (admission(&["f(x) = g(x)", "g(x) = 1", "h(x) = 2", "k(x) = 4"]), admission(&["f(x) = 5"]));
+        assert!(first.admit_new(&mut spec).is_ok());
+        assert_eq!(spec.symbols.definitions, ["h(x) = 3", "f(x) = g(x)", "g(x) = 1"]);
+        // Tried again, it has what it had.
+        let before = spec.clone();
+        assert!(later.admit_new(&mut spec).is_ok());
+        assert_eq!(spec, before);
+    }
+
+    #[test]
+    fn operator_says_how_many_jobs_one_may_wait_for_and_those_before_go_on() {
+        let mut spec: JobSpec = serde_json::from_str(r#"{"kind":{"eval":{"formulas":["1"]}}}"#).expect("a spec");
+        spec.queue.after = (1..=3).map(|job| Dependency { job: JobId(job), on: Default::default() }).collect();
+        let mut admission = Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedFolders::Any);
+        assert!(admission.admit_new(&mut spec).is_ok());
+        admission.limits.dependencies_max = 2;
+        let refused = admission.admit_new(&mut spec).map(drop).expect_err("one too many");
+        assert_eq!(refused.known_code(), Some(Code::TooManyDependencies));
+        assert!(refused.message.contains("limits.dependencies_max"), "{refused}");
+        assert!(admission.admit(&spec).is_ok(), "it was accepted before");
+    }
+
+    #[test]
+    fn fixed_variables_are_few_and_small_in_memory() {
+        let admission = Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedFolders::Below(Vec::new()));
+        let admit = |bindings: Vec<(String, Scalar)>| {
+            let mut spec: JobSpec = serde_json::from_str(r#"{"kind":{"eval":{"formulas":["1"]}}}"#).expect("a spec");
+            spec.bindings = bindings;
+            admission.admit(&spec).map(drop).map_err(|error| error.code)
+        };
+        let named = |count: usize| (0..count).map(|number| (format!("v{number}"), Scalar::Int(1))).collect::<Vec<_>>();
+        assert_eq!(admit(named(VARIABLES_MAX)), Ok(()));
+        assert_eq!(admit(named(VARIABLES_MAX + 1)), Err(Code::TooManyVariables.into()));
+        // Eight bytes of JSON an element, and several times as much here.
+        let tuple = |len| vec![("a".to_owned(), Scalar::Tuple(vec![Scalar::Empty; len]))];
+        assert_eq!(admit(tuple(1_000)), Ok(()));
+        assert_eq!(admit(tuple(100_000)), Err(Code::TooManyVariables.into()));
+    }
+}

@@ -1,0 +1,668 @@
+//! The table of attempts: each granted lease, by job, until its result is recorded or known not to count.
+//!
+//! Only the dispatcher writes it. Clients read it without going through the dispatcher, so it has a lock of its own. It
+//! is in memory: a restarted master grants new leases.
+
+use super::history::History;
+use quipu_api::detail::{AttemptList, AttemptOutcome, AttemptView, NodeAttempt, ShardMap};
+use quipu_net::wire::Lease;
+use quipu_node::telemetry::spans::TraceSpan;
+use quipu_scheduler::table::CountedTable;
+use quipu_spec::ids::{AttemptId, JobId, NodeId, WorkerId};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Ended jobs whose attempts are kept.
+pub const JOBS_KEPT_MAX: usize = 256;
+/// Bytes that are kept of a worker's message about an attempt.
+const NOTE_BYTES_MAX: usize = 240;
+
+/// The phase of a live attempt.
+///
+/// ```text
+///   leased --> Offered --accepted, progressed--> Running <-- adopted
+///                 |                                 |
+///                 +-------- completed --------------+
+///                                |
+///                                v
+///                            Delivering --its output counts--> Recording --durable--> ended: completed
+///
+///   Offered, Running, Delivering --rejected, failed, returned, expired, superseded, stopped, lost--> ended: so
+/// ```
+/// The output of an attempt that has ended may still arrive and count: the first completion wins, whatever became of
+/// the attempt. It is then counted by [`AttemptTable::recording`], and its entry stays in the history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AttemptPhase {
+    /// The lease was sent, and the worker has not accepted it yet.
+    Offered { since: Instant },
+    /// The worker has it, running or queued.
+    Running,
+    /// The worker has a result, whose bytes are held back, pulled or being written.
+    Delivering,
+    /// The result counts, and its record is being written.
+    Recording {
+        /// Unix time at which the result had arrived.
+        ended_at_ms: u64,
+    },
+}
+
+impl AttemptPhase {
+    fn may_become(self, next: Self) -> bool {
+        matches!(
+            (self, next),
+            (Self::Offered { .. }, Self::Running)
+                | (Self::Offered { .. } | Self::Running, Self::Delivering)
+                | (Self::Delivering, Self::Recording { .. })
+        )
+    }
+}
+
+pub struct NewAttempt {
+    pub lease: Lease,
+    /// The worker's connection, and its node.
+    pub worker: WorkerId,
+    pub node: NodeId,
+    pub first_row: u64,
+    pub rows: u64,
+    /// Whether another attempt of its shard runs.
+    pub speculative: bool,
+    pub now_ms: u64,
+    /// [`AttemptPhase::Offered`], or [`AttemptPhase::Running`] for one that is adopted.
+    pub phase: AttemptPhase,
+    /// The span of the lease, where it is exported.
+    pub span: Option<TraceSpan>,
+}
+
+/// How a completion relates to the known state of its attempt; see [`AttemptTable::delivering`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Announced {
+    /// The attempt delivers from now on.
+    First,
+    /// Its output is arriving already.
+    Again,
+    /// The attempt has ended, or was never known.
+    Late,
+}
+
+struct Attempt {
+    worker: WorkerId,
+    view: AttemptView,
+    phase: AttemptPhase,
+    /// Whether another attempt of its shard was first.
+    beaten: bool,
+    span: Option<TraceSpan>,
+}
+
+impl Attempt {
+    fn advance(&mut self, next: AttemptPhase) -> bool {
+        let legal = self.phase.may_become(next);
+        if legal {
+            self.phase = next;
+        }
+        legal
+    }
+
+    fn is_recording(&self) -> bool {
+        matches!(self.phase, AttemptPhase::Recording { .. })
+    }
+}
+
+#[derive(Default)]
+struct JobAttempts {
+    /// Attempts so far.
+    total: u64,
+    live: CountedTable<Lease, Attempt>,
+    /// Sum of the rows that these have done.
+    rows_running: u64,
+    /// Completions whose records are being written, including those of attempts that had ended before.
+    recording: usize,
+    history: History,
+}
+
+/// The leases of a shard, which keeps its number and its rows over all attempts of an epoch.
+fn of_shard(lease: &Lease) -> RangeInclusive<Lease> {
+    Lease { attempt: AttemptId(0), ..*lease }..=Lease { attempt: AttemptId(u64::MAX), ..*lease }
+}
+
+impl JobAttempts {
+    /// An attempt is this far; false where it does not run.
+    fn progressed(&mut self, lease: &Lease, rows_done: u64) -> bool {
+        let Some(attempt) = self.live.get_mut(lease) else { return false };
+        attempt.advance(AttemptPhase::Running);
+        let before = std::mem::replace(&mut attempt.view.rows_done, rows_done.min(attempt.view.rows));
+        self.rows_running = self.rows_running - before + attempt.view.rows_done;
+        true
+    }
+
+    fn end(&mut self, lease: &Lease, outcome: AttemptOutcome, now_ms: u64, note: Option<&str>) -> bool {
+        let Some(Attempt { mut view, beaten, span, .. }) = self.live.remove(lease) else { return false };
+        self.rows_running -= view.rows_done;
+        view.outcome = if beaten { AttemptOutcome::Superseded } else { outcome };
+        view.ended_at_ms = Some(now_ms.max(view.started_at_ms));
+        view.note = note.map(|note| clipped(note).to_owned());
+        if let Some(mut span) = span {
+            span.set("quipu.attempt.outcome", outcome.name());
+            if outcome.went_wrong() {
+                span.fail(outcome.name(), note.unwrap_or_default());
+            }
+        }
+        let runs_elsewhere = self.live.range(of_shard(lease)).next().is_some();
+        let again =
+            !matches!(view.outcome, AttemptOutcome::Completed | AttemptOutcome::Superseded | AttemptOutcome::Stopped);
+        if again && !runs_elsewhere {
+            self.history.queued.insert(view.first_row, view.rows);
+        }
+        self.history.push(*lease, view);
+        true
+    }
+
+    /// Ends every attempt without a result that counts; returns their number.
+    fn end_all(&mut self, outcome: AttemptOutcome, now_ms: u64) -> usize {
+        let open = self.live.iter().filter(|(_, attempt)| !attempt.is_recording());
+        let leases: Vec<Lease> = open.map(|(lease, _)| *lease).collect();
+        for lease in &leases {
+            self.end(lease, outcome, now_ms, None);
+        }
+        leases.len()
+    }
+
+    /// Ends attempts whose records are being written, when their outcome will never be reported. Returns the number of
+    /// records.
+    fn end_recordings(&mut self) -> usize {
+        let phases = self.live.iter().map(|(lease, attempt)| (*lease, attempt.phase));
+        let recording: Vec<(Lease, u64)> = phases
+            .filter_map(|(lease, phase)| match phase {
+                AttemptPhase::Recording { ended_at_ms } => Some((lease, ended_at_ms)),
+                _ => None,
+            })
+            .collect();
+        for (lease, ended_at_ms) in recording {
+            self.end(&lease, AttemptOutcome::Completed, ended_at_ms, None);
+        }
+        std::mem::take(&mut self.recording)
+    }
+}
+
+#[derive(Default)]
+struct AttemptsByJob {
+    jobs: BTreeMap<JobId, JobAttempts>,
+    /// Jobs that are not served any more, oldest end first.
+    ended: VecDeque<JobId>,
+    /// Sum of [`JobAttempts::recording`].
+    recording: usize,
+}
+
+/// The attempts of the jobs that are served, and of the last [`JOBS_KEPT_MAX`] that were.
+#[derive(Default)]
+pub struct AttemptTable {
+    inner: Mutex<AttemptsByJob>,
+}
+
+impl AttemptTable {
+    fn lock(&self) -> MutexGuard<'_, AttemptsByJob> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change<T>(&self, lease: &Lease, change: impl FnOnce(&mut Attempt) -> T) -> Option<T> {
+        self.lock().jobs.get_mut(&lease.job)?.live.get_mut(lease).map(change)
+    }
+
+    pub fn begin(&self, new: NewAttempt) {
+        let NewAttempt { lease, worker, node, first_row, rows, speculative, now_ms, phase, span } = new;
+        let mut inner = self.lock();
+        let job = inner.jobs.entry(lease.job).or_default();
+        job.total += 1;
+        let again =
+            job.history.queued.remove(&first_row).is_some() || job.live.range(of_shard(&lease)).next().is_some();
+        if again {
+            job.history.retried(first_row, rows);
+        }
+        let view = AttemptView {
+            attempt: lease.attempt,
+            shard: lease.shard,
+            node,
+            first_row,
+            rows,
+            rows_done: 0,
+            speculative,
+            started_at_ms: now_ms,
+            ended_at_ms: None,
+            outcome: AttemptOutcome::Running,
+            note: None,
+        };
+        let before = job.live.insert(lease, Attempt { worker, view, phase, beaten: false, span });
+        job.rows_running -= before.map_or(0, |before| before.view.rows_done);
+    }
+
+    /// The worker has accepted the lease; returns how long that took, the first time.
+    pub fn accepted(&self, lease: &Lease) -> Option<Duration> {
+        let accept = |attempt: &mut Attempt| match attempt.phase {
+            AttemptPhase::Offered { since } => attempt.advance(AttemptPhase::Running).then(|| since.elapsed()),
+            _ => None,
+        };
+        self.change(lease, accept).flatten()
+    }
+
+    /// Notes progress of a running attempt; false if there is none.
+    pub fn progressed(&self, lease: &Lease, rows_done: u64) -> bool {
+        self.lock().jobs.get_mut(&lease.job).is_some_and(|job| job.progressed(lease, rows_done))
+    }
+
+    /// Rows of an attempt's shard; 0 if it has ended.
+    pub fn rows_of(&self, lease: &Lease) -> u64 {
+        self.change(lease, |attempt| attempt.view.rows).unwrap_or(0)
+    }
+
+    /// The worker has a result with so many failed rows.
+    pub fn delivering(&self, lease: &Lease, busy_us: u64, failed: u64) -> Announced {
+        let deliver = |attempt: &mut Attempt| {
+            if !attempt.advance(AttemptPhase::Delivering) {
+                return Announced::Again;
+            }
+            if let Some(span) = &mut attempt.span {
+                span.set_number("quipu.attempt.busy_us", busy_us);
+                span.set_number("quipu.rows.failed", failed);
+            }
+            Announced::First
+        };
+        self.change(lease, deliver).unwrap_or(Announced::Late)
+    }
+
+    /// The attempt's output counts, and its record is proposed. Returns the span of its lease.
+    pub fn recording(&self, lease: &Lease, now_ms: u64) -> Option<TraceSpan> {
+        let mut inner = self.lock();
+        inner.recording += 1;
+        let job = inner.jobs.entry(lease.job).or_default();
+        job.recording += 1;
+        let (first_row, span) = match job.live.get_mut(lease) {
+            Some(attempt) => {
+                attempt.advance(AttemptPhase::Recording { ended_at_ms: now_ms });
+                (attempt.view.first_row, attempt.span.take())
+            }
+            None => (job.history.completed_late(lease)?, None),
+        };
+        job.history.queued.remove(&first_row);
+        let others = job.live.range_mut(of_shard(lease)).filter(|(other, _)| *other != lease);
+        others.for_each(|(_, attempt)| attempt.beaten = true);
+        span
+    }
+
+    /// The store has decided about a proposed record: [`AttemptOutcome::Completed`] if it is durable.
+    pub fn recorded(&self, lease: &Lease, outcome: AttemptOutcome) {
+        let mut inner = self.lock();
+        let Some(job) = inner.jobs.get_mut(&lease.job).filter(|job| job.recording > 0) else { return };
+        job.recording -= 1;
+        if let Some(attempt) = job.live.get(lease)
+            && let AttemptPhase::Recording { ended_at_ms } = attempt.phase
+        {
+            if outcome == AttemptOutcome::Completed {
+                job.progressed(lease, u64::MAX);
+            }
+            job.end(lease, outcome, ended_at_ms, None);
+        }
+        inner.recording -= 1;
+    }
+
+    /// Whether records are being written: of this job, or of any.
+    pub fn is_recording(&self, job: Option<JobId>) -> bool {
+        let inner = self.lock();
+        match job {
+            Some(job) => inner.jobs.get(&job).is_some_and(|job| job.recording > 0),
+            None => inner.recording > 0,
+        }
+    }
+
+    /// An attempt has ended without a result that counts. Does nothing if its end is known, or if its output counts
+    /// already.
+    pub fn ended(&self, lease: &Lease, outcome: AttemptOutcome, now_ms: u64, note: Option<&str>) {
+        if let Some(job) = self.lock().jobs.get_mut(&lease.job)
+            && job.live.get(lease).is_some_and(|attempt| !attempt.is_recording())
+        {
+            job.end(lease, outcome, now_ms, note);
+        }
+    }
+
+    pub fn held_by(&self, worker: WorkerId) -> Vec<Lease> {
+        let inner = self.lock();
+        let live = inner.jobs.values().flat_map(|job| job.live.iter());
+        live.filter(|(_, attempt)| attempt.worker == worker && !attempt.is_recording())
+            .map(|(lease, _)| *lease)
+            .collect()
+    }
+
+    /// Whether a connection has accepted a lease whose result the master does not have.
+    pub fn is_busy(&self, worker: WorkerId) -> bool {
+        let inner = self.lock();
+        let mut live = inner.jobs.values().flat_map(|job| job.live.values());
+        live.any(|attempt| {
+            attempt.worker == worker && matches!(attempt.phase, AttemptPhase::Running | AttemptPhase::Delivering)
+        })
+    }
+
+    /// Ends the attempts of a lost connection.
+    pub fn lost(&self, worker: WorkerId, now_ms: u64) {
+        for job in self.lock().jobs.values_mut() {
+            let of_worker = job.live.iter().filter(|(_, attempt)| attempt.worker == worker && !attempt.is_recording());
+            let leases: Vec<Lease> = of_worker.map(|(lease, _)| *lease).collect();
+            for lease in &leases {
+                job.end(lease, AttemptOutcome::Lost, now_ms, None);
+            }
+        }
+    }
+
+    /// Ends all attempts: the dispatcher that knew of them is gone.
+    pub fn lost_all(&self, now_ms: u64) {
+        let mut inner = self.lock();
+        inner.recording = 0;
+        for job in inner.jobs.values_mut() {
+            job.end_all(AttemptOutcome::Lost, now_ms);
+            job.end_recordings();
+        }
+    }
+
+    /// Ends the attempts of a job that has ended, except those whose result counts. Its cost does not depend on other
+    /// jobs; returns the number of ended attempts.
+    pub fn stop_job(&self, job: JobId, now_ms: u64) -> usize {
+        self.lock().jobs.get_mut(&job).map_or(0, |job| job.end_all(AttemptOutcome::Stopped, now_ms))
+    }
+
+    /// Rows done so far of a job's attempts that are not recorded.
+    pub fn rows_running(&self, job: JobId) -> u64 {
+        let inner = self.lock();
+        inner.jobs.get(&job).map_or(0, |job| job.rows_running)
+    }
+
+    /// The job is no longer served; `done` are its completed rows.
+    pub fn close(&self, job: JobId, done: Vec<(u64, u64)>, now_ms: u64) {
+        let mut inner = self.lock();
+        let attempts = inner.jobs.entry(job).or_default();
+        attempts.end_all(AttemptOutcome::Stopped, now_ms);
+        let given_up = attempts.end_recordings();
+        attempts.history.queued.clear();
+        attempts.history.done = done;
+        inner.recording -= given_up;
+        inner.ended.retain(|ended| *ended != job);
+        inner.ended.push_back(job);
+        if inner.ended.len() > JOBS_KEPT_MAX
+            && let Some(oldest) = inner.ended.pop_front()
+        {
+            inner.jobs.remove(&oldest);
+        }
+    }
+
+    pub fn reopen(&self, job: JobId) {
+        self.lock().ended.retain(|ended| *ended != job);
+    }
+
+    pub fn forget(&self, job: JobId) {
+        let mut inner = self.lock();
+        if let Some(attempts) = inner.jobs.remove(&job) {
+            inner.recording -= attempts.recording;
+            inner.ended.retain(|ended| *ended != job);
+        }
+    }
+
+    pub fn of_job(&self, job: JobId) -> AttemptList {
+        let inner = self.lock();
+        let Some(job) = inner.jobs.get(&job) else { return AttemptList::default() };
+        let live = job.live.values().map(|attempt| &attempt.view);
+        let mut attempts: Vec<AttemptView> = job.history.views().chain(live).cloned().collect();
+        attempts.sort_by_key(|attempt| (attempt.started_at_ms, attempt.attempt));
+        AttemptList { total: job.total, attempts }
+    }
+
+    /// The last attempts on a node, latest start first, at most `max`.
+    pub fn on_node(&self, node: &NodeId, max: usize) -> Vec<NodeAttempt> {
+        let mut found: Vec<NodeAttempt> = Vec::new();
+        for (job, attempts) in &self.lock().jobs {
+            let live = attempts.live.values().map(|attempt| &attempt.view);
+            let on_node = attempts.history.views().chain(live).filter(|view| view.node == *node);
+            found.extend(on_node.map(|view| NodeAttempt { job: *job, attempt: view.clone() }));
+        }
+        found.sort_by_key(|found| std::cmp::Reverse((found.attempt.started_at_ms, found.job, found.attempt.attempt)));
+        found.truncate(max);
+        found
+    }
+
+    /// Counts a job's shards in their cells. `done` is given for a job that is served; for one that has ended it is
+    /// taken from here. False where neither is known.
+    pub fn fill(&self, job: JobId, map: &mut ShardMap, done: Option<&[(u64, u64)]>) -> bool {
+        let inner = self.lock();
+        let job = inner.jobs.get(&job);
+        let Some(done) = done.or_else(|| job.map(|job| job.history.done.as_slice())) else { return false };
+        for &(first, end) in done {
+            map.count(first, end, |cell| &mut cell.done);
+        }
+        let Some(job) = job else { return true };
+        let mut leased: Vec<(u64, u64)> = job
+            .live
+            .values()
+            .map(|attempt| (attempt.view.first_row, attempt.view.first_row + attempt.view.rows))
+            .collect();
+        leased.sort_unstable();
+        leased.dedup();
+        for (first, end) in leased {
+            map.count(first, end, |cell| &mut cell.leased);
+        }
+        for (&first, &rows) in &job.history.queued {
+            map.count(first, first + rows, |cell| &mut cell.queued);
+        }
+        for (&first, &rows) in &job.history.retried {
+            map.count(first, first + rows, |cell| &mut cell.retried);
+        }
+        true
+    }
+}
+
+fn clipped(text: &str) -> &str {
+    &text[..text.floor_char_boundary(NOTE_BYTES_MAX)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::history::{ATTEMPTS_KEPT_MAX, WRONG_KEPT_MAX};
+    use super::*;
+    use quipu_scheduler::table::visits;
+    use quipu_spec::ids::{Epoch, ShardId};
+
+    const JOB: JobId = JobId(7);
+
+    fn lease_of(job: JobId, shard: u64, attempt: u64) -> Lease {
+        Lease { epoch: Epoch(1), job, shard: ShardId(shard), attempt: AttemptId(attempt) }
+    }
+
+    fn lease(shard: u64, attempt: u64) -> Lease {
+        lease_of(JOB, shard, attempt)
+    }
+
+    /// Shards of ten rows, each attempt begun at the time of its number.
+    fn begin(attempts: &AttemptTable, lease: Lease, worker: u64) {
+        attempts.begin(NewAttempt {
+            lease,
+            worker: WorkerId(worker),
+            node: NodeId::try_from(format!("worker-{worker}")).unwrap(),
+            first_row: lease.shard.0 * 10,
+            rows: 10,
+            speculative: false,
+            now_ms: lease.attempt.0,
+            phase: AttemptPhase::Offered { since: Instant::now() },
+            span: None,
+        });
+    }
+
+    fn complete(attempts: &AttemptTable, lease: Lease, now_ms: u64) {
+        attempts.delivering(&lease, 1, 0);
+        attempts.recording(&lease, now_ms);
+        attempts.recorded(&lease, AttemptOutcome::Completed);
+    }
+
+    fn outcomes(attempts: &AttemptTable) -> Vec<AttemptOutcome> {
+        attempts.of_job(JOB).attempts.iter().map(|attempt| attempt.outcome).collect()
+    }
+
+    fn map(attempts: &AttemptTable, done: &[(u64, u64)]) -> Vec<(u64, u64, u64, u64)> {
+        let mut map = ShardMap::new(30, 10);
+        assert!(attempts.fill(JOB, &mut map, Some(done)));
+        map.cells.iter().map(|cell| (cell.done, cell.leased, cell.queued, cell.retried)).collect()
+    }
+
+    #[test]
+    fn phases_follow_the_arrows_of_the_diagram_and_no_others() {
+        let phases = [
+            AttemptPhase::Offered { since: Instant::now() },
+            AttemptPhase::Running,
+            AttemptPhase::Delivering,
+            AttemptPhase::Recording { ended_at_ms: 1 },
+        ];
+        let arrows = phases.map(|from| phases.map(|to| from.may_become(to)));
+        let expected = [
+            [false, true, true, false],
+            [false, false, true, false],
+            [false, false, false, true],
+            [false, false, false, false],
+        ];
+        assert_eq!(arrows, expected);
+    }
+
+    #[test]
+    fn news_that_come_late_or_twice_do_not_bring_an_attempt_back() {
+        let attempts = AttemptTable::default();
+        let lease = lease(0, 1);
+        begin(&attempts, lease, 1);
+        assert!(attempts.accepted(&lease).is_some());
+        assert!(attempts.accepted(&lease).is_none(), "its round trip is measured once");
+        assert_eq!(attempts.delivering(&lease, 1, 0), Announced::First);
+        assert!(attempts.progressed(&lease, 9));
+        assert_eq!(attempts.delivering(&lease, 1, 0), Announced::Again, "it delivers, whatever it said in between");
+        attempts.recording(&lease, 5);
+        assert!(attempts.is_recording(Some(JOB)) && attempts.is_recording(None));
+        attempts.ended(&lease, AttemptOutcome::Expired, 6, None);
+        attempts.lost(WorkerId(1), 6);
+        assert_eq!(attempts.stop_job(JOB, 6), 0);
+        assert_eq!(outcomes(&attempts), [AttemptOutcome::Running], "its output counts");
+        attempts.recorded(&lease, AttemptOutcome::Completed);
+        assert!(!attempts.is_recording(Some(JOB)) && !attempts.is_recording(None));
+        let view = attempts.of_job(JOB).attempts.remove(0);
+        assert_eq!((view.outcome, view.rows_done, view.ended_at_ms), (AttemptOutcome::Completed, 10, Some(5)));
+        assert_eq!(attempts.delivering(&lease, 1, 0), Announced::Late);
+        assert!(!attempts.progressed(&lease, 3));
+    }
+
+    #[test]
+    fn end_of_a_job_looks_at_its_own_attempts_alone() {
+        let attempts = AttemptTable::default();
+        for job in 0..1_000 {
+            for shard in 0..4 {
+                begin(&attempts, lease_of(JobId(job), shard, shard), shard);
+            }
+        }
+        assert_eq!(attempts.stop_job(JOB, 9), 4);
+        assert_eq!(attempts.lock().jobs.values().map(|job| job.live.len()).sum::<usize>(), 999 * 4);
+        assert_eq!(outcomes(&attempts), [AttemptOutcome::Stopped; 4]);
+    }
+
+    #[test]
+    fn news_of_an_attempt_cost_the_same_however_many_run_beside_it() {
+        let cost = |shards: u64| {
+            let attempts = AttemptTable::default();
+            for shard in 0..shards {
+                begin(&attempts, lease(shard, shard), 1);
+                assert!(attempts.progressed(&lease(shard, shard), 3));
+            }
+            let begun_at = visits();
+            begin(&attempts, lease(0, shards), 2);
+            attempts.progressed(&lease(0, shards), 4);
+            assert_eq!(attempts.rows_running(JOB), 3 * shards + 4);
+            complete(&attempts, lease(0, shards), 5);
+            attempts.ended(&lease(0, 0), AttemptOutcome::Stopped, 6, None);
+            assert_eq!(attempts.rows_running(JOB), 3 * (shards - 1));
+            visits() - begun_at
+        };
+        assert_eq!(cost(2), cost(1_000));
+    }
+
+    #[test]
+    fn shard_of_a_lost_worker_waits_and_is_marked_as_retried() {
+        let attempts = AttemptTable::default();
+        begin(&attempts, lease(0, 1), 1);
+        begin(&attempts, lease(1, 2), 2);
+        complete(&attempts, lease(0, 1), 5);
+        attempts.lost(WorkerId(2), 6);
+        assert_eq!(map(&attempts, &[(0, 10)]), [(10, 0, 0, 0), (0, 0, 10, 0), (0, 0, 0, 0)]);
+        begin(&attempts, lease(1, 3), 1);
+        assert_eq!(map(&attempts, &[(0, 10)]), [(10, 0, 0, 0), (0, 10, 0, 10), (0, 0, 0, 0)]);
+        assert_eq!(outcomes(&attempts), [AttemptOutcome::Completed, AttemptOutcome::Lost, AttemptOutcome::Running]);
+        let seen = attempts.on_node(&NodeId::try_from("worker-1".to_owned()).unwrap(), 9);
+        assert_eq!(seen.iter().map(|seen| seen.attempt.attempt.0).collect::<Vec<_>>(), [3, 1]);
+    }
+
+    #[test]
+    fn second_of_two_attempts_is_superseded_and_its_shard_does_not_wait() {
+        let attempts = AttemptTable::default();
+        begin(&attempts, lease(0, 1), 1);
+        begin(&attempts, lease(0, 2), 2);
+        complete(&attempts, lease(0, 2), 5);
+        attempts.ended(&lease(0, 1), AttemptOutcome::Stopped, 6, None);
+        // A second, late report changes nothing.
+        attempts.ended(&lease(0, 1), AttemptOutcome::Failed, 7, None);
+        assert_eq!(outcomes(&attempts), [AttemptOutcome::Superseded, AttemptOutcome::Completed]);
+        assert_eq!(map(&attempts, &[(0, 10)])[0], (10, 0, 0, 10));
+    }
+
+    #[test]
+    fn attempt_that_was_given_up_may_complete_after_all() {
+        let attempts = AttemptTable::default();
+        begin(&attempts, lease(0, 1), 1);
+        attempts.ended(&lease(0, 1), AttemptOutcome::Expired, 3, Some(&"é".repeat(NOTE_BYTES_MAX)));
+        assert_eq!(map(&attempts, &[])[0], (0, 0, 10, 0));
+        complete(&attempts, lease(0, 1), 9);
+        assert!(!attempts.is_recording(Some(JOB)));
+        assert_eq!(outcomes(&attempts), [AttemptOutcome::Completed]);
+        assert_eq!(map(&attempts, &[(0, 10)])[0], (10, 0, 0, 0));
+    }
+
+    #[test]
+    fn records_of_a_dispatcher_that_is_gone_are_not_waited_for() {
+        let attempts = AttemptTable::default();
+        begin(&attempts, lease(0, 1), 1);
+        begin(&attempts, lease(1, 2), 1);
+        attempts.delivering(&lease(0, 1), 1, 0);
+        attempts.recording(&lease(0, 1), 5);
+        attempts.lost_all(8);
+        assert!(!attempts.is_recording(Some(JOB)) && !attempts.is_recording(None));
+        assert_eq!(outcomes(&attempts), [AttemptOutcome::Completed, AttemptOutcome::Lost]);
+    }
+
+    #[test]
+    fn memory_is_bounded() {
+        let attempts = AttemptTable::default();
+        for attempt in 0..ATTEMPTS_KEPT_MAX as u64 * 3 {
+            begin(&attempts, lease(attempt, attempt), 1);
+            complete(&attempts, lease(attempt, attempt), attempt);
+        }
+        let list = attempts.of_job(JOB);
+        assert_eq!((list.total, list.attempts.len()), (ATTEMPTS_KEPT_MAX as u64 * 3, ATTEMPTS_KEPT_MAX));
+        for attempt in 0..ATTEMPTS_KEPT_MAX as u64 * 3 {
+            let attempt = attempt + 10_000;
+            begin(&attempts, lease(attempt, attempt), 1);
+            let outcome = if attempt % 2 == 0 { AttemptOutcome::Failed } else { AttemptOutcome::Stopped };
+            attempts.ended(&lease(attempt, attempt), outcome, attempt, None);
+        }
+        let kept = attempts.of_job(JOB).attempts;
+        assert_eq!(kept.len(), ATTEMPTS_KEPT_MAX + WRONG_KEPT_MAX);
+        assert!(kept[..WRONG_KEPT_MAX].iter().all(|attempt| attempt.outcome == AttemptOutcome::Failed));
+        for job in 0..JOBS_KEPT_MAX as u64 * 2 {
+            attempts.close(JobId(100 + job), Vec::new(), 1);
+        }
+        assert_eq!(attempts.lock().ended.len(), JOBS_KEPT_MAX);
+        attempts.close(JOB, vec![(0, 10)], 1);
+        let mut ended = ShardMap::new(30, 10);
+        assert!(attempts.fill(JOB, &mut ended, None));
+        assert_eq!(ended.cells[0].done, 10);
+        attempts.forget(JOB);
+        assert!(!attempts.fill(JOB, &mut ended, None));
+        assert_eq!(attempts.lock().jobs.len(), JOBS_KEPT_MAX - 1);
+    }
+}

@@ -1,0 +1,497 @@
+//! The table of jobs. It outlives the dispatcher, which takes its jobs from here after a restart, and clients read it
+//! without going through the dispatcher. A job that is not served has no entry here: the index has the few facts that
+//! are needed at any time, and the store has the rest.
+
+use crate::input::dataset::RowIndex;
+use crate::jobs::admission::{Admission, AdmittedJob};
+use crate::jobs::attempts::AttemptTable;
+use crate::jobs::index::{Index, JobCounts, Opener};
+use crate::jobs::lookups::LookupFiles;
+use crate::jobs::recheck::Recheck;
+use crate::jobs::results::ResultLog;
+use crate::jobs::view::view_of;
+use crate::metrics::schedules::ScheduleFigures;
+use quipu_api::service::{Code, JobState, JobView, ServiceError, ShardCounts};
+use quipu_calc::budget::Charge;
+use quipu_calc::reduce::{CompactedRuns, GroupReducers, JobReducers, ReduceError};
+use quipu_master_store::apply::Changes;
+use quipu_master_store::command::{Completion, VerifiedCounts};
+use quipu_master_store::memory::{HeldKind, MemoryLedger};
+use quipu_master_store::progress::{Progress, merge_partial};
+use quipu_master_store::record::JobRecord;
+use quipu_master_store::sequencer::unix_ms;
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::JobId;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, watch};
+
+/// Groups that could go to a file leave this part of a namespace's memory to what could not.
+const SPARED_PART: u64 = 8;
+
+/// The part of a job's recorded progress that the master keeps in memory.
+#[derive(Default)]
+pub struct Recorded {
+    pub progress: Progress,
+    /// The merged partials, where the job has reductions.
+    pub reducers: Option<JobReducers>,
+    /// In a further pass: the partial that each shard begins with.
+    pub start: Option<bytes::Bytes>,
+    /// Bytes of the partials that the store keeps without merging them.
+    pub run_bytes: u64,
+}
+
+impl Recorded {
+    /// Adds a completion that the store has recorded. Fails where its partial can't be merged. Runs of groups
+    /// pile up until somebody compacts them.
+    pub fn complete(&mut self, done: &Completion) -> Result<(), ReduceError> {
+        if self.progress.complete(done)
+            && let Some(bytes) = done.output.partial()
+        {
+            self.progress.unmerged = 0;
+            self.run_bytes += if self.progress.runs.is_some() { bytes.len() as u64 } else { 0 };
+            match &mut self.reducers {
+                Some(reducers) => {
+                    reducers.append(JobReducers::from_bytes(bytes)?)?;
+                    reducers.check_size()?;
+                }
+                None => self.merge(bytes)?,
+            }
+        }
+        Ok(())
+    }
+
+    pub fn groups(&mut self) -> Option<&mut GroupReducers> {
+        self.reducers.as_mut()?.groups()
+    }
+
+    /// Takes runs of its groups that were compacted elsewhere. Fails where that shows too many groups.
+    pub fn adopt(&mut self, compacted: CompactedRuns) -> Result<(), ReduceError> {
+        if let Some(groups) = self.groups() {
+            groups.adopt(compacted);
+        }
+        self.reducers.as_ref().map_or(Ok(()), JobReducers::check_size)
+    }
+
+    pub fn merge(&mut self, partial: &[u8]) -> Result<(), ReduceError> {
+        merge_partial(&mut self.reducers, partial)?;
+        self.reducers.as_ref().map_or(Ok(()), JobReducers::check_size)
+    }
+
+    /// How many passes over the rows came before this one.
+    pub fn pass(&self) -> u8 {
+        self.reducers.as_ref().map_or(0, JobReducers::pass)
+    }
+
+    pub fn begin_pass(&mut self, reducers: JobReducers, start: bytes::Bytes) {
+        self.progress.begin_pass();
+        (self.reducers, self.start, self.run_bytes) = (Some(reducers), Some(start), 0);
+    }
+}
+
+pub struct JobEntry {
+    pub id: JobId,
+    /// The accepted spec and its plan.
+    pub admitted: AdmittedJob,
+    pub traceparent: Option<String>,
+    pub accepted_at: Instant,
+    /// Times that it may still be tried again after failures that it did not cause.
+    pub retries_left: u32,
+    /// Times that it was tried again.
+    pub retries: u32,
+    pub results: Arc<ResultLog>,
+    /// The byte offsets of its table's records, for a `map`.
+    pub index: Option<Arc<RowIndex>>,
+    /// Whether it is held until its results have room.
+    pub is_held: AtomicBool,
+    /// Set where it executes shards of another job again.
+    pub recheck: Option<Recheck>,
+    pub lookups: Arc<LookupFiles>,
+    recorded: Mutex<Recorded>,
+    /// For what it keeps in memory.
+    memory: Mutex<Option<Charge>>,
+    view: watch::Sender<JobView>,
+}
+
+impl JobEntry {
+    /// A job that is served from now on, with its recorded progress.
+    pub fn new(
+        id: JobId,
+        record: &JobRecord,
+        age: Duration,
+        admitted: AdmittedJob,
+        recorded: Recorded,
+        results: Arc<ResultLog>,
+        index: Option<Arc<RowIndex>>,
+    ) -> Self {
+        let mut first = view_of(id, record);
+        (first.rows_done, first.shards.done) = (recorded.progress.rows(), recorded.progress.shards);
+        (first.rows_failed, first.row_errors) = (recorded.progress.failed, recorded.progress.errors.clone());
+        let (view, _) = watch::channel(first);
+        let now = Instant::now();
+        Self {
+            id,
+            admitted,
+            traceparent: record.fixed.traceparent.clone(),
+            accepted_at: now.checked_sub(age).unwrap_or(now),
+            retries_left: record.fixed.retries_max.saturating_sub(record.retries),
+            retries: record.retries,
+            results,
+            index,
+            is_held: AtomicBool::new(false),
+            recheck: None,
+            lookups: Arc::default(),
+            recorded: Mutex::new(recorded),
+            memory: Mutex::default(),
+            view,
+        }
+    }
+
+    /// Shards that were verified while it was served, its own or those of another job.
+    pub fn verified(&self) -> Option<VerifiedCounts> {
+        if let Some(recheck) = &self.recheck {
+            return Some(recheck.verified());
+        }
+        let ShardCounts { verified: shards, verified_alone: alone, .. } = self.view.borrow().shards;
+        (shards > 0).then_some(VerifiedCounts { job: self.id, shards, alone })
+    }
+
+    pub fn view(&self) -> JobView {
+        self.timed(self.view.borrow().clone())
+    }
+
+    pub fn subscribe(&self) -> watch::Receiver<JobView> {
+        self.view.subscribe()
+    }
+
+    /// Fills in the running time of a job that has not ended.
+    pub fn timed(&self, mut view: JobView) -> JobView {
+        if !view.state.is_final() {
+            view.elapsed_ms = self.age_ms();
+        }
+        view
+    }
+
+    pub fn update(&self, change: impl FnOnce(&mut JobView)) {
+        self.view.send_modify(change);
+    }
+
+    /// Shows clients the job's priority and whether it is paused; returns whether that is new.
+    pub fn show_terms(&self, priority: i8, paused: bool) -> bool {
+        self.view.send_if_modified(|view| {
+            let before = (view.priority, view.paused);
+            (view.priority, view.paused) = (priority, paused);
+            before != (priority, paused)
+        })
+    }
+
+    /// Shows the failed rows that are recorded.
+    pub fn show_failed_rows(&self) {
+        let (failed, errors) = {
+            let recorded = self.recorded();
+            (recorded.progress.failed, recorded.progress.errors.clone())
+        };
+        self.update(|view| (view.rows_failed, view.row_errors) = (failed, errors));
+    }
+
+    pub fn age_ms(&self) -> u64 {
+        u64::try_from(self.accepted_at.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Moves the job to a state if [`JobState`] allows it; returns whether it did.
+    pub fn become_state(&self, next: JobState, error: Option<ServiceError>) -> bool {
+        let elapsed_ms = self.age_ms();
+        self.view.send_if_modified(|view| {
+            let legal = view.state.may_become(next);
+            if legal {
+                view.state = next;
+                view.error = error;
+                view.elapsed_ms = elapsed_ms;
+                if next.is_final() {
+                    view.ended_at_ms = Some(view.submitted_at_ms + elapsed_ms);
+                }
+            }
+            legal
+        })
+    }
+
+    /// Charges what it keeps in memory while it is served: merged partials, and the index of its table. Errors:
+    /// [`Code::JobMemory`]
+    pub fn charge_memory(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
+        self.charge_as_it_is(ledger).or_else(|error| {
+            let mut recorded = self.recorded();
+            let is_smaller = match (recorded.groups(), self.results.disk()) {
+                (Some(groups), Some(disk)) if groups.unspilled_bytes() > 0 => {
+                    let spilled = groups.spilled(disk);
+                    groups.adopt(spilled.map_err(|error| ServiceError::new(error.code(), error.to_string()))?);
+                    true
+                }
+                (Some(_), None) => recorded.reducers.as_mut().is_some_and(|reducers| reducers.compact().is_ok()),
+                _ => false,
+            };
+            drop(recorded);
+            if is_smaller { self.charge_as_it_is(ledger) } else { Err(error) }
+        })
+    }
+
+    /// The memory of its merged partials.
+    pub fn partial_bytes(&self) -> u64 {
+        self.recorded().reducers.as_ref().map_or(0, JobReducers::memory_bytes)
+    }
+
+    /// As [`Self::charge_memory`] without compacting groups, which takes long.
+    pub fn charge_as_it_is(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
+        let bytes = self.partial_bytes() + self.index.as_ref().map_or(0, |index| index.memory_bytes());
+        let can_spill =
+            self.results.is_on_disk() && self.recorded().groups().is_some_and(|all| all.unspilled_bytes() > 0);
+        let budget = ledger.budget(HeldKind::Jobs, Some(&self.admitted.spec.queue.namespace));
+        let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let grows = bytes > memory.as_ref().map_or(0, Charge::bytes);
+        let spared = (can_spill && grows).then(|| budget.charge(budget.max() / SPARED_PART)).transpose();
+        let charged = spared.and_then(|_spared| match &mut *memory {
+            Some(charge) => charge.resize(bytes),
+            None => budget.charge(bytes).map(|charge| *memory = Some(charge)),
+        });
+        charged.map_err(|over| {
+            let message = format!(
+                "the master would keep {bytes} bytes of the job in memory; {} of the {} that its namespace may take are \
+                 taken ({})",
+                over.used, over.max, over.limit
+            );
+            ServiceError::new(Code::JobMemory, message)
+        })
+    }
+
+    /// The recorded progress of its rows.
+    pub fn recorded(&self) -> MutexGuard<'_, Recorded> {
+        self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RunningCounts {
+    /// Shards that were cut and wait for another attempt.
+    pub shards_queued: u64,
+    pub shards_leased: u64,
+    /// Jobs that are held until their results have room.
+    pub jobs_held: u64,
+}
+
+/// Room for jobs that are being submitted: they count like those that are there until this is dropped.
+pub struct ArrivingJobs {
+    table: Arc<JobTable>,
+    jobs: BTreeMap<Namespace, usize>,
+}
+
+impl Drop for ArrivingJobs {
+    fn drop(&mut self) {
+        self.table.index(|index| self.jobs.iter().for_each(|(namespace, count)| index.arrived(namespace, *count)));
+    }
+}
+
+/// The jobs in memory: an entry for each that is served, and an index of all.
+pub struct JobTable {
+    inner: Mutex<JobMaps>,
+    /// Whether entries are kept after their job's end: a store in memory has no other copy.
+    keeps_entries: bool,
+    schedules_changed: AtomicBool,
+    /// Held while the queue or a namespace is paused or resumed.
+    pub(crate) pausing: tokio::sync::Mutex<()>,
+    schedule_figures: Mutex<Arc<[ScheduleFigures]>>,
+    pub attempts: AttemptTable,
+}
+
+struct JobMaps {
+    entries: BTreeMap<JobId, Arc<JobEntry>>,
+    index: Index,
+    /// Notified when a job without an entry changes.
+    notifiers: BTreeMap<JobId, Arc<Notify>>,
+    /// Jobs that were just admitted, so that a job that is served at once need not be read from the store. A store in
+    /// memory does not have their specs at all.
+    admitted: BTreeMap<JobId, Box<AdmittedJob>>,
+}
+
+impl JobTable {
+    /// An empty table. Ended jobs are kept for `retention_ms`; their entries only where `keeps_entries`.
+    pub fn new(retention_ms: u64, keeps_entries: bool) -> Self {
+        let inner = JobMaps {
+            entries: BTreeMap::new(),
+            index: Index::new(retention_ms),
+            notifiers: BTreeMap::new(),
+            admitted: BTreeMap::new(),
+        };
+        Self {
+            inner: Mutex::new(inner),
+            keeps_entries,
+            schedules_changed: AtomicBool::new(true),
+            pausing: tokio::sync::Mutex::default(),
+            schedule_figures: Mutex::default(),
+            attempts: AttemptTable::default(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, JobMaps> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Applies changes that have become durable.
+    pub fn apply(&self, changes: &Changes) {
+        if changes.schedules {
+            self.schedules_changed.store(true, Ordering::Release);
+        }
+        let mut inner = self.lock();
+        for (job, record) in &changes.jobs {
+            inner.index.apply(*job, record.as_ref());
+            if record.is_none() {
+                inner.entries.remove(job);
+                self.attempts.forget(*job);
+            }
+            inner.notify(*job);
+        }
+    }
+
+    /// Whether schedules have changed since the last call.
+    pub fn take_schedules_changed(&self) -> bool {
+        self.schedules_changed.swap(false, Ordering::Acquire)
+    }
+
+    /// The schedules as the dispatcher has read them, by id.
+    pub fn schedule_figures(&self) -> Arc<[ScheduleFigures]> {
+        Arc::clone(&self.schedule_figures.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub fn set_schedule_figures(&self, figures: Arc<[ScheduleFigures]>) {
+        *self.schedule_figures.lock().unwrap_or_else(PoisonError::into_inner) = figures;
+    }
+
+    /// Reads the index of all jobs.
+    pub fn index<T>(&self, look: impl FnOnce(&mut Index) -> T) -> T {
+        look(&mut self.lock().index)
+    }
+
+    /// Makes room for jobs that are about to be submitted, so many in each namespace. Fails where a quota or a limit
+    /// has none.
+    pub fn make_room(
+        self: &Arc<Self>,
+        admission: &Admission,
+        opener: Opener,
+        jobs: BTreeMap<Namespace, usize>,
+    ) -> Result<ArrivingJobs, ServiceError> {
+        self.index(|index| admission.make_room(index, opener, &jobs))?;
+        Ok(ArrivingJobs { table: Arc::clone(self), jobs })
+    }
+
+    pub fn keep_admitted(&self, job: JobId, admitted: Box<AdmittedJob>) {
+        self.lock().admitted.insert(job, admitted);
+    }
+
+    pub fn take_admitted(&self, job: JobId) -> Option<Box<AdmittedJob>> {
+        self.lock().admitted.remove(&job)
+    }
+
+    /// Drops the admitted specs of jobs that have to wait, where the store has them.
+    pub fn drop_admitted(&self) {
+        if !self.keeps_entries {
+            self.lock().admitted.clear();
+        }
+    }
+
+    /// The next job to be served, which is active from now on. A store in memory shows a job before its spec is kept
+    /// here; such a job is left until its submission is reported.
+    pub fn activate_next(&self, active_max: usize) -> Option<JobId> {
+        let mut inner = self.lock();
+        let job = inner.index.activate_next(active_max)?;
+        if self.keeps_entries && !inner.admitted.contains_key(&job) {
+            inner.index.deactivate(job);
+            return None;
+        }
+        Some(job)
+    }
+
+    pub fn get(&self, id: JobId) -> Option<Arc<JobEntry>> {
+        self.lock().entries.get(&id).cloned()
+    }
+
+    /// Whether a job has ended, and everybody who asks is told so; or is gone.
+    pub fn is_over(&self, job: JobId) -> bool {
+        let inner = self.lock();
+        inner.index.state(job).is_none_or(JobState::is_final)
+            && inner.entries.get(&job).is_none_or(|entry| entry.view.borrow().state.is_final())
+    }
+
+    pub fn insert(&self, entry: Arc<JobEntry>) {
+        self.attempts.reopen(entry.id);
+        let mut inner = self.lock();
+        let job = entry.id;
+        inner.entries.insert(job, entry);
+        inner.notify(job);
+    }
+
+    /// The job is no longer served: it has ended, or waits again.
+    pub fn stop_serving(&self, job: JobId, ended: bool) {
+        if let Some(entry) = self.get(job) {
+            let done = entry.recorded().progress.ranges.clone();
+            self.attempts.close(job, done, unix_ms());
+        }
+        let mut inner = self.lock();
+        if !(ended && self.keeps_entries) {
+            inner.entries.remove(&job);
+        }
+        inner.index.deactivate(job);
+        inner.notify(job);
+    }
+
+    /// Jobs that are served and have not ended.
+    pub fn active(&self) -> Vec<Arc<JobEntry>> {
+        self.lock().entries.values().filter(|entry| !entry.view.borrow().state.is_final()).cloned().collect()
+    }
+
+    /// Jobs by namespace and state. Running is no durable state: the index has such jobs as queued.
+    pub fn counts(&self) -> Vec<(Namespace, JobCounts)> {
+        let inner = self.lock();
+        let mut running: BTreeMap<Namespace, u64> = BTreeMap::new();
+        for (job, entry) in &inner.entries {
+            let view = entry.view.borrow();
+            // One whose end is recorded and not published yet is counted by its end alone.
+            if view.state == JobState::Running && inner.index.state(*job) == Some(JobState::Queued) {
+                *running.entry(view.namespace.clone()).or_default() += 1;
+            }
+        }
+        let counts = inner.index.counts().map(|(namespace, counts)| {
+            let (mut counts, runs) = (*counts, running.get(namespace).copied().unwrap_or(0));
+            counts.states[JobState::Queued as usize] -= runs;
+            counts.states[JobState::Running as usize] += runs;
+            (namespace.clone(), counts)
+        });
+        counts.collect()
+    }
+
+    /// Counts jobs and shards that are served; copies of a shard count once.
+    pub fn running(&self) -> RunningCounts {
+        let mut running = RunningCounts::default();
+        for entry in self.lock().entries.values() {
+            let view = entry.view.borrow();
+            if view.state.is_final() {
+                continue;
+            }
+            running.shards_queued += view.shards.queued;
+            running.shards_leased += view.shards.leased;
+            running.jobs_held += u64::from(entry.is_held.load(Ordering::Relaxed));
+        }
+        running
+    }
+
+    pub fn notifier(&self, job: JobId) -> Arc<Notify> {
+        Arc::clone(self.lock().notifiers.entry(job).or_default())
+    }
+}
+
+impl JobMaps {
+    fn notify(&mut self, job: JobId) {
+        if let Some(notifier) = self.notifiers.remove(&job) {
+            notifier.notify_waiters();
+        }
+    }
+}

@@ -1,0 +1,547 @@
+//! Opens a job: makes the entry with which it is served from its stored state.
+
+use crate::input::dataset::{AdmittedParts, RowIndex};
+use crate::input::table_index::{TableIndex, TablePlace};
+use crate::input::uploads::Uploads;
+use crate::jobs::admission::{Admission, AdmittedJob};
+use crate::jobs::entry::{JobEntry, JobTable, Recorded};
+use crate::jobs::index::Opener;
+use crate::jobs::lookups::LookupFiles;
+use crate::jobs::recheck::{Recheck, SignBytes};
+use crate::jobs::results::{DiskResults, RECORD_BYTES_MAX, ResultLog};
+use crate::schedules::ScheduledUploads;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use quipu_api::service::{Code, JobState, ServiceError, SubmitRequest};
+use quipu_calc::budget::Charge;
+use quipu_calc::reduce::{JobReducers, ReduceError};
+use quipu_calc::table::dataset::DatasetIndex;
+use quipu_master_store::blobs;
+use quipu_master_store::blobs::{Blob, OutputBlob};
+use quipu_master_store::command::{Command, NewJob};
+use quipu_master_store::keys::{KeyOwner, scoped_key};
+use quipu_master_store::ledger::ByteLedger;
+use quipu_master_store::memory::HeldKind;
+use quipu_master_store::progress::merge_partial;
+use quipu_master_store::reads::Reads;
+use quipu_master_store::record::{JobFacts, RecheckRecord};
+use quipu_master_store::sequencer::unix_ms;
+use quipu_master_store::{Store, StoreError};
+use quipu_node::live::Live;
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::{Epoch, JobId, ScheduleId};
+use quipu_spec::job::{JobKind, JobSpec, ResultFormat, TableInput, TableSchema};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Copies of a function that a new job has: in its spec, in that for workers, as JSON, and in the store's buffers.
+const FUNCTIONS_FACTOR: u64 = 6;
+
+/// The storage of results until they are read.
+#[derive(Clone, Debug)]
+pub enum ResultStorage {
+    /// In memory, for one reader: an embedded master, whose client is in the same process.
+    Memory,
+    /// In the store, and in this folder.
+    Disk {
+        folder: PathBuf,
+        /// Largest results of one job.
+        job_bytes_max: u64,
+    },
+}
+
+#[derive(Clone)]
+pub struct JobOpener {
+    pub store: Arc<Store>,
+    /// The limits on what is admitted.
+    pub admission: Live<Admission>,
+    /// An embedded master takes no uploads.
+    pub uploads: Option<Arc<Uploads>>,
+    pub results: ResultStorage,
+    pub ledger: Arc<ByteLedger>,
+    /// Signs statements; an embedded master makes none.
+    pub sign: Option<SignBytes>,
+}
+
+impl JobOpener {
+    /// Opens a job; `admitted` if it is in memory. Blocks on the disk. Fails where its table is gone, or it is over a
+    /// limit that was lowered.
+    pub fn open(
+        &self,
+        job: JobId,
+        admitted: Option<AdmittedJob>,
+        on_taken: impl Fn(u64) + Send + Sync + 'static,
+    ) -> Result<JobEntry, ServiceError> {
+        let record = self.store.job(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        let admitted = match admitted {
+            Some(admitted) => admitted,
+            None => self.admission.get().admit(&self.spec(job)?)?,
+        };
+        let recorded = self.recorded(job, &admitted)?;
+        if let Some(fetch) = self.fetch_uploads([&*admitted.spec]) {
+            blobs::wait_for(fetch)?;
+        }
+        let index = match &admitted.spec.kind {
+            JobKind::Map { input, schema, .. } => {
+                let namespace = &admitted.spec.queue.namespace;
+                let early = self.early_input(&admitted.spec);
+                let early =
+                    early.map_or(Ok(None), |(uploads, digest)| uploads.take_arriving(digest, namespace, job))?;
+                Some(Arc::new(match early {
+                    Some(upload) => RowIndex::File(Box::new(TableIndex::of_arriving(upload, schema.clone()))),
+                    None => self
+                        .check_upload(&admitted.spec)
+                        .and_then(|()| self.row_index(namespace, input, schema.clone()))?,
+                }))
+            }
+            _ => None,
+        };
+        let recheck = record.recheck().map(|asked| self.recheck(job, asked, index.as_deref())).transpose()?;
+        let header = Bytes::from(admitted.header.clone());
+        let results = match self.disk_results(job, &record.fixed.namespace) {
+            Some(disk) if recheck.is_some() => ResultLog::of_document(disk),
+            Some(disk) => {
+                let results = ResultLog::on_disk(header, disk).map_err(store_error)?;
+                // Nothing is written yet.
+                results.rewind();
+                results
+            }
+            None => ResultLog::in_memory(header, on_taken),
+        };
+        let age = Duration::from_millis(unix_ms().saturating_sub(record.fixed.submitted_at_ms));
+        let mut entry = JobEntry::new(job, &record, age, admitted, recorded, Arc::new(results), index);
+        entry.recheck = recheck;
+        entry.lookups = Arc::new(LookupFiles::open(self, &entry.admitted.spec)?);
+        Ok(entry)
+    }
+
+    /// Fetches the uploads of these jobs that only other masters have; none where nothing is missing.
+    pub fn fetch_uploads<'a>(
+        &self,
+        specs: impl IntoIterator<Item = &'a JobSpec>,
+    ) -> Option<BoxFuture<'static, Result<(), ServiceError>>> {
+        let (replicas, uploads) = (self.store.replicas()?, self.uploads.as_ref()?);
+        let mut missing = ScheduledUploads::of_jobs(specs).into_all();
+        missing.retain(|(digest, owner)| !uploads.is_owned(digest, owner) || uploads.path(digest).is_none());
+        if missing.is_empty() {
+            return None;
+        }
+        Some(Box::pin(async move {
+            for (digest, owner) in missing {
+                // Whoever opens one that nobody has says so.
+                replicas.fetch(Blob::Upload { digest, owner }).await?;
+            }
+            Ok(())
+        }))
+    }
+
+    /// The recorded outputs of a job that no master has; blocks.
+    pub fn lost_outputs(&self, job: JobId) -> Result<Vec<OutputBlob>, ServiceError> {
+        let ResultStorage::Disk { folder, .. } = &self.results else { return Ok(Vec::new()) };
+        let mut missing = blobs::outputs(&self.store, job).map_err(store_error)?;
+        missing.retain(|blob| blobs::locate(&*self.store, folder, blob).is_none());
+        if let Some(replicas) = self.store.replicas().filter(|_| !missing.is_empty()) {
+            let asked = missing.iter().copied().map(Blob::Output).collect();
+            let lost = BTreeSet::from_iter(blobs::wait_for(async move { Ok(replicas.lost(asked).await) })?);
+            missing.retain(|blob| lost.contains(&Blob::Output(*blob)));
+        }
+        Ok(missing)
+    }
+
+    /// Has those rows run again whose outputs no master has; blocks.
+    pub fn run_lost_again(&self, job: JobId, epoch: Epoch) -> Result<(), ServiceError> {
+        if self.store.progress(job).map_err(store_error)?.shards == 0 {
+            return Ok(());
+        }
+        let shards: Vec<u64> = self.lost_outputs(job)?.iter().filter_map(|blob| blob.first_row).collect();
+        if shards.is_empty() {
+            return Ok(());
+        }
+        tracing::warn!(job_id = %job, shards = shards.len(), "shards run again: no master has their results");
+        self.store.decide_blocking(vec![Command::RunAgain { job, epoch, shards }]).map(drop).map_err(store_error)
+    }
+
+    /// The ranges that a job executes again, and the findings so far.
+    fn recheck(&self, job: JobId, asked: RecheckRecord, index: Option<&RowIndex>) -> Result<Recheck, ServiceError> {
+        let recheck = Recheck::open(self, asked)?;
+        if let Some(index) = index.filter(|_| recheck.compares_shards()) {
+            // Its shards are cut already, and need to know at once where their rows are.
+            index.build(|_| {})?;
+        }
+        let read = self.store.shards(job, &mut |first_row, shard| {
+            recheck.compare(first_row, shard.rows, &shard.output, shard.made_by.as_ref());
+            true
+        });
+        read.map_err(store_error)?;
+        Ok(recheck)
+    }
+
+    pub fn spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
+        let json = self.store.spec(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        serde_json::from_slice(&json)
+            .map_err(|cause| ServiceError::new(Code::BadSpec, format!("read the spec of job {job}: {cause}")))
+    }
+
+    pub fn recorded(&self, job: JobId, admitted: &AdmittedJob) -> Result<Recorded, ServiceError> {
+        loop {
+            let recorded = self.read_recorded(job, admitted)?;
+            // A checkpoint that was begun before the job was postponed may have ended meanwhile.
+            if recorded.progress.runs.is_none() || recorded.progress == self.store.progress(job).map_err(store_error)? {
+                return Ok(recorded);
+            }
+        }
+    }
+
+    fn read_recorded(&self, job: JobId, admitted: &AdmittedJob) -> Result<Recorded, ServiceError> {
+        let progress = self.store.progress(job).map_err(store_error)?;
+        let bad = |cause: ReduceError| {
+            let code = if let ReduceError::Storage { code, .. } = cause { code } else { Code::BadPartial };
+            ServiceError::new(code, format!("read the partials of job {job}: {cause}"))
+        };
+        let start = progress.partial.as_deref().and_then(JobReducers::start_of_pass);
+        let further = start.as_deref().map(JobReducers::from_bytes).transpose().map_err(bad)?;
+        let mut reducers = further.or_else(|| admitted.reducers.clone());
+        let mut run_bytes = 0;
+        if reducers.is_some() && progress.shards > 0 {
+            let disk = self.disk_results(job, &admitted.spec.queue.namespace);
+            let mut add = |bytes: &[u8]| add_recorded(&mut reducers, bytes, disk.as_ref());
+            let mut merged = progress.partial.iter().try_for_each(|bytes| add(bytes));
+            let read = self.store.shards(job, &mut |first_row, shard| {
+                if let Some(bytes) = shard.output.partial().filter(|_| merged.is_ok() && progress.counts(first_row)) {
+                    run_bytes += if progress.runs.is_some() { bytes.len() as u64 } else { 0 };
+                    merged = add(bytes);
+                }
+                merged.is_ok()
+            });
+            read.map_err(store_error)?;
+            merged.map_err(bad)?;
+        }
+        Ok(Recorded { progress, reducers, start, run_bytes })
+    }
+
+    /// The place of a job's results on the disk.
+    pub fn disk_results(&self, job: JobId, namespace: &Namespace) -> Option<DiskResults> {
+        match &self.results {
+            ResultStorage::Memory => None,
+            ResultStorage::Disk { folder, job_bytes_max } => Some(DiskResults {
+                store: Arc::clone(&self.store),
+                job,
+                namespace: namespace.clone(),
+                ledger: Arc::clone(&self.ledger),
+                path: folder.join(job.to_string()),
+                bytes_max: *job_bytes_max,
+            }),
+        }
+    }
+
+    pub fn remove_results(&self, job: JobId) {
+        let ResultStorage::Disk { folder, .. } = &self.results else { return };
+        self.ledger.document_removed(job);
+        match blobs::remove(folder, job) {
+            Ok(()) => self.ledger.results_removed(job),
+            Err(cause) => tracing::warn!(job_id = %job, error = %cause, "remove results"),
+        }
+    }
+
+    /// Removes what a crash has left: files of results whose job was removed, or has no results. Only a leader may, because
+    /// whoever still follows the log does not know every job.
+    pub fn sweep_results(&self, jobs: &JobTable) {
+        let ResultStorage::Disk { folder, .. } = &self.results else { return };
+        for job in blobs::jobs(folder) {
+            let is_orphan = match jobs.index(|index| index.state(job)) {
+                None => true,
+                Some(JobState::Failed | JobState::Cancelled) => matches!(self.store.result(job), Ok(None)),
+                Some(_) => false,
+            };
+            if is_orphan {
+                self.remove_results(job);
+            }
+        }
+    }
+
+    /// Counts the results and large partials that are records of the job log against their namespaces. It reads all of them,
+    /// so that a new leader does not wait for it.
+    pub fn count_documents(&self, jobs: &JobTable) {
+        let namespace_of = |job| jobs.index(|index| index.namespace_of(job));
+        let count = |lengths: Result<Vec<(JobId, u64)>, StoreError>| {
+            let lengths = lengths.inspect_err(|error| tracing::warn!(%error, "count the records of reductions"));
+            for (job, bytes) in lengths.unwrap_or_default() {
+                if let Some(namespace) = namespace_of(job) {
+                    self.ledger.document_found(job, &namespace, bytes);
+                }
+            }
+        };
+        count(self.store.run_lengths());
+        // The partials of these are gone, also where they have ended while another master led.
+        let has_ended = |job: &JobId| jobs.index(|index| index.state(*job)).is_some_and(JobState::is_final);
+        self.ledger.documents().into_iter().filter(has_ended).for_each(|job| self.ledger.document_removed(job));
+        count(self.store.result_lengths(RECORD_BYTES_MAX));
+        // Jobs were forgotten meanwhile, or while another master led.
+        for job in self.ledger.documents().into_iter().filter(|job| namespace_of(*job).is_none()) {
+            self.ledger.document_removed(job);
+        }
+    }
+
+    /// Checks a job that is new, and makes the command that accepts it. This is the one way in, whoever submits it;
+    /// there must be room for it ([`JobTable::make_room`](crate::jobs::entry::JobTable::make_room)). Errors: What is
+    /// wrong with it, or what its namespace does not allow.
+    pub fn submission(
+        &self,
+        mut request: SubmitRequest,
+        origin: JobOrigin,
+    ) -> Result<(Command, AdmittedJob), ServiceError> {
+        let admission = self.admission.get();
+        self.note_version(&mut request.spec)?;
+        // An output from a cache would verify nothing.
+        request.spec.queue.cache &= !matches!(origin, JobOrigin::Recheck { .. });
+        let defined = request.spec.symbols.definitions.len();
+        let admitted = admission.admit_new(&mut request.spec)?;
+        let spec = &request.spec;
+        if spec.sink.is_some() && matches!(origin, JobOrigin::Retry(_) | JobOrigin::Schedule { .. }) {
+            return Err(repeated_sink());
+        }
+        if origin == JobOrigin::Client {
+            self.check_input(spec)?;
+        }
+        let mut new = new_job(spec, defined, &admitted, unix_ms(), admission.limits.dependents_max)?;
+        let namespace = spec.queue.namespace.as_str();
+        let opener = request.token.map_or(Opener::Cluster, Opener::Token);
+        new.opened_by = (!admission.has_place(&spec.queue.namespace)).then_some(opener.number());
+        new.owner = request.token;
+        new.facts.retention_ms = new.facts.retention_ms.map(|ms| ms.min(admission.limits.retention_max_ms));
+        new.facts.traceparent = request.traceparent;
+        new.facts.idempotency_key = request.idempotency_key.map(|key| scoped_key(KeyOwner::Job, namespace, &key));
+        match origin {
+            JobOrigin::Client => {}
+            JobOrigin::Retry(job) => {
+                new.facts.retry_of = Some(job);
+                // The same request is the same retry, whatever has been tried again in between.
+                new.digest = *blake3::hash(&job.0.to_be_bytes()).as_bytes();
+            }
+            JobOrigin::Schedule { schedule, due_ms } => {
+                (new.facts.schedule, new.due_ms) = (Some(schedule), due_ms);
+            }
+            JobOrigin::Recheck { job, permille } => {
+                (new.facts.retry_of, new.facts.format) = (Some(job), ResultFormat::Json);
+                new.recheck = Some(RecheckRecord { job, permille, key: rand::random() });
+            }
+        }
+        if !self.store.is_durable() {
+            new.spec = Bytes::new();
+        }
+        Ok((Command::Submit(Box::new(new)), admitted))
+    }
+
+    /// Memory for the functions of its namespace that [`Self::submission`] will copy into a job; held until the job is
+    /// recorded. Errors: [`Code::BodyMemory`]
+    pub fn charge_functions(&self, spec: &JobSpec) -> Result<Option<Charge>, ServiceError> {
+        let (admission, namespace) = (self.admission.get(), &spec.queue.namespace);
+        if !admission.library.has_own(namespace) {
+            return Ok(None);
+        }
+        let mut definitions = spec.symbols.definitions.clone();
+        admission.library.complete(namespace, &mut definitions, spec.formulas());
+        let bytes = definitions[spec.symbols.definitions.len()..].iter().map(|text| text.len() as u64).sum::<u64>();
+        let charged = self.ledger.memory().charge(HeldKind::Bodies, Some(namespace), bytes * FUNCTIONS_FACTOR);
+        charged.map(Some).map_err(|over| {
+            let message = format!("no memory for the {bytes} bytes of functions that the job calls: {over}");
+            ServiceError::new(Code::BodyMemory, message).retry_after(1)
+        })
+    }
+
+    /// Checks that a job may read its table: an upload belongs to the namespaces that have sent it, and to all others
+    /// it is not there. Errors: [`Code::UnknownUpload`]
+    pub fn check_input(&self, spec: &JobSpec) -> Result<(), ServiceError> {
+        LookupFiles::find(self, spec)?;
+        match self.early_input(spec) {
+            Some((uploads, digest)) if uploads.is_arriving(digest, &spec.queue.namespace) => Ok(()),
+            _ => self.check_upload(spec),
+        }
+    }
+
+    /// The same for the whole upload. A job that was accepted while it came may find it broken off, and that of another
+    /// namespace in its place.
+    fn check_upload(&self, spec: &JobSpec) -> Result<(), ServiceError> {
+        let JobKind::Map { input, .. } = &spec.kind else { return Ok(()) };
+        let Some(digest) = input.upload() else { return Ok(()) };
+        match &self.uploads {
+            Some(uploads) if !uploads.is_owned(digest, &spec.queue.namespace) => Err(unknown_upload(digest)),
+            _ => self.upload_place(digest).map(drop),
+        }
+    }
+
+    /// The upload of a job that could read it while it comes. One that is to be tried again after trouble could not: it would fail
+    /// for good.
+    fn early_input<'a>(&'a self, spec: &'a JobSpec) -> Option<(&'a Uploads, &'a str)> {
+        let JobKind::Map { input: TableInput::Uploaded { digest }, schema, .. } = &spec.kind else { return None };
+        (!schema.format.is_columnar() && spec.queue.retries == 0).then_some((self.uploads.as_deref()?, digest))
+    }
+
+    /// Notes which versions of files a job is for, if others may write to them. Blocks on their disk.
+    fn note_version(&self, spec: &mut JobSpec) -> Result<(), ServiceError> {
+        let JobKind::Map { input, .. } = &mut spec.kind else { return Ok(()) };
+        self.admission.get().check_files(input)?;
+        for (path, version) in input.shared_files_mut() {
+            // What a client or an earlier run has seen does not count.
+            *version = Some(self.shared_place(&spec.queue.namespace, path)?.open()?.version());
+        }
+        Ok(())
+    }
+
+    /// Fails where the namespace may not open the file by its path.
+    fn shared_place(&self, namespace: &Namespace, path: &str) -> Result<TablePlace, ServiceError> {
+        let folder = self.admission.get().folder_of(namespace, path)?;
+        Ok(TablePlace { path: PathBuf::from(path), folder, version: None })
+    }
+
+    /// Fails where this master has no such upload.
+    fn upload_place(&self, digest: &str) -> Result<TablePlace, ServiceError> {
+        let path = self.uploads.as_ref().ok_or_else(no_uploads)?.path(digest).ok_or_else(|| unknown_upload(digest))?;
+        Ok(TablePlace { path, folder: None, version: None })
+    }
+
+    fn row_index(
+        &self,
+        namespace: &Namespace,
+        input: &TableInput,
+        schema: TableSchema,
+    ) -> Result<RowIndex, ServiceError> {
+        let place = match input {
+            TableInput::Shared { path, version } => {
+                TablePlace { version: *version, ..self.shared_place(namespace, path)? }
+            }
+            TableInput::Uploaded { digest } => self.upload_place(digest)?,
+            TableInput::Dataset(dataset) => {
+                let upload = dataset.upload.as_deref().map(|digest| self.upload_place(digest)).transpose()?;
+                let admission = self.admission.get();
+                let parts = AdmittedParts::new(admission.folders_of(namespace), Arc::clone(&admission.stores), upload)?;
+                let index = DatasetIndex::new(dataset.parts.clone(), schema, Arc::new(parts));
+                return Ok(RowIndex::Dataset(Box::new(index)));
+            }
+        };
+        Ok(RowIndex::File(Box::new(TableIndex::new(place, schema))))
+    }
+}
+
+/// Merges a partial of the job log, which may have more groups than fit into memory.
+fn add_recorded(merged: &mut Option<JobReducers>, bytes: &[u8], disk: Option<&DiskResults>) -> Result<(), ReduceError> {
+    let (Some(reducers), Some(disk)) = (merged.as_mut(), disk) else { return merge_partial(merged, bytes) };
+    reducers.append(JobReducers::from_bytes(bytes)?)?;
+    if let Some(groups) = reducers.groups().filter(|groups| disk.should_spill(groups)) {
+        groups.adopt(groups.spilled(disk)?);
+    }
+    Ok(())
+}
+
+/// The submitter of a new job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobOrigin {
+    Client,
+    /// It repeats the spec of this one.
+    Retry(JobId),
+    /// It executes shards of this one again, so many of a thousand.
+    Recheck {
+        job: JobId,
+        permille: Option<u32>,
+    },
+    /// A run that was due at this time, or that somebody wants now.
+    Schedule {
+        schedule: ScheduleId,
+        due_ms: Option<u64>,
+    },
+}
+
+/// A job that is accepted now, as a record for the store. The client has defined so many of its functions.
+fn new_job(
+    spec: &JobSpec,
+    defined: usize,
+    admitted: &AdmittedJob,
+    now_ms: u64,
+    dependents_max: u32,
+) -> Result<NewJob, ServiceError> {
+    let json = serde_json::to_vec(spec)
+        .map_err(|cause| ServiceError::new(Code::BadSpec, format!("write the job's spec: {cause}")))?;
+    let facts = JobFacts {
+        kind: spec.kind.name().to_owned(),
+        name: spec.name.clone(),
+        namespace: spec.queue.namespace.clone(),
+        format: spec.result_format(),
+        submitted_at_ms: now_ms,
+        deadline_at_ms: spec.deadline_ms.map(|ms| now_ms.saturating_add(ms)),
+        traceparent: None,
+        labels: spec.queue.labels.clone(),
+        priority: spec.queue.priority,
+        after: spec.queue.after.clone(),
+        retries_max: spec.queue.retries,
+        retention_ms: spec.queue.retention_ms,
+        idempotency_key: None,
+        spec_bytes: json.len() as u64,
+        rows_total: admitted.plan.rows_final.then_some(admitted.plan.rows_known),
+        upload: Some(spec.uploads().collect::<Vec<_>>().join(" ")).filter(|digests| !digests.is_empty()),
+        retry_of: None,
+        schedule: None,
+    };
+    let digest = request_digest(spec, defined, &json)?;
+    let (not_before_ms, limits) = (spec.queue.not_before_ms, spec.queue.limits.clone());
+    Ok(NewJob {
+        facts,
+        not_before_ms,
+        spec: json.into(),
+        digest,
+        due_ms: None,
+        dependents_max,
+        recheck: None,
+        limits,
+        opened_by: None,
+        owner: None,
+        notify: spec.queue.notify.clone(),
+    })
+}
+
+/// The identity of an idempotent request: the spec as the client wrote it, whatever became of its table and of the functions
+/// of its namespace since.
+fn request_digest(spec: &JobSpec, defined: usize, json: &[u8]) -> Result<[u8; 32], ServiceError> {
+    if !spec.reads_shared_file() && spec.symbols.definitions.len() == defined {
+        return Ok(*blake3::hash(json).as_bytes());
+    }
+    let mut written = spec.clone();
+    if let JobKind::Map { input, .. } = &mut written.kind {
+        input.shared_files_mut().into_iter().for_each(|(_, version)| *version = None);
+    }
+    written.symbols.definitions.truncate(defined);
+    let json = serde_json::to_vec(&written)
+        .map_err(|cause| ServiceError::new(Code::BadSpec, format!("write the job's spec: {cause}")))?;
+    Ok(*blake3::hash(&json).as_bytes())
+}
+
+pub fn store_error(cause: StoreError) -> ServiceError {
+    match cause {
+        StoreError::Busy { .. } => ServiceError::new(Code::StoreBusy, cause.to_string()).retry_after(1),
+        StoreError::NotLeader { .. } => ServiceError::new(Code::NoLeader, cause.to_string()).retry_after(1),
+        StoreError::Undecided => ServiceError::new(Code::Undecided, cause.to_string()).retry_after(1),
+        StoreError::OlderMaster { .. } => ServiceError::new(Code::OlderMaster, cause.to_string()),
+        StoreError::Stopped(_) => ServiceError::new(Code::StoreStopped, cause.to_string()),
+        cause => ServiceError::new(Code::Store, cause.to_string()),
+    }
+}
+
+pub fn gone(job: JobId) -> ServiceError {
+    let message = format!("there is no job {job}; `quipu job list` shows those there are");
+    ServiceError::new(Code::UnknownJob, message)
+}
+
+/// The error for an upload that does not exist or belongs to somebody else.
+pub fn unknown_upload(digest: &str) -> ServiceError {
+    ServiceError::new(Code::UnknownUpload, format!("there is no upload {digest:.80}; upload the table first"))
+}
+
+pub fn repeated_sink() -> ServiceError {
+    let message = "a job whose workers write a dataset is not repeated, since nobody would commit its files; run its command again";
+    ServiceError::new(Code::BadField, message)
+}
+
+pub fn no_uploads() -> ServiceError {
+    ServiceError::new(Code::NoUploads, "an embedded cluster reads files itself and takes no uploads")
+}

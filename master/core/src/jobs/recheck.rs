@@ -1,0 +1,209 @@
+//! Rechecks: jobs that execute shards of another one again, which has succeeded, and compare the digests of their results
+//! with those that are recorded. What comes out is a signed statement.
+//!
+//! Each shard has the rows that it had before, so that its digest must be the same. Of a job with reductions there are no
+//! shards any more: all of it is computed again, and its document compared.
+
+use crate::jobs::opening::{JobOpener, gone, store_error};
+use crate::jobs::results::ResultLog;
+use bytes::Bytes;
+use quipu_api::service::{Code, JobState, ServiceError};
+use quipu_api::statement::{DIFFERING_TOLD_MAX, DifferingRows, SignedStatement, Statement, VerifiedShards};
+use quipu_master_store::command::VerifiedCounts;
+use quipu_master_store::progress::Progress;
+use quipu_master_store::reads::Reads;
+use quipu_master_store::record::{OutputRecord, RecheckRecord, ResultHead};
+use quipu_master_store::sequencer::unix_ms;
+use quipu_scheduler::{CutShard, Done, JobPlan, RowRange, Verification};
+use quipu_spec::ids::NodeId;
+use quipu_spec::job::{JobSpec, QueueOptions};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// A job of so many shards is small: all of them are executed again, unless a share was asked for. Of a larger one it is
+/// about this number.
+const SMALL_JOB_SHARDS: u64 = 1_000;
+/// Shards that one recheck executes at most: it keeps them in memory.
+const SHARDS_MAX: u64 = 10_000;
+
+/// Signs bytes with the key of the cluster's authority, if this master has it.
+pub type SignBytes = Arc<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync>;
+
+/// A shard as it is recorded.
+struct MadeShard {
+    rows: u64,
+    digest: [u8; 32],
+    by: Option<NodeId>,
+}
+
+pub struct Recheck {
+    /// All that was known before.
+    statement: Statement,
+    rows_total: u64,
+    /// The shards that are executed again, by first row.
+    made: BTreeMap<u64, MadeShard>,
+    /// The digest of the document of reductions.
+    document: Option<[u8; 32]>,
+    found: Mutex<VerifiedShards>,
+    sign: Option<SignBytes>,
+}
+
+/// How many shards of a thousand are executed again.
+fn permille(asked: Option<u32>, shards: u64) -> u32 {
+    let part_of = |wanted: u64| (wanted * 1_000 / shards.max(1)).clamp(1, 1_000) as u32;
+    asked.unwrap_or_else(|| part_of(SMALL_JOB_SHARDS)).min(part_of(SHARDS_MAX))
+}
+
+/// The digest of what a job computes, whatever it is called and whenever it runs.
+fn program_digest(spec: JobSpec) -> Result<String, ServiceError> {
+    let program = JobSpec { name: None, queue: QueueOptions::default(), ..spec };
+    let json = serde_json::to_vec(&program).map_err(|error| ServiceError::new(Code::BadSpec, error.to_string()))?;
+    Ok(blake3::hash(&json).to_hex().to_string())
+}
+
+impl Recheck {
+    /// Reads what is recorded of the job, and its whole result; blocks.
+    pub fn open(opener: &JobOpener, asked: RecheckRecord) -> Result<Self, ServiceError> {
+        let RecheckRecord { job, permille: share, key } = asked;
+        let record = opener.store.job(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        if record.state != JobState::Succeeded {
+            return Err(ServiceError::new(Code::NotVerifiable, format!("job {job} is {}", record.state.name())));
+        }
+        // A document is read whole, and many verifications may be opened at once.
+        static READING: Mutex<()> = Mutex::new(());
+        let is_long = opener.ledger.document_bytes(job) > 0;
+        let _alone = is_long.then(|| READING.lock().unwrap_or_else(PoisonError::into_inner));
+        let head = opener.store.result(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        let place = opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| gone(job))?;
+        let has_rows = matches!(head, ResultHead::Rows { .. });
+        let (result, result_bytes) = ResultLog::ended(place, head).map_err(store_error)?.digest()?;
+        let document = (!has_rows).then(|| *result.as_bytes());
+        let statement = Statement {
+            job,
+            submitted_at_ms: record.fixed.submitted_at_ms,
+            ended_at_ms: record.ended_at_ms.unwrap_or_default(),
+            program: program_digest(opener.spec(job)?)?,
+            inputs: record.fixed.upload.iter().flat_map(|all| all.split(' ')).map(str::to_owned).collect(),
+            result: result.to_hex().to_string(),
+            result_bytes,
+            numerics: quipu_calc::NUMERICS_VERSION,
+            verified: VerifiedShards::default(),
+        };
+        let shards_total = if document.is_some() { 1 } else { record.shards_done };
+        let chosen = Verification { permille: permille(share, shards_total), key };
+        // One at least, whatever the share.
+        let (surely, mut number) = (key % shards_total.max(1), 0);
+        let mut made = BTreeMap::new();
+        let read = opener.store.shards(job, &mut |first_row, shard| {
+            let digest = match shard.output {
+                OutputRecord::Inline(rows) => *blake3::hash(&rows).as_bytes(),
+                OutputRecord::Spooled { digest, .. } | OutputRecord::Filed { digest, .. } => digest,
+                OutputRecord::None | OutputRecord::Partial(_) | OutputRecord::Run(_) => return true,
+            };
+            if (chosen.chooses(first_row) || number == surely) && (made.len() as u64) < SHARDS_MAX {
+                made.insert(first_row, MadeShard { rows: shard.rows, digest, by: shard.made_by });
+            }
+            number += 1;
+            true
+        });
+        read.map_err(store_error)?;
+        let found = Mutex::new(VerifiedShards { shards_total, ..VerifiedShards::default() });
+        let rows_total = record.rows_total.unwrap_or(record.rows_done);
+        Ok(Self { statement, rows_total, made, document, found, sign: opener.sign.clone() })
+    }
+
+    fn found(&self) -> MutexGuard<'_, VerifiedShards> {
+        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether only digests of its shards are wanted, not their rows.
+    pub fn compares_shards(&self) -> bool {
+        self.document.is_none()
+    }
+
+    /// The rows left to execute, as the scheduler takes it: every other row is done.
+    pub fn schedule(&self, plan: &mut JobPlan, progress: &Progress) -> Done {
+        if !self.compares_shards() {
+            return Done { next_shard: progress.next_shard, ..Done::default() };
+        }
+        (plan.rows_known, plan.rows_final, plan.fail_fast) = (self.rows_total, true, false);
+        let is_left = |&(first_row, shard): &(&u64, &MadeShard)| !progress.overlaps(*first_row, first_row + shard.rows);
+        let cut = self.made.iter().filter(is_left).map(|(&first_row, shard)| CutShard {
+            rows: RowRange { first_row, rows: shard.rows },
+            made_by: shard.by.clone(),
+        });
+        let cut: Vec<CutShard> = cut.collect();
+        let (mut ranges, mut next) = (Vec::new(), 0);
+        for CutShard { rows: RowRange { first_row, rows }, .. } in &cut {
+            ranges.push(RowRange { first_row: next, rows: first_row - next });
+            next = first_row + rows;
+        }
+        ranges.push(RowRange { first_row: next, rows: self.rows_total.saturating_sub(next) });
+        Done { ranges, shards: progress.shards, next_shard: progress.next_shard, failed_row: None, cut }
+    }
+
+    /// Compares a recorded shard of this recheck.
+    pub fn compare(&self, first_row: u64, rows: u64, output: &OutputRecord, again_by: Option<&NodeId>) {
+        let (Some(made), OutputRecord::Inline(digest)) = (self.made.get(&first_row), output) else { return };
+        if made.rows == rows {
+            self.count((first_row, rows), made.digest[..] == digest[..], made.by.as_ref(), again_by);
+        }
+    }
+
+    fn count(&self, (first_row, rows): (u64, u64), is_same: bool, made_by: Option<&NodeId>, again_by: Option<&NodeId>) {
+        let mut found = self.found();
+        found.shards += 1;
+        found.rows += rows;
+        found.alone += u64::from(made_by.is_some() && made_by == again_by);
+        if !is_same {
+            found.differ += 1;
+            if found.differing.len() < DIFFERING_TOLD_MAX {
+                let (made_by, again_by) = (made_by.cloned(), again_by.cloned());
+                found.differing.push(DifferingRows { first_row, rows, made_by, again_by });
+            }
+        }
+    }
+
+    /// The statement, once all is done; `document` is the digest of what reductions came to.
+    pub fn finish(&self, document: Option<blake3::Hash>) -> Result<Bytes, ServiceError> {
+        if let (Some(before), Some(document)) = (&self.document, document) {
+            self.count((0, self.rows_total), document.as_bytes() == before, None, None);
+        }
+        let mut verified = self.found().clone();
+        verified.at_ms = unix_ms();
+        verified.differing.sort_by_key(|rows| rows.first_row);
+        let statement = Statement { verified, ..self.statement.clone() };
+        let signature = self.sign.as_ref().and_then(|sign| sign(&statement.signed_bytes()));
+        let signature = signature.map(hex::encode);
+        let mut json = serde_json::to_vec(&SignedStatement { statement, signature })
+            .map_err(|error| ServiceError::new(Code::BadSpec, format!("write the statement: {error}")))?;
+        json.push(b'\n');
+        Ok(json.into())
+    }
+
+    /// Shards of the other job that have the same result again.
+    pub fn verified(&self) -> VerifiedCounts {
+        let found = self.found();
+        let shards = found.shards - found.differ;
+        VerifiedCounts { job: self.statement.job, shards, alone: found.alone.min(shards) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::permille;
+
+    #[test]
+    fn small_jobs_are_verified_whole_and_of_large_ones_about_a_thousand_shards() {
+        assert_eq!(
+            [1, 1_000, 2_000, 100_000, 50_000_000].map(|shards| permille(None, shards)),
+            [1_000, 1_000, 500, 10, 1]
+        );
+        assert_eq!(
+            [10, 100_000].map(|shards| permille(Some(1_000), shards)),
+            [1_000, 100],
+            "not more than fit in memory"
+        );
+        assert_eq!(permille(Some(5), 10), 5);
+    }
+}

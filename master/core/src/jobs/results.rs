@@ -1,0 +1,866 @@
+//! Results of one job: the outputs of its shards, in row order.
+//!
+//! There are two kinds of storage behind one interface. *In memory* (embedded): rows wait until the one reader has taken
+//! them, and the scheduler's window bounds how many wait. *On the disk* (cluster): an output of a few rows goes into the
+//! store with its shard's record, a larger one into a file, which is synced before the record; both stay readable until
+//! the job is forgotten. Room on the disk is taken before an output is fetched ([`ResultLog::room`]).
+
+use crate::jobs::opening::gone;
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use quipu_api::service::{Code, ServiceError};
+use quipu_master_store::apply::UNMERGED_BYTES_MAX;
+use quipu_master_store::blobs;
+use quipu_master_store::blobs::{Blob, BlobRange, OutputBlob};
+use quipu_master_store::ledger::{ByteLedger, StorageRoom, StoredKind};
+use quipu_master_store::reads::Reads;
+use quipu_master_store::record::{OutputRecord, PlaceRecord, ResultHead, ResultPiece};
+use quipu_master_store::{Store, StoreError, files};
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::JobId;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::{Semaphore, watch};
+
+/// Larger outputs go into the results' file. Smaller ones go into the store with their shard's record, because a file
+/// would cost two more syncs.
+pub(super) const RECORD_BYTES_MAX: usize = 4096;
+/// Bytes of a job's rows that may stand in the store so; from then on small outputs go to the file, too, where the quota
+/// of their namespace counts them.
+const RECORDED_BYTES_MAX: u64 = 1 << 20;
+/// Bytes of an output in the file that are in memory for a reader, however slowly it takes them. They are few enough to be
+/// compressed in less than a millisecond.
+const PIECE_BYTES_MAX: u64 = 64 << 10;
+/// Long outputs are compared with their digests by so many threads at once, however many are read: that takes a processor, and
+/// others need one, too.
+static LONG_OUTPUTS: Semaphore = Semaphore::const_new(2);
+
+#[derive(Clone, Debug)]
+pub enum StoredRows {
+    /// In memory.
+    Memory(Bytes),
+    /// In the shard's record.
+    Record,
+    Spooled {
+        offset: u64,
+        len: u64,
+        digest: [u8; 32],
+    },
+    /// Under its digest, at this master or at others.
+    Blob(OutputBlob),
+}
+
+#[derive(Clone, Debug)]
+enum ResultsEnd {
+    Rows(u64),
+    Document(Bytes),
+    Error(ServiceError),
+}
+
+#[derive(Debug, Default)]
+struct ResultParts {
+    /// By first row: number of rows, and where they are.
+    segments: BTreeMap<u64, (u64, StoredRows)>,
+    end: Option<ResultsEnd>,
+    /// Whether the only reader of results in memory has come.
+    taken: bool,
+    /// The reader has taken the rows before this one.
+    rows_taken: u64,
+    /// The number of rows that were kept in memory, and their bytes.
+    measured: (u64, u64),
+    /// Length of the file so far.
+    spooled_bytes: u64,
+    blob_bytes: u64,
+    /// Outputs that are being written there.
+    writing: usize,
+    /// Bytes that went into the shards' records since the master was started.
+    recorded_bytes: u64,
+    file: Option<Arc<File>>,
+}
+
+enum Storage {
+    /// In memory; called with the row up to which the reader has taken them.
+    Memory(Box<dyn Fn(u64) + Send + Sync>),
+    Disk(DiskResults),
+}
+
+#[derive(Clone)]
+pub struct DiskResults {
+    pub store: Arc<Store>,
+    pub job: JobId,
+    /// Whose quota they count against.
+    pub namespace: Namespace,
+    pub ledger: Arc<ByteLedger>,
+    /// The file; made when it is first needed.
+    pub path: PathBuf,
+    pub bytes_max: u64,
+}
+
+pub struct ResultLog {
+    inner: Mutex<ResultParts>,
+    header: Bytes,
+    storage: Storage,
+    changed: watch::Sender<()>,
+}
+
+impl ResultLog {
+    /// A log that keeps rows in memory for one reader; `on_taken` is called with the row up to which they were taken.
+    pub fn in_memory(header: Bytes, on_taken: impl Fn(u64) + Send + Sync + 'static) -> Self {
+        Self::new(header, Storage::Memory(Box::new(on_taken)), ResultParts::default())
+    }
+
+    /// A log on the disk, with its recorded outputs.
+    pub fn on_disk(header: Bytes, place: DiskResults) -> Result<Self, StoreError> {
+        let log = Self::new(header, Storage::Disk(place), ResultParts::default());
+        log.find_recorded()?;
+        Ok(log)
+    }
+
+    /// Finds the outputs that are recorded, also those of which a dispatcher had not heard before it died.
+    pub fn find_recorded(&self) -> Result<(), StoreError> {
+        let Storage::Disk(place) = &self.storage else { return Ok(()) };
+        let (mut segments, is_shared) = (BTreeMap::new(), place.store.is_shared());
+        let places = place.store.places(place.job)?;
+        place.store.shards(place.job, &mut |first_row, shard| {
+            let offset = match shard.output {
+                OutputRecord::Spooled { offset, .. } => Some(offset),
+                OutputRecord::Inline(_) | OutputRecord::Filed { .. } => {
+                    places.get(&first_row).map(|place| place.offset)
+                }
+                OutputRecord::None | OutputRecord::Partial(_) | OutputRecord::Run(_) => return true,
+            };
+            let stored = match (OutputBlob::of(place.job, first_row, &shard.output), offset) {
+                (None, _) => StoredRows::Record,
+                (Some(OutputBlob { len, digest, .. }), Some(offset)) if !is_shared => {
+                    StoredRows::Spooled { offset, len, digest }
+                }
+                (Some(blob), _) => StoredRows::Blob(blob),
+            };
+            segments.insert(first_row, (shard.rows, stored));
+            true
+        })?;
+        self.lock().segments.extend(segments);
+        self.changed.send_replace(());
+        Ok(())
+    }
+
+    pub fn ended(place: DiskResults, head: ResultHead) -> Result<Self, StoreError> {
+        let log = match &head {
+            ResultHead::Rows { header, .. } => Self::on_disk(header.clone(), place)?,
+            ResultHead::Document(_) | ResultHead::Pieces(_) => Self::of_document(place),
+        };
+        log.finish_with(&head);
+        Ok(log)
+    }
+
+    /// A log on the disk for a job whose only result is a document.
+    pub fn of_document(place: DiskResults) -> Self {
+        Self::new(Bytes::new(), Storage::Disk(place), ResultParts::default())
+    }
+
+    fn new(header: Bytes, storage: Storage, inner: ResultParts) -> Self {
+        let (changed, _) = watch::channel(());
+        Self { inner: Mutex::new(inner), header, storage, changed }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ResultParts> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The first bytes of the results, before any row.
+    pub fn header(&self) -> &Bytes {
+        &self.header
+    }
+
+    /// Whether rows go to the disk, so that [`Self::put`] may block.
+    pub fn is_on_disk(&self) -> bool {
+        self.disk().is_some()
+    }
+
+    pub fn disk(&self) -> Option<&DiskResults> {
+        if let Storage::Disk(place) = &self.storage { Some(place) } else { None }
+    }
+
+    /// Takes room for so many bytes of a shard, before they are fetched. Errors: [`Code::DiskFull`] where there is none
+    /// now, [`Code::NamespaceStorage`] over the quota of the job's namespace.
+    pub fn room(&self, len: u64) -> Result<StorageRoom, ServiceError> {
+        match &self.storage {
+            Storage::Memory(_) => Ok(StorageRoom::default()),
+            Storage::Disk(place) if self.is_recorded(len) => {
+                place.ledger.disk().check().map(|()| StorageRoom::default())
+            }
+            Storage::Disk(place) => place.ledger.room(&place.namespace, StoredKind::Results, len),
+        }
+    }
+
+    /// Takes room for the result of a job's reductions, which is about to be recorded. Errors: as [`Self::room`].
+    pub fn charge_document(&self, len: u64) -> Result<(), ServiceError> {
+        let Storage::Disk(place) = &self.storage else { return Ok(()) };
+        place.ledger.document_removed(place.job);
+        if len > RECORD_BYTES_MAX as u64 {
+            place.ledger.check_record(&place.namespace, len)?;
+            place.ledger.document_found(place.job, &place.namespace, len);
+        }
+        Ok(())
+    }
+
+    /// Whether there is room for a partial of so many bytes. Errors: as [`Self::room`].
+    pub fn check_partial(&self, len: u64) -> Result<(), ServiceError> {
+        match &self.storage {
+            Storage::Memory(_) => Ok(()),
+            Storage::Disk(place) if len <= UNMERGED_BYTES_MAX as u64 => place.ledger.disk().check(),
+            Storage::Disk(place) => place.ledger.check_record(&place.namespace, len),
+        }
+    }
+
+    /// Whether an output of this size goes into its shard's record.
+    fn is_recorded(&self, len: u64) -> bool {
+        len <= RECORD_BYTES_MAX as u64 && self.lock().recorded_bytes <= RECORDED_BYTES_MAX
+    }
+
+    /// Begins again after the bytes that are recorded: what came behind them belongs to no shard. False while something
+    /// is being written there.
+    pub fn rewind(&self) -> bool {
+        let mut inner = self.lock();
+        if inner.writing > 0 {
+            return false;
+        }
+        let (mut file_end, mut blob_bytes) = (0, 0);
+        for (_, stored) in inner.segments.values() {
+            match stored {
+                StoredRows::Spooled { offset, len, .. } => file_end = file_end.max(offset + len),
+                StoredRows::Blob(blob) => blob_bytes += blob.len,
+                StoredRows::Memory(_) | StoredRows::Record => {}
+            }
+        }
+        (inner.spooled_bytes, inner.blob_bytes) = (file_end, blob_bytes);
+        match &self.storage {
+            // Another master may have led when they were written.
+            Storage::Disk(place) if blob_bytes > 0 => {
+                place.ledger.results_found(place.job, &place.namespace, file_end + blob_bytes);
+            }
+            Storage::Disk(place) => place.ledger.results_cut(place.job, file_end),
+            Storage::Memory(_) => {}
+        }
+        true
+    }
+
+    /// Stores the bytes of a shard, durably where they go to the disk; [`Self::commit`] makes them part of the results.
+    /// Returns where they are, and their entry in the shard's record. Fails where the file is full or can't be written;
+    /// [`Code::DiskFull`] where others have taken the room meanwhile.
+    pub fn put(&self, bytes: Bytes, room: StorageRoom) -> Result<(StoredRows, OutputRecord), ServiceError> {
+        let len = bytes.len() as u64;
+        let place = match &self.storage {
+            Storage::Memory(_) => return Ok((StoredRows::Memory(bytes), OutputRecord::None)),
+            Storage::Disk(_) if !room.is_charged() => {
+                self.lock().recorded_bytes += len;
+                return Ok((StoredRows::Record, OutputRecord::Inline(bytes)));
+            }
+            Storage::Disk(place) => place,
+        };
+        let blob = OutputBlob { job: place.job, first_row: None, len, digest: *blake3::hash(&bytes).as_bytes() };
+        let spool = {
+            let mut inner = self.lock();
+            if let Some(ResultsEnd::Error(error)) = &inner.end {
+                return Err(error.clone());
+            }
+            let offset = inner.spooled_bytes;
+            if offset + inner.blob_bytes + len > place.bytes_max {
+                return Err(ServiceError::new(
+                    Code::SpoolFull,
+                    format!(
+                        "results are over the limit of {} bytes (limits.job_spool_bytes_max); use --reduce, or raise it",
+                        place.bytes_max
+                    ),
+                ));
+            }
+            let file = match &inner.file {
+                _ if place.store.is_shared() => None,
+                Some(file) => Some(Arc::clone(file)),
+                None => {
+                    let file = place.open().map_err(|error| place.trouble("open the file of results", &error))?;
+                    Some(Arc::clone(inner.file.insert(Arc::new(file))))
+                }
+            };
+            match file {
+                Some(_) => inner.spooled_bytes += len,
+                None => inner.blob_bytes += len,
+            }
+            inner.writing += 1;
+            file.map(|file| (file, offset))
+        };
+        let digest = blob.digest;
+        let written = match spool {
+            Some((file, offset)) => {
+                place.append(&file, offset, &bytes).map(|()| StoredRows::Spooled { offset, len, digest })
+            }
+            None => place.replicate(blob, &bytes).map(|()| StoredRows::Blob(blob)),
+        };
+        let mut inner = self.lock();
+        inner.writing -= 1;
+        let stored = written?;
+        // The file of a job without a result is removed once its end is noted here, and the charge of the file with it.
+        if !matches!(inner.end, Some(ResultsEnd::Error(_)))
+            && let Some(charge) = room.written()
+        {
+            place.ledger.results_written(place.job, charge);
+        }
+        Ok((stored, OutputRecord::Filed { len, digest }))
+    }
+
+    /// Stores the next piece of a long document; blocks. Errors: as [`Self::room`] and [`Self::put`].
+    pub fn put_piece(&self, bytes: Bytes) -> Result<ResultPiece, ServiceError> {
+        let room = self.room(bytes.len() as u64)?;
+        self.put(bytes, room).map(|(stored, output)| ResultPiece { output, place: stored.place() })
+    }
+
+    /// Drops the pieces of a document that was not finished; returns their bytes.
+    pub fn drop_pieces(&self) -> u64 {
+        let inner = self.lock();
+        let (bytes, file) = (inner.spooled_bytes + inner.blob_bytes, inner.file.clone());
+        drop(inner);
+        if self.rewind()
+            && let Some(Err(error)) = file.map(|file| file.set_len(0))
+        {
+            tracing::warn!(%error, "cut the file of a result");
+        }
+        bytes
+    }
+
+    pub fn commit(&self, first_row: u64, rows: u64, stored: StoredRows) {
+        let mut inner = self.lock();
+        if let StoredRows::Memory(bytes) = &stored {
+            inner.measured.0 += rows;
+            inner.measured.1 += bytes.len() as u64;
+        }
+        inner.segments.insert(first_row, (rows, stored));
+        drop(inner);
+        self.changed.send_replace(());
+    }
+
+    /// The average size of the rows that were kept in memory.
+    pub fn row_bytes(&self) -> u64 {
+        let (rows, bytes) = self.lock().measured;
+        bytes / rows.max(1)
+    }
+
+    /// The reader of results in memory has taken the rows before this one.
+    pub fn rows_taken(&self) -> u64 {
+        self.lock().rows_taken
+    }
+
+    /// Ends with a result that is recorded.
+    pub fn finish_with(&self, head: &ResultHead) {
+        match head {
+            ResultHead::Rows { rows, .. } => self.finish_rows(*rows),
+            ResultHead::Document(document) => self.finish_document(document.clone()),
+            ResultHead::Pieces(pieces) => {
+                for (piece, row) in pieces.iter().zip(0..) {
+                    let blob = self.disk().and_then(|place| OutputBlob::of(place.job, row, &piece.output));
+                    self.commit(row, 1, blob.map_or(StoredRows::Record, StoredRows::Blob));
+                }
+                self.finish_rows(pieces.len() as u64);
+            }
+        }
+    }
+
+    pub fn finish_rows(&self, rows: u64) {
+        self.finish(ResultsEnd::Rows(rows));
+    }
+
+    pub fn finish_document(&self, document: Bytes) {
+        self.finish(ResultsEnd::Document(document));
+    }
+
+    pub fn finish_error(&self, error: ServiceError) {
+        self.finish(ResultsEnd::Error(error));
+    }
+
+    fn finish(&self, end: ResultsEnd) {
+        self.lock().end.get_or_insert(end);
+        self.changed.send_replace(());
+    }
+
+    /// Streams the results from their start, as they come. Fails where the results in memory have been read already.
+    pub fn read(self: &Arc<Self>) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
+        self.read_from(0)
+    }
+
+    /// Streams the results without their first `offset` bytes; an error if there are fewer. Fails where the results in
+    /// memory have been read already.
+    pub fn read_from(
+        self: &Arc<Self>,
+        offset: u64,
+    ) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
+        if !self.is_on_disk() && std::mem::replace(&mut self.lock().taken, true) {
+            let message = "the results of an embedded job can be read once";
+            return Err(ServiceError::new(Code::ResultsTaken, message));
+        }
+        let changed = self.changed.subscribe();
+        let reader = Reader {
+            log: Arc::clone(self),
+            changed,
+            row: 0,
+            first_row: 0,
+            rest: BlobRange::default(),
+            to_skip: offset,
+            begun: false,
+            done: false,
+        };
+        Ok(stream::unfold(reader, |mut reader| async move {
+            let item = reader.next().await?;
+            Some((item, reader))
+        })
+        .boxed())
+    }
+
+    /// The digest and the length of all results of an ended job, which are read for it; blocks.
+    pub fn digest(&self) -> Result<(blake3::Hash, u64), ServiceError> {
+        let (segments, end) = {
+            let inner = self.lock();
+            (inner.segments.clone(), inner.end.clone())
+        };
+        let (mut hasher, mut len) = (blake3::Hasher::new(), 0);
+        let mut add = |bytes: &[u8]| {
+            hasher.update(bytes);
+            len += bytes.len() as u64;
+        };
+        match end {
+            Some(ResultsEnd::Document(document)) => add(&document),
+            Some(ResultsEnd::Error(error)) => return Err(error),
+            Some(ResultsEnd::Rows(_)) | None => add(&self.header),
+        }
+        for (first_row, (_, stored)) in segments {
+            let trouble = |what| self.unreadable(first_row, what);
+            let (first, mut rest) = self.read_or_fetch(first_row, &stored)?;
+            add(&first);
+            while rest.len > 0 {
+                add(&self.read_piece(&mut rest).map_err(trouble)?);
+            }
+        }
+        Ok((hasher.finalize(), len))
+    }
+
+    /// The first bytes of a shard's output, and where the others are. All of them were compared with their digest.
+    async fn begin_output(
+        self: &Arc<Self>,
+        first_row: u64,
+        stored: StoredRows,
+    ) -> Result<(Bytes, BlobRange), ServiceError> {
+        if let StoredRows::Memory(bytes) = stored {
+            return Ok((bytes, BlobRange::default()));
+        }
+        let is_long = stored.file_bytes().is_some_and(|len| len > PIECE_BYTES_MAX);
+        // Nobody closes it.
+        let _turn = if is_long { LONG_OUTPUTS.acquire().await.ok() } else { None };
+        self.read_apart(move |log| log.read_or_fetch(first_row, &stored)).await
+    }
+
+    /// The next bytes of an output in the file.
+    async fn go_on(self: &Arc<Self>, first_row: u64, mut range: BlobRange) -> Result<(Bytes, BlobRange), ServiceError> {
+        let read =
+            move |log: &Self| Ok((log.read_piece(&mut range).map_err(|what| log.unreadable(first_row, what))?, range));
+        self.read_apart(read).await
+    }
+
+    async fn read_apart<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl FnOnce(&Self) -> Result<T, ServiceError> + Send + 'static,
+    ) -> Result<T, ServiceError> {
+        let log = Arc::clone(self);
+        let read = tokio::task::spawn_blocking(move || read(&log)).await;
+        read.unwrap_or_else(|error| Err(ServiceError::new(Code::SpoolRead, error.to_string())))
+    }
+
+    /// The error for an output that was not read. Its record goes with its job, and with the success of that.
+    fn unreadable(&self, first_row: u64, what: String) -> ServiceError {
+        match &self.storage {
+            Storage::Disk(place) if matches!(place.store.output(place.job, first_row), Ok(None)) => gone(place.job),
+            _ => ServiceError::new(Code::SpoolRead, format!("read results from row {first_row} on: {what}")),
+        }
+    }
+
+    /// As [`Self::begin_output`]; blocks. What is missing or damaged here comes from another master.
+    fn read_or_fetch(&self, first_row: u64, stored: &StoredRows) -> Result<(Bytes, BlobRange), ServiceError> {
+        let read = || self.read_stored(first_row, stored).map_err(|what| self.unreadable(first_row, what));
+        let (StoredRows::Blob(blob), Storage::Disk(place)) = (stored, &self.storage) else { return read() };
+        let blob = OutputBlob { first_row: Some(first_row), ..*blob };
+        match (read(), place.store.replicas()) {
+            (Err(error), Some(replicas)) if error.known_code() == Some(Code::SpoolRead) => {
+                match blobs::wait_for(async move { replicas.fetch(Blob::Output(blob)).await })? {
+                    true => read(),
+                    false => Err(blob.lost()),
+                }
+            }
+            (first, _) => first,
+        }
+    }
+
+    fn read_stored(&self, first_row: u64, stored: &StoredRows) -> Result<(Bytes, BlobRange), String> {
+        match (stored, &self.storage) {
+            (StoredRows::Memory(bytes), _) => Ok((bytes.clone(), BlobRange::default())),
+            (StoredRows::Record, Storage::Disk(place)) => match place.store.output(place.job, first_row) {
+                Ok(Some(OutputRecord::Inline(bytes))) => Ok((bytes, BlobRange::default())),
+                Ok(_) => Err("they are not there".into()),
+                Err(error) => Err(error.to_string()),
+            },
+            (&StoredRows::Spooled { offset, len, digest }, Storage::Disk(place)) => {
+                let read = self.read_checked(BlobRange { path: place.path.as_path().into(), offset, len }, digest)?;
+                read.ok_or_else(|| format!("results/{} is damaged at byte {offset}", place.job))
+            }
+            (StoredRows::Blob(blob), Storage::Disk(place)) => {
+                let range = blobs::locate(&*place.store, place.folder(), blob).ok_or("they are missing")?;
+                self.read_checked(range, blob.digest)?.ok_or_else(|| {
+                    // So it counts as missing from now on; a file that can't be removed is found damaged again.
+                    let _ = std::fs::remove_file(blob.path(place.folder()));
+                    "they are damaged".into()
+                })
+            }
+            (_, Storage::Memory(_)) => Err("they are not in memory".into()),
+        }
+    }
+
+    /// The first bytes of a range and the rest of it; none where all of them do not have this digest.
+    fn read_checked(&self, mut unread: BlobRange, digest: [u8; 32]) -> Result<Option<(Bytes, BlobRange)>, String> {
+        let first = self.read_piece(&mut unread)?;
+        let rest = unread.clone();
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&first);
+        while unread.len > 0 {
+            hasher.update(&self.read_piece(&mut unread)?);
+        }
+        Ok((hasher.finalize() == digest).then_some((first, rest)))
+    }
+
+    /// Reads the first bytes of a range, which then begins after them. The file is opened each time: a reader that stops
+    /// must not keep the room of a job that is forgotten.
+    fn read_piece(&self, range: &mut BlobRange) -> Result<Bytes, String> {
+        let Storage::Disk(place) = &self.storage else { return Err("they are not on the disk".into()) };
+        let len = range.len.min(PIECE_BYTES_MAX);
+        let mut bytes = vec![0; len as usize];
+        let read = File::open(&range.path).and_then(|file| file.read_exact_at(&mut bytes, range.offset));
+        read.map_err(|error| format!("results/{} ({error})", place.job))?;
+        range.skip(len);
+        Ok(bytes.into())
+    }
+}
+
+/// Cuts a long piece of results, whose parts share its memory.
+pub fn in_pieces(piece: Result<Bytes, ServiceError>) -> Vec<Result<Bytes, ServiceError>> {
+    match piece {
+        Ok(bytes) => bytes.chunks(PIECE_BYTES_MAX as usize).map(|part| Ok(bytes.slice_ref(part))).collect(),
+        Err(error) => vec![Err(error)],
+    }
+}
+
+impl StoredRows {
+    /// Where it is in the one file of its job, if it is there.
+    pub fn place(&self) -> Option<PlaceRecord> {
+        if let Self::Spooled { offset, .. } = *self { Some(PlaceRecord { offset }) } else { None }
+    }
+
+    /// The length of an output that is in a file.
+    fn file_bytes(&self) -> Option<u64> {
+        match *self {
+            Self::Spooled { len, .. } | Self::Blob(OutputBlob { len, .. }) => Some(len),
+            Self::Memory(_) | Self::Record => None,
+        }
+    }
+}
+
+impl DiskResults {
+    /// The folder of all results.
+    pub(super) fn folder(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
+    }
+
+    pub(super) fn trouble(&self, doing: &str, error: &std::io::Error) -> ServiceError {
+        match error.kind() {
+            std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
+                ServiceError::new(Code::DiskFull, format!("{doing}: {error}"))
+            }
+            _ => ServiceError::new(Code::SpoolWrite, format!("{doing} (results/{}): {error}", self.job)),
+        }
+    }
+
+    /// Writes an output into the job's file, durably.
+    fn append(&self, file: &File, offset: u64, bytes: &[u8]) -> Result<(), ServiceError> {
+        let written = file.write_all_at(bytes, offset).and_then(|()| match cfg!(feature = "unsafe-no-sync") {
+            true => Ok(()),
+            false => file.sync_data(),
+        });
+        written.map_err(|error| self.trouble(&format!("write {} bytes of results", bytes.len()), &error))
+    }
+
+    /// Has an output stored durably here, and by most masters. A disk that fails is no reason for the job to: it is held, and
+    /// another master may lead by then.
+    fn replicate(&self, blob: OutputBlob, bytes: &[u8]) -> Result<(), ServiceError> {
+        let too_few = |message| ServiceError::new(Code::TooFewCopies, message);
+        blobs::write(self.folder(), &blob, bytes)
+            .map_err(|error| too_few(format!("write {} bytes of results: {}", blob.len, error.kind())))?;
+        let replicas = self.store.replicas().ok_or_else(|| too_few("the master stops".to_owned()))?;
+        blobs::wait_for(async move { replicas.replicate(Blob::Output(blob)).await })
+    }
+
+    /// Opens the file, and creates it durably if it is missing.
+    fn open(&self) -> std::io::Result<File> {
+        let file = File::options().create(true).truncate(false).read(true).write(true).open(&self.path)?;
+        if let Some(folder) = self.path.parent() {
+            files::sync_folder(folder)?;
+        }
+        Ok(file)
+    }
+}
+
+struct Reader {
+    log: Arc<ResultLog>,
+    changed: watch::Receiver<()>,
+    row: u64,
+    /// Of the last output.
+    first_row: u64,
+    /// The bytes that are not read yet.
+    rest: BlobRange,
+    /// Bytes that the caller has already.
+    to_skip: u64,
+    begun: bool,
+    done: bool,
+}
+
+enum Next {
+    Segment(u64, StoredRows),
+    End(ResultsEnd),
+    Wait,
+}
+
+impl Reader {
+    async fn next(&mut self) -> Option<Result<Bytes, ServiceError>> {
+        loop {
+            if self.done {
+                return None;
+            }
+            if self.rest.len > 0 {
+                let skipped = self.to_skip.min(self.rest.len);
+                self.to_skip -= skipped;
+                self.rest.skip(skipped);
+                if self.rest.len > 0 {
+                    let piece = self.log.go_on(self.first_row, self.rest.clone()).await;
+                    return Some(match self.take(piece) {
+                        Ok(piece) => Ok(piece),
+                        Err(error) => Err(self.reason_of(error).await),
+                    });
+                }
+            }
+            self.changed.borrow_and_update();
+            match self.look() {
+                Next::Segment(rows, stored) => {
+                    let first_row = self.row;
+                    (self.first_row, self.row) = (first_row, first_row + rows);
+                    if let Storage::Memory(on_taken) = &self.log.storage {
+                        self.log.lock().rows_taken = self.row;
+                        on_taken(self.row);
+                    }
+                    if let Some(len) = stored.file_bytes()
+                        && self.begun
+                        && len <= self.to_skip
+                    {
+                        // The whole output is skipped and need not be read.
+                        self.to_skip -= len;
+                        continue;
+                    }
+                    let piece = self.log.begin_output(first_row, stored).await;
+                    let body = match self.take(piece) {
+                        Ok(body) => body,
+                        Err(error) => return Some(Err(self.reason_of(error).await)),
+                    };
+                    let bytes = if self.begin() && !self.log.header.is_empty() {
+                        [&self.log.header[..], &body].concat().into()
+                    } else {
+                        body
+                    };
+                    let bytes = self.skip(bytes);
+                    if !bytes.is_empty() {
+                        return Some(Ok(bytes));
+                    }
+                }
+                Next::End(end) => {
+                    self.done = true;
+                    let last = match end {
+                        ResultsEnd::Rows(_) if self.begin() => self.log.header.clone(),
+                        ResultsEnd::Rows(_) => Bytes::new(),
+                        ResultsEnd::Document(document) => document,
+                        ResultsEnd::Error(error) => return Some(Err(error)),
+                    };
+                    let last = self.skip(last);
+                    return match self.to_skip {
+                        0 if last.is_empty() => None,
+                        0 => Some(Ok(last)),
+                        beyond => Some(Err(beyond_end(beyond))),
+                    };
+                }
+                // The log outlives its readers, and with it the sender.
+                Next::Wait => self.changed.changed().await.ok()?,
+            }
+        }
+    }
+
+    /// Why results end here: those of a job that fails or is cancelled go before its readers hear of that.
+    async fn reason_of(&mut self, error: ServiceError) -> ServiceError {
+        while error.known_code() == Some(Code::UnknownJob) {
+            self.changed.borrow_and_update();
+            let end = self.log.lock().end.clone();
+            match end {
+                Some(ResultsEnd::Error(reason)) => return reason,
+                Some(_) => break,
+                None if self.changed.changed().await.is_err() => break,
+                None => {}
+            }
+        }
+        error
+    }
+
+    fn take(&mut self, piece: Result<(Bytes, BlobRange), ServiceError>) -> Result<Bytes, ServiceError> {
+        self.done = piece.is_err();
+        let (bytes, rest) = piece?;
+        self.rest = rest;
+        Ok(bytes)
+    }
+
+    fn skip(&mut self, mut bytes: Bytes) -> Bytes {
+        let skipped = self.to_skip.min(bytes.len() as u64);
+        self.to_skip -= skipped;
+        // At most their length.
+        bytes.split_off(skipped as usize)
+    }
+
+    /// True the first time.
+    fn begin(&mut self) -> bool {
+        !std::mem::replace(&mut self.begun, true)
+    }
+
+    fn look(&self) -> Next {
+        let mut inner = self.log.lock();
+        let segment = if self.log.is_on_disk() {
+            inner.segments.get(&self.row).cloned()
+        } else {
+            inner.segments.remove(&self.row)
+        };
+        match (segment, &inner.end) {
+            (Some((rows, stored)), _) => Next::Segment(rows, stored),
+            (None, Some(ResultsEnd::Rows(rows))) if self.row < *rows => Next::Wait,
+            (None, Some(end)) => Next::End(end.clone()),
+            (None, None) => Next::Wait,
+        }
+    }
+}
+
+fn beyond_end(bytes: u64) -> ServiceError {
+    let message = format!("the offset is {bytes} bytes behind the end of the results");
+    ServiceError::new(Code::OffsetBeyondEnd, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn collect(log: &Arc<ResultLog>) -> Result<Vec<u8>, ServiceError> {
+        let mut stream = log.read()?;
+        let mut all = Vec::new();
+        while let Some(chunk) = stream.next().await {
+            all.extend_from_slice(&chunk?);
+        }
+        Ok(all)
+    }
+
+    fn put(log: &ResultLog, first_row: u64, text: &'static str) {
+        let (stored, _) = log.put(Bytes::from_static(text.as_bytes()), StorageRoom::default()).expect("room");
+        log.commit(first_row, text.len() as u64, stored);
+    }
+
+    #[tokio::test]
+    async fn segments_come_in_row_order_after_the_header() {
+        let log = Arc::new(ResultLog::in_memory(Bytes::from_static(b"h"), |_| {}));
+        put(&log, 2, "cd");
+        put(&log, 0, "ab");
+        log.finish_rows(4);
+        assert_eq!(collect(&log).await.expect("rows"), b"habcd");
+        assert_eq!(log.read().err().expect("read once").code, "results_taken");
+    }
+
+    #[tokio::test]
+    async fn reader_waits_for_the_missing_segment() {
+        let log = Arc::new(ResultLog::in_memory(Bytes::new(), |_| {}));
+        put(&log, 2, "cd");
+        log.finish_rows(4);
+        let reader = tokio::spawn({
+            let log = Arc::clone(&log);
+            async move { collect(&log).await }
+        });
+        put(&log, 0, "ab");
+        assert_eq!(reader.await.expect("no panic").expect("rows"), b"abcd");
+    }
+
+    #[tokio::test]
+    async fn empty_results_still_have_their_header() {
+        let log = Arc::new(ResultLog::in_memory(Bytes::from_static(b"x,result\n"), |_| {}));
+        log.finish_rows(0);
+        assert_eq!(collect(&log).await.expect("rows"), b"x,result\n");
+    }
+
+    #[tokio::test]
+    async fn what_a_caller_has_is_left_out() {
+        for offset in 0..=5 {
+            let log = Arc::new(ResultLog::in_memory(Bytes::from_static(b"h"), |_| {}));
+            put(&log, 0, "ab");
+            put(&log, 2, "cd");
+            log.finish_rows(4);
+            let rest: Vec<Bytes> =
+                log.read_from(offset).expect("first read").map(|piece| piece.expect("rows")).collect().await;
+            assert_eq!(rest.concat(), b"habcd"[offset as usize..], "{offset}");
+            assert!(rest.iter().all(|piece| !piece.is_empty()), "{rest:?}");
+        }
+        let log = Arc::new(ResultLog::in_memory(Bytes::new(), |_| {}));
+        log.finish_document(Bytes::from_static(b"{}"));
+        let beyond = log.read_from(3).expect("first read").next().await.expect("an answer").expect_err("too far");
+        assert_eq!(beyond.code, "offset_beyond_end");
+    }
+
+    #[tokio::test]
+    async fn reader_of_outputs_that_went_with_their_job_hears_why() {
+        let folder = tempfile::tempdir().expect("folder");
+        let opened = quipu_master_store::Opened::on_disk(folder.path()).expect("opens");
+        let place = DiskResults {
+            store: Arc::new(opened.start(Arc::new(|_| {})).expect("starts")),
+            job: JobId(7),
+            namespace: Namespace::default(),
+            ledger: Arc::default(),
+            path: folder.path().join("7"),
+            bytes_max: 1,
+        };
+        for (is_forgotten, code) in [(false, "cancelled"), (true, "unknown_job")] {
+            let log = Arc::new(ResultLog::on_disk(Bytes::new(), place.clone()).expect("a log"));
+            // The store has no record of it any more.
+            log.commit(0, 1, StoredRows::Record);
+            let reader = tokio::spawn({
+                let log = Arc::clone(&log);
+                async move { collect(&log).await }
+            });
+            tokio::task::yield_now().await;
+            if is_forgotten {
+                log.finish_rows(1);
+            } else {
+                log.finish_error(ServiceError::new(Code::Cancelled, "cancelled on request"));
+            }
+            assert_eq!(reader.await.expect("no panic").expect_err("no rows").code, code);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_error_ends_the_stream() {
+        let log = Arc::new(ResultLog::in_memory(Bytes::new(), |_| {}));
+        log.finish_error(ServiceError::new(Code::Panic, "y"));
+        assert_eq!(collect(&log).await.expect_err("error").code, "panic");
+    }
+}

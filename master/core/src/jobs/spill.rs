@@ -1,0 +1,78 @@
+//! Runs of groups that are too large for memory, in files beside the results.
+//!
+//! The files have no names and are never synced: the job log has the same groups, and a master that starts writes them anew.
+//! While they are open they count like results, against the namespace's quota and the disk.
+
+use crate::jobs::results::DiskResults;
+use quipu_api::service::{Code, ServiceError};
+use quipu_calc::budget::Charge;
+use quipu_calc::reduce::{GroupReducers, ReduceError, RunFile, RunStorage};
+use quipu_master_store::ledger::StoredKind;
+use quipu_master_store::memory::HeldKind;
+use std::fmt;
+use std::fs::File;
+use std::io::Write;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+
+/// A merged run stays in memory up to this part of what its namespace may take there.
+const KEPT_PART: u64 = 3;
+
+impl DiskResults {
+    /// Whether so much of these groups is in memory that the next partials may not fit beside it.
+    pub fn should_spill(&self, groups: &GroupReducers) -> bool {
+        groups.unspilled_bytes() / 2 > self.memory_bytes_max()
+    }
+}
+
+impl RunStorage for DiskResults {
+    fn memory_bytes_max(&self) -> usize {
+        let budget = self.ledger.memory().budget(HeldKind::Jobs, Some(&self.namespace));
+        usize::try_from(budget.max() / KEPT_PART).unwrap_or(usize::MAX)
+    }
+
+    fn create(&self) -> Result<Box<dyn RunFile>, ReduceError> {
+        let file = tempfile::tempfile_in(self.folder());
+        let file = file.map_err(|error| storage_error(self.trouble("create a file for groups", &error)))?;
+        Ok(Box::new(SpilledRun { place: self.clone(), file, charge: None }))
+    }
+}
+
+struct SpilledRun {
+    place: DiskResults,
+    file: File,
+    charge: Option<Charge>,
+}
+
+impl fmt::Debug for SpilledRun {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SpilledRun").field("job", &self.place.job).finish_non_exhaustive()
+    }
+}
+
+impl RunFile for SpilledRun {
+    fn append(&mut self, bytes: &[u8]) -> Result<(), ReduceError> {
+        let place = &self.place;
+        let room =
+            place.ledger.room(&place.namespace, StoredKind::Results, bytes.len() as u64).map_err(storage_error)?;
+        self.file.write_all(bytes).map_err(|error| storage_error(place.trouble("write groups", &error)))?;
+        match (&mut self.charge, room.written()) {
+            (Some(all), Some(more)) => all.absorb(more),
+            (all, more) => *all = all.take().or(more),
+        }
+        Ok(())
+    }
+
+    fn read(&self, bytes: Range<usize>) -> Result<Vec<u8>, ReduceError> {
+        let mut read = vec![0; bytes.len()];
+        match self.file.read_exact_at(&mut read, bytes.start as u64) {
+            Ok(()) => Ok(read),
+            Err(error) => Err(ReduceError::Storage { code: Code::SpoolRead, message: format!("read groups: {error}") }),
+        }
+    }
+}
+
+/// An error of the disk or of a quota, on its way through the merging of groups.
+pub fn storage_error(error: ServiceError) -> ReduceError {
+    ReduceError::Storage { code: error.known_code().unwrap_or(Code::SpoolWrite), message: error.message }
+}

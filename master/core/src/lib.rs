@@ -1,0 +1,23 @@
+//! The master's logic: it admits jobs, leases their shards to workers and collects the results.
+//!
+//! [`service`] answers clients. [`jobs`] admits and indexes jobs, and [`input`] holds their tables. [`dispatcher`] is the
+//! actor around the pure scheduler, and [`tree`] supervises it. [`eval`] evaluates formulas synchronously, without a job.
+//!
+//! Sockets, HTTP and Raft do not belong here: an embedded cluster is this crate and a worker.
+
+pub mod access;
+pub mod calendar;
+pub mod dispatcher;
+pub mod eval;
+pub mod input;
+pub mod jobs;
+pub mod leadership;
+pub mod library;
+pub mod metrics;
+pub mod nodes;
+pub mod permits;
+pub mod rivals;
+pub mod schedules;
+pub mod service;
+pub mod tree;
+pub mod webhooks;

@@ -1,0 +1,15 @@
+//! Prometheus metrics of jobs, nodes, the dispatcher and the store. `quipu-master-server` registers and exports them.
+
+mod by_label;
+pub mod cluster;
+pub mod collect;
+mod dispatch;
+mod eval;
+pub mod jobs;
+pub mod schedules;
+mod store;
+
+pub use by_label::ByLabel;
+pub use dispatch::DispatchMetrics;
+pub use eval::EvalCollector;
+pub use store::StoreCollector;

@@ -1,0 +1,97 @@
+//! Metrics of the job log: how long commits take and how many commands share one.
+
+use super::collect::{gauge, gauges};
+use super::jobs::{NAMESPACES_EXPORTED_MAX, OTHERS};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use quipu_master_store::Store;
+use quipu_master_store::ledger::{ByteLedger, StoredKind};
+use quipu_master_store::memory::HeldKind;
+use quipu_spec::access::Namespace;
+use std::fmt;
+use std::sync::{Arc, Weak};
+
+/// The label of callers who see all namespaces; no namespace can be taken for it.
+const OF_ALL: &str = "_all";
+
+/// Reads the store's size at each scrape.
+pub struct StoreCollector {
+    /// A store that has been closed is no longer exported.
+    pub store: Weak<Store>,
+    pub ledger: Arc<ByteLedger>,
+}
+
+impl fmt::Debug for StoreCollector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StoreCollector").finish_non_exhaustive()
+    }
+}
+
+impl Collector for StoreCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let encoder = &mut encoder;
+        let Some(store) = self.store.upgrade() else { return Ok(()) };
+        gauge(
+            encoder,
+            "quipu_store_waiting_bytes",
+            "Bytes of commands that are not decided yet",
+            store.waiting_bytes() as f64,
+        )?;
+        let stopped = i64::from(store.trouble().is_some());
+        gauge(encoder, "quipu_store_stopped", "1 where the job log has failed and accepts nothing more", stopped)?;
+        if let Some(disk) = store.disk_use() {
+            let bytes = |bytes: u64| bytes as f64;
+            gauge(
+                encoder,
+                "quipu_store_disk_bytes",
+                "Bytes of the job log on the disk, its journals included",
+                bytes(disk.bytes),
+            )?;
+            gauge(
+                encoder,
+                "quipu_store_journal_bytes",
+                "Bytes of its journals, which a start replays",
+                bytes(disk.journal_bytes),
+            )?;
+        }
+        let (stored, held) = (self.ledger.stored(), self.ledger.memory().held());
+        let stored = by_namespace(StoredKind::ALL.map(StoredKind::name), &stored, Namespace::as_str);
+        gauges(encoder, "quipu_stored_bytes", "Bytes on the disk that count against a namespace's quotas", stored)?;
+        let held = by_namespace(HeldKind::ALL.map(HeldKind::name), &held, |name| {
+            name.as_ref().map_or(OF_ALL, Namespace::as_str)
+        });
+        gauges(encoder, "quipu_memory_bytes", "Bytes of memory that are charged to a namespace", held)?;
+        if let Some(room) = self.ledger.disk().room() {
+            gauge(
+                encoder,
+                "quipu_disk_free_bytes",
+                "Bytes that are free on the disk of the data folder",
+                room.free_bytes as f64,
+            )?;
+            gauge(
+                encoder,
+                "quipu_disk_reserved_bytes",
+                "Bytes that results and uploads leave free there (limits.disk_free_min_bytes)",
+                room.free_min_bytes as f64,
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// The bytes of each namespace and kind; namespaces beyond the limit share their lines.
+fn by_namespace<'a, N, const KINDS: usize>(
+    kinds: [&'a str; KINDS],
+    accounts: &'a [(N, [u64; KINDS])],
+    name: impl Fn(&'a N) -> &'a str,
+) -> Vec<([(&'static str, &'a str); 2], f64)> {
+    let (named, others) = accounts.split_at(accounts.len().min(NAMESPACES_EXPORTED_MAX));
+    let mut lines: Vec<_> = named.iter().map(|(owner, bytes)| (name(owner), *bytes)).collect();
+    if !others.is_empty() {
+        lines.push((OTHERS, std::array::from_fn(|kind| others.iter().map(|(_, bytes)| bytes[kind]).sum())));
+    }
+    let of_kinds = |(name, bytes): (&'a str, [u64; KINDS])| {
+        kinds.into_iter().zip(bytes).map(move |(kind, bytes)| ([("namespace", name), ("kind", kind)], bytes as f64))
+    };
+    lines.into_iter().flat_map(of_kinds).collect()
+}

@@ -1,0 +1,341 @@
+//! The nodes of the cluster as clients see them. Gossip says which nodes exist, links say which workers work.
+//!
+//! Nodes that have gone are listed for a while, in memory: a master that starts knows of none.
+
+use crate::leadership::{Lead, Leadership};
+use crate::rivals::Rival;
+use quipu_api::service::{BreakerState, Code, NodeState, NodeView, ServiceError};
+use quipu_master_store::sequencer::unix_ms;
+use quipu_net::host::HostLoad;
+use quipu_net::wire::Hello;
+use quipu_node::config::LimitsConfig;
+use quipu_spec::ids::{NodeId, Role};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+
+/// Weight of the newest shard in a worker's measured rate.
+const RATE_WEIGHT: f64 = 0.2;
+/// Nodes that are kept for people to look at; those that went first are removed first.
+const NODES_MAX: usize = 10_000;
+
+#[derive(Clone, Debug)]
+pub struct GossipNode {
+    pub id: NodeId,
+    pub role: Role,
+    pub slots: u32,
+    pub zone: String,
+    pub version: String,
+    pub gossip: String,
+}
+
+#[derive(Debug)]
+pub struct NodeTable {
+    nodes: Mutex<BTreeMap<NodeId, NodeView>>,
+    /// How long a node is kept that has gone.
+    gone_ms: u64,
+    rivals: Mutex<Vec<Rival>>,
+    /// Who this master is, and who leads.
+    led: OnceLock<(NodeId, Leadership)>,
+}
+
+impl Default for NodeTable {
+    fn default() -> Self {
+        Self::new(LimitsConfig::default().nodes_gone_ms)
+    }
+}
+
+fn become_state(node: &mut NodeView, state: NodeState) {
+    if node.state != state {
+        (node.state, node.since_ms) = (state, unix_ms());
+    }
+}
+
+impl NodeTable {
+    pub fn new(gone_ms: u64) -> Self {
+        Self { nodes: Mutex::default(), gone_ms, rivals: Mutex::default(), led: OnceLock::new() }
+    }
+
+    /// Marks the master that leads from now on.
+    pub fn follow(&self, me: NodeId, leadership: Leadership) {
+        // A second call would say the same.
+        let _ = self.led.set((me, leadership));
+    }
+
+    /// Whether a master leads that this one can reach; the only one always does.
+    pub fn has_leader(&self) -> bool {
+        self.led.get().is_none() || self.leader().is_some()
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        let (me, leadership) = self.led.get()?;
+        match leadership.now() {
+            Lead::Here { .. } => Some(me.clone()),
+            Lead::Elsewhere(leader) => Some(leader.node_id),
+            Lead::Nobody => None,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeView>> {
+        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn all(&self) -> Vec<NodeView> {
+        self.all_at(unix_ms())
+    }
+
+    /// The nodes at this time; those that went too long before it are forgotten.
+    fn all_at(&self, now_ms: u64) -> Vec<NodeView> {
+        let (leader, mut nodes) = (self.leader(), self.lock());
+        nodes.retain(|_, node| !node.state.is_gone() || now_ms.saturating_sub(node.since_ms) < self.gone_ms);
+        let shown = |node: &NodeView| {
+            // Nobody counts on the speed of a worker that does nothing.
+            let rows_per_s = if node.leased > 0 { node.rows_per_s } else { 0.0 };
+            NodeView { rows_per_s, leader: leader.as_ref() == Some(&node.id), ..node.clone() }
+        };
+        nodes.values().map(shown).collect()
+    }
+
+    /// Removes a node that has gone.
+    pub fn forget(&self, id: &NodeId) -> Result<(), ServiceError> {
+        let mut nodes = self.lock();
+        match nodes.get(id).map(|node| node.state) {
+            Some(state) if state.is_gone() => {
+                nodes.remove(id);
+                Ok(())
+            }
+            Some(state) => {
+                let message = format!("node {id} is {state}, and only one that has left or was lost can be forgotten");
+                Err(ServiceError::new(Code::NodeIsThere, message))
+            }
+            None => {
+                let message = format!("there is no node {id}; `quipu node list` shows those that there are");
+                Err(ServiceError::new(Code::UnknownNode, message))
+            }
+        }
+    }
+
+    /// The masters of this cluster that lead another store.
+    pub fn rivals(&self) -> Vec<Rival> {
+        self.rivals.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn set_rivals(&self, rivals: Vec<Rival>) {
+        *self.rivals.lock().unwrap_or_else(PoisonError::into_inner) = rivals;
+    }
+
+    /// Whether a worker is there that takes work.
+    pub fn has_worker(&self) -> bool {
+        self.lock().values().any(|node| node.role == Role::Worker && node.state == NodeState::Up)
+    }
+
+    fn change(&self, id: &NodeId, change: impl FnOnce(&mut NodeView)) {
+        let mut nodes = self.lock();
+        if !nodes.contains_key(id) && nodes.len() >= NODES_MAX {
+            let gone = nodes.values().filter(|node| node.state.is_gone()).min_by_key(|node| node.since_ms);
+            match gone.map(|node| node.id.clone()) {
+                Some(first) => drop(nodes.remove(&first)),
+                None => return,
+            }
+        }
+        let node = nodes.entry(id.clone()).or_insert_with(|| NodeView {
+            id: id.clone(),
+            role: Role::Worker,
+            state: NodeState::Known,
+            since_ms: unix_ms(),
+            slots: 0,
+            leased: 0,
+            zone: String::new(),
+            version: String::new(),
+            gossip: None,
+            rows_per_s: 0.0,
+            shards_done: 0,
+            note: None,
+            leader: false,
+            breaker: BreakerState::Closed,
+            cpu_pressure: None,
+            memory_pressure: None,
+            memory_available_bytes: None,
+        });
+        change(node);
+    }
+
+    /// Gossip has found a node. Masters are up with that; workers once they are linked.
+    pub fn gossiped(&self, seen: &GossipNode) {
+        self.change(&seen.id, |node| {
+            node.role = seen.role;
+            node.slots = seen.slots;
+            node.zone.clone_from(&seen.zone);
+            node.version.clone_from(&seen.version);
+            node.gossip = Some(seen.gossip.clone());
+            if seen.role == Role::Master {
+                become_state(node, NodeState::Up);
+            } else if node.state.is_gone() {
+                become_state(node, NodeState::Known);
+            }
+        });
+    }
+
+    /// Gossip has lost a node, or it has said goodbye. That is only a hint: a worker whose link is open stays up.
+    pub fn gossiped_down(&self, id: &NodeId, has_left: bool) {
+        let gone = if has_left { NodeState::Left } else { NodeState::Lost };
+        let mut nodes = self.lock();
+        if let Some(node) = nodes.get_mut(id)
+            && (node.role == Role::Master || node.state == NodeState::Known)
+        {
+            become_state(node, gone);
+        }
+    }
+
+    pub fn joined(&self, hello: &Hello) {
+        self.change(&hello.node_id, |node| {
+            node.role = Role::Worker;
+            become_state(node, NodeState::Up);
+            node.slots = hello.slots;
+            node.zone.clone_from(&hello.zone);
+            node.version.clone_from(&hello.version);
+            node.leased = 0;
+            node.note = None;
+            node.breaker = BreakerState::Closed;
+        });
+    }
+
+    pub fn host(&self, id: &NodeId, host: &HostLoad) {
+        self.change(id, |node| {
+            node.cpu_pressure = Some(host.cpu_pressure);
+            node.memory_pressure = Some(host.memory_pressure);
+            node.memory_available_bytes = host.memory_available_bytes;
+        });
+    }
+
+    pub fn breaker(&self, id: &NodeId, state: BreakerState, open_ms: u64) {
+        self.change(id, |node| {
+            node.breaker = state;
+            node.note = match state {
+                BreakerState::Closed => None,
+                BreakerState::Open => Some(format!("its attempts keep failing: it gets nothing for {open_ms} ms")),
+                BreakerState::HalfOpen => Some("its attempts kept failing: it is tried with one shard".into()),
+            };
+        });
+    }
+
+    /// A worker was refused, because it has another version.
+    pub fn refused(&self, hello: &Hello, reason: &str) {
+        self.change(&hello.node_id, |node| {
+            become_state(node, NodeState::Known);
+            node.slots = hello.slots;
+            node.zone.clone_from(&hello.zone);
+            node.version.clone_from(&hello.version);
+            node.note = Some(reason.to_owned());
+        });
+    }
+
+    /// A second worker calls itself like this one.
+    pub fn contested(&self, id: &NodeId) {
+        let note = "a second worker has the same --node-id, and waits until this one has gone";
+        self.change(id, |node| node.note = Some(note.to_owned()));
+    }
+
+    pub fn revoked(&self, id: &NodeId) {
+        self.change(id, |node| node.note = Some("it was revoked".to_owned()));
+    }
+
+    pub fn draining(&self, id: &NodeId) {
+        self.change(id, |node| become_state(node, NodeState::Draining));
+    }
+
+    /// The link of a worker is closed. Its next state is [`NodeState::Left`] or [`NodeState::Lost`], or
+    /// [`NodeState::Known`] where its process has a newer link.
+    pub fn unlinked(&self, id: &NodeId, next: NodeState) {
+        self.change(id, |node| {
+            become_state(node, next);
+            node.leased = 0;
+            (node.breaker, node.note) = (BreakerState::Closed, None);
+            (node.cpu_pressure, node.memory_pressure, node.memory_available_bytes) = (None, None, None);
+        });
+    }
+
+    /// The links of all workers have ended with their dispatcher. Those that live are welcomed by the next one, which may be
+    /// another master's; the others must not be listed as up when this master leads again.
+    pub fn unlink_all(&self) {
+        let is_linked =
+            |node: &&NodeView| node.role == Role::Worker && matches!(node.state, NodeState::Up | NodeState::Draining);
+        let linked: Vec<NodeId> = self.lock().values().filter(is_linked).map(|node| node.id.clone()).collect();
+        for id in linked {
+            self.unlinked(&id, NodeState::Known);
+        }
+    }
+
+    pub fn leased(&self, id: &NodeId, leased: u32) {
+        self.change(id, |node| node.leased = leased);
+    }
+
+    pub fn completed(&self, id: &NodeId, rows: u64, busy_us: u64) {
+        self.change(id, |node| {
+            node.shards_done += 1;
+            let slots = f64::from(node.slots.max(1));
+            let rate = rows as f64 / (busy_us.max(1) as f64 / 1e6) * slots;
+            node.rows_per_s = match node.shards_done {
+                1 => rate,
+                _ => node.rows_per_s + RATE_WEIGHT * (rate - node.rows_per_s),
+            };
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::leadership::Leader;
+
+    fn seen(table: &NodeTable, id: &str, role: Role) -> NodeId {
+        let id = NodeId::try_from(id.to_owned()).expect("a node id");
+        let (zone, version, gossip) = (String::new(), String::new(), String::new());
+        table.gossiped(&GossipNode { id: id.clone(), role, slots: 1, zone, version, gossip });
+        id
+    }
+
+    fn states(table: &NodeTable, now_ms: u64) -> Vec<(String, NodeState)> {
+        table.all_at(now_ms).into_iter().map(|node| (node.id.to_string(), node.state)).collect()
+    }
+
+    #[test]
+    fn node_that_has_gone_is_listed_for_a_while_with_how_it_went() {
+        let table = NodeTable::new(1_000_000);
+        let (left, lost) = (seen(&table, "a", Role::Worker), seen(&table, "b", Role::Master));
+        seen(&table, "c", Role::Master);
+        table.gossiped_down(&left, true);
+        table.gossiped_down(&lost, false);
+        let now_ms = unix_ms();
+        let there = ("c".to_owned(), NodeState::Up);
+        let gone = [("a".to_owned(), NodeState::Left), ("b".to_owned(), NodeState::Lost)];
+        assert_eq!(states(&table, now_ms), [&gone[..], std::slice::from_ref(&there)].concat());
+        assert_eq!(states(&table, now_ms + 1_000_000), [there]);
+    }
+
+    #[test]
+    fn the_master_that_leads_is_marked_and_no_other() {
+        let table = NodeTable::default();
+        let [one, other] = ["a", "b"].map(|id| seen(&table, id, Role::Master));
+        let (lead, leads) = tokio::sync::watch::channel(Lead::Here { term: 1 });
+        table.follow(one.clone(), Leadership::following(leads));
+        let marked = || table.all().into_iter().filter(|node| node.leader).map(|node| node.id).collect::<Vec<_>>();
+        assert_eq!(marked(), [one]);
+        lead.send_replace(Lead::Elsewhere(Leader { node_id: other.clone(), http: ([10, 0, 0, 1], 1).into() }));
+        assert_eq!(marked(), [other]);
+        lead.send_replace(Lead::Nobody);
+        assert_eq!(marked(), []);
+    }
+
+    #[test]
+    fn only_a_node_that_has_gone_is_forgotten() {
+        let table = NodeTable::default();
+        let id = seen(&table, "a", Role::Worker);
+        assert_eq!(table.forget(&id).expect_err("it is there").code, "node_is_there");
+        table.unlinked(&id, NodeState::Lost);
+        table.forget(&id).expect("forgotten");
+        assert_eq!(table.forget(&id).expect_err("it is not known").code, "unknown_node");
+        // Gossip that comes late makes no new node of it.
+        table.gossiped_down(&id, false);
+        assert_eq!(table.all(), []);
+    }
+}

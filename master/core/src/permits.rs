@@ -1,0 +1,77 @@
+//! Permits for work that takes long and can't be interrupted. A namespace has one at a time, so that its work waits behind
+//! its own, and that of others does not.
+
+use quipu_api::service::{Code, ServiceError};
+use quipu_spec::access::Namespace;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Namespaces that have a permit at once. Each takes a processor, and memory that no ledger counts.
+const PERMITS_MAX: usize = 2;
+
+/// The permits for one kind of work.
+#[derive(Debug)]
+pub struct NamespacePermits {
+    all: Arc<Semaphore>,
+    /// Callers who see all namespaces have one together.
+    own: Mutex<BTreeMap<Option<Namespace>, Arc<Semaphore>>>,
+}
+
+/// Given back when it is dropped.
+#[derive(Debug)]
+pub struct NamespacePermit {
+    _held: [Option<OwnedSemaphorePermit>; 2],
+}
+
+impl Default for NamespacePermits {
+    fn default() -> Self {
+        Self { all: Arc::new(Semaphore::new(PERMITS_MAX)), own: Mutex::default() }
+    }
+}
+
+impl NamespacePermits {
+    /// Waits for the earlier work of the namespace, and then for at most one piece of each other one.
+    pub async fn take(&self, namespace: Option<&Namespace>) -> NamespacePermit {
+        let own = {
+            let mut own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
+            own.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
+            Arc::clone(own.entry(namespace.cloned()).or_insert_with(|| Arc::new(Semaphore::new(1))))
+        };
+        // Nobody closes them.
+        NamespacePermit { _held: [own.acquire_owned().await.ok(), Arc::clone(&self.all).acquire_owned().await.ok()] }
+    }
+}
+
+impl NamespacePermit {
+    /// Does the work on a thread that may block. The permit is held to its end, also where nobody waits for it any more.
+    pub async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, ServiceError> {
+        let done = tokio::task::spawn_blocking(move || {
+            let _permit = self;
+            work()
+        });
+        done.await.map_err(|panic| ServiceError::new(Code::Panic, format!("the request met a defect: {panic}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    #[test]
+    fn namespace_waits_behind_its_own_work_and_others_pass_it() {
+        let permits = NamespacePermits::default();
+        let [greedy, second, third] = ["a", "b", "c"].map(|name| name.parse::<Namespace>().expect("a name"));
+        let first = permits.take(Some(&greedy)).now_or_never().expect("free");
+        let mut again = Box::pin(permits.take(Some(&greedy)));
+        assert!((&mut again).now_or_never().is_none());
+        let _second = permits.take(Some(&second)).now_or_never().expect("one is left for others");
+        let mut later = Box::pin(permits.take(Some(&third)));
+        assert!((&mut later).now_or_never().is_none());
+        drop(first);
+        assert!((&mut again).now_or_never().is_none(), "who had none comes first");
+        drop(later.now_or_never().expect("its turn"));
+        assert!(again.now_or_never().is_some());
+    }
+}

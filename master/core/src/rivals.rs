@@ -1,0 +1,145 @@
+//! Masters of the same cluster that lead another store.
+//!
+//! Two such masters share the workers, and know nothing of each other's jobs. That comes of a command on the wrong
+//! machine, or of a network that was cut; so a master does not begin beside another one, and says so where it learns of
+//! it later. Masters that lead one store are no rivals.
+
+use crate::leadership::Leadership;
+use crate::nodes::NodeTable;
+use quipu_master_store::Store;
+use quipu_net::membership::{GossipHandle, Member, Membership};
+use quipu_spec::ids::{NodeId, Role};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use uuid::Uuid;
+
+/// How long a master that has seeds waits for one of them to answer, before it begins alone.
+const SEEDS_PATIENCE: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rival {
+    pub node_id: NodeId,
+    /// Of its link, or else of its gossip.
+    pub address: SocketAddr,
+}
+
+impl fmt::Display for Rival {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at {}", self.node_id, self.address)
+    }
+}
+
+impl Rival {
+    /// The warning for an operator, with its remedy.
+    pub fn warning(&self) -> String {
+        format!(
+            "master {self} is in this cluster too, with a store of its own: each has its own jobs and its own workers. \
+             Stop the one that is not wanted; its workers come over to the other"
+        )
+    }
+}
+
+/// The rivals of this master among these members. A predecessor at its own address is none.
+fn among(members: &[Member], me: &Member, store: Uuid) -> BTreeSet<Rival> {
+    let rivals = members.iter().filter(|member| {
+        let facts = &member.identity;
+        facts.role == Role::Master && facts.store.is_some_and(|other| other != store) && member.gossip != me.gossip
+    });
+    rivals
+        .map(|member| Rival { node_id: member.id().clone(), address: member.identity.rpc.unwrap_or(member.gossip) })
+        .collect()
+}
+
+/// Watches gossip for the rivals of the master that leads `store`.
+pub struct Lookout {
+    pub gossip: GossipHandle,
+    pub store: Arc<Store>,
+    /// After this time gossip has noticed that a node is dead.
+    pub verdict: Duration,
+}
+
+impl Lookout {
+    fn rivals(&self) -> BTreeSet<Rival> {
+        among(&self.gossip.members(), &self.gossip.me(), self.store.id())
+    }
+
+    /// A rival that lives, if the seeds know one.
+    pub async fn first(&self) -> Option<Rival> {
+        let mut events = self.gossip.events();
+        if self.gossip.members().is_empty() {
+            // Nobody may answer: then this is the first node.
+            let _ = timeout(SEEDS_PATIENCE, events.recv()).await;
+        }
+        let mut seen = self.rivals();
+        if !seen.is_empty() {
+            sleep(self.verdict).await;
+            let still = self.rivals();
+            seen.retain(|rival| still.contains(rival));
+        }
+        seen.pop_first()
+    }
+
+    /// Tells of the rivals that come and go later, for as long as the master runs.
+    pub async fn watch(self, nodes: Arc<NodeTable>, leadership: Leadership) {
+        let (mut before, mut told) = (BTreeSet::new(), BTreeSet::new());
+        loop {
+            // One that does not lead may not have the others' store yet.
+            let now = if leadership.is_here() { self.rivals() } else { BTreeSet::new() };
+            let sure: BTreeSet<Rival> = now.intersection(&before).cloned().collect();
+            for rival in sure.difference(&told) {
+                tracing::error!(warning = rival.warning(), "the cluster has another master with a store of its own");
+            }
+            for rival in told.difference(&sure) {
+                tracing::info!(node_id = %rival.node_id, "the master with another store has gone");
+            }
+            if sure != told {
+                nodes.set_rivals(sure.iter().cloned().collect());
+            }
+            (before, told) = (now, sure);
+            sleep(self.verdict).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_net::membership::Identity;
+    use quipu_spec::ids::Generation;
+
+    fn master(id: &str, port: u16, store: Option<Uuid>) -> Member {
+        let identity = Identity {
+            node_id: NodeId::try_from(id.to_owned()).unwrap(),
+            generation: Generation(1),
+            role: if store.is_some() { Role::Master } else { Role::Worker },
+            rpc: None,
+            http: None,
+            store,
+            slots: 0,
+            zone: String::new(),
+            version: String::new(),
+            boot_id: Uuid::new_v4(),
+            log: None,
+            leads: None,
+        };
+        Member { identity, gossip: SocketAddr::from(([10, 0, 0, 1], port)) }
+    }
+
+    #[test]
+    fn only_masters_of_another_store_are_rivals() {
+        let (own, other) = (Uuid::new_v4(), Uuid::new_v4());
+        let me = master("me", 1, Some(own));
+        let members = [
+            master("replica", 2, Some(own)),
+            master("worker", 3, None),
+            master("predecessor", 1, Some(other)),
+            master("stranger", 4, Some(other)),
+        ];
+        let rivals: Vec<String> = among(&members, &me, own).iter().map(ToString::to_string).collect();
+        assert_eq!(rivals, ["stranger at 10.0.0.1:4"]);
+    }
+}

@@ -1,0 +1,338 @@
+//! When a recurring job runs: a pure function of its pattern, of the runs that are decided already, and of the time.
+
+use crate::calendar::CronPattern;
+use quipu_api::service::{Code, ServiceError};
+use quipu_master_store::record::ScheduleRecord;
+use quipu_spec::access::Namespace;
+use quipu_spec::job::{JobSpec, MissedRuns, Overlap, ScheduleSpec};
+use std::collections::BTreeSet;
+
+/// A run that is decided later than this after its time is late: the master was down, or the schedule was paused.
+const LATE_MS: u64 = 5_000;
+/// Runs that are checked at once, so that a pattern of seconds and a long absence do not keep the master busy.
+const LOOK_MAX: u32 = 10_000;
+
+/// A schedule's rules for runs that are late, or meet an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RunRules {
+    pub missed: MissedRuns,
+    /// How late a run may be that is made up for.
+    pub missed_within_ms: Option<u64>,
+    /// Late runs that are made up for at most, the newest.
+    pub catch_up_max: u32,
+    pub overlap: Overlap,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ScheduleDecision {
+    /// No run is due before this time; without one, the pattern has no further run.
+    Wait(Option<u64>),
+    /// Submit the run that was due at this time.
+    Run { due_ms: u64, earlier: EarlierRuns },
+    Skip {
+        runs: u64,
+        /// The time of the last skipped run.
+        up_to_ms: u64,
+        reason: SkipReason,
+    },
+}
+
+/// The treatment of runs that have not ended when the next one is submitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EarlierRuns {
+    /// They go on beside it; or there are none.
+    GoOn,
+    /// It waits for their end.
+    GoFirst,
+    /// They are cancelled.
+    End,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SkipReason {
+    /// No master ran, or the schedule was paused.
+    Missed,
+    /// An earlier run has not ended.
+    Overlap,
+}
+
+impl RunRules {
+    /// How late a run may be, to be submitted at all.
+    fn window_ms(&self) -> u64 {
+        match self.missed {
+            MissedRuns::Skip => LATE_MS,
+            MissedRuns::Run => self.missed_within_ms.map_or(u64::MAX, |ms| ms.max(LATE_MS)),
+        }
+    }
+
+    /// Decides about a run that is due, or was, while an earlier one has not ended.
+    fn beside_earlier(&self, due_ms: u64, now_ms: u64) -> ScheduleDecision {
+        let run = |earlier| ScheduleDecision::Run { due_ms, earlier };
+        match self.overlap {
+            Overlap::Allow => run(EarlierRuns::GoOn),
+            Overlap::Queue => run(EarlierRuns::GoFirst),
+            Overlap::Replace => run(EarlierRuns::End),
+            // Runs that are made up for are due together: they come one after the other, or only the first would come.
+            Overlap::Skip if is_older(due_ms, LATE_MS, now_ms) => run(EarlierRuns::GoFirst),
+            Overlap::Skip => ScheduleDecision::Skip { runs: 1, up_to_ms: due_ms, reason: SkipReason::Overlap },
+        }
+    }
+}
+
+/// Decides about the next runs of a schedule. Runs up to `decided_ms` are decided; `is_busy` says whether a submitted one
+/// has not ended.
+pub fn decide(
+    pattern: &CronPattern,
+    decided_ms: u64,
+    rules: &RunRules,
+    is_busy: bool,
+    now_ms: u64,
+) -> ScheduleDecision {
+    let Some(first_ms) = pattern.next_after(decided_ms) else { return ScheduleDecision::Wait(None) };
+    if first_ms > now_ms {
+        return ScheduleDecision::Wait(Some(first_ms));
+    }
+    let due = std::iter::successors(Some(first_ms), |last_ms| pattern.next_after(*last_ms));
+    let due: Vec<u64> = due.take_while(|due_ms| *due_ms <= now_ms).take(LOOK_MAX as usize).collect();
+    // They are in order, so those that are too old come first; of the others that are late, the newest are kept.
+    let too_old = due.partition_point(|due_ms| is_older(*due_ms, rules.window_ms(), now_ms));
+    let late = due.partition_point(|due_ms| is_older(*due_ms, LATE_MS, now_ms));
+    let skipped = too_old.max(late.saturating_sub(rules.catch_up_max as usize));
+    match skipped.checked_sub(1).and_then(|last| due.get(last)) {
+        Some(&up_to_ms) => ScheduleDecision::Skip { runs: skipped as u64, up_to_ms, reason: SkipReason::Missed },
+        None if is_busy => rules.beside_earlier(first_ms, now_ms),
+        None => ScheduleDecision::Run { due_ms: first_ms, earlier: EarlierRuns::GoOn },
+    }
+}
+
+fn is_older(due_ms: u64, age_ms: u64, now_ms: u64) -> bool {
+    due_ms.saturating_add(age_ms) < now_ms
+}
+
+/// A schedule's accepted spec. Fails where the record is damaged.
+pub fn spec_of(record: &ScheduleRecord) -> Result<ScheduleSpec, ServiceError> {
+    serde_json::from_slice(&record.spec)
+        .map_err(|cause| ServiceError::new(Code::BadSpec, format!("read a schedule's spec: {cause}")))
+}
+
+/// The uploads that schedules read, with their namespaces: they are needed whether or not a job is there that reads them.
+#[derive(Debug, Default)]
+pub struct ScheduledUploads(BTreeSet<(String, Namespace)>);
+
+impl ScheduledUploads {
+    pub fn of<'a>(specs: impl IntoIterator<Item = &'a ScheduleSpec>) -> Self {
+        Self::of_jobs(specs.into_iter().map(|spec| &spec.job))
+    }
+
+    pub fn of_jobs<'a>(specs: impl IntoIterator<Item = &'a JobSpec>) -> Self {
+        let uploads =
+            |spec: &'a JobSpec| spec.uploads().map(|digest| (digest.to_owned(), spec.queue.namespace.clone()));
+        Self(specs.into_iter().flat_map(uploads).collect())
+    }
+
+    /// By digest and owner.
+    pub fn into_all(self) -> BTreeSet<(String, Namespace)> {
+        self.0
+    }
+
+    /// Whether a schedule reads this upload: one of a namespace, or any.
+    pub fn reads(&self, digest: &str, namespace: Option<&Namespace>) -> bool {
+        match namespace {
+            Some(namespace) => self.0.contains(&(digest.to_owned(), namespace.clone())),
+            None => self.0.iter().any(|(read, _)| read == digest),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const MINUTE: u64 = 60_000;
+    const MISSED: SkipReason = SkipReason::Missed;
+
+    fn rules(missed: MissedRuns, overlap: Overlap) -> RunRules {
+        RunRules { missed, missed_within_ms: None, catch_up_max: 3, overlap }
+    }
+
+    fn run(minute: u64, earlier: EarlierRuns) -> ScheduleDecision {
+        ScheduleDecision::Run { due_ms: minute * MINUTE, earlier }
+    }
+
+    fn decide_by(minutes: f64, rules: &RunRules, is_busy: bool) -> ScheduleDecision {
+        let pattern = CronPattern::parse("* * * * *", "UTC").expect("a pattern");
+        decide(&pattern, 0, rules, is_busy, (minutes * MINUTE as f64) as u64)
+    }
+
+    fn decide_at(minutes: f64, missed: MissedRuns) -> ScheduleDecision {
+        decide_by(minutes, &rules(missed, Overlap::Skip), false)
+    }
+
+    #[test]
+    fn a_run_that_is_due_is_submitted_once_its_time_has_come() {
+        assert_eq!(decide_at(0.5, MissedRuns::Skip), ScheduleDecision::Wait(Some(MINUTE)));
+        assert_eq!(decide_at(1.0, MissedRuns::Skip), run(1, EarlierRuns::GoOn));
+        assert_eq!(decide_at(1.05, MissedRuns::Run), run(1, EarlierRuns::GoOn));
+    }
+
+    #[test]
+    fn missed_runs_are_left_out_where_that_is_asked_for() {
+        let skip = |runs| ScheduleDecision::Skip { runs, up_to_ms: runs * MINUTE, reason: MISSED };
+        assert_eq!(decide_at(4.5, MissedRuns::Skip), skip(4));
+        assert_eq!(decide_at(4.01, MissedRuns::Skip), skip(3), "the fourth is not late");
+    }
+
+    #[test]
+    fn missed_runs_are_made_up_for_oldest_first_up_to_the_limit_and_the_window() {
+        assert_eq!(decide_at(3.5, MissedRuns::Run), run(1, EarlierRuns::GoOn));
+        let skip = |runs| ScheduleDecision::Skip { runs, up_to_ms: runs * MINUTE, reason: MISSED };
+        assert_eq!(decide_at(5.5, MissedRuns::Run), skip(2));
+        let within = RunRules { missed_within_ms: Some(2 * MINUTE), ..rules(MissedRuns::Run, Overlap::Skip) };
+        assert_eq!(decide_by(3.5, &within, false), skip(1));
+        assert_eq!(decide_by(2.5, &within, false), run(1, EarlierRuns::GoOn));
+    }
+
+    #[test]
+    fn an_earlier_run_that_goes_on_is_met_as_the_schedule_says() {
+        let meet = |minutes, missed, overlap| decide_by(minutes, &rules(missed, overlap), true);
+        let skipped = ScheduleDecision::Skip { runs: 1, up_to_ms: MINUTE, reason: SkipReason::Overlap };
+        assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Skip), skipped);
+        assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Queue), run(1, EarlierRuns::GoFirst));
+        assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Replace), run(1, EarlierRuns::End));
+        assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Allow), run(1, EarlierRuns::GoOn));
+        assert_eq!(meet(1.5, MissedRuns::Run, Overlap::Skip), run(1, EarlierRuns::GoFirst), "it is made up for");
+    }
+
+    #[test]
+    fn a_long_absence_is_looked_at_in_bounded_pieces() {
+        let pattern = CronPattern::parse("* * * * * *", "UTC").expect("a pattern");
+        let now_ms = 365 * 24 * 60 * MINUTE;
+        match decide(&pattern, 0, &rules(MissedRuns::Run, Overlap::Skip), false, now_ms) {
+            ScheduleDecision::Skip { runs, .. } => assert_eq!(runs, u64::from(LOOK_MAX) - 3),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn an_upload_is_in_use_from_one_run_of_its_schedule_to_the_next() {
+        let spec = r#"{"cron":"@monthly","job":{"queue":{"namespace":"a"},"kind":{"map":{"formula":"x","name":"y",
+            "schema":{"format":"csv","delimiter":44,"columns":[]},"input":{"uploaded":{"digest":"d"}}}}}}"#;
+        let uploads = ScheduledUploads::of(&[serde_json::from_str(spec).expect("a spec")]);
+        let [own, other]: [Namespace; 2] = ["a", "b"].map(|name| name.parse().expect("a name"));
+        assert!(uploads.reads("d", None) && uploads.reads("d", Some(&own)));
+        assert!(!uploads.reads("d", Some(&other)) && !uploads.reads("e", None));
+    }
+
+    /// Weeks with a change of clocks, in both directions, by an hour and by half of one, at night and at midnight.
+    const CHANGES: [(&str, &str); 7] = [
+        ("Europe/Paris", "2026-03-26T00:00:00Z"),
+        ("Europe/Paris", "2026-10-22T00:00:00Z"),
+        ("America/New_York", "2026-03-05T00:00:00Z"),
+        ("Australia/Lord_Howe", "2026-10-01T00:00:00Z"),
+        ("Australia/Lord_Howe", "2026-04-02T00:00:00Z"),
+        ("Africa/Cairo", "2026-04-21T00:00:00Z"),
+        ("UTC", "2026-01-01T00:00:00Z"),
+    ];
+    const PATTERNS: [&str; 5] = ["*/7 * * * *", "0 * * * *", "30 2 * * *", "15 0,1,2,3 * * *", "30 0 * * MON-FRI"];
+
+    fn moment(text: &str) -> u64 {
+        crate::calendar::parse_time(text, 0, "UTC").expect("a time")
+    }
+
+    fn any_rules() -> impl Strategy<Value = RunRules> {
+        let overlap = vec![Overlap::Skip, Overlap::Queue, Overlap::Replace, Overlap::Allow];
+        let missed = vec![MissedRuns::Skip, MissedRuns::Run];
+        let within = prop::option::of(0..600 * MINUTE);
+        (prop::sample::select(missed), within, 0..20_u32, prop::sample::select(overlap)).prop_map(
+            |(missed, missed_within_ms, catch_up_max, overlap)| RunRules {
+                missed,
+                missed_within_ms,
+                catch_up_max,
+                overlap,
+            },
+        )
+    }
+
+    proptest! {
+        /// A master that is awake in some spans and away in others, and runs that take their time.
+        #[test]
+        fn each_run_is_decided_once_and_by_the_rules(
+            place in prop::sample::select(&CHANGES[..]),
+            pattern in prop::sample::select(&PATTERNS[..]),
+            rules in any_rules(),
+            absences in prop::collection::vec((1..900 * MINUTE, 1..900 * MINUTE), 0..6),
+            lengths in prop::collection::vec(1..300 * MINUTE, 1..8),
+        ) {
+            let pattern = CronPattern::parse(pattern, place.0).expect("a pattern");
+            let start_ms = moment(place.1);
+            let end_ms = start_ms + 6 * 24 * 60 * MINUTE;
+            // Times at which the master is away.
+            let (mut away, mut at_ms) = (Vec::new(), start_ms);
+            for (awake, absent) in absences {
+                away.push(at_ms + awake..at_ms + awake + absent);
+                at_ms += awake + absent;
+            }
+            let (mut now_ms, mut decided_ms) = (start_ms, start_ms);
+            // Submitted runs: when they begin and end.
+            let mut runs: Vec<std::ops::Range<u64>> = Vec::new();
+            let mut decided = 0;
+            while now_ms < end_ms {
+                if let Some(absence) = away.iter().find(|absence| absence.contains(&now_ms)) {
+                    now_ms = absence.end;
+                }
+                let is_busy = runs.iter().any(|run| run.end > now_ms);
+                match decide(&pattern, decided_ms, &rules, is_busy, now_ms) {
+                    ScheduleDecision::Wait(Some(at_ms)) => {
+                        prop_assert!(at_ms > now_ms);
+                        now_ms = at_ms;
+                    }
+                    ScheduleDecision::Wait(None) => prop_assert!(false, "the pattern has an end"),
+                    ScheduleDecision::Skip { runs: skipped, up_to_ms, reason } => {
+                        prop_assert!(up_to_ms > decided_ms && up_to_ms <= now_ms);
+                        let late = is_older(up_to_ms, LATE_MS, now_ms);
+                        match reason {
+                            SkipReason::Missed => prop_assert!(late),
+                            SkipReason::Overlap => {
+                                prop_assert!(!late && is_busy && rules.overlap == Overlap::Skip && skipped == 1);
+                            }
+                        }
+                        decided += skipped;
+                        decided_ms = up_to_ms;
+                    }
+                    ScheduleDecision::Run { due_ms, earlier } => {
+                        prop_assert_eq!(Some(due_ms), pattern.next_after(decided_ms));
+                        prop_assert!(due_ms <= now_ms && now_ms - due_ms <= rules.window_ms());
+                        let last_ms = runs.iter().map(|run| run.end).max().unwrap_or(0);
+                        let begin_ms = if earlier == EarlierRuns::GoFirst { last_ms.max(now_ms) } else { now_ms };
+                        if earlier == EarlierRuns::End {
+                            runs.iter_mut().for_each(|run| run.end = run.end.min(now_ms));
+                        }
+                        let beside = runs.iter().any(|run| run.end > begin_ms);
+                        prop_assert!(!beside || rules.overlap == Overlap::Allow, "two at once");
+                        runs.push(begin_ms..begin_ms + lengths[runs.len() % lengths.len()]);
+                        decided += 1;
+                        decided_ms = due_ms;
+                    }
+                }
+            }
+            let due = std::iter::successors(pattern.next_after(start_ms), |last_ms| pattern.next_after(*last_ms));
+            prop_assert_eq!(decided, due.take_while(|due_ms| *due_ms <= decided_ms).count() as u64);
+        }
+
+        #[test]
+        fn a_time_of_the_day_comes_once_a_day_whatever_clocks_do(
+            place in prop::sample::select(&CHANGES[..]),
+            (hour, minute) in (0..24, 0..60),
+        ) {
+            let pattern = CronPattern::parse(&format!("{minute} {hour} * * *"), place.0).expect("a pattern");
+            let zone = jiff::tz::TimeZone::get(place.0).expect("a zone");
+            let day = |ms: u64| jiff::Timestamp::from_millisecond(ms as i64).expect("a time").to_zoned(zone.clone()).date();
+            let runs = std::iter::successors(pattern.next_after(moment(place.1)), |last_ms| pattern.next_after(*last_ms));
+            let days: Vec<_> = runs.take(7).map(day).collect();
+            for pair in days.windows(2) {
+                prop_assert_eq!(pair[0].tomorrow().expect("a day"), pair[1]);
+            }
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The backup of a running master, as a stream.
+
+use super::MasterService;
+use crate::jobs::opening::{ResultStorage, store_error};
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use quipu_api::service::{Code, ServiceError, no_backup};
+use quipu_master_store::backup::LiveBackup;
+use quipu_master_store::blobs::PIECE_BYTES;
+use std::io::{self, BufWriter, Write};
+use tokio::sync::{Semaphore, mpsc};
+
+/// Pieces that wait for the client.
+const PIECES_MAX: usize = 4;
+/// Each backup has a thread, and keeps the room of what is forgotten meanwhile.
+static BACKUPS: Semaphore = Semaphore::const_new(2);
+
+struct PieceWriter(mpsc::Sender<Result<Bytes, ServiceError>>);
+
+impl Write for PieceWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes))).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl MasterService {
+    pub(super) async fn stream_backup(&self) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
+        let ResultStorage::Disk { folder, .. } = &self.opener.results else { return Err(no_backup()) };
+        let data_dir = folder.parent().ok_or_else(no_backup)?.to_owned();
+        let busy = |_| ServiceError::new(Code::TooManyRequests, "two backups are being made already").retry_after(5);
+        let turn = BACKUPS.try_acquire().map_err(busy)?;
+        let begin = move |service: &Self| LiveBackup::begin(service.store(), &data_dir).map_err(store_error);
+        let backup = self.on_blocking_thread(begin).await?;
+        if let Some(members) = &self.masters {
+            members.fetch_missing().await?;
+        }
+        let (pieces, mut written) = mpsc::channel(PIECES_MAX);
+        tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            if let Err(error) = backup.write(BufWriter::with_capacity(PIECE_BYTES, PieceWriter(pieces.clone()))) {
+                // A client that has gone has no use for the reason.
+                let _ = pieces.blocking_send(Err(ServiceError::new(Code::Store, format!("write the backup: {error}"))));
+            }
+        });
+        Ok(stream::poll_fn(move |context| written.poll_recv(context)).boxed())
+    }
+}

@@ -1,0 +1,253 @@
+//! Changes of many jobs in one request.
+
+use super::MasterService;
+use crate::jobs::index::PausedBy;
+use crate::jobs::opening::{gone, store_error};
+use quipu_api::selection::{ChangedJobs, JobChange, JobSelection, JobSelector};
+use quipu_api::service::{Code, JobQuery, JobState, ServiceError};
+use quipu_master_store::command::{Command, CommandOutcome};
+use quipu_master_store::reads::Reads;
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::JobId;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Jobs that are changed with one commit: others' commands wait no longer than that takes.
+const COMMIT_JOBS_MAX: usize = 5_000;
+/// How long a request waits until the ends of these are recorded.
+const ENDED_WITHIN: Duration = Duration::from_secs(30);
+/// Jobs of the index that are looked at while others wait for it.
+const INDEX_CHUNK: usize = 4_096;
+
+/// Jobs, and whether each was changed, or why it can't be.
+type Outcomes = Vec<(JobId, Result<bool, ServiceError>)>;
+
+impl MasterService {
+    pub(super) async fn change_selected(
+        &self,
+        selection: JobSelection,
+        change: JobChange,
+    ) -> Result<ChangedJobs, ServiceError> {
+        let named: BTreeSet<JobId> = selection.jobs.iter().filter_map(JobSelector::named).collect();
+        let select = move |service: &Self| Ok(service.select(&selection, change));
+        let (jobs, mut answer) = self.on_blocking_thread(select).await?;
+        for jobs in jobs.chunks(COMMIT_JOBS_MAX) {
+            let outcomes = match change {
+                JobChange::Cancel => {
+                    answer.changed += self.end_jobs(jobs).await?;
+                    continue;
+                }
+                JobChange::Forget => self.forget_jobs(jobs.to_vec()).await?,
+                JobChange::Pause => self.set_terms(jobs, Some(true), None).await?,
+                JobChange::Resume => self.set_terms(jobs, Some(false), None).await?,
+                JobChange::Prioritise(priority) => self.set_terms(jobs, None, Some(priority)).await?,
+            };
+            for (job, outcome) in outcomes {
+                match outcome {
+                    Ok(is_changed) => answer.changed += u64::from(is_changed),
+                    Err(error) if named.contains(&job) => answer.refuse(job, error),
+                    // It is not what it was when it was selected.
+                    Err(_) => {}
+                }
+            }
+        }
+        Ok(answer)
+    }
+
+    /// Pauses or resumes jobs, or gives them another priority.
+    async fn set_terms(
+        &self,
+        jobs: &[JobId],
+        paused: Option<bool>,
+        priority: Option<i8>,
+    ) -> Result<Outcomes, ServiceError> {
+        let commands = jobs.iter().map(|&job| Command::ChangeJob { job, paused, priority }).collect();
+        let outcomes = self.store().decide(commands).await.map_err(store_error)?;
+        self.tell_of_changes();
+        let outcome = |(&job, outcome): (&JobId, CommandOutcome)| {
+            let is_changed = match outcome {
+                CommandOutcome::Done => Ok(true),
+                CommandOutcome::Ignored => Ok(false),
+                CommandOutcome::Ended => Err(ServiceError::new(Code::JobEnded, format!("job {job} has ended"))),
+                _ => Err(gone(job)),
+            };
+            (job, is_changed)
+        };
+        Ok(jobs.iter().zip(outcomes).map(outcome).collect())
+    }
+
+    /// Pauses or resumes a namespace, or the whole queue.
+    pub(super) async fn pause(&self, namespace: Option<Namespace>, paused: bool) -> Result<(), ServiceError> {
+        // One after the other: the index gets what is recorded last.
+        let _one = self.jobs.pausing.lock().await;
+        let command = Command::PauseQueue { namespace, paused };
+        self.store().decide(vec![command]).await.map_err(store_error)?;
+        self.on_blocking_thread(|service| {
+            let (namespaces, is_all) = service.store().pauses().map_err(store_error)?;
+            service.jobs.index(|index| index.pause(namespaces, is_all));
+            Ok(())
+        })
+        .await?;
+        self.tell_of_changes();
+        Ok(())
+    }
+
+    fn tell_of_changes(&self) {
+        // A dispatcher that is being started reads the index.
+        if let Some(dispatcher) = &*self.dispatcher.borrow() {
+            dispatcher.jobs_changed();
+        }
+    }
+
+    /// The selected jobs, each once, newest first: if the next ones in the queue were cancelled first, those after them
+    /// would be opened in their place.
+    fn select(&self, selection: &JobSelection, change: JobChange) -> (Vec<JobId>, ChangedJobs) {
+        let JobSelection { jobs, states, labels, name, namespace, schedule } = selection.clone();
+        let named = JobQuery { states, labels, name, namespace, schedule, ..JobQuery::default() };
+        let mut others = named.clone();
+        if others.states.is_empty() {
+            others.states = JobState::ALL.into_iter().filter(|state| change.suits(*state)).collect();
+        }
+        let (mut found, mut answer) = (Vec::new(), ChangedJobs::default());
+        for selector in jobs {
+            match selector {
+                JobSelector::One(number) => {
+                    let job = JobId(number);
+                    let known = self.jobs.index(|index| Some((index.namespace_of(job)?, index.state(job)?)));
+                    match known.filter(|(own, _)| named.namespace.as_ref().is_none_or(|wanted| wanted == own)) {
+                        Some((_, state)) => found.extend(self.fits(&named, job, state).then_some(job)),
+                        None => answer.refuse(job, gone(job)),
+                    }
+                }
+                JobSelector::Range(first, last) => {
+                    let after = first.checked_sub(1).map(JobId);
+                    self.find(&JobQuery { after, ..others.clone() }, JobId(last), usize::MAX, &mut found);
+                }
+                JobSelector::Last(count) => {
+                    let newest = JobQuery { newest_first: true, ..others.clone() };
+                    self.find(&newest, JobId(0), count as usize, &mut found);
+                }
+                JobSelector::All => self.find(&others, JobId(u64::MAX), usize::MAX, &mut found),
+            }
+        }
+        found.sort_unstable_by(|a, b| b.cmp(a));
+        found.dedup();
+        answer.selected = found.len() as u64 + answer.refused_total;
+        (found, answer)
+    }
+
+    /// Finds at most so many jobs that match a query, up to the last one in its order.
+    fn find(&self, query: &JobQuery, last: JobId, most: usize, found: &mut Vec<JobId>) {
+        let (mut after, end) = (query.after, found.len().saturating_add(most));
+        let is_behind = |job: JobId| if query.newest_first { job < last } else { job > last };
+        loop {
+            let chunk: Vec<(JobId, JobState)> = self.jobs.index(|index| {
+                index.after(after, query.newest_first, query.namespace.as_ref()).take(INDEX_CHUNK).collect()
+            });
+            let Some(&(reached, _)) = chunk.last() else { return };
+            after = Some(reached);
+            for (job, state) in chunk {
+                if is_behind(job) || found.len() == end {
+                    return;
+                }
+                if self.fits(query, job, state) {
+                    found.push(job);
+                }
+            }
+        }
+    }
+
+    /// Whether a job matches a query, apart from its namespace. Its record is read only if the index does not tell.
+    fn fits(&self, query: &JobQuery, job: JobId, recorded: JobState) -> bool {
+        let has = |state| query.states.is_empty() || query.states.contains(&state);
+        // Running is not a durable state: the index has such a job as queued.
+        let is_told = recorded != JobState::Queued || has(JobState::Queued) == has(JobState::Running);
+        let needs_record = query.name.is_some() || !query.labels.is_empty() || query.schedule.is_some();
+        if is_told && (!has(recorded) || !needs_record) {
+            return has(recorded);
+        }
+        // It may have been removed since the index was read.
+        self.view(job).is_ok_and(|view| query.fits(&view))
+    }
+
+    /// Cancels jobs, and waits until their ends are recorded and published; gives how many were cancelled.
+    pub(super) async fn end_jobs(&self, jobs: &[JobId]) -> Result<u64, ServiceError> {
+        let mut restarts = self.dispatcher.clone();
+        restarts.mark_unchanged();
+        let open: Vec<JobId> = jobs.iter().copied().filter(|job| !self.jobs.is_over(*job)).collect();
+        if open.is_empty() {
+            return Ok(0);
+        }
+        if let Some(trouble) = self.store().trouble() {
+            // Their ends could not be recorded.
+            return Err(store_error(trouble));
+        }
+        self.dispatcher()?.cancel(open.clone())?;
+        let ended = async {
+            for job in &open {
+                self.until_over(*job).await;
+            }
+        };
+        tokio::select! {
+            () = ended => {}
+            _ = restarts.changed() => {
+                let message = "the master's dispatcher was started again before all jobs had ended";
+                return Err(ServiceError::new(Code::Restarting, message).retry_after(1));
+            }
+            () = tokio::time::sleep(ENDED_WITHIN) => {
+                let message = "the jobs were told to end, and the disk has not taken it yet; see `quipu job list`";
+                return Err(self.store().trouble().map_or_else(|| ServiceError::new(Code::StoreBusy, message), store_error));
+            }
+        }
+        let is_cancelled = |job: &&JobId| self.jobs.index(|index| index.state(**job)) == Some(JobState::Cancelled);
+        Ok(open.iter().filter(is_cancelled).count() as u64)
+    }
+
+    async fn until_over(&self, job: JobId) {
+        // Asked before, too: most of many have ended by then, and need no notifier.
+        while !self.jobs.is_over(job) {
+            let notifier = self.jobs.notifier(job);
+            let notified = notifier.notified();
+            tokio::pin!(notified);
+            notified.as_mut().enable();
+            if self.jobs.is_over(job) {
+                return;
+            }
+            notified.await;
+        }
+    }
+
+    /// Removes ended jobs with one commit.
+    pub(super) async fn forget_jobs(&self, jobs: Vec<JobId>) -> Result<Outcomes, ServiceError> {
+        let commands = jobs.iter().map(|&job| Command::Forget { job }).collect();
+        let outcomes = self.store().decide(commands).await.map_err(store_error)?;
+        self.on_blocking_thread(move |service| {
+            let outcome = |(job, outcome): (JobId, CommandOutcome)| {
+                let forgotten = match outcome {
+                    CommandOutcome::Done => {
+                        service.opener.remove_results(job);
+                        Ok(true)
+                    }
+                    CommandOutcome::NotEnded => {
+                        service.view(job).and_then(|view| Err(super::not_ended(job, view.state)))
+                    }
+                    _ => Err(gone(job)),
+                };
+                (job, forgotten)
+            };
+            Ok(jobs.into_iter().zip(outcomes).map(outcome).collect())
+        })
+        .await
+    }
+}
+
+/// Why nothing of a job is leased, for people.
+pub(super) fn explain_pause(job: JobId, by: &PausedBy) -> String {
+    match by {
+        PausedBy::Job => format!("it is paused: `quipu job resume {job}` lets it go on"),
+        PausedBy::Namespace(namespace) => {
+            format!("its namespace is paused: `quipu queue resume --namespace {namespace}` lets it go on")
+        }
+        PausedBy::Queue => "the queue is paused: `quipu queue resume` lets it go on".to_owned(),
+    }
+}

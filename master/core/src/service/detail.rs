@@ -1,0 +1,196 @@
+use super::MasterService;
+use crate::jobs::opening::{gone, store_error};
+use crate::jobs::view::view_of;
+use quipu_api::detail::{
+    AttemptList, ClusterView, FORMULAS_TOLD_MAX, FormulaForm, JobDetail, JobTally, NODES_TOLD_MAX, NodeAttempt,
+    PausedView, RUNNING_TOLD_MAX, RunningJob, ShardMap, StateCounts, StorageView,
+};
+use quipu_api::service::{JobService as _, JobState, JobView, ServiceError};
+use quipu_calc::program::JobProgram;
+use quipu_master_store::ledger::StoredKind;
+use quipu_master_store::reads::Reads;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::access::Namespace;
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::ids::{JobId, NodeId};
+use quipu_spec::job::{JobKind, JobSpec};
+use std::collections::BTreeMap;
+
+const NODE_ATTEMPTS_MAX: usize = 50;
+
+impl MasterService {
+    pub(super) fn detail_of(&self, job: JobId) -> Result<JobDetail, ServiceError> {
+        let mut spec = self.spec(job)?;
+        let form = form(&spec, &self.opener.admission.get().limits.formula);
+        let formulas = match &mut spec.kind {
+            JobKind::Eval { formulas } => {
+                let count = formulas.len() as u64;
+                formulas.truncate(FORMULAS_TOLD_MAX);
+                count
+            }
+            _ => 1,
+        };
+        Ok(JobDetail { spec, formulas, form })
+    }
+
+    pub(super) fn shard_map(&self, job: JobId) -> Result<ShardMap, ServiceError> {
+        if let Some(entry) = self.jobs.get(job) {
+            let view = entry.view();
+            let ranges = entry.recorded().progress.ranges.clone();
+            // While the length of the input is unknown, the map ends with the last shard.
+            let known = ranges.last().map_or(0, |&(_, end)| end).max(view.rows_done);
+            let mut map = ShardMap::new(view.rows_total.unwrap_or(known), entry.admitted.plan.granule);
+            self.jobs.attempts.fill(job, &mut map, Some(&ranges));
+            return Ok(map);
+        }
+        let record = self.opener.store.job(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        let rows = record.rows_total.unwrap_or(record.rows_done);
+        let plan = self.spec(job).ok().and_then(|spec| self.admission().plan_of(&spec));
+        let granule = plan.map_or(BLOCK_ROWS, |plan| plan.granule);
+        let mut map = ShardMap::new(rows, granule);
+        let whole = [(0, rows)];
+        let done: Option<&[(u64, u64)]> = match record.state {
+            _ if view_of(job, &record).has_results() => Some(&whole),
+            state if !state.is_final() => Some(&[]),
+            _ => None,
+        };
+        if !self.jobs.attempts.fill(job, &mut map, done) {
+            map.cells.clear();
+        }
+        Ok(map)
+    }
+
+    pub(super) fn cluster_view(&self) -> ClusterView {
+        let mut nodes = self.nodes.all();
+        let nodes_total = nodes.len() as u64;
+        if nodes.len() > NODES_TOLD_MAX {
+            nodes.sort_by_key(|node| node.state.is_gone());
+            nodes.truncate(NODES_TOLD_MAX);
+            nodes.sort_by(|a, b| a.id.cmp(&b.id));
+        }
+        let (jobs, jobs_running) = running(self.jobs.active().into_iter().map(|entry| entry.view()));
+        let jobs_pending = self.jobs.index(|index| index.pending_count()) as u64;
+        let (paused, storage, warnings) = (self.paused(None), self.storage(), self.warnings());
+        ClusterView { nodes, nodes_total, jobs, jobs_running, jobs_pending, paused, storage, warnings }
+    }
+
+    fn paused(&self, wanted: Option<&Namespace>) -> PausedView {
+        self.jobs.index(|index| {
+            let (namespaces, queue) = index.pauses();
+            let namespaces = namespaces.iter().filter(|name| wanted.is_none_or(|wanted| wanted == *name));
+            PausedView { queue, namespaces: namespaces.cloned().collect(), jobs: index.paused_count(wanted) }
+        })
+    }
+
+    pub(super) fn tally(&self, wanted: Option<&Namespace>) -> JobTally {
+        let counts = self.jobs.counts().into_iter().filter(|(name, _)| wanted.is_none_or(|wanted| wanted == name));
+        let counts = counts.map(|(name, counts)| {
+            let mut told = StateCounts::default();
+            JobState::ALL.into_iter().for_each(|state| *told.of(state) = counts.states[state as usize]);
+            (name, told)
+        });
+        JobTally { paused: self.paused(wanted), ..JobTally::new(counts.collect()) }
+    }
+
+    /// The sums of everything that is stored.
+    fn storage(&self) -> StorageView {
+        let ledger = &self.opener.ledger;
+        let room = ledger.disk().room();
+        let stored = ledger.stored();
+        let sum = |kind: StoredKind| stored.iter().map(|(_, bytes)| bytes[kind as usize]).sum();
+        StorageView {
+            disk_free_bytes: room.map(|room| room.free_bytes),
+            disk_free_min_bytes: room.map(|room| room.free_min_bytes),
+            result_bytes: sum(StoredKind::Results),
+            upload_bytes: sum(StoredKind::Uploads),
+            jobs_held: self.jobs.running().jobs_held,
+        }
+    }
+
+    pub(super) fn attempts_of(&self, job: JobId) -> Result<AttemptList, ServiceError> {
+        self.view(job)?;
+        Ok(self.jobs.attempts.of_job(job))
+    }
+
+    pub(super) fn attempts_on(&self, node: &NodeId) -> Vec<NodeAttempt> {
+        self.jobs.attempts.on_node(node, NODE_ATTEMPTS_MAX)
+    }
+}
+
+/// The running ones of these jobs, at most [`RUNNING_TOLD_MAX`] of each namespace, since a watcher may see only one; and how
+/// many there are.
+fn running(views: impl Iterator<Item = JobView>) -> (Vec<RunningJob>, u64) {
+    let (mut jobs, mut count) = (Vec::new(), 0);
+    let mut told: BTreeMap<Namespace, usize> = BTreeMap::new();
+    for view in views.filter(|view| view.state == JobState::Running) {
+        count += 1;
+        let told = told.entry(view.namespace.clone()).or_default();
+        if *told < RUNNING_TOLD_MAX {
+            *told += 1;
+            let rows_per_s = view.rows_done as f64 * 1000.0 / view.elapsed_ms.max(1) as f64;
+            jobs.push(RunningJob { view, rows_per_s });
+        }
+    }
+    (jobs, count)
+}
+
+/// How a job's only formula is evaluated; `None` for several formulas, or if it is no longer accepted.
+fn form(spec: &JobSpec, limits: &FormulaLimits) -> Option<FormulaForm> {
+    if matches!(&spec.kind, JobKind::Eval { formulas } if formulas.len() != 1) {
+        return None;
+    }
+    let (form, columns) = JobProgram::compile(spec, limits, TierChoice::Auto).ok()?.form()?;
+    Some(FormulaForm {
+        value_type: form.result_type.map(|ty| ty.name().to_owned()),
+        cost_ns: form.cost_ns,
+        columns: columns.iter().map(|(name, ty)| format!("{name}: {}", ty.name())).collect(),
+        lines: form.instructions.unwrap_or_default(),
+        because: form.because,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{JobState, JobView, RUNNING_TOLD_MAX, form, running};
+    use quipu_spec::evaluation::FormulaLimits;
+    use quipu_spec::ids::JobId;
+    use quipu_spec::job::JobSpec;
+
+    #[test]
+    fn many_jobs_of_one_namespace_do_not_hide_those_of_another() {
+        let mut spec: JobSpec = serde_json::from_str("{\"kind\":{\"eval\":{\"formulas\":[]}}}").unwrap();
+        let mut job = |id, namespace: &str| {
+            spec.queue.namespace = namespace.parse().unwrap();
+            JobView { state: JobState::Running, ..JobView::queued(JobId(id), &spec, 0) }
+        };
+        let mut jobs: Vec<JobView> = (0..500).map(|id| job(id, "many")).collect();
+        jobs.push(job(500, "one"));
+        let (told, count) = running(jobs.into_iter());
+        assert_eq!((told.len(), count), (RUNNING_TOLD_MAX + 1, 501));
+        assert_eq!(told.last().map(|job| job.view.id), Some(JobId(500)));
+    }
+
+    fn form_of(kind: &str) -> Option<quipu_api::detail::FormulaForm> {
+        let spec: JobSpec = serde_json::from_str(&format!("{{\"kind\":{kind}}}")).unwrap();
+        form(&spec, &FormulaLimits::default())
+    }
+
+    #[test]
+    fn form_of_a_formula_names_its_type_its_columns_and_its_instructions() {
+        let axes = r#"[{"name":"unused","values":{"list":[{"int":1}]}},
+            {"name":"x","values":{"int_range":{"start":0,"stop":9,"step":1}}}]"#;
+        let form = form_of(&format!(r#"{{"sweep":{{"formula":"x * 2","name":"r","axes":{axes}}}}}"#)).unwrap();
+        assert_eq!(form.value_type.as_deref(), Some("int"));
+        assert_eq!(form.columns, ["x: int"]);
+        assert!(form.lines.iter().any(|line| line.contains("column 0")), "{:?}", form.lines);
+        assert!(form.cost_ns > 0.0 && form.because.is_none());
+    }
+
+    #[test]
+    fn formula_without_a_typed_form_says_why_and_several_have_none() {
+        let form = form_of(r#"{"eval":{"formulas":["\"a\" + \"b\""]}}"#).unwrap();
+        assert_eq!(form.value_type.as_deref(), Some("string"));
+        assert!(form.lines.is_empty() && form.because.is_some());
+        assert!(form_of(r#"{"eval":{"formulas":["1","2"]}}"#).is_none());
+    }
+}

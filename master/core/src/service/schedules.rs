@@ -1,0 +1,229 @@
+//! Recurring jobs: a schedule is a record in the store, and the commit that submits a run also advances the record. So
+//! no run is submitted twice, whatever crashes in between.
+
+use super::MasterService;
+use crate::calendar::CronPattern;
+use crate::jobs::opening::store_error;
+use crate::schedules::spec_of;
+use quipu_api::service::{Code, EndedRun, RefusedRun, ScheduleChange, ScheduleView, ServiceError};
+use quipu_master_store::command::{Command, CommandOutcome};
+use quipu_master_store::keys::{KeyOwner, is_of_another_version, scoped_key};
+use quipu_master_store::ledger::{StorageRoom, StoredKind};
+use quipu_master_store::reads::Reads;
+use quipu_master_store::record::{RunEnd, ScheduleRecord, Table};
+use quipu_master_store::sequencer::unix_ms;
+use quipu_node::config::LimitsConfig;
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::ScheduleId;
+use quipu_spec::job::{MissedRuns, ScheduleSpec};
+use std::sync::Arc;
+
+pub(super) async fn add(
+    service: &MasterService,
+    spec: ScheduleSpec,
+    idempotency_key: Option<String>,
+) -> Result<ScheduleView, ServiceError> {
+    let store = &service.opener.store;
+    if !store.is_durable() {
+        let message = "an embedded cluster ends with its command; a recurring job needs a master with --cluster";
+        return Err(ServiceError::new(Code::NoSchedules, message));
+    }
+    service.opener.ledger.disk().check()?;
+    let json = check(service, &spec)?;
+    let digest = *blake3::Hasher::new().update(b"schedule").update(&json).finalize().as_bytes();
+    let namespace = &spec.job.queue.namespace;
+    let key = idempotency_key.map(|key| (scoped_key(KeyOwner::Schedule, namespace.as_str(), &key), digest));
+    let is_known =
+        || key.as_ref().is_some_and(|(key, _)| matches!(store.kv().get(Table::Keys, key.as_bytes()), Ok(Some(_))));
+    let room = match room(service, namespace, json.len() as u64) {
+        // It was added before: the store says which one it is.
+        Err(_) if is_known() => StorageRoom::default(),
+        room => room?,
+    };
+    let command = Command::AddSchedule { spec: json.into(), key };
+    let outcome = store.decide(vec![command]).await.map_err(store_error)?;
+    let is_the_same = |id| {
+        let Ok(Some(record)) = store.schedule(ScheduleId(id)) else { return false };
+        is_of_another_version(&spec, record.spec.len() as u64, || Some(record.spec))
+    };
+    let id = match outcome[..] {
+        [CommandOutcome::Scheduled(id)] => {
+            if let Some(charge) = room.written() {
+                service.opener.ledger.schedule_added(id, namespace.clone(), charge);
+            }
+            id
+        }
+        [CommandOutcome::Known(id)] => ScheduleId(id),
+        [CommandOutcome::KeyReused(id)] if is_the_same(id) => ScheduleId(id),
+        [CommandOutcome::KeyReused(id)] => {
+            let message =
+                format!("this idempotency key was used for schedule {id} with another body; choose a new key");
+            return Err(ServiceError::new(Code::IdempotencyKeyReused, message));
+        }
+        _ => return Err(ServiceError::new(Code::Store, format!("the store answered {outcome:?}"))),
+    };
+    one(service, id).await
+}
+
+/// Checks what a schedule says; gives it as it is stored.
+fn check(service: &MasterService, spec: &ScheduleSpec) -> Result<Vec<u8>, ServiceError> {
+    CronPattern::parse(&spec.cron, &spec.time_zone)
+        .map_err(|cause| ServiceError::new(Code::BadCron, cause.to_string()))?;
+    service.opener.admission.get().admit_new(&mut spec.job.clone())?;
+    service.opener.check_input(&spec.job)?;
+    if spec.job.sink.is_some() {
+        return Err(crate::jobs::opening::repeated_sink());
+    }
+    if spec.job.queue.not_before_ms.is_some() || !spec.job.queue.after.is_empty() {
+        let message = "a recurring job runs by its pattern; it can't wait for a time or for jobs as well";
+        return Err(ServiceError::new(Code::BadSchedule, message));
+    }
+    if spec.missed_within_ms.is_some() && spec.missed == MissedRuns::Skip {
+        let message = "missed_within_ms says which missed runs are made up for, and so needs \"missed\":\"run\"";
+        return Err(ServiceError::new(Code::BadSchedule, message));
+    }
+    serde_json::to_vec(spec).map_err(|cause| ServiceError::new(Code::BadSpec, format!("write the schedule: {cause}")))
+}
+
+/// Replaces what a schedule says. With another pattern or zone its runs begin anew: none of them is missed.
+pub(super) async fn edit(
+    service: &MasterService,
+    id: ScheduleId,
+    spec: ScheduleSpec,
+) -> Result<ScheduleView, ServiceError> {
+    let before = one(service, id).await?.spec;
+    let namespace = &spec.job.queue.namespace;
+    if *namespace != before.job.queue.namespace {
+        let message = format!("schedule {id} stays in namespace {}; add another one", before.job.queue.namespace);
+        return Err(ServiceError::new(Code::BadSchedule, message));
+    }
+    let json = check(service, &spec)?;
+    let room = bytes_room(service, namespace, json.len() as u64)?;
+    let is_same_pattern = (&spec.cron, &spec.time_zone) == (&before.cron, &before.time_zone);
+    let decided_ms = (!is_same_pattern).then(unix_ms);
+    let command = Command::EditSchedule { schedule: id, spec: json.into(), decided_ms };
+    match service.opener.store.decide(vec![command]).await.map_err(store_error)?[..] {
+        [CommandOutcome::Done] => {
+            if let Some(charge) = room.written() {
+                service.opener.ledger.schedule_removed(id);
+                service.opener.ledger.schedule_added(id, namespace.clone(), charge);
+            }
+            one(service, id).await
+        }
+        _ => Err(unknown_schedule(id)),
+    }
+}
+
+/// Room for one more schedule of a namespace.
+fn room(service: &MasterService, namespace: &Namespace, bytes: u64) -> Result<StorageRoom, ServiceError> {
+    let ledger = &service.opener.ledger;
+    let limits = &service.opener.admission.get().limits;
+    let (own, own_max) = (ledger.schedules(Some(namespace)).len(), limits.namespace_schedules_max);
+    if own >= own_max {
+        let message =
+            format!("namespace {namespace} has {own} schedules, and {own_max} may be (limits.namespace_schedules_max)");
+        return Err(ServiceError::new(Code::TooManySchedules, message));
+    }
+    if ledger.schedules(None).len() >= limits.schedules_max {
+        return Err(too_many(limits));
+    }
+    bytes_room(service, namespace, bytes)
+}
+
+fn too_many(limits: &LimitsConfig) -> ServiceError {
+    let (count_max, bytes_max) = (limits.schedules_max, limits.schedule_bytes_max);
+    let message = format!(
+        "there are as many schedules as may be: {count_max} (limits.schedules_max), or {bytes_max} bytes of their specs \
+         (limits.schedule_bytes_max)"
+    );
+    ServiceError::new(Code::TooManySchedules, message)
+}
+
+fn bytes_room(service: &MasterService, namespace: &Namespace, bytes: u64) -> Result<StorageRoom, ServiceError> {
+    let ledger = &service.opener.ledger;
+    let limits = &service.opener.admission.get().limits;
+    let stored: u64 = ledger.stored().iter().map(|(_, bytes)| bytes[StoredKind::Schedules as usize]).sum();
+    if stored + bytes > limits.schedule_bytes_max {
+        return Err(too_many(limits));
+    }
+    ledger.room(namespace, StoredKind::Schedules, bytes)
+}
+
+/// Reads schedules on a thread that may block; those that are gone are left out.
+async fn read(service: &MasterService, ids: Vec<ScheduleId>) -> Result<Vec<ScheduleView>, ServiceError> {
+    let store = Arc::clone(&service.opener.store);
+    let read = move || {
+        let found = ids.into_iter().filter_map(|id| match store.schedule(id) {
+            Ok(record) => record.map(|record| view_of(id, &record)),
+            Err(error) => Some(Err(store_error(error))),
+        });
+        found.collect()
+    };
+    let read = tokio::task::spawn_blocking(read).await;
+    read.unwrap_or_else(|panic| Err(ServiceError::new(Code::Store, format!("read the schedules: {panic}"))))
+}
+
+pub(super) async fn one(service: &MasterService, id: ScheduleId) -> Result<ScheduleView, ServiceError> {
+    read(service, vec![id]).await?.pop().ok_or_else(|| unknown_schedule(id))
+}
+
+/// The schedules of a namespace, or all. Nothing of the others is read.
+pub(super) async fn all(
+    service: &MasterService,
+    namespace: Option<&Namespace>,
+) -> Result<Vec<ScheduleView>, ServiceError> {
+    let ledger = &service.opener.ledger;
+    let stored = ledger.stored();
+    let seen = stored.iter().filter(|(owner, _)| namespace.is_none_or(|wanted| wanted == owner));
+    let bytes = seen.map(|(_, bytes)| bytes[StoredKind::Schedules as usize]).sum();
+    let _memory = service.charge_specs(namespace, bytes)?;
+    read(service, ledger.schedules(namespace)).await
+}
+
+pub(super) async fn change(
+    service: &MasterService,
+    id: ScheduleId,
+    change: ScheduleChange,
+) -> Result<ScheduleView, ServiceError> {
+    let before = one(service, id).await?;
+    let command = Command::ChangeSchedule { schedule: id, change };
+    let outcome = service.opener.store.decide(vec![command]).await.map_err(store_error)?;
+    match (&outcome[..], change) {
+        ([CommandOutcome::Done], ScheduleChange::Remove) => {
+            service.opener.ledger.schedule_removed(id);
+            Ok(before)
+        }
+        ([CommandOutcome::Done], _) => one(service, id).await,
+        _ => Err(unknown_schedule(id)),
+    }
+}
+
+fn view_of(id: ScheduleId, record: &ScheduleRecord) -> Result<ScheduleView, ServiceError> {
+    let spec = spec_of(record)?;
+    let pattern = CronPattern::parse(&spec.cron, &spec.time_zone).ok();
+    let next_at_ms =
+        pattern.filter(|_| !record.paused).and_then(|pattern| pattern.next_after(record.decided_at(unix_ms())));
+    Ok(ScheduleView {
+        id,
+        spec,
+        paused: record.paused,
+        next_at_ms,
+        last_at_ms: record.last_at_ms,
+        last_job: record.last_job,
+        runs: record.runs,
+        missed: record.missed,
+        refused: record.refused.clone().map(|(at_ms, error)| RefusedRun { at_ms, error: error.into() }),
+        last_end: record.history.last_end.clone().map(|RunEnd { job, state, at_ms, error }| EndedRun {
+            job,
+            state,
+            at_ms,
+            error: error.map(Into::into),
+        }),
+        failures_in_a_row: record.history.failures_in_a_row,
+    })
+}
+
+pub fn unknown_schedule(id: ScheduleId) -> ServiceError {
+    let message = format!("there is no schedule {id}; `quipu schedule list` shows those there are");
+    ServiceError::new(Code::UnknownSchedule, message)
+}

@@ -1,0 +1,205 @@
+//! The supervision tree of a master.
+//!
+//! ```text
+//! supervisor (one for one, 20 restarts in 10 s)
+//!  `- dispatcher           the scheduler's shell; restarts under a new epoch from the table of jobs
+//! ```
+//! Gossip, link and HTTP of a cluster's master are tasks of the node (see [`quipu_master::node`]), which end with it.
+
+use crate::dispatcher::{DispatcherArgs, DispatcherHandle};
+use crate::leadership::{Lead, Leadership};
+use futures_util::FutureExt;
+use quipu_master_store::StoreError;
+use quipu_net::supervise::{ChildSpec, RestartIntensity, Supervisor, SupervisorArgs, SupervisorMessage, shut_down};
+use ractor::{Actor, ActorRef, SpawnErr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+/// How long the dispatcher may take to stop.
+const STOP_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Pause before a tree is started again that has not come up, or has given up: whoever was just elected waits for word of
+/// the others, and who is deposed may not know yet.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// So many failures in a row, while the others follow it, are this master's own fault.
+const FAILURES_MAX: u32 = 50;
+
+/// Reloads the state that a new leader needs before it begins.
+pub type BeforeLeading = Box<dyn Fn() -> Result<(), StoreError> + Send + Sync>;
+
+/// The tree of one of several masters that share a log: it is there while that master leads.
+pub struct LeadersTree {
+    dispatcher: watch::Receiver<Option<DispatcherHandle>>,
+    stop: CancellationToken,
+    gave_up: CancellationToken,
+    task: JoinHandle<()>,
+}
+
+impl LeadersTree {
+    pub fn start(args: DispatcherArgs, leadership: Leadership, before: BeforeLeading) -> Self {
+        let (sender, dispatcher) = watch::channel(None);
+        let (stop, gave_up) = (CancellationToken::new(), CancellationToken::new());
+        let keeper = TreeKeeper { args, leadership, before, sender: Arc::new(sender), stop: stop.clone() };
+        let told = gave_up.clone();
+        let task = tokio::spawn(async move {
+            if keeper.run().await.is_err() {
+                told.cancel();
+            }
+        });
+        Self { dispatcher, stop, gave_up, task }
+    }
+}
+
+struct TreeKeeper {
+    args: DispatcherArgs,
+    leadership: Leadership,
+    before: BeforeLeading,
+    sender: Arc<watch::Sender<Option<DispatcherHandle>>>,
+    stop: CancellationToken,
+}
+
+/// The tree fails though this master leads.
+struct GaveUp;
+
+impl TreeKeeper {
+    /// Runs a tree until the term is over or the master stops; true where it has failed before.
+    async fn lead(&self, term: u64) -> bool {
+        let start = async {
+            (self.before)().map_err(|error| SpawnErr::StartupFailed(error.into()))?;
+            MasterTree::start_as(self.args.clone(), Arc::clone(&self.sender)).await
+        };
+        // Without most of the others, the dispatcher's first entry is never decided.
+        let tree = match self.stop.run_until_cancelled(start).await {
+            Some(Ok(tree)) => tree,
+            Some(Err(error)) => {
+                tracing::debug!(term, %error, "this master does not begin to lead yet");
+                return true;
+            }
+            None => return false,
+        };
+        let lead = Lead::Here { term };
+        let has_failed = tokio::select! {
+            () = self.leadership.over(&lead) => false,
+            () = tree.failed() => true,
+            () = self.stop.cancelled() => false,
+        };
+        self.sender.send_replace(None);
+        tree.stop().await;
+        has_failed
+    }
+
+    async fn run(self) -> Result<(), GaveUp> {
+        let mut failures = 0;
+        loop {
+            let term = tokio::select! {
+                biased;
+                () = self.stop.cancelled() => return Ok(()),
+                term = self.leadership.won() => term,
+            };
+            let has_failed = self.lead(term).await;
+            self.args.nodes.unlink_all();
+            // The next leader serves them, and this one reads them again if it is that.
+            for job in self.args.jobs.active() {
+                self.args.jobs.stop_serving(job.id, false);
+            }
+            if !has_failed {
+                failures = 0;
+                continue;
+            }
+            failures = if self.args.opener.store.confirm_lead().await.is_ok() { failures + 1 } else { 0 };
+            if failures > FAILURES_MAX {
+                return Err(GaveUp);
+            }
+            tokio::select! {
+                () = sleep(RETRY_PAUSE) => {}
+                () = self.stop.cancelled() => return Ok(()),
+            }
+        }
+    }
+}
+
+/// The tree of a master, whether it shares its log or not.
+pub enum NodeTree {
+    Alone(MasterTree),
+    Shared(LeadersTree),
+}
+
+impl NodeTree {
+    pub fn dispatcher(&self) -> watch::Receiver<Option<DispatcherHandle>> {
+        match self {
+            Self::Alone(tree) => tree.dispatcher(),
+            Self::Shared(tree) => tree.dispatcher.clone(),
+        }
+    }
+
+    /// Resolves when restarts did not help.
+    pub async fn failed(&self) {
+        match self {
+            Self::Alone(tree) => tree.failed().await,
+            Self::Shared(tree) => tree.gave_up.cancelled().await,
+        }
+    }
+
+    pub async fn stop(self) {
+        match self {
+            Self::Alone(tree) => tree.stop().await,
+            Self::Shared(tree) => {
+                tree.stop.cancel();
+                // A panic was logged where it happened.
+                let _ = tree.task.await;
+            }
+        }
+    }
+}
+
+pub struct MasterTree {
+    supervisor: ActorRef<SupervisorMessage>,
+    dispatcher: watch::Receiver<Option<DispatcherHandle>>,
+}
+
+impl MasterTree {
+    pub async fn start(args: DispatcherArgs) -> Result<Self, SpawnErr> {
+        Self::start_as(args, Arc::new(watch::Sender::new(None))).await
+    }
+
+    /// The same, with dispatchers that stand in the place of others.
+    async fn start_as(
+        args: DispatcherArgs,
+        sender: Arc<watch::Sender<Option<DispatcherHandle>>>,
+    ) -> Result<Self, SpawnErr> {
+        let dispatcher = sender.subscribe();
+        let child = ChildSpec::new("dispatcher", move |supervisor| {
+            let (args, sender) = (args.clone(), Arc::clone(&sender));
+            async move {
+                let dispatcher = DispatcherHandle::start(args, supervisor).await?;
+                let cell = dispatcher.cell();
+                sender.send_replace(Some(dispatcher));
+                Ok(cell)
+            }
+            .boxed()
+        });
+        let args =
+            SupervisorArgs { name: "master".into(), children: vec![child], intensity: RestartIntensity::default() };
+        let (supervisor, _) = Actor::spawn(None, Supervisor, args).await?;
+        Ok(Self { supervisor, dispatcher })
+    }
+
+    pub fn dispatcher(&self) -> watch::Receiver<Option<DispatcherHandle>> {
+        self.dispatcher.clone()
+    }
+
+    /// Resolves when the supervisor has given up.
+    pub async fn failed(&self) {
+        // The wait ends when the supervisor does, for whatever reason.
+        let _ = self.supervisor.wait(None).await;
+    }
+
+    /// Stops the dispatcher; jobs that have not ended are cancelled.
+    pub async fn stop(&self) {
+        shut_down(&self.supervisor, STOP_PATIENCE).await;
+    }
+}

@@ -1,0 +1,255 @@
+//! Webhooks: calls a URL of the submitter's choice when a job has ended.
+//!
+//! The store has a row for each job with such a URL, from its submission until the call was answered or given up, so that a
+//! master that is started again goes on. One task ([`Notifier::run`]) looks for jobs that have ended, and calls; [`Notices`]
+//! decides when. An operator allows the hosts ([`WebhookHosts`]).
+
+mod hosts;
+mod notices;
+#[cfg(test)]
+mod tests;
+
+pub use hosts::WebhookHosts;
+
+use crate::leadership::{Lead, Leadership};
+use crate::metrics::collect::{counters, gauge};
+use notices::Notices;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use quipu_api::service::{ErrorKind, JobService, JobView};
+use quipu_master_store::Store;
+use quipu_master_store::command::Command;
+use quipu_master_store::reads::Reads;
+use quipu_master_store::sequencer::unix_ms;
+use quipu_net::trust::WebhookKey;
+use quipu_node::config::LimitsConfig;
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::JobId;
+use serde::Serialize;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval};
+
+/// How often ended jobs are looked for.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// The key with which calls for a namespace are signed.
+pub type KeyOf = Arc<dyn Fn(&Namespace) -> WebhookKey + Send + Sync>;
+/// Whether a job has ended; none where it is not there any more.
+pub type HasEnded = Box<dyn Fn(JobId) -> Option<bool> + Send + Sync>;
+
+pub struct Notifier {
+    pub store: Arc<Store>,
+    pub service: Arc<dyn JobService>,
+    /// Only the master that leads calls.
+    pub leadership: Leadership,
+    pub has_ended: HasEnded,
+    pub hosts: Arc<WebhookHosts>,
+    pub key_of: KeyOf,
+    pub limits: LimitsConfig,
+    pub counts: Arc<NoticeCounts>,
+}
+
+#[derive(Debug, Default)]
+pub struct NoticeCounts {
+    waiting: AtomicU64,
+    delivered: AtomicU64,
+    failed: AtomicU64,
+    given_up: AtomicU64,
+}
+
+/// The body of a call.
+#[derive(Serialize)]
+struct JobEnded<'a> {
+    event: &'static str,
+    job: &'a JobView,
+    /// The leader's, where several masters share a job log: a call with a lower term than one before comes from a master that
+    /// leads no more.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    term: Option<u64>,
+}
+
+/// How a call went.
+#[derive(Debug)]
+enum Called {
+    Delivered,
+    /// The job was forgotten, and nobody can tell of it any more.
+    Gone,
+    /// It would be refused again.
+    Refused(String),
+    Failed {
+        problem: String,
+        ended_at_ms: u64,
+    },
+}
+
+struct Call {
+    job: JobId,
+    tries: u32,
+    called: Called,
+}
+
+impl Notifier {
+    /// Calls until it is aborted.
+    pub async fn run(self) {
+        let http = match self.client() {
+            Ok(http) => http,
+            Err(error) => return tracing::error!(%error, "webhooks can't be called"),
+        };
+        let me = Arc::new(self);
+        loop {
+            let term = me.leadership.won().await;
+            let lead = Lead::Here { term };
+            tokio::select! {
+                () = me.call_all(&http, term) => {}
+                // Calls that are under way are broken off. The next leader has their rows.
+                () = me.leadership.over(&lead) => {}
+            }
+        }
+    }
+
+    /// Calls for as long as it is polled.
+    async fn call_all(self: &Arc<Self>, http: &reqwest::Client, term: u64) {
+        let term = self.leadership.is_shared().then_some(term);
+        let mut notices = Notices::new();
+        let mut calls = JoinSet::new();
+        let mut tick = interval(PERIOD);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                _ = tick.tick() => self.look(&mut notices),
+                Some(call) = calls.join_next() => match call {
+                    Ok(call) => self.settle(&mut notices, call),
+                    // Its row is still there for the next start.
+                    Err(error) => tracing::error!(%error, "call of a webhook broke off"),
+                },
+            }
+            while calls.len() < self.limits.webhooks_in_flight_max
+                && let Some((job, tries)) = notices.next(unix_ms())
+            {
+                let (me, http) = (Arc::clone(self), http.clone());
+                calls.spawn(async move { Call { job, tries, called: me.call(&http, job, term).await } });
+            }
+        }
+    }
+
+    fn client(&self) -> reqwest::Result<reqwest::Client> {
+        let patience = Duration::from_millis(self.limits.webhook_ms);
+        reqwest::Client::builder()
+            .user_agent(concat!("quipu/", env!("CARGO_PKG_VERSION")))
+            .redirect(reqwest::redirect::Policy::none())
+            .retry(reqwest::retry::never())
+            .no_proxy()
+            .timeout(patience)
+            .dns_resolver(Arc::clone(&self.hosts))
+            .build()
+    }
+
+    /// Takes what was submitted since the last look, and finds the jobs that have ended.
+    fn look(&self, notices: &mut Notices) {
+        if let Err(error) = self.store.notices(notices.newest(), &mut |job| notices.add(job)) {
+            tracing::error!(%error, "notifications can't be read");
+        }
+        for job in notices.find_ended(&self.has_ended, unix_ms()) {
+            self.drop_row(job);
+        }
+        self.counts.waiting.store(notices.count() as u64, Ordering::Relaxed);
+    }
+
+    async fn call(&self, http: &reqwest::Client, job: JobId, term: Option<u64>) -> Called {
+        let trouble = |problem: String| Called::Failed { problem, ended_at_ms: unix_ms() };
+        let view = match self.service.job(job).await {
+            Ok(view) => view,
+            Err(error) if error.kind == ErrorKind::NotFound => return Called::Gone,
+            Err(error) => return trouble(error.message),
+        };
+        let url = match self.store.notice(job) {
+            Ok(Some(url)) => url,
+            Ok(None) => return Called::Gone,
+            Err(error) => return trouble(error.to_string()),
+        };
+        // The list may have been another one when the job was submitted.
+        let url = match self.hosts.check(&url) {
+            Ok(url) => url,
+            Err(error) => return Called::Refused(error.message),
+        };
+        let ended_at_ms = view.ended_at_ms.unwrap_or(view.submitted_at_ms);
+        let body = match serde_json::to_vec(&JobEnded { event: "job_ended", job: &view, term }) {
+            Ok(body) => body,
+            Err(error) => return trouble(error.to_string()),
+        };
+        // A leader that was stopped for a while may not know yet that another one makes this call.
+        if let Err(error) = self.store.confirm_lead().await {
+            return trouble(error.to_string());
+        }
+        let at_s = unix_ms() / 1_000;
+        let signature = (self.key_of)(&view.namespace).sign(at_s, &body);
+        let request = http
+            .post(url)
+            .header("content-type", "application/json")
+            .header("quipu-signature", format!("t={at_s},v1={signature}"))
+            .header("quipu-delivery", format!("{}-{job}", self.store.id()))
+            .body(body);
+        let problem = match request.send().await {
+            Ok(answer) if answer.status().is_success() => return Called::Delivered,
+            Ok(answer) => format!("it answered {}", answer.status()),
+            Err(error) => root_cause(&error.without_url()),
+        };
+        Called::Failed { problem, ended_at_ms }
+    }
+
+    fn settle(&self, notices: &mut Notices, Call { job, tries, called }: Call) {
+        let count = |count: &AtomicU64| count.fetch_add(1, Ordering::Relaxed);
+        match called {
+            Called::Delivered => {
+                count(&self.counts.delivered);
+                tracing::debug!(job_id = %job, tries, "webhook called");
+            }
+            Called::Gone => {}
+            Called::Refused(error) => {
+                count(&self.counts.given_up);
+                tracing::warn!(job_id = %job, error, "webhook not called");
+            }
+            Called::Failed { problem, ended_at_ms } => {
+                let now_ms = unix_ms();
+                count(&self.counts.failed);
+                if now_ms.saturating_sub(ended_at_ms) < self.limits.webhook_retry_ms {
+                    tracing::debug!(job_id = %job, tries, error = problem, "webhook failed, and is called again");
+                    return notices.again(job, tries, now_ms, rand::random_range(0.5..1.5));
+                }
+                count(&self.counts.given_up);
+                tracing::warn!(job_id = %job, tries, error = problem, "webhook given up");
+            }
+        }
+        self.drop_row(job);
+    }
+
+    fn drop_row(&self, job: JobId) {
+        self.store.propose(vec![Command::DropNotice { job }], Box::new(|_| {}));
+    }
+}
+
+fn root_cause(error: &dyn std::error::Error) -> String {
+    let mut cause = error;
+    while let Some(next) = cause.source() {
+        cause = next;
+    }
+    cause.to_string()
+}
+
+#[derive(Debug)]
+pub struct NoticeCollector(pub Arc<NoticeCounts>);
+
+impl Collector for NoticeCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let NoticeCounts { waiting, delivered, failed, given_up } = &*self.0;
+        let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        gauge(&mut encoder, "quipu_webhooks_waiting", "Jobs whose end will be told to a URL", of(waiting) as i64)?;
+        let calls = [("delivered", delivered), ("failed", failed), ("given_up", given_up)];
+        let calls = calls.map(|(outcome, count)| ([("outcome", outcome)], of(count)));
+        counters(&mut encoder, "quipu_webhook_calls", "Calls that told of a job's end, by outcome", calls)
+    }
+}

@@ -1,0 +1,81 @@
+//! Calls that really arrive, of a job log in memory.
+
+use super::*;
+use quipu_api::fake::{Fake, eval_spec};
+use quipu_api::service::JobState;
+use quipu_master_store::Opened;
+use quipu_master_store::testing::new_job;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio::time::timeout;
+
+const DEADLINE: Duration = Duration::from_secs(20);
+
+/// Answers one call with this status line; gives its text.
+async fn answer(listener: &TcpListener, status: &str) -> String {
+    let (mut socket, _) = timeout(DEADLINE, listener.accept()).await.expect("a call comes").unwrap();
+    let (mut text, mut whole) = (Vec::new(), None);
+    while whole.is_none_or(|whole| text.len() < whole) {
+        assert_ne!(socket.read_buf(&mut text).await.unwrap(), 0, "it is whole");
+        let said = String::from_utf8_lossy(&text);
+        whole = said.split_once("\r\n\r\n").map(|(head, _)| {
+            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
+            head.len() + 4 + length.parse::<usize>().unwrap()
+        });
+    }
+    let answer =
+        format!("HTTP/1.1 {status}\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+    socket.write_all(answer.as_bytes()).await.unwrap();
+    String::from_utf8(text).unwrap()
+}
+
+#[tokio::test]
+async fn an_ended_job_is_told_of_until_somebody_hears() {
+    quipu_net::trust::install_crypto_provider();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let store = Arc::new(Opened::in_memory().start(Arc::new(|_| {})).unwrap());
+    let mut job = new_job(None);
+    job.notify = Some(format!("http://{}/hook", listener.local_addr().unwrap()));
+    store.decide(vec![Command::Submit(Box::new(job)), Command::Submit(Box::new(new_job(None)))]).await.unwrap();
+    let fake = Arc::new(Fake::default());
+    let id = fake.add(&eval_spec());
+    let watched = Arc::clone(&fake);
+    let key = |_: &Namespace| quipu_net::trust::ClusterSecret::from_bytes([7; 32]).webhook_key("test", "default");
+    let (lead, leads) = tokio::sync::watch::channel(Lead::Nobody);
+    let notifier = Notifier {
+        store: Arc::clone(&store),
+        service: Arc::<Fake>::clone(&fake),
+        leadership: Leadership::following(leads),
+        has_ended: Box::new(move |job| Some(watched.state(job)?.is_final())),
+        hosts: Arc::new(WebhookHosts::new(&["127.0.0.1".into()])),
+        key_of: Arc::new(key),
+        limits: LimitsConfig::default(),
+        counts: Arc::default(),
+    };
+    let counts = Arc::clone(&notifier.counts);
+    let running = tokio::spawn(notifier.run());
+    fake.change(id, |view| (view.state, view.ended_at_ms) = (JobState::Succeeded, Some(unix_ms())));
+    assert!(timeout(2 * PERIOD, listener.accept()).await.is_err(), "who does not lead calls nobody");
+    lead.send_replace(Lead::Here { term: 7 });
+    // A redirect is not followed, and a failure is tried again.
+    answer(&listener, "307 Temporary Redirect").await;
+    let call = answer(&listener, "204 No Content").await;
+    assert!(call.starts_with("POST /hook HTTP/1.1"), "{call}");
+    let (head, body) = call.split_once("\r\n\r\n").unwrap();
+    let told: serde_json::Value = serde_json::from_str(body).unwrap();
+    assert_eq!(
+        (&told["event"], &told["job"]["id"], &told["job"]["state"], &told["term"]),
+        (&"job_ended".into(), &1.into(), &"succeeded".into(), &7.into())
+    );
+    let signature = head.lines().find_map(|line| line.strip_prefix("quipu-signature: t=")).unwrap();
+    let (at_s, signature) = signature.split_once(",v1=").unwrap();
+    assert_eq!(signature, key(&Namespace::default()).sign(at_s.parse().unwrap(), body.as_bytes()));
+    let dropped = async {
+        while store.notice(id).unwrap().is_some() {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(DEADLINE, dropped).await.expect("it is told once");
+    assert_eq!((counts.failed.load(Ordering::Relaxed), counts.delivered.load(Ordering::Relaxed)), (1, 1));
+    running.abort();
+}

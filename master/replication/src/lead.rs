@@ -1,0 +1,172 @@
+//! Who leads, for everything that goes by it: what the log says, joined with what gossip knows of the others.
+
+use super::directory::Directory;
+use super::members::Members;
+use crate::raft::{MemberId, Types};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{Instant, RaftMetrics, ServerState};
+use quipu_master_core::leadership::Lead;
+use quipu_net::membership::GossipHandle;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// How often this is looked at, beside every change of the vote.
+pub const PERIOD: Duration = Duration::from_millis(100);
+/// The same while nobody leads.
+const ELECTION_PERIOD: Duration = Duration::from_millis(10);
+
+/// The leadership as the log reports it.
+struct LogView {
+    me: MemberId,
+    term: u64,
+    leader: Option<MemberId>,
+    /// Whether this master leads, and most of the others have answered it lately.
+    has_lease: bool,
+    /// Whether this master has a vote. Otherwise it may not hear of a new leader.
+    votes: bool,
+}
+
+impl LogView {
+    /// A leader that most of the others have not answered for `lease` leads no more, and neither does one that has been
+    /// `silent` toward this master for so long.
+    fn of(now: &RaftMetrics<Types>, lease: Duration, silent: Duration) -> Self {
+        // Before that its tables may lack what the last leader has acknowledged.
+        let has_applied = now.last_applied.is_some_and(|last| last.leader_id.term == now.current_term);
+        let mut voters = now.membership_config.voter_ids();
+        let is_alone = voters.by_ref().take(2).eq([now.id]);
+        let is_answered = now.last_quorum_acked.as_ref().is_some_and(|acked| acked.elapsed() < lease);
+        Self {
+            me: now.id,
+            term: now.current_term,
+            leader: now.current_leader.filter(|leader| *leader == now.id || silent < lease),
+            has_lease: now.state == ServerState::Leader && has_applied && (is_alone || is_answered),
+            votes: now.membership_config.voter_ids().any(|voter| voter == now.id),
+        }
+    }
+
+    fn lead(&self, directory: &Directory) -> Lead {
+        let known = match self.leader {
+            Some(leader) if leader == self.me => {
+                return if self.has_lease { Lead::Here { term: self.term } } else { Lead::Nobody };
+            }
+            Some(leader) => directory.get(leader),
+            None if self.votes => None,
+            None => directory.leading().map(|(_, known)| known),
+        };
+        known.and_then(|known| known.leader()).map_or(Lead::Nobody, Lead::Elsewhere)
+    }
+}
+
+/// Keeps `lead` up to date, and tells gossip when this master begins or ceases to lead. Ends with the log, and says why.
+pub async fn follow(
+    members: Arc<Members>,
+    lease: Duration,
+    directory: Directory,
+    gossip: GossipHandle,
+    lead: watch::Sender<Lead>,
+) -> String {
+    let (metrics, mut votes) = (members.raft().metrics(), members.raft().server_metrics());
+    let store = &members.repair.replicas.local.store;
+    let mut announced = None;
+    loop {
+        let (now, has_store, stopped) = {
+            let metrics = metrics.borrow_watched();
+            let view = LogView::of(&metrics, lease, members.leader_silence());
+            (view.lead(&directory), view.votes, metrics.running_state.as_ref().err().map(ToString::to_string))
+        };
+        let now = if stopped.is_some() { Lead::Nobody } else { now };
+        let term = now.term();
+        let is_new = lead.send_if_modified(|before| {
+            let is_new = *before != now;
+            if is_new {
+                *before = now.clone();
+            }
+            is_new
+        });
+        if is_new {
+            match &now {
+                Lead::Here { term } => tracing::info!(term, "this master leads"),
+                Lead::Elsewhere(leader) => tracing::info!(node_id = %leader.node_id, "another master leads"),
+                Lead::Nobody => {
+                    tracing::warn!("no master leads that this one can reach; nothing new is accepted meanwhile");
+                }
+            }
+        }
+        if announced != Some((has_store, term)) {
+            // Before it has a vote, it may not have the others' store yet.
+            gossip.announce(has_store.then(|| store.id()), term).await;
+            announced = Some((has_store, term));
+        }
+        if let Some(stopped) = stopped {
+            return stopped;
+        }
+        tokio::select! {
+            changed = votes.changed() => if changed.is_err() {
+                let stopped = metrics.borrow_watched().running_state.clone();
+                return stopped.map_or_else(|why| why.to_string(), |()| "the log has ended".into());
+            },
+            () = sleep(if now == Lead::Nobody { ELECTION_PERIOD } else { PERIOD }) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_master_core::leadership::Leader;
+    use quipu_net::membership::{Identity, LogAddress, Member};
+    use quipu_spec::ids::{Generation, NodeId, Role};
+    use std::net::SocketAddr;
+
+    fn master(member: MemberId, leads: Option<u64>) -> Member {
+        let address = SocketAddr::from(([10, 0, 0, 1], member as u16));
+        let identity = Identity {
+            node_id: NodeId::try_from(format!("master-{member}")).expect("an id"),
+            generation: Generation(1),
+            role: Role::Master,
+            rpc: None,
+            http: Some(address),
+            store: None,
+            slots: 0,
+            zone: String::new(),
+            version: String::new(),
+            boot_id: uuid::Uuid::nil(),
+            log: Some(LogAddress { member, address }),
+            leads,
+        };
+        Member { identity, gossip: address }
+    }
+
+    fn elsewhere(member: MemberId) -> Lead {
+        let Identity { node_id, http, .. } = master(member, None).identity;
+        Lead::Elsewhere(Leader { node_id, http: http.expect("it has one") })
+    }
+
+    #[test]
+    fn who_leads_is_what_the_log_says_and_gossip_knows_where() {
+        let directory = Directory::default();
+        let view = LogView { me: 1, term: 7, leader: Some(1), has_lease: true, votes: true };
+        assert_eq!(view.lead(&directory), Lead::Here { term: 7 });
+        assert_eq!(
+            LogView { has_lease: false, ..view }.lead(&directory),
+            Lead::Nobody,
+            "nobody has answered it lately"
+        );
+
+        let follower = LogView { me: 1, term: 7, leader: Some(2), has_lease: false, votes: true };
+        assert_eq!(follower.lead(&directory), Lead::Nobody, "gossip does not know it yet");
+        directory.add(&master(2, Some(7)));
+        directory.add(&master(3, Some(8)));
+        assert_eq!(follower.lead(&directory), elsewhere(2));
+
+        let lone = LogView { leader: None, ..follower };
+        assert_eq!(lone.lead(&directory), Lead::Nobody, "a voter does not believe gossip");
+        assert_eq!(
+            LogView { votes: false, ..lone }.lead(&directory),
+            elsewhere(3),
+            "who does not vote has nobody else to ask"
+        );
+    }
+}

@@ -1,0 +1,471 @@
+//! Who belongs to the log. A new master first follows it, and votes once it has caught up; nobody is ever removed but on
+//! request, however long it is silent.
+
+use super::directory::{Directory, entry, read_entry};
+use super::health::{self, HealthTable, MasterHealth};
+use super::network::{LogCall, LogNetwork, LogPeer};
+use super::repair::Repair;
+use crate::raft::{LogMember, MemberId, Raft};
+use async_trait::async_trait;
+use futures_util::future::join_all;
+use openraft::ChangeMembers;
+use openraft::async_runtime::watch::WatchReceiver;
+use quipu_api::service::MasterChange;
+use quipu_api::service::{Code, MasterView, ServiceError};
+use quipu_master_core::service::MasterGroup;
+use quipu_master_store::sequencer::unix_ms;
+use quipu_master_store::wire::FEATURE_LEVEL;
+use quipu_spec::ids::NodeId;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+
+/// Masters of a log at most: each more makes every decision slower, and five outlive two deaths at once.
+pub const MASTERS_MAX: usize = 7;
+/// How long a new master may take to get the state, before it asks again.
+const JOIN_PATIENCE: Duration = Duration::from_secs(600);
+/// How long another master may take to lead, once it was asked to.
+const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
+/// Pause before it asks again.
+const JOIN_PAUSE: Duration = Duration::from_millis(200);
+
+/// A master that wants to take part.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Candidate {
+    pub member: MemberId,
+    pub node_id: NodeId,
+    pub address: SocketAddr,
+    /// Whether it only follows, without a vote.
+    pub standby: bool,
+    /// The master whose place it takes.
+    pub replaces: Option<NodeId>,
+}
+
+/// Why a change was not made.
+#[derive(Debug, thiserror::Error)]
+pub enum ChangeError {
+    #[error("{MASTERS_MAX} masters share the log, which is the limit; remove one first (`quipu master remove`)")]
+    Full,
+    #[error("no master of this log is called {0}; `quipu master list` names them")]
+    Unknown(String),
+    #[error(
+        "a master called {0} votes already, with another data folder; to take its place start this one with `--replace {0}` too, \
+         or else with another --node-id"
+    )]
+    NameTaken(String),
+    #[error("{0} is the only master that votes; stop it instead")]
+    Last(String),
+    #[error("{0} does not vote yet, and can't lead")]
+    NoVoter(String),
+    #[error("{0} is away; see `quipu master status`")]
+    Away(String),
+    #[error("most of the masters that would be left are away, so that none could lead; start or replace those first")]
+    NoQuorum,
+    #[error("{0} has not caught up: {1}")]
+    Behind(String, io::Error),
+    #[error("the masters have not agreed: {0}")]
+    Refused(String),
+}
+
+impl From<ChangeError> for ServiceError {
+    fn from(error: ChangeError) -> Self {
+        let message = error.to_string();
+        match error {
+            ChangeError::Unknown(_) => Self::new(Code::UnknownNode, message),
+            ChangeError::Full
+            | ChangeError::NameTaken(_)
+            | ChangeError::Away(_)
+            | ChangeError::NoQuorum
+            | ChangeError::Behind(..)
+            | ChangeError::Last(_)
+            | ChangeError::NoVoter(_) => Self::new(Code::MastersStay, message),
+            ChangeError::Refused(_) => Self::new(Code::NoLeader, message).retry_after(1),
+        }
+    }
+}
+
+#[async_trait]
+impl MasterGroup for Members {
+    fn belongs(&self) -> bool {
+        Members::belongs(self)
+    }
+
+    fn views(&self) -> Vec<MasterView> {
+        Members::views(self)
+    }
+
+    async fn change(&self, master: &str, change: MasterChange) -> Result<(), ServiceError> {
+        match change {
+            MasterChange::Add => self.add(master).await?,
+            MasterChange::Remove => self.remove(master).await?,
+            MasterChange::Lead => self.transfer(master).await?,
+        }
+        Ok(())
+    }
+
+    async fn fetch_missing(&self) -> Result<(), ServiceError> {
+        self.repair.pass().await.map(drop).map_err(|error| {
+            ServiceError::new(Code::TooFewCopies, format!("fetch what this master lacks: {error}")).retry_after(1)
+        })
+    }
+}
+
+fn refused(error: impl Display) -> ChangeError {
+    ChangeError::Refused(error.to_string())
+}
+
+/// A master as the log has it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedMaster {
+    pub member: MemberId,
+    pub name: String,
+    pub address: Option<SocketAddr>,
+    pub votes: bool,
+    /// The last entry that it is known to have; only a leader knows that of others.
+    pub has: Option<u64>,
+}
+
+/// Changes who belongs to the log; only the leader can.
+pub struct Members {
+    log: LogMember,
+    directory: Directory,
+    pub repair: Arc<Repair>,
+    health: HealthTable,
+    /// When a leader last sent entries or a heartbeat.
+    leader_heard_at: Mutex<Option<Instant>>,
+    /// One change at a time: the next one needs the decision about the last.
+    changing: tokio::sync::Mutex<()>,
+}
+
+impl Members {
+    pub fn new(repair: Arc<Repair>, directory: Directory) -> Self {
+        let (health, leader_heard_at, changing) = Default::default();
+        Self { log: repair.replicas.log.clone(), directory, repair, health, leader_heard_at, changing }
+    }
+
+    pub fn heard_leader(&self) {
+        *self.leader_heard_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    pub fn leader_silence(&self) -> Duration {
+        self.leader_heard_at.lock().unwrap_or_else(PoisonError::into_inner).map_or(Duration::MAX, |at| at.elapsed())
+    }
+
+    pub fn me(&self) -> MemberId {
+        self.log.id
+    }
+
+    pub fn log(&self) -> &LogMember {
+        &self.log
+    }
+
+    pub fn raft(&self) -> &Raft {
+        &self.log.raft
+    }
+
+    /// Whether this master belongs to a log, or has belonged to one.
+    pub fn belongs(&self) -> bool {
+        self.raft().metrics().borrow_watched().membership_config.nodes().next().is_some()
+    }
+
+    /// Whether there is no log yet, or its only master has not finished to write down its state.
+    pub fn is_founding(&self) -> bool {
+        let metrics = self.raft().metrics();
+        let now = metrics.borrow_watched();
+        now.purged.is_none() && now.membership_config.nodes().all(|(member, _)| *member == self.me())
+    }
+
+    /// Lets a master follow the log, and vote as soon as it has all of it.
+    pub async fn take_in(&self, new: Candidate) -> Result<(), ChangeError> {
+        let (same, others): (Vec<_>, Vec<_>) = self.list().into_iter().partition(|master| master.member == new.member);
+        if same.iter().any(|master| master.votes) {
+            return Ok(());
+        }
+        let replaced =
+            new.replaces.as_ref().map(|name| find(&others, name.as_str())).transpose()?.map(|old| old.member);
+        // Its disk was swapped: beside its dead self it would be one more vote to win, and none more to count on.
+        if replaced.is_none() && others.iter().any(|old| old.votes && old.name == new.node_id.as_str()) {
+            return Err(ChangeError::NameTaken(new.node_id.to_string()));
+        }
+        if same.is_empty() {
+            let _one = self.changing.lock().await;
+            if self.list().len() >= MASTERS_MAX + usize::from(replaced.is_some()) {
+                return Err(ChangeError::Full);
+            }
+            tracing::info!(node_id = %new.node_id, address = %new.address, "a master joins the log");
+            self.raft().add_learner(new.member, entry(&new.node_id, new.address), false).await.map_err(refused)?;
+        }
+        match new.standby {
+            true => Ok(()),
+            false => self.promote(new.member, new.node_id.as_str(), replaced).await,
+        }
+    }
+
+    /// Gives a vote to a master that stands by.
+    pub async fn add(&self, name: &str) -> Result<(), ChangeError> {
+        let member = find(&self.list(), name)?.member;
+        self.promote(member, name, None).await
+    }
+
+    async fn promote(&self, new: MemberId, name: &str, replaced: Option<MemberId>) -> Result<(), ChangeError> {
+        // The first time may take long; the second one is for what came meanwhile.
+        for _ in 0..2 {
+            self.wait_for(new, name).await?;
+        }
+        let _one = self.changing.lock().await;
+        let voters = self.raft().voter_ids().filter(|voter| Some(*voter) != replaced).chain([new]).collect();
+        self.raft().change_membership(ChangeMembers::ReplaceAllVoters(voters), false).await.map_err(refused)?;
+        tracing::info!(node_id = name, "the master has caught up, and votes");
+        Ok(())
+    }
+
+    /// Waits until a master has all entries, outputs and uploads that there are now.
+    async fn wait_for(&self, member: MemberId, name: &str) -> Result<(), ChangeError> {
+        let applied = self.raft().metrics().borrow_watched().last_applied.map(|last| last.index);
+        let caught_up = match member == self.me() {
+            true => self.catch_up(applied).await,
+            false => self.peer(member, LogCall::CatchUp).call(LogCall::CatchUp, &applied, JOIN_PATIENCE).await,
+        };
+        caught_up.map_err(|error| ChangeError::Behind(name.to_owned(), error))
+    }
+
+    /// The other side of that.
+    pub async fn catch_up(&self, index: Option<u64>) -> io::Result<()> {
+        self.raft()
+            .wait(Some(JOIN_PATIENCE))
+            .applied_index_at_least(index, "the leader's entries")
+            .await
+            .map_err(io::Error::other)?;
+        self.repair.pass().await
+    }
+
+    fn peer(&self, member: MemberId, call: LogCall) -> LogPeer {
+        self.repair.replicas.network.member(&self.log, member, call)
+    }
+
+    /// Takes a master out of the log, dead or alive. Its data folder is of no more use to the others.
+    pub async fn remove(&self, name: &str) -> Result<(), ChangeError> {
+        let _one = self.changing.lock().await;
+        let masters = self.list();
+        let gone = find(&masters, name)?;
+        let ids = BTreeSet::from([gone.member]);
+        if gone.votes {
+            let left: Vec<_> = masters.iter().filter(|master| master.votes && master.member != gone.member).collect();
+            if left.is_empty() {
+                return Err(ChangeError::Last(name.to_owned()));
+            }
+            self.check_left(&left).await?;
+        }
+        if gone.member == self.me() {
+            self.hand_over().await?;
+            // The client asks again, and so the next leader.
+            return Err(refused(format!("{name} has handed over, and the next leader can remove it")));
+        }
+        let change = if gone.votes { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
+        self.raft().change_membership(change, false).await.map_err(refused)?;
+        tracing::info!(name, "the master belongs to the log no more");
+        Ok(())
+    }
+
+    /// Sees to it that most of these voters are there, and have everything: the one that goes takes its copies along.
+    async fn check_left(&self, left: &[&ListedMaster]) -> Result<(), ChangeError> {
+        let mut complete = 0;
+        for master in left {
+            if self.ask_health(master.member).await {
+                self.wait_for(master.member, &master.name).await?;
+                complete += 1;
+            }
+        }
+        if complete * 2 > left.len() { Ok(()) } else { Err(ChangeError::NoQuorum) }
+    }
+
+    /// Lets another master lead.
+    pub async fn transfer(&self, name: &str) -> Result<(), ChangeError> {
+        self.transfer_to(find(&self.list(), name)?).await
+    }
+
+    async fn transfer_to(&self, next: &ListedMaster) -> Result<(), ChangeError> {
+        if !next.votes {
+            return Err(ChangeError::NoVoter(next.name.clone()));
+        }
+        if next.member == self.me() {
+            return Ok(());
+        }
+        if !self.ask_health(next.member).await {
+            return Err(ChangeError::Away(next.name.clone()));
+        }
+        self.raft().trigger().transfer_leader(next.member).await.map_err(refused)?;
+        let led = self.raft().wait(Some(TRANSFER_PATIENCE)).current_leader(next.member, "the next leader").await;
+        led.map(drop).map_err(|_| refused(format!("{} has not been elected", next.name)))
+    }
+
+    /// Lets the voter lead that has most of the log, of those that are well.
+    pub async fn hand_over(&self) -> Result<(), ChangeError> {
+        let mut others = self.list();
+        others.retain(|master| {
+            master.votes && self.health.get(master.member).is_some_and(|health| health.trouble.is_none())
+        });
+        others.sort_by_key(|master| master.has);
+        while let Some(next) = others.pop() {
+            match self.transfer_to(&next).await {
+                Err(ChangeError::Away(_)) => {}
+                done => return done,
+            }
+        }
+        Err(ChangeError::NoQuorum)
+    }
+
+    pub fn own_health(&self) -> MasterHealth {
+        let now_ms = unix_ms();
+        let trouble = if self.repair.replicas.local.ledger.disk().promise(0, 0).is_err() {
+            Some("its disk has no room for results (limits.disk_free_min_bytes)")
+        } else {
+            self.health.is_clock_off(now_ms).then_some("its clock differs from those of the others")
+        };
+        MasterHealth {
+            version: env!("CARGO_PKG_VERSION").into(),
+            feature_level: FEATURE_LEVEL,
+            now_ms,
+            missing: self.repair.missing(),
+            trouble: trouble.map(Into::into),
+        }
+    }
+
+    /// Asks a master how it is; false without an answer.
+    async fn ask_health(&self, member: MemberId) -> bool {
+        if member == self.me() {
+            return true;
+        }
+        let answer = self.peer(member, LogCall::Health).call(LogCall::Health, &(), health::SILENCE_MAX / 3).await;
+        answer.map(|health| self.health.heard(member, health)).is_ok()
+    }
+
+    /// Follows how the others are until it is aborted. A leader that is not well hands over.
+    pub async fn watch(self: Arc<Self>, me: Candidate) {
+        loop {
+            let others = self.log.others();
+            join_all(others.iter().map(|member| self.ask_health(*member))).await;
+            self.health.retain(|member| others.contains(&member));
+            self.repair.replicas.local.store.limit_features(self.health.feature_level().unwrap_or(FEATURE_LEVEL));
+            if self.log.leading_term().is_some() {
+                if let Some(trouble) = self.own_health().trouble
+                    && self.hand_over().await.is_ok()
+                {
+                    tracing::warn!(trouble, "this master has let another one lead");
+                }
+                // What is not decided in time is tried again.
+                let _ = timeout(health::PERIOD, self.update_members(&me)).await;
+            }
+            sleep(health::PERIOD).await;
+        }
+    }
+
+    /// Writes down the names and addresses that masters were started with last. Also completes a change that the last
+    /// leader has left half done, during which both the old and the new voters have to agree.
+    async fn update_members(&self, me: &Candidate) -> Result<(), ChangeError> {
+        let _one = self.changing.try_lock().map_err(refused)?;
+        let members = self.log.members();
+        let mut changed = BTreeMap::new();
+        for (&member, written) in members.nodes() {
+            let now = match member == me.member {
+                true => Some(entry(&me.node_id, me.address)),
+                false => self.directory.get(member).map(|known| entry(&known.node_id, known.address)),
+            };
+            changed.extend(now.filter(|now| now != written).map(|now| (member, now)));
+        }
+        let change = match &members.membership().get_joint_config()[..] {
+            [_, .., voters] => ChangeMembers::ReplaceAllVoters(voters.clone()),
+            _ if changed.is_empty() => return Ok(()),
+            _ => ChangeMembers::SetNodes(changed),
+        };
+        self.raft().change_membership(change, false).await.map(drop).map_err(refused)
+    }
+
+    /// The masters for clients.
+    pub fn views(&self) -> Vec<MasterView> {
+        let masters = self.list();
+        let health = |member| if member == self.me() { Some(self.own_health()) } else { self.health.get(member) };
+        let up: BTreeSet<MemberId> =
+            masters.iter().map(|master| master.member).filter(|member| health(*member).is_some()).collect();
+        let leader = self.raft().metrics().borrow_watched().current_leader;
+        let leader = leader.filter(|leader| up.contains(leader) && self.log.is_quorum(&up));
+        let last = masters.iter().filter_map(|master| master.has).max().filter(|_| leader == Some(self.me()));
+        let view = |master: ListedMaster| {
+            let health = health(master.member);
+            MasterView {
+                leader: leader == Some(master.member),
+                up: health.is_some(),
+                id: master.name,
+                address: master.address.map(|address| address.to_string()),
+                votes: master.votes,
+                behind: last.zip(master.has).map(|(last, has)| last - has),
+                missing: health.as_ref().map(|health| health.missing),
+                version: health.as_ref().map(|health| health.version.clone()),
+                trouble: health.and_then(|health| health.trouble),
+            }
+        };
+        let mut views: Vec<MasterView> = masters.into_iter().map(view).collect();
+        views.sort_by(|a, b| a.id.cmp(&b.id));
+        views
+    }
+
+    pub fn list(&self) -> Vec<ListedMaster> {
+        let metrics = self.raft().metrics();
+        let now = metrics.borrow_watched();
+        let voters: BTreeSet<MemberId> = now.membership_config.voter_ids().collect();
+        let listed = |(member, node): (&MemberId, &openraft::BasicNode)| {
+            let known = read_entry(node);
+            let replicated = now.replication.as_ref().and_then(|all| all.get(member)?.as_ref().map(|last| last.index));
+            ListedMaster {
+                member: *member,
+                name: known.map_or_else(|| format!("{member:016x}"), |(name, _)| name.to_owned()),
+                address: known.map(|(_, address)| address),
+                votes: voters.contains(member),
+                has: if *member == self.me() { now.last_log_index } else { replicated },
+            }
+        };
+        now.membership_config.nodes().map(listed).collect()
+    }
+}
+
+fn find<'a>(masters: &'a [ListedMaster], name: &str) -> Result<&'a ListedMaster, ChangeError> {
+    let is_meant = |master: &&ListedMaster| master.name == name || format!("{:016x}", master.member) == name;
+    // A master that has joined anew under its old name is there twice, and the one that has stayed behind is meant.
+    masters.iter().filter(is_meant).min_by_key(|master| master.has).ok_or_else(|| ChangeError::Unknown(name.to_owned()))
+}
+
+/// Whether a master has a vote in its log.
+pub fn votes(log: &LogMember) -> bool {
+    log.raft.metrics().borrow_watched().membership_config.voter_ids().any(|voter| voter == log.id)
+}
+
+impl Candidate {
+    /// Whether it has become what it wants to be.
+    pub fn is_taken_in(&self, log: &LogMember) -> bool {
+        votes(log) || self.standby && log.members().membership().get_node(&self.member).is_some()
+    }
+}
+
+/// Asks whoever leads to take this master in, until that is done.
+pub async fn join(log: &LogMember, network: &LogNetwork, directory: &Directory, me: &Candidate) {
+    let mut told = String::new();
+    while !me.is_taken_in(log) {
+        let asked = match directory.leading() {
+            Some((leader, _)) => network.ask::<()>(leader, LogCall::Join, me, JOIN_PATIENCE).await,
+            None => Err(io::Error::other("gossip knows no master that leads a log; is a --seed missing?")),
+        };
+        if let Err(error) = asked {
+            let problem = error.to_string();
+            if problem != told {
+                tracing::warn!(problem, "this master has not joined the others yet");
+                told = problem;
+            }
+        }
+        sleep(JOIN_PAUSE).await;
+    }
+}

@@ -1,0 +1,331 @@
+//! The sending side of the log: messages to another master as requests over HTTP/2. States travel over connections of their
+//! own, so that votes and entries never wait for them.
+
+use super::directory::{Directory, read_entry};
+use crate::raft::snapshot::{Outgoing, SnapshotData};
+use crate::raft::{LeaderId, LogMember, MemberId, Types, Vote};
+use axum::body::{Body, to_bytes};
+use bytes::Bytes;
+use futures_util::stream;
+use hyper::client::conn::http2::{self, SendRequest};
+use hyper::{Request, StatusCode};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::RPCOption;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
+use openraft::storage::Snapshot;
+use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
+use quipu_master_store::blobs::PIECE_BYTES;
+use quipu_net::link::MasterChannel;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The protocol between the masters of a log (ALPN).
+pub const PROTOCOL: &[u8] = b"quipu-log/1";
+
+/// Bytes of a message at most. An entry can have a single large command; whatever clients may send is smaller.
+pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// Bytes on their way of one message, and of a connection.
+pub const WINDOW_BYTES: u32 = 4 << 20;
+/// How long the answer to entries may take: the other one syncs its disk for it.
+const APPEND_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a master that has installed a state may take to get the entries after it.
+const CATCH_UP: Duration = Duration::from_secs(10);
+const DIAL_PATIENCE: Duration = Duration::from_secs(2);
+/// Without an answer to a ping for this long, a connection is given up and another one is opened.
+const PING_PATIENCE: Duration = Duration::from_secs(2);
+/// The same where a ping waits behind megabytes of a state or of blobs.
+const BULK_PING_PATIENCE: Duration = Duration::from_secs(10);
+const PING_PERIOD: Duration = Duration::from_secs(1);
+
+/// The requests that a [`LogPort`](super::port::LogPort) answers, by their paths.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogCall {
+    Append,
+    Vote,
+    PreVote,
+    TransferLeader,
+    Snapshot,
+    Join,
+    Health,
+    /// Answered once the master has applied an entry, and has the blobs that the log names up to there.
+    CatchUp,
+    PutBlob,
+    HasBlobs,
+    GetBlob,
+}
+
+quipu_spec::named!(LogCall {
+    Append = "append",
+    Vote = "vote",
+    PreVote = "pre-vote",
+    TransferLeader = "transfer-leader",
+    Snapshot = "snapshot",
+    Join = "join",
+    Health = "health",
+    CatchUp = "catch-up",
+    PutBlob = "put-blob",
+    HasBlobs = "has-blobs",
+    GetBlob = "get-blob",
+});
+
+/// The traffic that a connection carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Purpose {
+    /// Heartbeats and votes.
+    Control,
+    Entries,
+    States,
+    Blobs,
+}
+
+/// An open connection; taken by whoever dials.
+type Slot = Arc<tokio::sync::Mutex<Option<SendRequest<Body>>>>;
+
+/// Reaches the other masters.
+#[derive(Clone)]
+pub struct LogNetwork {
+    channel: MasterChannel,
+    directory: Directory,
+    slots: Arc<Mutex<BTreeMap<(MemberId, Purpose), Slot>>>,
+}
+
+impl LogNetwork {
+    pub fn new(channel: MasterChannel, directory: Directory) -> Self {
+        Self { channel, directory, slots: Arc::default() }
+    }
+
+    fn peer(&self, member: MemberId, entry: Option<&BasicNode>, purpose: Purpose) -> LogPeer {
+        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let slot = Arc::clone(slots.entry((member, purpose)).or_default());
+        let fallback = entry.and_then(read_entry).map(|(_, address)| address);
+        LogPeer { channel: self.channel.clone(), directory: self.directory.clone(), member, fallback, slot, purpose }
+    }
+
+    /// A master of this log, over the connection for a call that is no message of the log.
+    pub fn member(&self, log: &LogMember, member: MemberId, call: LogCall) -> LogPeer {
+        let purpose = match call {
+            LogCall::PutBlob | LogCall::GetBlob => Purpose::Blobs,
+            // So the connection for votes is open when an election begins.
+            LogCall::Health => Purpose::Entries,
+            _ => Purpose::Control,
+        };
+        self.peer(member, log.members().membership().get_node(&member), purpose)
+    }
+
+    /// Asks another master for something that is no message of the log.
+    pub async fn ask<A: DeserializeOwned>(
+        &self,
+        member: MemberId,
+        call: LogCall,
+        message: &impl Serialize,
+        patience: Duration,
+    ) -> io::Result<A> {
+        self.peer(member, None, Purpose::States).call(call, message, patience).await
+    }
+}
+
+impl RaftNetworkFactory<Types> for LogNetwork {
+    type Network = LogPeer;
+
+    /// For votes and entries.
+    async fn new_client(&mut self, target: MemberId, node: &BasicNode) -> LogPeer {
+        self.peer(target, Some(node), Purpose::Entries)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: MemberId, node: &BasicNode) -> LogPeer {
+        self.peer(target, Some(node), Purpose::Control)
+    }
+
+    async fn new_snapshot_client(&mut self, target: MemberId, node: &BasicNode) -> LogPeer {
+        self.peer(target, Some(node), Purpose::States)
+    }
+}
+
+/// Another master, over one connection.
+#[derive(Clone)]
+pub struct LogPeer {
+    channel: MasterChannel,
+    directory: Directory,
+    member: MemberId,
+    /// Where the log says that it is.
+    fallback: Option<SocketAddr>,
+    slot: Slot,
+    purpose: Purpose,
+}
+
+impl LogPeer {
+    /// The open connection, or a new one. Dialing goes on when the caller gives up: heartbeats wait for less time than it may
+    /// take, and the next one finds it done.
+    async fn connection(&self) -> io::Result<SendRequest<Body>> {
+        let mut slot = Arc::clone(&self.slot).lock_owned().await;
+        if let Some(open) = slot.as_ref().filter(|open| !open.is_closed()) {
+            return Ok(open.clone());
+        }
+        let known = self.directory.get(self.member).map(|known| known.address);
+        let address = known.or(self.fallback).ok_or_else(|| io::Error::other("its address is not known"))?;
+        let (channel, purpose) = (self.channel.clone(), self.purpose);
+        let dialed = tokio::spawn(async move {
+            let opened = timeout(DIAL_PATIENCE, dial(&channel, address, purpose)).await;
+            let opened = opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+            *slot = opened.as_ref().ok().cloned();
+            opened
+        });
+        dialed.await.map_err(io::Error::other)?
+    }
+
+    async fn request(&self, call: LogCall, body: Body) -> io::Result<Bytes> {
+        to_bytes(self.stream(call, body).await?, MESSAGE_BYTES_MAX).await.map_err(io::Error::other)
+    }
+
+    /// Gives the answer as it comes. Fails with [`io::ErrorKind::NotFound`] where the other one lacks what is asked for.
+    pub async fn stream(&self, call: LogCall, body: Body) -> io::Result<Body> {
+        let mut connection = self.connection().await?;
+        let uri = format!("https://masters/{:016x}/{}", self.member, call.name());
+        let request = Request::post(uri).body(body).map_err(io::Error::other)?;
+        let response = connection.send_request(request).await.map_err(io::Error::other)?;
+        let (status, answer) = (response.status(), Body::new(response.into_body()));
+        let kind = match status {
+            StatusCode::OK => return Ok(answer),
+            StatusCode::GONE => io::ErrorKind::NotFound,
+            _ => io::ErrorKind::Other,
+        };
+        let why = to_bytes(answer, MESSAGE_BYTES_MAX).await.map_err(io::Error::other)?;
+        Err(io::Error::new(kind, String::from_utf8_lossy(&why)))
+    }
+
+    pub async fn call<A: DeserializeOwned>(
+        &self,
+        call: LogCall,
+        message: &impl Serialize,
+        patience: Duration,
+    ) -> io::Result<A> {
+        let message = postcard::to_stdvec(message).map_err(io::Error::other)?;
+        let answer = timeout(patience, self.request(call, Body::from(message))).await;
+        postcard::from_bytes(&answer.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??).map_err(io::Error::other)
+    }
+
+    /// The same for openraft, which waits for a while before it asks again.
+    async fn tell<A: DeserializeOwned>(
+        &self,
+        call: LogCall,
+        message: &impl Serialize,
+        patience: Duration,
+    ) -> Result<A, RPCError<Types>> {
+        self.call(call, message, patience).await.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
+    }
+}
+
+async fn dial(channel: &MasterChannel, address: SocketAddr, purpose: Purpose) -> io::Result<SendRequest<Body>> {
+    let (stream, _) = channel.connect(address).await?;
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .initial_stream_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .keep_alive_interval(PING_PERIOD)
+        .keep_alive_timeout(match purpose {
+            Purpose::Control | Purpose::Entries => PING_PATIENCE,
+            Purpose::States | Purpose::Blobs => BULK_PING_PATIENCE,
+        })
+        .keep_alive_while_idle(true);
+    let (requests, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+    tokio::spawn(async move {
+        if let Err(error) = connection.await {
+            tracing::debug!(%address, %error, "connection to another master ended");
+        }
+    });
+    Ok(requests)
+}
+
+impl RaftNetworkV2<Types> for LogPeer {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let patience = if request.entries.is_empty() { option.hard_ttl() } else { APPEND_PATIENCE };
+        self.tell(LogCall::Append, &request, patience).await
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.tell(LogCall::Vote, &request, option.soft_ttl()).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.tell(LogCall::PreVote, &request, option.soft_ttl()).await
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        self.tell(LogCall::TransferLeader, &request, option.soft_ttl()).await
+    }
+
+    /// Takes as long as it takes: pings tell whether the other one lives.
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot<LeaderId, MemberId, BasicNode, SnapshotData>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let failed = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
+        let SnapshotData::Own(view) = snapshot.snapshot else {
+            return Err(failed(io::Error::other("it is another master's state")));
+        };
+        let body = headed_body(&(vote, snapshot.meta), Outgoing::new(Arc::clone(&view))).map_err(failed)?;
+        let sent = async {
+            let answer = self.request(LogCall::Snapshot, body).await?;
+            // While the view is held, the log keeps the entries that follow it.
+            tokio::spawn(async move {
+                tokio::time::sleep(CATCH_UP).await;
+                drop(view);
+            });
+            postcard::from_bytes(&answer).map_err(io::Error::other)
+        };
+        tokio::select! {
+            sent = sent => sent.map_err(failed),
+            closed = cancel => Err(StreamingError::Closed(closed)),
+        }
+    }
+}
+
+/// A head with its length, and then bytes as [`read_body`] gives them.
+pub fn headed_body(head: &impl Serialize, bytes: impl Read + Send + 'static) -> io::Result<Body> {
+    let head = postcard::to_stdvec(head).map_err(io::Error::other)?;
+    Ok(read_body(io::Cursor::new([&(head.len() as u32).to_le_bytes()[..], &head].concat()).chain(bytes)))
+}
+
+/// Bytes that are read while they are sent. No thread waits for a slow receiver.
+pub fn read_body(bytes: impl Read + Send + 'static) -> Body {
+    Body::from_stream(stream::try_unfold(bytes, |mut bytes| async move {
+        let read = move || {
+            let mut piece = Vec::with_capacity(PIECE_BYTES);
+            (&mut bytes).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
+            io::Result::Ok((!piece.is_empty()).then_some((piece, bytes)))
+        };
+        tokio::task::spawn_blocking(read).await?
+    }))
+}

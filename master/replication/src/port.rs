@@ -1,0 +1,294 @@
+//! The answering side of the log: serves other masters on a port, a thread and a runtime of its own, so that a heartbeat waits
+//! for no client's work.
+
+use super::members::{Candidate, Members};
+use super::network::{LogCall, MESSAGE_BYTES_MAX, WINDOW_BYTES};
+use crate::raft::{LeaderId, MemberId, Types, Vote};
+use axum::body::{Body, to_bytes};
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::{StreamExt, stream};
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use openraft::BasicNode;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::storage::{Snapshot, SnapshotMeta};
+use quipu_net::link::MasterChannel;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::io::{self, Read};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::rustls::server::Acceptor;
+use tokio_util::sync::CancellationToken;
+
+/// Connections that have not proved yet to be another master's.
+const HANDSHAKES_MAX: usize = 32;
+const PING_PERIOD: Duration = Duration::from_secs(5);
+const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(3);
+/// Pause after a failed accept: the process has no free descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Pieces of a state that wait to be written.
+const PIECES_MAX: usize = 4;
+/// Bytes of what stands before a state: its place in the log, and who belongs to that.
+const STATE_HEAD_BYTES_MAX: usize = 1 << 20;
+
+/// Serves until it is dropped.
+pub struct LogPort {
+    stop: CancellationToken,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Drop for LogPort {
+    /// Waits for the thread, so that nothing there uses the store any more.
+    fn drop(&mut self) {
+        self.stop.cancel();
+        if let Some(thread) = self.thread.take() {
+            // A panic of the thread was logged where it happened.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Why a request is not answered.
+struct Refused(StatusCode, String);
+
+impl LogPort {
+    /// Binds the address; port 0 takes a free one.
+    pub fn bind(address: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
+        let listener = TcpListener::bind(address)?;
+        listener.set_nonblocking(true)?;
+        let bound = listener.local_addr()?;
+        Ok((listener, bound))
+    }
+
+    pub fn serve(listener: TcpListener, channel: MasterChannel, members: Arc<Members>) -> io::Result<Self> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let stop = CancellationToken::new();
+        let stopped = stop.clone();
+        let thread = std::thread::Builder::new().name("masters".into()).spawn(move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    () = stopped.cancelled() => {}
+                    () = accept(listener, channel, members) => {}
+                }
+            });
+            // A state that is being written ends with its stream.
+            runtime.shutdown_background();
+        })?;
+        Ok(Self { stop, thread: Some(thread) })
+    }
+}
+
+async fn accept(listener: TcpListener, channel: MasterChannel, members: Arc<Members>) {
+    let listener = match tokio::net::TcpListener::from_std(listener) {
+        Ok(listener) => listener,
+        Err(error) => return tracing::error!(%error, "listen for other masters"),
+    };
+    let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    loop {
+        let (stream, address) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "accept a connection of another master");
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        let Ok(handshake) = Arc::clone(&handshakes).try_acquire_owned() else { continue };
+        let (channel, members) = (channel.clone(), Arc::clone(&members));
+        tokio::spawn(async move {
+            let met = timeout(HANDSHAKE_PATIENCE, meet(stream, &channel)).await;
+            drop(handshake);
+            match met.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+                Ok(stream) => serve(stream, members).await,
+                Err(error) => tracing::debug!(%address, %error, "refused a connection to the log"),
+            }
+        });
+    }
+}
+
+async fn meet(stream: TcpStream, channel: &MasterChannel) -> io::Result<impl Stream> {
+    stream.set_nodelay(true)?;
+    let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+    Ok(channel.accept(begun).await?.0)
+}
+
+trait Stream: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static {}
+impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static> Stream for S {}
+
+async fn serve(stream: impl Stream, members: Arc<Members>) {
+    let service = service_fn(move |request: Request<Incoming>| {
+        let members = Arc::clone(&members);
+        async move {
+            let answer = answer(&members, request).await.map_or_else(
+                |Refused(status, why)| {
+                    let mut response = Response::new(Body::from(why));
+                    *response.status_mut() = status;
+                    response
+                },
+                Response::new,
+            );
+            Ok::<_, Infallible>(answer)
+        }
+    });
+    let served = http2::Builder::new(TokioExecutor::new())
+        .timer(TokioTimer::new())
+        // A transfer of a master that has gone must not keep its thread and its room.
+        .keep_alive_interval(PING_PERIOD)
+        .initial_stream_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .serve_connection(TokioIo::new(stream), service)
+        .await;
+    if let Err(error) = served {
+        tracing::debug!(%error, "connection of another master ended");
+    }
+}
+
+async fn answer(members: &Members, request: Request<Incoming>) -> Result<Body, Refused> {
+    let (member, call) = called(request.uri().path())
+        .ok_or_else(|| Refused(StatusCode::NOT_FOUND, format!("there is no {}", request.uri().path())))?;
+    if member != members.me() {
+        // An address that belonged to another one before.
+        let why = format!("this is master {:016x}, not {member:016x}", members.me());
+        return Err(Refused(StatusCode::MISDIRECTED_REQUEST, why));
+    }
+    let (body, raft) = (Body::new(request.into_body()), members.raft());
+    let replicas = &members.repair.replicas;
+    match call {
+        LogCall::Append => append(members, read(body).await?).await,
+        LogCall::Health => reply(Ok::<_, Infallible>(members.own_health())),
+        LogCall::CatchUp => reply(members.catch_up(read(body).await?).await),
+        LogCall::PutBlob => reply(replicas.receive(body).await.map(|blob| members.repair.received(&blob))),
+        LogCall::HasBlobs => reply(replicas.has(read(body).await?).await),
+        LogCall::GetBlob => {
+            let bytes = replicas.read(read(body).await?).await.map_err(failed)?;
+            bytes.ok_or_else(|| Refused(StatusCode::GONE, "this master has no sound copy".into()))
+        }
+        LogCall::Vote => reply(raft.vote(read(body).await?).await),
+        LogCall::PreVote => reply(raft.pre_vote(read(body).await?).await),
+        LogCall::TransferLeader => reply(raft.handle_transfer_leader(read(body).await?).await),
+        LogCall::Join => {
+            let candidate: Candidate = read(body).await?;
+            reply(members.take_in(candidate).await)
+        }
+        LogCall::Snapshot => {
+            let (vote, snapshot) = receive(members, body).await?;
+            reply(raft.install_full_snapshot(vote, snapshot).await)
+        }
+    }
+}
+
+async fn append(members: &Members, request: AppendEntriesRequest<Types>) -> Result<Body, Refused> {
+    // A write that finds no room would end this master. So it falls behind, and catches up when there is room.
+    if !request.entries.is_empty() && !members.repair.replicas.local.ledger.disk().has_log_room() {
+        return Err(failed("the disk of its data folder is full"));
+    }
+    let answer = members.raft().append_entries(request).await;
+    if answer.as_ref().is_ok_and(|answer| !matches!(answer, AppendEntriesResponse::HigherVote(_))) {
+        members.heard_leader();
+    }
+    reply(answer)
+}
+
+fn failed(error: impl Display) -> Refused {
+    Refused(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+}
+
+fn called(path: &str) -> Option<(MemberId, LogCall)> {
+    let (member, name) = path.strip_prefix('/')?.split_once('/')?;
+    let call = LogCall::ALL.into_iter().find(|call| call.name() == name)?;
+    Some((MemberId::from_str_radix(member, 16).ok()?, call))
+}
+
+async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Refused> {
+    let bytes = to_bytes(body, MESSAGE_BYTES_MAX)
+        .await
+        .map_err(|error| Refused(StatusCode::BAD_REQUEST, format!("read the message: {error}")))?;
+    postcard::from_bytes(&bytes).map_err(malformed)
+}
+
+fn malformed(error: impl Display) -> Refused {
+    Refused(
+        StatusCode::BAD_REQUEST,
+        format!("the message is malformed ({error}): do all masters run the same version?"),
+    )
+}
+
+fn reply<T: Serialize>(answer: Result<T, impl Display>) -> Result<Body, Refused> {
+    postcard::to_stdvec(&answer.map_err(failed)?).map(Body::from).map_err(failed)
+}
+
+type ReceivedState = Snapshot<LeaderId, MemberId, BasicNode, crate::raft::snapshot::SnapshotData>;
+
+/// Writes the state that another master sends beside this one's, while it comes.
+async fn receive(members: &Members, body: Body) -> Result<(Vote, ReceivedState), Refused> {
+    let ((vote, meta), state) =
+        read_head::<(Vote, SnapshotMeta<LeaderId, MemberId, BasicNode>)>(body).await.map_err(malformed)?;
+    let member = members.log().clone();
+    let snapshot =
+        Arriving::feed(state, move |state| member.receive(state)).await.map_err(failed)?.map_err(malformed)?;
+    Ok((vote, Snapshot { meta, snapshot }))
+}
+
+/// Takes apart what [`headed_body`](super::network::headed_body) has made.
+pub async fn read_head<T: DeserializeOwned>(body: Body) -> io::Result<(T, Body)> {
+    let (mut body, mut read) = (body.into_data_stream(), BytesMut::new());
+    while read.len() <= STATE_HEAD_BYTES_MAX
+        && let Some(piece) = body.next().await
+    {
+        read.extend_from_slice(&piece.map_err(io::Error::other)?);
+        let Some((len, rest)) = read.split_first_chunk::<4>() else { continue };
+        let Some((head, rest)) = rest.split_at_checked(u32::from_le_bytes(*len) as usize) else { continue };
+        let rest = stream::iter([Ok(Bytes::copy_from_slice(rest))]).chain(body);
+        return Ok((postcard::from_bytes(head).map_err(io::Error::other)?, Body::from_stream(rest)));
+    }
+    Err(io::Error::other("its head is cut, or too long"))
+}
+
+/// A body for a reader that blocks.
+pub struct Arriving {
+    pieces: mpsc::Receiver<io::Result<Bytes>>,
+    piece: Bytes,
+}
+
+impl Arriving {
+    /// Lets a thread that may block read a body while it comes.
+    pub async fn feed<T: Send + 'static>(body: Body, reader: impl FnOnce(Self) -> T + Send + 'static) -> io::Result<T> {
+        let (pieces, arrived) = mpsc::channel(PIECES_MAX);
+        let read = tokio::task::spawn_blocking(move || reader(Self { pieces: arrived, piece: Bytes::new() }));
+        let mut body = body.into_data_stream();
+        while let Some(piece) = body.next().await {
+            // Without a receiver the reader has failed, and says why.
+            if pieces.send(piece.map_err(io::Error::other)).await.is_err() {
+                break;
+            }
+        }
+        drop(pieces);
+        Ok(read.await?)
+    }
+}
+
+impl Read for Arriving {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.piece.is_empty() {
+            match self.pieces.blocking_recv() {
+                Some(piece) => self.piece = piece?,
+                None => return Ok(0),
+            }
+        }
+        let len = buffer.len().min(self.piece.len());
+        self.piece.copy_to_slice(&mut buffer[..len]);
+        Ok(len)
+    }
+}

@@ -1,0 +1,280 @@
+//! A job log that several masters share. openraft orders its entries and decides who leads; every master applies the same
+//! entries to its own tables, by the same [`apply`](quipu_master_store::apply).
+//!
+//! ```text
+//!   Store::propose --> Replicated (leader): entry with its time --> log of every master, synced by most of them
+//!                                                                     |
+//!                 caller <-- outcomes <-- observer <-- tables <-- apply, in the log's order, at every master
+//! ```
+//! [`log`] has the entries and what a master has promised the others, [`machine`] what follows from them, [`snapshot`] the
+//! state as a stream for masters that have fallen behind, [`replicated`] the side of those who propose. Log and state are in
+//! one database: a power cut never leaves a state without its entries. The network between masters is whoever's who starts
+//! this.
+//!
+//! A log begins at one master, with the state that it has ([`LogMember::found`]). All others begin with a snapshot.
+
+pub mod log;
+pub mod machine;
+pub mod replicated;
+pub mod snapshot;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use log::{LogStore, SyncThread};
+use machine::Machine;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::impls::leader_id_adv;
+use openraft::network::NetSnapshot;
+use openraft::{BasicNode, Config, EntryPayload, RaftNetworkFactory, RaftTypeConfig, SnapshotPolicy};
+use quipu_master_store::command::CommandOutcome;
+use quipu_master_store::disk::GENERATION_KEY;
+use quipu_master_store::files::HighWater;
+use quipu_master_store::kv::{Kv, LogKv, Writes};
+use quipu_master_store::record::{META_KEY, Meta, Table, decode, encode};
+use quipu_master_store::sequencer::Observer;
+use quipu_master_store::{Layout, Opened, Store, StoreError};
+use quipu_spec::ids::JobId;
+use replicated::Replicated;
+use serde::{Deserialize, Serialize};
+use snapshot::SnapshotData;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::io::Read;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Entries after which those before them may go. A snapshot costs nothing to make, so that the log can be short.
+const SNAPSHOT_ENTRIES: u64 = 1_000;
+/// Entries that are kept all the same, for masters that are a little behind.
+const KEPT_ENTRIES: u64 = 1_000;
+
+/// How long the first master of a log may take to write down its state.
+const FOUNDING: Duration = Duration::from_secs(60);
+
+/// Names a master in the log. It is drawn at random and belongs to the data folder, so that a master whose disk was replaced
+/// is another one.
+pub type MemberId = u64;
+pub type LeaderId = leader_id_adv::LeaderId<u64, MemberId>;
+pub type LogId = openraft::LogId<LeaderId>;
+pub type Vote = openraft::Vote<LeaderId>;
+pub type Payload = EntryPayload<Proposal, MemberId, BasicNode>;
+pub type Entry = openraft::Entry<LeaderId, Payload>;
+pub type Members = openraft::StoredMembership<LeaderId, MemberId, BasicNode>;
+
+/// A [`LogEntry`](quipu_master_store::command::LogEntry) in its form for other masters.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proposal(pub Bytes);
+
+impl fmt::Display for Proposal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
+
+/// The outcome of an entry, for whoever proposed it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Answer {
+    pub outcomes: Vec<CommandOutcome>,
+    /// As in [`Applied::to_settle`](quipu_master_store::apply::Applied::to_settle).
+    pub to_settle: Vec<JobId>,
+}
+
+/// The types of the log, whatever runtime it runs on.
+pub trait LogTypes:
+    RaftTypeConfig<
+        D = Proposal,
+        R = Answer,
+        NodeId = MemberId,
+        Node = BasicNode,
+        Term = u64,
+        LeaderId = LeaderId,
+        Vote = Vote,
+        Payload = Payload,
+        Entry = Entry,
+    >
+{
+}
+
+openraft::declare_raft_types!(
+    /// The types of the log on tokio.
+    pub Types: D = Proposal, R = Answer, NodeId = MemberId, AsyncRuntime = openraft_rt_tokio::TokioRuntime
+);
+
+impl LogTypes for Types {}
+
+pub type Raft = openraft::Raft<Types, Machine>;
+
+/// openraft lets a master stand for election after `election_timeout_max`, the leader's lease, and a random time between the
+/// two timeouts: together about `election_ms` after the last heartbeat.
+fn config(election_ms: u64) -> Result<Arc<Config>, StoreError> {
+    let config = Config {
+        cluster_name: "quipu".into(),
+        heartbeat_interval: election_ms * 15 / 100,
+        election_timeout_min: election_ms * 30 / 100,
+        election_timeout_max: election_ms * 55 / 100,
+        // A master that was away does not disturb the one that leads.
+        enable_pre_vote: Some(true),
+        // One that was started again asks before it leads again.
+        enable_leader_restore: Some(false),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
+        max_in_snapshot_log_to_keep: KEPT_ENTRIES,
+        ..Config::default()
+    };
+    config.validate().map(Arc::new).map_err(stopped)
+}
+
+fn stopped(error: impl fmt::Display) -> StoreError {
+    StoreError::Stopped(error.to_string())
+}
+
+/// This master's part in the log.
+#[derive(Clone)]
+pub struct LogMember {
+    pub id: MemberId,
+    pub raft: Raft,
+    kv: Arc<dyn LogKv>,
+}
+
+impl LogMember {
+    /// Opens the store of a data folder and takes part in the log that it follows, or waits to be taken into one. Fails like
+    /// [`Opened::on_disk`], and where this master has forgotten what it has promised the others.
+    #[cfg(test)]
+    pub fn start<N>(data_dir: &Path, network: N, observer: Observer) -> Result<(Store, Self), StoreError>
+    where
+        N: RaftNetworkFactory<Types>,
+        N::Network: NetSnapshot<Types, SnapshotData = SnapshotData>,
+    {
+        // Tests share their machine.
+        Self::open(Opened::on_disk(data_dir)?, data_dir, network, observer, 2 * quipu_node::config::ELECTION_MS)
+    }
+
+    /// Takes part in the log that the opened store of a data folder follows, or waits to be taken into one.
+    pub fn open<N>(
+        opened: Opened,
+        data_dir: &Path,
+        network: N,
+        observer: Observer,
+        election_ms: u64,
+    ) -> Result<(Store, Self), StoreError>
+    where
+        N: RaftNetworkFactory<Types>,
+        N::Network: NetSnapshot<Types, SnapshotData = SnapshotData>,
+    {
+        let disk = opened.disk().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
+        let meta = opened.head();
+        if disk.get(Table::Meta, META_KEY)?.is_none() {
+            // The others get their store's id with the state, which may be there before the first command.
+            disk.commit(Writes::from([((Table::Meta, META_KEY.to_vec()), Some(encode(&meta).into()))]))?;
+        }
+        let (mark, _) = HighWater::open(Layout::new(data_dir).promises())?;
+        let kv: Arc<dyn LogKv> = Arc::clone(&disk) as Arc<dyn LogKv>;
+        let id = log::member_id(&*kv)?;
+        let syncs = SyncThread::start(Arc::clone(&kv), mark)
+            .map_err(|error| StoreError::io("start the log's thread", data_dir, error))?;
+        let log = LogStore::open(Arc::clone(&kv), Arc::new(syncs))?;
+        let machine = Machine::open(Arc::clone(&kv), meta, observer)?;
+        let (sequencer, raft) = Replicated::start(id, config(election_ms)?, network, log, machine, opened.metrics())?;
+        Ok((opened.start_replicated(Box::new(sequencer)), Self { id, raft, kv }))
+    }
+
+    /// Writes the state that another master sends beside this one's; blocks. Fails like [`snapshot::receive`].
+    pub fn receive(&self, stream: impl Read) -> Result<SnapshotData, StoreError> {
+        snapshot::receive(Arc::clone(&self.kv), stream)
+    }
+
+    /// The latest term that this master knows of.
+    pub fn term(&self) -> u64 {
+        self.raft.metrics().borrow_watched().current_term
+    }
+
+    /// The term in which this master leads, as far as it knows.
+    pub fn leading_term(&self) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let now = metrics.borrow_watched();
+        (now.current_leader == Some(self.id)).then_some(now.current_term)
+    }
+
+    pub fn members(&self) -> Arc<Members> {
+        Arc::clone(&self.raft.metrics().borrow_watched().membership_config)
+    }
+
+    /// All other masters, with a vote or without.
+    pub fn others(&self) -> BTreeSet<MemberId> {
+        self.members().nodes().map(|(member, _)| *member).filter(|member| *member != self.id).collect()
+    }
+
+    /// Whether these are most of the voters; while those change, most of the old ones and most of the new ones.
+    pub fn is_quorum(&self, masters: &BTreeSet<MemberId>) -> bool {
+        let members = self.members();
+        members
+            .membership()
+            .get_joint_config()
+            .iter()
+            .all(|voters| voters.intersection(masters).count() * 2 > voters.len())
+    }
+
+    /// As [`found`] does it.
+    pub async fn found(&self, address: &str) -> Result<(), StoreError> {
+        found(&self.raft, self.id, address).await
+    }
+}
+
+/// Makes the store of one of several masters its own again, with all that its part of the log has; says how many entries it
+/// had not applied yet. The others must be gone for good: they would go on with another state.
+///
+/// The store gets a new id, because numbers of jobs, epochs and terms that only the others knew may be given again.
+pub fn recover(data_dir: &Path) -> Result<u64, StoreError> {
+    leave_log(&mut Opened::existing(data_dir)?.checked(data_dir)?, data_dir, uuid::Uuid::new_v4())
+}
+
+/// Lets the last master of a log go on without it. Fails with [`StoreError::Shared`] where others belong to the log.
+pub fn go_on_alone(opened: &mut Opened, data_dir: &Path) -> Result<(), StoreError> {
+    let shared = || StoreError::Shared { path: data_dir.to_owned() };
+    let kv: Arc<dyn LogKv> = opened.disk().ok_or_else(shared)?;
+    let me = log::member_id(&*kv)?;
+    if Machine::open(kv, opened.head(), Arc::new(|_| {}))?.last_members()? != BTreeSet::from([me]) {
+        return Err(shared());
+    }
+    leave_log(opened, data_dir, opened.head().id).map(drop)
+}
+
+/// Applies the rest of the log and removes it; says how many entries that were.
+fn leave_log(opened: &mut Opened, data_dir: &Path, id: uuid::Uuid) -> Result<u64, StoreError> {
+    let kv: Arc<dyn LogKv> = opened.disk().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
+    let count = Machine::open(Arc::clone(&kv), opened.head(), Arc::new(|_| {}))?.apply_rest()?;
+    let head = kv.get(Table::Meta, META_KEY)?.map_or(Ok(opened.head()), |bytes| decode(Table::Meta, &bytes))?;
+    opened.set_head(Meta { id, ..head });
+    // Without this file the promises count for nothing; then they go, too.
+    let promises = Layout::new(data_dir).promises();
+    HighWater::reset(&promises)?;
+    let mut writes = Writes::from([((Table::Meta, META_KEY.to_vec()), Some(encode(&opened.head()).into()))]);
+    for table in [Table::Log, Table::Member] {
+        kv.scan(table, &[], &[0xff; 9], &mut |key, _| {
+            // That one says which tables have the state, if it came from another master.
+            if key != GENERATION_KEY {
+                writes.insert((table, key.to_vec()), None);
+            }
+            Ok(true)
+        })?;
+    }
+    kv.commit(writes)?;
+    Ok(count)
+}
+
+/// Begins a log with the state that this master has, and leads it; or goes on with that, where it was broken off. The
+/// others get that state as a snapshot: what was there before the log is in none of its entries.
+async fn found<C: LogTypes>(raft: &openraft::Raft<C, Machine>, id: MemberId, address: &str) -> Result<(), StoreError> {
+    if !raft.is_initialized().await.map_err(stopped)? {
+        raft.initialize(BTreeMap::from([(id, BasicNode::new(address))])).await.map_err(stopped)?;
+    }
+    let wait = || raft.wait(Some(FOUNDING));
+    wait().current_leader(id, "the only master leads").await.map_err(stopped)?;
+    let first = Some(raft.write_blank().await.map_err(stopped)?.log_id);
+    raft.trigger().snapshot().await.map_err(stopped)?;
+    let seen = wait().metrics(|now| now.snapshot >= first, "a snapshot with the first entry").await.map_err(stopped)?;
+    raft.trigger().purge_log(seen.snapshot.map_or(0, |last| last.index)).await.map_err(stopped)?;
+    wait().metrics(|now| now.purged >= first, "the first entries are gone").await.map_err(stopped)?;
+    Ok(())
+}

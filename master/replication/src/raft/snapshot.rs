@@ -1,0 +1,144 @@
+//! A state as a stream of bytes, for masters that have fallen behind: pieces of the records' frames, each with its length, and
+//! at the end the BLAKE3 of them all. It is read from a view of the tables while it is sent, so that it needs no file, and is
+//! written to tables of its own while it comes: a connection that breaks leaves everything as it was.
+
+use quipu_master_store::StoreError;
+use quipu_master_store::frames::{read_frame, write_frame};
+use quipu_master_store::kv::{LogKv, Received, View};
+use quipu_master_store::record::{Table, last_number};
+use quipu_spec::ids::JobId;
+use std::collections::BTreeSet;
+use std::io::{self, Read};
+use std::sync::Arc;
+
+/// Bytes of a piece, unless a single record is larger.
+const PIECE_BYTES: usize = 1 << 20;
+
+pub enum SnapshotData {
+    /// This master's, to be sent by [`Outgoing`].
+    Own(Arc<dyn View>),
+    /// Another one's, complete.
+    Received {
+        state: Box<dyn Received>,
+        /// All that it has.
+        jobs: BTreeSet<JobId>,
+    },
+}
+
+/// Writes the state that another master sends beside this one's. Fails where the stream ends too early, or is not what was
+/// sent.
+pub fn receive(kv: Arc<dyn LogKv>, stream: impl Read) -> Result<SnapshotData, StoreError> {
+    let (mut frames, mut jobs) = (Incoming::new(stream), BTreeSet::new());
+    let state = kv.receive(&mut || {
+        let frame = read_frame(&mut frames).map_err(StoreError::Snapshot)?;
+        if let Some((Table::Jobs, key, _)) = &frame {
+            jobs.insert(JobId(last_number(key)));
+        }
+        Ok(frame)
+    })?;
+    Ok(SnapshotData::Received { state, jobs })
+}
+
+/// Writes a state.
+pub struct Outgoing {
+    view: Arc<dyn View>,
+    tables: std::iter::Peekable<std::vec::IntoIter<Table>>,
+    /// From this key on of the next table.
+    from: Vec<u8>,
+    hasher: blake3::Hasher,
+    piece: io::Cursor<Vec<u8>>,
+    is_ended: bool,
+}
+
+impl Outgoing {
+    pub fn new(view: Arc<dyn View>) -> Self {
+        let tables: Vec<Table> = Table::ALL.into_iter().filter(|table| !table.is_own()).collect();
+        let (tables, hasher, piece) = (tables.into_iter().peekable(), blake3::Hasher::new(), io::Cursor::default());
+        Self { view, tables, from: Vec::new(), hasher, piece, is_ended: false }
+    }
+
+    /// Makes the next piece, which is empty at the end.
+    fn next_piece(&mut self) -> Result<Vec<u8>, StoreError> {
+        let mut piece = vec![0; 4];
+        while let Some(table) = self.tables.peek().copied() {
+            let mut next = None;
+            self.view.scan(table, &self.from, &[0xff; 300], &mut |key, value| {
+                if piece.len() > PIECE_BYTES {
+                    next = Some(key.to_vec());
+                    return Ok(false);
+                }
+                write_frame(&mut piece, table, key, value)
+                    .map_err(|error| StoreError::io("write a snapshot", "", error))?;
+                Ok(true)
+            })?;
+            match next {
+                Some(next) => {
+                    self.from = next;
+                    break;
+                }
+                None => {
+                    self.tables.next();
+                    self.from.clear();
+                }
+            }
+        }
+        let len = (piece.len() - 4) as u32;
+        piece[..4].copy_from_slice(&len.to_le_bytes());
+        Ok(piece)
+    }
+}
+
+impl Read for Outgoing {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.piece.position() == self.piece.get_ref().len() as u64 && !self.is_ended {
+            let mut piece = self.next_piece().map_err(io::Error::other)?;
+            self.hasher.update(&piece[4..]);
+            if piece.len() == 4 {
+                self.is_ended = true;
+                piece.extend_from_slice(self.hasher.finalize().as_bytes());
+            }
+            self.piece = io::Cursor::new(piece);
+        }
+        self.piece.read(buffer)
+    }
+}
+
+/// Reads the frames of a state, and fails at their end where they are not those that were sent.
+struct Incoming<R> {
+    inner: R,
+    /// Bytes that the piece still has; `None` after the last one.
+    left: Option<u32>,
+    hasher: blake3::Hasher,
+}
+
+impl<R: Read> Incoming<R> {
+    fn new(inner: R) -> Self {
+        Self { inner, left: Some(0), hasher: blake3::Hasher::new() }
+    }
+}
+
+impl<R: Read> Read for Incoming<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.left == Some(0) {
+            let mut len = [0; 4];
+            self.inner.read_exact(&mut len)?;
+            self.left = Some(u32::from_le_bytes(len)).filter(|len| *len > 0);
+            if self.left.is_none() {
+                let mut digest = [0; 32];
+                self.inner.read_exact(&mut digest)?;
+                if *self.hasher.finalize().as_bytes() != digest {
+                    return Err(io::Error::other("the snapshot is not what was sent"));
+                }
+            }
+        }
+        let Some(left) = &mut self.left else { return Ok(0) };
+        let room = buffer.len().min(*left as usize);
+        let len = self.inner.read(&mut buffer[..room])?;
+        if len == 0 && room > 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.hasher.update(&buffer[..len]);
+        *left -= len as u32;
+        Ok(len)
+    }
+}

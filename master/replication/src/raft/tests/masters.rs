@@ -1,0 +1,356 @@
+//! Masters with real tables, in one process.
+
+use super::network::{Network, Rafts};
+use crate::raft::snapshot::{Outgoing, SnapshotData, receive};
+use crate::raft::{LogMember, Types, recover};
+use bytes::Bytes;
+use openraft::BasicNode;
+use openraft::async_runtime::watch::WatchReceiver;
+use quipu_api::service::JobState;
+use quipu_master_store::command::{Command, CommandOutcome};
+use quipu_master_store::kv::{Draft, LogKv};
+use quipu_master_store::reads::Reads;
+use quipu_master_store::record::{OutputRecord, Table, job_key};
+use quipu_master_store::testing::{complete, conclude, cut_journal, lead, new_job, open, submit};
+use quipu_master_store::verify::verify;
+use quipu_master_store::{Layout, Store, StoreError};
+use quipu_spec::ids::{Epoch, JobId};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tempfile::TempDir;
+
+const LONG: Duration = Duration::from_secs(60);
+
+struct Master {
+    store: Store,
+    member: LogMember,
+    /// What its observer knows.
+    jobs: Arc<Mutex<BTreeMap<JobId, JobState>>>,
+}
+
+struct Masters {
+    rafts: Rafts<Types>,
+    network: Network<Types>,
+}
+
+impl Masters {
+    fn new() -> Self {
+        let rafts = Rafts::new();
+        Self { network: Network::new(&rafts, None), rafts }
+    }
+
+    fn start(&self, folder: &Path) -> Result<Master, StoreError> {
+        let jobs: Arc<Mutex<BTreeMap<JobId, JobState>>> = Arc::default();
+        let observed = Arc::clone(&jobs);
+        let observer = move |changes: &quipu_master_store::apply::Changes| {
+            let mut jobs = observed.lock().expect("no panic");
+            for (job, record) in &changes.jobs {
+                match record {
+                    Some(record) => jobs.insert(*job, record.state),
+                    None => jobs.remove(job),
+                };
+            }
+        };
+        let (store, member) = LogMember::start(folder, self.network.clone(), Arc::new(observer))?;
+        let kv: Arc<dyn LogKv> = store.disk().expect("it is on the disk");
+        self.rafts.insert(member.id, member.raft.clone(), kv);
+        Ok(Master { store, member, jobs })
+    }
+
+    /// Takes masters with empty folders into the log of the first one.
+    async fn join(&self, first: &Master, others: &[&Master]) {
+        for other in others {
+            first.member.raft.add_learner(other.member.id, BasicNode::new("other"), true).await.expect("it follows");
+        }
+        let all = std::iter::once(&first).chain(others).map(|master| master.member.id);
+        first
+            .member
+            .raft
+            .change_membership(all.collect::<std::collections::BTreeSet<_>>(), false)
+            .await
+            .expect("voters");
+    }
+
+    fn stop(&self, master: Master) {
+        self.rafts.remove(master.member.id);
+        drop(master);
+    }
+}
+
+/// Waits until a master has all that another one has.
+async fn caught_up(master: &Master, with: &Master) {
+    // A command is answered before the metrics tell of it, so these may be behind.
+    let last = with.member.raft.with_raft_state(|state| state.local_committed().map(|last| last.index));
+    let last = last.await.expect("it runs");
+    master.member.raft.wait(Some(LONG)).applied_index_at_least(last, "all of it").await.expect("it follows");
+}
+
+/// Asks again while nobody leads: one that was just elected waits for word of the others.
+async fn decide(master: &Master, commands: Vec<Command>) -> Vec<CommandOutcome> {
+    let decided = async {
+        loop {
+            match master.store.decide(commands.clone()).await {
+                Err(StoreError::NotLeader { leader: None }) => tokio::task::yield_now().await,
+                decided => return decided.expect("decided"),
+            }
+        }
+    };
+    tokio::time::timeout(LONG, decided).await.expect("somebody leads")
+}
+
+fn records(store: &Store) -> Vec<(Table, BTreeMap<Vec<u8>, Bytes>)> {
+    let draft = Draft::new(store.kv());
+    let shared = Table::ALL.into_iter().filter(|table| !table.is_own());
+    shared.map(|table| (table, draft.pairs(table, &[], &[0xff; 300]).expect("read"))).collect()
+}
+
+fn folders<const N: usize>() -> [TempDir; N] {
+    std::array::from_fn(|_| tempfile::tempdir().expect("folder"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_master_becomes_three_and_its_jobs_outlive_it() {
+    let [one, two, three] = folders();
+    {
+        // As it was, with a job that has an output in a file.
+        let store = open(one.path());
+        let epoch = lead(&store);
+        let done = complete(1, epoch, 0, 5, OutputRecord::Filed { len: 3, digest: [7; 32] });
+        store.decide(vec![submit(new_job(Some("before"))), done]).await.expect("decided");
+    }
+    let masters = Masters::new();
+    let [first, second, third] = [&one, &two, &three].map(|folder| masters.start(folder.path()).expect("starts"));
+    let refused = second.store.decide(vec![submit(new_job(None))]).await;
+    assert!(matches!(refused, Err(StoreError::NotLeader { leader: None })), "{refused:?}");
+    first.member.found("first").await.expect("it leads");
+    masters.join(&first, &[&second, &third]).await;
+    assert_eq!(decide(&first, vec![submit(new_job(Some("before")))]).await, [CommandOutcome::Known(1)]);
+    assert_eq!(decide(&first, vec![submit(new_job(Some("after")))]).await, [CommandOutcome::Accepted(JobId(2))]);
+    let refused = second.store.decide(vec![submit(new_job(None))]).await;
+    assert!(
+        matches!(&refused, Err(StoreError::NotLeader { leader: Some(leader) }) if leader == "first"),
+        "{refused:?}"
+    );
+    for other in [&second, &third] {
+        caught_up(other, &first).await;
+        assert_eq!(records(&other.store), records(&first.store));
+        assert_eq!(other.jobs.lock().expect("no panic").len(), 2, "observers know what came as a snapshot");
+    }
+    assert_eq!(quipu_master_store::blobs::outputs(&second.store, JobId(1)).expect("read").len(), 1);
+
+    let gone = first.member.id;
+    masters.stop(first);
+    let elected = |now: &openraft::RaftMetrics<Types>| now.current_leader.is_some_and(|leader| leader != gone);
+    let seen = second.member.raft.wait(Some(LONG)).metrics(elected, "another one leads").await.expect("elected");
+    let (leader, other) = match seen.current_leader == Some(second.member.id) {
+        true => (&second, &third),
+        false => (&third, &second),
+    };
+    let [CommandOutcome::Leading(epoch)] = decide(leader, vec![Command::BeginLeader]).await[..] else {
+        panic!("leads")
+    };
+    assert!(epoch > Epoch(1));
+    let outcomes = decide(leader, vec![submit(new_job(Some("after"))), conclude(1, epoch, JobState::Succeeded)]).await;
+    assert_eq!(outcomes, [CommandOutcome::Known(2), CommandOutcome::Done]);
+
+    // It comes back with its old folder, and follows.
+    let first = masters.start(one.path()).expect("starts");
+    caught_up(&first, leader).await;
+    caught_up(other, leader).await;
+    assert_eq!(records(&first.store), records(&leader.store));
+    assert_eq!(first.store.job(JobId(1)).expect("read").expect("there").state, JobState::Succeeded);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn jobs_that_wait_are_settled_by_who_leads() {
+    let [folder] = folders();
+    let masters = Masters::new();
+    let master = masters.start(folder.path()).expect("starts");
+    master.member.found("alone").await.expect("it leads");
+    let [CommandOutcome::Leading(epoch)] = decide(&master, vec![Command::BeginLeader]).await[..] else {
+        panic!("leads")
+    };
+    decide(&master, vec![submit(new_job(None))]).await;
+    for job in 1..20 {
+        let waiting = quipu_master_store::testing::waiting_job(&[(job, quipu_spec::job::DependencyEnd::Success)]);
+        decide(&master, vec![submit(waiting)]).await;
+    }
+    decide(&master, vec![conclude(1, epoch, JobState::Failed)]).await;
+    assert_eq!(master.store.job(JobId(20)).expect("read").expect("there").state, JobState::Failed);
+    assert_eq!(master.store.waiting_bytes(), 0);
+}
+
+/// A leader whose disk was full told its clients that the store had stopped, and they gave up though the others went on.
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_of_a_leader_whose_log_has_ended_are_told_to_ask_again() {
+    let [folder] = folders();
+    let master = Masters::new().start(folder.path()).expect("starts");
+    master.member.found("alone").await.expect("it leads");
+    master.member.raft.shutdown().await.expect("it ends");
+    let refused = master.store.decide(vec![submit(new_job(None))]).await;
+    assert!(matches!(refused, Err(StoreError::Undecided)), "{refused:?}");
+    master.store.check_room().expect("the next one is told the same");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_master_that_has_forgotten_its_promises_votes_no_more_and_a_new_one_takes_its_place() {
+    let [one, two, lost, new] = folders();
+    let masters = Masters::new();
+    let [first, second, third] = [&one, &two, &lost].map(|folder| masters.start(folder.path()).expect("starts"));
+    first.member.found("first").await.expect("it leads");
+    masters.join(&first, &[&second, &third]).await;
+    for _ in 0..20 {
+        decide(&first, vec![submit(new_job(None))]).await;
+        // Or else it may take all entries at once, and the end of its journal has no promise in it.
+        caught_up(&third, &first).await;
+    }
+    masters.stop(third);
+    cut_journal(lost.path());
+    let refused = masters.start(lost.path()).err().expect("refused").to_string();
+    assert!(
+        refused.contains("has lost what this master has promised") && refused.contains("join as a new master"),
+        "{refused}"
+    );
+    let accepted = verify(lost.path(), true);
+    assert!(matches!(accepted, Err(StoreError::Forgotten { .. })), "it is not this master's loss to accept");
+    let report = verify(lost.path(), false).expect("read");
+    assert!(report.problems.contains(&refused), "{report:?}");
+
+    let third = masters.start(new.path()).expect("starts");
+    masters.join(&first, &[&second, &third]).await;
+    caught_up(&third, &first).await;
+    assert_eq!(records(&third.store), records(&first.store));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_of_several_masters_goes_on_alone_with_the_state_that_it_was_sent() {
+    let [one, two] = folders();
+    let masters = Masters::new();
+    let [first, second] = [&one, &two].map(|folder| masters.start(folder.path()).expect("starts"));
+    first.member.found("first").await.expect("it leads");
+    decide(&first, vec![submit(new_job(None))]).await;
+    masters.join(&first, &[&second]).await;
+    decide(&first, vec![submit(new_job(None))]).await;
+    caught_up(&second, &first).await;
+    let (before, head) = (records(&second.store), second.store.meta().expect("read").expect("a head"));
+    masters.stop(first);
+    masters.stop(second);
+    for _ in 0..2 {
+        recover(two.path()).expect("recovers");
+    }
+    let alone = open(two.path());
+    assert_ne!(alone.id(), head.id, "numbers may be given a second time");
+    assert_eq!(alone.meta().expect("read"), Some(quipu_master_store::record::Meta { id: alone.id(), ..head }));
+    assert_eq!(records(&alone)[1..], before[1..], "all tables after that of the head");
+    assert_eq!(alone.decide(vec![submit(new_job(None))]).await.expect("decided"), [CommandOutcome::Accepted(JobId(3))]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_master_goes_on_alone_though_its_tables_have_lost_the_removal_of_the_other() {
+    use crate::raft::machine::APPLIED_KEY;
+    let [one, two] = folders();
+    let masters = Masters::new();
+    let [first, second] = [&one, &two].map(|folder| masters.start(folder.path()).expect("starts"));
+    first.member.found("first").await.expect("it leads");
+    masters.join(&first, &[&second]).await;
+    let before = first.store.kv().get(Table::Member, APPLIED_KEY).expect("read");
+    first.member.raft.change_membership([first.member.id], false).await.expect("removed");
+    masters.stop(first);
+    masters.stop(second);
+    let mut opened = quipu_master_store::Opened::on_disk(one.path()).expect("opens");
+    let disk: Arc<dyn LogKv> = opened.disk().expect("it is on the disk");
+    disk.commit([((Table::Member, APPLIED_KEY.to_vec()), before)].into()).expect("written");
+    crate::raft::go_on_alone(&mut opened, one.path()).expect("nobody else belongs to the log");
+    assert!(!opened.is_shared().expect("read"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_any_entry_takes_in_a_new_master() {
+    let [one, two] = folders();
+    let masters = Masters::new();
+    let [first, second] = [&one, &two].map(|folder| masters.start(folder.path()).expect("starts"));
+    first.member.found("first").await.expect("it leads");
+    for _ in 0..5 {
+        decide(&first, vec![submit(new_job(None))]).await;
+    }
+    let raft = &first.member.raft;
+    let last = raft.metrics().borrow_watched().last_applied;
+    raft.trigger().snapshot().await.expect("asked");
+    // What is measured may be a little old.
+    let is_whole = |now: &openraft::RaftMetrics<Types>| now.snapshot >= last && now.snapshot == now.last_applied;
+    let last = raft.wait(Some(LONG)).metrics(is_whole, "a snapshot of it all").await.expect("made").snapshot;
+    raft.trigger().purge_log(last.map_or(0, |last| last.index)).await.expect("asked");
+    let is_empty =
+        |now: &openraft::RaftMetrics<Types>| now.purged == last && now.last_log_index == last.map(|last| last.index);
+    raft.wait(Some(LONG)).metrics(is_empty, "no entry is left").await.expect("purged");
+    masters.join(&first, &[&second]).await;
+    caught_up(&second, &first).await;
+    assert_eq!(records(&second.store), records(&first.store));
+}
+
+#[test]
+fn a_state_has_every_table_but_those_of_a_machine() {
+    let [from, to] = folders();
+    let (sender, receiver) = (open(from.path()), open(to.path()));
+    let disk = |store: &Store| -> Arc<dyn LogKv> { store.disk().expect("it is on the disk") };
+    for (store, text) in [(&sender, "theirs"), (&receiver, "ours")] {
+        let one_each = Table::ALL.map(|table| ((table, b"key".to_vec()), Some(Bytes::from_static(text.as_bytes()))));
+        disk(store).commit(one_each.into()).expect("written");
+    }
+    let Ok(SnapshotData::Received { state, .. }) = receive(disk(&receiver), Outgoing::new(disk(&sender).view())) else {
+        panic!("it is whole")
+    };
+    state.install(Default::default()).expect("installed");
+    for table in Table::ALL {
+        let found = disk(&receiver).get(table, b"key").expect("read").expect("there");
+        assert_eq!(found, if table.is_own() { "ours" } else { "theirs" }, "{}", table.name());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_state_takes_the_place_of_another_whole_or_not_at_all() {
+    use std::io::Read;
+    let [from, to] = folders();
+    let (sender, receiver) = (open(from.path()), open(to.path()));
+    for store in [&sender, &receiver] {
+        lead(store);
+    }
+    let jobs = (0..3_000).map(|_| {
+        let mut job = new_job(None);
+        job.spec = vec![b' '; 1_000].into();
+        submit(job)
+    });
+    sender.decide(jobs.collect()).await.expect("decided");
+    let disk = |store: &Store| -> Arc<dyn LogKv> { store.disk().expect("it is on the disk") };
+    let mut bytes = Vec::new();
+    Outgoing::new(disk(&sender).view()).read_to_end(&mut bytes).expect("read");
+    let before = records(&receiver);
+    let (middle, end) = (bytes.len() / 2, bytes.len() - 1);
+    for cut in [0, 3, middle, end] {
+        assert!(receive(disk(&receiver), &bytes[..cut]).is_err(), "cut at {cut}");
+    }
+    for place in [20, middle, end] {
+        let mut damaged = bytes.clone();
+        damaged[place] ^= 1;
+        assert!(receive(disk(&receiver), &damaged[..]).is_err(), "damaged at {place}");
+    }
+    let Ok(SnapshotData::Received { state, jobs }) = receive(disk(&receiver), &bytes[..]) else {
+        panic!("it is whole")
+    };
+    assert_eq!((jobs.len(), records(&receiver) == before), (3_000, true), "until it is installed");
+    let view = disk(&receiver).view();
+    state.install(Default::default()).expect("installed");
+    assert_eq!(records(&receiver), records(&sender));
+    let mut seen = 0;
+    let count = &mut |_: &[u8], _: &[u8]| {
+        seen += 1;
+        Ok(true)
+    };
+    view.scan(Table::Jobs, &[], &job_key(JobId(u64::MAX)), count).expect("read");
+    assert_eq!(seen, 0, "who has begun to read the old one goes on");
+    drop((view, receiver));
+    assert_eq!(records(&open(to.path())), records(&sender), "after a restart, too");
+    assert!(Layout::new(to.path()).store().exists());
+}

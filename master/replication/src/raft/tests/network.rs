@@ -1,0 +1,213 @@
+//! Messages between masters in one process; in a simulation they are late, lost, or cut off in one direction or both.
+
+use super::Chance;
+use crate::raft::machine::Machine;
+use crate::raft::snapshot::{Outgoing, SnapshotData, receive};
+use crate::raft::{LeaderId, LogTypes, MemberId, Vote};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::RPCOption;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
+use openraft::storage::Snapshot;
+use openraft::type_config::TypeConfigExt;
+use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
+use quipu_master_store::kv::LogKv;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+type Raft<C> = openraft::Raft<C, Machine>;
+
+struct Running<C: LogTypes> {
+    members: BTreeMap<MemberId, (Raft<C>, Arc<dyn LogKv>)>,
+    /// How often one has died.
+    deaths: BTreeMap<MemberId, u64>,
+}
+
+/// The masters that run, with their tables.
+pub struct Rafts<C: LogTypes>(Arc<Mutex<Running<C>>>);
+
+impl<C: LogTypes> Clone for Rafts<C> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<C: LogTypes> Rafts<C> {
+    pub fn new() -> Self {
+        Self(Arc::new(Mutex::new(Running { members: BTreeMap::new(), deaths: BTreeMap::new() })))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Running<C>> {
+        self.0.lock().expect("no panic")
+    }
+
+    pub fn insert(&self, id: MemberId, raft: Raft<C>, kv: Arc<dyn LogKv>) {
+        self.lock().members.insert(id, (raft, kv));
+    }
+
+    pub fn remove(&self, id: MemberId) -> Option<Raft<C>> {
+        let mut running = self.lock();
+        *running.deaths.entry(id).or_default() += 1;
+        running.members.remove(&id).map(|(raft, _)| raft)
+    }
+
+    pub fn get(&self, id: MemberId) -> Option<Raft<C>> {
+        self.lock().members.get(&id).map(|(raft, _)| raft.clone())
+    }
+
+    /// One that believes to lead.
+    pub fn leader(&self) -> Option<(MemberId, Raft<C>)> {
+        let running = self.lock();
+        let leader = running.members.iter().find(|(_, (raft, _))| raft.is_leader());
+        leader.map(|(id, (raft, _))| (*id, raft.clone()))
+    }
+
+    fn deaths(&self, id: MemberId) -> u64 {
+        self.lock().deaths.get(&id).copied().unwrap_or(0)
+    }
+}
+
+#[derive(Clone)]
+pub struct Network<C: LogTypes> {
+    rafts: Rafts<C>,
+    /// From whom to whom nothing goes.
+    cuts: Arc<Mutex<BTreeSet<(MemberId, MemberId)>>>,
+    /// Set where messages are late or lost.
+    chance: Option<Chance>,
+    from: MemberId,
+    /// How often the sender had died when it was started: from a process that is gone comes nothing.
+    deaths: u64,
+    to: MemberId,
+}
+
+fn lost<C: LogTypes>(problem: &str) -> Unreachable<C> {
+    Unreachable::new(&io::Error::other(problem.to_owned()))
+}
+
+impl<C: LogTypes> Network<C> {
+    pub fn new(rafts: &Rafts<C>, chance: Option<Chance>) -> Self {
+        Self { rafts: rafts.clone(), cuts: Arc::default(), chance, from: 0, deaths: 0, to: 0 }
+    }
+
+    pub fn of(&self, from: MemberId) -> Self {
+        Self { from, deaths: self.rafts.deaths(from), ..self.clone() }
+    }
+
+    /// Nobody of the others hears of this master, and it may hear of nobody.
+    pub fn cut(&self, lone: MemberId, others: &[MemberId], is_deaf: bool) {
+        let mut cuts = self.cuts.lock().expect("no panic");
+        for other in others.iter().filter(|other| **other != lone) {
+            cuts.insert((lone, *other));
+            if is_deaf {
+                cuts.insert((*other, lone));
+            }
+        }
+    }
+
+    pub fn mend(&self) {
+        self.cuts.lock().expect("no panic").clear();
+    }
+
+    async fn hop(&self, from: MemberId, to: MemberId) -> Result<(), Unreachable<C>> {
+        if let Some(chance) = &self.chance {
+            let late = if chance.one_in(50) { 60_000 } else { 1_500 };
+            C::sleep(chance.time(Duration::from_micros(late))).await;
+            if chance.one_in(60) {
+                return Err(lost("a message is lost"));
+            }
+        }
+        let is_gone = self.rafts.deaths(self.from) != self.deaths;
+        match is_gone || self.cuts.lock().expect("no panic").contains(&(from, to)) {
+            true => Err(lost("the network is cut")),
+            false => Ok(()),
+        }
+    }
+
+    async fn peer(&self) -> Result<(Raft<C>, Arc<dyn LogKv>), Unreachable<C>> {
+        self.hop(self.from, self.to).await?;
+        self.rafts.lock().members.get(&self.to).cloned().ok_or_else(|| lost("nobody is there"))
+    }
+
+    async fn ask<T: Send, F: Future<Output = Result<T, String>> + Send>(
+        &self,
+        option: RPCOption,
+        ask: impl FnOnce(Raft<C>) -> F + Send,
+    ) -> Result<T, RPCError<C>> {
+        let asked = async {
+            let answer = ask(self.peer().await?.0).await.map_err(|problem| lost(&problem))?;
+            self.hop(self.to, self.from).await?;
+            Ok::<_, Unreachable<C>>(answer)
+        };
+        match C::timeout(option.soft_ttl(), asked).await {
+            Ok(answer) => answer.map_err(RPCError::Unreachable),
+            Err(_) => Err(RPCError::Unreachable(lost("no answer in time"))),
+        }
+    }
+}
+
+impl<C: LogTypes> RaftNetworkFactory<C> for Network<C> {
+    type Network = Self;
+
+    async fn new_client(&mut self, to: MemberId, _: &BasicNode) -> Self {
+        Self { to, ..self.clone() }
+    }
+}
+
+impl<C: LogTypes> RaftNetworkV2<C> for Network<C> {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<C>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+        self.ask(option, |raft| async move { raft.append_entries(request).await.map_err(|error| error.to_string()) })
+            .await
+    }
+
+    async fn vote(&mut self, request: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
+        self.ask(option, |raft| async move { raft.vote(request).await.map_err(|error| error.to_string()) }).await
+    }
+
+    async fn pre_vote(&mut self, request: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
+        self.ask(option, |raft| async move { raft.pre_vote(request).await.map_err(|error| error.to_string()) }).await
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<C>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
+        self.ask(
+            option,
+            |raft| async move { raft.handle_transfer_leader(request).await.map_err(|error| error.to_string()) },
+        )
+        .await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot<LeaderId, MemberId, BasicNode, SnapshotData>,
+        _: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
+        let failed = |problem: String| StreamingError::Unreachable(lost(&problem));
+        let (raft, kv) = self.peer().await.map_err(StreamingError::Unreachable)?;
+        let SnapshotData::Own(view) = snapshot.snapshot else { return Err(failed("it is another master's".into())) };
+        let mut stream = Outgoing::new(view);
+        if let Some(chance) = self.chance.as_ref().filter(|chance| chance.one_in(4)) {
+            // Its connection breaks.
+            let cut = stream.take(chance.below(2_000));
+            return Err(failed(receive(kv, cut).err().map_or("it is whole".into(), |error| error.to_string())));
+        }
+        let received = receive(kv, &mut stream).map_err(|error| failed(error.to_string()))?;
+        self.hop(self.from, self.to).await.map_err(StreamingError::Unreachable)?;
+        let snapshot = Snapshot { meta: snapshot.meta, snapshot: received };
+        raft.install_full_snapshot(vote, snapshot).await.map_err(|error| failed(error.to_string()))
+    }
+}

@@ -1,0 +1,403 @@
+//! Masters in one thread, on a virtual clock: their logs, their tables and the law are the real ones, disks and network are
+//! models that fail. A seed has crashes that lose what was not synced, cuts of one direction or both, slow disks, snapshots
+//! that break off, and masters that come and go. Afterwards everything must be there that was acknowledged, once, and the same
+//! at every master. `QUIPU_SIM_SEEDS`, `QUIPU_SIM_FIRST` and `QUIPU_SIM_SEED` are those of the scheduler's simulator, which has
+//! more seeds: one here takes as long as some hundred of them.
+
+mod clients;
+mod disk;
+
+use super::super::log::LogStore;
+use super::super::machine::Machine;
+use super::super::{Answer, LogTypes, MemberId, Proposal, config, found};
+use super::Chance;
+use super::network::{Network, Rafts};
+use clients::Clients;
+use disk::{Broken, Disk, Fault, Handle, SimSyncs, States};
+use openraft::async_runtime::AsyncRuntime;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{BasicNode, ChangeMembers, Config, SnapshotPolicy};
+use openraft_rt_sim::SimRuntime;
+use quipu_api::service::JobState;
+use quipu_master_store::apply::{Changes, apply};
+use quipu_master_store::command::LogEntry;
+use quipu_master_store::kv::{Kv, LogKv};
+use quipu_master_store::record::{JobRecord, META_KEY, Meta, Table, decode};
+use quipu_master_store::testing::{new_job, submit};
+use quipu_spec::ids::JobId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+openraft::declare_raft_types!(
+    /// The types of the log in a simulation.
+    pub SimTypes: D = Proposal, R = Answer, NodeId = MemberId, AsyncRuntime = SimRuntime
+);
+
+impl LogTypes for SimTypes {}
+
+type Raft = openraft::Raft<SimTypes, Machine>;
+
+/// Seeds where the environment names no number.
+const SEEDS_DEFAULT: u64 = 40;
+/// Seeds of the scheduler's simulator for each one of this.
+const SEEDS_FOR_ONE: u64 = 500;
+/// A check plays the same seeds each time; `QUIPU_SIM_FIRST` chooses others.
+const FIRST_DEFAULT: u64 = 100;
+/// Masters that there ever are.
+const MASTERS: u64 = 5;
+const FAULTS: u64 = 12;
+/// Seeds in which a defect must be noticed.
+const CONTROL_SEEDS: u64 = 60;
+/// Jobs from before the log.
+const JOBS_BEFORE: u64 = 3;
+
+fn seconds(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+/// Waits for some time up to this one.
+async fn pause(chance: &Chance, up_to: Duration) {
+    SimRuntime::sleep(chance.time(up_to)).await;
+}
+
+struct World {
+    chance: Chance,
+    rafts: Rafts<SimTypes>,
+    network: Network<SimTypes>,
+    disks: Vec<Arc<Mutex<Disk>>>,
+    /// What the observers of each master know: the states of its jobs.
+    observed: Vec<Arc<Mutex<BTreeMap<JobId, JobState>>>>,
+    states: Arc<Mutex<States>>,
+    fault: Option<Fault>,
+}
+
+impl World {
+    fn new(seed: u64, fault: Option<Fault>) -> Self {
+        let (chance, rafts) = (Chance::new(seed), Rafts::new());
+        let network = Network::new(&rafts, Some(chance.clone()));
+        let states = Arc::default();
+        let disks = (0..MASTERS).map(|_| Arc::new(Mutex::new(Disk::new(&states)))).collect();
+        let observed = (0..MASTERS).map(|_| Arc::default()).collect();
+        Self { chance, rafts, network, disks, observed, states, fault }
+    }
+
+    async fn start(&self, id: MemberId) {
+        let config = Config {
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(40),
+            max_in_snapshot_log_to_keep: 10,
+            purge_batch_size: 1,
+            // The delays of the simulated disks and network are chosen for these.
+            election_timeout_min: 600,
+            election_timeout_max: 1_200,
+            ..Config::clone(&config(quipu_node::config::ELECTION_MS).expect("valid"))
+        };
+        let handle = Handle::open(&self.disks[id as usize], self.fault, id);
+        let kv: Arc<dyn LogKv> = handle.clone();
+        let observed = Arc::clone(&self.observed[id as usize]);
+        *observed.lock().expect("alone") = states(&*kv);
+        let observer = move |changes: &Changes| {
+            let mut observed = observed.lock().expect("alone");
+            for (job, record) in &changes.jobs {
+                match record {
+                    Some(record) => observed.insert(*job, record.state),
+                    None => observed.remove(job),
+                };
+            }
+        };
+        let syncs = SimSyncs { handle, chance: self.chance.clone() };
+        let log = LogStore::open(Arc::clone(&kv), Arc::new(syncs)).expect("a log");
+        let machine = Machine::open(Arc::clone(&kv), head(&*kv), Arc::new(observer)).expect("a machine");
+        let network = self.network.of(id);
+        let raft = Raft::new(id, Arc::new(config), network, log, machine).await.expect("a part in the log");
+        self.rafts.insert(id, raft, kv);
+    }
+
+    /// It is gone at once, with what was not synced.
+    fn crash(&self, id: MemberId) {
+        let raft = self.rafts.remove(id);
+        self.disks[id as usize].lock().expect("alone").lose_power(&self.chance);
+        if let Some(raft) = raft {
+            SimRuntime::spawn(async move { drop(raft.shutdown().await) });
+        }
+    }
+
+    /// Jobs that were there before the log.
+    fn fill(&self, id: MemberId) {
+        let kv = Handle::open(&self.disks[id as usize], None, id);
+        let commands = (0..JOBS_BEFORE).map(|number| submit(new_job(Some(&format!("before-{number}"))))).collect();
+        let applied = apply(LogEntry { now_ms: 1, commands }, &*kv, Meta::default()).expect("applied");
+        kv.commit(applied.writes).expect("written");
+    }
+
+    /// Starts all of them, and makes three of them voters.
+    async fn begin(&self) -> Result<(), String> {
+        self.fill(0);
+        for id in 0..MASTERS {
+            self.start(id).await;
+        }
+        let first = self.rafts.get(0).expect("it runs");
+        found(&first, 0, "").await.map_err(|error| error.to_string())?;
+        for id in 1..3 {
+            first.add_learner(id, BasicNode::default(), true).await.map_err(|error| error.to_string())?;
+        }
+        first.change_membership([0, 1, 2], false).await.map_err(|error| error.to_string())?;
+        Ok(())
+    }
+
+    async fn change_members(&self) {
+        let Some((_, leader)) = self.rafts.leader() else { return };
+        let voters: BTreeSet<MemberId> = leader.voter_ids().collect();
+        let id = self.chance.below(MASTERS);
+        // With three at least, one may be down.
+        let change = match voters.contains(&id) {
+            true if voters.len() > 3 => ChangeMembers::RemoveVoters([id].into()),
+            true => return,
+            false => {
+                let joined = leader.add_learner(id, BasicNode::default(), false);
+                if !matches!(SimRuntime::timeout(seconds(2), joined).await, Ok(Ok(_))) {
+                    return;
+                }
+                ChangeMembers::AddVoterIds([id].into())
+            }
+        };
+        // Whatever it comes to, the next change starts from there.
+        let _ = SimRuntime::timeout(seconds(3), leader.change_membership(change, true)).await;
+    }
+
+    async fn inject(&self) {
+        let chance = &self.chance;
+        match chance.below(8) {
+            0 => {
+                let id = chance.below(MASTERS);
+                self.crash(id);
+                pause(chance, seconds(3)).await;
+                self.start(id).await;
+            }
+            1 => {
+                (0..MASTERS).for_each(|id| self.crash(id));
+                pause(chance, seconds(1)).await;
+                for id in 0..MASTERS {
+                    self.start(id).await;
+                }
+            }
+            2 => {
+                let (lone, is_deaf) = (chance.below(MASTERS), chance.one_in(2));
+                self.network.cut(lone, &Vec::from_iter(0..MASTERS), is_deaf);
+                pause(chance, seconds(4)).await;
+                self.network.mend();
+            }
+            3 => {
+                if let Some((id, _)) = self.rafts.leader() {
+                    self.crash(id);
+                    pause(chance, seconds(3)).await;
+                    self.start(id).await;
+                }
+            }
+            4 => {
+                let disk = &self.disks[chance.below(MASTERS) as usize];
+                disk.lock().expect("alone").is_slow = true;
+                pause(chance, seconds(4)).await;
+                disk.lock().expect("alone").is_slow = false;
+            }
+            5 => {
+                if let Some((_, leader)) = self.rafts.leader() {
+                    let _ = leader.trigger().transfer_leader(chance.below(MASTERS)).await;
+                }
+            }
+            6 => {
+                let id = chance.below(MASTERS);
+                let broken = if chance.one_in(2) { Broken::All } else { Broken::State };
+                self.disks[id as usize].lock().expect("alone").broken = Some(broken);
+                pause(chance, seconds(3)).await;
+                self.crash(id);
+                self.disks[id as usize].lock().expect("alone").broken = None;
+                self.start(id).await;
+            }
+            _ => self.change_members().await,
+        }
+    }
+}
+
+fn head(kv: &dyn Kv) -> Meta {
+    kv.get(Table::Meta, META_KEY)
+        .expect("read")
+        .map_or(Meta::default(), |bytes| decode(Table::Meta, &bytes).expect("a head"))
+}
+
+fn states(kv: &dyn Kv) -> BTreeMap<JobId, JobState> {
+    records(kv, |record| record.state)
+}
+
+/// Something of each job.
+fn records<T>(kv: &dyn Kv, of: impl Fn(&JobRecord) -> T) -> BTreeMap<JobId, T> {
+    use quipu_master_store::reads::Reads;
+    struct Tables<'a>(&'a dyn Kv);
+    impl Reads for Tables<'_> {
+        fn kv(&self) -> &dyn Kv {
+            self.0
+        }
+    }
+    let mut found = BTreeMap::new();
+    let read = Tables(kv).jobs(&mut |job, record| {
+        found.insert(job, of(&record));
+        true
+    });
+    read.expect("read");
+    found
+}
+
+/// Runs one seed; gives how many commands were acknowledged, or what was wrong.
+async fn run(seed: u64, fault: Option<Fault>) -> Result<u64, String> {
+    let world = World::new(seed, fault);
+    let ran = live(&world).await;
+    // That is the cause of whatever else was wrong.
+    let problem = world.states.lock().expect("alone").problem.take();
+    problem.map_or(ran, Err)
+}
+
+async fn live(world: &World) -> Result<u64, String> {
+    world.begin().await?;
+    let clients = Clients::start(&world.rafts, &world.chance);
+    for _ in 0..FAULTS {
+        pause(&world.chance, seconds(1)).await;
+        world.inject().await;
+    }
+    let said = clients.stop().await?;
+    // Those that were left out follow again.
+    SimRuntime::sleep(seconds(5)).await;
+    let (_, leader) = world.rafts.leader().ok_or("nobody leads, without any fault")?;
+    for id in 0..MASTERS {
+        let joined = leader.add_learner(id, BasicNode::default(), false);
+        SimRuntime::timeout(seconds(5), joined).await.map_err(|_| "no answer")?.map_err(|error| error.to_string())?;
+    }
+    let last = leader.write_blank().await.map_err(|error| error.to_string())?.log_id;
+    for id in 0..MASTERS {
+        let raft = world.rafts.get(id).ok_or("it runs")?;
+        let wait = raft.wait(Some(seconds(30)));
+        wait.applied_index_at_least(Some(last.index), "all of it").await.map_err(|error| format!("{id}: {error}"))?;
+    }
+    let tables: Vec<_> = world.disks.iter().map(|disk| disk.lock().expect("alone").shared_records()).collect();
+    for id in 1..MASTERS as usize {
+        if let Some(((table, key), _)) = tables[0].iter().find(|(key, value)| tables[id].get(*key) != Some(*value)) {
+            return Err(format!("master {id} has another state: table {}, key {key:?}", table.name()));
+        }
+        if tables[id].len() != tables[0].len() {
+            return Err(format!("master {id} has {} records, and the first {}", tables[id].len(), tables[0].len()));
+        }
+    }
+    for id in 0..MASTERS {
+        let kv = Handle::open(&world.disks[id as usize], None, id);
+        if *world.observed[id as usize].lock().expect("alone") != states(&*kv) {
+            return Err(format!("the observer of master {id} knows other jobs than its tables"));
+        }
+    }
+    said.check(&*Handle::open(&world.disks[0], None, 0))
+}
+
+fn outcome(seed: u64, fault: Option<Fault>) -> Result<u64, String> {
+    let ran = catch_unwind(AssertUnwindSafe(|| SimRuntime::with_seed(seed).block_on(run(seed, fault))));
+    ran.unwrap_or_else(|_| Err("a panic".into()))
+}
+
+fn from_env(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
+}
+
+#[test]
+#[expect(clippy::print_stderr, reason = "what a person reads of a run")]
+fn sim_masters_keep_what_they_acknowledge() {
+    let (first, seeds) = match from_env("QUIPU_SIM_SEED") {
+        Some(seed) => (seed, 1),
+        None => {
+            let seeds = from_env("QUIPU_SIM_SEEDS").map_or(SEEDS_DEFAULT, |seeds| (seeds / SEEDS_FOR_ONE).max(1));
+            (from_env("QUIPU_SIM_FIRST").unwrap_or(FIRST_DEFAULT), seeds)
+        }
+    };
+    let next = std::sync::atomic::AtomicU64::new(first);
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let (acknowledged, failures) = (std::sync::atomic::AtomicU64::new(0), Mutex::new(Vec::new()));
+    std::thread::scope(|scope| {
+        for _ in 0..cores {
+            scope.spawn(|| {
+                loop {
+                    let seed = next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+                    if seed >= first + seeds || !failures.lock().expect("alone").is_empty() {
+                        break;
+                    }
+                    match outcome(seed, None) {
+                        Ok(count) => drop(acknowledged.fetch_add(count, std::sync::atomic::Ordering::Relaxed)),
+                        Err(problem) => failures.lock().expect("alone").push(format!("seed {seed}: {problem}")),
+                    }
+                }
+            });
+        }
+    });
+    let failures = failures.into_inner().expect("alone");
+    assert!(
+        failures.is_empty(),
+        "{failures:?}; replay one: QUIPU_SIM_SEED=N cargo nextest run -p quipu-master sim_masters"
+    );
+    eprintln!("{seeds} seeds from {first} on: {} commands were acknowledged", acknowledged.into_inner());
+}
+
+/// If these were not noticed, the simulation would show nothing; and without them, the same seeds must pass.
+#[test]
+fn sim_notices_what_breaks_the_log() {
+    let mut passed = 0;
+    for fault in [Fault::AcknowledgedTooEarly, Fault::ReadsItsClock, Fault::SnapshotLacksATable] {
+        let noticed = (1..=CONTROL_SEEDS).find(|seed| outcome(*seed, Some(fault)).is_err());
+        let noticed = noticed.unwrap_or_else(|| panic!("{fault:?} is not noticed"));
+        for seed in passed + 1..=noticed {
+            outcome(seed, None).unwrap_or_else(|problem| panic!("seed {seed} fails without {fault:?}, too: {problem}"));
+        }
+        passed = passed.max(noticed);
+    }
+}
+
+/// Proposes until somebody accepts it.
+async fn accepted(world: &World, number: u64) -> Result<MemberId, String> {
+    let ask = async {
+        loop {
+            if let Some((id, leader)) = world.rafts.leader() {
+                let entry = LogEntry { now_ms: number, commands: vec![submit(new_job(Some(&number.to_string())))] };
+                let asked = leader.client_write(Proposal(entry.to_bytes().into()));
+                if let Ok(Ok(_)) = SimRuntime::timeout(seconds(2), asked).await {
+                    return id;
+                }
+            }
+            pause(&world.chance, Duration::from_millis(100)).await;
+        }
+    };
+    SimRuntime::timeout(seconds(30), ask).await.map_err(|_| "nothing is accepted".to_owned())
+}
+
+#[test]
+fn sim_a_broken_disk_stops_its_master_alone() {
+    for (seed, broken) in [(1, Broken::State), (2, Broken::All)] {
+        let ran = SimRuntime::with_seed(seed).block_on(async {
+            let world = World::new(seed, None);
+            world.begin().await?;
+            let leader = accepted(&world, 0).await?;
+            world.disks[leader as usize].lock().expect("alone").broken = Some(broken);
+            let asked = accepted(&world, 1).await?;
+            let next = accepted(&world, 2).await?;
+            let has_stopped = |id: MemberId| {
+                let raft = world.rafts.get(id).expect("it was started");
+                raft.metrics().borrow_watched().running_state.is_err()
+            };
+            let stopped: Vec<MemberId> = (0..MASTERS).filter(|id| has_stopped(*id)).collect();
+            Ok::<_, String>((leader, asked, next, stopped))
+        });
+        let (leader, asked, next, stopped) = ran.expect("the others go on");
+        assert_eq!(stopped, [leader], "{broken:?}");
+        assert!(asked != leader && next != leader, "{broken:?}");
+    }
+}
+
+/// What a seed does is the same each time, so that one that fails can be replayed.
+#[test]
+fn sim_a_seed_is_replayed() {
+    assert_eq!(outcome(7, None), outcome(7, None));
+}

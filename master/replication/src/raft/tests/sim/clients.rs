@@ -1,0 +1,228 @@
+//! Who uses the simulated masters, and what they were told.
+
+use super::super::Chance;
+use super::super::network::Rafts;
+use super::{SimTypes, pause, records, seconds, states};
+use crate::raft::Proposal;
+use openraft::async_runtime::AsyncRuntime;
+use openraft::type_config::alias::JoinHandleOf;
+use openraft_rt_sim::{SimInstant, SimRuntime};
+use quipu_api::service::JobState;
+use quipu_master_store::command::{Command, CommandOutcome, LogEntry};
+use quipu_master_store::kv::Kv;
+use quipu_master_store::record::{KeyRecord, OutputRecord, Table, decode};
+use quipu_master_store::testing::{complete, conclude, new_job, submit, waiting_job};
+use quipu_spec::ids::{Epoch, JobId};
+use quipu_spec::job::DependencyEnd;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+const SUBMITTERS: u64 = 4;
+/// The clocks of masters differ by so much.
+const SKEW_MAX_MS: u64 = 600_000;
+
+/// What clients were told.
+#[derive(Default)]
+pub struct Said {
+    submitted: BTreeMap<String, JobId>,
+    ended: BTreeMap<JobId, JobState>,
+    /// Jobs that are forgotten, or may be.
+    forgotten: BTreeSet<JobId>,
+    last_epoch: Option<Epoch>,
+    problems: Vec<String>,
+    acknowledged: u64,
+}
+
+#[derive(Clone)]
+struct Client {
+    rafts: Rafts<SimTypes>,
+    chance: Chance,
+    said: Arc<Mutex<Said>>,
+    is_over: Arc<Mutex<bool>>,
+}
+
+pub struct Clients {
+    client: Client,
+    tasks: Vec<JoinHandleOf<SimTypes, ()>>,
+}
+
+impl Clients {
+    pub fn start(rafts: &Rafts<SimTypes>, chance: &Chance) -> Self {
+        let client =
+            Client { rafts: rafts.clone(), chance: chance.clone(), said: Arc::default(), is_over: Arc::default() };
+        let mut tasks: Vec<_> =
+            (0..SUBMITTERS).map(|number| SimRuntime::spawn(client.clone().submit_jobs(number))).collect();
+        tasks.push(SimRuntime::spawn(client.clone().lead()));
+        Self { client, tasks }
+    }
+
+    /// Lets everybody finish what is under way, without any fault.
+    pub async fn stop(self) -> Result<Said, String> {
+        SimRuntime::sleep(seconds(3)).await;
+        let before = self.client.said.lock().expect("alone").acknowledged;
+        SimRuntime::sleep(seconds(5)).await;
+        *self.client.is_over.lock().expect("alone") = true;
+        for task in self.tasks {
+            SimRuntime::timeout(seconds(30), task)
+                .await
+                .map_err(|_| "a client waits for ever")?
+                .map_err(|_| "a panic")?;
+        }
+        let said = std::mem::take(&mut *self.client.said.lock().expect("alone"));
+        if said.acknowledged == before { Err("nothing is accepted, without any fault".into()) } else { Ok(said) }
+    }
+}
+
+impl Client {
+    fn is_over(&self) -> bool {
+        *self.is_over.lock().expect("alone")
+    }
+
+    /// Proposes a command once; `None` where it is not known what has become of it, or nobody took it.
+    async fn try_ask(&self, command: Command) -> Option<CommandOutcome> {
+        let Some((_, leader)) = self.rafts.leader() else {
+            pause(&self.chance, Duration::from_millis(40)).await;
+            return None;
+        };
+        let now = <SimInstant as openraft::Instant>::now().elapsed_since_start();
+        let mut commands = vec![command];
+        let mut outcome = None;
+        // What follows from an entry is proposed by whoever proposed that one.
+        while !commands.is_empty() {
+            let now_ms = now.as_millis() as u64 + self.chance.below(SKEW_MAX_MS);
+            let entry = LogEntry { now_ms, commands: std::mem::take(&mut commands) };
+            let asked = leader.client_write(Proposal(entry.to_bytes().into()));
+            let Ok(Ok(response)) = SimRuntime::timeout(seconds(2), asked).await else {
+                pause(&self.chance, Duration::from_millis(40)).await;
+                break;
+            };
+            outcome = outcome.or(response.data.outcomes.into_iter().next());
+            commands = response.data.to_settle.into_iter().map(|job| Command::Settle { job }).collect();
+        }
+        self.said.lock().expect("alone").acknowledged += u64::from(outcome.is_some());
+        outcome
+    }
+
+    /// Proposes it again and again, under the same key.
+    async fn ask(&self, command: &Command) -> Option<CommandOutcome> {
+        while !self.is_over() {
+            if let Some(outcome) = self.try_ask(command.clone()).await {
+                return Some(outcome);
+            }
+        }
+        None
+    }
+
+    async fn submit_jobs(self, number: u64) {
+        let mut last = None::<JobId>;
+        for job in 0.. {
+            let key = format!("{number}-{job}");
+            let mut new = new_job(Some(&key));
+            if let Some(last) = last.filter(|_| self.chance.one_in(4)) {
+                new.facts.after = waiting_job(&[(last.0, DependencyEnd::Success)]).facts.after;
+            }
+            let Some(outcome) = self.ask(&submit(new)).await else { return };
+            let accepted = match outcome {
+                CommandOutcome::Accepted(job) => Some(job),
+                CommandOutcome::Known(job) => Some(JobId(job)),
+                // What it was to wait for is forgotten.
+                CommandOutcome::Unknown => None,
+                other => return self.said.lock().expect("alone").problems.push(format!("{key}: {other:?}")),
+            };
+            if let Some(job) = accepted {
+                self.said.lock().expect("alone").submitted.insert(key.clone(), job);
+                last = accepted;
+            }
+            if let Some(job) = accepted.filter(|_| self.chance.one_in(8)) {
+                let Some(again) = self.ask(&submit(new_job(Some(&key)))).await else { return };
+                let mut said = self.said.lock().expect("alone");
+                if again != CommandOutcome::Known(job.0) && !said.forgotten.contains(&job) {
+                    said.problems.push(format!("{key} was job {job}, and then {again:?}"));
+                }
+            }
+            pause(&self.chance, Duration::from_millis(60)).await;
+        }
+    }
+
+    /// Works on jobs, as a dispatcher does: for an epoch, until another master leads.
+    async fn lead(self) {
+        let mut leading = None;
+        while !self.is_over() {
+            pause(&self.chance, Duration::from_millis(40)).await;
+            let Some((leader, _)) = self.rafts.leader() else { continue };
+            let epoch = match leading {
+                Some((known, epoch)) if known == leader && !self.chance.one_in(50) => epoch,
+                _ => {
+                    let Some(CommandOutcome::Leading(epoch)) = self.try_ask(Command::BeginLeader).await else {
+                        continue;
+                    };
+                    let mut said = self.said.lock().expect("alone");
+                    if let Some(last) = said.last_epoch.replace(epoch).filter(|last| *last >= epoch) {
+                        said.problems.push(format!("epoch {epoch} comes after {last}"));
+                    }
+                    drop(said);
+                    leading = Some((leader, epoch));
+                    epoch
+                }
+            };
+            let jobs: Vec<JobId> = self.said.lock().expect("alone").submitted.values().copied().collect();
+            if jobs.is_empty() {
+                continue;
+            }
+            let job = jobs[self.chance.below(jobs.len() as u64) as usize];
+            let ended = self.said.lock().expect("alone").ended.get(&job).copied();
+            if ended.is_some() {
+                if self.chance.one_in(8) {
+                    self.said.lock().expect("alone").forgotten.insert(job);
+                    self.try_ask(Command::Forget { job }).await;
+                }
+                continue;
+            }
+            let output = OutputRecord::Inline(b"rows"[..].into());
+            self.try_ask(complete(job.0, epoch, self.chance.below(5), 2, output)).await;
+            if self.chance.one_in(3) {
+                let state = if self.chance.one_in(3) { JobState::Failed } else { JobState::Succeeded };
+                if self.try_ask(conclude(job.0, epoch, state)).await == Some(CommandOutcome::Done) {
+                    self.said.lock().expect("alone").ended.insert(job, state);
+                }
+            }
+        }
+    }
+}
+
+impl Said {
+    /// Holds it against the tables of a master; gives how much was acknowledged.
+    pub fn check(self, kv: &dyn Kv) -> Result<u64, String> {
+        if let Some(problem) = self.problems.first() {
+            return Err(problem.clone());
+        }
+        let states = states(kv);
+        let mut keys = BTreeSet::new();
+        for (job, key) in records(kv, |record| record.fixed.idempotency_key.clone()) {
+            if let Some(key) = key.filter(|key| !keys.insert(key.clone())) {
+                return Err(format!("job {job} is the second one with the key {key}"));
+            }
+        }
+        let mut jobs = BTreeSet::new();
+        for (key, job) in &self.submitted {
+            if !jobs.insert(job) {
+                return Err(format!("job {job} was given to two clients"));
+            }
+            if self.forgotten.contains(job) {
+                continue;
+            }
+            let known = kv.get(Table::Keys, key.as_bytes()).map_err(|error| error.to_string())?;
+            let known = known.map(|bytes| decode::<KeyRecord>(Table::Keys, &bytes).expect("a key").id);
+            if known != Some(job.0) || !states.contains_key(job) {
+                return Err(format!("job {job} was acknowledged and is not there; its key has {known:?}"));
+            }
+        }
+        for (job, state) in self.ended.iter().filter(|(job, _)| !self.forgotten.contains(job)) {
+            if states.get(job) != Some(state) {
+                return Err(format!("job {job} has ended as {state:?}, and is {:?}", states.get(job)));
+            }
+        }
+        Ok(self.acknowledged)
+    }
+}

@@ -1,0 +1,282 @@
+//! A disk: tables over one journal. A power cut leaves what was synced, and some of what was written later.
+
+use super::super::Chance;
+use super::{SimTypes, pause};
+use crate::raft::log::Syncs;
+use crate::raft::machine::{APPLIED_KEY, AppliedRecord};
+use bytes::Bytes;
+use openraft::async_runtime::AsyncRuntime;
+use openraft::storage::IOFlushed;
+use openraft_rt_sim::SimRuntime;
+use quipu_master_store::StoreError;
+use quipu_master_store::frames::Frame;
+use quipu_master_store::kv::{Each, FrameOrder, Kv, LogKv, Received, View, Writes};
+use quipu_master_store::record::{META_KEY, Meta, Table, decode, encode};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+type Records = BTreeMap<(Table, Vec<u8>), Bytes>;
+
+/// A defect that the simulation must notice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// Before it is synced.
+    AcknowledgedTooEarly,
+    /// The state of a master depends on its own clock.
+    ReadsItsClock,
+    /// Masters that have fallen behind get all but the idempotency keys.
+    SnapshotLacksATable,
+}
+
+/// Which writes of a disk fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Broken {
+    All,
+    /// Those of the state; the log is still written.
+    State,
+}
+
+/// What the state was after each entry, whichever master came there first.
+#[derive(Default)]
+pub struct States {
+    by_entry: BTreeMap<u64, (u128, u64)>,
+    pub problem: Option<String>,
+}
+
+impl States {
+    fn reached(&mut self, entry: u64, digest: u128, master: u64) {
+        let (known, first) = *self.by_entry.entry(entry).or_insert((digest, master));
+        if known != digest {
+            let what = || format!("after entry {entry}, master {master} has another state than master {first}");
+            self.problem.get_or_insert_with(what);
+        }
+    }
+}
+
+#[derive(Clone, Default)]
+struct Tables {
+    records: Records,
+    /// The sum of the digests of all records that must be the same at every master, in whatever order they were written.
+    digest: u128,
+}
+
+impl Tables {
+    fn write(&mut self, writes: Writes) {
+        for ((table, key), value) in writes {
+            let new = value.as_ref().map_or(0, |value| digest(table, &key, value));
+            let old = match value {
+                Some(value) => self.records.insert((table, key.clone()), value),
+                None => self.records.remove(&(table, key.clone())),
+            };
+            let old = old.map_or(0, |value| digest(table, &key, &value));
+            self.digest = self.digest.wrapping_add(new).wrapping_sub(old);
+        }
+    }
+}
+
+fn digest(table: Table, key: &[u8], value: &[u8]) -> u128 {
+    if table.is_own() {
+        return 0;
+    }
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&[table as u8, key.len() as u8]).update(key).update(value);
+    u128::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("it is longer"))
+}
+
+#[derive(Default)]
+pub struct Disk {
+    now: Tables,
+    durable: Tables,
+    /// Writes since the last sync, by their numbers.
+    unsynced: VecDeque<(u64, Writes)>,
+    written: u64,
+    /// Grows with each start: what an earlier process still wants to write comes too late.
+    process: u64,
+    pub is_slow: bool,
+    pub broken: Option<Broken>,
+    states: Arc<Mutex<States>>,
+}
+
+impl Disk {
+    pub fn new(states: &Arc<Mutex<States>>) -> Self {
+        Self { states: Arc::clone(states), ..Self::default() }
+    }
+
+    /// Tells how far the state follows the log, if that is among these writes.
+    fn report(&self, writes: &Writes, master: u64) -> Result<(), StoreError> {
+        let Some(Some(applied)) = writes.get(&(Table::Member, APPLIED_KEY.to_vec())) else { return Ok(()) };
+        let applied: AppliedRecord = decode(Table::Member, applied)?;
+        if let Some(last) = applied.last {
+            self.states.lock().expect("alone").reached(last.index, self.now.digest, master);
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self, up_to: u64) {
+        while let Some((_, writes)) = self.unsynced.pop_front_if(|(number, _)| *number <= up_to) {
+            self.durable.write(writes);
+        }
+    }
+
+    pub fn lose_power(&mut self, chance: &Chance) {
+        self.process += 1;
+        let left = chance.below(self.unsynced.len() as u64 + 1) as usize;
+        self.unsynced.drain(..).take(left).for_each(|(_, writes)| self.durable.write(writes));
+        self.now = self.durable.clone();
+    }
+
+    /// All that must be the same at every master.
+    pub fn shared_records(&self) -> Records {
+        let records = &self.now.records;
+        records
+            .iter()
+            .filter(|((table, _), _)| !table.is_own())
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect()
+    }
+}
+
+/// The disk, as one process has it.
+pub struct Handle {
+    disk: Arc<Mutex<Disk>>,
+    process: u64,
+    fault: Option<Fault>,
+    id: u64,
+}
+
+impl Handle {
+    pub fn open(disk: &Arc<Mutex<Disk>>, fault: Option<Fault>, id: u64) -> Arc<Self> {
+        let process = disk.lock().expect("alone").process;
+        Arc::new(Self { disk: Arc::clone(disk), process, fault, id })
+    }
+
+    fn lock(&self) -> Result<MutexGuard<'_, Disk>, StoreError> {
+        let disk = self.disk.lock().expect("alone");
+        if disk.process == self.process { Ok(disk) } else { Err(StoreError::Stopped("a power cut".into())) }
+    }
+}
+
+fn scan(records: &Records, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError> {
+    for ((_, key), value) in records.range((table, from.to_vec())..(table, to.to_vec())) {
+        if !each(key, value)? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+impl Kv for Handle {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        Ok(self.lock()?.now.records.get(&(table, key.to_vec())).cloned())
+    }
+
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError> {
+        let range = (table, from.to_vec())..(table, to.to_vec());
+        let found: Records =
+            self.lock()?.now.records.range(range).map(|(key, value)| (key.clone(), value.clone())).collect();
+        scan(&found, table, from, to, each)
+    }
+
+    fn commit(&self, writes: Writes) -> Result<(), StoreError> {
+        self.write(writes)?;
+        self.sync()
+    }
+}
+
+impl LogKv for Handle {
+    fn write(&self, mut writes: Writes) -> Result<(), StoreError> {
+        if self.fault == Some(Fault::ReadsItsClock)
+            && let Some(Some(head)) = writes.get_mut(&(Table::Meta, META_KEY.to_vec()))
+        {
+            let meta: Meta = decode(Table::Meta, head)?;
+            *head = encode(&Meta { last_ms: meta.last_ms + self.id, ..meta }).into();
+        }
+        let mut disk = self.lock()?;
+        let is_of_state = writes.contains_key(&(Table::Member, APPLIED_KEY.to_vec()));
+        if disk.broken == Some(Broken::All) || disk.broken == Some(Broken::State) && is_of_state {
+            return Err(StoreError::io("write to the store", "", "the disk is broken"));
+        }
+        disk.now.write(writes.clone());
+        disk.report(&writes, self.id)?;
+        disk.written += 1;
+        let number = disk.written;
+        disk.unsynced.push_back((number, writes));
+        Ok(())
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        self.lock()?.sync(u64::MAX);
+        Ok(())
+    }
+
+    fn view(&self) -> Arc<dyn View> {
+        Arc::new(Copied(self.disk.lock().expect("alone").now.records.clone()))
+    }
+
+    fn receive(
+        self: Arc<Self>,
+        next: &mut dyn FnMut() -> Result<Option<Frame>, StoreError>,
+    ) -> Result<Box<dyn Received>, StoreError> {
+        let (mut records, mut order) = (Records::new(), FrameOrder::default());
+        while let Some((table, key, value)) = next()? {
+            order.check(table, &key)?;
+            if self.fault == Some(Fault::SnapshotLacksATable) && table == Table::Keys {
+                continue;
+            }
+            records.insert((table, key), value.into());
+        }
+        Ok(Box::new(Aside { handle: self, records }))
+    }
+}
+
+struct Copied(Records);
+
+impl View for Copied {
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError> {
+        scan(&self.0, table, from, to, each)
+    }
+}
+
+struct Aside {
+    handle: Arc<Handle>,
+    records: Records,
+}
+
+impl Received for Aside {
+    fn install(self: Box<Self>, writes: Writes) -> Result<(), StoreError> {
+        let mut disk = self.handle.lock()?;
+        disk.sync(u64::MAX);
+        let gone = disk.now.records.keys().filter(|(table, _)| !table.is_own()).map(|key| (key.clone(), None));
+        let mut all: Writes = gone.collect();
+        all.extend(self.records.into_iter().map(|(key, value)| (key, Some(value))));
+        all.extend(writes);
+        disk.now.write(all.clone());
+        disk.durable = disk.now.clone();
+        disk.report(&all, self.handle.id)
+    }
+}
+
+pub struct SimSyncs {
+    pub handle: Arc<Handle>,
+    pub chance: Chance,
+}
+
+impl Syncs<SimTypes> for SimSyncs {
+    fn sync(&self, _: u64, flushed: IOFlushed<SimTypes>) {
+        if self.handle.fault == Some(Fault::AcknowledgedTooEarly) {
+            return flushed.io_completed(Ok(()));
+        }
+        let (handle, chance) = (Arc::clone(&self.handle), self.chance.clone());
+        let Ok((written, is_slow)) = handle.lock().map(|disk| (disk.written, disk.is_slow)) else { return };
+        SimRuntime::spawn(async move {
+            pause(&chance, Duration::from_millis(if is_slow { 400 } else { 3 })).await;
+            // Nobody hears of a process that is gone.
+            if let Ok(mut disk) = handle.lock() {
+                disk.sync(written);
+                drop(disk);
+                flushed.io_completed(Ok(()));
+            }
+        });
+    }
+}

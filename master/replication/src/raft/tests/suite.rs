@@ -1,0 +1,49 @@
+//! What openraft asks of a log and of what follows from it, on the tables of a data folder.
+
+use crate::raft::Types;
+use crate::raft::log::{LogStore, SyncThread};
+use crate::raft::machine::Machine;
+use futures_util::stream;
+use openraft::StorageError;
+use openraft::storage::RaftStateMachine;
+use openraft::testing::blank_ent;
+use openraft::testing::log::{StoreBuilder, Suite};
+use quipu_master_store::Opened;
+use quipu_master_store::files::HighWater;
+use quipu_master_store::kv::LogKv;
+use std::sync::Arc;
+use tempfile::TempDir;
+
+struct Folders;
+
+impl StoreBuilder<Types, LogStore<Types>, Machine, TempDir> for Folders {
+    async fn build(&self) -> Result<(TempDir, LogStore<Types>, Machine), StorageError<Types>> {
+        let folder = tempfile::tempdir().expect("folder");
+        let opened = Opened::on_disk(folder.path()).expect("opens");
+        let disk = opened.disk().expect("it is on the disk");
+        let meta = opened.head();
+        let kv: Arc<dyn LogKv> = disk;
+        let (mark, _) = HighWater::open(folder.path().join("promised")).expect("a mark");
+        let syncs = SyncThread::start(Arc::clone(&kv), mark).expect("a thread");
+        let log = LogStore::open(Arc::clone(&kv), Arc::new(syncs)).expect("a log");
+        let machine = Machine::open(kv, meta, Arc::new(|_| {})).expect("a machine");
+        Ok((folder, log, machine))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn log_and_state_are_what_openraft_asks_for() {
+    Suite::test_all(Folders).await.expect("all of it");
+}
+
+/// Entries go after a snapshot, and a master that was being sent a large state lacked those that followed it.
+#[tokio::test]
+async fn no_snapshot_is_made_while_a_state_is_on_its_way() {
+    let (_folder, _log, mut machine) = Folders.build().await.expect("built");
+    let entries = stream::iter([Ok((blank_ent::<Types>(1, 1, 0), None))]);
+    RaftStateMachine::<Types>::apply(&mut machine, entries).await.expect("applied");
+    let sent = RaftStateMachine::<Types>::get_current_snapshot(&mut machine).await.expect("read").expect("a state");
+    assert!(RaftStateMachine::<Types>::try_create_snapshot_builder(&mut machine, false).await.is_none());
+    drop(sent);
+    assert!(RaftStateMachine::<Types>::try_create_snapshot_builder(&mut machine, false).await.is_some());
+}

@@ -1,0 +1,250 @@
+//! Copies of outputs and uploads at the other masters.
+//!
+//! The leader has a blob synced by most voters before anything in the log names it, so every majority has a copy. The others
+//! get theirs a moment later, or by [`repair`](super::repair). A master that needs a blob before that fetches it.
+
+use super::network::{LogCall, LogNetwork, headed_body, read_body};
+use super::port::{Arriving, read_head};
+use crate::raft::{LogMember, MemberId};
+use async_trait::async_trait;
+use axum::body::Body;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, TryStreamExt};
+use quipu_api::service::{Code, ServiceError};
+use quipu_master_core::input::uploads::Uploads;
+use quipu_master_store::Store;
+use quipu_master_store::blobs;
+use quipu_master_store::blobs::{Blob, BlobRange, BlobReplicas};
+use quipu_master_store::ledger::ByteLedger;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep, timeout};
+
+/// For this long a blob is sent again to a master that has not taken it; well within a lease of its shard.
+const RESEND_PATIENCE: Duration = Duration::from_secs(2);
+const RESEND_PAUSE: Duration = Duration::from_millis(200);
+/// How long the slower masters may take once most have a blob. After that they fetch it themselves.
+const STRAGGLER_PATIENCE: Duration = Duration::from_secs(2);
+/// For the answer to which blobs a master has.
+const ASK_PATIENCE: Duration = Duration::from_secs(3);
+/// For a transfer, beside a second for each MiB of it.
+const TRANSFER_PATIENCE: Duration = Duration::from_secs(30);
+/// Blobs that are asked about at once.
+pub const ASKED_MAX: usize = 1_024;
+
+/// What a master keeps beside its log.
+#[derive(Clone)]
+pub struct LocalBlobs {
+    pub store: Arc<Store>,
+    /// The folder of results.
+    pub results: PathBuf,
+    pub uploads: Arc<Uploads>,
+    pub ledger: Arc<ByteLedger>,
+}
+
+impl LocalBlobs {
+    pub fn locate(&self, blob: &Blob) -> Option<BlobRange> {
+        match blob {
+            Blob::Output(output) => blobs::locate(&*self.store, &self.results, output),
+            Blob::Upload { digest, owner } => {
+                let path = self.uploads.path(digest).filter(|_| self.uploads.is_owned(digest, owner))?;
+                Some(BlobRange { len: path.metadata().ok()?.len(), path: path.into(), offset: 0 })
+            }
+        }
+    }
+
+    /// Like [`Self::locate`], but reads the blob, and removes a file that does not have its digest; blocks.
+    pub fn verified(&self, blob: &Blob) -> io::Result<Option<BlobRange>> {
+        let Some(range) = self.locate(blob) else { return Ok(None) };
+        let (is_sound, is_own_file) = match blob {
+            Blob::Output(output) => (range.digest()? == output.digest, *range.path == *output.path(&self.results)),
+            Blob::Upload { digest, .. } => (range.digest()?.to_hex().as_str() == digest, true),
+        };
+        if !is_sound {
+            tracing::warn!(path = %range.path.display(), "a file is damaged; another master's copy takes its place");
+            if is_own_file {
+                std::fs::remove_file(&range.path)?;
+            }
+        }
+        Ok(is_sound.then_some(range))
+    }
+
+    /// Stores a blob durably as it comes.
+    async fn write(&self, blob: &Blob, body: Body) -> io::Result<()> {
+        match blob {
+            &Blob::Output(output) => {
+                let _room = self.ledger.disk().promise(output.len, 0).map_err(io::Error::other)?;
+                let results = self.results.clone();
+                Arriving::feed(body, move |bytes| blobs::write(&results, &output, bytes)).await?
+            }
+            Blob::Upload { digest, owner } => {
+                let bytes = body.into_data_stream().map_err(io::Error::other).boxed();
+                let upload = self.uploads.receive(owner, bytes).await.map_err(io::Error::other)?;
+                match upload.digest == *digest {
+                    true => Ok(()),
+                    false => Err(io::Error::other("the bytes do not have their digest")),
+                }
+            }
+        }
+    }
+}
+
+/// What stands before the bytes of a blob that is sent.
+#[derive(Serialize, Deserialize)]
+pub(super) struct BlobHead {
+    /// Of the sender. A master that knows a later one refuses the blob, so a deposed leader acknowledges no upload.
+    pub term: u64,
+    pub blob: Blob,
+}
+
+/// Who has some blobs.
+pub struct Holders {
+    /// In the order of the blobs; not every master that has one.
+    pub of_blobs: Vec<Option<MemberId>>,
+    /// Whether most voters have answered, this master included.
+    pub is_sure: bool,
+}
+
+#[derive(Clone)]
+pub struct Replicas {
+    pub local: LocalBlobs,
+    pub log: LogMember,
+    pub network: LogNetwork,
+}
+
+fn patience_for(len: u64) -> Duration {
+    TRANSFER_PATIENCE + Duration::from_secs(len >> 20)
+}
+
+fn too_few(message: String) -> ServiceError {
+    ServiceError::new(Code::TooFewCopies, format!("{message}; see `quipu master status`")).retry_after(1)
+}
+
+impl Replicas {
+    /// Stores what the leader sends, and says what that was.
+    pub async fn receive(&self, body: Body) -> io::Result<Blob> {
+        let (BlobHead { term, blob }, bytes) = read_head(body).await?;
+        let known = self.log.term();
+        if term < known {
+            return Err(io::Error::other(format!("the sender's term {term} is over, and {known} has begun")));
+        }
+        self.local.write(&blob, bytes).await.map(|()| blob)
+    }
+
+    /// Which of these blobs this master has.
+    pub async fn has(&self, blobs: Vec<Blob>) -> io::Result<Vec<bool>> {
+        let local = self.local.clone();
+        Ok(spawn_blocking(move || blobs.iter().map(|blob| local.locate(blob).is_some()).collect()).await?)
+    }
+
+    /// The bytes of a blob for another master, if they are here and sound.
+    pub async fn read(&self, blob: Blob) -> io::Result<Option<Body>> {
+        let local = self.local.clone();
+        spawn_blocking(move || local.verified(&blob)?.map(|range| range.open().map(read_body)).transpose()).await?
+    }
+
+    pub(super) async fn send(&self, to: MemberId, head: &BlobHead, range: &BlobRange) -> io::Result<()> {
+        let body = headed_body(head, range.open()?)?;
+        let peer = self.network.member(&self.log, to, LogCall::PutBlob);
+        timeout(patience_for(range.len), peer.stream(LogCall::PutBlob, body)).await?.map(drop)
+    }
+
+    /// Sends a blob to one master, for a while.
+    async fn insist(self, to: MemberId, head: BlobHead, range: BlobRange) -> io::Result<MemberId> {
+        let begun = Instant::now();
+        loop {
+            match self.send(to, &head, &range).await {
+                Err(_) if begun.elapsed() < RESEND_PATIENCE => sleep(RESEND_PAUSE).await,
+                sent => return sent.map(|()| to),
+            }
+        }
+    }
+
+    /// Asks the other masters, but those of `lacking`, until each blob is found or all have answered.
+    pub async fn holders(&self, blobs: &[Blob], lacking: &BTreeSet<MemberId>) -> Holders {
+        let mut answers = FuturesUnordered::new();
+        for &member in self.log.others().difference(lacking) {
+            let peer = self.network.member(&self.log, member, LogCall::HasBlobs);
+            answers
+                .push(async move { (member, peer.call::<Vec<bool>>(LogCall::HasBlobs, &blobs, ASK_PATIENCE).await) });
+        }
+        let (mut of_blobs, mut answered) = (vec![None; blobs.len()], lacking.clone());
+        answered.insert(self.log.id);
+        while of_blobs.contains(&None)
+            && let Some((member, answer)) = answers.next().await
+        {
+            let Ok(has) = answer else { continue };
+            answered.insert(member);
+            for (holder, has) in of_blobs.iter_mut().zip(has) {
+                *holder = holder.or(has.then_some(member));
+            }
+        }
+        Holders { of_blobs, is_sure: self.log.is_quorum(&answered) }
+    }
+
+    /// Copies a blob of one master. Fails with [`io::ErrorKind::NotFound`] where that has no sound one.
+    pub async fn fetch_from(&self, holder: MemberId, blob: &Blob) -> io::Result<()> {
+        let len = match blob {
+            Blob::Output(output) => output.len,
+            Blob::Upload { .. } => self.local.uploads.bytes_max(),
+        };
+        let peer = self.network.member(&self.log, holder, LogCall::GetBlob);
+        let asked = postcard::to_stdvec(blob).map_err(io::Error::other)?;
+        let copy = async { self.local.write(blob, peer.stream(LogCall::GetBlob, asked.into()).await?).await };
+        timeout(patience_for(len), copy).await?
+    }
+}
+
+#[async_trait]
+impl BlobReplicas for Replicas {
+    async fn replicate(&self, blob: Blob) -> Result<(), ServiceError> {
+        let range = self.local.locate(&blob).ok_or_else(|| too_few("the file to be copied has gone".into()))?;
+        let term = self.log.leading_term().ok_or_else(|| too_few("this master leads no more".into()))?;
+        let mut sending = JoinSet::new();
+        for member in self.log.others() {
+            sending.spawn(self.clone().insist(member, BlobHead { term, blob: blob.clone() }, range.clone()));
+        }
+        let (mut holders, mut problem) = (BTreeSet::from([self.log.id]), "the masters are being changed".to_owned());
+        while !self.log.is_quorum(&holders) {
+            match sending.join_next().await.map(|sent| sent?) {
+                Some(Ok(member)) => drop(holders.insert(member)),
+                Some(Err(error)) => problem = error.to_string(),
+                None => return Err(too_few(format!("most masters have not taken a copy: {problem}"))),
+            }
+        }
+        tokio::spawn(timeout(STRAGGLER_PATIENCE, async move { while sending.join_next().await.is_some() {} }));
+        Ok(())
+    }
+
+    async fn fetch(&self, blob: Blob) -> Result<bool, ServiceError> {
+        let mut lacking = BTreeSet::new();
+        loop {
+            let Holders { of_blobs, is_sure } = self.holders(std::slice::from_ref(&blob), &lacking).await;
+            let holder = match of_blobs[..] {
+                [Some(holder)] => holder,
+                _ if is_sure => return Ok(false),
+                _ => return Err(too_few("the masters that may have a copy do not answer".into())),
+            };
+            match self.fetch_from(holder, &blob).await {
+                Ok(()) => return Ok(true),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => drop(lacking.insert(holder)),
+                Err(error) => return Err(too_few(format!("fetch a copy from another master: {error}"))),
+            }
+        }
+    }
+
+    async fn lost(&self, blobs: Vec<Blob>) -> Vec<Blob> {
+        let mut lost = Vec::new();
+        for blobs in blobs.chunks(ASKED_MAX) {
+            let Holders { of_blobs, is_sure } = self.holders(blobs, &BTreeSet::new()).await;
+            let unheld = blobs.iter().zip(of_blobs).filter(|(_, holder)| is_sure && holder.is_none());
+            lost.extend(unheld.map(|(blob, _)| blob.clone()));
+        }
+        lost
+    }
+}

@@ -1,0 +1,182 @@
+//! Masters with real tables over their real connections, on loopback.
+
+use super::*;
+use futures_util::StreamExt;
+use quipu_master_core::input::uploads::Uploads;
+use quipu_master_store::blobs::Blob;
+use quipu_master_store::command::{Command, CommandOutcome};
+use quipu_master_store::reads::Reads;
+use quipu_master_store::testing::{lead, new_job, open, submit};
+use quipu_master_store::{Layout, Store, StoreError};
+use quipu_net::membership::{Identity, Member};
+use quipu_net::trust::{ClusterSecret, Pki, node_name};
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::{Generation, JobId, Role};
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::time::SystemTime;
+use tempfile::TempDir;
+use uuid::Uuid;
+
+const LONG: Duration = Duration::from_secs(60);
+
+struct Master {
+    store: Arc<Store>,
+    log: SharedLog,
+}
+
+async fn start(folder: &Path, name: &str, join: bool) -> Result<Master, PeersError> {
+    let node_id = NodeId::try_from(name.to_owned()).expect("an id");
+    let name = node_name(Role::Master, &node_id, Uuid::new_v4());
+    let secret = ClusterSecret::from_bytes([7; 32]);
+    let trust = NodeTrust::new(&secret, "test", name, &Pki::Derived, SystemTime::now()).expect("certificates");
+    let (bind, election_ms) = ((Ipv4Addr::LOCALHOST, 0).into(), quipu_node::config::ELECTION_MS);
+    let config = PeersConfig { bind, join, standby: false, replace: None, election_ms, scrub_ms: 1_000 };
+    let peers = LogPeers::bind(config, &Arc::new(trust))?;
+    let (store, member) = LogMember::start(folder, peers.network.clone(), Arc::new(|_| {}))?;
+    let (store, layout) = (Arc::new(store), Layout::new(folder));
+    let uploads = Arc::new(Uploads::open(layout.uploads(), 1 << 20, Arc::default()).expect("a folder"));
+    let local = LocalBlobs { store: Arc::clone(&store), results: layout.results(), uploads, ledger: Arc::default() };
+    let log =
+        peers.take_part(member, &node_id, local, Arc::new(JobTable::new(1, false)), RepairNotes::default()).await?;
+    Ok(Master { store, log })
+}
+
+impl Master {
+    /// What gossip would say of it.
+    fn gossiped(&self, leads: Option<u64>) -> Member {
+        let identity = Identity {
+            node_id: self.log.me.node_id.clone(),
+            generation: Generation(1),
+            role: Role::Master,
+            rpc: None,
+            http: None,
+            store: None,
+            slots: 0,
+            zone: String::new(),
+            version: String::new(),
+            boot_id: Uuid::nil(),
+            log: Some(self.log.address()),
+            leads,
+        };
+        Member { identity, gossip: self.log.me.address }
+    }
+
+    async fn join(&self, leader: &Self) {
+        self.log.directory.add(&leader.gossiped(Some(1)));
+        let joined = join(&self.log.member, &self.log.network, &self.log.directory, &self.log.me);
+        timeout(LONG, joined).await.expect("it votes");
+    }
+
+    /// Asks again while nobody leads.
+    async fn decide(&self, command: Command) -> CommandOutcome {
+        let decided = async {
+            loop {
+                match self.store.decide(vec![command.clone()]).await {
+                    Err(StoreError::NotLeader { .. } | StoreError::Undecided) => sleep(lead::PERIOD).await,
+                    decided => return decided.expect("decided").remove(0),
+                }
+            }
+        };
+        timeout(LONG, decided).await.expect("it leads")
+    }
+
+    async fn has_job(&self, job: u64) {
+        let there = async {
+            while self.store.job(JobId(job)).expect("read").is_none() {
+                sleep(lead::PERIOD).await;
+            }
+        };
+        timeout(LONG, there).await.expect("it follows");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_master_takes_others_in_and_hands_over_to_one_of_them() {
+    let folders: [TempDir; 3] = std::array::from_fn(|_| tempfile::tempdir().expect("folder"));
+    {
+        // What it was before it shared its log.
+        let store = open(folders[0].path());
+        lead(&store);
+        store.decide(vec![submit(new_job(Some("before")))]).await.expect("decided");
+    }
+    let first = start(folders[0].path(), "master-1", false).await.expect("starts");
+    let second = start(folders[1].path(), "master-2", true).await.expect("starts");
+    let third = start(folders[2].path(), "master-3", true).await.expect("starts");
+    tokio::join!(second.join(&first), third.join(&first));
+    let names = |master: &Master| master.log.members.list().into_iter().map(|listed| listed.name).collect::<Vec<_>>();
+    assert_eq!(names(&first).len(), 3);
+    assert_eq!(first.decide(submit(new_job(Some("after")))).await, CommandOutcome::Accepted(JobId(2)));
+    for other in [&second, &third] {
+        other.has_job(1).await;
+        other.has_job(2).await;
+        assert_eq!(other.store.id(), first.store.id(), "masters of one log are no rivals");
+    }
+
+    first.log.members.transfer("master-2").await.expect("asked");
+    assert_eq!(second.decide(submit(new_job(Some("after")))).await, CommandOutcome::Known(2));
+    second.log.members.remove("master-3").await.expect("removed");
+    let gone = async {
+        while second.log.members.list().len() > 2 {
+            sleep(lead::PERIOD).await;
+        }
+    };
+    timeout(LONG, gone).await.expect("it is out");
+    let unknown = second.log.members.remove("master-3").await.expect_err("gone").to_string();
+    assert!(unknown.contains("quipu master list"), "{unknown}");
+
+    // The one that was removed does not come back by itself.
+    drop(third);
+    let again = start(folders[2].path(), "master-3", true).await.expect("starts");
+    assert!(!again.log.joins);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_master_with_jobs_joins_nobody_and_one_of_several_does_not_go_on_alone() {
+    let folder = tempfile::tempdir().expect("folder");
+    lead(&open(folder.path()));
+    let refused = start(folder.path(), "master-1", true).await.err().expect("refused").to_string();
+    assert!(refused.contains("--data-dir"), "{refused}");
+    drop(start(folder.path(), "master-1", false).await.expect("starts"));
+    let is_shared = || quipu_master_store::Opened::on_disk(folder.path()).expect("opens").is_shared().expect("read");
+    assert!(is_shared());
+
+    // Unless the others are gone for good.
+    crate::raft::recover(folder.path()).expect("recovers");
+    assert!(!is_shared());
+    assert_eq!(lead(&open(folder.path())).0, 2, "it goes on with what it had");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_acts_of_a_deposed_leader_are_refused() {
+    let folders: [TempDir; 2] = std::array::from_fn(|_| tempfile::tempdir().expect("folder"));
+    let first = start(folders[0].path(), "master-1", false).await.expect("starts");
+    let second = start(folders[1].path(), "master-2", true).await.expect("starts");
+    second.join(&first).await;
+    let (replicas, owner, term) = (&first.log.members.repair.replicas, Namespace::default(), first.log.member.term());
+    let bytes = futures_util::stream::iter([Ok("x\n1\n".into())]).boxed();
+    let digest = replicas.local.uploads.receive(&owner, bytes).await.expect("stored").digest;
+    let head = replicas::BlobHead { term, blob: Blob::Upload { digest, owner } };
+    let range = replicas.local.locate(&head.blob).expect("there");
+    replicas.send(second.log.me.member, &head, &range).await.expect("taken from the leader");
+
+    first.log.members.transfer("master-2").await.expect("handed over");
+    let refused = replicas.send(second.log.me.member, &head, &range).await.expect_err("too late").to_string();
+    assert!(refused.contains("is over"), "{refused}");
+    assert!(first.store.confirm_lead().await.is_err_and(|error| error.is_of_leadership()));
+    let late = first.store.decide(vec![submit(new_job(None))]).await;
+    assert!(late.is_err_and(|error| error.is_of_leadership()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_proposed_that_an_older_master_could_not_apply() {
+    let folder = tempfile::tempdir().expect("folder");
+    let master = start(folder.path(), "master-1", false).await.expect("starts");
+    let newer = Command::RemoveFunction { namespace: Namespace::default(), name: "f".into() };
+    master.store.limit_features(1);
+    let refused = master.store.decide(vec![newer.clone()]).await;
+    assert!(matches!(refused, Err(StoreError::OlderMaster { needed: 2, agreed: 1 })), "{refused:?}");
+    assert_eq!(master.decide(submit(new_job(None))).await, CommandOutcome::Accepted(JobId(1)));
+    master.store.limit_features(2);
+    assert_eq!(master.decide(newer).await, CommandOutcome::Unknown);
+}

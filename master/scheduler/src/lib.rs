@@ -1,0 +1,613 @@
+//! The scheduler: a pure core. Time and events come in, effects go out; no async, no clock, no random source, no I/O.
+//!
+//! ```text
+//!   job events ----------+                       +--> RecordCompletion, then AcknowledgeShard
+//!   worker events -------+--> Scheduler::step ---+--> LeaseShard, CancelAttempt, CloseWorker
+//!   TimerFired ----------+                       +--> EndJob, ArmTimer
+//! ```
+//!
+//! The rows of a job are cut into shards in row order, each at the moment it is leased. An attempt lives from its
+//! lease to the worker's report:
+//!
+//! ```text
+//!   leased --> completed                    the first completion of a shard wins, whatever became of the attempt
+//!      |-----> rejected, handed back        the shard waits again
+//!      |-----> failed                       the shard pauses and then waits again, one death older
+//!      |-----> worker lost                  the shard waits again, one death older
+//!      +-----> ended (expired, or another attempt won, or the job ended)
+//!                 the worker is told and its credit stays taken until it reports: a paused worker is not
+//!                 oversubscribed. It is asked again each lease time, and one that never answers is closed.
+//! ```
+//!
+//! Recovery is `Scheduler::new(epoch + 1)` and [`SchedulerEvent::JobRecovered`]; attempts that workers still have from
+//! before are adopted as they join, so that no work is lost. For the shell:
+//! - Execute effects in order. A record may be committed later, but then every [`Effect::AcknowledgeShard`] waits until
+//!   all that was proposed before it is committed.
+//! - Feed [`SchedulerEvent::JobSubmitted`] once the job is committed: after a crash its id may otherwise be given to
+//!   another job, for which workers would deliver rows of this one.
+//! - Feed [`SchedulerEvent::JobRecovered`] for every job before the first [`SchedulerEvent::WorkerJoined`], or attempts
+//!   that could be adopted are thrown away.
+//! - Feed [`SchedulerEvent::ShardProgressed`] while a large output is being fetched, so that its lease does not expire.
+
+mod attempts;
+mod breaker;
+mod context;
+mod groups;
+mod jobs;
+mod placement;
+mod queries;
+mod rate;
+#[cfg(test)]
+mod sim;
+pub mod table;
+#[cfg(test)]
+mod tests;
+mod types;
+mod verifying;
+mod workers;
+
+pub use attempts::AttemptCounts;
+pub use queries::{JOBS_NAMED_MAX, name_jobs};
+pub use types::{
+    CutShard, Done, Effect, GroupTerms, JobOutcome, JobPlan, Millis, ResultDigest, RowRange, SchedulerConfig,
+    SchedulerEvent, Verification, WorkerFacts,
+};
+pub use workers::WorkerLoad;
+
+use attempts::{Attempt, AttemptEnd, Attempts};
+use context::{SchedulerContext, TimerKey};
+use groups::{AttemptCost, GroupKey, Groups};
+use jobs::{Job, Jobs, Shard, ShardState};
+use quipu_spec::ids::{AttemptId, Epoch, JobId, WorkerId};
+use quipu_spec::scheduling::{HeldShard, Lease};
+use workers::{NodeKey, Worker, Workers};
+
+/// Decides which worker executes which rows, and when a job has ended. Each part owns one concern and keeps its own
+/// sets consistent; rules that concern several parts are here.
+#[derive(Clone, Debug)]
+pub struct Scheduler {
+    epoch: Epoch,
+    context: SchedulerContext,
+    jobs: Jobs,
+    workers: Workers,
+    attempts: Attempts,
+    groups: Groups,
+}
+
+impl Scheduler {
+    /// An empty scheduler. `epoch` must be higher than that of every master before.
+    pub fn new(epoch: Epoch, config: SchedulerConfig) -> Self {
+        Self {
+            epoch,
+            context: SchedulerContext::new(config),
+            jobs: Jobs::default(),
+            workers: Workers::default(),
+            attempts: Attempts::default(),
+            groups: Groups::default(),
+        }
+    }
+
+    /// The sole entry point: state, time and event determine the effects, which are appended in order.
+    pub fn step(&mut self, now: Millis, event: SchedulerEvent, effects: &mut Vec<Effect>) {
+        std::mem::swap(&mut self.context.effects, effects);
+        self.context.now = self.context.now.max(now);
+        if event == SchedulerEvent::TimerFired {
+            self.context.timers.disarm();
+        }
+        self.run_timers();
+        self.handle(event);
+        self.workers.keep_live(&mut self.context);
+        self.dispatch();
+        let straggler_at = self.jobs.first_straggler_at().filter(|_| self.workers.has_idle_slot());
+        self.context.arm_timer(straggler_at);
+        std::mem::swap(&mut self.context.effects, effects);
+    }
+
+    fn handle(&mut self, event: SchedulerEvent) {
+        match event {
+            SchedulerEvent::JobSubmitted { job, plan } => self.add_job(job, plan, &Done::default()),
+            SchedulerEvent::JobRecovered { job, plan, done } => self.add_job(job, plan, &done),
+            SchedulerEvent::RowsKnown { job, rows, last } => {
+                if let Some(state) = self.jobs.get_mut(job)
+                    && !state.rows_final
+                {
+                    state.rows_known = state.rows_known.max(rows);
+                    state.rows_final = last;
+                    self.settle(job);
+                }
+            }
+            SchedulerEvent::WindowMoved { job, up_to_row } => {
+                if let Some(state) = self.jobs.get_mut(job) {
+                    state.window = up_to_row;
+                    self.settle(job);
+                }
+            }
+            SchedulerEvent::JobChanged { job, priority, is_paused } => {
+                self.jobs.change(job, priority, is_paused);
+                self.settle(job);
+            }
+            SchedulerEvent::JobCancelled { job } => self.end_job(job, JobOutcome::Cancelled),
+            SchedulerEvent::WorkerJoined { worker, facts, held } => {
+                self.lose_worker(worker);
+                self.workers.join(worker, facts, &mut self.context);
+                self.adopt_held(worker, &held);
+            }
+            SchedulerEvent::WorkerLost { worker } => self.lose_worker(worker),
+            SchedulerEvent::WorkerDraining { worker, returned } => {
+                self.workers.hear(worker, self.context.now);
+                self.workers.drain(worker);
+                for lease in returned {
+                    if let Some(attempt) = self.report(worker, lease) {
+                        self.detach(&attempt, AttemptEnd::Returned);
+                    }
+                }
+            }
+            SchedulerEvent::ShardAccepted { worker, lease } => self.renew(worker, lease, None),
+            SchedulerEvent::ShardProgressed { worker, lease, rows_done } => self.renew(worker, lease, Some(rows_done)),
+            SchedulerEvent::ShardRejected { worker, lease } => {
+                self.workers.hear(worker, self.context.now);
+                if let Some(attempt) = self.report(worker, lease) {
+                    // A rejection may also be the answer to a cancellation.
+                    if attempt.is_live() {
+                        self.workers.back_off(worker, &mut self.context);
+                    }
+                    self.detach(&attempt, AttemptEnd::Returned);
+                }
+            }
+            SchedulerEvent::ShardCompleted { worker, lease, busy_us, failed_row, digest, rows_left } => {
+                self.complete(worker, lease, busy_us, failed_row, digest, rows_left);
+            }
+            SchedulerEvent::ShardFailed { worker, lease } => {
+                self.workers.hear(worker, self.context.now);
+                if let Some(attempt) = self.report(worker, lease) {
+                    self.detach(&attempt, AttemptEnd::Failed);
+                }
+            }
+            SchedulerEvent::HostReported { worker, host } => {
+                self.workers.trust_again(worker);
+                self.workers.see_host(worker, host, &self.context.config);
+            }
+            SchedulerEvent::GroupChanged { group, terms } => {
+                self.groups.change_terms(&group, terms, &mut self.context);
+            }
+            SchedulerEvent::ConfigChanged { config } => {
+                self.context.config = *config;
+                self.workers.reconfigure(&mut self.context);
+            }
+            SchedulerEvent::TimerFired => {}
+        }
+    }
+
+    // Jobs.
+
+    fn add_job(&mut self, job: JobId, plan: JobPlan, done: &Done) {
+        if self.jobs.contains(job) {
+            return;
+        }
+        let is_overdue = plan.deadline_at.is_some_and(|at| at <= self.context.now);
+        self.jobs.insert(job, plan, done, &mut self.groups, &mut self.context);
+        self.settle(job);
+        if is_overdue {
+            self.end_job(job, JobOutcome::DeadlinePassed);
+        }
+    }
+
+    /// Ends the job if it is done, and updates the sets that contain it.
+    fn settle(&mut self, job: JobId) {
+        match self.jobs.get(job).and_then(Job::outcome) {
+            Some(outcome) => self.end_job(job, outcome),
+            None => self.jobs.refresh(job, &mut self.groups),
+        }
+    }
+
+    fn end_job(&mut self, job: JobId, outcome: JobOutcome) {
+        let Some(state) = self.jobs.remove(job, &mut self.groups, &mut self.context) else { return };
+        for shard in state.shards() {
+            self.end_shard(state.group, shard, AttemptEnd::Unwanted, None);
+        }
+        for worker in state.measured_workers() {
+            self.workers.forget_job(worker, job);
+        }
+        self.context.emit(Effect::EndJob { job, outcome });
+    }
+
+    /// Ends the live attempts of a shard that was removed. Where a node has done it, others that had failed are at fault.
+    fn end_shard(&mut self, group: GroupKey, shard: &Shard, end: AttemptEnd, done_on: Option<NodeKey>) {
+        for attempt in shard.state.attempts() {
+            self.attempts.end(attempt, end, &mut self.context);
+        }
+        for &(node, leased_at) in &shard.failures {
+            self.groups.forget_failure(group, node);
+            if done_on.is_some_and(|done_on| done_on != node) {
+                self.workers.has_failed(node, leased_at, &mut self.context);
+            }
+        }
+    }
+
+    // Attempts.
+
+    fn complete(
+        &mut self,
+        worker: WorkerId,
+        lease: Lease,
+        busy_us: u64,
+        failed_row: Option<u64>,
+        digest: ResultDigest,
+        rows_left: u64,
+    ) {
+        self.workers.hear(worker, self.context.now);
+        if lease.epoch > self.epoch {
+            // A newer master leads and wants this output; acknowledging would destroy it.
+            return;
+        }
+        if self.is_of_another_node(worker, &lease) {
+            // It may keep this to itself; whoever was given the shard goes on.
+            self.context.emit(Effect::AcknowledgeShard { worker, lease });
+            return;
+        }
+        let wanted = self.wants(&lease);
+        // If the worker has reconnected, the credit belongs to its old connection.
+        if self.attempts.find(&lease).is_some()
+            && let Some(released) = self.release(lease.attempt, Some(busy_us))
+        {
+            self.attempts.counts.end(&released, AttemptEnd::Completed);
+        }
+        let found = self.jobs.get(lease.job).filter(|_| wanted).and_then(|job| job.shard(lease.shard));
+        let first_row = found.map(|shard| shard.first_row);
+        let first_row = first_row.filter(|&first_row| self.is_confirmed(worker, &lease, first_row, digest));
+        let taken = first_row.and_then(|row| self.jobs.remove_shard(lease.job, row, &mut self.context));
+        let Some(shard) = taken else {
+            self.context.emit(Effect::AcknowledgeShard { worker, lease });
+            return;
+        };
+        // At least one row, so that the job always makes progress.
+        let rows = shard.rows.saturating_sub(rows_left).max(1);
+        let first_row = shard.first_row;
+        self.context.emit(Effect::RecordCompletion { job: lease.job, shard: shard.id, lease, first_row, rows });
+        self.context.emit(Effect::AcknowledgeShard { worker, lease });
+        let Some(group) = self.jobs.get(lease.job).map(|job| job.group) else { return };
+        let done_on = shard.issued.iter().find(|(attempt, _)| *attempt == lease.attempt).map(|&(_, node)| node);
+        self.end_shard(group, &shard, AttemptEnd::Superseded, done_on);
+        let is_there = self.workers.has_completed(worker, lease.job, rows, busy_us, &mut self.context);
+        let Some(job) = self.jobs.get_mut(lease.job) else { return };
+        job.measure(is_there.then_some(worker), rows, busy_us);
+        if rows < shard.rows {
+            job.open_rest(&shard, rows);
+        }
+        let is_fatal = |row: &u64| job.plan.fail_fast && (first_row..first_row + rows).contains(row);
+        if let Some(row) = failed_row.filter(is_fatal) {
+            for shard in self.jobs.fail_row(lease.job, row, &mut self.context) {
+                self.end_shard(group, &shard, AttemptEnd::Unwanted, None);
+            }
+        }
+        self.settle(lease.job);
+    }
+
+    /// The worker has reported an attempt that continues.
+    fn renew(&mut self, worker: WorkerId, lease: Lease, progress: Option<u64>) {
+        self.workers.hear(worker, self.context.now);
+        if self.attempts.renew(worker, &lease, progress, self.context.now) {
+            self.attempts.charge_running(lease.attempt, &mut self.groups, self.context.now);
+            if self.attempts.find(&lease).is_some_and(Attempt::is_live) {
+                self.workers.has_accepted(worker);
+            }
+        } else if lease.epoch <= self.epoch && !self.wants(&lease) {
+            // It runs without a lease, after a reconnect or a lost message, and its result is not needed. (A needed one
+            // may continue.)
+            self.context.emit(Effect::CancelAttempt { worker, lease });
+        }
+    }
+
+    /// Takes an attempt that its worker reports as over.
+    fn report(&mut self, worker: WorkerId, lease: Lease) -> Option<Attempt> {
+        let is_there = self.attempts.find(&lease).is_some_and(|attempt| attempt.worker == worker);
+        is_there.then(|| self.release(lease.attempt, None)).flatten()
+    }
+
+    /// Gives the credit of an attempt back. How long it was executed is known of one that has completed.
+    fn release(&mut self, id: AttemptId, busy_us: Option<u64>) -> Option<Attempt> {
+        let attempt = self.attempts.remove(id, &mut self.context)?;
+        self.workers.give_back(&attempt);
+        self.groups.end_attempt(&attempt.cost, busy_us.unwrap_or_else(|| attempt.ran_us(self.context.now)));
+        Some(attempt)
+    }
+
+    /// Takes an attempt without a result from its shard, which is queued again or is poison.
+    fn detach(&mut self, attempt: &Attempt, end: AttemptEnd) {
+        self.attempts.counts.end(attempt, end);
+        let (id, job, first_row) = (attempt.lease.attempt, attempt.lease.job, attempt.first_row);
+        let shard = self.jobs.get_mut(job).and_then(|state| state.shard_at_mut(first_row));
+        let Some(shard) = shard.filter(|shard| shard.state.attempts().any(|live| live == id)) else { return };
+        if attempt.counts_as_death(end) {
+            shard.deaths += 1;
+            if attempt.accepted || end == AttemptEnd::Failed {
+                // Prefer another node for the next attempt. An attempt that never reached its worker does not count
+                // against the node.
+                shard.failed_on.push(attempt.node);
+            }
+        }
+        if end == AttemptEnd::Failed {
+            shard.failures.push((attempt.node, attempt.granted_at));
+            self.groups.add_failure(attempt.cost.group, attempt.node);
+        }
+        if let Some(other) = shard.state.attempts().find(|live| *live != id) {
+            let on = self.attempts.get(other).map_or(attempt.worker, |other| other.worker);
+            self.jobs.watch_shard(job, first_row, other, on, &mut self.context);
+        } else if shard.deaths >= self.context.config.settings.attempts_max {
+            let (shard, rows, attempts) = (shard.id, shard.rows, shard.deaths);
+            self.end_job(job, JobOutcome::Poisoned { shard, first_row, rows, attempts });
+            return;
+        } else if end == AttemptEnd::Failed {
+            self.jobs.pause_shard(job, first_row, &mut self.context);
+        } else {
+            self.jobs.queue_shard(job, first_row, &mut self.context);
+        }
+        self.jobs.refresh(job, &mut self.groups);
+    }
+
+    // Workers.
+
+    fn lose_worker(&mut self, id: WorkerId) {
+        let Some(mut worker) = self.workers.remove(id, &mut self.context) else { return };
+        for job in Workers::measured_jobs(&worker) {
+            if let Some(job) = self.jobs.get_mut(job) {
+                job.forget_worker(id);
+            }
+        }
+        let held = std::mem::take(&mut worker.held);
+        let gone: Vec<Attempt> = held.into_iter().filter_map(|attempt| self.release(attempt, None)).collect();
+        if !worker.draining && gone.iter().any(Attempt::is_live) {
+            self.workers.has_failed(worker.node, self.context.now, &mut self.context);
+        }
+        for attempt in gone {
+            self.detach(&attempt, AttemptEnd::Lost);
+        }
+    }
+
+    /// Adopts or ends the attempts of older epochs that a worker holds when it joins. Those of this epoch need nothing:
+    /// the completion of any issued attempt counts. Those of a newer epoch belong to a newer master.
+    fn adopt_held(&mut self, worker: WorkerId, held: &[HeldShard]) {
+        let epoch = self.epoch;
+        for &HeldShard { lease, first_row, rows } in held.iter().filter(|held| held.lease.epoch < epoch) {
+            let has_credit = self.workers.get(worker).is_some_and(Worker::has_room);
+            let is_adopted = has_credit && self.jobs.get_mut(lease.job).is_some_and(|job| job.adopt(first_row, rows));
+            if is_adopted {
+                self.grant(worker, lease.job, first_row, Some(lease));
+            } else {
+                // The acknowledgement fits both cases: an output is dropped, a running attempt is stopped.
+                self.context.emit(Effect::AcknowledgeShard { worker, lease });
+                self.context.emit(Effect::CancelAttempt { worker, lease });
+            }
+        }
+    }
+
+    // Timers.
+
+    fn run_timers(&mut self) {
+        let SchedulerContext { now, config, timers, .. } = &mut self.context;
+        if timers.first_at().is_some_and(|at| at + config.settings.lease_ttl_ms / 2 <= *now) {
+            // The master itself was paused: messages of its workers may wait in its mailbox.
+            timers.awake_since = *now;
+        }
+        while let Some(key) = self.context.timers.pop_due(self.context.now) {
+            match key {
+                TimerKey::Attempt(id) => self.check_attempt(id),
+                TimerKey::Backoff(worker) => self.workers.end_backoff(worker),
+                TimerKey::Breaker(node) => self.workers.half_open(node, &mut self.context),
+                TimerKey::Deadline(job) => self.end_job(job, JobOutcome::DeadlinePassed),
+                TimerKey::Group(group) => self.groups.resume(group, &mut self.context),
+                TimerKey::Pause(job, first_row) => {
+                    self.jobs.queue_shard(job, first_row, &mut self.context);
+                    self.jobs.refresh(job, &mut self.groups);
+                }
+            }
+        }
+    }
+
+    /// Checks whether an attempt's lease has expired, or its worker owes an answer.
+    fn check_attempt(&mut self, id: AttemptId) {
+        let Some(attempt) = self.attempts.get(id) else { return };
+        let (now, awake_since) = (self.context.now, self.context.timers.awake_since);
+        let (worker, config) = (attempt.worker, &self.context.config);
+        if let Some(ended_at) = attempt.ended_at {
+            if ended_at.max(awake_since) + config.answer_ttl_ms <= now {
+                self.context.emit(Effect::CloseWorker { worker });
+                self.lose_worker(worker);
+            } else {
+                self.attempts.ask_to_stop(id, &mut self.context);
+            }
+            return;
+        }
+        // A queued attempt reports no progress, so any message of its worker renews its lease.
+        let heard_at = self.workers.get(worker).map_or(0, |worker| worker.heard_at);
+        let waits = attempt.accepted && attempt.progress.is_none();
+        let renewed_at = if waits { attempt.renewed_at.max(heard_at) } else { attempt.renewed_at };
+        let expires_at = renewed_at.max(awake_since) + config.settings.lease_ttl_ms;
+        if expires_at > now {
+            self.attempts.check_at(id, expires_at, &mut self.context);
+            return;
+        }
+        self.attempts.end(id, AttemptEnd::Expired, &mut self.context);
+        let Some(attempt) = self.attempts.get(id).cloned() else { return };
+        if self.workers.suspect(worker) {
+            self.workers.has_failed(attempt.node, self.context.now, &mut self.context);
+        }
+        self.detach(&attempt, AttemptEnd::Expired);
+    }
+
+    // Leasing.
+
+    /// Leases all that can be leased: of the group that has had the least, the job that comes first in it.
+    fn dispatch(&mut self) {
+        self.lease_unconfirmed();
+        self.lease_quarantined();
+        let mut waiting = self.groups.next_quarantined();
+        loop {
+            while self.lease_ready() {
+                let next = self.groups.next_quarantined();
+                if next != waiting {
+                    // A lower priority or another group has its turn. Or nobody has, and who was kept is there for everybody.
+                    self.lease_quarantined();
+                    waiting = self.groups.next_quarantined();
+                }
+            }
+            self.lease_spare();
+            self.speculate();
+            if self.groups.next_quarantined() == waiting {
+                break;
+            }
+            // A second attempt has used up the rate of its group: no worker is kept for a shard that has to wait, too.
+            self.lease_quarantined();
+            waiting = self.groups.next_quarantined();
+        }
+    }
+
+    /// Nodes that get nothing new of a group for now: so many of its attempts have failed there that it is first to be
+    /// seen whether others can do what they could not. Where there are no others, no node is avoided.
+    fn avoided(&self, group: GroupKey) -> Vec<NodeKey> {
+        let mut avoided = self.groups.failed_on(group, self.context.config.settings.breaker_failures);
+        let is_other = |worker: &Worker| !avoided.contains(&worker.node) && self.workers.is_eligible(worker);
+        if !avoided.is_empty() && !self.workers.iter().any(|(_, worker)| is_other(worker)) {
+            avoided.clear();
+        }
+        avoided
+    }
+
+    /// The job that is served next, and the worker that gets its shard.
+    fn next_placement(&self) -> Option<(JobId, WorkerId)> {
+        if !self.workers.is_anyone_free() {
+            return None;
+        }
+        let policy = self.context.config.settings.placement;
+        // The first one, but for groups that avoid everybody who is free.
+        self.groups.next_ready().find_map(|job| {
+            let state = self.jobs.get(job)?;
+            let avoided = self.avoided(state.group);
+            Some((job, placement::place(policy, state, &self.workers, &self.attempts, &avoided)?))
+        })
+    }
+
+    /// Leases a shard outside quarantine to a worker with room; false if there is no such shard or worker.
+    fn lease_ready(&mut self) -> bool {
+        self.next_placement().is_some_and(|(job, worker)| self.lease_next(job, worker))
+    }
+
+    /// Where nobody is free, each group that has nothing running gets one lease beyond the credits: it would else wait for
+    /// as long as the shards of others take.
+    fn lease_spare(&mut self) {
+        while let Some((job, worker)) = self.next_spare()
+            && self.lease_next(job, worker)
+        {}
+    }
+
+    /// The job of a group that has nothing running, and the worker that gets its shard beyond its credits.
+    fn next_spare(&self) -> Option<(JobId, WorkerId)> {
+        if !self.workers.is_only_spare_left() {
+            return None;
+        }
+        self.groups.next_unserved().find_map(|job| {
+            let avoided = self.avoided(self.jobs.get(job)?.group);
+            Some((job, self.workers.with_spare_credit(&avoided)?))
+        })
+    }
+
+    /// Leases the shard of a job that comes next for a worker; false if it has none.
+    fn lease_next(&mut self, job: JobId, worker: WorkerId) -> bool {
+        let Some(state) = self.jobs.get_mut(job) else { return false };
+        let config = &self.context.config;
+        let rows_max = self.groups.shard_rows_max(state.group);
+        let node = self.workers.get(worker).map_or(0, |worker| worker.node);
+        let next = state.next_cut(node);
+        let next = next.or_else(|| state.next_shard(config, worker, self.workers.census.slots, rows_max));
+        let Some(first_row) = next else { return false };
+        self.grant(worker, job, first_row, None);
+        true
+    }
+
+    /// Leases shards in quarantine: each runs alone on its worker, which gets no other shards until then.
+    fn lease_quarantined(&mut self) {
+        while let Some(job) = self.groups.next_quarantined()
+            && let Some(shard) = self.jobs.get(job).and_then(Job::next_quarantined)
+        {
+            let made_by = shard.results.iter().map(|result| result.node);
+            let elsewhere: Vec<_> = shard.failed_on.iter().copied().chain(made_by).collect();
+            let Some(worker) = self.workers.for_quarantined(&elsewhere) else {
+                // Wait for a worker on which this shard has not failed: only its result can show whether the shard or a
+                // worker is at fault.
+                break;
+            };
+            let first_row = shard.first_row;
+            let idle = |worker: &Worker| worker.held.is_empty();
+            if !self.workers.get(worker).is_some_and(idle) {
+                self.workers.reserve(worker);
+                return;
+            }
+            self.workers.release_reserved();
+            let attempt = self.grant(worker, job, first_row, None);
+            self.workers.make_exclusive(worker, attempt);
+        }
+        self.workers.release_reserved();
+    }
+
+    /// Gives stragglers of jobs with nothing left to lease a second attempt on idle slots.
+    fn speculate(&mut self) {
+        // Ready shards were offered to all workers with room, so an idle slot means that nothing is ready.
+        while self.workers.has_idle_slot()
+            && let Some((job, first_row)) = self.jobs.pop_straggler(self.context.now, &self.groups)
+        {
+            let Some(state) = self.jobs.get(job) else { continue };
+            let Some(shard) = state.shard_at(first_row) else { continue };
+            let ShardState::Leased { attempt, .. } = shard.state else { continue };
+            let Some(running_on) = self.attempts.get(attempt).map(|attempt| attempt.worker) else { continue };
+            let avoided = self.avoided(state.group);
+            let may_be = |id: WorkerId, worker: &Worker| {
+                id != running_on
+                    && !avoided.contains(&worker.node)
+                    && shard.results.iter().all(|result| result.node != worker.node)
+            };
+            let may_lease = !state.plan.is_paused && !self.groups.waits(state.group);
+            let other = self.workers.idle_where(may_be).filter(|_| may_lease);
+            match other {
+                Some(worker) => {
+                    self.grant(worker, job, first_row, None);
+                }
+                // Check the shard again later; without a later time this loop would not end.
+                None => self.jobs.watch_shard(job, first_row, attempt, running_on, &mut self.context),
+            }
+        }
+    }
+
+    /// Leases an open shard, or adopts what the worker holds of it under an older lease.
+    fn grant(&mut self, worker: WorkerId, job: JobId, first_row: u64, held: Option<Lease>) -> AttemptId {
+        let id = self.attempts.next_id();
+        let Some(state) = self.jobs.get_mut(job) else { return id };
+        let Some(shard) = state.shard_at_mut(first_row) else { return id };
+        let (shard_id, rows, is_alone) = (shard.id, shard.rows, shard.state == ShardState::Quarantined);
+        let speculative = shard.state.attempts().next().is_some();
+        let retried = !shard.issued.is_empty();
+        state.retried += u64::from(retried);
+        state.speculative += u64::from(speculative);
+        let config = &self.context.config;
+        let slots = self.workers.get(worker).filter(|_| is_alone).map_or(1, |worker| u64::from(worker.facts.slots));
+        let least_ms = if is_alone { config.settings.shard_target_ms * slots } else { config.shard_min_ms };
+        let least_us = least_ms * 1_000;
+        let charged_us = (state.expected_us(rows, worker, config).saturating_mul(slots)).max(least_us);
+        let cost = AttemptCost { group: state.group, slots, charged_us, least_us };
+        self.attempts.counts.grant(held.is_some(), retried, speculative);
+        let lease = Lease { epoch: self.epoch, job, shard: shard_id, attempt: id };
+        self.context.emit(match held {
+            Some(held) => Effect::AdoptShard { worker, held, lease, first_row, rows },
+            None => Effect::LeaseShard { worker, lease, first_row, rows, speculative },
+        });
+        let node = self.workers.get(worker).map_or(0, |worker| worker.node);
+        self.attempts.insert(lease, (worker, node), first_row, speculative, cost, &mut self.context);
+        self.groups.begin_attempt(&cost);
+        self.workers.take_credit(worker, id);
+        self.jobs.lease_shard(job, first_row, id, (worker, node), &mut self.context);
+        if held.is_none() {
+            self.groups.take_rows(cost.group, rows, &mut self.context);
+        }
+        self.jobs.refresh(job, &mut self.groups);
+        id
+    }
+}

@@ -1,0 +1,255 @@
+//! Read-only queries for the shell.
+
+use super::attempts::{Attempt, AttemptCounts};
+use super::jobs::{Job, ShardState};
+use super::types::Millis;
+use super::workers::Worker;
+use super::{Scheduler, WorkerLoad, placement};
+use quipu_spec::ids::{Epoch, JobId, WorkerId};
+use quipu_spec::scheduling::Lease;
+use quipu_spec::scheduling::{NO_WORKER, ShardCounts};
+
+/// Attempts and pausing shards that [`Scheduler::explain`] names at most.
+const ATTEMPTS_EXPLAINED_MAX: usize = 5;
+
+/// Jobs that [`name_jobs`] names.
+pub const JOBS_NAMED_MAX: usize = 5;
+
+/// Names the first of so many jobs with their priorities.
+pub fn name_jobs(first: &[(JobId, i8)], count: usize) -> String {
+    let first = &first[..first.len().min(JOBS_NAMED_MAX)];
+    let names: Vec<String> = first.iter().map(|(job, priority)| format!("job {job} (priority {priority})")).collect();
+    let rest = count - first.len();
+    format!("{}{}", names.join(", "), if rest > 0 { format!(" and {rest} more") } else { String::new() })
+}
+
+impl Scheduler {
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Whether a completion of this attempt would be recorded now: if not, its output need not be fetched.
+    pub fn wants(&self, lease: &Lease) -> bool {
+        lease.epoch == self.epoch
+            && self.jobs.get(lease.job).and_then(|job| job.shard(lease.shard)).is_some_and(|shard| {
+                let has_result = shard.results.iter().any(|result| result.attempt == lease.attempt);
+                !has_result && shard.issued.iter().any(|(attempt, _)| *attempt == lease.attempt)
+            })
+    }
+
+    /// The longest time for which an attempt can have been executed, microseconds. One that was begun under an older lease
+    /// counts as a usual shard.
+    pub fn busy_us_max(&self, lease: &Lease, now: Millis) -> u64 {
+        let held_ms = self.attempts.find(lease).map_or(0, |attempt| now.saturating_sub(attempt.granted_at));
+        held_ms.max(self.context.config.settings.shard_target_ms).saturating_mul(1_000)
+    }
+
+    /// Whether a worker speaks of an attempt that another node was given. Its own node may have had it on an earlier
+    /// connection; of an attempt that is over, nobody's word changes anything.
+    pub fn is_of_another_node(&self, worker: WorkerId, lease: &Lease) -> bool {
+        let of_shard = || {
+            let shard = self.jobs.get(lease.job).filter(|_| lease.epoch == self.epoch)?.shard(lease.shard)?;
+            shard.issued.iter().find(|(attempt, _)| *attempt == lease.attempt).map(|(_, node)| *node)
+        };
+        let owner = self.attempts.find(lease).map(|attempt| attempt.node).or_else(of_shard);
+        let speaker = self.workers.get(worker).map(|worker| worker.node);
+        owner.zip(speaker).is_some_and(|(owner, speaker)| owner != speaker)
+    }
+
+    /// Whether a part of a job's shards is verified.
+    pub fn verifies(&self, job: JobId) -> bool {
+        self.jobs.get(job).is_some_and(|job| job.plan.verification.permille > 0)
+    }
+
+    pub fn job_counts(&self, job: JobId) -> Option<ShardCounts> {
+        self.jobs.get(job).map(|job| {
+            let (leased, queued) = job.leased_and_waiting();
+            ShardCounts {
+                queued,
+                leased,
+                done: job.shards_done,
+                retried: job.retried,
+                speculative: job.speculative,
+                ..ShardCounts::default()
+            }
+        })
+    }
+
+    /// Rows done of a job that has not ended, and rows known so far.
+    pub fn job_rows(&self, job: JobId) -> Option<(u64, u64)> {
+        self.jobs.get(job).map(|job| (job.rows_done, job.rows_known))
+    }
+
+    pub fn attempt_counts(&self) -> AttemptCounts {
+        self.attempts.counts
+    }
+
+    pub fn worker_load(&self, worker: WorkerId) -> Option<WorkerLoad> {
+        self.workers.load(worker)
+    }
+
+    /// Explains the state of a job, in lines for people; empty once it has ended.
+    pub fn explain(&self, job: JobId) -> Vec<String> {
+        let Some(state) = self.jobs.get(job) else { return Vec::new() };
+        let more = if state.rows_final { "" } else { " so far" };
+        let mut lines = vec![format!(
+            "{} of {}{more} rows done in {} shards; {} rows are not cut into shards yet",
+            state.rows_done,
+            state.rows_known,
+            state.shards_done,
+            state.uncut_rows()
+        )];
+        if let Some(row) = state.failing {
+            lines.push(format!("row {row} failed: nothing above it is leased, and the rows below it are finished"));
+        }
+        let waiting = state.queued_count() + state.quarantined_count();
+        if waiting > 0 {
+            lines.push(format!("{waiting} shards wait for another attempt"));
+        }
+        let paused = || {
+            state.shards().filter_map(|shard| match shard.state {
+                ShardState::Paused { until } => Some((shard, until.saturating_sub(self.context.now))),
+                _ => None,
+            })
+        };
+        for (shard, left_ms) in paused().take(ATTEMPTS_EXPLAINED_MAX) {
+            let (id, deaths) = (shard.id, shard.deaths);
+            lines.push(format!("shard {id} died {deaths} times and pauses for {left_ms} ms before its next attempt"));
+        }
+        if paused().count() > ATTEMPTS_EXPLAINED_MAX {
+            lines.push(format!("{} more shards pause after a failure", paused().count() - ATTEMPTS_EXPLAINED_MAX));
+        }
+        for shard in state.quarantined() {
+            let (id, deaths, max) = (shard.id, shard.deaths, self.context.config.settings.attempts_max);
+            lines.push(format!("shard {id} died {deaths} times of at most {max} and waits for a worker of its own"));
+        }
+        let unconfirmed = state.shards().filter(|shard| shard.state == ShardState::Unconfirmed).count();
+        if unconfirmed > 0 {
+            lines.push(format!("{unconfirmed} shards are verified: they wait for a second node to make their results"));
+        }
+        if state.is_disputed {
+            lines.push(
+                "two workers have made different results of a shard: nothing else is leased before a third".into(),
+            );
+        }
+        lines.push(placement::explain(self.context.config.settings.placement, state, &self.workers, &self.attempts));
+        lines.extend(self.explain_group(job));
+        lines.extend(self.explain_fitness());
+        let mut running: Vec<&Attempt> = state
+            .shards()
+            .flat_map(|shard| shard.state.attempts())
+            .filter_map(|attempt| self.attempts.get(attempt))
+            .collect();
+        running.sort_by_key(|attempt| (attempt.granted_at, attempt.lease.attempt));
+        for attempt in running.iter().take(ATTEMPTS_EXPLAINED_MAX) {
+            lines.push(self.explain_attempt(attempt));
+        }
+        if running.len() > ATTEMPTS_EXPLAINED_MAX {
+            lines.push(format!("{} more attempts run", running.len() - ATTEMPTS_EXPLAINED_MAX));
+        }
+        if state.plan.is_paused {
+            return lines;
+        }
+        if state.rows_known > state.cursor && state.window != u64::MAX && !state.is_ready() {
+            lines.push(format!("results are read slower than they are made: leasing stops at row {}", state.window));
+        }
+        if !state.rows_final && !state.is_ready() {
+            lines.push("waiting for more input".to_owned());
+        }
+        if state.is_ready() {
+            lines.extend(self.explain_order(state));
+            lines.push(self.explain_workers());
+        }
+        lines
+    }
+
+    /// Names what is served before a job that has something to lease. Of other groups nothing is told but their number.
+    fn explain_order(&self, state: &Job) -> Vec<String> {
+        let ahead = self.groups.ahead_of(state.group, state.plan.priority);
+        let mut lines = Vec::new();
+        if !ahead.jobs.is_empty() {
+            lines.push(format!(
+                "served first, for their priority is higher: {}",
+                name_jobs(&ahead.jobs, ahead.jobs.len())
+            ));
+        }
+        if ahead.equals > 0 {
+            lines.push(format!(
+                "other jobs of priority {} that take turns with it: {}",
+                state.plan.priority, ahead.equals
+            ));
+        }
+        if ahead.groups > 0 {
+            lines.push(format!("other namespaces that have had less than it and come first: {}", ahead.groups));
+        }
+        lines
+    }
+
+    /// Explains the limits of a job's group, and how long the job has to wait for them.
+    fn explain_group(&self, job: JobId) -> Vec<String> {
+        let Some(state) = self.jobs.get(job) else { return Vec::new() };
+        let (name, weight) = (&state.plan.group, self.groups.weight(state.group));
+        let share = format!("shares the executors with other namespaces, at weight {weight} for all jobs of {name}");
+        let Some(rows_per_s) = self.groups.rows_per_s(state.group) else { return vec![share] };
+        let rate = match self.groups.waits_until(state.group) {
+            Some(at) => format!(
+                "namespace {name} may be leased {rows_per_s} rows a second and has had them: it waits for {} ms",
+                at.saturating_sub(self.context.now)
+            ),
+            None => format!("namespace {name} may be leased {rows_per_s} rows a second, together with its other jobs"),
+        };
+        vec![share, rate]
+    }
+
+    /// Lists what keeps workers from getting work.
+    fn explain_fitness(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        let breakers = || self.workers.iter().map(|(_, worker)| self.workers.breaker(worker));
+        let open = breakers().filter(|breaker| breaker.is_open()).count();
+        let tried = breakers().filter(|breaker| breaker.is_half_open()).count();
+        if open + tried > 0 {
+            lines.push(format!(
+                "workers in quarantine after {} failures in a row: {open}; tried with one shard: {tried}",
+                self.context.config.settings.breaker_failures
+            ));
+        }
+        let strained = self.workers.iter().filter(|(_, worker)| worker.strained).count();
+        if strained > 0 {
+            let is_ignored = self.workers.is_strain_ignored();
+            let rule = if is_ignored { "they work all the same, for no other can" } else { "they get nothing" };
+            lines.push(format!("workers whose hosts are under pressure: {strained}; {rule}"));
+        }
+        lines
+    }
+
+    fn explain_attempt(&self, attempt: &Attempt) -> String {
+        let kind = if attempt.speculative { "speculative attempt" } else { "attempt" };
+        let age_ms: Millis = self.context.now - attempt.granted_at;
+        let (shard, id) = (attempt.lease.shard, attempt.lease.attempt);
+        let worker =
+            self.workers.get(attempt.worker).map_or("a worker that has gone", |worker| worker.facts.node.as_str());
+        let progress = match (attempt.progress, attempt.accepted) {
+            (Some(rows), _) => format!("{rows} rows done"),
+            (None, true) => "accepted".to_owned(),
+            (None, false) => "not accepted yet".to_owned(),
+        };
+        format!("shard {shard}: {kind} {id} on {worker} for {age_ms} ms, {progress}")
+    }
+
+    fn explain_workers(&self) -> String {
+        if self.workers.len() == 0 {
+            return NO_WORKER.to_owned();
+        }
+        let count = |is: fn(&Worker) -> bool| self.workers.iter().filter(|(_, worker)| is(worker)).count();
+        let conditions = [
+            (count(|worker| !worker.has_room()), "full"),
+            (count(|worker| worker.draining), "draining"),
+            (count(|worker| worker.suspect), "silent"),
+            (count(|worker| worker.backoff_until.is_some()), "pausing after a rejection"),
+            (count(|worker| worker.exclusive.is_some()), "taken by a shard in quarantine"),
+        ];
+        let conditions =
+            conditions.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!(", {count} {what}"));
+        format!("waiting for a free credit; workers: {}{}", self.workers.len(), conditions.collect::<String>())
+    }
+}

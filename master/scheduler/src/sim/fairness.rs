@@ -1,0 +1,83 @@
+//! The invariants of quarantine, pressure and rates.
+
+use super::ledger::Ledger;
+use crate::breaker::Circuit;
+use crate::workers::Worker;
+use crate::{Effect, Scheduler};
+use quipu_spec::ids::{NodeId, WorkerId};
+use std::collections::BTreeMap;
+
+/// A group never gets more than its rate, one bucket and one shard, in any period.
+pub fn group_stays_within_its_rate(ledger: &Ledger, effect: &Effect) -> bool {
+    let Effect::LeaseShard { lease, rows, .. } = effect else { return true };
+    let job = ledger.jobs.get(&lease.job);
+    let Some(seen) = job.and_then(|job| ledger.groups.get(&job.plan.group)) else { return true };
+    let Some(rows_per_s) = seen.rows_per_s else { return true };
+    let shard_rows = seen.shard_rows_max.max(*rows);
+    seen.excess_with(ledger.now, *rows) <= (rows_per_s.max(1) + shard_rows) * 1_000
+}
+
+/// An open breaker gives its node no work.
+pub fn worker_in_quarantine_gets_nothing(ledger: &Ledger, core: &Scheduler) -> bool {
+    let is_open = |id: &WorkerId| core.workers.get(*id).is_some_and(|worker| core.workers.breaker(worker).is_open());
+    !ledger.granted.iter().any(|(worker, _)| is_open(worker))
+}
+
+pub fn worker_on_trial_has_one_probe(ledger: &Ledger, core: &Scheduler) -> bool {
+    core.workers.iter().all(|(id, worker)| match core.workers.breaker(worker).circuit {
+        Circuit::HalfOpen { probe, .. } => {
+            let granted: Vec<_> =
+                ledger.granted.iter().filter(|(to, _)| *to == id).map(|(_, lease)| lease.attempt).collect();
+            let mut of_node = core.workers.iter().filter(|(_, other)| other.node == worker.node);
+            let is_held = probe.is_none_or(|probe| of_node.any(|(_, other)| other.held.contains(&probe)));
+            is_held && (granted.is_empty() || granted == Vec::from_iter(probe))
+        }
+        _ => true,
+    })
+}
+
+fn newest(ledger: &Ledger) -> BTreeMap<&NodeId, WorkerId> {
+    ledger.workers.iter().map(|(&id, seen)| (&seen.facts.node, id)).collect()
+}
+
+fn is_closed(core: &Scheduler, id: WorkerId) -> bool {
+    core.workers.get(id).is_some_and(|worker| core.workers.breaker(worker).is_closed())
+}
+
+/// A node that keeps failing has no closed breaker.
+pub fn worker_that_keeps_failing_is_in_quarantine(ledger: &Ledger, core: &Scheduler) -> bool {
+    let failures = |node| ledger.nodes.get(node).map_or(0, |seen| seen.failures);
+    newest(ledger)
+        .iter()
+        .all(|(node, id)| failures(*node) < u64::from(ledger.config.settings.breaker_failures) || !is_closed(core, *id))
+}
+
+/// No node is in quarantine with fewer failures than the limit.
+pub fn quarantine_has_a_reason(ledger: &Ledger, core: &Scheduler) -> bool {
+    let troubles = |node| ledger.nodes.get(node).map_or(0, |seen| seen.troubles);
+    newest(ledger)
+        .iter()
+        .all(|(node, id)| is_closed(core, *id) || troubles(*node) >= u64::from(ledger.breaker_failures_min))
+}
+
+/// Of the present workers, not all are in quarantine.
+pub fn somebody_may_always_work(_: &Ledger, core: &Scheduler) -> bool {
+    let mut present = core.workers.iter().filter(|(_, worker)| !worker.draining && !worker.suspect).peekable();
+    present.peek().is_none() || present.any(|(_, worker)| !core.workers.breaker(worker).is_open())
+}
+
+/// A worker that exceeds a pressure limit gets nothing, unless all do.
+pub fn worker_under_pressure_gets_nothing_while_another_is_fit(ledger: &Ledger, core: &Scheduler) -> bool {
+    let strained = |id: &WorkerId| {
+        ledger.workers.get(id).is_some_and(|seen| {
+            let (host, max) = (seen.host, &ledger.config.settings);
+            host.cpu_pressure > max.cpu_pressure_max
+                || host.memory_pressure > max.memory_pressure_max
+                || host.memory_available_bytes.is_some_and(|bytes| bytes < max.memory_available_min_bytes)
+        })
+    };
+    let is_fit = |(id, worker): (WorkerId, &Worker)| {
+        !worker.draining && !worker.suspect && is_closed(core, id) && !strained(&id)
+    };
+    !ledger.granted.iter().any(|(id, _)| strained(id)) || !core.workers.iter().any(is_fit)
+}

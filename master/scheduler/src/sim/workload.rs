@@ -1,0 +1,177 @@
+//! The jobs of a simulation, and what must come of them.
+
+use super::chance::Chance;
+use super::process::Fate;
+use crate::{GroupTerms, JobOutcome, JobPlan, Millis, Verification};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A job and the truth about its rows.
+#[derive(Debug)]
+pub struct JobTruth {
+    pub plan: JobPlan,
+    pub rows: u64,
+    pub submitted_at: Millis,
+    pub rows_per_ms: u64,
+    pub failing_rows: Vec<u64>,
+    /// Rows whose shards never complete, and what they do instead.
+    pub poison: Option<(Range<u64>, Fate)>,
+    pub window_rows: Option<u64>,
+    pub cancel_at: Option<Millis>,
+    /// How often input arrives and the reader moves.
+    pub step_ms: Millis,
+    /// Submitted when the faults were over, with nothing wrong with it.
+    pub is_probe: bool,
+    /// Whether some of its shards take much longer than others of their size.
+    pub is_uneven: bool,
+}
+
+impl JobTruth {
+    pub fn fate(&self, first_row: u64, rows: u64) -> Fate {
+        match &self.poison {
+            Some((poison, fate)) if first_row < poison.end && poison.start < first_row + rows => *fate,
+            _ => Fate::Completes,
+        }
+    }
+
+    pub fn failed_row(&self, first_row: u64, rows: u64) -> Option<u64> {
+        self.failing_rows.iter().copied().filter(|row| (first_row..first_row + rows).contains(row)).min()
+    }
+
+    /// How the job ends if nothing outside of it is wrong.
+    pub fn outcome(&self) -> JobOutcome {
+        match self.failing_rows.iter().min() {
+            Some(&row) if self.plan.fail_fast => JobOutcome::FailedRow { row },
+            _ => JobOutcome::Succeeded,
+        }
+    }
+}
+
+/// The group with a rate; all others are in one without a name.
+pub const GROUP: &str = "metered";
+
+fn job(chance: &mut Chance, rows: u64, submitted_at: Millis) -> JobTruth {
+    let granule = chance.pick(&[1, 8, 64]);
+    let is_streamed = chance.permille(300);
+    // At least a fiftieth of the rows: a window of one shard is a round trip a shard, which is slow and not stuck.
+    let lowest_window = (rows / 50).max(1);
+    let window_rows = chance.permille(300).then(|| chance.within(lowest_window..rows.max(lowest_window + 1)));
+    JobTruth {
+        plan: JobPlan {
+            granule,
+            rows_known: if is_streamed { chance.within(0..rows + 1) } else { rows },
+            rows_final: !is_streamed,
+            initial_rows: chance.within(1..200),
+            shard_rows_max: u64::MAX,
+            time_factor: 1,
+            fail_fast: chance.permille(500),
+            deadline_at: chance.permille(100).then(|| submitted_at + chance.within(500..40_000)),
+            up_to_row: window_rows.unwrap_or(u64::MAX),
+            priority: chance.pick(&[0, 0, 0, -100, 7, 100]),
+            is_paused: false,
+            affinity: chance.within(0..3),
+            verification: Verification::default(),
+            group: if chance.permille(300) { GROUP.into() } else { "".into() },
+        },
+        rows,
+        submitted_at,
+        rows_per_ms: chance.pick(&[1, 2, 4]),
+        failing_rows: Vec::new(),
+        poison: None,
+        window_rows,
+        cancel_at: chance.permille(50).then(|| submitted_at + chance.within(1..20_000)),
+        step_ms: chance.within(20..600),
+        is_probe: false,
+        is_uneven: false,
+    }
+}
+
+/// Two to four jobs, the first of which has rows for many shards.
+pub fn jobs(chance: &mut Chance) -> Vec<JobTruth> {
+    let mut first = job(chance, 0, 0);
+    let rows = chance.within(6_000..12_000);
+    first.plan = JobPlan { rows_known: rows, rows_final: true, up_to_row: u64::MAX, deadline_at: None, ..first.plan };
+    (first.rows, first.rows_per_ms, first.window_rows, first.cancel_at) = (rows, 1, None, None);
+    let mut jobs = vec![first];
+    for _ in 0..chance.within(1..4) {
+        let rows = chance.pick(&[0, 1, 50, 1_000, 4_000]);
+        let submitted_at = chance.within(0..3_000);
+        jobs.push(job(chance, rows, submitted_at));
+    }
+    for (index, truth) in jobs.iter_mut().enumerate().filter(|(_, truth)| truth.rows > 0) {
+        // What ends the first job early ends it late, so that each seed has its shards.
+        let lowest = if index == 0 { truth.rows / 4 * 3 } else { 0 };
+        if chance.permille(300) {
+            truth.failing_rows = (0..chance.within(1..4)).map(|_| chance.within(lowest..truth.rows)).collect();
+        }
+        if chance.permille(80) {
+            let row = chance.within(lowest..truth.rows);
+            truth.poison = Some((row..row + 1, chance.pick(&[Fate::Panics, Fate::KillsItsProcess])));
+        } else if index > 0 && chance.permille(80) {
+            // Its input is gone, or its formula kills every executor.
+            truth.poison = Some((0..truth.rows, Fate::Panics));
+        }
+    }
+    jobs
+}
+
+/// A job that must end as its rows say, whatever went on before it or goes on beside it.
+pub fn probe(chance: &mut Chance) -> JobTruth {
+    let mut truth = job(chance, 1_000, 0);
+    truth.plan.deadline_at = None;
+    truth.failing_rows =
+        if chance.permille(500) { vec![chance.within(0..1_000), chance.within(0..1_000)] } else { vec![] };
+    JobTruth { cancel_at: None, is_probe: true, ..truth }
+}
+
+/// The tenant whose share is watched.
+pub const MODEST: &str = "modest";
+/// Rows that no simulation gets through.
+const ROWS_ENDLESS: u64 = 1 << 40;
+
+/// One tenant with work enough and no priority, and others that do what they can to have all of the cluster.
+pub fn tenants(chance: &mut Chance) -> (Vec<(Arc<str>, GroupTerms)>, Vec<JobTruth>) {
+    let endless = |chance: &mut Chance, group: &str, priority: i8| {
+        let mut truth = plain(chance, ROWS_ENDLESS, 0, group);
+        truth.plan.priority = priority;
+        truth
+    };
+    let mut tenants: Vec<(Arc<str>, u32, Option<u64>)> = vec![(MODEST.into(), chance.pick(&[1, 1, 3]), None)];
+    let mut jobs = vec![endless(chance, MODEST, -100)];
+    for _ in 0..chance.within(1..4) {
+        let name = chance.pick(&["endless", "many", "long", "metered", "uneven"]);
+        if tenants.iter().any(|(other, ..)| &**other == name) {
+            continue;
+        }
+        let mut rows_per_s = None;
+        match name {
+            "many" => jobs.extend((0..60).map(|_| {
+                let (rows, submitted_at) = (chance.within(1..2_000), chance.within(0..20_000));
+                let mut truth = plain(chance, rows, submitted_at, name);
+                truth.plan.priority = 100;
+                truth
+            })),
+            _ => {
+                let mut truth = endless(chance, name, 100);
+                if name == "long" {
+                    // Seconds a shard, on the slowest workers.
+                    (truth.plan.granule, truth.rows_per_ms) = (chance.within(500..1_250), 1);
+                }
+                truth.is_uneven = name == "uneven";
+                rows_per_s = (name == "metered").then_some(3_000);
+                jobs.push(truth);
+            }
+        }
+        tenants.push((name.into(), chance.pick(&[1, 1, 2]), rows_per_s));
+    }
+    let terms = |(name, weight, rows_per_s)| (name, GroupTerms { weight, rows_per_s });
+    (tenants.into_iter().map(terms).collect(), jobs)
+}
+
+/// A job with nothing wrong with it.
+fn plain(chance: &mut Chance, rows: u64, submitted_at: Millis, group: &str) -> JobTruth {
+    let mut truth = job(chance, rows, submitted_at);
+    let plan = JobPlan { rows_known: rows, rows_final: true, up_to_row: u64::MAX, deadline_at: None, ..truth.plan };
+    truth.plan = JobPlan { group: group.into(), ..plan };
+    JobTruth { window_rows: None, cancel_at: None, ..truth }
+}

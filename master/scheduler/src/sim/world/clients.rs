@@ -1,0 +1,69 @@
+//! Clients: they submit until the job is acknowledged, and wait until its end is acknowledged.
+
+use super::{Act, World};
+use crate::SchedulerEvent;
+use crate::sim::store::Record;
+use quipu_spec::ids::JobId;
+
+/// How often a client that looks at its job changes it, where clients do so.
+const CHANGED_PERMILLE: u64 = 150;
+
+impl World {
+    pub(super) fn step_job(&mut self, index: usize) {
+        if self.master_paused_until > self.now {
+            self.at(self.master_paused_until, Act::JobStep(index));
+            return;
+        }
+        let job = JobId(index as u64 + 1);
+        let truth = &self.jobs[index];
+        let (rows, window_rows, step_ms) = (truth.rows, truth.window_rows, truth.step_ms);
+        let cancel_at = truth.cancel_at;
+        let plan = truth.plan.clone();
+        if self.acknowledged_ends.contains_key(&job) {
+            if cancel_at.is_some() {
+                // A client may cancel what has just ended.
+                self.deliver(SchedulerEvent::JobCancelled { job });
+            }
+            return;
+        }
+        self.at(self.now + step_ms, Act::JobStep(index));
+        let Some(seen) = self.ledger.jobs.get(&job) else {
+            if !self.store.is_submit_pending(job) {
+                self.propose(Record::Submitted { job, plan });
+            }
+            return;
+        };
+        if let Some(outcome) = seen.outcome {
+            // Perhaps durable since before a crash that kept the client from hearing of it.
+            if self.store.recover()[&job].outcome.is_some() {
+                self.acknowledge_end(job, outcome);
+            }
+            return;
+        }
+        let (rows_known, rows_final, prefix, window) = (seen.rows_known, seen.rows_final, seen.prefix(), seen.window);
+        let (priority, was_paused) = (seen.plan.priority, seen.plan.is_paused);
+        self.acknowledged_submits.insert(job);
+        if cancel_at.is_some_and(|at| at <= self.now) {
+            self.deliver(SchedulerEvent::JobCancelled { job });
+            return;
+        }
+        let is_calm = self.is_calm();
+        if let Some(chance) = &mut self.changes
+            && (is_calm && was_paused || !is_calm && chance.permille(CHANGED_PERMILLE))
+        {
+            let is_paused = !is_calm && chance.permille(500);
+            let priority = if chance.permille(300) { chance.pick(&[-100, 0, 7]) } else { priority };
+            return self.deliver(SchedulerEvent::JobChanged { job, priority, is_paused });
+        }
+        if !rows_final {
+            let known = rows.min(rows_known + self.chance.within(1..rows / 4 + 2));
+            let last = known == rows && self.chance.permille(500);
+            self.deliver(SchedulerEvent::RowsKnown { job, rows: known, last });
+        }
+        if let Some(window_rows) = window_rows
+            && prefix + window_rows > window
+        {
+            self.deliver(SchedulerEvent::WindowMoved { job, up_to_row: prefix + window_rows });
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! What a step costs, in entries looked at: it must not grow with jobs that the step is not about.
+
+use super::{Fixture, leases, plan};
+use crate::table::visits;
+use crate::{GroupTerms, JobPlan, SchedulerEvent};
+use quipu_spec::ids::JobId;
+use std::collections::VecDeque;
+
+const WORKERS: u64 = 100;
+
+/// Runs so many jobs of so many shards at a time to their ends, in so many groups; gives the entries of the most expensive
+/// completion, and of all on average.
+fn completion_costs(jobs: u64, shards: u64, groups: u64) -> (u64, u64) {
+    let mut fixture = Fixture::new();
+    for worker in 1..=WORKERS {
+        fixture.join(worker, 1, 2);
+    }
+    let mut sent = VecDeque::new();
+    for job in 1..=jobs {
+        let group = (job % groups).to_string().into();
+        let plan = JobPlan { initial_rows: 10, shard_rows_max: 10, group, ..plan(10 * shards) };
+        sent.extend(leases(&fixture.step(SchedulerEvent::JobSubmitted { job: JobId(job), plan })));
+    }
+    let (mut most, mut completions, begun_at) = (0, 0, visits());
+    while let Some(next) = sent.pop_front() {
+        let before = visits();
+        let effects = fixture.complete(next);
+        most = most.max(visits() - before);
+        completions += 1;
+        sent.extend(leases(&effects));
+    }
+    assert_eq!(completions, jobs * shards, "every shard was completed once");
+    assert!((1..=jobs).all(|job| fixture.core.job_rows(JobId(job)).is_none()), "every job has ended");
+    (most, (visits() - begun_at) / completions)
+}
+
+#[test]
+fn step_costs_the_same_with_ten_jobs_and_with_a_thousand() {
+    let few = completion_costs(10, 100, 1);
+    for groups in [1, 10, 1_000] {
+        let many = completion_costs(1_000, 100, groups);
+        assert!(
+            many.0 <= few.0 + WORKERS && many.1 <= few.1 + few.1 / 4,
+            "{few:?} and then {many:?} in {groups} groups"
+        );
+    }
+}
+
+/// A group that has had its rate leaves the order by itself, not job by job.
+#[test]
+fn rate_of_a_group_costs_the_same_with_ten_jobs_and_with_a_thousand() {
+    let costs = |jobs: u64| {
+        let mut fixture = Fixture::new();
+        let terms = GroupTerms { rows_per_s: Some(100), ..GroupTerms::default() };
+        fixture.step(SchedulerEvent::GroupChanged { group: "".into(), terms });
+        for job in 1..=jobs {
+            fixture.step(SchedulerEvent::JobSubmitted { job: JobId(job), plan: plan(1_000) });
+        }
+        let before = visits();
+        assert_eq!(leases(&fixture.join(1, 4, 8)).len(), 1, "the first shard has all of the bucket");
+        assert_eq!(leases(&fixture.timer(1_000)).len(), 1, "and so has the next");
+        visits() - before
+    };
+    let (few, many) = (costs(10), costs(1_000));
+    assert!(many <= few + few / 4, "{few} and then {many}");
+}
+
+#[test]
+fn end_of_a_job_looks_only_at_workers_that_have_worked_for_it() {
+    let (most, _) = completion_costs(1_000, 1, 1_000);
+    assert!(most < WORKERS, "{most}");
+}

@@ -1,0 +1,278 @@
+//! The feed of the cluster's state for everybody who watches it.
+//!
+//! While anybody watches, one task takes snapshots, at most two a second, and all watchers get the same bytes: a watcher
+//! costs one write for each change. With more watchers there are fewer snapshots, which limits the writes. The task has
+//! no supervisor: if it ends early, the next watcher starts it again.
+
+use bytes::Bytes;
+use quipu_api::detail::{ClusterView, JobTally, RUNNING_TOLD_MAX, RunningJob, StorageView};
+use quipu_api::service::{JobService, ServiceError};
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::JobId;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// Time between two snapshots.
+const PERIOD: Duration = Duration::from_millis(500);
+/// Added for each watcher, so that a thousand watchers get a thousand writes a second in all.
+const PERIOD_PER_WATCHER: Duration = Duration::from_millis(1);
+/// The memory of hosts is rounded to this.
+const MEMORY_STEP_BYTES: u64 = 512 << 20;
+/// Rates are measured over about this many seconds.
+const RATE_SECONDS: f64 = 3.0;
+
+/// One snapshot of the cluster, filtered for one namespace.
+#[derive(Debug)]
+pub(crate) struct Snapshot {
+    pub(crate) view: ClusterView,
+    number: u64,
+    json: OnceLock<Bytes>,
+    page: OnceLock<Bytes>,
+}
+
+impl Snapshot {
+    /// The snapshot as an event of `GET /v1/events`; serialised once for all watchers.
+    pub(crate) fn json(&self) -> Bytes {
+        self.json
+            .get_or_init(|| match serde_json::to_string(&self.view) {
+                Ok(json) => event(self.number, &json),
+                Err(error) => {
+                    tracing::error!(error = %error, "write the cluster's state");
+                    Bytes::new()
+                }
+            })
+            .clone()
+    }
+
+    /// The snapshot as an event of the dashboard; rendered once for all watchers.
+    pub(crate) fn page(&self, write: impl FnOnce(&ClusterView) -> String) -> Bytes {
+        self.page.get_or_init(|| event(self.number, &write(&self.view))).clone()
+    }
+}
+
+/// A server-sent event. The data has no line ends, as JSON has none.
+pub(crate) fn event(id: impl fmt::Display, data: &str) -> Bytes {
+    Bytes::from(format!("id: {id}\ndata: {data}\n\n"))
+}
+
+/// The namespace that a watcher may see; `None` means everything.
+type Scope = Option<Namespace>;
+type SnapshotSender = watch::Sender<Option<Arc<Snapshot>>>;
+
+/// Takes snapshots of the cluster for all watchers.
+pub(crate) struct ClusterFeed {
+    service: Arc<dyn JobService>,
+    stop: CancellationToken,
+    watched: Mutex<Watched>,
+}
+
+#[derive(Default)]
+struct Watched {
+    scopes: BTreeMap<Scope, SnapshotSender>,
+    /// Whether the task runs.
+    is_running: bool,
+}
+
+impl ClusterFeed {
+    pub fn new(service: Arc<dyn JobService>, stop: CancellationToken) -> Arc<Self> {
+        Arc::new(Self { service, stop, watched: Mutex::default() })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Watched> {
+        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The cluster now and at each change, as far as this scope may see it.
+    pub fn watch(self: &Arc<Self>, scope: Scope) -> watch::Receiver<Option<Arc<Snapshot>>> {
+        let mut watched = self.lock();
+        let snapshots = watched.scopes.entry(scope).or_insert_with(|| watch::channel(None).0);
+        let mut receiver = snapshots.subscribe();
+        // Send the current snapshot to a new watcher at once.
+        receiver.mark_changed();
+        if !std::mem::replace(&mut watched.is_running, true) {
+            tokio::spawn(Arc::clone(self).run());
+        }
+        receiver
+    }
+
+    fn watchers(&self) -> (Vec<Scope>, usize) {
+        let mut watched = self.lock();
+        watched.scopes.retain(|_, snapshots| snapshots.receiver_count() > 0);
+        let count = watched.scopes.values().map(watch::Sender::receiver_count).sum();
+        if count == 0 {
+            watched.is_running = false;
+        }
+        (watched.scopes.keys().cloned().collect(), count)
+    }
+
+    async fn run(self: Arc<Self>) {
+        let (mut number, mut rates) = (0, Rates::default());
+        let mut task = FeedTask { feed: &self, has_ended: false };
+        loop {
+            let (scopes, count) = self.watchers();
+            if count == 0 {
+                task.has_ended = true;
+                return;
+            }
+            match self.service.cluster().await {
+                Ok(mut view) => {
+                    rates.fill(&mut view, Instant::now());
+                    coarsen(&mut view);
+                    for scope in &scopes {
+                        number += 1;
+                        match seen(&*self.service, &view, scope).await {
+                            Ok(view) => self.tell(scope, number, view),
+                            Err(error) => tracing::debug!(error = %error, "count the jobs of a namespace"),
+                        }
+                    }
+                }
+                Err(error) => tracing::debug!(error = %error, "take a snapshot of the cluster"),
+            }
+            let pause = PERIOD.max(PERIOD_PER_WATCHER.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX)));
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                () = self.stop.cancelled() => return,
+            }
+        }
+    }
+
+    /// Sends a snapshot to the watchers of a scope, if it differs from the last one.
+    fn tell(&self, scope: &Scope, number: u64, view: ClusterView) {
+        let watched = self.lock();
+        let Some(snapshots) = watched.scopes.get(scope) else { return };
+        snapshots.send_if_modified(|last| {
+            let news = last.as_ref().is_none_or(|last| last.view != view);
+            if news {
+                *last = Some(Arc::new(Snapshot { view, number, json: OnceLock::new(), page: OnceLock::new() }));
+            }
+            news
+        });
+    }
+}
+
+/// Notices a panic of the task, so that the next watcher starts it again.
+struct FeedTask<'a> {
+    feed: &'a ClusterFeed,
+    /// Whether the task ended normally; another one may run by now.
+    has_ended: bool,
+}
+
+impl Drop for FeedTask<'_> {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            self.feed.lock().is_running = false;
+        }
+    }
+}
+
+/// The part of the cluster that a scope may see: all nodes, and the jobs of its namespace.
+pub(crate) async fn seen(
+    service: &dyn JobService,
+    view: &ClusterView,
+    scope: &Scope,
+) -> Result<ClusterView, ServiceError> {
+    let is_seen = |job: &&RunningJob| scope.as_ref().is_none_or(|namespace| job.view.namespace == *namespace);
+    let jobs: Vec<RunningJob> = view.jobs.iter().filter(is_seen).take(RUNNING_TOLD_MAX).cloned().collect();
+    let Some(namespace) = scope else { return Ok(ClusterView { jobs, ..view.clone() }) };
+    // The number of other namespaces' jobs is hidden too.
+    let JobTally { total, paused, .. } = service.count_jobs(Some(namespace)).await?;
+    let (jobs_running, jobs_pending) = (total.running, total.pending());
+    Ok(ClusterView { jobs_running, jobs_pending, jobs, paused, storage: StorageView::default(), ..view.clone() })
+}
+
+/// Memory of hosts and room on the disk in large steps: it changes all the time, and an idle cluster should be still.
+fn coarsen(view: &mut ClusterView) {
+    for node in &mut view.nodes {
+        node.memory_available_bytes = node.memory_available_bytes.map(|bytes| bytes - bytes % MEMORY_STEP_BYTES);
+    }
+    let storage = &mut view.storage;
+    storage.disk_free_bytes = storage.disk_free_bytes.map(|bytes| bytes - bytes % MEMORY_STEP_BYTES);
+    storage.result_bytes -= storage.result_bytes % MEMORY_STEP_BYTES;
+}
+
+/// How fast jobs are, measured between snapshots.
+#[derive(Default)]
+struct Rates(BTreeMap<JobId, JobRate>);
+
+/// How fast a job was at its last measurement.
+pub(crate) struct JobRate {
+    pub(crate) at: Instant,
+    pub(crate) rows: u64,
+    pub(crate) rows_per_s: f64,
+}
+
+impl Rates {
+    /// Replaces the rates since acceptance by those of the last seconds, once there are two measurements.
+    fn fill(&mut self, view: &mut ClusterView, now: Instant) {
+        let mut next = BTreeMap::new();
+        for job in &mut view.jobs {
+            let rows = job.view.rows_done;
+            let rows_per_s = match self.0.remove(&job.view.id) {
+                Some(before) => before.next(rows, now),
+                None => job.rows_per_s,
+            };
+            job.rows_per_s = rows_per_s;
+            next.insert(job.view.id, JobRate { at: now, rows, rows_per_s });
+        }
+        self.0 = next;
+    }
+}
+
+impl JobRate {
+    /// The rate after another measurement, which is weighted by its part of [`RATE_SECONDS`].
+    pub(crate) fn next(&self, rows: u64, now: Instant) -> f64 {
+        let seconds = now.duration_since(self.at).as_secs_f64();
+        let weight = 1.0 - (-seconds / RATE_SECONDS).exp();
+        let measured = rows.saturating_sub(self.rows) as f64 / seconds.max(1e-3);
+        self.rows_per_s + weight * (measured - self.rows_per_s)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ClusterFeed, JobRate};
+    use quipu_api::fake::Fake;
+    use std::sync::Arc;
+    use std::sync::atomic::Ordering;
+    use std::time::{Duration, Instant};
+    use tokio_util::sync::CancellationToken;
+
+    #[tokio::test(start_paused = true)]
+    async fn nobody_looks_when_nobody_watches() {
+        let fake = Arc::new(Fake::default());
+        let looks = || fake.looks.load(Ordering::Relaxed);
+        let feed = ClusterFeed::new(fake.clone(), CancellationToken::new());
+        let second = Duration::from_secs(1);
+        let watchers = (feed.watch(None), feed.watch(None));
+        while looks() < 2 {
+            tokio::time::advance(second).await;
+        }
+        drop(watchers);
+        // The task holds the feed for as long as it runs.
+        while Arc::strong_count(&feed) > 1 {
+            tokio::time::advance(second).await;
+        }
+        let before = looks();
+        let _again = feed.watch(None);
+        while looks() == before {
+            tokio::time::advance(second).await;
+        }
+    }
+
+    #[test]
+    fn rate_follows_what_is_measured() {
+        let begun = Instant::now();
+        let mut rate = JobRate { at: begun, rows: 0, rows_per_s: 0.0 };
+        for look in 1..=40 {
+            let (at, rows) = (begun + Duration::from_millis(500 * look), 1_000 * look);
+            rate = JobRate { at, rows, rows_per_s: rate.next(rows, at) };
+        }
+        assert!((rate.rows_per_s - 2_000.0).abs() < 20.0, "{}", rate.rows_per_s);
+        let still = rate.next(rate.rows, rate.at + Duration::from_secs(60));
+        assert!(still < 1.0, "{still}");
+    }
+}

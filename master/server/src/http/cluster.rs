@@ -1,0 +1,257 @@
+//! Endpoints for the cluster and the master itself: nodes, drain, version, probes.
+
+use super::detail::parse_node;
+use super::extract::PathId;
+use super::jobs::{ListQuery, bad_query};
+use super::relay::{NO_LEADER, Relay};
+use super::{Api, ApiState, HttpState};
+use crate::web::endpoint::{Access, Endpoint, binary, text};
+use crate::web::headers::BUSY_RETRY_AFTER_S;
+use crate::web::refusal::Refusal;
+use axum::Json;
+use axum::body::Body;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::{HeaderValue, StatusCode, Version, header};
+use axum::response::{IntoResponse, Response};
+use quipu_api::api::{
+    BACKUP_PATH, HEALTH_PATH, MASTERS_PATH, MasterList, NODES_PATH, NodeList, QUEUE_PATH, READY_PATH, VERSION_PATH,
+    VersionView,
+};
+use quipu_api::service::{Code, MasterChange, NodeState};
+use quipu_master_core::leadership::Lead;
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::NodeId;
+use serde::Deserialize;
+use utoipa::PartialSchema as _;
+use utoipa::openapi::schema::Type;
+use utoipa::openapi::{ArrayBuilder, ObjectBuilder};
+
+pub(super) const TAG: &str = "Cluster";
+/// Generators of clients know no `application/x-tar`.
+const TAR: &str = "application/octet-stream";
+const QUEUE_TAG: &str = super::jobs::TAG;
+const PAUSED: &str = "The namespace; without one it is all of them.";
+
+pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
+    let probes = "Probes";
+    let states = NodeState::ALL.map(NodeState::name).to_vec();
+    let states = ObjectBuilder::new().schema_type(Type::String).enum_values(Some(states));
+    vec![
+        Endpoint::get(NODES_PATH, Access::READ, nodes)
+            .entry("list_nodes", TAG, "List nodes")
+            .text("Those that have left or were lost are listed for a while, too (`limits.nodes_gone_ms`).")
+            .query("state", "Only nodes in one of these states.", ArrayBuilder::new().items(states.build()).build())
+            .stale()
+            .gives::<NodeList>(200, "The nodes, by id."),
+        // Draining a node affects all namespaces, so a caller that is limited to one namespace may not do it.
+        Endpoint::post("/v1/nodes/{node}:drain", Access::OPERATE, drain)
+            .entry("drain_node", TAG, "Drain a worker")
+            .text("It finishes what it has, and leaves.")
+            .id("node", "The worker's id.", NodeId::schema())
+            .gives_content(204, "It drains.", [])
+            .refuses(&[404]),
+        Endpoint::post("/v1/nodes/{node}:forget", Access::OPERATE, forget)
+            .entry("forget_node", TAG, "Forget a node that has left or was lost")
+            .id("node", "The node's id.", NodeId::schema())
+            .gives_content(204, "It is not listed any more.", [])
+            .refuses(&[404, 409]),
+        Endpoint::post("/v1/nodes/{node}:revoke", Access::OPERATE, revoke)
+            .entry("revoke_node", TAG, "Expel a worker")
+            .text("One that has joined with a token: its certificate is worth nothing from now on, and its shards run elsewhere.")
+            .id("node", "The worker's id.", NodeId::schema())
+            .gives_content(204, "It is out.", [])
+            .refuses(&[404]),
+        Endpoint::post("/v1/nodes/{node}", Access::OPERATE, no_action).refusal(),
+        Endpoint::get(MASTERS_PATH, Access::READ, masters)
+            .entry("list_masters", TAG, "List the masters that share the job log")
+            .stale()
+            .gives::<MasterList>(200, "The masters; none where one has the log for itself."),
+        Endpoint::post(BACKUP_PATH, Access::OPERATE, backup)
+            .entry("backup", TAG, "Make a backup")
+            .text("Jobs, results, uploads, schedules, functions and tokens as of one moment, while the cluster goes on.")
+            .gives_content(200, "What `quipu store import` takes.", [(TAR, binary())])
+            .refuses(&[409]),
+        Endpoint::post("/v1/masters/{master}:add", Access::OPERATE, add_master)
+            .entry("add_master", TAG, "Give a vote to a master that stands by")
+            .id("master", "The master's node.", NodeId::schema())
+            .gives_content(204, "It has caught up, and votes.", [])
+            .refuses(&[404, 409]),
+        Endpoint::post("/v1/masters/{master}:remove", Access::OPERATE, remove_master)
+            .entry("remove_master", TAG, "Take a master out of those that share the job log")
+            .text("Dead or alive; its data folder is of no more use to the others.")
+            .id("master", "The master's node.", NodeId::schema())
+            .gives_content(204, "It is out.", [])
+            .refuses(&[404, 409]),
+        Endpoint::post("/v1/masters/{master}:lead", Access::OPERATE, let_lead)
+            .entry("let_master_lead", TAG, "Let another master lead")
+            .id("master", "The master's node.", NodeId::schema())
+            .gives_content(204, "It was asked to.", [])
+            .refuses(&[404, 409]),
+        Endpoint::post(&format!("{QUEUE_PATH}:pause"), Access::OPERATE, pause)
+            .entry("pause_queue", QUEUE_TAG, "Pause the queue, or a namespace")
+            .text("What runs finishes its shards; nothing more is leased. Jobs can be submitted meanwhile.")
+            .query("namespace", PAUSED, Namespace::schema())
+            .gives_content(204, "It is paused.", []),
+        Endpoint::post(&format!("{QUEUE_PATH}:resume"), Access::OPERATE, resume)
+            .entry("resume_queue", QUEUE_TAG, "Resume the queue, or a namespace")
+            .query("namespace", PAUSED, Namespace::schema())
+            .gives_content(204, "It goes on.", []),
+        Endpoint::get(VERSION_PATH, Access::READ, version)
+            .anywhere()
+            .entry("version", TAG, "Say what the master runs")
+            .gives::<VersionView>(200, "Versions of the product, its protocol and its numerics."),
+        Endpoint::get(HEALTH_PATH, Access::Probe, health)
+            .anywhere()
+            .entry("health", probes, "Whether the process lives")
+            .gives_content(200, "It does.", [("text/plain", text())]),
+        Endpoint::get(READY_PATH, Access::Probe, ready)
+            .anywhere()
+            .entry("ready", probes, "Whether jobs are taken")
+            .gives_content(200, "They are.", [("text/plain", text())])
+            .refuses(&[503]),
+    ]
+}
+
+async fn nodes(State(api): ApiState, query: ListQuery) -> Result<Json<NodeList>, Refusal> {
+    let Query(members) = query.map_err(|rejection| bad_query(rejection.body_text()))?;
+    let mut states = Vec::new();
+    for (name, value) in &members {
+        if name != "state" {
+            return Err(bad_query(format!("the query takes `state`, not `{name}`")));
+        }
+        for name in value.split(',') {
+            let state = NodeState::ALL.into_iter().find(|state| state.name() == name);
+            states.push(state.ok_or_else(|| {
+                let known = NodeState::ALL.map(NodeState::name).join(", ");
+                bad_query(format!("state={name:?} is no state of a node; there are {known}"))
+            })?);
+        }
+    }
+    let mut nodes = api.service.nodes().await?;
+    nodes.retain(|node| states.is_empty() || states.contains(&node.state));
+    Ok(Json(NodeList { nodes }))
+}
+
+async fn drain(State(api): ApiState, PathId(id): PathId) -> Result<StatusCode, Refusal> {
+    api.service.drain(parse_node(id)?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn forget(State(api): ApiState, PathId(id): PathId) -> Result<StatusCode, Refusal> {
+    api.service.forget_node(parse_node(id)?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn masters(State(api): ApiState) -> Result<Json<MasterList>, Refusal> {
+    Ok(Json(MasterList { masters: api.service.masters().await? }))
+}
+
+async fn backup(State(api): ApiState, version: Version) -> Result<Response, Refusal> {
+    super::streams::check_version(version)?;
+    Ok(([(header::CONTENT_TYPE, TAR)], Body::from_stream(api.service.backup().await?)).into_response())
+}
+
+async fn add_master(State(api): ApiState, PathId(id): PathId) -> Result<StatusCode, Refusal> {
+    api.service.change_master(id, MasterChange::Add).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn remove_master(State(api): ApiState, PathId(id): PathId) -> Result<StatusCode, Refusal> {
+    api.service.change_master(id, MasterChange::Remove).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn let_lead(State(api): ApiState, PathId(id): PathId) -> Result<StatusCode, Refusal> {
+    api.service.change_master(id, MasterChange::Lead).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn revoke(State(api): ApiState, PathId(id): PathId) -> Result<StatusCode, Refusal> {
+    api.service.revoke_node(parse_node(id)?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Answers a POST to a node without a known action.
+async fn no_action(PathId(segment): PathId) -> Refusal {
+    match segment.split_once(':') {
+        Some((_, action)) => {
+            let message = format!("nodes have no action {action:?}; there are `drain`, `forget` and `revoke`");
+            Refusal::new(Code::NoSuchAction, message)
+        }
+        None => Refusal::new(
+            Code::NoSuchRoute,
+            format!("nodes are at {NODES_PATH}; to drain this one, POST to {NODES_PATH}/{segment}:drain"),
+        ),
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct QueueQuery {
+    namespace: Option<Namespace>,
+}
+
+type QueueScope = Result<Query<QueueQuery>, QueryRejection>;
+
+async fn pause(api: ApiState, scope: QueueScope) -> Result<StatusCode, Refusal> {
+    pause_queue(api, scope, true).await
+}
+
+async fn resume(api: ApiState, scope: QueueScope) -> Result<StatusCode, Refusal> {
+    pause_queue(api, scope, false).await
+}
+
+async fn pause_queue(State(api): ApiState, scope: QueueScope, paused: bool) -> Result<StatusCode, Refusal> {
+    let Query(QueueQuery { namespace }) = scope.map_err(|rejection| bad_query(rejection.body_text()))?;
+    api.service.pause_queue(namespace.as_ref(), paused).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn version() -> Json<VersionView> {
+    Json(VersionView {
+        version: env!("CARGO_PKG_VERSION").into(),
+        protocol: quipu_net::PROTOCOL_VERSION,
+        numerics: quipu_calc::NUMERICS_VERSION,
+    })
+}
+
+async fn health() -> Response {
+    probe_ok()
+}
+
+async fn ready(State(api): ApiState) -> Response {
+    match readiness(&api) {
+        Ok(()) => match api.service.warnings().len() {
+            0 => probe_ok(),
+            // Anybody may ask this, so it names nobody.
+            count => format!("ok; warnings, which `quipu status` has: {count}\n").into_response(),
+        },
+        Err(reason) => {
+            let refusal = Refusal::new(Code::NotReady, reason);
+            refusal.retry_after_s(BUSY_RETRY_AFTER_S).into_response()
+        }
+    }
+}
+
+/// Why the master takes no jobs now, if it does not.
+pub(super) fn readiness(api: &Api) -> Result<(), String> {
+    match api.relay.as_ref().map(Relay::lead) {
+        None | Some(Lead::Here { .. }) => {}
+        // It takes them for the leader.
+        Some(Lead::Elsewhere(_)) if !api.stop.is_cancelled() => return Ok(()),
+        Some(Lead::Elsewhere(_)) => return Err("the master takes no jobs now".to_owned()),
+        Some(Lead::Nobody) => {
+            return Err(NO_LEADER.to_owned());
+        }
+    }
+    match api.service.ready() {
+        Ok(()) if (api.ready)() && !api.stop.is_cancelled() => Ok(()),
+        Ok(()) => Err("the master takes no jobs now".to_owned()),
+        Err(error) => Err(format!("the master takes no jobs now: {}", error.message)),
+    }
+}
+
+fn probe_ok() -> Response {
+    ([(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"))], "ok\n").into_response()
+}

@@ -1,0 +1,251 @@
+//! One connection, from its handshake to its end: HTTP/1.1, or HTTP/2 where the client begins with that.
+//!
+//! What HTTP/2 can be bent to (streams reset as soon as they are opened, heads without end, windows that are never opened,
+//! pings) is bounded by hyper's settings below; what it can be made to hold without a byte on the socket by [`Clocks`].
+
+use super::clocks::{Clocked, Clocks, Liveness};
+use super::compress::CompressingRouter;
+use super::stall::StallTimeout;
+use super::strict_lines::StrictLines;
+use super::{ProtocolLimits, relay};
+use crate::metrics::Metrics;
+use crate::web::places::Connection;
+use crate::web::refusal::Refusal;
+use axum::body::Body;
+use axum::http::{Request, Response, Version};
+use axum::response::IntoResponse;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use quipu_api::service::Code;
+use quipu_master_core::access::places::PlaceUsage;
+use quipu_net::link::MasterChannel;
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio_rustls::rustls::server::Acceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
+use tokio_util::sync::CancellationToken;
+
+/// First byte of a TLS connection; none of HTTP begins so.
+const TLS_HANDSHAKE: u8 = 0x16;
+/// Headers of a request at most.
+const HEADERS_MAX: usize = 64;
+/// Headers, and bytes of them, that another master adds to those of its client.
+const HEADERS_ADDED_MAX: usize = 2;
+const HEADER_BYTES_ADDED_MAX: usize = 1 << 10;
+/// Smallest buffer that hyper accepts.
+const HEAD_BYTES_MIN: usize = 8 << 10;
+/// Streams that a client may reset before they are handled; then its connection is closed with ENHANCE_YOUR_CALM.
+const RESETS_PENDING_MAX: usize = 20;
+/// Streams that the server may reset for errors of the client; then the connection is closed too.
+const FAULTS_MAX: usize = 64;
+/// Bytes that a client may send on one stream and on all of them before they are read: about as many as a fast network
+/// carries in a round trip.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
+/// Bytes of an answer that wait for the client.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long an idle client may take to close the connection after GOAWAY.
+const GOAWAY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a connection is checked, in parts of its shortest timeout.
+const CHECKS_PER_TIMEOUT: u32 = 4;
+
+#[derive(Clone)]
+pub(super) struct ConnectionContext {
+    pub(super) router: CompressingRouter,
+    pub(super) acceptor: Option<TlsAcceptor>,
+    /// For other masters, which speak TLS also where clients do not.
+    pub(super) masters: Option<MasterChannel>,
+    pub(super) protocol: ProtocolLimits,
+    pub(super) stop: CancellationToken,
+    pub(super) metrics: Arc<Metrics>,
+}
+
+/// Serves a connection until its end, or until another needs its place.
+pub(super) async fn serve_connection(
+    stream: TcpStream,
+    peer: IpAddr,
+    is_overflow: bool,
+    usage: Arc<PlaceUsage>,
+    context: ConnectionContext,
+) {
+    let evicted = usage.evicted().clone();
+    tokio::select! {
+        biased;
+        () = evicted.cancelled() => tracing::debug!(%peer, "silent connection made room for another"),
+        () = serve_stream(stream, peer, is_overflow, usage, context) => {}
+    }
+}
+
+async fn serve_stream(
+    stream: TcpStream,
+    peer: IpAddr,
+    is_overflow: bool,
+    usage: Arc<PlaceUsage>,
+    context: ConnectionContext,
+) {
+    // Small answers should not wait for more data. An error means that the connection is gone, which the next read
+    // reports.
+    let _ = stream.set_nodelay(true);
+    let local = stream.local_addr().ok().map(|address| address.ip());
+    let connection = Connection { local, peer: Some(peer), is_overflow, usage: Some(usage), ..Connection::default() };
+    let is_encrypted = match (&context.acceptor, &context.masters) {
+        (Some(_), _) => true,
+        (None, None) => false,
+        (None, Some(_)) => match begins_with_tls(&stream, &context).await {
+            Some(is_tls) => is_tls,
+            None => return,
+        },
+    };
+    let stream = StallTimeout::new(stream, context.protocol.write_stall_timeout);
+    if !is_encrypted {
+        return serve_http(stream, connection, &context).await;
+    }
+    match timeout(context.protocol.handshake_timeout, encrypt(stream, &context)).await {
+        Ok(Ok((stream, is_master))) => serve_http(stream, Connection { is_master, ..connection }, &context).await,
+        Ok(Err(error)) => tracing::debug!(%error, "tls handshake failed"),
+        Err(_) => tracing::debug!("tls handshake timed out"),
+    }
+}
+
+/// Whether the first byte of a connection is one of TLS; `None` if none comes.
+async fn begins_with_tls(stream: &TcpStream, context: &ConnectionContext) -> Option<bool> {
+    let mut first = [0];
+    let peeked = tokio::select! {
+        peeked = timeout(context.protocol.head_timeout, stream.peek(&mut first)) => peeked,
+        () = context.stop.cancelled() => return None,
+    };
+    matches!(peeked, Ok(Ok(1))).then_some(first[0] == TLS_HANDSHAKE)
+}
+
+/// Agrees on TLS, and says whether it is with another master.
+async fn encrypt<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: S,
+    context: &ConnectionContext,
+) -> io::Result<(TlsStream<S>, bool)> {
+    let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+    match (&context.masters, &context.acceptor) {
+        (Some(masters), _) if masters.is_meant(&begun.client_hello()) => Ok((masters.accept(begun).await?.0, true)),
+        (_, Some(acceptor)) => Ok((begun.into_stream(Arc::clone(acceptor.config())).await?, false)),
+        (_, None) => Err(io::Error::other("clients are served without TLS here")),
+    }
+}
+
+/// Serves a connection until it closes, or until HTTP/2 has been idle for `h2_idle_timeout`.
+async fn serve_http(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    info: Connection,
+    context: &ConnectionContext,
+) {
+    let protocol = &context.protocol;
+    let clocks = Arc::new(Clocks::new());
+    let router = context.router.clone();
+    let under_way = Arc::new(AtomicUsize::new(0));
+    let stream = StrictLines::new(stream, Arc::clone(&under_way));
+    let watched = Arc::clone(&clocks);
+    let (is_overflow, is_master) = (info.is_overflow, info.is_master);
+    let headers_max = if is_master { HEADERS_MAX + HEADERS_ADDED_MAX } else { HEADERS_MAX };
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(info.clone());
+        let clock = if request.version() == Version::HTTP_2 {
+            Some(watched.begin())
+        } else {
+            watched.note_http1();
+            None
+        };
+        under_way.fetch_add(1, Ordering::Relaxed);
+        let under_way = Arc::clone(&under_way);
+        // The parser of HTTP/1.1 has counted them already.
+        let answer = (request.headers().len() <= headers_max).then(|| router.answer(request));
+        async move {
+            let answer = match answer {
+                Some(answer) => answer.await,
+                None => too_many_headers(),
+            };
+            under_way.fetch_sub(1, Ordering::Relaxed);
+            Ok::<_, Infallible>(match clock {
+                Some(clock) => answer.map(|body| Body::new(Clocked::new(body, clock))),
+                None => answer,
+            })
+        }
+    });
+    let builder = builder(protocol, is_master);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    // HTTP/2 has no header that announces the last answer, so an overflow connection ends as soon as it is idle.
+    let idle_timeout = if is_overflow { Duration::ZERO } else { protocol.h2_idle_timeout };
+    let shortest =
+        protocol.head_timeout.min(protocol.h2_idle_timeout).min(protocol.write_stall_timeout).min(GOAWAY_TIMEOUT);
+    let mut look = interval((shortest / CHECKS_PER_TIMEOUT).max(Duration::from_millis(1)));
+    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut told_to_end: Option<Instant> = None;
+    loop {
+        let liveness = tokio::select! {
+            ended = &mut connection => {
+                if let Err(error) = ended {
+                    tracing::debug!(%error, "connection ended");
+                }
+                return;
+            }
+            () = context.stop.cancelled(), if told_to_end.is_none() => Liveness::Idle,
+            _ = look.tick() => clocks.look(protocol, idle_timeout, Instant::now()),
+        };
+        match (liveness, told_to_end) {
+            (Liveness::Dead(why), _) => return tracing::debug!(error = why, "connection cut"),
+            (Liveness::Idle, None) => {
+                connection.as_mut().graceful_shutdown();
+                told_to_end = Some(Instant::now());
+            }
+            (_, Some(since)) if since.elapsed() >= GOAWAY_TIMEOUT && clocks.is_idle() => {
+                return tracing::debug!("connection cut that was told to end");
+            }
+            _ => {}
+        }
+    }
+}
+
+fn builder(protocol: &ProtocolLimits, is_master: bool) -> auto::Builder<TokioExecutor> {
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    let (mut streams_max, mut window_bytes, mut head_bytes_max) =
+        (protocol.h2_streams_max, CONNECTION_WINDOW_BYTES, protocol.head_bytes_max);
+    if is_master {
+        // It has many clients, of whom none may hold up the others.
+        (streams_max, window_bytes) = (relay::STREAMS_MAX, relay::STREAMS_MAX * STREAM_WINDOW_BYTES);
+        head_bytes_max += HEADER_BYTES_ADDED_MAX;
+    }
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(protocol.head_timeout)
+        .max_headers(HEADERS_MAX)
+        .max_buf_size(protocol.head_bytes_max.max(HEAD_BYTES_MIN));
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(streams_max)
+        .max_header_list_size(u32::try_from(head_bytes_max).unwrap_or(u32::MAX))
+        .max_pending_accept_reset_streams(RESETS_PENDING_MAX)
+        .max_local_error_reset_streams(FAULTS_MAX)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(window_bytes)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
+        .keep_alive_interval(protocol.keep_alive_interval)
+        .keep_alive_timeout(PING_TIMEOUT);
+    builder
+}
+
+fn too_many_headers() -> Response<Body> {
+    let message = format!("the request has more than {HEADERS_MAX} headers");
+    let refusal = Refusal::new(Code::TooManyHeaders, message);
+    refusal.into_response()
+}

@@ -1,0 +1,113 @@
+//! Endpoints that evaluate or check formulas at once.
+
+use super::body::JsonBody;
+use super::{ApiState, HttpState, callers};
+use crate::web::endpoint::{Access, BodyLimit, Endpoint, JSON};
+use crate::web::refusal::Refusal;
+use axum::extract::State;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use quipu_api::api::{CHECK_PATH, EVAL_PATH, FUNCTIONS_PATH};
+use quipu_api::eval::{CheckAnswer, CheckRequest, EvalAnswer, EvalRequest, EvalSubject, FunctionList, Outcome};
+use quipu_api::service::Code;
+use quipu_calc::render::{write_eval_object, write_typed_value};
+use quipu_master_core::eval::failure_error;
+use quipu_spec::access::Caller;
+use quipu_spec::job::FunctionSet;
+use serde_json::json;
+
+/// Approximate bytes of an outcome in an answer.
+const OUTCOME_BYTES: usize = 48;
+
+/// Neither changes anything, so the audit log leaves them out.
+pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
+    let tag = "Evaluate at once";
+    let evaluated = "One formula gives its value, or a problem with its place. Rows of columns and several formulas give a \
+                     list, in which they fail one by one. Nothing is stored: the values are those of an `eval` job, bit \
+                     for bit.";
+    vec![
+        Endpoint::post(EVAL_PATH, Access::SUBMIT, evaluate)
+            .anywhere()
+            .not_audited()
+            .limited(BodyLimit::Eval)
+            .entry("evaluate", tag, "Evaluate formulas")
+            .text(evaluated)
+            .traced()
+            .takes_json::<EvalRequest>(json!({ "formula": "price * qty", "variables": { "price": 2.5, "qty": 4 } }))
+            .gives::<EvalAnswer>(200, "The value, or the outcomes."),
+        Endpoint::post(CHECK_PATH, Access::READ, check)
+            .anywhere()
+            .not_audited()
+            .limited(BodyLimit::Eval)
+            .entry("check", tag, "Check a formula")
+            .text("Its type, its cost, its columns, and what is wrong with it, while it is being typed.")
+            .takes_json::<CheckRequest>(
+                json!({ "formula": "a * x + b", "types": { "a": "int" }, "variables": { "b": 2.5 } }),
+            )
+            .gives::<CheckAnswer>(200, "What is known of the formula, which may be that it is refused."),
+        Endpoint::get(FUNCTIONS_PATH, Access::READ, functions)
+            .anywhere()
+            .entry("functions", tag, "List the functions of formulas")
+            .text("How each is called, what it gives, its errors and an example: for editors and their completion.")
+            .gives::<FunctionList>(200, "Those that the token's namespace may call, by subject."),
+    ]
+}
+
+/// Answers one formula with its value, and a batch with a list of outcomes, in which formulas fail one by one.
+async fn evaluate(
+    State(api): ApiState,
+    Extension(caller): Extension<Caller>,
+    JsonBody(mut request, ..): JsonBody<EvalRequest>,
+) -> Result<Response, Refusal> {
+    callers::place(&caller, &mut request.namespace)?;
+    let alone = match &request.subject {
+        EvalSubject::One(formula) => Some(formula.clone()),
+        EvalSubject::Rows(..) | EvalSubject::Many(_) => None,
+    };
+    let mut outcomes = api.service.evaluate(&caller, request).await?;
+    let answer = match alone {
+        Some(formula) => match outcomes.pop() {
+            Some(Ok(value)) => {
+                let mut out = Vec::with_capacity(OUTCOME_BYTES);
+                out.push(b'{');
+                write_typed_value(&mut out, &value);
+                out.push(b'}');
+                out
+            }
+            Some(Err(failure)) => return Err(failure_error(&formula, failure).into()),
+            None => return Err(Refusal::new(Code::NoOutcome, "a formula has no outcome")),
+        },
+        None => write_outcomes(&outcomes),
+    };
+    Ok(([(header::CONTENT_TYPE, JSON)], answer).into_response())
+}
+
+/// The same objects as `quipu eval -O json` writes.
+fn write_outcomes(outcomes: &[Outcome]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(outcomes.len() * OUTCOME_BYTES + 16);
+    out.extend_from_slice(b"{\"results\":[");
+    for (index, outcome) in outcomes.iter().enumerate() {
+        if index > 0 {
+            out.push(b',');
+        }
+        write_eval_object(&mut out, index as u64, outcome);
+    }
+    out.extend_from_slice(b"]}");
+    out
+}
+
+async fn functions(State(api): ApiState, Extension(caller): Extension<Caller>) -> Json<FunctionList> {
+    let set = caller.namespace.as_ref().map(|namespace| api.service.function_set(namespace));
+    Json(FunctionList::of(set.unwrap_or(FunctionSet::All)))
+}
+
+/// The facts that `quipu explain` shows of a formula. A refused formula is an answer too.
+async fn check(
+    State(api): ApiState,
+    Extension(caller): Extension<Caller>,
+    JsonBody(mut request, ..): JsonBody<CheckRequest>,
+) -> Result<Json<CheckAnswer>, Refusal> {
+    callers::place(&caller, &mut request.namespace)?;
+    Ok(Json(api.service.check(&caller, request).await?))
+}

@@ -1,0 +1,404 @@
+//! Decides which requests are admitted: Host, Origin, token and role, and the number of requests at a time. Changes and
+//! refusals are audited.
+
+use super::endpoints::{Lookup, no_such_route, not_allowed};
+use super::relay::{PassedOn, may_be_newer};
+use super::{Api, NextStage, callers, sessions};
+use crate::ui::login;
+use crate::web::endpoint::Access;
+use crate::web::forwarded::look_behind;
+use crate::web::headers::{BUSY_RETRY_AFTER_S, IMMUTABLE, STREAMED, single};
+use crate::web::places::{Connection, in_use_until_sent};
+use crate::web::refusal::{Refusal, hide_paths};
+use axum::extract::{MatchedPath, Request};
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use futures_util::FutureExt;
+use quipu_api::service::Code;
+use quipu_master_core::access::audit::{AuditEntry, AuditedSelection};
+use quipu_master_core::access::places::{HeldPlace, PlaceUsage, client_of};
+use quipu_master_core::access::shares::Claim;
+use quipu_spec::access::{AccessRole, Caller};
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Characters of a path that go into the audit log.
+const AUDITED_PATH_CHARS_MAX: usize = 256;
+
+pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage) -> Response {
+    let started = Instant::now();
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let path = uri.path();
+    let mut connection = request.extensions().get::<Connection>().cloned().unwrap_or_default();
+    let client = look_behind(&api.trusted_proxies, &mut connection, request.headers());
+    request.extensions_mut().insert(connection.clone());
+    let session = callers::cookie(request.headers()).map(ToOwned::to_owned);
+    let wants_page = method == Method::GET && accepts_html(request.headers());
+    let matched = request.extensions().get::<MatchedPath>();
+    let found = api.endpoints.find(&method, path, matched.map(MatchedPath::as_str));
+    let (access, is_audited) = match &found {
+        Lookup::Endpoint(endpoint) => (endpoint.access, endpoint.is_audited),
+        Lookup::OtherMethod { access, .. } => (*access, !matches!(method, Method::GET | Method::HEAD)),
+        Lookup::Nothing => (Access::READ, !matches!(method, Method::GET | Method::HEAD)),
+    };
+    let mut caller = None;
+    let admitted = match client.and_then(|()| admit(api, &request, &connection, access, &mut caller)) {
+        Err(refusal) if matches!(found, Lookup::Endpoint(_)) && may_be_newer(api.relay.as_ref(), &refusal) => {
+            stranger(api, &connection)
+        }
+        admitted => admitted,
+    };
+    let mut response = match admitted {
+        Ok(permits) => match found {
+            Lookup::Endpoint(endpoint) => {
+                request.extensions_mut().insert(Arc::clone(endpoint));
+                if let Some(caller) = &caller {
+                    request.extensions_mut().insert(caller.clone());
+                }
+                let answer = AssertUnwindSafe(next.run(request)).catch_unwind();
+                let (answer, in_use) = match &permits {
+                    RequestPermits::Stranger(place) => tokio::select! {
+                        answer = answer => (answer, None),
+                        () = place.usage().evicted().cancelled() => (Ok(crowded_out().into_response()), None),
+                    },
+                    RequestPermits::None => (answer.await, None),
+                    // Only who has a token keeps a connection in use.
+                    RequestPermits::InFlight { .. } => {
+                        let in_use = connection.usage.as_ref().map(PlaceUsage::begin);
+                        (answer.await, in_use)
+                    }
+                };
+                let answer = answer.unwrap_or_else(|_| {
+                    // The panic's message is on stderr already; it may contain facts that clients must not learn.
+                    let message = "the request hit a defect; the master's log has more";
+                    Refusal::new(Code::Panic, message).into_response()
+                });
+                in_use_until_sent(answer, in_use)
+            }
+            // The router may have a route here, but no endpoint is declared for it, so the request is refused.
+            Lookup::OtherMethod { allow, message, .. } => not_allowed(&allow, message),
+            Lookup::Nothing => no_such_route(path).into_response(),
+        },
+        Err(refusal) => {
+            // The body received so far is not kept while the answer waits.
+            drop(request);
+            refuse(refusal, wants_page)
+        }
+    };
+    if let Some(data_dir) = &api.data_dir
+        && !caller.as_ref().is_some_and(rules_all)
+    {
+        response = hide_paths(response, data_dir);
+    }
+    let is_passed_on = response.extensions().get::<PassedOn>().is_some();
+    // The request's permits are given back by now.
+    match api.pacing.delay(caller.as_ref(), &response) {
+        _ if is_passed_on => {}
+        Duration::ZERO => {}
+        delay => tokio::time::sleep(delay).await,
+    }
+    let headers = response.headers_mut();
+    // Browsers may cache files of the dashboard, whose names change with their content; nothing else.
+    if headers.get(header::CACHE_CONTROL).is_none_or(|wanted| wanted != IMMUTABLE && wanted != STREAMED) {
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    }
+    if let Some(session) =
+        session.filter(|_| !is_passed_on && caller.is_some() && !headers.contains_key(header::SET_COOKIE))
+        && let Some((name, value)) = sessions::renew(api, &connection, &session)
+    {
+        headers.insert(name, value);
+    }
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    // Pages and parts of them have a policy of their own; whatever else is HTML may load nothing.
+    let is_html = headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"text/html"));
+    if is_html && !headers.contains_key(header::CONTENT_SECURITY_POLICY) {
+        headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'"));
+    }
+    if connection.is_overflow {
+        headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    if !is_passed_on
+        && is_written_down(api, caller.as_ref(), is_audited, &response)
+        && let Some(log) = &api.audit
+    {
+        let entry = audit_entry(caller.as_ref(), &method, path, &response);
+        log.write(AuditEntry { peer: connection.peer, ..entry }).await;
+    }
+    let elapsed_ms = || u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+    tracing::debug!(%method, path, status = response.status().as_u16(), elapsed_ms = elapsed_ms(), "request answered");
+    response
+}
+
+/// A refusal, as a page where a browser asks for one and has not logged in.
+fn refuse(refusal: Refusal, wants_page: bool) -> Response {
+    let response = refusal.into_response();
+    if wants_page && response.status() == StatusCode::UNAUTHORIZED {
+        return login::response(StatusCode::UNAUTHORIZED, None);
+    }
+    response
+}
+
+/// Whether access was denied.
+fn is_denial(response: &Response) -> bool {
+    matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+}
+
+pub(super) fn accepts_html(headers: &HeaderMap) -> bool {
+    let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    accepted.flat_map(|text| text.split(',')).any(|range| range.trim().starts_with("text/html"))
+}
+
+/// Whether a request goes into the audit log: one that may have changed something, or was denied. Denials are limited
+/// to a number that people can read.
+fn is_written_down(api: &Api, caller: Option<&Caller>, is_audited: bool, response: &Response) -> bool {
+    if is_denial(response) { api.denials_audited.check().is_ok() } else { caller.is_some() && is_audited }
+}
+
+fn audit_entry(caller: Option<&Caller>, method: &Method, path: &str, response: &Response) -> AuditEntry {
+    let path: String = path.chars().take(AUDITED_PATH_CHARS_MAX).collect();
+    let mut entry = AuditEntry::new(caller, method.as_str(), &path, response.status().as_u16());
+    let location = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
+    entry.location = location.map(ToOwned::to_owned);
+    entry.selected = response.extensions().get::<AuditedSelection>().cloned();
+    entry
+}
+
+/// Number of requests in flight by client.
+#[derive(Debug, Default)]
+pub(super) struct Clients(Mutex<HashMap<IpAddr, usize>>);
+
+impl Clients {
+    /// Counts another request of this client; `None` if it has `max` already.
+    fn enter(&self, peer: IpAddr, max: usize) -> Option<ClientPermit<'_>> {
+        let client = client_of(peer);
+        let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = clients.entry(client).or_default();
+        if *count >= max {
+            return None;
+        }
+        *count += 1;
+        Some(ClientPermit { clients: self, client })
+    }
+}
+
+struct ClientPermit<'a> {
+    clients: &'a Clients,
+    client: IpAddr,
+}
+
+impl Drop for ClientPermit<'_> {
+    fn drop(&mut self) {
+        let mut clients = self.clients.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count) = clients.get_mut(&self.client) {
+            *count -= 1;
+            if *count == 0 {
+                clients.remove(&self.client);
+            }
+        }
+    }
+}
+
+/// Permits that a request holds while it is answered.
+enum RequestPermits<'a> {
+    /// A probe that is answered at once.
+    None,
+    /// One without a token, whose place the next one may take.
+    Stranger(HeldPlace<Option<IpAddr>, ()>),
+    /// One among those in flight.
+    InFlight { _total: tokio::sync::SemaphorePermit<'a>, _client: Option<ClientPermit<'a>> },
+}
+
+/// Lets a request in, with its permits. Says who asks as soon as that is known: of who is denied something, too.
+fn admit<'a>(
+    api: &'a Api,
+    request: &Request,
+    connection: &Connection,
+    access: Access,
+    caller: &mut Option<Caller>,
+) -> Result<RequestPermits<'a>, Refusal> {
+    let host = request_host(request)?;
+    // A page of another site that reaches this address by its own name could send the proxy's headers itself. Another
+    // master has seen to it that its own names are meant.
+    let mut hosts = [Some(&host), connection.outer_host.as_ref()].into_iter().flatten();
+    if !connection.is_master
+        && let Some(host) = hosts.find(|host| !host_allowed(host, connection.local, &api.allowed_hosts))
+    {
+        let message = format!(
+            "host {:?} is not one of this master's names; call it by its address, or add the name to master.host_names \
+             (--host-name)",
+            host.host()
+        );
+        return Err(Refusal::new(Code::HostNotAllowed, message));
+    }
+    check_origin(request.headers(), connection.outer_host.as_ref().unwrap_or(&host), &api.cors_origins)?;
+    match access {
+        // A request without a body is answered at once.
+        Access::Probe if matches!(*request.method(), Method::GET | Method::HEAD) => Ok(RequestPermits::None),
+        Access::Probe | Access::Anonymous => stranger(api, connection),
+        Access::Role(_) | Access::OperateNamespace => {
+            let caller = caller.insert(callers::authenticate(api, request.method(), request.headers())?);
+            if connection.is_overflow && !rules_all(caller) {
+                let max = api.limits.connections_max;
+                let message = format!("{max} connections are in use already (limits.connections_max)");
+                return Err(Refusal::new(Code::TooManyConnections, message).retry_after_s(BUSY_RETRY_AFTER_S));
+            }
+            check_role(caller, access)?;
+            take_permits(api, connection.peer, rules_all(caller))
+        }
+    }
+}
+
+fn stranger<'a>(api: &Api, connection: &Connection) -> Result<RequestPermits<'a>, Refusal> {
+    let place = api.strangers.enter(&connection.peer.map(client_of), &(), Claim::Renewal);
+    place.map(RequestPermits::Stranger).ok_or_else(crowded_out)
+}
+
+/// Whether somebody is an operator of everything.
+fn rules_all(caller: &Caller) -> bool {
+    caller.role == AccessRole::Operate && caller.namespace.is_none()
+}
+
+fn crowded_out() -> Refusal {
+    let message = "as many requests without a token are under way as may be (limits.anonymous_requests_max)";
+    Refusal::new(Code::TooManyRequests, message).retry_after_s(BUSY_RETRY_AFTER_S)
+}
+
+fn check_role(caller: &Caller, access: Access) -> Result<(), Refusal> {
+    let role = if let Access::Role(role) = access { role } else { AccessRole::Operate };
+    if caller.role < role {
+        let message = format!("the token {:?} has the role {}, and this takes {role}", caller.name, caller.role);
+        return Err(Refusal::new(Code::Role, message));
+    }
+    if let (Access::OPERATE, Some(namespace)) = (access, &caller.namespace) {
+        let message =
+            format!("the token {:?} is kept to namespace {namespace}, and this concerns all of them", caller.name);
+        return Err(Refusal::new(Code::OtherNamespace, message));
+    }
+    Ok(())
+}
+
+/// A permit among the requests in flight. Operators have some of their own beyond, or else others could keep them out.
+fn take_permits(api: &Api, peer: Option<IpAddr>, rules_all: bool) -> Result<RequestPermits<'_>, Refusal> {
+    take_shared(api, peer).or_else(|refusal| match api.operators_in_flight.try_acquire() {
+        Ok(total) if rules_all => Ok(RequestPermits::InFlight { _total: total, _client: None }),
+        _ => Err(refusal),
+    })
+}
+
+fn take_shared(api: &Api, peer: Option<IpAddr>) -> Result<RequestPermits<'_>, Refusal> {
+    let max = api.live.get().requests_per_client_max;
+    let client = match peer.map(|peer| api.clients.enter(peer, max)) {
+        Some(None) => {
+            let message =
+                format!("{max} requests of this client are in flight already (limits.requests_per_client_max)");
+            return Err(Refusal::new(Code::TooManyRequestsOfClient, message).retry_after_s(BUSY_RETRY_AFTER_S));
+        }
+        permit => permit.flatten(),
+    };
+    match api.in_flight.try_acquire() {
+        Ok(total) => Ok(RequestPermits::InFlight { _total: total, _client: client }),
+        Err(_) => Err(Refusal::new(
+            Code::TooManyRequests,
+            format!(
+                "{} requests are in flight already (limits.requests_in_flight_max)",
+                api.limits.requests_in_flight_max
+            ),
+        )
+        .retry_after_s(BUSY_RETRY_AFTER_S)),
+    }
+}
+
+/// The host that the client means: that of an absolute request line, else the only `Host` header.
+pub(super) fn request_host(request: &Request) -> Result<Authority, Refusal> {
+    let bad = |message: &str| Refusal::new(Code::BadHost, message);
+    let header = single(request.headers(), &header::HOST)?;
+    let named = match (request.uri().authority(), header) {
+        (Some(authority), _) => authority.clone(),
+        (None, Some(text)) => text.parse::<Authority>().map_err(|_| bad("the Host header is not a host and a port"))?,
+        (None, None) => return Err(bad("there is no Host header")),
+    };
+    if named.as_str().contains('@') {
+        return Err(bad("the host has a user name in it"));
+    }
+    Ok(named)
+}
+
+/// Whether a client may call the master by this host. A page of another site that makes its own name resolve to this
+/// address (DNS rebinding) still sends its own name.
+fn host_allowed(host: &Authority, local: Option<IpAddr>, allowed: &[String]) -> bool {
+    let name = host.host();
+    let bare = name.strip_prefix('[').and_then(|n| n.strip_suffix(']')).unwrap_or(name);
+    if let Ok(ip) = bare.parse::<IpAddr>() {
+        let ip = ip.to_canonical();
+        if ip.is_loopback() || local.is_some_and(|local| local.to_canonical() == ip) {
+            return true;
+        }
+    }
+    name.eq_ignore_ascii_case("localhost") || allowed.iter().any(|a| a.eq_ignore_ascii_case(name) || a == bare)
+}
+
+/// Browsers name the site that a request comes from; other clients send no Origin.
+fn check_origin(headers: &HeaderMap, host: &Authority, others: &[String]) -> Result<(), Refusal> {
+    let Some(origin) = single(headers, &header::ORIGIN)? else {
+        return Ok(());
+    };
+    let same = matches!(origin.split_once("://"),
+        Some(("http" | "https", authority)) if authority.eq_ignore_ascii_case(host.as_str()));
+    if same || others.iter().any(|other| other == origin) {
+        return Ok(());
+    }
+    let message = format!(
+        "requests from the origin {origin:?} are not allowed, since the request names the host {host:?}. Behind a proxy, have \
+         it pass on the Host header, or X-Forwarded-Host from an address in master.trusted_proxies; for pages of another \
+         site add the origin to master.cors_origins",
+        host = host.as_str()
+    );
+    Err(Refusal::new(Code::OriginNotAllowed, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Clients, host_allowed};
+    use std::net::IpAddr;
+
+    #[test]
+    fn clients_are_counted_apart_and_forgotten() {
+        let clients = Clients::default();
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let first = clients.enter(ip("192.0.2.1"), 1);
+        assert!(first.is_some() && clients.enter(ip("::ffff:192.0.2.1"), 1).is_none());
+        assert!(clients.enter(ip("192.0.2.2"), 1).is_some());
+        drop(first);
+        assert!(clients.enter(ip("192.0.2.1"), 1).is_some());
+        assert!(clients.0.lock().unwrap().is_empty());
+    }
+
+    #[test]
+    fn hosts_are_loopback_the_connections_address_or_listed() {
+        let allowed = ["quipu.example".to_owned(), "203.0.113.9".to_owned(), "2001:db8::9".to_owned()];
+        let local = Some("::ffff:192.0.2.7".parse().unwrap());
+        let ok = |host: &str| host_allowed(&host.parse().unwrap(), local, &allowed);
+        for host in [
+            "localhost",
+            "LocalHost:7700",
+            "127.0.0.1:7700",
+            "127.8.8.8",
+            "[::1]:7700",
+            "192.0.2.7:7700",
+            "QUIPU.example:443",
+            "203.0.113.9",
+            "[2001:db8::9]:1",
+        ] {
+            assert!(ok(host), "{host}");
+        }
+        for host in
+            ["evil.example", "localhost.evil.example", "192.0.2.8", "127.0.0.1.evil.example", "[::2]", "0.0.0.0"]
+        {
+            assert!(!ok(host), "{host}");
+        }
+    }
+}

@@ -1,0 +1,419 @@
+//! Endpoints for jobs: submit, list, show, cancel, retry, explain, remove.
+
+use super::body::JsonBody;
+use super::endpoints::not_allowed;
+use super::extract::{IdempotencyKey, PathId, VisibleJob};
+use super::memory::{budget, no_memory};
+use super::{ApiState, HttpState, callers};
+use crate::web::endpoint::{Access, BodyLimit, Endpoint, integer, integer_to, string};
+use crate::web::headers::single;
+use crate::web::refusal::Refusal;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use quipu_api::api::{
+    COUNT_PATH, Explanation, JOBS_PATH, JobPage, PAGE_JOBS_DEFAULT, PAGE_JOBS_MAX, TRACEPARENT_HEADER, is_traceparent,
+};
+use quipu_api::detail::JobTally;
+use quipu_api::selection::{ChangedJobs, JobChange, JobSelection, JobSelector, SELECTION_BYTES_MAX};
+use quipu_api::service::{Code, JobQuery, JobState, JobView, SubmitRequest};
+use quipu_master_core::access::audit::AuditedSelection;
+use quipu_master_core::jobs::admission::{PRIORITY_MAX, check_priority};
+use quipu_spec::access::{Caller, Namespace};
+use quipu_spec::ids::{JobId, ScheduleId};
+use quipu_spec::job::JobSpec;
+use serde::Deserialize;
+use serde_json::json;
+use utoipa::PartialSchema as _;
+use utoipa::openapi::schema::{Schema, Type};
+use utoipa::openapi::{ArrayBuilder, ObjectBuilder};
+
+pub(super) const TAG: &str = "Jobs";
+pub(super) const JOB_PATH: &str = "/v1/jobs/{job}";
+pub(super) const JOB_ID: &str = "The job's id.";
+/// Memory of a job in a list, with long labels and failed rows.
+const VIEW_BYTES: u64 = 8 << 10;
+/// Methods of a single job or schedule.
+pub(super) const OF_ONE: &str = "GET, HEAD, DELETE";
+
+pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
+    let states = JobState::ALL.map(JobState::name);
+    let words =
+        |words: &[&str]| ObjectBuilder::new().schema_type(Type::String).enum_values(Some(words.to_vec())).build();
+    let label = ObjectBuilder::new().schema_type(Type::String).pattern(Some("^[^=]+=.*$"));
+    vec![
+        Endpoint::post(JOBS_PATH, Access::SUBMIT, submit)
+            .entry("submit_job", TAG, "Submit a job")
+            .text("Answers once the job is durable.")
+            .idempotent()
+            .traced()
+            .takes_json::<JobSpec>(json!({ "kind": { "eval": { "formulas": ["10 + 2 * 3"] } } }))
+            .makes::<JobView>(202, "The job, which waits for its turn.")
+            .refuses(&[404]),
+        Endpoint::get(JOBS_PATH, Access::READ, list)
+            .entry("list_jobs", TAG, "List jobs")
+            .text("A page at a time: `next` of one is `after` of the next.")
+            .query("after", "Only jobs after this one, in the order of the answer.", integer())
+            .query("limit", "Jobs of a page.", integer_to(PAGE_JOBS_MAX as u64))
+            .query("order", "Oldest first unless it is said.", words(&["newest", "oldest"]))
+            .query("state", "Only jobs in one of these states.", ArrayBuilder::new().items(words(&states)).build())
+            .query(
+                "label",
+                "Only jobs with these labels, each as KEY=VALUE.",
+                ArrayBuilder::new().items(label.build()).build(),
+            )
+            .query("name", "Only jobs of this name.", string())
+            .query("namespace", "Only jobs of this namespace.", Namespace::schema())
+            .query("schedule", "Only jobs that this schedule has submitted.", integer())
+            .query(
+                "dependents_of",
+                "Only jobs that wait or waited for this one, directly or not; of those tried again, the last tries.",
+                integer(),
+            )
+            .stale()
+            .gives::<JobPage>(200, "A page of jobs.")
+            .refuses(&[404]),
+        Endpoint::get(COUNT_PATH, Access::READ, count)
+            .entry("count_jobs", TAG, "Count jobs")
+            .text("By state and namespace.")
+            .query("namespace", "Only jobs of this namespace.", Namespace::schema())
+            .stale()
+            .gives::<JobTally>(200, "How many there are."),
+        of_selected(JobChange::Cancel, "Cancel many jobs")
+            .text("Answers once their ends are durable. One that has ended stays as it is."),
+        of_selected(JobChange::Forget, "Forget many ended jobs and their results"),
+        of_selected(JobChange::Pause, "Pause many jobs").text("What runs finishes its shards; nothing more is leased."),
+        of_selected(JobChange::Resume, "Resume many jobs"),
+        Endpoint::post("/v1/jobs:set", Access::SUBMIT, set_selected)
+            .entry("set_jobs", TAG, "Give many jobs another priority")
+            .query("priority", PRIORITY, priority())
+            .selects(),
+        Endpoint::get(JOB_PATH, Access::READ, show)
+            .entry("show_job", TAG, "Show a job")
+            .number("job", JOB_ID)
+            .stale()
+            .gives::<JobView>(200, "The job as it is.")
+            .refuses(&[404]),
+        Endpoint::delete(JOB_PATH, Access::SUBMIT, forget)
+            .entry("forget_job", TAG, "Forget an ended job and its results")
+            .number("job", JOB_ID)
+            .gives_content(204, "It is forgotten.", [])
+            .refuses(&[404, 409]),
+        Endpoint::post("/v1/jobs/{job}:cancel", Access::SUBMIT, cancel)
+            .entry("cancel_job", TAG, "Cancel a job")
+            .text("No error where it has ended.")
+            .number("job", JOB_ID)
+            .gives::<JobView>(202, "The job as it is now.")
+            .refuses(&[404]),
+        of_one(JobChange::Pause, "Pause a job").text("What runs finishes its shards; nothing more is leased."),
+        of_one(JobChange::Resume, "Resume a job"),
+        Endpoint::post("/v1/jobs/{job}:set", Access::SUBMIT, set)
+            .entry("set_job", TAG, "Give a job another priority")
+            .number("job", JOB_ID)
+            .query("priority", PRIORITY, priority())
+            .gives::<JobView>(200, "The job as it is now.")
+            .refuses(&[404, 409, 422]),
+        Endpoint::post("/v1/jobs/{job}:retry", Access::SUBMIT, retry)
+            .entry("retry_job", TAG, "Submit the job of an ended one again")
+            .text("It waits for the last tries of what that one waited for.")
+            .number("job", "The ended job's id.")
+            .idempotent()
+            .makes::<JobView>(202, "The new job.")
+            .refuses(&[404, 413, 422]),
+        Endpoint::post("/v1/jobs/{job}:verify", Access::SUBMIT, verify)
+            .entry("verify_job", TAG, "Execute shards of a job that has succeeded again")
+            .text("As a new job, whose result is a `SignedStatement`: how much was verified, and which rows differ.")
+            .number("job", "The job's id.")
+            .query(
+                "permille",
+                "How many shards of a thousand; all of a small job unless it is said.",
+                integer_to(1_000),
+            )
+            .idempotent()
+            .makes::<JobView>(202, "The new job.")
+            .refuses(&[404, 409]),
+        Endpoint::post(JOB_PATH, Access::SUBMIT, no_action).refusal(),
+        Endpoint::get("/v1/jobs/{job}/explain", Access::READ, explain)
+            .entry("explain_job", TAG, "Say why a job stands where it stands")
+            .number("job", JOB_ID)
+            .gives::<Explanation>(200, "Lines for people.")
+            .refuses(&[404]),
+    ]
+}
+
+async fn submit(
+    State(api): ApiState,
+    Extension(caller): Extension<Caller>,
+    IdempotencyKey(idempotency_key): IdempotencyKey,
+    headers: HeaderMap,
+    JsonBody(mut spec, ..): JsonBody<JobSpec>,
+) -> Result<Response, Refusal> {
+    let traceparent = single(&headers, &HeaderName::from_static(TRACEPARENT_HEADER))?.filter(|t| is_traceparent(t));
+    callers::place(&caller, &mut spec.queue.namespace)?;
+    let request =
+        SubmitRequest { idempotency_key, traceparent: traceparent.map(Into::into), spec, token: caller.token };
+    accepted(api.service.submit(request).await?)
+}
+
+/// Answers that a new job was accepted, with its location.
+pub(super) fn accepted(job: JobView) -> Result<Response, Refusal> {
+    Ok((StatusCode::ACCEPTED, [(header::LOCATION, location(JOBS_PATH, job.id.0)?)], Json(job)).into_response())
+}
+
+/// The value of a `Location` header.
+pub(super) fn location(path: &str, id: u64) -> Result<HeaderValue, Refusal> {
+    HeaderValue::try_from(format!("{path}/{id}"))
+        .map_err(|error| Refusal::new(Code::BadLocation, format!("name the place of {id}: {error}")))
+}
+
+/// The members of a query in their order; some may occur more than once.
+pub(super) type ListQuery = Result<Query<Vec<(String, String)>>, QueryRejection>;
+
+async fn list(
+    State(api): ApiState,
+    Extension(caller): Extension<Caller>,
+    query: ListQuery,
+) -> Result<Json<JobPage>, Refusal> {
+    let Query(members) = query.map_err(|rejection| bad_query(rejection.body_text()))?;
+    let mut query = parse_query(&members)?;
+    query.namespace = callers::scope(&caller, query.namespace)?;
+    let limit = query.limit;
+    let _memory = budget(&api, Some(&caller)).charge(limit as u64 * VIEW_BYTES).map_err(no_memory)?;
+    let jobs = api.service.jobs(query).await?;
+    let next = if jobs.len() < limit { None } else { jobs.last().map(|job| job.id) };
+    Ok(Json(JobPage { jobs, next }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct CountQuery {
+    namespace: Option<Namespace>,
+}
+
+async fn count(
+    State(api): ApiState,
+    Extension(caller): Extension<Caller>,
+    query: Result<Query<CountQuery>, QueryRejection>,
+) -> Result<Json<JobTally>, Refusal> {
+    let Query(CountQuery { namespace }) = query.map_err(|rejection| bad_query(rejection.body_text()))?;
+    Ok(Json(api.service.count_jobs(callers::scope(&caller, namespace)?.as_ref()).await?))
+}
+
+fn parse_query(members: &[(String, String)]) -> Result<JobQuery, Refusal> {
+    let mut query = JobQuery { limit: PAGE_JOBS_DEFAULT, ..JobQuery::default() };
+    let mut once = Vec::new();
+    for (name, value) in members {
+        if matches!(name.as_str(), "after" | "limit" | "order" | "name" | "namespace" | "schedule" | "dependents_of") {
+            if once.contains(&name) {
+                return Err(bad_query(format!("`{name}` stands more than once in the query")));
+            }
+            once.push(name);
+        }
+        match name.as_str() {
+            "after" => match value.parse() {
+                Ok(job) => query.after = Some(JobId(job)),
+                Err(_) => return Err(bad_query(format!("after={value:?} is not a job id"))),
+            },
+            "dependents_of" => match value.parse() {
+                Ok(job) => query.dependents_of = Some(JobId(job)),
+                Err(_) => return Err(bad_query(format!("dependents_of={value:?} is not a job id"))),
+            },
+            "limit" => match value.parse() {
+                Ok(limit) if (1..=PAGE_JOBS_MAX).contains(&limit) => query.limit = limit,
+                _ => return Err(bad_query(format!("limit={value:?} is not a number between 1 and {PAGE_JOBS_MAX}"))),
+            },
+            "order" => match value.as_str() {
+                "newest" => query.newest_first = true,
+                "oldest" => query.newest_first = false,
+                _ => return Err(bad_query(format!("order={value:?} is neither newest nor oldest"))),
+            },
+            "name" => query.name = Some(value.clone()),
+            "schedule" => match value.parse() {
+                Ok(schedule) => query.schedule = Some(ScheduleId(schedule)),
+                Err(_) => return Err(bad_query(format!("schedule={value:?} is not a schedule's id"))),
+            },
+            "namespace" => {
+                query.namespace = Some(value.parse().map_err(|problem| bad_query(format!("namespace: {problem}")))?);
+            }
+            "state" => {
+                for name in value.split(',') {
+                    let Some(state) = JobState::ALL.into_iter().find(|state| state.name() == name) else {
+                        let known = JobState::ALL.map(JobState::name).join(", ");
+                        return Err(bad_query(format!("state={name:?} is no state of a job; there are {known}")));
+                    };
+                    if !query.states.contains(&state) {
+                        query.states.push(state);
+                    }
+                }
+            }
+            "label" => match value.split_once('=') {
+                Some((key, value)) if !key.is_empty() => {
+                    if query.labels.insert(key.into(), value.into()).is_some_and(|before| before != value) {
+                        return Err(bad_query(format!("no job has two values of label {key:?}")));
+                    }
+                }
+                _ => return Err(bad_query(format!("label={value:?} is not KEY=VALUE"))),
+            },
+            _ => {
+                let message = format!(
+                    "the query takes `after`, `limit`, `order`, `state`, `label`, `name`, `namespace`, `schedule` and \
+                     `dependents_of`, not `{name}`"
+                );
+                return Err(bad_query(message));
+            }
+        }
+    }
+    Ok(query)
+}
+
+pub(super) fn bad_query(message: String) -> Refusal {
+    Refusal::new(Code::BadQuery, message)
+}
+
+async fn show(VisibleJob(view): VisibleJob) -> Json<JobView> {
+    Json(view)
+}
+
+async fn cancel(State(api): ApiState, VisibleJob(view): VisibleJob) -> Result<(StatusCode, Json<JobView>), Refusal> {
+    api.service.cancel(view.id).await?;
+    Ok((StatusCode::ACCEPTED, Json(api.service.job(view.id).await?)))
+}
+
+/// An endpoint that changes selected jobs.
+fn of_selected(change: JobChange, summary: &str) -> Endpoint<HttpState> {
+    let handler = move |api: ApiState, caller: Extension<Caller>, selection: JsonBody<JobSelection>| {
+        change_selected(api, caller, selection, change)
+    };
+    Endpoint::post(&format!("{JOBS_PATH}:{}", change.name()), Access::SUBMIT, handler)
+        .entry(&format!("{}_jobs", change.name()), TAG, summary)
+        .selects()
+}
+
+/// The same for the job that the path names.
+fn of_one(change: JobChange, summary: &str) -> Endpoint<HttpState> {
+    let handler = move |api: ApiState, job: VisibleJob| change_one(api, job, change);
+    Endpoint::post(&format!("{JOB_PATH}:{}", change.name()), Access::SUBMIT, handler)
+        .entry(&format!("{}_job", change.name()), TAG, summary)
+        .number("job", JOB_ID)
+        .gives::<JobView>(200, "The job as it is now.")
+        .refuses(&[404, 409])
+}
+
+impl Endpoint<HttpState> {
+    fn selects(self) -> Self {
+        self.takes_json::<JobSelection>(json!({ "jobs": "all", "labels": { "team": "pricing" } }))
+            .limited(BodyLimit::Bytes(SELECTION_BYTES_MAX))
+            .gives::<ChangedJobs>(200, "How many were changed.")
+    }
+}
+
+const PRIORITY: &str = "From -100 to 100; jobs of a higher priority are served first.";
+
+fn priority() -> Schema {
+    let number = ObjectBuilder::new().schema_type(Type::Integer);
+    Schema::Object(number.minimum(Some(-f64::from(PRIORITY_MAX))).maximum(Some(f64::from(PRIORITY_MAX))).build())
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SetQuery {
+    priority: i8,
+}
+
+type Set = Result<Query<SetQuery>, QueryRejection>;
+
+fn prioritise(query: Set) -> Result<JobChange, Refusal> {
+    let Query(SetQuery { priority }) = query.map_err(|rejection| bad_query(rejection.body_text()))?;
+    check_priority(priority)?;
+    Ok(JobChange::Prioritise(priority))
+}
+
+async fn set(api: ApiState, job: VisibleJob, query: Set) -> Result<Json<JobView>, Refusal> {
+    change_one(api, job, prioritise(query)?).await
+}
+
+async fn set_selected(
+    api: ApiState,
+    caller: Extension<Caller>,
+    query: Set,
+    selection: JsonBody<JobSelection>,
+) -> Result<Response, Refusal> {
+    change_selected(api, caller, selection, prioritise(query)?).await
+}
+
+async fn change_one(
+    State(api): ApiState,
+    VisibleJob(view): VisibleJob,
+    change: JobChange,
+) -> Result<Json<JobView>, Refusal> {
+    let selection = JobSelection { jobs: vec![JobSelector::One(view.id.0)], ..JobSelection::default() };
+    match api.service.change_jobs(selection, change).await?.refused.pop() {
+        Some(refused) => Err(refused.error.into()),
+        None => Ok(Json(api.service.job(view.id).await?)),
+    }
+}
+
+async fn change_selected(
+    State(api): ApiState,
+    Extension(caller): Extension<Caller>,
+    JsonBody(mut selection, ..): JsonBody<JobSelection>,
+    change: JobChange,
+) -> Result<Response, Refusal> {
+    selection.namespace = callers::scope(&caller, selection.namespace)?;
+    let changed = api.service.change_jobs(selection.clone(), change).await?;
+    let audited = AuditedSelection { selection, changed: changed.changed };
+    Ok((Extension(audited), Json(changed)).into_response())
+}
+
+async fn retry(
+    State(api): ApiState,
+    VisibleJob(view): VisibleJob,
+    IdempotencyKey(key): IdempotencyKey,
+) -> Result<Response, Refusal> {
+    accepted(api.service.retry(view.id, key).await?)
+}
+
+async fn verify(
+    State(api): ApiState,
+    VisibleJob(view): VisibleJob,
+    IdempotencyKey(key): IdempotencyKey,
+    query: ListQuery,
+) -> Result<Response, Refusal> {
+    let Query(members) = query.map_err(|rejection| bad_query(rejection.body_text()))?;
+    let permille = match &members[..] {
+        [] => None,
+        [(name, value)] if name == "permille" => {
+            let permille = value.parse().ok().filter(|permille| (1..=1_000).contains(permille));
+            Some(permille.ok_or_else(|| bad_query(format!("permille={value:?} is not a number from 1 to 1000")))?)
+        }
+        _ => return Err(bad_query("the query takes `permille`, once, and nothing else".into())),
+    };
+    accepted(api.service.verify(view.id, permille, key).await?)
+}
+
+/// Answers a POST to a job without a known action.
+async fn no_action(PathId(segment): PathId) -> Response {
+    match segment.split_once(':') {
+        Some((_, action)) => {
+            let message = format!(
+                "jobs have no action {action:?}; there are `cancel`, `pause`, `resume`, `retry`, `set` and `verify`"
+            );
+            Refusal::new(Code::NoSuchAction, message).into_response()
+        }
+        None => {
+            let message = format!("a job takes GET and DELETE; to cancel it, POST to {JOBS_PATH}/{segment}:cancel");
+            not_allowed(OF_ONE, message)
+        }
+    }
+}
+
+async fn forget(State(api): ApiState, VisibleJob(view): VisibleJob) -> Result<StatusCode, Refusal> {
+    api.service.forget(view.id).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn explain(State(api): ApiState, VisibleJob(view): VisibleJob) -> Result<Json<Explanation>, Refusal> {
+    Ok(Json(Explanation { lines: api.service.explain(view.id).await? }))
+}

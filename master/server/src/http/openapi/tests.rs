@@ -1,0 +1,46 @@
+use super::{document_json, without_links};
+use serde_json::{Value, json};
+
+#[test]
+fn links_to_the_source_become_code() {
+    for (text, plain) in [
+        ("nothing", "nothing"),
+        ("see [`quipu_master_core::calendar`].", "see `calendar`."),
+        ("a [`X`](crate::x::X) and [`Self::y`]", "a `X` and `y`"),
+        ("half [`open", "half [`open"),
+    ] {
+        assert_eq!(without_links(text), plain);
+    }
+}
+
+/// Each object of a union has a name, no tuple is closed by `items: false`, and no format is one that OpenAPI has not.
+#[test]
+fn generators_know_every_shape() {
+    let document = document_json();
+    let schemas = document["components"]["schemas"].as_object().unwrap();
+    fn walk(value: &Value, visit: &mut impl FnMut(&Value)) {
+        visit(value);
+        match value {
+            Value::Object(members) => members.values().for_each(|member| walk(member, visit)),
+            Value::Array(elements) => elements.iter().for_each(|element| walk(element, visit)),
+            _ => {}
+        }
+    }
+    walk(&document, &mut |value| {
+        assert_ne!(value["items"], json!(false), "{value}");
+        assert!(value.get("allOf").is_none(), "{value}");
+        let forms = value["oneOf"].as_array().into_iter().chain(value["anyOf"].as_array()).flatten();
+        for form in forms {
+            assert!(form["type"] != "object" && form.get("enum").is_none(), "{form} has no name");
+        }
+        if value["type"] == "integer" && value.get("format").is_some() {
+            assert!(value["format"] == "int32" || value["format"] == "int64", "{value}");
+        }
+    });
+    assert_eq!(schemas["JobKind"]["oneOf"][0], json!({ "$ref": "#/components/schemas/JobKindEval" }));
+    assert_eq!(schemas["NewToken"]["properties"]["requests_per_s"]["maximum"], u32::MAX);
+    assert_eq!(schemas["JobId"]["maximum"], u64::MAX);
+    assert_eq!(schemas["ScalarInt"]["properties"]["int"]["minimum"], i64::MIN);
+    assert_eq!(schemas["ReductionName"]["enum"][1], "sum");
+    assert!(schemas["ReductionName"]["description"].as_str().unwrap().contains("`sum`: Sum."));
+}

@@ -1,0 +1,147 @@
+//! How fast logins and refusals are answered. Some come at once; those beyond wait, so that who floods the master with requests that
+//! come to nothing gets one answer a second and connection, and the machine's time goes to others.
+
+use crate::web::refusal::{Refusal, Refused};
+use axum::http::StatusCode;
+use axum::response::Response;
+use governor::clock::{Clock, DefaultClock};
+use governor::{DefaultKeyedRateLimiter, Quota, RateLimiter};
+use quipu_api::service::{Code, ErrorKind};
+use quipu_master_core::access::sessions::Credential;
+use quipu_spec::access::Caller;
+use quipu_spec::ids::TokenId;
+use std::net::IpAddr;
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+/// How long a refusal waits if there were too many.
+const DELAY: Duration = Duration::from_secs(1);
+/// Addresses and tokens whose logins are remembered before those are forgotten that have none left to wait for.
+const LOGIN_KEYS_MAX: usize = 10_000;
+/// gRPC's code for an invalid call.
+const GRPC_INVALID_ARGUMENT: &str = "3";
+
+/// The caller of a refused request. The cluster's own token is one key, and all callers without a valid token are
+/// another. There are never more keys than tokens were made.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum RefusedCaller {
+    Nobody,
+    Cluster,
+    Token(TokenId),
+}
+
+pub(super) struct Pacing(DefaultKeyedRateLimiter<RefusedCaller>);
+
+impl Pacing {
+    /// Allows this many immediate refusals a second for each token.
+    pub(super) fn new(refusals_per_s: u32) -> Self {
+        Self(RateLimiter::keyed(Quota::per_second(NonZeroU32::new(refusals_per_s).unwrap_or(NonZeroU32::MIN))))
+    }
+
+    /// How long an answer has to wait.
+    pub(super) fn delay(&self, caller: Option<&Caller>, response: &Response) -> Duration {
+        if !is_refusal(response) {
+            return Duration::ZERO;
+        }
+        let key = match caller.map(|caller| caller.token) {
+            None => RefusedCaller::Nobody,
+            Some(None) => RefusedCaller::Cluster,
+            Some(Some(token)) => RefusedCaller::Token(token),
+        };
+        if self.0.check_key(&key).is_ok() { Duration::ZERO } else { DELAY }
+    }
+}
+
+/// Whose logins are counted.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum LoginKey {
+    Client(Option<IpAddr>),
+    Credential(Credential),
+}
+
+/// Counts logins, good and bad ones, by address, and good ones by token.
+pub(super) struct Logins(DefaultKeyedRateLimiter<LoginKey>);
+
+impl Logins {
+    pub(super) fn new(logins_per_minute: u32) -> Self {
+        Self(RateLimiter::keyed(Quota::per_minute(NonZeroU32::new(logins_per_minute).unwrap_or(NonZeroU32::MIN))))
+    }
+
+    pub(super) fn count(&self, key: LoginKey) -> Result<(), Refusal> {
+        if self.0.len() > LOGIN_KEYS_MAX {
+            self.0.retain_recent();
+        }
+        self.0.check_key(&key).map_err(|until| {
+            let wait = until.wait_time_from(DefaultClock::default().now());
+            let message =
+                "there were too many logins with this token, or from this address (limits.logins_per_minute_max)";
+            Refusal::new(Code::TooManyLogins, message).retry_after_s(wait.as_secs() + 1)
+        })
+    }
+}
+
+/// Whether access was denied, the caller's rate is used up, or the request was invalid. A formula without a value is an
+/// answer like any other, and "try again" has a time of its own.
+fn is_refusal(response: &Response) -> bool {
+    let refused = response.extensions().get::<Refused>().map(|Refused(error)| error);
+    match response.status() {
+        StatusCode::TOO_MANY_REQUESTS => refused.is_some_and(|error| error.known_code() == Some(Code::TokenRate)),
+        status if status.is_client_error() => refused.is_none_or(|error| error.kind != ErrorKind::Evaluation),
+        // gRPC sends the status in a header if there is no other answer.
+        _ => response.headers().get("grpc-status").is_some_and(|code| code == GRPC_INVALID_ARGUMENT),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::response::IntoResponse;
+
+    #[test]
+    fn logins_are_counted_by_address_and_by_token() {
+        let logins = Logins::new(3);
+        let here = LoginKey::Client(Some(std::net::Ipv4Addr::LOCALHOST.into()));
+        for _ in 0..3 {
+            assert!(logins.count(here).is_ok());
+        }
+        let refused = logins.count(here).unwrap_err().into_error();
+        assert_eq!(refused.known_code(), Some(Code::TooManyLogins));
+        assert!(refused.retry_after_s.is_some_and(|seconds| (1..=21).contains(&seconds)));
+        assert!(
+            logins.count(LoginKey::Client(None)).is_ok()
+                && logins.count(LoginKey::Credential(Credential::Cluster)).is_ok()
+        );
+    }
+
+    #[test]
+    fn refusals_beyond_the_rate_wait_and_nothing_else_does() {
+        let pacing = Pacing::new(2);
+        let wrong = || Refusal::new(Code::Malformed, "").into_response();
+        let mut delays = Vec::new();
+        // Two may come at once; four in half a second are allowed for too.
+        for _ in 0..20 {
+            delays.push(pacing.delay(None, &wrong()));
+        }
+        assert_eq!((delays[0], delays.contains(&DELAY)), (Duration::ZERO, true));
+        assert_eq!(pacing.delay(Some(&Caller::cluster()), &wrong()), Duration::ZERO, "another caller's refusals");
+        for harmless in [
+            StatusCode::OK.into_response(),
+            Refusal::new(Code::StoreBusy, "").into_response(),
+            Refusal::new(Code::DivisionByZero, "").into_response(),
+            Refusal::new(Code::Panic, "").into_response(),
+        ] {
+            for _ in 0..20 {
+                assert_eq!(pacing.delay(None, &harmless), Duration::ZERO, "{harmless:?}");
+            }
+        }
+        for refusal in [
+            wrong(),
+            StatusCode::METHOD_NOT_ALLOWED.into_response(),
+            Refusal::new(Code::TokenRate, "").into_response(),
+            Refusal::new(Code::NoToken, "").into_response(),
+            ([("grpc-status", GRPC_INVALID_ARGUMENT)], "").into_response(),
+        ] {
+            assert!(is_refusal(&refusal), "{refusal:?}");
+        }
+    }
+}

@@ -1,0 +1,595 @@
+//! Any master answers. One that does not lead passes on to the leader what only that one knows or may change, and hands its
+//! answer back piece by piece. It never redirects: clients leave their token out when they go to another host.
+//!
+//! This master's guard has admitted the request, within its own limits, and the leader's guard decides again, by the latest
+//! tokens. Masters prove to each other that they hold the cluster's secret ([`MasterChannel`]), and so the leader believes
+//! this one who asks.
+
+use super::endpoints::Declared;
+use super::guard::{accepts_html, request_host};
+use super::jobs::bad_query;
+use super::{ApiState, streams};
+use crate::ui;
+use crate::web::headers::BUSY_RETRY_AFTER_S;
+use crate::web::places::Connection;
+use crate::web::refusal::Refusal;
+use axum::body::{Body, HttpBody};
+use axum::extract::{Request, State};
+use axum::http::uri::{PathAndQuery, Scheme};
+use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, Uri, Version, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use hyper::body::{Frame, Incoming, SizeHint};
+use hyper::client::conn::http2::{self, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use quipu_api::api::{APPLIED_HEADER, BATCH_PATH, JOBS_PATH, LEADER_HEADER};
+use quipu_api::service::Code;
+use quipu_master_core::access::places::{PlaceUsage, SharedPlaces, client_of};
+use quipu_master_core::access::shares::Claim;
+use quipu_master_core::jobs::opening::store_error;
+use quipu_master_core::leadership::{Lead, Leader, Leadership};
+use quipu_master_store::{Store, StoreError};
+use quipu_net::link::MasterChannel;
+use quipu_spec::access::Caller;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The protocol between masters (ALPN): HTTP/2, at the port that serves clients.
+pub const PROTOCOL: &[u8] = b"quipu-masters/1";
+
+/// Counts how often a request was passed on.
+const HOPS_HEADER: &str = "quipu-hops";
+/// A request that meets another opinion of who leads at every master is not passed on for ever.
+const HOPS_MAX: u64 = 2;
+/// Streams of one connection to the leader; for more there is another one.
+pub(super) const STREAMS_MAX: u32 = 100;
+/// Bytes of an answer that wait for a client who does not read.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Requests that have waited for a dial that failed fail with it, and so do those that come this long after it.
+const DIAL_PAUSE: Duration = Duration::from_millis(100);
+/// Tries of a request on connections that turn out to have ended before it was sent.
+const TRIES_MAX: u32 = 3;
+/// How long a master that leads no more may take to finish an answer, such as that to the request which deposed it.
+const LAST_ANSWER_PATIENCE: Duration = Duration::from_millis(500);
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Headers of a single connection, and those of proxies: this master tells the leader who asks.
+const NOT_PASSED_ON: [&str; 12] = [
+    "connection",
+    "keep-alive",
+    "proxy-connection",
+    "transfer-encoding",
+    "upgrade",
+    "expect",
+    "host",
+    "forwarded",
+    "x-forwarded-for",
+    "x-forwarded-proto",
+    "x-forwarded-host",
+    HOPS_HEADER,
+];
+
+/// For masters that share a job log: who leads, and how they reach each other.
+#[derive(Clone)]
+pub struct MasterPeers {
+    pub leadership: Leadership,
+    /// For [`PROTOCOL`].
+    pub channel: MasterChannel,
+    /// How long requests wait for a leader: longer than an election takes.
+    pub patience: Duration,
+}
+
+/// Marks an answer of the leader, which that one's guard has seen to: it is handed back as it is.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PassedOn;
+
+pub(super) struct Relay {
+    peers: MasterPeers,
+    connections: Mutex<Connections>,
+    /// When a request first found no leader, and when the last one did, unless one has found a leader since.
+    leaderless: std::sync::Mutex<Option<(Instant, Instant)>>,
+    places: Arc<SharedPlaces<Option<IpAddr>, ()>>,
+    /// Whether this master serves clients over TLS, and so the others, too.
+    is_secure: bool,
+}
+
+/// Connections to the leader.
+#[derive(Default)]
+struct Connections {
+    open: Vec<LeaderConnection>,
+    failed: Option<(SocketAddr, Instant, String)>,
+}
+
+struct LeaderConnection {
+    address: SocketAddr,
+    requests: SendRequest<Body>,
+    /// Held by each stream.
+    streams: Arc<()>,
+}
+
+/// Why the leader has not answered.
+enum Unanswered {
+    /// Nothing was sent.
+    NotAsked(String),
+    /// It may have done what it was asked to.
+    Lost(String),
+}
+
+/// Who answers a request.
+enum Answerer {
+    /// This master, whoever leads.
+    Anyone,
+    /// This master, as long as it leads.
+    Us,
+    Leader(Leader),
+    Nobody,
+}
+
+fn answerer(lead: &Lead, endpoint: &Declared, uri: &Uri, has_caller: bool) -> Answerer {
+    let is_admitted = has_caller || !endpoint.access.needs_token();
+    let is_anyones = endpoint.is_anywhere || (endpoint.may_be_stale && asks_for_stale(uri));
+    match lead {
+        _ if is_anyones && is_admitted => Answerer::Anyone,
+        Lead::Here { .. } if is_admitted => Answerer::Us,
+        Lead::Elsewhere(leader) => Answerer::Leader(leader.clone()),
+        // Since the guard has left it to the leader to know a token, it has changed.
+        Lead::Here { .. } | Lead::Nobody => Answerer::Nobody,
+    }
+}
+
+/// Whether the client takes the answer of the master at hand.
+fn asks_for_stale(uri: &Uri) -> bool {
+    uri.query().is_some_and(|query| query.split('&').any(|pair| pair == STALE))
+}
+
+const STALE: &str = "stale=1";
+
+/// Takes `stale=1` off a request, which handlers don't know; says whether it was there.
+pub(super) fn take_stale(request: &mut Request) -> Result<bool, Refusal> {
+    let pairs = request.uri().query().into_iter().flat_map(|query| query.split('&'));
+    let (asked, rest): (Vec<&str>, Vec<&str>) =
+        pairs.partition(|pair| pair.split('=').next().is_some_and(|name| name == "stale"));
+    if let Some(other) = asked.iter().find(|pair| **pair != STALE) {
+        return Err(bad_query(format!("{other:?}: `stale` is 1, or left out")));
+    }
+    if asked.is_empty() {
+        return Ok(false);
+    }
+    let path = request.uri().path();
+    let path = if rest.is_empty() { path.to_owned() } else { format!("{path}?{}", rest.join("&")) };
+    let mut parts = request.uri().clone().into_parts();
+    parts.path_and_query = PathAndQuery::try_from(path).ok();
+    if let Ok(uri) = Uri::from_parts(parts) {
+        *request.uri_mut() = uri;
+    }
+    Ok(true)
+}
+
+/// Says how much of the job log an answer knows.
+pub(super) fn note_applied(response: &mut Response, applied: u64) {
+    response.headers_mut().insert(APPLIED_HEADER, HeaderValue::from(applied));
+}
+
+pub(super) async fn pass_on(State(api): ApiState, request: Request, next: Next) -> Response {
+    let (Some(relay), Some(endpoint)) = (&api.relay, request.extensions().get::<Declared>().cloned()) else {
+        return next.run(request).await;
+    };
+    let caller = request.extensions().get::<Caller>().cloned();
+    let (lead, answerer) = relay.find(api.store.as_deref(), &endpoint, request.uri(), caller.is_some()).await;
+    match answerer {
+        Answerer::Anyone => next.run(request).await,
+        Answerer::Us => relay.answer(lead, request, next).await,
+        Answerer::Leader(leader) => {
+            let page = Page::of(&request, caller);
+            relay.ask(&lead, &leader, request).await.unwrap_or_else(|refusal| page.refuse(refusal))
+        }
+        Answerer::Nobody => Page::of(&request, caller).refuse(no_leader(NO_LEADER)),
+    }
+}
+
+/// Whether this master may answer from its tables: another one may have been elected that it has not heard of.
+async fn is_current(store: Option<&Store>, endpoint: &Declared) -> bool {
+    // The log itself refuses the submissions of a deposed leader.
+    let is_submission = endpoint.method == Method::POST && [JOBS_PATH, BATCH_PATH].contains(&endpoint.path.as_str());
+    match store {
+        Some(store) if !is_submission => store.confirm_lead().await.is_ok(),
+        _ => true,
+    }
+}
+
+/// A person who waits for a page, and gets refusals as one, too.
+struct Page(Option<(Caller, HeaderMap)>);
+
+impl Page {
+    fn of(request: &Request, caller: Option<Caller>) -> Self {
+        let is_wanted = *request.method() == Method::GET && accepts_html(request.headers());
+        Self(caller.filter(|_| is_wanted).map(|caller| (caller, request.headers().clone())))
+    }
+
+    fn refuse(self, refusal: Refusal) -> Response {
+        let Some((caller, headers)) = self.0 else { return refusal.into_response() };
+        let mut response = ui::trouble(&caller, &headers, &refusal.into_error());
+        // Browsers ask again by themselves.
+        response.headers_mut().insert(header::REFRESH, HeaderValue::from(BUSY_RETRY_AFTER_S));
+        response
+    }
+}
+
+pub(super) const NO_LEADER: &str =
+    "no master leads now: most of them are away, or are about to elect one (`quipu master status` says which to start)";
+
+fn no_leader(why: &str) -> Refusal {
+    Refusal::new(Code::NoLeader, format!("{why}; nothing was done")).retry_after_s(BUSY_RETRY_AFTER_S)
+}
+
+impl Relay {
+    pub(super) fn new(peers: MasterPeers, passed_on_max: usize, is_secure: bool) -> Self {
+        let places = SharedPlaces::new(passed_on_max);
+        Self { peers, connections: Mutex::default(), leaderless: Default::default(), places, is_secure }
+    }
+
+    pub(super) fn lead(&self) -> Lead {
+        self.peers.leadership.now()
+    }
+
+    /// Who answers a request. During an election it waits, so that clients need not ask again.
+    async fn find(&self, store: Option<&Store>, endpoint: &Declared, uri: &Uri, has_caller: bool) -> (Lead, Answerer) {
+        let begun = Instant::now();
+        loop {
+            let lead = self.lead();
+            let (answerer, is_there) = match answerer(&lead, endpoint, uri, has_caller) {
+                Answerer::Anyone => return (lead, Answerer::Anyone),
+                Answerer::Us if is_current(store, endpoint).await => (Answerer::Us, true),
+                Answerer::Us | Answerer::Nobody => (Answerer::Nobody, false),
+                Answerer::Leader(leader) => {
+                    let is_there = tokio::select! {
+                        connection = self.connection(leader.http) => connection.is_ok(),
+                        () = self.peers.leadership.over(&lead) => false,
+                    };
+                    (Answerer::Leader(leader), is_there)
+                }
+            };
+            if !self.may_be_electing(is_there) || begun.elapsed() >= self.peers.patience {
+                return (lead, answerer);
+            }
+            // Whichever comes first, the next turn looks again.
+            let _ = timeout(DIAL_PAUSE, self.peers.leadership.over(&lead)).await;
+        }
+    }
+
+    /// Notes whether a request has found a leader. Where none was found for longer than an election takes, requests do not
+    /// wait: they would take the permits of those that need no leader.
+    fn may_be_electing(&self, has_leader: bool) -> bool {
+        let (now, patience) = (Instant::now(), self.peers.patience);
+        let mut leaderless = self.leaderless.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = leaderless.filter(|(_, last)| now - *last < patience).map_or(now, |(since, _)| since);
+        *leaderless = (!has_leader).then_some((since, now));
+        !has_leader && now - since < patience
+    }
+
+    /// Answers as the leader. One that is cut off would wait for the log until the network is mended.
+    async fn answer(&self, lead: Lead, request: Request, next: Next) -> Response {
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        let deposed = self.peers.leadership.over(&lead).then(|()| sleep(LAST_ANSWER_PATIENCE));
+        let response = tokio::select! {
+            biased;
+            response = next.run(request) => Some(response),
+            () = deposed => None,
+        };
+        match response {
+            Some(response) => self.while_leading(response, lead),
+            None if is_read => no_leader("this master leads no more").into_response(),
+            None => Refusal::from(store_error(StoreError::Undecided)).into_response(),
+        }
+    }
+
+    /// Lets an answer that goes on break off when this master leads no more: what comes after that is not the present any
+    /// more, and the client asks again.
+    fn while_leading(&self, response: Response, lead: Lead) -> Response {
+        if response.body().size_hint().exact().is_some() {
+            return response;
+        }
+        let over = self.over(lead, None);
+        response.map(|body| Body::new(LedBody { body, over: Some(over), usage: None, _held: () }))
+    }
+
+    /// Ready when the answer of a leader has to end.
+    fn over(&self, lead: Lead, usage: Option<&Arc<PlaceUsage>>) -> BoxFuture<'static, &'static str> {
+        let (leadership, evicted) = (self.peers.leadership.clone(), usage.map(|usage| usage.evicted().clone()));
+        async move {
+            let evicted = async {
+                match evicted {
+                    Some(evicted) => evicted.cancelled().await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                () = leadership.over(&lead) => "another master leads now",
+                () = evicted => "it was silent, and another client needs its place",
+            }
+        }
+        .boxed()
+    }
+
+    /// Has the leader answer a request.
+    async fn ask(&self, lead: &Lead, leader: &Leader, request: Request) -> Result<Response, Refusal> {
+        let connection = request.extensions().get::<Connection>().cloned().unwrap_or_default();
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        if request.extensions().get::<Declared>().is_some_and(|endpoint| endpoint.path == streams::RESULTS_PATH) {
+            // The leader sees another version than the client's.
+            streams::check_version(request.version())?;
+        }
+        let Some(place) = self.places.enter(&connection.peer.map(client_of), &(), Claim::Share) else {
+            let message = "as many requests as may be are passed on to the leader (limits.passed_on_max)";
+            return Err(Refusal::new(Code::TooManyRequests, message).retry_after_s(BUSY_RETRY_AFTER_S));
+        };
+        let request = self.addressed(request, &connection)?;
+        let answer = self.exchange(lead, leader.http, request).await;
+        let (answer, stream) = answer.map_err(|unanswered| match unanswered {
+            Unanswered::NotAsked(why) => no_leader(&format!("the leader {} can't be reached: {why}", leader.node_id)),
+            Unanswered::Lost(why) if is_read => {
+                no_leader(&format!("the leader {} has not answered: {why}", leader.node_id))
+            }
+            Unanswered::Lost(why) => {
+                let message = format!(
+                    "the leader {} has not answered ({why}), and may have done this; send it again with the same \
+                     idempotency key",
+                    leader.node_id
+                );
+                Refusal::new(Code::Undecided, message).retry_after_s(BUSY_RETRY_AFTER_S)
+            }
+        })?;
+        let (mut head, body) = answer.into_parts();
+        head.version = Version::default();
+        head.extensions.insert(PassedOn);
+        let scheme = if self.is_secure { "https" } else { "http" };
+        if let Ok(url) = HeaderValue::try_from(format!("{scheme}://{}", leader.http)) {
+            head.headers.insert(LEADER_HEADER, url);
+        }
+        let (over, usage) = (self.over(lead.clone(), Some(place.usage())), Arc::clone(place.usage()));
+        let body = LedBody { body: Body::new(body), over: Some(over), usage: Some(usage), _held: (place, stream) };
+        Ok(Response::from_parts(head, Body::new(body)))
+    }
+
+    /// The same request for the leader, with who asks.
+    fn addressed(&self, request: Request, connection: &Connection) -> Result<Request, Refusal> {
+        let host = request_host(&request)?;
+        let (mut head, body) = request.into_parts();
+        let hops = head.headers.get(HOPS_HEADER).filter(|_| connection.is_master);
+        let hops = hops.and_then(|hops| hops.to_str().ok()?.parse::<u64>().ok()).unwrap_or(0);
+        if hops >= HOPS_MAX {
+            return Err(no_leader("the masters do not agree yet who leads"));
+        }
+        let path = head.uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
+        let uri = Uri::builder().scheme(Scheme::HTTPS).authority(host).path_and_query(path).build();
+        head.uri = uri.map_err(|error| Refusal::new(Code::BadPath, format!("the path can't be passed on: {error}")))?;
+        (head.version, head.extensions) = (Version::HTTP_2, Extensions::new());
+        strip(&mut head.headers);
+        let forwarded = forwarded(connection, self.is_secure || connection.is_secure);
+        let forwarded = HeaderValue::try_from(forwarded)
+            .map_err(|error| Refusal::new(Code::BadHeader, format!("the client can't be named: {error}")))?;
+        head.headers.insert(header::FORWARDED, forwarded);
+        head.headers.insert(HOPS_HEADER, HeaderValue::from(hops + 1));
+        Ok(Request::from_parts(head, body))
+    }
+
+    /// Sends a request, and waits for the head of its answer. The second value is to be kept as long as the body.
+    async fn exchange(
+        &self,
+        lead: &Lead,
+        leader: SocketAddr,
+        mut request: Request,
+    ) -> Result<(Response<Incoming>, Arc<()>), Unanswered> {
+        let mut deposed = pin!(self.peers.leadership.over(lead));
+        for _ in 0..TRIES_MAX {
+            let (mut requests, stream) = tokio::select! {
+                connection = self.connection(leader) => connection.map_err(Unanswered::NotAsked)?,
+                () = &mut deposed => return Err(Unanswered::NotAsked("another master leads now".into())),
+            };
+            let answer = tokio::select! {
+                answer = requests.try_send_request(request) => answer,
+                () = &mut deposed => return Err(Unanswered::Lost("another master leads now".into())),
+            };
+            match answer {
+                Ok(answer) => return Ok((answer, stream)),
+                Err(mut failure) => match failure.take_message() {
+                    Some(unsent) => request = unsent,
+                    None => return Err(Unanswered::Lost(failure.into_error().to_string())),
+                },
+            }
+        }
+        Err(Unanswered::NotAsked("its connections end as soon as they are made".into()))
+    }
+
+    /// A connection to the leader with room for another stream.
+    async fn connection(&self, leader: SocketAddr) -> Result<(SendRequest<Body>, Arc<()>), String> {
+        let mut connections = self.connections.lock().await;
+        // Others end with their last stream.
+        connections.open.retain(|open| open.address == leader && !open.requests.is_closed());
+        let has_room = |open: &&LeaderConnection| Arc::strong_count(&open.streams) <= STREAMS_MAX as usize;
+        if let Some(open) = connections.open.iter().find(has_room) {
+            return Ok((open.requests.clone(), Arc::clone(&open.streams)));
+        }
+        if let Some((address, at, problem)) = &connections.failed
+            && *address == leader
+            && at.elapsed() < DIAL_PAUSE
+        {
+            return Err(problem.clone());
+        }
+        let dialed = timeout(DIAL_TIMEOUT, self.dial(leader)).await;
+        match dialed.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+            Ok(requests) => {
+                let streams = Arc::new(());
+                let open =
+                    LeaderConnection { address: leader, requests: requests.clone(), streams: Arc::clone(&streams) };
+                connections.open.push(open);
+                Ok((requests, streams))
+            }
+            Err(error) => {
+                tracing::debug!(%leader, %error, "connect to the leader");
+                connections.failed = Some((leader, Instant::now(), error.to_string()));
+                Err(error.to_string())
+            }
+        }
+    }
+
+    async fn dial(&self, leader: SocketAddr) -> io::Result<SendRequest<Body>> {
+        let (stream, _) = self.peers.channel.connect(leader).await?;
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder
+            .timer(TokioTimer::new())
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            // Clients who do not read hold up nobody else.
+            .initial_connection_window_size(STREAM_WINDOW_BYTES * STREAMS_MAX)
+            .keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(PING_TIMEOUT);
+        let (requests, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        tokio::spawn(async move {
+            if let Err(error) = connection.await {
+                tracing::debug!(%leader, %error, "connection to the leader ended");
+            }
+        });
+        Ok(requests)
+    }
+}
+
+fn strip(headers: &mut HeaderMap) {
+    let listed = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok());
+    let listed: Vec<HeaderName> =
+        listed.flat_map(|names| names.split(',')).filter_map(|name| name.trim().parse().ok()).collect();
+    for name in listed {
+        headers.remove(name);
+    }
+    for name in NOT_PASSED_ON {
+        headers.remove(name);
+    }
+}
+
+/// Whom this master has found behind its proxies, as `Forwarded` says it.
+fn forwarded(connection: &Connection, is_secure: bool) -> String {
+    let client = match connection.peer.map(|peer| peer.to_canonical()) {
+        Some(IpAddr::V4(address)) => address.to_string(),
+        Some(IpAddr::V6(address)) => format!("\"[{address}]\""),
+        None => "unknown".to_owned(),
+    };
+    let host = connection.outer_host.as_ref().map(|host| format!(";host=\"{host}\"")).unwrap_or_default();
+    format!("for={client};proto={}{host}", if is_secure { "https" } else { "http" })
+}
+
+/// Whether only the leader may say that somebody is unknown: a token may be newer than what this master has of the log.
+pub(super) fn may_be_newer(relay: Option<&Relay>, refusal: &Refusal) -> bool {
+    refusal.code() == Some(Code::WrongToken) && relay.is_some_and(|relay| matches!(relay.lead(), Lead::Elsewhere(_)))
+}
+
+/// An answer's body that breaks off, and so never looks whole, when it has to end before.
+struct LedBody<T> {
+    body: Body,
+    /// None after that.
+    over: Option<BoxFuture<'static, &'static str>>,
+    usage: Option<Arc<PlaceUsage>>,
+    _held: T,
+}
+
+impl<T: Unpin> HttpBody for LedBody<T> {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let me = &mut *self;
+        let Some(over) = &mut me.over else { return Poll::Ready(None) };
+        if let Poll::Ready(frame) = Pin::new(&mut me.body).poll_frame(cx) {
+            if let Some(usage) = &me.usage {
+                usage.touch();
+            }
+            return Poll::Ready(frame);
+        }
+        let why = std::task::ready!(over.as_mut().poll(cx));
+        me.over = None;
+        Poll::Ready(Some(Err(axum::Error::new(io::Error::other(why)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::web::endpoint::{Access, Endpoint};
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn a_token_that_only_the_leader_may_know_is_left_to_it() {
+        let lead = Lead::Here { term: 1 };
+        for (access, is_left) in [
+            (Access::READ, true),
+            (Access::OPERATE, true),
+            (Access::OperateNamespace, true),
+            (Access::Anonymous, false),
+            (Access::Probe, false),
+        ] {
+            let endpoint = Declared::new(Endpoint::call("/x", access).anywhere());
+            let answers = answerer(&lead, &endpoint, &Uri::from_static("/x"), false);
+            assert_eq!(matches!(answers, Answerer::Nobody), is_left, "{access:?}");
+            assert!(matches!(answerer(&lead, &endpoint, &Uri::from_static("/x"), true), Answerer::Anyone));
+        }
+    }
+
+    #[test]
+    fn what_is_said_of_one_connection_is_left_out_and_the_rest_is_passed_on() {
+        let mut headers = HeaderMap::new();
+        for (name, value) in [
+            ("connection", "keep-alive, X-Odd"),
+            ("x-odd", "1"),
+            ("x-forwarded-for", "192.0.2.9"),
+            ("quipu-hops", "9"),
+            ("authorization", "Bearer x"),
+            ("idempotency-key", "k"),
+            ("te", "trailers"),
+        ] {
+            headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
+        }
+        strip(&mut headers);
+        let left: BTreeSet<&str> = headers.keys().map(HeaderName::as_str).collect();
+        assert_eq!(left, ["authorization", "idempotency-key", "te"].into());
+    }
+
+    #[test]
+    fn only_one_spelling_asks_for_an_answer_that_may_be_stale() {
+        for (uri, is_stale, rest) in [
+            ("/v1/jobs?stale=1", Some(true), "/v1/jobs"),
+            ("/v1/jobs?limit=5&stale=1&state=failed", Some(true), "/v1/jobs?limit=5&state=failed"),
+            ("/v1/jobs?stale=0", None, "/v1/jobs?stale=0"),
+            ("/v1/jobs?stale", None, "/v1/jobs?stale"),
+            ("/v1/jobs?label=stale=1", Some(false), "/v1/jobs?label=stale=1"),
+            ("/v1/jobs", Some(false), "/v1/jobs"),
+        ] {
+            let mut request = Request::get(uri).body(Body::empty()).unwrap();
+            assert_eq!((take_stale(&mut request).ok(), request.uri().to_string().as_str()), (is_stale, rest));
+        }
+    }
+
+    #[test]
+    fn clients_are_named_as_the_standard_says() {
+        let of = |peer: &str| Connection { peer: Some(peer.parse().unwrap()), ..Connection::default() };
+        assert_eq!(forwarded(&of("::ffff:192.0.2.1"), false), "for=192.0.2.1;proto=http");
+        let behind = Connection { outer_host: Some("q.example:443".parse().unwrap()), ..of("2001:db8::1") };
+        assert_eq!(forwarded(&behind, true), "for=\"[2001:db8::1]\";proto=https;host=\"q.example:443\"");
+    }
+}

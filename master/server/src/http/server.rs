@@ -1,0 +1,266 @@
+//! Binds, accepts connections within their limit, and drains them at shutdown.
+
+use super::base_path::BasePath;
+use super::compress::CompressingRouter;
+use super::connection::{ConnectionContext, serve_connection};
+use super::endpoints::{self, Endpoints};
+use super::guard::Clients;
+use super::pacing::{Logins, Pacing};
+use super::relay::Relay;
+use super::{Api, HttpConfig, HttpState, router};
+use crate::feed::ClusterFeed;
+use crate::metrics::StreamsCollector;
+use crate::profile::Profiler;
+use crate::web::places::StreamPlaces;
+use governor::{Quota, RateLimiter};
+use quipu_api::service::JobService;
+use quipu_master_core::access::places::{HeldPlace, SharedPlaces, client_of};
+use quipu_master_core::access::sessions::Sessions;
+use quipu_master_core::access::shares::Claim;
+use quipu_master_core::metrics::EvalCollector;
+use quipu_master_store::memory::MemoryLedger;
+use quipu_net::log_pace::LogPace;
+use quipu_node::live::Live;
+use std::future::Future;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU32;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::Semaphore;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+
+/// How long to wait when the system can't accept a connection (mostly for want of file descriptors): trying again at
+/// once would only use a core.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// Denials a second that are audited, so that a client can't fill the disk with them.
+const DENIALS_AUDITED_PER_S: NonZeroU32 = NonZeroU32::new(20).expect("not zero");
+/// Connections that the system queues for us: with a full queue, a client of a burst would have to try again, which
+/// takes a second.
+const BACKLOG: u32 = 4096;
+/// Connections beyond the limit that are told at once when to try again; further ones wait in the system's queue.
+const OVERFLOW_MAX: usize = 256;
+/// Protocols for TLS clients, the preferred one first.
+const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
+
+#[derive(Debug, thiserror::Error)]
+pub enum HttpError {
+    /// Tokens and data would cross the network without encryption.
+    #[error("will not serve HTTP on {0} without TLS: give it a certificate, or bind 127.0.0.1")]
+    PlainBeyondLoopback(SocketAddr),
+    /// The path that a proxy serves it under can't be told from one of its own.
+    #[error("master.base_path is {0}, and the master has paths of its own there: choose another, such as /quipu")]
+    BasePath(String),
+    #[error("bind HTTP to {bind}: {cause}")]
+    Bind { bind: SocketAddr, cause: io::Error },
+}
+
+/// Serves `service` until `shutdown` is ready; returns the bound address and the task, which ends when every connection
+/// has (after [`super::ProtocolLimits::drain_timeout`] at the latest).
+///
+/// On shutdown no connection is accepted any more, event streams end, and running requests and result streams have the
+/// drain timeout to finish.
+pub async fn serve(
+    config: HttpConfig,
+    service: Arc<dyn JobService>,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> Result<(SocketAddr, JoinHandle<()>), HttpError> {
+    let (bind, tls) = (config.bind, config.tls.clone());
+    if tls.is_none() && !bind.ip().to_canonical().is_loopback() {
+        return Err(HttpError::PlainBeyondLoopback(bind));
+    }
+    let bound = async {
+        let listener = listen(bind)?;
+        let address = listener.local_addr()?;
+        Ok((listener, address))
+    };
+    let (listener, address) = bound.await.map_err(|cause| HttpError::Bind { bind, cause })?;
+    let acceptor = tls.map(|tls| {
+        let mut tls = (*tls).clone();
+        tls.alpn_protocols = ALPN.map(<[u8]>::to_vec).to_vec();
+        TlsAcceptor::from(Arc::new(tls))
+    });
+    let places = ConnectionPlaces::new(config.limits.connections_max);
+    let refusals = LogPace::new(config.limits.stranger_logs_per_s_max);
+    let (stop, protocol, metrics) = (CancellationToken::new(), config.protocol.clone(), Arc::clone(&config.metrics));
+    let masters = config.peers.as_ref().map(|peers| peers.channel.clone());
+    let router = CompressingRouter::new(router(state_of(config, service, acceptor.is_some(), stop.clone())?));
+    let context = ConnectionContext { router, acceptor, masters, protocol, stop, metrics };
+    Ok((address, tokio::spawn(accept(listener, places, refusals, context, shutdown))))
+}
+
+pub(super) fn state_of(
+    config: HttpConfig,
+    service: Arc<dyn JobService>,
+    secure: bool,
+    stop: CancellationToken,
+) -> Result<HttpState, HttpError> {
+    let HttpConfig {
+        bind: _,
+        tls: _,
+        tokens,
+        relatives,
+        token_table,
+        session_keys,
+        store,
+        peers,
+        data_dir,
+        audit,
+        ready,
+        allowed_hosts,
+        cors_origins,
+        base_path,
+        pages,
+        trusted_proxies,
+        eval,
+        limits,
+        protocol,
+        metrics,
+        live,
+        memory,
+    } = config;
+    let feed = ClusterFeed::new(Arc::clone(&service), stop.clone());
+    let streams = Arc::new(StreamPlaces::new(
+        limits.event_streams_max,
+        limits.result_streams_max,
+        limits.watchers_max,
+        Arc::clone(&token_table),
+    ));
+    let endpoints = Endpoints::new(endpoints::all());
+    let base = match base_path.as_str() {
+        "" => None,
+        path => Some(Arc::new(BasePath::new(path, &endpoints).ok_or_else(|| HttpError::BasePath(base_path.clone()))?)),
+    };
+    let state = HttpState::new(Api {
+        endpoints,
+        service,
+        tokens,
+        relatives,
+        token_table,
+        sessions: Sessions {
+            keys: session_keys,
+            store: store.clone(),
+            idle_ms: limits.session_idle_ms,
+            logouts_max: limits.logouts_max,
+        },
+        store,
+        relay: peers.map(|peers| Relay::new(peers, limits.passed_on_max, secure)),
+        secure,
+        data_dir: data_dir.map(|folder| folder.display().to_string()),
+        audit,
+        pacing: Pacing::new(limits.refusals_per_s_max),
+        denials_audited: RateLimiter::direct(Quota::per_second(DENIALS_AUDITED_PER_S)),
+        ready,
+        allowed_hosts,
+        cors_origins,
+        base,
+        pages,
+        document: OnceLock::new(),
+        trusted_proxies,
+        in_flight: Semaphore::new(limits.requests_in_flight_max),
+        memory: memory.unwrap_or_else(|| Arc::new(MemoryLedger::new([limits.body_memory_bytes_max, 0, 0]))),
+        clients: Clients::default(),
+        operators_in_flight: Semaphore::new(limits.operator_requests_max),
+        strangers: SharedPlaces::new(limits.anonymous_requests_max),
+        logins: Logins::new(limits.logins_per_minute_max),
+        streams,
+        feed,
+        stop,
+        live: live.unwrap_or_else(|| Live::new(limits.clone())),
+        limits,
+        protocol,
+        profiler: Profiler::default(),
+        metrics: metrics.clone(),
+    });
+    metrics.add(EvalCollector { engine: Arc::downgrade(&eval) });
+    metrics.add(StreamsCollector(Arc::clone(&state.api.streams)));
+    Ok(state)
+}
+
+fn listen(bind: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if bind.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(bind)?;
+    socket.listen(BACKLOG)
+}
+
+async fn accept(
+    listener: TcpListener,
+    places: ConnectionPlaces,
+    refusals: LogPace,
+    context: ConnectionContext,
+    shutdown: impl Future<Output = ()>,
+) {
+    let mut shutdown = pin!(shutdown);
+    let mut connections = JoinSet::new();
+    loop {
+        let next = async {
+            let (stream, peer) = listener.accept().await?;
+            Ok::<_, io::Error>((stream, peer.ip(), places.enter(peer.ip()).await))
+        };
+        let accepted = tokio::select! {
+            () = &mut shutdown => break,
+            next = next => next,
+        };
+        while connections.try_join_next().is_some() {}
+        match accepted {
+            Ok((stream, peer, (place, is_overflow))) => {
+                let (context, open) = (context.clone(), context.metrics.http.connection());
+                connections.spawn(async move {
+                    serve_connection(stream, peer, is_overflow, Arc::clone(place.usage()), context).await;
+                    drop((place, open));
+                });
+            }
+            Err(error) => {
+                if let Some(left_out) = refusals.pass(Instant::now()) {
+                    tracing::warn!(%error, left_out, "connection not accepted");
+                }
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
+            }
+        }
+    }
+    drop(listener);
+    context.stop.cancel();
+    let drained =
+        timeout(context.protocol.drain_timeout, async { while connections.join_next().await.is_some() {} }).await;
+    if drained.is_err() {
+        tracing::info!(connections = connections.len(), "connections cut at shutdown");
+        connections.shutdown().await;
+    }
+}
+
+/// Places for connections, shared by address, and some beyond them for those that are only told to try again: all of the
+/// others have a request under way.
+struct ConnectionPlaces {
+    usual: Arc<SharedPlaces<IpAddr, ()>>,
+    overflow: Arc<SharedPlaces<IpAddr, ()>>,
+}
+
+impl ConnectionPlaces {
+    fn new(connections_max: usize) -> Self {
+        Self { usual: SharedPlaces::new(connections_max), overflow: SharedPlaces::new(OVERFLOW_MAX) }
+    }
+
+    /// A place, and whether it is one beyond. Waits where every connection is in use.
+    async fn enter(&self, peer: IpAddr) -> (HeldPlace<IpAddr, ()>, bool) {
+        let client = client_of(peer);
+        loop {
+            for (places, is_overflow) in [(&self.usual, false), (&self.overflow, true)] {
+                if let Some(place) = places.enter(&client, &(), Claim::Renewal) {
+                    return (place, is_overflow);
+                }
+            }
+            tokio::select! {
+                () = self.usual.freed() => {}
+                () = self.overflow.freed() => {}
+                // A connection that falls silent tells nobody.
+                () = tokio::time::sleep(ACCEPT_BACKOFF) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,413 @@
+//! Every whole number of every request's schema against what is taken: its ends are, what lies beyond is refused.
+
+use super::raw::{DEADLINE, TOKEN, exchange, request};
+use crate::http::{HttpConfig, serve};
+use quipu_master_core::access::tokens::TokenTable;
+use quipu_master_core::access::workers::JoinedWorkers;
+use quipu_master_core::dispatcher::DispatcherArgs;
+use quipu_master_core::eval::{EvalConfig, EvalEngine};
+use quipu_master_core::jobs::admission::Admission;
+use quipu_master_core::jobs::entry::JobTable;
+use quipu_master_core::jobs::opening::{JobOpener, ResultStorage};
+use quipu_master_core::service::MasterService;
+use quipu_master_core::tree::MasterTree;
+use quipu_master_store::Opened;
+use quipu_master_store::apply::Changes;
+use quipu_node::config::LimitsConfig;
+use quipu_node::files::SharedFolders;
+use quipu_node::live::Live;
+use serde_json::{Map, Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A master with a store on the disk and no worker, behind HTTP.
+async fn start(folder: &std::path::Path) -> (SocketAddr, MasterTree) {
+    let limits =
+        LimitsConfig { rows_max: u64::MAX, tokens_max: 10_000, jobs_pending_max: 100_000, ..Default::default() };
+    let stores =
+        quipu_node::objects::ObjectStores::of_node(&limits, [Vec::new(), vec!["s3://lake/out".into()]], Vec::new());
+    let admission =
+        Admission { stores: stores.into(), ..Admission::new(&limits, &BTreeMap::new(), SharedFolders::Any) };
+    let formula_limits = limits.formula.clone();
+    let jobs = Arc::new(JobTable::new(u64::MAX, true));
+    let tokens = Arc::new(TokenTable::new(Vec::new(), 10_000, 10_000));
+    let tables = (Arc::clone(&jobs), Arc::clone(&tokens));
+    let observer = move |changes: &Changes| {
+        tables.0.apply(changes);
+        tables.1.apply(changes);
+    };
+    let store = Opened::on_disk(folder).unwrap().start(Arc::new(observer)).unwrap();
+    let opener = JobOpener {
+        store: Arc::new(store),
+        admission: Live::new(admission),
+        uploads: None,
+        results: ResultStorage::Memory,
+        ledger: Arc::default(),
+        sign: None,
+    };
+    let args = DispatcherArgs {
+        tunables: Live::default(),
+        formula_limits,
+        jobs: Arc::clone(&jobs),
+        nodes: Arc::default(),
+        opener: opener.clone(),
+        jobs_active_max: limits.jobs_active_max,
+        jobs_kept_max: 100_000,
+        catch_up_max: 0,
+        disk_wait: Duration::ZERO,
+        shared_files: true,
+        metrics: Default::default(),
+    };
+    let nodes = Arc::clone(&args.nodes);
+    let tree = MasterTree::start(args).await.unwrap();
+    let mut dispatcher = tree.dispatcher();
+    tokio::time::timeout(DEADLINE, dispatcher.wait_for(Option::is_some)).await.unwrap().unwrap();
+    let joined = JoinedWorkers::new(Arc::clone(&opener.store), "0".repeat(64).parse().ok(), &limits);
+    let service = MasterService {
+        dispatcher: tree.dispatcher(),
+        jobs,
+        nodes,
+        opener,
+        tokens,
+        joined: Some(Arc::new(joined)),
+        masters: None,
+        eval: EvalEngine::new(EvalConfig::default()),
+    };
+    let mut config = HttpConfig::new("127.0.0.1:0".parse().unwrap(), Arc::new(|token| token == TOKEN));
+    config.limits.refusals_per_s_max = 1_000_000;
+    let service = Arc::new(service);
+    let (address, _) = serve(config, service, std::future::pending()).await.unwrap();
+    (address, tree)
+}
+
+/// Bodies that are taken. Each number of a schema stands in one of them at least, beside others with which its least and
+/// its greatest value make sense.
+fn bodies() -> Vec<(&'static str, Value)> {
+    let job = |kind: Value| json!({ "kind": kind });
+    let eval = job(json!({ "eval": { "formulas": ["1"] } }));
+    let with = |mut body: Value, name: &str, value: Value| {
+        body[name] = value;
+        body
+    };
+    let axis = |values: Value| {
+        job(json!({ "sweep": { "formula": "1", "name": "y", "axes": [{ "name": "x", "values": values }] } }))
+    };
+    let draw = |distribution: Value| {
+        job(json!({ "sample": { "formula": "1", "name": "y", "rows": 1, "seed": 1,
+                                "draws": [{ "name": "x", "distribution": distribution }] } }))
+    };
+    let table =
+        json!({ "format": "ndjson", "delimiter": 44, "columns": [{ "name": "a", "variable": "a", "ty": "int" }] });
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
+    let shared = json!({ "path": file, "version": { "bytes": 1, "modified_us": 1 } });
+    let map = job(json!({ "map": { "formula": "a", "name": "y", "schema": table, "input": { "shared": shared } } }));
+    let of_part = |place: Value| {
+        // No such object is allowed, which is no judgement on a number.
+        let object = json!({ "object": { "url": "s3://lake/a", "bytes": 1, "etag": "1" } });
+        let parts = json!([{ "name": "a", "place": place }, { "name": "b", "place": object }]);
+        let input = json!({ "dataset": { "parts": parts, "upload": "d" } });
+        job(json!({ "map": { "formula": "a", "name": "y", "schema": table, "input": input } }))
+    };
+    let queue = json!({ "priority": 1, "after": [{ "job": 1, "on": "any" }], "not_before_ms": 1, "retries": 1, "retention_ms": 1, "verify_permille": 1, "limits": { "license": 1 } });
+    let histogram = json!([{ "histogram": { "lo": 0.0, "hi": 1.0, "bins": 2 } }, { "top": { "rows": 1 } }, { "bottom": { "rows": 1 } }]);
+    let lookup = json!({ "schema": table, "digest": "d", "bytes": 1, "path": file });
+    let ints = |int: i64| json!([{ "int": int }]);
+    let jobs = vec![
+        with(
+            with(with(eval.clone(), "queue", queue), "deadline_ms", json!(1)),
+            "bindings",
+            json!([["k", { "int": 1 }]]),
+        ),
+        // The axis goes up, and down.
+        axis(json!({ "int_range": { "start": 0, "stop": 10, "step": i64::MAX } })),
+        axis(json!({ "int_range": { "start": 10, "stop": 0, "step": i64::MIN } })),
+        with(
+            axis(json!({ "linspace": { "start": { "float": 0 }, "stop": { "float": 1 }, "count": 2 } })),
+            "reductions",
+            histogram,
+        ),
+        with(axis(json!({ "list": ints(1) })), "reductions", json!([{ "auto_histogram": { "bins": 2 } }])),
+        draw(json!({ "integer": [0, 0] })),
+        draw(json!({ "integer": [-1, -1] })),
+        draw(json!({ "choice": ints(1) })),
+        draw(json!({ "binomial": { "n": 1, "p": 0.0 } })),
+        with(
+            map.clone(),
+            "draws",
+            json!({ "seed": 1, "variables": [{ "name": "x", "distribution": { "bernoulli": 0.5 } }] }),
+        ),
+        with(map.clone(), "lookups", json!({ "l": { "table": lookup, "join": {} } })),
+        map,
+        of_part(json!({ "shared": shared })),
+        of_part(json!({ "uploaded": { "offset": 0, "bytes": 1 } })),
+    ];
+    let mut bodies: Vec<(&str, Value)> = jobs.iter().map(|job| ("/v1/jobs", job.clone())).collect();
+    bodies.extend(jobs.into_iter().map(|mut job| {
+        // A recurring job waits for nothing but its time.
+        if let Some(queue) = job.get_mut("queue").and_then(Value::as_object_mut) {
+            queue.retain(|name, _| name != "after" && name != "not_before_ms");
+        }
+        ("/v1/schedules", json!({ "cron": "@daily", "missed": "run", "missed_within_ms": 1, "job": job }))
+    }));
+    let tagged = json!({ "x": 1, "y": { "int": 1 }, "z": [1, { "tuple": ints(1) }] });
+    let sink = json!({ "folder": "s3://lake/out/", "run": "0".repeat(32), "file_rows": 1 });
+    bodies.extend([
+        ("/v1/jobs", with(with(draw(json!({ "bernoulli": 0.5 })), "format", json!("csv")), "sink", sink)),
+        ("/v1/tokens", json!({ "name": "t", "role": "read", "expires_in_ms": 1, "requests_per_s": 1 })),
+        ("/v1/jobs:forget", json!({ "jobs": "all", "schedule": 1 })),
+        ("/v1/join-tokens", json!({ "uses": 1, "expires_in_ms": 1 })),
+        ("/v1/eval", json!({ "formula": "1", "variables": tagged })),
+        ("/v1/eval", json!({ "formula": "1", "columns": { "a": [1, { "int": 1 }, [1]] }, "variables": tagged })),
+        ("/v1/eval", json!({ "evaluations": [{ "formula": "1", "variables": tagged }], "variables": tagged })),
+        ("/v1/check", json!({ "formula": "1", "variables": tagged })),
+    ]);
+    bodies
+}
+
+/// A whole number within a body, and what its schema says of it.
+struct Number<'a> {
+    /// Where the schema is.
+    schema: String,
+    /// Where the number is.
+    pointer: String,
+    bounds: &'a Map<String, Value>,
+}
+
+struct Document(Value);
+
+impl Document {
+    fn resolve<'a>(&'a self, schema: &'a Value, at: &str) -> (&'a Value, String) {
+        match schema["$ref"].as_str() {
+            Some(target) => self.resolve(self.0.pointer(&target[1..]).unwrap(), target),
+            None => (schema, at.to_owned()),
+        }
+    }
+
+    /// Schemas of which a value fits one, if there are such.
+    fn forms<'a>(&'a self, schema: &'a Value, at: &str) -> Vec<(&'a Value, String)> {
+        let of = |member: &str| {
+            let forms = schema[member].as_array().into_iter().flatten().enumerate();
+            forms.map(|(index, form)| self.resolve(form, &format!("{at}/{member}/{index}"))).collect::<Vec<_>>()
+        };
+        [of("oneOf"), of("anyOf")].concat()
+    }
+
+    /// Whether a value is of a schema's type, as far as it takes to tell forms apart.
+    fn fits(&self, schema: &Value, value: &Value) -> bool {
+        let forms = self.forms(schema, "");
+        if !forms.is_empty() {
+            return forms.iter().any(|(form, _)| self.fits(form, value));
+        }
+        let ty = |ty: &str| {
+            schema["type"] == ty || schema["type"].as_array().is_some_and(|types| types.contains(&ty.into()))
+        };
+        match value {
+            Value::Null => ty("null"),
+            Value::Bool(_) => ty("boolean"),
+            Value::Number(number) => {
+                if number.is_f64() {
+                    ty("number")
+                } else {
+                    ty("integer")
+                }
+            }
+            Value::String(_) => ty("string"),
+            Value::Array(_) => ty("array"),
+            Value::Object(members) => {
+                let required = schema["required"].as_array().cloned().unwrap_or_default();
+                let known = |name: &String| {
+                    schema["properties"].get(name).is_some()
+                        || schema.get("additionalProperties").is_some_and(Value::is_object)
+                };
+                ty("object")
+                    && required.iter().all(|name| members.contains_key(name.as_str().unwrap()))
+                    && members.keys().all(known)
+            }
+        }
+    }
+
+    fn numbers<'a>(&'a self, schema: &'a Value, at: &str, value: &Value, pointer: &str, found: &mut Vec<Number<'a>>) {
+        let (schema, at) = self.resolve(schema, at);
+        for (form, at) in self.forms(schema, &at).into_iter().filter(|(form, _)| self.fits(form, value)) {
+            self.numbers(form, &at, value, pointer, found);
+        }
+        match value {
+            Value::Number(number) if !number.is_f64() && is_integer(schema) => {
+                let bounds = schema.as_object().unwrap();
+                found.push(Number { schema: at, pointer: pointer.to_owned(), bounds });
+            }
+            Value::Array(elements) => {
+                for (index, element) in elements.iter().enumerate() {
+                    let (part, name) = match schema["prefixItems"].get(index) {
+                        Some(part) => (part, format!("prefixItems/{index}")),
+                        None => (&schema["items"], "items".to_owned()),
+                    };
+                    self.numbers(part, &format!("{at}/{name}"), element, &format!("{pointer}/{index}"), found);
+                }
+            }
+            Value::Object(members) => {
+                for (name, member) in members {
+                    let (part, place) = match schema["properties"].get(name) {
+                        Some(part) => (part, format!("properties/{name}")),
+                        None => (&schema["additionalProperties"], "additionalProperties".to_owned()),
+                    };
+                    self.numbers(part, &format!("{at}/{place}"), member, &format!("{pointer}/{name}"), found);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The places of all schemas of whole numbers that a schema leads to.
+    fn schemas(&self, schema: &Value, at: &str, seen: &mut BTreeSet<String>, integers: &mut BTreeSet<String>) {
+        let (schema, at) = self.resolve(schema, at);
+        if !seen.insert(at.clone()) {
+            return;
+        }
+        if is_integer(schema) {
+            integers.insert(at.clone());
+        }
+        for (form, at) in self.forms(schema, &at) {
+            self.schemas(form, &at, seen, integers);
+        }
+        let parts = schema["properties"].as_object().into_iter().flatten();
+        let parts = parts.map(|(name, part)| (format!("properties/{name}"), part));
+        let prefix = schema["prefixItems"].as_array().into_iter().flatten().enumerate();
+        let prefix = prefix.map(|(index, part)| (format!("prefixItems/{index}"), part));
+        let others =
+            ["items", "additionalProperties"].into_iter().filter_map(|name| Some((name.to_owned(), schema.get(name)?)));
+        for (name, part) in parts.chain(prefix).chain(others) {
+            self.schemas(part, &format!("{at}/{name}"), seen, integers);
+        }
+    }
+}
+
+fn is_integer(schema: &Value) -> bool {
+    schema["type"] == "integer" || schema["type"].as_array().is_some_and(|types| types.contains(&"integer".into()))
+}
+
+fn bound(bounds: &Map<String, Value>, name: &str) -> Option<i128> {
+    let bound = bounds.get(name)?;
+    Some(bound.as_i64().map(i128::from).or_else(|| bound.as_u64().map(i128::from)).expect("a whole number"))
+}
+
+/// A body with another number in one place; a number of JSON has any length.
+fn body_with(body: &Value, pointer: &str, number: i128) -> String {
+    let mut body = body.clone();
+    *body.pointer_mut(pointer).unwrap() = "NUMBER".into();
+    body.to_string().replace("\"NUMBER\"", &number.to_string())
+}
+
+#[tokio::test]
+async fn numbers_are_taken_as_far_as_the_document_says() {
+    let folder = tempfile::tempdir().unwrap();
+    let (address, tree) = start(folder.path()).await;
+    let begun = Instant::now();
+    let document = exchange(address, &request("GET", "/openapi.json", &[], "")).await;
+    let document = Document(document.json());
+    let schema_of = |path: &str| {
+        let name = path.replace('/', "~1");
+        let at = format!("/paths/{name}/post/requestBody/content/application~1json/schema");
+        (document.0.pointer(&at).unwrap(), format!("#{at}"))
+    };
+    let (mut seen, mut integers) = (BTreeSet::new(), BTreeSet::new());
+    for (path, item) in document.0["paths"].as_object().unwrap() {
+        if item["post"]["requestBody"]["content"].get("application/json").is_some() {
+            let (schema, at) = schema_of(path);
+            document.schemas(schema, &at, &mut seen, &mut integers);
+        }
+    }
+    let ask = async |path: &str, body: &str| {
+        let answer = exchange(address, &request("POST", path, &[("Content-Type", "application/json")], body)).await;
+        // Another limit, or a job that is not there, is no judgement on a number.
+        let taken = !matches!(answer.status, 400 | 422);
+        assert!(answer.status < 500 && answer.status != 429, "{path} {body}: {answer:?}");
+        (taken, answer)
+    };
+    // What was taken at least once, by the schema and the end of its range.
+    let (mut taken_ends, mut ends) = (BTreeSet::new(), BTreeMap::new());
+    for (path, body) in bodies() {
+        let (schema, at) = schema_of(path);
+        let (as_it_is, answer) = ask(path, &body.to_string()).await;
+        assert!(as_it_is, "{path} {body}: {answer:?}");
+        let mut numbers = Vec::new();
+        document.numbers(schema, &at, &body, "", &mut numbers);
+        for Number { schema, pointer, bounds } in numbers {
+            integers.remove(&schema);
+            let range = (bound(bounds, "minimum"), bound(bounds, "maximum"));
+            // A plain value of JSON is an int or a float, whatever its length.
+            let (inside, outside) = match range {
+                (Some(min), Some(max)) => ([min, max], vec![min - 1, max + 1]),
+                (None, None) => ([-(1 << 100), 1 << 100], vec![]),
+                _ => panic!("{schema} has one bound"),
+            };
+            for end in inside {
+                let text = body_with(&body, &pointer, end);
+                let (taken, answer) = ask(path, &text).await;
+                ends.insert((schema.clone(), end), format!("{path} {text}: {answer:?}"));
+                if taken {
+                    taken_ends.insert((schema.clone(), end));
+                }
+            }
+            for beyond in outside {
+                let text = body_with(&body, &pointer, beyond);
+                let (taken, answer) = ask(path, &text).await;
+                assert!(!taken, "{schema} has no {beyond}: {path} {text}: {answer:?}");
+            }
+        }
+    }
+    assert!(integers.is_empty(), "no body has numbers of {integers:#?}");
+    let refused: Vec<_> = ends.iter().filter(|(end, _)| !taken_ends.contains(end)).collect();
+    assert!(refused.is_empty(), "the document has them, and they are refused: {refused:#?}");
+    assert!(ends.len() >= 40 && begun.elapsed() < 3 * DEADLINE, "{} in {:?}", ends.len(), begun.elapsed());
+    tree.stop().await;
+}
+
+#[tokio::test]
+async fn numbers_of_queries_and_paths_are_taken_as_far_as_the_document_says() {
+    let server = super::start(|_| {}).await;
+    server.fake.add(&super::fake::eval_spec());
+    let document = Document(server.get("/openapi.json").await.json());
+    let mut asked = 0;
+    for (path, item) in document.0["paths"].as_object().unwrap() {
+        for (method, operation) in item.as_object().unwrap() {
+            for parameter in operation["parameters"].as_array().into_iter().flatten() {
+                let (schema, _) = document.resolve(&parameter["schema"], "");
+                let Some(bounds) = schema.as_object().filter(|_| is_integer(schema)) else { continue };
+                let (min, max) = (bound(bounds, "minimum").unwrap(), bound(bounds, "maximum").unwrap());
+                for (number, inside) in [(min - 1, false), (min, true), (max, true), (max + 1, false)] {
+                    // To be let in there takes a second, or a minute.
+                    if inside && path.ends_with("/profile") {
+                        continue;
+                    }
+                    let name = parameter["name"].as_str().unwrap();
+                    let (id, query) = match parameter["in"] == "path" {
+                        true => (number.to_string(), String::new()),
+                        false => ("1".to_owned(), format!("?{name}={number}")),
+                    };
+                    let segments: Vec<String> = path
+                        .split('/')
+                        .map(|segment| match segment.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
+                            Some((_, action)) => format!("{id}{action}"),
+                            None => segment.to_owned(),
+                        })
+                        .collect();
+                    let target = segments.join("/") + &query;
+                    // The job runs: its events would not end.
+                    let headers = [("Last-Event-ID", "9-final"), ("Content-Type", "application/json")];
+                    let body = match &**method {
+                        "put" => r#"{"cron":"@daily","job":{"kind":{"eval":{"formulas":["1"]}}}}"#,
+                        _ if path.starts_with("/v1/jobs:") => r#"{"jobs":"all"}"#,
+                        _ => "",
+                    };
+                    let answer = server.ask(&method.to_uppercase(), &target, &headers, body).await;
+                    assert_eq!(!matches!(answer.status, 400 | 422), inside, "{method} {target}: {answer:?}");
+                    asked += 1;
+                }
+            }
+        }
+    }
+    assert!(asked > 60, "{asked}");
+}

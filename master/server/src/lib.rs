@@ -1,0 +1,10 @@
+//! The master's interfaces for clients: HTTP and gRPC ([`http`]), the dashboard, [`metrics`] and [`profile`]s.
+//!
+//! Handlers authenticate, check ownership and translate. Decisions about jobs belong in `quipu-master-core`.
+
+mod feed;
+pub mod http;
+pub mod metrics;
+pub mod profile;
+mod ui;
+mod web;

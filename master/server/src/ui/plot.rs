@@ -1,0 +1,17 @@
+//! Charts on a page. Their colours come from the styles, and `page.js` saves them.
+
+use maud::{Markup, html};
+use quipu_chart::Chart;
+
+pub(super) fn figure(chart: &Chart) -> Markup {
+    html! {
+        figure.plot {
+            div.scroll tabindex="0" role="group" aria-label="Chart" { (chart.svg()) }
+            figcaption.actions {
+                button type="button" data-save="svg" { "Save as SVG" }
+                button type="button" data-save="png" { "Save as PNG" }
+                button type="button" data-save="csv" data-rows=(chart.csv()) { "Save as CSV" }
+            }
+        }
+    }
+}

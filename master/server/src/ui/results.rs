@@ -1,0 +1,235 @@
+//! A preview of a job's results: the first rows, the reductions, and a plot where one is possible.
+
+use super::plot;
+use super::{Ui, UiState, Who, format, layout};
+use axum::extract::{Extension, Path, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use futures_util::StreamExt;
+use maud::{Markup, html};
+use quipu_api::service::JobView;
+use quipu_chart::{ChartKeys, charts_of};
+use quipu_spec::job::ResultFormat;
+use serde_json::Value;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// A fragment loads nothing by itself: the page that takes it in has the styles.
+const FRAGMENT_POLICY: &str = "default-src 'none'; frame-ancestors 'none'; base-uri 'none'";
+pub(super) const PLOT_ROWS_MAX: u64 = 5_000;
+/// Bytes of results that are read for a plot or a document.
+const WHOLE_BYTES_MAX: usize = 1 << 20;
+/// Bytes of results that are read for their first rows.
+const FIRST_BYTES_MAX: usize = 16 << 10;
+const ROWS_SHOWN_MAX: usize = 20;
+/// How long reading the results may take: they are on the disk.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+pub(super) async fn fragment(State(ui): UiState, Extension(caller): Who, Path(id): Path<String>) -> Response {
+    match ui.job(&caller, &id).await {
+        Ok(view) => {
+            let html = preview(&ui, &view).await;
+            layout::respond(StatusCode::OK, &html, FRAGMENT_POLICY)
+        }
+        Err(error) => (StatusCode::NOT_FOUND, error.message).into_response(),
+    }
+}
+
+pub(super) fn file_name(view: &JobView) -> String {
+    let ending = match view.format {
+        ResultFormat::Csv => "csv",
+        ResultFormat::Ndjson => "ndjson",
+        ResultFormat::Plain => "txt",
+        ResultFormat::Json => "json",
+        ResultFormat::Parquet => "parquet-parts",
+        ResultFormat::Arrow => "arrows",
+    };
+    format!("quipu-job-{}.{ending}", view.id)
+}
+
+pub(super) async fn preview(ui: &Ui, view: &JobView) -> Markup {
+    html! { div.card.results { (shown(ui, view).await) } }
+}
+
+async fn shown(ui: &Ui, view: &JobView) -> Markup {
+    if !view.has_results() {
+        return html! { p.note { "There are no results: the job is " (view.state.name()) "." } };
+    }
+    let keys = chart_keys(ui, view).await;
+    let max = match view.format {
+        ResultFormat::Parquet | ResultFormat::Arrow => {
+            return html! { p.note { "Results in columns are not shown here; download them." } };
+        }
+        ResultFormat::Json => WHOLE_BYTES_MAX,
+        ResultFormat::Csv | ResultFormat::Ndjson if keys.is_some() => WHOLE_BYTES_MAX,
+        _ => FIRST_BYTES_MAX,
+    };
+    let permit = ui.permits.take(Some(&view.namespace)).await;
+    let Ok(Some((bytes, whole))) = timeout(PATIENCE, read(ui, view, max)).await else {
+        return html! { p.note { "The results can't be read here now; download them." } };
+    };
+    let format = view.format;
+    let drawn = permit.run(move || drawn(&bytes, whole, format, keys)).await;
+    drawn.unwrap_or_else(|error| html! { p.error { (error.message) } })
+}
+
+/// The first bytes of results as rows, and as charts where they are whole.
+fn drawn(bytes: &[u8], whole: bool, format: ResultFormat, keys: Option<ChartKeys>) -> Markup {
+    let text = String::from_utf8_lossy(bytes);
+    let rows = match format {
+        ResultFormat::Json => return document(&text),
+        ResultFormat::Ndjson => objects(&text, whole),
+        format => first_lines(&text, whole, format == ResultFormat::Csv),
+    };
+    let keys = keys.filter(|_| whole && text.lines().count() as u64 <= PLOT_ROWS_MAX + 1);
+    match keys.and_then(|keys| charts_of(bytes, format, &keys).ok()) {
+        Some(charts) => html! {
+            @for chart in &charts { (plot::figure(chart)) }
+            details { summary { "The first rows" } (rows) }
+        },
+        None => rows,
+    }
+}
+
+/// What the rows of a job are drawn over, if they are groups or the points of a small sweep.
+async fn chart_keys(ui: &Ui, view: &JobView) -> Option<ChartKeys> {
+    if view.kind == "eval" || view.format == ResultFormat::Json {
+        return None;
+    }
+    let spec = ui.service.job_detail(view.id).await.ok()?.spec;
+    let is_sweep = view.kind == "sweep" && view.rows_total.is_some_and(|rows| (2..=PLOT_ROWS_MAX).contains(&rows));
+    (is_sweep || !spec.by.is_empty()).then(|| ChartKeys::of(&spec))
+}
+
+/// The first bytes of the results, and whether these are all.
+async fn read(ui: &Ui, view: &JobView, max: usize) -> Option<(Vec<u8>, bool)> {
+    let mut bytes = Vec::new();
+    let mut pieces = ui.service.results(view.id).await.ok()?;
+    while let Some(piece) = pieces.next().await {
+        let Ok(piece) = piece else { return Some((bytes, false)) };
+        let room = max - bytes.len();
+        bytes.extend_from_slice(&piece[..piece.len().min(room)]);
+        if piece.len() > room {
+            return Some((bytes, false));
+        }
+    }
+    Some((bytes, true))
+}
+
+/// Whole lines of a text whose end may be missing.
+fn whole_lines(text: &str, whole: bool) -> Vec<&str> {
+    let end = if whole { text.len() } else { text.rfind('\n').map_or(0, |end| end + 1) };
+    text[..end].lines().collect()
+}
+
+fn first_lines(text: &str, whole: bool, header: bool) -> Markup {
+    let lines = whole_lines(text, whole);
+    let max = ROWS_SHOWN_MAX + usize::from(header);
+    let more = !whole || lines.len() > max;
+    html! {
+        @if lines.is_empty() { p.note { "There are no rows." } } @else {
+            @if header { (super::rows::of_csv(&lines.join("\n"), ROWS_SHOWN_MAX)) } @else {
+                pre.listing tabindex="0" role="region" aria-label="First rows" {
+                    code { (lines[..lines.len().min(max)].join("\n")) }
+                }
+            }
+            @if more { p.note { "The first " (ROWS_SHOWN_MAX) " rows." } }
+        }
+    }
+}
+
+fn objects(text: &str, whole: bool) -> Markup {
+    let lines = whole_lines(text, whole);
+    let rows: Vec<serde_json::Map<String, Value>> =
+        lines.iter().take(ROWS_SHOWN_MAX).filter_map(|line| serde_json::from_str(line).ok()).collect();
+    let mut names: Vec<&String> = Vec::new();
+    for name in rows.iter().flat_map(serde_json::Map::keys) {
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    let typed =
+        |value: Option<&Value>| value.map(|value| (cell(value), super::rows::type_of(value))).unwrap_or_default();
+    let rows: Vec<Vec<_>> = rows.iter().map(|row| names.iter().map(|name| typed(row.get(*name))).collect()).collect();
+    html! {
+        @if rows.is_empty() { p.note { "There are no rows." } } @else {
+            (super::rows::table(&names, &rows))
+            @if !whole || lines.len() > ROWS_SHOWN_MAX { p.note { "The first " (rows.len()) " rows." } }
+        }
+    }
+}
+
+fn cell(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Object(error) => {
+            error.get("message").and_then(Value::as_str).map_or_else(|| value.to_string(), Into::into)
+        }
+        value => value.to_string(),
+    }
+}
+
+fn document(text: &str) -> Markup {
+    let parsed: Value = serde_json::from_str(text).unwrap_or_default();
+    let Some(result) = parsed["result"].as_object() else { return first_lines(text, true, false) };
+    let charts = charts_of(text.as_bytes(), ResultFormat::Json, &ChartKeys::default()).unwrap_or_default();
+    let histograms = result.iter().filter(|(_, value)| value.get("edges").is_some());
+    let plain = result.iter().filter(|(_, value)| value.get("edges").is_none());
+    html! {
+        @for chart in charts.iter().filter(|chart| chart.is_histogram()) { (plot::figure(chart)) }
+        @for (name, value) in histograms {
+            p.note {
+                code { (name) }
+                @for (key, word) in [("under", "below"), ("over", "above"), ("nan", "no number")] {
+                    @if let Some(count) = value[key].as_u64().filter(|count| *count > 0) { ", " (format::count(count)) " " (word) }
+                }
+            }
+        }
+        dl.wide-facts.values {
+            div { dt { "rows" } dd { (parsed["rows"].as_u64().map_or_else(|| "–".into(), format::count)) } }
+            @for (name, value) in plain { div { dt { (name) } dd.mono { (reduced(value)) } } }
+        }
+    }
+}
+
+fn reduced(value: &Value) -> Markup {
+    if let Some(rows) = value.as_array() {
+        return html! { ol { @for row in rows { li { (reduced(row)) } } } };
+    }
+    match value.as_object() {
+        Some(extreme) => html! {
+            (extreme.get("value").map_or_else(String::new, cell))
+            @if let Some(row) = extreme.get("row").and_then(Value::as_u64) { span.of { " at row " (format::count(row)) } }
+            @if let Some(inputs) = extreme.get("inputs").and_then(Value::as_object) {
+                @for (name, input) in inputs { span.sub { (name) " = " (cell(input)) } }
+            }
+        },
+        None => html! { (cell(value)) },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{document, first_lines, objects};
+
+    #[test]
+    fn what_came_out_is_text() {
+        let hostile = "<script>alert(1)</script>";
+        let json = serde_json::json!({ "index": 0, "value": hostile, hostile: 1 }).to_string();
+        let reduced = serde_json::json!({ "rows": 1, "result": { hostile: { "value": hostile } } }).to_string();
+        for shown in [
+            objects(&json, true).into_string(),
+            document(&reduced).into_string(),
+            document(hostile).into_string(),
+            first_lines(hostile, true, false).into_string(),
+        ] {
+            assert!(shown.contains("&lt;script&gt;") && !shown.contains("<script"), "{shown}");
+        }
+    }
+
+    #[test]
+    fn line_that_is_cut_off_is_left_out() {
+        let shown = first_lines("1\n2\n3", false, false).into_string();
+        assert!(shown.contains("1\n2<") && !shown.contains('3'), "{shown}");
+    }
+}

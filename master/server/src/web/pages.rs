@@ -1,0 +1,19 @@
+//! What the dashboard shows beside the state of the cluster.
+
+use quipu_master_core::input::uploads::Uploads;
+use quipu_node::config::Shown;
+use quipu_node::live::Live;
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// Returns a file of `docs/` by its path there.
+pub type DocumentFiles = fn(&str) -> Option<Cow<'static, [u8]>>;
+
+/// What the dashboard shows beside what the service knows.
+#[derive(Clone)]
+pub struct PageSources {
+    pub documents: DocumentFiles,
+    /// The configuration in force.
+    pub settings: Live<Vec<Shown>>,
+    pub uploads: Option<Arc<Uploads>>,
+}

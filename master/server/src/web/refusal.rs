@@ -1,0 +1,116 @@
+//! Errors of the API: RFC 9457 problem+json.
+
+use axum::Json;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use quipu_api::api::{PROBLEM_MEDIA_TYPE, Problem};
+use quipu_api::service::{Code, ErrorKind, ServiceError};
+
+/// A refused request, with its status.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    status: StatusCode,
+    error: Box<ServiceError>,
+}
+
+impl Refusal {
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
+        Self::from(ServiceError::new(code, message))
+    }
+
+    pub(crate) fn code(&self) -> Option<Code> {
+        self.error.known_code()
+    }
+
+    pub(crate) fn into_error(self) -> ServiceError {
+        *self.error
+    }
+
+    pub(crate) fn retry_after_s(mut self, seconds: u64) -> Self {
+        self.error.retry_after_s = Some(seconds);
+        self
+    }
+}
+
+impl From<ServiceError> for Refusal {
+    fn from(error: ServiceError) -> Self {
+        let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        Self { status, error: Box::new(error) }
+    }
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        if self.error.kind == ErrorKind::Internal {
+            tracing::error!(code = self.error.code.as_str(), error = self.error.message, "request failed");
+        }
+        self.written()
+    }
+}
+
+impl Refusal {
+    fn written(self) -> Response {
+        let refused = Refused((*self.error).clone());
+        let mut response = (self.status, Json(Problem::new(&self.error, self.status.as_u16()))).into_response();
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_MEDIA_TYPE));
+        if let Some(seconds) = self.error.retry_after_s {
+            headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+        }
+        if self.status == StatusCode::UNAUTHORIZED {
+            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"quipu\""));
+        }
+        // For layers that write the error in another form.
+        response.extensions_mut().insert(refused);
+        response
+    }
+}
+
+/// Leaves the places of a master's files out of an answer: they are no tenant's business. The log has them.
+pub(crate) fn hide_paths(response: Response, data_dir: &str) -> Response {
+    if let Some(Refused(error)) = response.extensions().get()
+        && error.message.contains(data_dir)
+    {
+        return Refusal::from(ServiceError { message: without(&error.message, data_dir), ..error.clone() }).written();
+    }
+    let mut response = response;
+    // Calls of gRPC have it in a header.
+    if let Some(told) = response.headers_mut().get_mut("grpc-message")
+        && let Ok(text) = told.to_str()
+        && text.contains(data_dir)
+        && let Ok(hidden) = HeaderValue::try_from(without(text, data_dir))
+    {
+        *told = hidden;
+    }
+    response
+}
+
+/// A text with "the data folder" in place of each path in it.
+fn without(text: &str, data_dir: &str) -> String {
+    let mut pieces = text.split(data_dir);
+    let mut hidden = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        let rest = piece.find(|c: char| c.is_whitespace() || "(),;:'\"".contains(c)).unwrap_or(piece.len());
+        hidden.push_str("the data folder");
+        hidden.push_str(&piece[rest..]);
+    }
+    hidden
+}
+
+/// The error of a refused request, as an extension of the response.
+#[derive(Clone, Debug)]
+pub(crate) struct Refused(pub(crate) ServiceError);
+
+#[cfg(test)]
+mod tests {
+    use super::without;
+
+    #[test]
+    fn paths_are_left_out_and_the_rest_stays() {
+        let told =
+            "write the upload (/var/lib/quipu/uploads/.part-x): no space; the disk of /var/lib/quipu has 7 bytes";
+        let hidden = "write the upload (the data folder): no space; the disk of the data folder has 7 bytes";
+        assert_eq!(without(told, "/var/lib/quipu"), hidden);
+        assert_eq!(without("nothing", "/var/lib/quipu"), "nothing");
+    }
+}

@@ -1,0 +1,378 @@
+//! Backups: exports a store with its results and uploads as one tar file, and imports it.
+//!
+//! `manifest.json` first, then `records` (frames of table, key and value), then the files of `results` and `uploads`, and
+//! `digests.json` last: the BLAKE3 of each of them. An import is made in a folder of its own and checked against the
+//! digests before it becomes the store of the data folder. It gets a new id, so that leases of the original are not
+//! valid for it.
+
+use super::blobs;
+use super::disk::FolderLock;
+use super::files::{Hashing, sync_folder};
+use super::frames::{read_frame, write_frame};
+use super::kv::{LogKv, View, Writes};
+use super::reads::Reads;
+use super::record::{FORMAT_VERSION, META_KEY, Meta, Table, decode, encode};
+use super::{Layout, Opened, Store, StoreError};
+use crate::upload_names::is_upload_name;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Bytes of records that are committed at once.
+const COMMIT_BYTES: usize = 8 << 20;
+/// Bytes of the manifest, and of the digests, which may be those of millions of files.
+const JSON_BYTES_MAX: u64 = 1 << 30;
+/// Begins the name of the folder in which an import is made.
+pub(super) const STAGING_PREFIX: &str = ".import-";
+
+/// The same of the folder that keeps the files of a [`LiveBackup`].
+pub(super) const LINKS_PREFIX: &str = ".backup-";
+const TAR_BLOCK_BYTES: u64 = 512;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Manifest {
+    format: u8,
+    store: String,
+    last_applied: u64,
+    records: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Transferred {
+    pub records: u64,
+    pub files: u64,
+    /// Bytes of all of these.
+    pub bytes: u64,
+}
+
+/// Writes a data folder that no master uses to a new file. Fails where the folder can't be read or the file can't be
+/// written; no incomplete file is left.
+pub fn export(data_dir: &Path, target: &Path) -> Result<Transferred, StoreError> {
+    let opened = Opened::existing(data_dir)?.checked(data_dir)?;
+    let failed = |error: io::Error| StoreError::io("write the backup", target, error);
+    let folder = match target.parent() {
+        Some(folder) if !folder.as_os_str().is_empty() => folder,
+        _ => Path::new("."),
+    };
+    let mut part = tempfile::NamedTempFile::new_in(folder).map_err(failed)?;
+    let disk = opened.disk.as_ref().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
+    let done = write_archive(&*disk.view(), data_dir, BufWriter::new(part.as_file_mut())).map_err(failed)?;
+    part.as_file().sync_all().map_err(failed)?;
+    part.persist_noclobber(target).map_err(|error| match error.error.kind() {
+        io::ErrorKind::AlreadyExists => StoreError::Exists { path: target.to_owned(), fix: "give a new file" },
+        _ => failed(error.error),
+    })?;
+    sync_folder(folder).map_err(failed)?;
+    Ok(done)
+}
+
+/// The data folder of a running master at one moment: a view of its tables, and second names for its files, which keep them
+/// when their jobs are forgotten. Nothing is copied.
+pub struct LiveBackup {
+    view: Arc<dyn View>,
+    data_dir: PathBuf,
+    links: tempfile::TempDir,
+}
+
+impl LiveBackup {
+    pub fn begin(store: &Store, data_dir: &Path) -> Result<Self, StoreError> {
+        let failed = |error| StoreError::io("keep the files of a backup", data_dir, error);
+        let disk = store.disk.as_ref().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
+        let links = tempfile::Builder::new().prefix(LINKS_PREFIX).tempdir_in(data_dir).map_err(failed)?;
+        link_files(data_dir, links.path()).map_err(failed)?;
+        Ok(Self { view: disk.view(), data_dir: data_dir.to_owned(), links })
+    }
+
+    pub fn write(self, out: impl Write) -> io::Result<Transferred> {
+        // Once more, for the files that came between the first links and the view.
+        link_files(&self.data_dir, self.links.path())?;
+        write_archive(&*self.view, self.links.path(), out)
+    }
+
+    /// Removes the links of backups whose master was killed.
+    pub(super) fn remove_leftovers(data_dir: &Path) -> io::Result<()> {
+        let left = fs::read_dir(data_dir)?
+            .flatten()
+            .filter(|file| file.file_name().to_string_lossy().starts_with(LINKS_PREFIX));
+        left.map(|folder| folder.path()).try_for_each(fs::remove_dir_all)
+    }
+}
+
+fn link_files(data_dir: &Path, links: &Path) -> io::Result<()> {
+    for name in file_names(data_dir)? {
+        let link = links.join(&name);
+        fs::create_dir_all(link.parent().unwrap_or(links))?;
+        match fs::hard_link(data_dir.join(&name), link) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => {}
+            linked => linked?,
+        }
+    }
+    Ok(())
+}
+
+/// Writes these tables, and the results and uploads below `folder`.
+fn write_archive(view: &dyn View, folder: &Path, out: impl Write) -> io::Result<Transferred> {
+    let (mut tar, mut digests) = (tar::Builder::new(out), BTreeMap::new());
+    // The records are read twice, because their length stands before them.
+    let (mut done, mut meta, mut hasher) = (Transferred::default(), Meta::default(), blake3::Hasher::new());
+    each_record(view, |table, key, value| {
+        done.records += 1;
+        done.bytes += (key.len() + value.len()) as u64;
+        if table == Table::Meta {
+            meta = decode(table, value).map_err(io::Error::other)?;
+        }
+        write_frame(&mut hasher, table, key, value)
+    })?;
+    let manifest = Manifest {
+        format: FORMAT_VERSION,
+        store: meta.id.to_string(),
+        last_applied: meta.last_applied,
+        records: done.records,
+    };
+    let manifest = serde_json::to_vec(&manifest)?;
+    append(&mut tar, "manifest.json", manifest.len() as u64, &manifest[..])?;
+    digests.insert("manifest.json".to_owned(), blake3::hash(&manifest).to_hex().to_string());
+
+    let len = hasher.count();
+    append(&mut tar, "records", len, io::empty())?;
+    each_record(view, |table, key, value| write_frame(tar.get_mut(), table, key, value))?;
+    io::copy(&mut io::repeat(0).take(len.next_multiple_of(TAR_BLOCK_BYTES) - len), tar.get_mut())?;
+    digests.insert("records".to_owned(), hasher.finalize().to_hex().to_string());
+
+    for name in file_names(folder)? {
+        done.bytes += add_file(&mut tar, &name, &folder.join(&name), &mut digests)?;
+        done.files += 1;
+    }
+    let digests = serde_json::to_vec(&digests)?;
+    append(&mut tar, "digests.json", digests.len() as u64, &digests[..])?;
+    tar.into_inner()?.flush()?;
+    Ok(done)
+}
+
+fn each_record(view: &dyn View, mut each: impl FnMut(Table, &[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
+    // A store that is made of a backup is a new one, so that nobody has promised anything there.
+    for table in Table::ALL.into_iter().filter(|table| !table.is_of_log()) {
+        let mut outcome = Ok(());
+        let scanned = view.scan(table, &[], &[0xff; 300], &mut |key, value| {
+            outcome = each(table, key, value);
+            Ok(outcome.is_ok())
+        });
+        scanned.map_err(io::Error::other).and(outcome)?;
+    }
+    Ok(())
+}
+
+fn append(tar: &mut tar::Builder<impl Write>, name: &str, len: u64, bytes: impl Read) -> io::Result<()> {
+    let mut header = tar::Header::new_gnu();
+    header.set_size(len);
+    header.set_mode(0o600);
+    tar.append_data(&mut header, name, bytes)
+}
+
+fn add_file(
+    tar: &mut tar::Builder<impl Write>,
+    name: &str,
+    path: &Path,
+    digests: &mut BTreeMap<String, String>,
+) -> io::Result<u64> {
+    let file = File::open(path)?;
+    let len = file.metadata()?.len();
+    let mut reader = Hashing::new(BufReader::new(file).take(len));
+    append(tar, name, len, &mut reader)?;
+    digests.insert(name.to_owned(), reader.digest().to_hex().to_string());
+    Ok(len)
+}
+
+/// The results and uploads of a data folder, as paths from it.
+fn file_names(data_dir: &Path) -> io::Result<Vec<String>> {
+    let (mut names, mut folders) = (Vec::new(), vec!["results".to_owned(), "uploads".to_owned()]);
+    while let Some(folder) = folders.pop() {
+        let files = match fs::read_dir(data_dir.join(&folder)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            files => files?,
+        };
+        for file in files {
+            let file = file?;
+            let name = format!("{folder}/{}", file.file_name().to_string_lossy());
+            if file.file_type()?.is_dir() {
+                folders.push(name);
+            } else if is_file_name(&name) {
+                names.push(name);
+            }
+        }
+    }
+    names.sort();
+    Ok(names)
+}
+
+/// Names that the master gives. Others stay out, and can't lead anywhere.
+fn is_file_name(name: &str) -> bool {
+    match name.split('/').collect::<Vec<_>>()[..] {
+        ["results", job] => blobs::job_of(job).is_some(),
+        ["results", job, digest] => blobs::job_of(job).is_some() && blake3::Hash::from_hex(digest).is_ok(),
+        ["uploads", name] => is_upload_name(name),
+        _ => false,
+    }
+}
+
+/// Makes a data folder of a backup; the folder must not have a store. Fails where the backup is damaged or of another
+/// version, or the folder can't be written; nothing is left of it then.
+pub fn import(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError> {
+    let is_new = !data_dir.exists();
+    let _lock = FolderLock::take(data_dir)?;
+    let imported = import_locked(source, data_dir);
+    if imported.is_err() && is_new {
+        // The folder holds only the lock file; failing to remove it has no effect.
+        let _ = fs::remove_file(data_dir.join("lock")).and_then(|()| fs::remove_dir(data_dir));
+    }
+    imported
+}
+
+/// Imports into a staging folder, and then moves everything to its place: the store last, since without it there is no
+/// data folder.
+fn import_locked(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError> {
+    let failed = |error: io::Error| StoreError::io("make a data folder", data_dir, error);
+    let folders = |data_dir: &Path| {
+        let layout = Layout::new(data_dir);
+        [layout.results(), layout.uploads(), layout.store()]
+    };
+    for folder in folders(data_dir) {
+        match fs::read_dir(&folder).map(|mut files| files.next().is_none()) {
+            Ok(true) => {}
+            Ok(false) => return Err(StoreError::Exists { path: folder, fix: "import into a new data folder" }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(failed(error)),
+        }
+    }
+    for file in fs::read_dir(data_dir).map_err(failed)? {
+        let file = file.map_err(failed)?;
+        if file.file_name().to_string_lossy().starts_with(STAGING_PREFIX) {
+            // Left by an import that was killed: the lock shows that none runs.
+            fs::remove_dir_all(file.path()).map_err(failed)?;
+        }
+    }
+    let staging = tempfile::Builder::new().prefix(STAGING_PREFIX).tempdir_in(data_dir).map_err(failed)?;
+    let imported = import_into(source, staging.path())?;
+    for (from, to) in folders(staging.path()).into_iter().zip(folders(data_dir)) {
+        // An empty folder is replaced.
+        fs::rename(from, to).map_err(failed)?;
+    }
+    sync_folder(data_dir).map_err(failed)?;
+    Ok(imported)
+}
+
+fn import_into(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError> {
+    let failed = |error: io::Error| StoreError::io("write what is imported", data_dir, error);
+    let bad = |problem: String| StoreError::Backup { path: source.to_owned(), problem };
+    let damaged = |error: io::Error| bad(error.to_string());
+    let layout = Layout::new(data_dir);
+    let mut opened = Opened::on_disk_unchecked(data_dir)?;
+    let file = File::open(source).map_err(|error| StoreError::io("read the backup", source, error))?;
+    let mut tar = tar::Archive::new(BufReader::new(file));
+    let (mut manifest, mut expected) = (None::<Manifest>, None::<BTreeMap<String, String>>);
+    let (mut found, mut done) = (BTreeMap::new(), Transferred::default());
+    for entry in tar.entries().map_err(damaged)? {
+        let entry = entry.map_err(damaged)?;
+        let name = entry.path().map_err(damaged)?.to_string_lossy().into_owned();
+        let mut reader = Hashing::new(entry);
+        match name.as_str() {
+            "manifest.json" => manifest = Some(json(&mut reader).map_err(bad)?),
+            "digests.json" => {
+                expected = Some(json(&mut reader).map_err(bad)?);
+                continue;
+            }
+            "records" => {
+                let Some(Manifest { format, .. }) = &manifest else {
+                    return Err(bad("its manifest is missing".into()));
+                };
+                if *format != FORMAT_VERSION {
+                    return Err(bad(format!("it has format {format}, and this quipu reads {FORMAT_VERSION}")));
+                }
+                read_frames(&mut reader, &opened, &mut done, &bad)?;
+            }
+            _ => {
+                if !is_file_name(&name) {
+                    return Err(bad(format!("it has a file {name:.80}, which is none of a store")));
+                }
+                let target = data_dir.join(&name);
+                let folder = target.parent().unwrap_or(data_dir);
+                fs::create_dir_all(folder).map_err(failed)?;
+                let mut file = File::create_new(&target).map_err(failed)?;
+                done.bytes += copy(&mut reader, &mut file).map_err(|(reads, error)| match reads {
+                    true => damaged(error),
+                    false => failed(error),
+                })?;
+                file.sync_all().and_then(|()| sync_folder(folder)).map_err(failed)?;
+                done.files += 1;
+            }
+        }
+        found.insert(name, reader.digest().to_hex().to_string());
+    }
+    let (Some(manifest), Some(expected)) = (manifest, expected) else {
+        return Err(bad("its end is missing".into()));
+    };
+    if found != expected || done.records != manifest.records {
+        return Err(bad("what is in it does not have the digests that it names".into()));
+    }
+    let bytes = opened.kv().get(Table::Meta, META_KEY)?;
+    // A store without any command has no head.
+    let meta = bytes.map_or(Ok(Meta::default()), |bytes| decode(Table::Meta, &bytes))?;
+    if meta.last_applied != manifest.last_applied {
+        return Err(bad(format!("its last command is {}, and should be {}", meta.last_applied, manifest.last_applied)));
+    }
+    let meta = Meta { id: uuid::Uuid::new_v4(), ..meta };
+    let head = Writes::from([((Table::Meta, META_KEY.to_vec()), Some(Bytes::from(encode(&meta))))]);
+    opened.kv().commit(head)?;
+    if let Some(mark) = &mut opened.mark {
+        mark.set(meta.last_applied)?;
+    }
+    for folder in [layout.results(), layout.uploads(), layout.store()] {
+        sync_folder(&folder).map_err(failed)?;
+    }
+    Ok(done)
+}
+
+fn json<T: DeserializeOwned>(reader: &mut impl Read) -> Result<T, String> {
+    let mut text = Vec::new();
+    reader.take(JSON_BYTES_MAX).read_to_end(&mut text).map_err(|error| error.to_string())?;
+    serde_json::from_slice(&text).map_err(|error| error.to_string())
+}
+
+/// Copies; an error comes with `true` if reading failed, not writing.
+fn copy(reader: &mut impl Read, file: &mut File) -> Result<u64, (bool, io::Error)> {
+    let (mut buffer, mut copied) = (vec![0; 64 << 10], 0);
+    loop {
+        let len = match reader.read(&mut buffer) {
+            Ok(0) => return Ok(copied),
+            Ok(len) => len,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Err(error) => return Err((true, error)),
+        };
+        file.write_all(&buffer[..len]).map_err(|error| (false, error))?;
+        copied += len as u64;
+    }
+}
+
+fn read_frames(
+    reader: &mut impl Read,
+    opened: &Opened,
+    done: &mut Transferred,
+    bad: &dyn Fn(String) -> StoreError,
+) -> Result<(), StoreError> {
+    let (mut writes, mut waiting) = (Writes::new(), 0);
+    while let Some((table, key, value)) = read_frame(reader).map_err(bad)? {
+        done.records += 1;
+        done.bytes += (key.len() + value.len()) as u64;
+        waiting += key.len() + value.len();
+        writes.insert((table, key), Some(value.into()));
+        if waiting > COMMIT_BYTES {
+            opened.kv().commit(std::mem::take(&mut writes))?;
+            waiting = 0;
+        }
+    }
+    opened.kv().commit(writes)
+}

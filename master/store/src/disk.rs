@@ -1,0 +1,400 @@
+//! The store's tables on the disk, in fjall; every commit is synced.
+
+use super::frames::Frame;
+use super::garbage::TableGarbage;
+use super::kv::{Each, FrameOrder, Kv, LogKv, Received, View, Writes};
+use super::record::{FORMAT_VERSION, Table, last_number};
+use super::{Layout, StoreError};
+use crate::disk_space::DiskWatch;
+use bytes::Bytes;
+use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Readable, Snapshot};
+use quipu_node::private::own_folder;
+use std::error::Error;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::thread::JoinHandle;
+
+/// Bytes of a table that are kept in memory before they are written as a sorted file.
+const MEMTABLE_BYTES: u64 = 8 << 20;
+/// Bytes of the journals, which a start has to replay at most.
+const JOURNAL_BYTES: u64 = 64 << 20;
+/// Size of the cache for reads.
+const CACHE_BYTES: u64 = 32 << 20;
+/// The file with the format's version.
+const FORMAT_FILE: &str = "format";
+/// The key in [`Table::Member`] that has the number of the present state, if it was received.
+pub const GENERATION_KEY: &[u8] = b"generation";
+
+pub struct DiskKv {
+    database: Database,
+    keyspaces: RwLock<Keyspaces>,
+    /// The last [`Keyspaces::generation`] that was taken.
+    last_generation: AtomicU64,
+    folder: PathBuf,
+    disk: DiskWatch,
+    /// The thread that has last been started to win back room.
+    collector: Mutex<Option<JoinHandle<()>>>,
+}
+
+/// A state has keyspaces of its own: one that takes its place is written beside it.
+#[derive(Clone)]
+struct Keyspaces {
+    generation: u64,
+    /// In the order of [`Table::ALL`].
+    of_tables: Vec<Keyspace>,
+    /// Of the tables with large values.
+    garbage: Arc<[(Table, TableGarbage); 2]>,
+}
+
+impl Keyspaces {
+    fn open(database: &Database, generation: u64) -> fjall::Result<Self> {
+        let open = |table: &Table| open_keyspace(database, &keyspace_name(*table, generation));
+        Ok(Self::new(generation, Table::ALL.iter().map(open).collect::<Result<_, _>>()?))
+    }
+
+    fn new(generation: u64, of_tables: Vec<Keyspace>) -> Self {
+        let garbage =
+            [Table::Shards, Table::Results].map(|table| (table, TableGarbage::new(&of_tables[table as usize])));
+        Self { generation, of_tables, garbage: Arc::new(garbage) }
+    }
+
+    fn of(&self, table: Table) -> &Keyspace {
+        &self.of_tables[table as usize]
+    }
+
+    fn add(&self, batch: &mut OwnedWriteBatch, writes: Writes) {
+        for ((table, key), value) in writes {
+            if let Some((_, garbage)) = self.garbage.iter().find(|(own, _)| *own == table) {
+                garbage.count(&key, value.as_deref());
+            }
+            match value {
+                Some(value) => batch.insert(self.of(table), key, value.as_ref()),
+                None => batch.remove(self.of(table), key),
+            }
+        }
+    }
+}
+
+fn open_keyspace(database: &Database, name: &str) -> fjall::Result<Keyspace> {
+    database.keyspace(name, || KeyspaceCreateOptions::default().max_memtable_size(MEMTABLE_BYTES))
+}
+
+fn keyspace_name(table: Table, generation: u64) -> String {
+    match generation {
+        0 => table.name().to_owned(),
+        _ if table.is_own() => table.name().to_owned(),
+        _ => format!("{}.{generation}", table.name()),
+    }
+}
+
+impl DiskKv {
+    /// Opens the tables in `folder`, which is created where it is missing. The caller holds the data folder's lock.
+    /// Fails where the folder can't be used, or was written by another version.
+    pub fn open(folder: &Path) -> Result<Self, StoreError> {
+        fs::create_dir_all(folder).map_err(|error| StoreError::io("make the store's folder", folder, error))?;
+        check_format(folder)?;
+        let failed = |error: fjall::Error| open_error(folder, &error);
+        let database = Database::builder(folder.join("tables"))
+            .cache_size(CACHE_BYTES)
+            .max_journaling_size(JOURNAL_BYTES)
+            .manual_journal_persist(true)
+            .worker_threads(1)
+            .open()
+            .map_err(failed)?;
+        let own = open_keyspace(&database, Table::Member.name()).map_err(failed)?;
+        let generation = own.get(GENERATION_KEY).map_err(failed)?.map_or(0, |bytes| last_number(&bytes));
+        remove_generations(&database, |found| found != generation).map_err(failed)?;
+        let keyspaces = Keyspaces::open(&database, generation).map_err(failed)?;
+        sync_names(folder)?;
+        let (keyspaces, last_generation) = (RwLock::new(keyspaces), AtomicU64::new(generation));
+        let (disk, collector) = (DiskWatch::new(folder.to_owned(), 0), Mutex::default());
+        Ok(Self { database, keyspaces, last_generation, folder: folder.to_owned(), disk, collector })
+    }
+
+    fn keyspaces(&self) -> RwLockReadGuard<'_, Keyspaces> {
+        self.keyspaces.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn keyspace(&self, table: Table) -> Keyspace {
+        self.keyspaces().of(table).clone()
+    }
+
+    fn trouble(&self, doing: &'static str) -> impl Fn(fjall::Error) -> StoreError {
+        trouble(&self.folder, doing)
+    }
+
+    /// Bytes on the disk, journals included.
+    pub fn disk_bytes(&self) -> Result<u64, StoreError> {
+        self.database.disk_space().map_err(self.trouble("measure the store"))
+    }
+
+    /// Bytes of the journals on the disk, which a start replays.
+    pub fn journal_bytes(&self) -> Result<u64, StoreError> {
+        self.database.journal_disk_space().map_err(self.trouble("measure the store's journals"))
+    }
+
+    /// Rewrites the tables in order and drops overwritten values.
+    pub fn compact(&self) -> Result<(), StoreError> {
+        for keyspace in &self.keyspaces().of_tables {
+            keyspace
+                .rotate_memtable_and_wait()
+                .and_then(|()| keyspace.major_compact())
+                .map_err(self.trouble("compact the store"))?;
+        }
+        Ok(())
+    }
+}
+
+impl Kv for DiskKv {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let value = self.keyspace(table).get(key).map_err(self.trouble("read the store"))?;
+        Ok(value.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError> {
+        scan(self.keyspace(table).range(from..to), each, self.trouble("read the store"))
+    }
+
+    fn commit(&self, writes: Writes) -> Result<(), StoreError> {
+        self.write_batch(writes, Some(durability()))
+    }
+}
+
+impl LogKv for DiskKv {
+    fn write(&self, writes: Writes) -> Result<(), StoreError> {
+        self.write_batch(writes, None)
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        self.database.persist(durability()).map_err(self.trouble("write to the store"))
+    }
+
+    fn view(&self) -> Arc<dyn View> {
+        let keyspaces = self.keyspaces();
+        Arc::new(DiskView {
+            snapshot: self.database.snapshot(),
+            keyspaces: keyspaces.clone(),
+            folder: self.folder.clone(),
+        })
+    }
+
+    fn receive(
+        self: Arc<Self>,
+        next: &mut dyn FnMut() -> Result<Option<Frame>, StoreError>,
+    ) -> Result<Box<dyn Received>, StoreError> {
+        let trouble = self.trouble("write a received state");
+        let generation = self.last_generation.fetch_add(1, Ordering::Relaxed) + 1;
+        let keyspaces = Keyspaces::open(&self.database, generation).map_err(&trouble)?;
+        let received = Box::new(DiskState { kv: Arc::clone(&self), keyspaces });
+        let (mut order, mut pending) = (FrameOrder::default(), next()?);
+        while let Some((table, ..)) = pending {
+            let mut ingestion = received.keyspaces.of(table).start_ingestion().map_err(&trouble)?;
+            while let Some((_, key, value)) = pending.take_if(|(found, ..)| *found == table) {
+                order.check(table, &key)?;
+                ingestion.write(key, value).map_err(&trouble)?;
+                pending = next()?;
+            }
+            ingestion.finish().map_err(&trouble)?;
+        }
+        sync_names(&self.folder)?;
+        Ok(received)
+    }
+}
+
+/// A state in keyspaces of its own.
+struct DiskState {
+    kv: Arc<DiskKv>,
+    /// After it was installed, those whose place it took.
+    keyspaces: Keyspaces,
+}
+
+impl Received for DiskState {
+    fn install(mut self: Box<Self>, writes: Writes) -> Result<(), StoreError> {
+        let kv = Arc::clone(&self.kv);
+        let mut present = kv.keyspaces.write().unwrap_or_else(PoisonError::into_inner);
+        let mut batch = kv.database.batch().durability(Some(durability()));
+        // Their files are there by now.
+        self.keyspaces = Keyspaces::new(self.keyspaces.generation, self.keyspaces.of_tables.clone());
+        self.keyspaces.add(&mut batch, writes);
+        batch.insert(self.keyspaces.of(Table::Member), GENERATION_KEY, self.keyspaces.generation.to_be_bytes());
+        batch.commit().map_err(kv.trouble("install a received state"))?;
+        std::mem::swap(&mut *present, &mut self.keyspaces);
+        Ok(())
+    }
+}
+
+impl Drop for DiskState {
+    fn drop(&mut self) {
+        // Whoever still reads them has their files until then.
+        let over = self.keyspaces.generation;
+        if let Err(error) = remove_generations(&self.kv.database, |found| found == over) {
+            tracing::warn!(error = %problem(&error), "remove a state that is over; the next start does it");
+        }
+    }
+}
+
+impl DiskKv {
+    fn write_batch(&self, writes: Writes, durability: Option<PersistMode>) -> Result<(), StoreError> {
+        let mut batch = self.database.batch().durability(durability);
+        let keyspaces = self.keyspaces();
+        keyspaces.add(&mut batch, writes);
+        batch.commit().map_err(self.trouble("write to the store"))?;
+        drop(keyspaces);
+        self.collect_garbage(false);
+        Ok(())
+    }
+
+    /// Begins to win back room, if that is due and not under way.
+    pub(super) fn collect_garbage(&self, is_awaited: bool) {
+        let garbage = Arc::clone(&self.keyspaces().garbage);
+        let mut collector = self.collector.lock().unwrap_or_else(PoisonError::into_inner);
+        if collector.as_ref().is_none_or(JoinHandle::is_finished) {
+            *collector = garbage.iter().find_map(|(_, garbage)| garbage.collect(&self.disk, is_awaited));
+        }
+    }
+
+    /// Waits until the room that is being won back is.
+    pub(super) fn finish_collecting(&self) {
+        let collector = self.collector.lock().unwrap_or_else(PoisonError::into_inner).take();
+        // A panic of the thread was logged where it happened.
+        let _ = collector.map(JoinHandle::join);
+    }
+}
+
+impl Drop for DiskKv {
+    fn drop(&mut self) {
+        self.finish_collecting();
+    }
+}
+
+struct DiskView {
+    snapshot: Snapshot,
+    keyspaces: Keyspaces,
+    folder: PathBuf,
+}
+
+impl View for DiskView {
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError> {
+        let range = self.snapshot.range(self.keyspaces.of(table), from..to);
+        scan(range, each, trouble(&self.folder, "read the store"))
+    }
+}
+
+fn scan(range: fjall::Iter, each: Each<'_>, trouble: impl Fn(fjall::Error) -> StoreError) -> Result<(), StoreError> {
+    for guard in range {
+        let (key, value) = guard.into_inner().map_err(&trouble)?;
+        if !each(&key, &value)? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Removes the keyspaces of states that are none any more, or not yet.
+fn remove_generations(database: &Database, is_over: impl Fn(u64) -> bool) -> fjall::Result<()> {
+    for name in database.list_keyspace_names() {
+        let (table, generation) = match name.split_once('.') {
+            Some((table, generation)) => (table, generation.parse().ok()),
+            None => (&*name, Some(0)),
+        };
+        // Others may belong to a later version.
+        let is_ours = Table::ALL.into_iter().any(|known| known.name() == table && !known.is_own());
+        if is_ours && generation.is_some_and(&is_over) {
+            database.delete_keyspace(open_keyspace(database, &name)?)?;
+        }
+    }
+    Ok(())
+}
+
+/// fjall syncs the contents of its folders, but not the names of the folders that it makes for its keyspaces.
+fn sync_names(folder: &Path) -> Result<(), StoreError> {
+    for made in [folder.join("tables/keyspaces"), folder.join("tables")] {
+        super::files::sync_folder(&made).map_err(|error| StoreError::io("sync a folder of the store", &made, error))?;
+    }
+    Ok(())
+}
+
+fn trouble(folder: &Path, doing: &'static str) -> impl Fn(fjall::Error) -> StoreError {
+    let folder = folder.to_owned();
+    move |error| match error {
+        // An error that does not come from the system means damaged data.
+        fjall::Error::Storage(ref inner) if inner.source().is_none() => {
+            StoreError::Corrupt { table: "all", problem: format!("{inner:?}") }
+        }
+        error => StoreError::io(doing, &folder, problem(&error)),
+    }
+}
+
+/// How far a commit goes before it is acknowledged: onto the disk. The tests with power cuts also build a version with
+/// the feature `unsafe-no-sync`, which must lose data.
+fn durability() -> PersistMode {
+    if cfg!(feature = "unsafe-no-sync") { PersistMode::Buffer } else { PersistMode::SyncData }
+}
+
+/// Refuses a folder of another format, and writes the version into a new one.
+fn check_format(folder: &Path) -> Result<(), StoreError> {
+    let path = folder.join(FORMAT_FILE);
+    let ours = format!("quipu store {FORMAT_VERSION}\n");
+    match fs::read_to_string(&path) {
+        Ok(found) if found == ours => Ok(()),
+        Ok(found) => Err(StoreError::Format {
+            path: folder.to_owned(),
+            found: found.trim().trim_start_matches("quipu store ").chars().take(40).collect(),
+        }),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound && !folder.join("tables").exists() => {
+            super::files::write_durably(&path, ours.as_bytes())
+        }
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            Err(StoreError::Format { path: folder.to_owned(), found: "none (its file `format` is missing)".into() })
+        }
+        Err(error) => Err(StoreError::io("read the store's format", path, error)),
+    }
+}
+
+fn open_error(folder: &Path, error: &fjall::Error) -> StoreError {
+    match error {
+        fjall::Error::Locked => StoreError::Locked { path: folder.to_owned() },
+        fjall::Error::InvalidVersion(version) => {
+            StoreError::Format { path: folder.to_owned(), found: format!("{version:?} of its tables") }
+        }
+        fjall::Error::Io(error) => StoreError::io("open the store", folder, error),
+        error => StoreError::Corrupt { table: "all", problem: format!("{error:?}") },
+    }
+}
+
+fn problem(error: &fjall::Error) -> String {
+    match error {
+        fjall::Error::Io(error) => error.to_string(),
+        fjall::Error::Poisoned => "an earlier write failed".into(),
+        error => format!("{error:?}"),
+    }
+}
+
+/// The lock on a data folder; it is released with the value, or with the process.
+#[derive(Debug)]
+pub struct FolderLock {
+    _file: File,
+}
+
+impl FolderLock {
+    /// Takes the lock, and creates the folder where it is missing. Fails with [`StoreError::Locked`] where another
+    /// process has it.
+    pub fn take(data_dir: &Path) -> Result<Self, StoreError> {
+        own_folder(data_dir, Layout::has)
+            .map_err(|error| StoreError::Open { path: data_dir.to_owned(), problem: error.to_string() })?;
+        let path = data_dir.join("lock");
+        let file = File::options()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(&path)
+            .map_err(|error| StoreError::io("open the data folder's lock", &path, error))?;
+        match file.try_lock() {
+            Ok(()) => Ok(Self { _file: file }),
+            Err(fs::TryLockError::WouldBlock) => Err(StoreError::Locked { path: data_dir.to_owned() }),
+            Err(fs::TryLockError::Error(error)) => Err(StoreError::io("lock the data folder", path, error)),
+        }
+    }
+}

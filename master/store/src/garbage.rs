@@ -1,0 +1,128 @@
+//! Wins back the room of large values that were removed: partials of groups, and results of reductions.
+//!
+//! fjall drops them when it compacts their level, which it may not do for gigabytes to come. Until then one tenant's jobs that are
+//! long forgotten would take the disk from everybody.
+
+use crate::disk_space::DiskWatch;
+use fjall::Keyspace;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// Less is left to fjall.
+const GARBAGE_BYTES_MIN: u64 = 32 << 20;
+/// More than a record takes in a file beside its value.
+const RECORD_BYTES: u64 = 64;
+/// A smaller value hardly ever takes the place of a large one, and finding that out would cost each commit a read.
+const LARGE_VALUE_BYTES: usize = 64 << 10;
+const FLUSH_PATIENCE: Duration = Duration::from_secs(10);
+/// No record has a key of one byte.
+const NO_KEY: [u8; 1] = [0xff];
+
+/// What is known of the bytes in the files of a table.
+pub(super) struct TableGarbage {
+    keyspace: Keyspace,
+    /// At least those of its records.
+    live: AtomicU64,
+    /// Those of the values that were removed since it was last compacted.
+    removed: AtomicU64,
+}
+
+impl TableGarbage {
+    pub(super) fn new(keyspace: &Keyspace) -> Self {
+        Self { keyspace: keyspace.clone(), live: keyspace.disk_space().into(), removed: 0.into() }
+    }
+
+    /// Counts a write, before it is made.
+    pub(super) fn count(&self, key: &[u8], value: Option<&[u8]>) {
+        let bytes = |len: u64| len + RECORD_BYTES;
+        let is_asked = value.is_none_or(|value| value.len() > LARGE_VALUE_BYTES);
+        let old = is_asked.then(|| self.keyspace.size_of(key).ok().flatten()).flatten();
+        let (old, new) = (old.map_or(0, |len| bytes(len.into())), value.map_or(0, |value| bytes(value.len() as u64)));
+        self.removed.fetch_add(old, Ordering::Relaxed);
+        self.live.update(Ordering::Relaxed, Ordering::Relaxed, |live| (live + new).saturating_sub(old));
+    }
+
+    /// Begins to compact the table if most of it is garbage, and the disk has room for a copy of the rest. Where somebody
+    /// waits for room, a large value that was removed is enough.
+    pub(super) fn collect(&self, disk: &DiskWatch, is_awaited: bool) -> Option<JoinHandle<()>> {
+        let (live, removed) = (self.live.load(Ordering::Relaxed), self.removed.load(Ordering::Relaxed));
+        let is_most = || self.keyspace.disk_space().saturating_sub(live) >= live.max(GARBAGE_BYTES_MIN);
+        let is_due = (removed >= GARBAGE_BYTES_MIN && is_most() || is_awaited && removed > LARGE_VALUE_BYTES as u64)
+            && disk.room().is_some_and(|room| room.free_bytes / 2 > live + GARBAGE_BYTES_MIN);
+        let keyspace = is_due.then(|| self.keyspace.clone())?;
+        self.removed.store(0, Ordering::Relaxed);
+        let work = move || {
+            if let Err(error) = compact(&keyspace) {
+                tracing::warn!(?error, table = %keyspace.name(), "win back the room of what was removed");
+            }
+        };
+        std::thread::Builder::new().name("store-garbage".into()).spawn(work).ok()
+    }
+}
+
+fn compact(keyspace: &Keyspace) -> fjall::Result<()> {
+    flush(keyspace)?;
+    keyspace.major_compact()?;
+    flush(keyspace)
+}
+
+/// Writes what is in memory to a file. fjall lets go of old values and files then, of those that are older than its last two
+/// writes.
+fn flush(keyspace: &Keyspace) -> fjall::Result<()> {
+    keyspace.remove(NO_KEY)?;
+    keyspace.remove(NO_KEY)?;
+    keyspace.rotate_memtable()?;
+    // fjall's own wait has no end where a write has failed.
+    let begun = Instant::now();
+    while keyspace.sealed_memtable_count() > 0 && begun.elapsed() < FLUSH_PATIENCE {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::disk::DiskKv;
+    use crate::kv::Kv;
+    use crate::record::Table;
+    use bytes::Bytes;
+
+    const VALUE_BYTES: usize = 12 << 20;
+
+    fn bytes_below(path: &std::path::Path) -> u64 {
+        match std::fs::read_dir(path) {
+            Ok(entries) => entries.flatten().map(|entry| bytes_below(&entry.path())).sum(),
+            Err(_) => path.metadata().map_or(0, |file| file.len()),
+        }
+    }
+
+    #[test]
+    fn files_of_removed_values_are_gone_and_others_stay() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let kv = DiskKv::open(folder.path()).expect("opens");
+        let value = Bytes::from(vec![7; VALUE_BYTES]);
+        let write = |(job, value): (u64, Option<Bytes>)| ((Table::Results, job.to_be_bytes().to_vec()), value);
+        for job in 0..8 {
+            kv.commit([write((job, Some(value.clone())))].into()).expect("written");
+        }
+        kv.compact().expect("all is in files");
+        kv.commit((1..8).map(|job| write((job, None))).collect()).expect("removed");
+        kv.finish_collecting();
+        let left = bytes_below(&folder.path().join("tables/keyspaces"));
+        assert!(left / VALUE_BYTES as u64 == 1, "{left} bytes are left");
+        kv.commit([write((9, Some(value.clone())))].into()).expect("written");
+        kv.compact().expect("all is in files");
+        kv.commit([write((9, None))].into()).expect("removed");
+        for (is_awaited, values) in [(false, 2), (true, 1)] {
+            kv.collect_garbage(is_awaited);
+            kv.finish_collecting();
+            let left = bytes_below(&folder.path().join("tables/keyspaces"));
+            assert!((left / VALUE_BYTES as u64).min(2) == values, "{left} bytes are left");
+        }
+        drop(kv);
+        let kv = DiskKv::open(folder.path()).expect("opens again");
+        let read = |job: u64| kv.get(Table::Results, &job.to_be_bytes()).expect("reads");
+        assert!(read(0) == Some(value) && read(1).is_none());
+    }
+}

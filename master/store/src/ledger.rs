@@ -1,0 +1,321 @@
+//! The ledger of what is stored for each namespace, so that none takes the place of all others. Bytes are charged before
+//! they are taken: the quota of the namespace first, then the room on the disk.
+
+use crate::disk_space::{DiskPromise, DiskWatch};
+use crate::memory::MemoryLedger;
+use quipu_api::service::{Code, ServiceError};
+use quipu_calc::budget::{ByteBudget, Charge};
+use quipu_node::config::{LimitsConfig, NamespaceQuota};
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::{JobId, ScheduleId};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The job log writes a record to its journal and to its tables.
+pub const RECORD_COPIES: u64 = 2;
+
+/// Kinds of stored data that count against a namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoredKind {
+    /// Results, for as long as their jobs are kept.
+    Results,
+    /// Tables, counted for each namespace that has sent them.
+    Uploads,
+    /// Specs of recurring jobs: they are in the job log, and in memory.
+    Schedules,
+}
+
+impl StoredKind {
+    /// Every kind.
+    pub const ALL: [Self; 3] = [Self::Results, Self::Uploads, Self::Schedules];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Results => "results",
+            Self::Uploads => "uploads",
+            Self::Schedules => "schedules",
+        }
+    }
+
+    /// The key of its limit for namespaces without a quota of their own.
+    fn limit(self) -> &'static str {
+        match self {
+            Self::Results => "limits.namespace_result_bytes_max",
+            Self::Uploads => "limits.namespace_upload_bytes_max",
+            Self::Schedules => "limits.namespace_schedule_bytes_max",
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct ByteLedger {
+    disk: DiskWatch,
+    memory: Arc<MemoryLedger>,
+    inner: Mutex<LedgerState>,
+}
+
+#[derive(Debug, Default)]
+struct LedgerState {
+    quotas: Quotas,
+    accounts: BTreeMap<Namespace, Account>,
+    /// Files of results.
+    results: BTreeMap<JobId, Charge>,
+    /// Results of reductions, and before them large partials, which are records of the job log.
+    documents: BTreeMap<JobId, StorageRoom>,
+    schedules: BTreeMap<ScheduleId, (Namespace, Charge)>,
+}
+
+/// Limits of the bytes that namespaces store.
+#[derive(Debug, Default)]
+struct Quotas {
+    /// The limits of namespaces that are not named, in the order of [`StoredKind::ALL`].
+    unnamed: [u64; StoredKind::ALL.len()],
+    named: BTreeMap<Namespace, NamespaceQuota>,
+}
+
+/// The stored bytes of a namespace.
+#[derive(Debug)]
+struct Account {
+    all: Arc<ByteBudget>,
+    /// Parts of it, in the order of [`StoredKind::ALL`].
+    kinds: [Arc<ByteBudget>; StoredKind::ALL.len()],
+}
+
+impl Account {
+    /// Whether there is a charge, which then holds its budget, too. An empty one may still take over others.
+    fn is_charged(&self) -> bool {
+        self.kinds.iter().any(|kind| Arc::strong_count(kind) > 1)
+    }
+}
+
+/// Room on the disk for bytes that are about to be written.
+#[derive(Debug, Default)]
+pub struct StorageRoom {
+    _promise: DiskPromise,
+    charge: Option<Charge>,
+}
+
+impl StorageRoom {
+    /// Whether it is room for a file: what goes into the job log has none there.
+    pub fn is_charged(&self) -> bool {
+        self.charge.is_some()
+    }
+
+    /// The bytes are written: from now on the disk itself counts them, and this does for their namespace.
+    pub fn written(self) -> Option<Charge> {
+        self.charge
+    }
+}
+
+impl Quotas {
+    fn max(&self, namespace: &Namespace, kind: StoredKind) -> u64 {
+        let own = self.named.get(namespace).and_then(|quota| match kind {
+            StoredKind::Results => quota.result_bytes_max,
+            StoredKind::Uploads => quota.upload_bytes_max,
+            StoredKind::Schedules => quota.schedule_bytes_max,
+        });
+        own.unwrap_or(self.unnamed[kind as usize])
+    }
+}
+
+impl LedgerState {
+    fn account(&mut self, namespace: &Namespace) -> &Account {
+        if !self.accounts.contains_key(namespace) {
+            // Namespaces come and go: those that store nothing any more make room for the new one.
+            self.accounts.retain(|_, account| account.is_charged());
+            let all = ByteBudget::new("limits.disk_free_min_bytes", u64::MAX);
+            let kinds = StoredKind::ALL.map(|kind| all.part(kind.limit(), self.quotas.max(namespace, kind)));
+            self.accounts.insert(namespace.clone(), Account { all, kinds });
+        }
+        &self.accounts[namespace]
+    }
+}
+
+impl ByteLedger {
+    /// An empty ledger.
+    pub fn new(disk: DiskWatch, limits: &LimitsConfig, namespaces: &BTreeMap<Namespace, NamespaceQuota>) -> Self {
+        let ledger = Self { disk, memory: Arc::new(MemoryLedger::from(limits)), inner: Mutex::default() };
+        ledger.set_quotas(limits, namespaces);
+        ledger
+    }
+
+    fn lock(&self) -> MutexGuard<'_, LedgerState> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn disk(&self) -> &DiskWatch {
+        &self.disk
+    }
+
+    pub fn memory(&self) -> &Arc<MemoryLedger> {
+        &self.memory
+    }
+
+    /// From now on namespaces may store so much. What they have stays.
+    pub fn set_quotas(&self, limits: &LimitsConfig, namespaces: &BTreeMap<Namespace, NamespaceQuota>) {
+        let LedgerState { quotas, accounts, .. } = &mut *self.lock();
+        let unnamed =
+            [limits.namespace_result_bytes_max, limits.namespace_upload_bytes_max, limits.namespace_schedule_bytes_max];
+        *quotas = Quotas { unnamed, named: namespaces.clone() };
+        for (namespace, account) in accounts {
+            for kind in StoredKind::ALL {
+                account.kinds[kind as usize].set_max(quotas.max(namespace, kind));
+            }
+        }
+    }
+
+    /// Takes room for bytes of a namespace, before they are fetched and written. Errors: [`Code::NamespaceStorage`]
+    /// over the quota; [`Code::DiskFull`] where only the disk has no room, which passes.
+    pub fn room(&self, namespace: &Namespace, kind: StoredKind, bytes: u64) -> Result<StorageRoom, ServiceError> {
+        let mut inner = self.lock();
+        let account = inner.account(namespace);
+        let held = account.all.used();
+        let charge = account.kinds[kind as usize].charge(bytes).map_err(|over| {
+            let (kind, used, max, limit) = (kind.name(), over.used, over.max, over.limit);
+            let message = format!(
+                "the {kind} of namespace {namespace} take {used} bytes, and {bytes} more are over its quota of {max} \
+                 ({limit}, or that of namespaces.{namespace})"
+            );
+            ServiceError::new(Code::NamespaceStorage, message)
+        })?;
+        let promise = match kind {
+            StoredKind::Results | StoredKind::Uploads => self.disk.promise(bytes, held)?,
+            StoredKind::Schedules => DiskPromise::default(),
+        };
+        Ok(StorageRoom { _promise: promise, charge: Some(charge) })
+    }
+
+    /// Counts what was there when the master was started, whatever the quota is now.
+    pub fn found(&self, namespace: &Namespace, kind: StoredKind, bytes: u64) -> Option<Charge> {
+        let mut inner = self.lock();
+        let budget = &inner.account(namespace).kinds[kind as usize];
+        let max = budget.max();
+        budget.set_max(u64::MAX);
+        let charge = budget.charge(bytes);
+        budget.set_max(max);
+        charge.ok()
+    }
+
+    /// Bytes of a job's results are in its file: they count until that is removed.
+    pub fn results_written(&self, job: JobId, charge: Charge) {
+        match self.lock().results.entry(job) {
+            Entry::Occupied(mut file) => file.get_mut().absorb(charge),
+            Entry::Vacant(none) => drop(none.insert(charge)),
+        }
+    }
+
+    /// The file of a job's results was cut to this length.
+    pub fn results_cut(&self, job: JobId, bytes: u64) {
+        if let Some(file) = self.lock().results.get_mut(&job) {
+            file.shrink_to(bytes);
+        }
+    }
+
+    /// The results of a job take so many bytes, whatever was counted before.
+    pub fn results_found(&self, job: JobId, namespace: &Namespace, bytes: u64) {
+        self.results_removed(job);
+        if let Some(charge) = self.found(namespace, StoredKind::Results, bytes) {
+            self.results_written(job, charge);
+        }
+    }
+
+    /// The file of a job's results is gone.
+    pub fn results_removed(&self, job: JobId) {
+        self.lock().results.remove(&job);
+    }
+
+    /// Whether there is room for a large record of the job log. Errors: as [`Self::room`].
+    pub fn check_record(&self, namespace: &Namespace, bytes: u64) -> Result<(), ServiceError> {
+        let _charged = self.room(namespace, StoredKind::Results, bytes)?;
+        self.disk.promise((RECORD_COPIES - 1) * bytes, 0).map(drop)
+    }
+
+    /// A job's records in the job log take so many bytes, whatever was counted before; they count until it is forgotten.
+    /// As much room is kept for the copy that the log makes when it compacts them.
+    pub fn document_found(&self, job: JobId, namespace: &Namespace, bytes: u64) {
+        self.document_removed(job);
+        let charge = self.found(namespace, StoredKind::Results, bytes);
+        self.lock().documents.insert(job, StorageRoom { _promise: self.disk.set_aside(bytes), charge });
+    }
+
+    /// The bytes of such a record; 0 for one that is too small to count.
+    pub fn document_bytes(&self, job: JobId) -> u64 {
+        self.lock().documents.get(&job).and_then(|room| room.charge.as_ref()).map_or(0, Charge::bytes)
+    }
+
+    pub fn document_removed(&self, job: JobId) {
+        self.lock().documents.remove(&job);
+    }
+
+    /// The jobs that have one.
+    pub fn documents(&self) -> Vec<JobId> {
+        self.lock().documents.keys().copied().collect()
+    }
+
+    /// A schedule is in the job log: it counts until it is removed.
+    pub fn schedule_added(&self, schedule: ScheduleId, namespace: Namespace, charge: Charge) {
+        self.lock().schedules.entry(schedule).or_insert((namespace, charge));
+    }
+
+    pub fn schedule_removed(&self, schedule: ScheduleId) {
+        self.lock().schedules.remove(&schedule);
+    }
+
+    pub fn schedules(&self, namespace: Option<&Namespace>) -> Vec<ScheduleId> {
+        let inner = self.lock();
+        let seen = inner.schedules.iter().filter(|(_, (owner, _))| namespace.is_none_or(|wanted| wanted == owner));
+        seen.map(|(schedule, _)| *schedule).collect()
+    }
+
+    /// Bytes that each namespace stores, in the order of [`StoredKind::ALL`].
+    pub fn stored(&self) -> Vec<(Namespace, [u64; StoredKind::ALL.len()])> {
+        let inner = self.lock();
+        let accounts = inner.accounts.iter();
+        accounts.map(|(name, account)| (name.clone(), account.kinds.each_ref().map(|kind| kind.used()))).collect()
+    }
+}
+
+impl Default for ByteLedger {
+    /// The ledger of an embedded master, which stores nothing.
+    fn default() -> Self {
+        let ledger = Self::new(DiskWatch::default(), &LimitsConfig::default(), &BTreeMap::new());
+        Self { memory: Arc::default(), ..ledger }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_namespace_keeps_to_its_quota_and_what_was_found_counts() {
+        let [small, other] = ["small", "other"].map(|name| name.parse::<Namespace>().expect("a name"));
+        let quota = |bytes| NamespaceQuota { result_bytes_max: Some(bytes), ..NamespaceQuota::default() };
+        let limits = LimitsConfig { namespace_upload_bytes_max: 50, ..LimitsConfig::default() };
+        let ledger = ByteLedger::new(DiskWatch::default(), &limits, &BTreeMap::from([(small.clone(), quota(100))]));
+        let results = |namespace, bytes| ledger.room(namespace, StoredKind::Results, bytes);
+        let first = results(&small, 80).expect("room").written().expect("charged");
+        ledger.results_written(JobId(1), first);
+        let refused = results(&small, 30).expect_err("over its quota");
+        assert_eq!(refused.code, "namespace_storage");
+        assert!(refused.message.contains("quota of 100"), "{}", refused.message);
+        assert!(results(&other, 1 << 30).is_ok(), "another one has its own");
+        assert!(ledger.room(&other, StoredKind::Uploads, 51).is_err());
+        ledger.results_cut(JobId(1), 60);
+        assert!(results(&small, 30).is_ok(), "room that is not written to comes back");
+        let found = ledger.found(&small, StoredKind::Results, 70).expect("it is there");
+        ledger.results_written(JobId(2), found);
+        assert_eq!(ledger.stored(), [(other.clone(), [0; 3]), (small.clone(), [130, 0, 0])]);
+        ledger.results_removed(JobId(2));
+        let third = "third".parse::<Namespace>().expect("a name");
+        assert!(results(&third, 1).is_ok());
+        assert_eq!(
+            ledger.stored(),
+            [(small.clone(), [60, 0, 0]), (third.clone(), [0; 3])],
+            "who stores nothing is forgotten"
+        );
+        ledger.set_quotas(&limits, &BTreeMap::from([(small.clone(), quota(61))]));
+        assert!(results(&small, 1).is_ok() && results(&small, 2).is_err(), "a quota may change");
+    }
+}

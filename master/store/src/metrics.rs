@@ -1,0 +1,28 @@
+//! Metrics of commits.
+
+use crate::histogram::{AtomicHistogram, Buckets};
+use prometheus_client::registry::Registry;
+
+#[derive(Clone, Debug)]
+pub struct StoreMetrics {
+    /// Time of a commit, until it is on the disk.
+    pub commit: AtomicHistogram,
+    pub commit_commands: AtomicHistogram,
+}
+
+impl Default for StoreMetrics {
+    fn default() -> Self {
+        Self { commit: AtomicHistogram::new(Buckets::LATENCY), commit_commands: AtomicHistogram::new(Buckets::COUNT) }
+    }
+}
+
+impl StoreMetrics {
+    pub fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "quipu_store_commit_seconds",
+            "Time of a commit of the job log, until it is on the disk",
+            self.commit.clone(),
+        );
+        registry.register("quipu_store_commit_commands", "Commands that share a commit", self.commit_commands.clone());
+    }
+}

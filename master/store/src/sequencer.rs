@@ -1,0 +1,292 @@
+//! Orders commands and makes them durable. With one master a thread does that; a replicated log can take its place
+//! without a change to the commands.
+
+use super::StoreError;
+use super::apply::{Applied, Changes, apply};
+use super::command::{Command, CommandOutcome, LogEntry};
+use super::files::HighWater;
+use super::kv::Kv;
+use super::record::Meta;
+use crate::disk_space::DiskWatch;
+use crate::metrics::StoreMetrics;
+use futures_util::future::BoxFuture;
+use quipu_spec::ids::JobId;
+use std::collections::VecDeque;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// Commands of one commit at most; others wait for the next one.
+const GROUP_COMMANDS_MAX: usize = 20_000;
+/// Bytes of one commit at most, unless a single command is larger.
+const GROUP_BYTES_MAX: usize = 16 << 20;
+/// How often the disk is looked at while a commit waits for room.
+const ROOM_PERIOD: Duration = Duration::from_millis(200);
+
+/// Called with the outcomes of proposed commands, in their order. It must not propose anything itself.
+pub type Decided = Box<dyn FnOnce(Result<Vec<CommandOutcome>, StoreError>) + Send>;
+
+/// Called with changes after they are durable and before their proposers are told.
+pub type Observer = Arc<dyn Fn(&Changes) + Send + Sync>;
+
+pub trait Sequencer: Send + Sync {
+    /// Proposes commands, which are decided in their order and made durable together.
+    fn propose(&self, commands: Vec<Command>, decided: Decided);
+    /// Bytes of commands that are not decided yet.
+    fn waiting_bytes(&self) -> usize;
+    /// Why the sequencer has stopped, if it has.
+    fn trouble(&self) -> Option<StoreError>;
+    /// As [`Store::confirm_lead`](super::Store::confirm_lead). The only master always leads.
+    fn confirm_lead(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async { Ok(()) })
+    }
+    /// As [`Store::limit_features`](super::Store::limit_features).
+    fn limit_features(&self, _level: u32) {}
+    /// The level that commands may need.
+    fn feature_level(&self) -> u32 {
+        super::wire::FEATURE_LEVEL
+    }
+}
+
+pub(super) struct State {
+    pub kv: Arc<dyn Kv>,
+    pub meta: Meta,
+    /// Unix time of this machine.
+    pub machine_ms: Box<dyn Fn() -> u64 + Send + Sync>,
+    /// Set where commits must outlive the process.
+    pub mark: Option<HighWater>,
+    pub observer: Observer,
+    pub metrics: StoreMetrics,
+    pub disk: DiskWatch,
+}
+
+impl State {
+    /// Makes an entry of what was proposed, and further ones of what follows from it: applying an entry makes none.
+    fn decide(&mut self, proposals: Vec<Vec<Command>>) -> Result<Vec<Vec<CommandOutcome>>, StoreError> {
+        let counts: Vec<usize> = proposals.iter().map(Vec::len).collect();
+        let (outcomes, mut to_settle) = self.append(proposals.into_iter().flatten().collect())?;
+        while !to_settle.is_empty() {
+            (_, to_settle) = self.append(to_settle.into_iter().map(|job| Command::Settle { job }).collect())?;
+        }
+        let mut outcomes = outcomes.into_iter();
+        Ok(counts.into_iter().map(|count| outcomes.by_ref().take(count).collect()).collect())
+    }
+
+    /// Applies and commits the next entry.
+    fn append(&mut self, commands: Vec<Command>) -> Result<(Vec<CommandOutcome>, Vec<JobId>), StoreError> {
+        failpoint("store::before_apply");
+        let command_count = commands.len() as u64;
+        let entry = LogEntry { now_ms: (self.machine_ms)(), commands };
+        let Applied { outcomes, writes, meta, changes, to_settle } = apply(entry, &*self.kv, self.meta)?;
+        failpoint("store::after_apply");
+        let begun = Instant::now();
+        self.kv.commit(writes)?;
+        failpoint("store::after_commit");
+        self.meta = meta;
+        if let Some(mark) = &mut self.mark {
+            mark.set(meta.last_applied)?;
+        }
+        self.metrics.commit.observe_time(begun.elapsed());
+        self.metrics.commit_commands.observe(command_count);
+        failpoint("store::after_mark");
+        (self.observer)(&changes);
+        Ok((outcomes, to_settle))
+    }
+}
+
+/// Decides at once, on the caller's thread: for a store in memory.
+pub(super) struct Immediate {
+    pub state: Mutex<State>,
+}
+
+impl Sequencer for Immediate {
+    fn propose(&self, commands: Vec<Command>, decided: Decided) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        decided(state.decide(vec![commands]).map(|mut outcomes| outcomes.pop().unwrap_or_default()));
+    }
+
+    fn waiting_bytes(&self) -> usize {
+        0
+    }
+
+    fn trouble(&self) -> Option<StoreError> {
+        None
+    }
+}
+
+/// Decides on a thread of its own: commands that arrive while a commit is being synced wait for the next one.
+pub(super) struct GroupCommit {
+    shared: Arc<CommitQueue>,
+    thread: Option<JoinHandle<()>>,
+}
+
+#[derive(Default)]
+struct CommitQueue {
+    queue: Mutex<Queue>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct Queue {
+    proposals: VecDeque<(Vec<Command>, usize, Decided)>,
+    /// Bytes of the proposals, and of those that are being committed.
+    bytes: usize,
+    closed: bool,
+    trouble: Option<StoreError>,
+}
+
+impl CommitQueue {
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl GroupCommit {
+    pub fn start(state: State) -> std::io::Result<Self> {
+        let shared = Arc::new(CommitQueue::default());
+        let theirs = Arc::clone(&shared);
+        let thread = std::thread::Builder::new().name("store".into()).spawn(move || run(&theirs, state))?;
+        Ok(Self { shared, thread: Some(thread) })
+    }
+}
+
+impl Drop for GroupCommit {
+    fn drop(&mut self) {
+        self.shared.lock().closed = true;
+        self.shared.changed.notify_all();
+        if let Some(thread) = self.thread.take() {
+            // A panic of the thread was logged where it happened.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Sequencer for GroupCommit {
+    fn propose(&self, commands: Vec<Command>, decided: Decided) {
+        let bytes = commands.iter().map(bytes_of).sum();
+        let mut queue = self.shared.lock();
+        if let Some(trouble) = &queue.trouble {
+            let trouble = trouble.clone();
+            drop(queue);
+            return decided(Err(trouble));
+        }
+        queue.bytes += bytes;
+        queue.proposals.push_back((commands, bytes, decided));
+        drop(queue);
+        self.shared.changed.notify_one();
+    }
+
+    fn waiting_bytes(&self) -> usize {
+        self.shared.lock().bytes
+    }
+
+    fn trouble(&self) -> Option<StoreError> {
+        self.shared.lock().trouble.clone()
+    }
+}
+
+fn run(shared: &CommitQueue, mut state: State) {
+    while let Some(group) = next_group(shared) {
+        let (mut commands, mut waiting, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for (proposed, proposed_bytes, decided) in group {
+            commands.push(proposed);
+            waiting.push(decided);
+            bytes += proposed_bytes;
+        }
+        wait_for_room(shared, &state.disk);
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| state.decide(commands)))
+            .unwrap_or_else(|_| Err(StoreError::Stopped("a defect, which the log names".into())));
+        match outcome {
+            Ok(outcomes) => {
+                shared.lock().bytes -= bytes;
+                for (decided, outcomes) in waiting.into_iter().zip(outcomes) {
+                    decided(Ok(outcomes));
+                }
+            }
+            Err(error) => {
+                tracing::error!(error = %error, "the store has failed; nothing more is accepted");
+                let stopped = StoreError::Stopped(error.to_string());
+                let mut queue = shared.lock();
+                queue.trouble = Some(stopped.clone());
+                queue.bytes = 0;
+                let rest = std::mem::take(&mut queue.proposals);
+                drop(queue);
+                for decided in waiting.into_iter().chain(rest.into_iter().map(|(.., decided)| decided)) {
+                    decided(Err(stopped.clone()));
+                }
+                return;
+            }
+        }
+    }
+}
+
+/// Waits until a commit has room, or the store is closed. Whoever proposed it hears nothing until it is durable.
+fn wait_for_room(shared: &CommitQueue, disk: &DiskWatch) {
+    if disk.has_log_room() {
+        return;
+    }
+    tracing::error!("the disk of the data folder is full: the job log waits for room");
+    let mut queue = shared.lock();
+    while !queue.closed && !disk.has_log_room() {
+        (queue, _) = shared.changed.wait_timeout(queue, ROOM_PERIOD).unwrap_or_else(PoisonError::into_inner);
+    }
+    tracing::info!("the job log goes on");
+}
+
+type CommitGroup = Vec<(Vec<Command>, usize, Decided)>;
+
+/// Takes the next commands that fit one commit. Returns `None` when the store is closed and the queue is empty.
+fn next_group(shared: &CommitQueue) -> Option<CommitGroup> {
+    let mut queue = shared.lock();
+    while queue.proposals.is_empty() {
+        if queue.closed {
+            return None;
+        }
+        queue = shared.changed.wait(queue).unwrap_or_else(PoisonError::into_inner);
+    }
+    let (mut group, mut commands, mut bytes) = (CommitGroup::new(), 0, 0);
+    while let Some((proposed, proposed_bytes, _)) = queue.proposals.front() {
+        commands += proposed.len();
+        bytes += proposed_bytes;
+        if !group.is_empty() && (commands > GROUP_COMMANDS_MAX || bytes > GROUP_BYTES_MAX) {
+            break;
+        }
+        group.extend(queue.proposals.pop_front());
+    }
+    Some(group)
+}
+
+/// A larger result waits with a permit of its namespace. Were it counted whole, it would keep everybody's submissions out.
+pub const COUNTED_RESULT_BYTES_MAX: usize = 1 << 20;
+
+/// The approximate memory of a command.
+pub fn bytes_of(command: &Command) -> usize {
+    use super::record::{OutputRecord, ResultHead};
+    const BASE: usize = 256;
+    BASE + match command {
+        Command::Submit(job) => job.spec.len() + job.facts.after.len() * 16,
+        Command::Complete(done) => match &done.output {
+            OutputRecord::Partial(bytes) | OutputRecord::Run(bytes) | OutputRecord::Inline(bytes) => bytes.len(),
+            OutputRecord::None | OutputRecord::Spooled { .. } | OutputRecord::Filed { .. } => 0,
+        },
+        Command::AddPiece(piece) => piece.partial.len(),
+        Command::Conclude(end) => match &end.result {
+            Some(ResultHead::Document(bytes)) => bytes.len().min(COUNTED_RESULT_BYTES_MAX),
+            _ => 0,
+        },
+        Command::AddSchedule { spec, .. } | Command::EditSchedule { spec, .. } => spec.len(),
+        _ => 0,
+    }
+}
+
+pub fn unix_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Ends the process here in crash tests.
+#[inline]
+fn failpoint(_name: &str) {
+    #[cfg(test)]
+    super::tests::crash::reach(_name);
+}

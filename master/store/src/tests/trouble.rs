@@ -1,0 +1,141 @@
+//! Data folders in trouble: each is refused in words that say what to do, and nothing is lost by that.
+
+use super::*;
+use crate::reads::Reads;
+use crate::{Layout, StoreError};
+use std::fs;
+
+fn filled(jobs: usize) -> tempfile::TempDir {
+    let folder = tempfile::tempdir().expect("folder");
+    let store = open(folder.path());
+    lead(&store);
+    for _ in 0..jobs {
+        decide(&store, vec![submit(new_job(None))]);
+    }
+    folder
+}
+
+fn refusal(folder: &Path) -> StoreError {
+    Opened::on_disk(folder).err().expect("refused")
+}
+
+#[test]
+fn what_was_decided_is_there_after_a_restart() {
+    let folder = filled(3);
+    let store = open(folder.path());
+    let mut jobs = Vec::new();
+    store
+        .jobs(&mut |job, record| {
+            jobs.push((job.0, record.state));
+            true
+        })
+        .expect("read");
+    assert_eq!(jobs, [1, 2, 3].map(|job| (job, JobState::Queued)));
+    assert_eq!(lead(&store), Epoch(5), "the number of its own command");
+}
+
+#[test]
+fn a_folder_serves_one_master() {
+    let folder = filled(1);
+    let _first = open(folder.path());
+    let second = refusal(folder.path());
+    assert!(
+        matches!(second, StoreError::Locked { .. }) && second.to_string().contains("in use by another master"),
+        "{second}"
+    );
+}
+
+#[test]
+fn a_store_of_another_version_is_refused() {
+    let folder = filled(1);
+    fs::write(Layout::new(folder.path()).store().join("format"), "quipu store 99\n").expect("written");
+    let refused = refusal(folder.path());
+    assert!(
+        refused.to_string().contains("has format 99") && refused.to_string().contains("quipu store export"),
+        "{refused}"
+    );
+    fs::remove_file(Layout::new(folder.path()).store().join("format")).expect("removed");
+    assert!(matches!(refusal(folder.path()), StoreError::Format { .. }));
+}
+
+#[test]
+fn a_cut_journal_is_noticed() {
+    let folder = filled(20);
+    cut_journal(folder.path());
+    let refused = refusal(folder.path());
+    let text = refused.to_string();
+    assert!(matches!(refused, StoreError::Truncated { acknowledged: 21, .. }), "{refused:?}");
+    assert!(text.contains("21 were acknowledged") && text.contains("--accept-loss"), "{text}");
+    assert!(matches!(refusal(folder.path()), StoreError::Truncated { .. }), "and stays so until somebody decides");
+}
+
+#[test]
+fn a_torn_tail_that_was_never_acknowledged_is_no_trouble() {
+    let folder = filled(5);
+    let path = journal(folder.path());
+    let mut bytes = fs::read(&path).expect("read");
+    bytes.truncate(written_len(&bytes));
+    bytes.extend_from_slice(&[1, 2, 3]);
+    fs::write(&path, &bytes).expect("torn");
+    assert!(open(folder.path()).job(JobId(5)).expect("read").is_some());
+}
+
+#[test]
+fn damage_in_the_middle_of_a_journal_is_noticed() {
+    let folder = filled(20);
+    let path = journal(folder.path());
+    let mut bytes = fs::read(&path).expect("read");
+    let middle = written_len(&bytes) / 2;
+    for byte in &mut bytes[middle..middle + 40] {
+        *byte ^= 0x5a;
+    }
+    fs::write(&path, &bytes).expect("damaged");
+    let refused = refusal(folder.path());
+    assert!(matches!(refused, StoreError::Truncated { .. } | StoreError::Corrupt { .. }), "{refused:?}");
+}
+
+#[test]
+fn missing_files_are_noticed() {
+    let folder = filled(5);
+    fs::remove_dir_all(Layout::new(folder.path()).store().join("tables")).expect("removed");
+    let refused = refusal(folder.path());
+    assert!(
+        matches!(refused, StoreError::Truncated { found: 0, acknowledged: 6, .. } | StoreError::Format { .. }),
+        "{refused:?}"
+    );
+}
+
+#[test]
+fn many_proposals_share_one_wait_for_the_disk() {
+    let folder = tempfile::tempdir().expect("folder");
+    let store = open(folder.path());
+    lead(&store);
+    let (sender, receiver) = std::sync::mpsc::channel();
+    for n in 0..2_000_u64 {
+        let sender = sender.clone();
+        let answer =
+            move |decided: Result<Vec<CommandOutcome>, StoreError>| drop(sender.send((n, decided.expect("decided"))));
+        store.propose(vec![submit(new_job(None))], Box::new(answer));
+    }
+    drop(sender);
+    let answers: Vec<(u64, Vec<CommandOutcome>)> = receiver.iter().collect();
+    let expected: Vec<_> = (0..2_000).map(|n| (n, vec![CommandOutcome::Accepted(JobId(n + 1))])).collect();
+    assert_eq!(answers, expected, "in their order");
+    assert_eq!(store.check_room().map_err(|error| error.to_string()), Ok(()));
+}
+
+#[test]
+fn a_large_result_that_waits_for_the_disk_keeps_no_submission_out() {
+    use crate::{WAITING_BYTES_MAX, sequencer};
+    let Command::Conclude(mut end) = conclude(1, Epoch(1), JobState::Succeeded) else { panic!("a conclusion") };
+    end.result = Some(crate::record::ResultHead::Document(vec![0; WAITING_BYTES_MAX + 1].into()));
+    assert!(sequencer::bytes_of(&Command::Conclude(end)) < WAITING_BYTES_MAX / 8);
+}
+
+#[test]
+fn small_partials_of_groups_are_merged_by_the_store_only_while_their_job_has_few() {
+    let folder = filled(0);
+    let (store, of_groups, other) = (open(folder.path()), [0xf2; 100], [2; 100]);
+    assert!(!store.takes_as_run(&of_groups, 24 << 20) && store.takes_as_run(&of_groups, (24 << 20) + 1));
+    assert!(!store.takes_as_run(&other, u64::MAX));
+}

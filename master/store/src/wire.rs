@@ -1,0 +1,68 @@
+//! The form of entries outside of a process: that in which masters send and keep them. A version comes first, then the level
+//! of features that the entry needs, its time, and each command with its length, so that members can be added at its end.
+
+use super::StoreError;
+use super::command::{Command, LogEntry};
+use super::record::{OutputRecord, ResultHead};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// Version of the form itself.
+const ENTRY_VERSION: u8 = 1;
+
+/// The level that this version can apply. Entries that need more are refused, so that no master goes on with another state. The next
+/// level comes with the next kind of command, and only entries with such a one need it.
+pub const FEATURE_LEVEL: u32 = 4;
+/// The first one that leaves large partials of groups to the dispatcher.
+pub(super) const RUNS_LEVEL: u32 = 3;
+/// The first one that keeps long results of groups in pieces.
+pub(super) const PIECES_LEVEL: u32 = 4;
+
+/// The first level that can apply a command.
+pub fn level_of(command: &Command) -> u32 {
+    match command {
+        Command::AddFunction(_) | Command::RemoveFunction { .. } | Command::RunAgain { .. } => 2,
+        Command::Complete(done) if matches!(done.output, OutputRecord::Run(_)) => RUNS_LEVEL,
+        Command::AddPiece(_) => RUNS_LEVEL,
+        Command::Conclude(end) if matches!(end.result, Some(ResultHead::Pieces(_))) => PIECES_LEVEL,
+        _ => 1,
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct EntryForm {
+    level: u32,
+    now_ms: u64,
+    commands: Vec<Bytes>,
+}
+
+impl LogEntry {
+    pub fn to_bytes(&self) -> Vec<u8> {
+        // Serialising into memory can't fail: every type here has a known length.
+        let bytes = |command| postcard::to_extend(command, Vec::<u8>::new()).unwrap_or_default().into();
+        let commands = self.commands.iter().map(bytes).collect();
+        let level = self.commands.iter().map(level_of).max().unwrap_or(1);
+        let form = EntryForm { level, now_ms: self.now_ms, commands };
+        postcard::to_extend(&form, vec![ENTRY_VERSION]).unwrap_or_default()
+    }
+
+    /// Fails with [`StoreError::Entry`] where another version wrote it, or it is damaged.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, StoreError> {
+        let refuse = |error: postcard::Error| StoreError::Entry(format!("it does not read: {error}"));
+        let rest = match bytes.split_first() {
+            Some((&ENTRY_VERSION, rest)) => rest,
+            Some((version, _)) => return Err(StoreError::Entry(format!("it has version {version}"))),
+            None => return Err(StoreError::Entry("it is empty".into())),
+        };
+        // Of one that needs more the commands may not read.
+        let (level, _): (u32, _) = postcard::take_from_bytes(rest).map_err(refuse)?;
+        if level > FEATURE_LEVEL {
+            return Err(StoreError::Entry(format!(
+                "it needs feature level {level}, and this quipu has {FEATURE_LEVEL}"
+            )));
+        }
+        let EntryForm { now_ms, commands, .. } = postcard::from_bytes(rest).map_err(refuse)?;
+        let commands = commands.iter().map(|command| postcard::from_bytes(command));
+        Ok(Self { now_ms, commands: commands.collect::<Result<_, _>>().map_err(refuse)? })
+    }
+}

@@ -1,0 +1,83 @@
+//! Formulas at once.
+
+use super::{client, start, timeouts};
+use crate::client::{ClientConfig, HttpClient};
+use quipu_api::eval::{CheckRequest, EvalRequest, EvalSubject, Evaluation, Variables, evaluate_at_once};
+use quipu_api::fake::error;
+use quipu_api::service::{ErrorKind, JobService};
+use quipu_master_core::eval::{EvalConfig, EvalEngine};
+use quipu_node::config::LimitsConfig;
+use quipu_spec::access::{Caller, Namespace};
+use quipu_spec::job::{Scalar, SymbolPolicy};
+
+fn list(formulas: impl IntoIterator<Item = String>) -> EvalRequest {
+    let evaluation = |formula| Evaluation { formula, variables: Variables::default() };
+    EvalRequest {
+        subject: EvalSubject::Many(formulas.into_iter().map(evaluation).collect()),
+        variables: Variables(vec![("x".into(), Scalar::Float(0.5))]),
+        symbols: SymbolPolicy::default(),
+        cache: false,
+        namespace: Namespace::default(),
+    }
+}
+
+#[tokio::test]
+async fn formulas_go_in_as_many_requests_as_the_limits_demand() {
+    let server = start(|http| {
+        http.eval = EvalEngine::new(EvalConfig {
+            limits: LimitsConfig { eval_batch_max: 3, ..LimitsConfig::default() },
+            ..EvalConfig::default()
+        });
+    })
+    .await;
+    let client = client(server.address);
+    let outcomes = client.evaluate(&Caller::cluster(), list((0..10).map(|n| format!("{n} + x")))).await.unwrap();
+    let expected: Vec<_> = (0..10).map(|n| Ok(Scalar::Float(f64::from(n) + 0.5))).collect();
+    assert_eq!(outcomes, expected);
+    assert!(client.evaluate(&Caller::cluster(), list([])).await.unwrap().is_empty());
+    let one = EvalRequest::one("1 +", Variables::default());
+    assert_eq!(client.evaluate(&Caller::cluster(), one).await.unwrap()[0].as_ref().unwrap_err().code, "unexpected_end");
+    let rows = (0..7).map(Scalar::Int).collect();
+    let rows = EvalSubject::Rows("n * 2".into(), vec![("n".into(), rows)]);
+    let doubled = client.evaluate(&Caller::cluster(), EvalRequest { subject: rows, ..list([]) }).await.unwrap();
+    assert_eq!(doubled, (0..7).map(|n| Ok(Scalar::Int(n * 2))).collect::<Vec<_>>());
+}
+
+#[tokio::test]
+async fn what_can_not_be_answered_at_once_is_left_to_a_job() {
+    let (formulas, symbols) = (["1 + x".to_owned(), "1 / 0".to_owned()], SymbolPolicy::default());
+    let bindings = [("x".to_owned(), Scalar::Int(2))];
+    let server = start(|_| {}).await;
+    let outcomes = evaluate_at_once(&client(server.address), &formulas, &bindings, &symbols).await.unwrap();
+    let outcomes = outcomes.expect("at once");
+    assert_eq!(outcomes[0], Ok(Scalar::Int(3)));
+    assert_eq!(outcomes[1].as_ref().unwrap_err().code, "division_by_zero");
+    let many = vec!["1".to_owned(); 1_001];
+    assert_eq!(evaluate_at_once(&client(server.address), &many, &[], &symbols).await, Ok(None), "too many of them");
+    // No time for them.
+    let config = EvalConfig {
+        limits: LimitsConfig { eval_deadline_ms: 0, eval_inline_cost_ns_max: 0, ..LimitsConfig::default() },
+        ..EvalConfig::default()
+    };
+    let late = start(|http| http.eval = EvalEngine::new(config)).await;
+    assert_eq!(evaluate_at_once(&client(late.address), &formulas, &bindings, &symbols).await, Ok(None));
+    // Another error is the job's as well.
+    *server.fake.error.lock().unwrap() = Some(error(ErrorKind::Forbidden, "role"));
+    let refused = evaluate_at_once(&*server.fake, &formulas, &bindings, &symbols).await.unwrap_err();
+    assert_eq!(refused.kind, ErrorKind::Forbidden);
+}
+
+#[tokio::test]
+async fn formulas_of_a_client_with_a_namespace_stand_under_its_rules() {
+    let server = start(|_| {}).await;
+    let namespace: Namespace = "team-a".parse().unwrap();
+    let config = ClientConfig::new(format!("http://{}", server.address), Some(super::TOKEN.into()));
+    let config = ClientConfig { timeouts: timeouts(), namespace: Some(namespace.clone()), ..config };
+    let client = HttpClient::new(config).unwrap();
+    let outcomes = evaluate_at_once(&client, &["1 + 1".to_owned()], &[], &SymbolPolicy::default()).await.unwrap();
+    assert_eq!(outcomes, Some(vec![Ok(Scalar::Int(2))]), "and need no job");
+    let formula = CheckRequest { formula: "a +".into(), ..CheckRequest::default() };
+    assert!(!client.check(&Caller::cluster(), formula).await.unwrap().valid);
+    let asked: Vec<Namespace> = server.fake.evaluated.lock().unwrap().iter().map(|(_, of)| of.clone()).collect();
+    assert_eq!(asked, [namespace.clone(), namespace]);
+}

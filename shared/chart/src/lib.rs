@@ -1,0 +1,183 @@
+//! Charts of results, for the dashboard and for the command line: which chart fits is decided once, and it is drawn as SVG or as
+//! text.
+
+mod choice;
+mod svg;
+mod text;
+
+pub use choice::{ChartKeys, charts_of};
+pub use svg::svg_document;
+
+/// Bytes of results that are drawn; a picture could not show more.
+pub const CHART_BYTES_MAX: usize = 8 << 20;
+/// Lines of a chart, and charts of a result.
+const SERIES_MAX: usize = 6;
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChartError {
+    #[error("there is nothing to draw: no result is a finite number or a histogram")]
+    NoNumbers,
+    #[error("a chart has one or two axes or keys, and there are {0}")]
+    Keys(usize),
+    #[error("a chart has room for {0} {1}, and there are more")]
+    TooMany(usize, &'static str),
+}
+
+#[derive(Debug)]
+pub struct Chart {
+    /// What is shown, and what it is shown over.
+    name: String,
+    over: String,
+    shape: ChartShape,
+}
+
+#[derive(Debug)]
+enum ChartShape {
+    Lines {
+        x: ChartAxis,
+        y: ChartAxis,
+        lines: Vec<ChartLine>,
+    },
+    Bars {
+        axis: ChartAxis,
+        bars: Vec<(String, ChartValue)>,
+    },
+    Bins {
+        x: ChartAxis,
+        y: ChartAxis,
+        edges: Vec<f64>,
+        counts: Vec<u64>,
+        marks: Vec<(String, f64)>,
+    },
+    /// A cell is its column, its row and its value.
+    Heat {
+        axis: ChartAxis,
+        down: String,
+        columns: Vec<String>,
+        rows: Vec<String>,
+        cells: Vec<(usize, usize, ChartValue)>,
+    },
+}
+
+#[derive(Debug)]
+struct ChartLine {
+    name: String,
+    points: Vec<[ChartValue; 2]>,
+}
+
+/// A value as the result has it, and as a number; NaN where it is none.
+#[derive(Clone, Debug)]
+struct ChartValue {
+    text: String,
+    number: f64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ChartAxis {
+    low: f64,
+    high: f64,
+    /// Whether its numbers are days since 1970.
+    is_time: bool,
+}
+
+const DAY_SECONDS: f64 = 86_400.0;
+
+impl ChartAxis {
+    /// The axis that has the finite ones of these values.
+    fn around(values: impl Iterator<Item = f64>) -> Option<Self> {
+        let finite = values.filter(|value| value.is_finite());
+        let (low, high) = finite.fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), x| (low.min(x), high.max(x)));
+        // Values that labels can't tell apart get room around them.
+        let room = if high - low < (low.abs() * 1e-10).max(1e-300) { low.abs().max(1.0) * 0.5 } else { 0.0 };
+        let (low, high) = (low - room, high + room);
+        (high - low).is_finite().then_some(Self { low, high, is_time: false })
+    }
+
+    /// From 0 at its lower end to 1 at the other.
+    fn share(&self, value: f64) -> f64 {
+        (value - self.low) / (self.high - self.low)
+    }
+
+    /// The power of ten of its length.
+    fn magnitude(&self) -> i32 {
+        (self.high - self.low).log10().floor() as i32
+    }
+
+    /// A value with the digits that matter on this axis.
+    fn label(&self, value: f64) -> String {
+        if self.is_time
+            && let Ok(moment) = jiff::Timestamp::from_second((value * DAY_SECONDS).round() as i64)
+        {
+            return moment.strftime(if self.high - self.low < 5.0 { "%m-%d %T" } else { "%F" }).to_string();
+        }
+        let digits = value.abs().log10().floor() + 3.0 - f64::from(self.magnitude());
+        let rounded = if digits < 0.0 { 0.0 } else { format!("{value:.*e}", digits as usize).parse().unwrap_or(value) };
+        let is_plain = rounded == 0.0 || (1e-4..1e7).contains(&rounded.abs());
+        if is_plain { rounded.to_string() } else { format!("{rounded:e}") }.replace('-', "−")
+    }
+
+    fn ends(&self) -> [String; 2] {
+        [self.low, self.high].map(|end| self.label(end))
+    }
+}
+
+impl Chart {
+    /// The values that it shows.
+    pub fn csv(&self) -> String {
+        let Self { name, over, shape } = self;
+        let mut writer = csv::Writer::from_writer(Vec::new());
+        // Writing rows of one length into memory has no errors.
+        let mut row = |cells: &[&str]| drop(writer.write_record(cells));
+        match shape {
+            ChartShape::Lines { lines, .. } => {
+                row(&["line", over, "value"]);
+                lines
+                    .iter()
+                    .for_each(|line| line.points.iter().for_each(|[x, y]| row(&[&line.name, &x.text, &y.text])));
+            }
+            ChartShape::Bars { bars, .. } => {
+                row(&[over, name]);
+                bars.iter().for_each(|(label, value)| row(&[label, &value.text]));
+            }
+            ChartShape::Bins { edges, counts, .. } => {
+                row(&["from", "to", name]);
+                for (edges, count) in edges.windows(2).zip(counts) {
+                    row(&[&edges[0].to_string(), &edges[1].to_string(), &count.to_string()]);
+                }
+            }
+            ChartShape::Heat { down, columns, rows, cells, .. } => {
+                row(&[over, down, name]);
+                cells.iter().for_each(|(x, y, value)| row(&[&columns[*x], &rows[*y], &value.text]));
+            }
+        }
+        String::from_utf8_lossy(&writer.into_inner().unwrap_or_default()).into_owned()
+    }
+
+    /// What it shows, for those who can't see it.
+    fn summary(&self) -> String {
+        let Self { name, over, shape } = self;
+        match shape {
+            ChartShape::Lines { x, y, .. } => {
+                format!("{name} over {over} from {}; between {}", x.ends().join(" to "), y.ends().join(" and "))
+            }
+            ChartShape::Bars { .. } if over.is_empty() => name.clone(),
+            ChartShape::Bars { .. } => format!("{name} by {over}"),
+            ChartShape::Bins { x, counts, .. } => {
+                let values = counts.iter().copied().fold(0, u64::saturating_add);
+                format!("Histogram of {values} values in {} bins from {}", counts.len(), x.ends().join(" to "))
+            }
+            ChartShape::Heat { axis, down, .. } => {
+                format!("{name} over {over} and {down}; between {}", axis.ends().join(" and "))
+            }
+        }
+    }
+}
+
+/// At most so many letters of a text, none of which a terminal would obey or XML refuse.
+fn clipped(text: &str, letters_max: usize) -> String {
+    let is_long = text.chars().nth(letters_max).is_some();
+    let harmless = |letter: char| {
+        if letter.is_control() || matches!(letter, '\u{fffe}' | '\u{ffff}') { '\u{fffd}' } else { letter }
+    };
+    text.chars().take(letters_max - usize::from(is_long)).map(harmless).chain(is_long.then_some('…')).collect()
+}

@@ -1,0 +1,79 @@
+//! Calls of expensive functions over a chunk of rows.
+//!
+//! Each call of a formula gets an equal share of a row's fuel. A row that gets by with that has enough on every tier; any other
+//! is marked, and evalexpr decides it with all its fuel.
+
+use super::lanes::Lanes;
+use quipu_formula::CustomFunction;
+use quipu_formula::typed::ExpensiveFunction;
+use quipu_kernel::control::RunControl;
+use quipu_kernel::math::DistributionFunction;
+use std::sync::Arc;
+
+/// Rows between two looks at whether the run is over: each takes a millisecond at most.
+const ROWS_UNCHECKED: usize = 32;
+
+/// What the calls of one engine need.
+#[derive(Debug, Default)]
+pub(super) struct CallContext {
+    #[cfg_attr(not(feature = "wasm"), allow(dead_code))]
+    pub(super) functions: Arc<[CustomFunction]>,
+    /// The fuel of each call.
+    pub(super) units: u64,
+    pub(super) control: Option<Arc<RunControl>>,
+}
+
+impl CallContext {
+    /// Calls a function in the rows that are `taken` and not marked, and marks those that get no value.
+    pub(super) fn call(
+        &self,
+        function: ExpensiveFunction,
+        arguments: &[Lanes<'_>],
+        taken: Lanes<'_>,
+        out: &mut [u64],
+        marks: &mut [u64],
+    ) -> bool {
+        let skipped: Vec<u64> = match taken {
+            Lanes::All(taken) => marks.iter().map(|mark| mark | (taken ^ 1)).collect(),
+            Lanes::Each(taken) => marks.iter().zip(taken).map(|(mark, taken)| mark | (taken ^ 1)).collect(),
+        };
+        let mut any = false;
+        let failed = |row: usize| (marks[row], any) = (1, true);
+        match function {
+            ExpensiveFunction::Distribution(function) => self.distribution(function, arguments, &skipped, out, failed),
+            #[cfg(feature = "wasm")]
+            ExpensiveFunction::Module(place) => {
+                let module = self.functions[place as usize].module().expect("only modules say their types");
+                let argument = |place: usize, column: &mut [u64]| arguments[place].write(column);
+                module.call_rows(argument, &skipped, out, (self.units, self.control.as_ref()), failed);
+            }
+            #[cfg(not(feature = "wasm"))]
+            ExpensiveFunction::Module(_) => unreachable!("no module can be defined"),
+        }
+        any
+    }
+
+    fn distribution(
+        &self,
+        function: DistributionFunction,
+        arguments: &[Lanes<'_>],
+        skipped: &[u64],
+        out: &mut [u64],
+        mut failed: impl FnMut(usize),
+    ) {
+        for (done, row) in (0..out.len()).filter(|row| skipped[*row] == 0).enumerate() {
+            if done.is_multiple_of(ROWS_UNCHECKED)
+                && self.control.as_ref().is_some_and(|control| control.check().is_err())
+            {
+                return;
+            }
+            let numbers =
+                std::array::from_fn(|place| arguments.get(place).map_or(0.0, |lanes| f64::from_bits(lanes.at(row))));
+            match function.units(numbers).filter(|units| *units <= self.units).map(|_| function.of(numbers)) {
+                Some(count) if function.gives_counts() => out[row] = count as u64,
+                Some(value) => out[row] = value.to_bits(),
+                None => failed(row),
+            }
+        }
+    }
+}

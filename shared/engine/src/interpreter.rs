@@ -1,0 +1,180 @@
+//! The vectorised interpreter: a typed formula, one operation at a time over a chunk of rows that stays in cache.
+//!
+//! Made in a few microseconds, so it pays from a handful of rows on; the loops are in [`super::lanes`].
+
+use super::lanes::{self, Lanes, RowChecks};
+use super::wide::WideRegisters;
+use quipu_formula::typed::{Operation, RegisterType, TypedFormula};
+use quipu_kernel::columns::make_canonical;
+
+/// Rows of a chunk: a register of it is 8 KiB, a few of them fit into the first level of cache, many into the second.
+const CHUNK_ROWS: usize = 1024;
+/// Registers that live at once, 8 KiB each; a formula that needs more stays with evalexpr.
+pub(super) const REGISTERS_MAX: usize = 256;
+
+/// A formula, ready to be interpreted. Shared by threads.
+#[derive(Debug)]
+pub struct RegisterProgram {
+    steps: Vec<RegisterStep>,
+    /// Where the values are, and whether they are floats.
+    results: Vec<(StepOperand, bool)>,
+    registers: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct RegisterStep {
+    operation: Operation,
+    operands: [StepOperand; 3],
+    target: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum StepOperand {
+    Input(usize),
+    Constant(u64),
+    Register(usize),
+}
+
+/// The registers of a thread that runs programs; they only grow.
+#[derive(Debug, Default)]
+pub struct Registers {
+    values: Vec<Box<Chunk>>,
+    /// Stands in for the register that is written.
+    spare: Box<Chunk>,
+    /// Those of programs with decimals.
+    pub(super) wide: WideRegisters,
+}
+
+/// A register's values, aligned to the widest vector.
+#[derive(Debug)]
+#[repr(align(64))]
+struct Chunk([u64; CHUNK_ROWS]);
+
+impl Default for Chunk {
+    fn default() -> Self {
+        Self([0; CHUNK_ROWS])
+    }
+}
+
+impl RegisterProgram {
+    /// Makes a program; `None` where it would need too many registers.
+    pub fn new(formula: &TypedFormula) -> Option<Self> {
+        let instructions = formula.instructions();
+        // For each register of the formula, the last instruction that reads it; the result is read at the end.
+        let mut last_use = vec![0; instructions.len()];
+        for (index, instruction) in instructions.iter().enumerate() {
+            let (operands, n) = instruction.operation.operands();
+            for operand in &operands[..n] {
+                last_use[*operand as usize] = index;
+            }
+        }
+        for result in formula.results() {
+            last_use[*result as usize] = instructions.len();
+        }
+        let mut places = Vec::with_capacity(instructions.len());
+        let mut steps = Vec::new();
+        let (mut free, mut registers) = (Vec::new(), 0);
+        for (index, instruction) in instructions.iter().enumerate() {
+            let operation = instruction.operation;
+            let place = match operation {
+                Operation::Input(input) => StepOperand::Input(input as usize),
+                Operation::Constant(bits) => StepOperand::Constant(bits),
+                _ => {
+                    // A target of its own: operands are read while it is written.
+                    let target = free.pop().unwrap_or_else(|| {
+                        registers += 1;
+                        registers - 1
+                    });
+                    let (operands, n) = operation.operands();
+                    let mut at = [StepOperand::Constant(0); 3];
+                    for (at, operand) in at.iter_mut().zip(&operands[..n]) {
+                        *at = places[*operand as usize];
+                    }
+                    steps.push(RegisterStep { operation, operands: at, target });
+                    for operand in &operands[..n] {
+                        if last_use[*operand as usize] == index
+                            && let StepOperand::Register(register) = places[*operand as usize]
+                            && !free.contains(&register)
+                        {
+                            free.push(register);
+                        }
+                    }
+                    if last_use[index] == 0 {
+                        // Only kept because it can fail: its value is not needed.
+                        free.push(target);
+                    }
+                    StepOperand::Register(target)
+                }
+            };
+            places.push(place);
+        }
+        let result = |result: &u32| (places[*result as usize], formula.type_of(*result) == RegisterType::Float);
+        let results = formula.results().iter().map(result).collect();
+        (registers <= REGISTERS_MAX).then_some(Self { steps, results, registers })
+    }
+
+    /// Computes as many rows as each of `outs` has, one for each value. `inputs[i]` are the bits of the formula's input i,
+    /// at least as many. Returns whether a row failed, if `checks` asks for that; the values of such rows are arbitrary.
+    pub(super) fn run(
+        &self,
+        registers: &mut Registers,
+        inputs: &[&[u64]],
+        outs: &mut [&mut [u64]],
+        mut checks: RowChecks<'_>,
+    ) -> bool {
+        if registers.values.len() < self.registers {
+            registers.values.resize_with(self.registers, Box::default);
+        }
+        let mut any = false;
+        let all = outs.first().map_or(0, |out| out.len());
+        // The last step writes a single result to its place, unless it is kept only because it can fail.
+        let last = self.steps.last().map(|step| StepOperand::Register(step.target));
+        let is_direct = matches!(self.results[..], [(result, _)] if last == Some(result));
+        for start in (0..all).step_by(CHUNK_ROWS) {
+            let rows = start..all.min(start + CHUNK_ROWS);
+            let mut checks = match &mut checks {
+                RowChecks::Proven => RowChecks::Proven,
+                RowChecks::Any => RowChecks::Any,
+                RowChecks::Mark(marks) => RowChecks::Mark(&mut marks[rows.clone()]),
+            };
+            for (index, step) in self.steps.iter().enumerate() {
+                std::mem::swap(&mut registers.values[step.target], &mut registers.spare);
+                let Registers { values, spare, .. } = registers;
+                let to = match &mut *outs {
+                    [only] if is_direct && index + 1 == self.steps.len() => &mut only[rows.clone()],
+                    _ => &mut spare.0[..rows.len()],
+                };
+                let [a, b, c] = step.operands.map(|place| match place {
+                    StepOperand::Input(input) => Lanes::Each(&inputs[input][rows.clone()]),
+                    StepOperand::Constant(bits) => Lanes::All(bits),
+                    StepOperand::Register(register) => Lanes::Each(&values[register].0[..rows.len()]),
+                });
+                any |= match step.operation {
+                    Operation::Unary(operation, _) => lanes::unary(operation, a, to, checks.again()),
+                    Operation::Binary(operation, ..) => lanes::binary(operation, a, b, to, checks.again()),
+                    Operation::Select(..) => {
+                        lanes::select(a, b, c, to);
+                        false
+                    }
+                    Operation::Input(_) | Operation::Constant(_) => false,
+                };
+                std::mem::swap(&mut values[step.target], spare);
+            }
+            for ((result, is_float), out) in self.results.iter().zip(&mut *outs) {
+                let out = &mut out[rows.clone()];
+                match *result {
+                    StepOperand::Input(input) => out.copy_from_slice(&inputs[input][rows.clone()]),
+                    StepOperand::Constant(bits) => out.fill(bits),
+                    StepOperand::Register(_) if is_direct => {}
+                    StepOperand::Register(register) => {
+                        out.copy_from_slice(&registers.values[register].0[..rows.len()]);
+                    }
+                }
+                if *is_float {
+                    make_canonical(out);
+                }
+            }
+        }
+        any
+    }
+}

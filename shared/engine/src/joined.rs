@@ -1,0 +1,60 @@
+//! Several formulas at once, where no row fails.
+
+use super::wide::ResultSlots;
+use super::{Engine, booleans, fits, floats, ints, lanes};
+use quipu_formula::typed::RegisterType;
+use quipu_spec::block::{Block, Column, Values};
+use quipu_spec::evaluation::EvalTier;
+use std::sync::Arc;
+use std::time::Instant;
+
+impl Engine {
+    /// Computes the columns of all values of a joined plan. Returns false, and leaves arbitrary values, if a row fails or the
+    /// block is better evaluated formula by formula. States and errors are the caller's.
+    pub fn evaluate_joined(&mut self, block: &Block, values: &mut [&mut Values]) -> bool {
+        let plan = Arc::clone(&self.plan);
+        let Ok(typed) = plan.typed() else { return false };
+        let tier = plan.tier(block.len);
+        if tier == EvalTier::Evalexpr || !fits(&plan, typed, block) {
+            return false;
+        }
+        self.widen(typed, block);
+        let wants_proof = self.trial.wants_proof();
+        let start = Instant::now();
+        let proven = !typed.can_fail() || (wants_proof && self.proven(typed, block));
+        let types: Vec<RegisterType> = typed.results().iter().map(|result| typed.type_of(*result)).collect();
+        let mut wide = std::mem::take(&mut self.wide_results);
+        wide.resize_with(types.len(), Vec::new);
+        let mut outs: Vec<&mut [u64]> = Vec::with_capacity(types.len());
+        for ((values, ty), wide) in values.iter_mut().zip(&types).zip(&mut wide) {
+            outs.push(match ty {
+                RegisterType::Int | RegisterType::Date | RegisterType::Timestamp => {
+                    bytemuck::cast_slice_mut(ints(values, *ty, block.len))
+                }
+                RegisterType::Float => bytemuck::cast_slice_mut(floats(values, block.len)),
+                RegisterType::Boolean => {
+                    wide.resize(block.len, 0);
+                    wide
+                }
+                RegisterType::Decimal => unreachable!("formulas of decimals are not joined"),
+            });
+        }
+        let failed = self.compute(&plan, typed, tier, proven, block, ResultSlots::Bits(&mut outs));
+        self.trial.note(wants_proof, start.elapsed());
+        if !failed {
+            for ((values, ty), wide) in values.iter_mut().zip(&types).zip(&wide) {
+                if *ty == RegisterType::Boolean {
+                    lanes::narrow(wide, booleans(values, block.len));
+                }
+            }
+            self.tier_rows[tier as usize] += block.len as u64;
+        }
+        self.wide_results = wide;
+        !failed
+    }
+}
+
+/// An empty column, for a place whose column is elsewhere.
+pub fn no_column() -> Column {
+    Column::Int(Vec::new())
+}

@@ -1,0 +1,260 @@
+//! How a formula of a job is evaluated in this process: made once, shared by executors.
+
+use super::FEW_ROWS;
+use super::calls::CallContext;
+use super::interpreter::REGISTERS_MAX;
+#[cfg(feature = "jit")]
+use super::jit::{Checks, Compiled};
+use super::wide::Interpreted;
+use quipu_formula::typed::{TextTest, TypedFormula, Untyped};
+use quipu_formula::{Evaluator, Formula, FormulaLimits, FormulaType, Symbols};
+use quipu_spec::evaluation::{EvalTier, TierChoice};
+use quipu_spec::job::{ColumnType, Scalar, SymbolPolicy};
+#[cfg(feature = "jit")]
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
+
+/// Rows of a formula that a process interprets before it compiles it: compiling a short formula costs 0.15 to
+/// 0.3 ms, which that many rows take too, so a run is never much more expensive than with the better choice.
+pub const JIT_ROWS_MIN: u64 = 100_000;
+
+/// Facts about a formula that are known before it is evaluated.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FormulaFacts {
+    /// The type of its value; none where that depends on the row.
+    pub result_type: Option<ColumnType>,
+    /// Estimated nanoseconds a row on one core, in a long run, by whoever evaluates it then.
+    pub cost_ns: f64,
+    /// The typed form, one instruction a line; none where there is no typed form.
+    pub instructions: Option<Vec<String>>,
+    /// Why evalexpr evaluates it row by row, where nobody else can.
+    pub because: Option<String>,
+}
+
+/// A formula with its columns, made ready.
+pub struct Plan {
+    formula: Formula,
+    variables: Vec<String>,
+    bindings: Vec<(String, Scalar)>,
+    limits: FormulaLimits,
+    choice: TierChoice,
+    typed: Result<TypedFormula, Untyped>,
+    value_type: FormulaType,
+    interpreter: Option<Interpreted>,
+    /// Finds the rows that are null.
+    nulls: Option<Interpreted>,
+    /// Rows so far, of all executors.
+    rows: AtomicU64,
+    /// With checks, and without.
+    #[cfg(feature = "jit")]
+    compiled: [OnceLock<Option<Compiled>>; 2],
+}
+
+impl Plan {
+    /// For blocks with these columns, in their order, and `bindings`.
+    pub fn new(
+        formula: &Formula,
+        variables: &[(String, ColumnType)],
+        bindings: &[(String, Scalar)],
+        limits: &FormulaLimits,
+        choice: TierChoice,
+    ) -> Self {
+        let typed = TypedFormula::new(formula, variables, bindings);
+        let nulls = typed.as_ref().ok().and_then(TypedFormula::nulls).map(Interpreted::new);
+        let interpreter = match nulls {
+            // Without it nobody but evalexpr's tree can say which rows are null.
+            Some(None) => None,
+            _ => typed.as_ref().ok().and_then(Interpreted::new),
+        };
+        let value_type = match &typed {
+            Ok(typed) if typed.is_mixed() => FormulaType::IntOrFloat,
+            Ok(typed) => FormulaType::One(typed.column_type()),
+            Err(_) => formula.value_type(&Symbols::new(variables, bindings, &SymbolPolicy::default())),
+        };
+        Self {
+            formula: formula.clone(),
+            variables: variables.iter().map(|(name, _)| name.clone()).collect(),
+            bindings: bindings.to_vec(),
+            limits: limits.clone(),
+            choice,
+            typed,
+            value_type,
+            interpreter,
+            nulls: nulls.flatten(),
+            rows: AtomicU64::new(0),
+            #[cfg(feature = "jit")]
+            compiled: Default::default(),
+        }
+    }
+
+    /// For formulas that were joined to one typed form. `like` is one of them; none if they need too many registers.
+    pub fn joined(typed: TypedFormula, like: &Self) -> Option<Self> {
+        let interpreter = Interpreted::new(&typed)?;
+        Some(Self {
+            formula: like.formula.clone(),
+            variables: Vec::new(),
+            bindings: Vec::new(),
+            limits: like.limits.clone(),
+            choice: like.choice,
+            value_type: FormulaType::One(typed.column_type()),
+            typed: Ok(typed),
+            interpreter: Some(interpreter),
+            nulls: None,
+            rows: AtomicU64::new(0),
+            #[cfg(feature = "jit")]
+            compiled: Default::default(),
+        })
+    }
+
+    /// Whether the formula may be joined with others: numbers alone, computed by every tier, and null where what it reads
+    /// is.
+    pub fn joinable(&self) -> Option<&TypedFormula> {
+        let typed = self.typed.as_ref().ok().filter(|_| matches!(self.interpreter, Some(Interpreted::Bits(_))))?;
+        let has_int_functions = typed.instructions().iter().any(|step| step.operation.is_int_function());
+        let is_plain = typed.tests().is_empty() && !has_int_functions && !typed.defers() && !typed.is_mixed();
+        (self.choice != TierChoice::Evalexpr && !typed.makes_nulls() && is_plain).then_some(typed)
+    }
+
+    /// The typed form, whose value has one type; or why there is none.
+    pub fn typed(&self) -> Result<&TypedFormula, &Untyped> {
+        static MIXED: LazyLock<Untyped> =
+            LazyLock::new(|| Untyped { reason: "its type depends on the row: int or float".into(), character: None });
+        self.typed.as_ref().and_then(|typed| if typed.is_mixed() { Err(&*MIXED) } else { Ok(typed) })
+    }
+
+    /// What its values are, whoever evaluates it.
+    pub fn value_type(&self) -> FormulaType {
+        self.value_type
+    }
+
+    /// The typed form, also where its value is an int in some rows and a float in others.
+    pub fn vectorised(&self) -> Option<&TypedFormula> {
+        self.typed.as_ref().ok()
+    }
+
+    pub(super) fn call_context(&self) -> CallContext {
+        let calls = self.vectorised().map_or(0, TypedFormula::calls).max(1);
+        let functions = Arc::clone(self.formula.custom_functions());
+        CallContext { functions, units: self.limits.effective().fuel_max / calls, control: None }
+    }
+
+    /// The formula.
+    pub fn formula(&self) -> &Formula {
+        &self.formula
+    }
+
+    /// Facts about the formula.
+    pub fn form(&self) -> FormulaFacts {
+        let typed = self.typed.as_ref().ok();
+        FormulaFacts {
+            result_type: self.value_type.one(),
+            cost_ns: typed
+                .filter(|_| self.interpreter.is_some() && self.choice != TierChoice::Evalexpr)
+                .map_or_else(|| self.formula.tree_cost_ns(), TypedFormula::cost_ns),
+            instructions: typed.map(|typed| typed.to_string().lines().map(ToOwned::to_owned).collect()),
+            because: self.untyped_reason(),
+        }
+    }
+
+    /// Why evalexpr evaluates the formula, where nobody else can.
+    fn untyped_reason(&self) -> Option<String> {
+        match (&self.typed, &self.interpreter) {
+            (Err(untyped), _) => Some(untyped.to_string()),
+            (Ok(_), None) => Some(format!("more than {REGISTERS_MAX} of its values are needed at once")),
+            (Ok(_), Some(_)) => None,
+        }
+    }
+
+    /// Bytes of a text up to which no row can fail because of its length or its price; none where one may in any case.
+    pub(super) fn text_bytes_max(&self) -> Option<usize> {
+        /// More than any place of a formula is charged for beside its texts.
+        const PLACE_COST: usize = 64;
+        /// More than a text is paid for in one place: as a value, and as an argument.
+        const PAYMENTS: usize = 4;
+        let limits = self.limits.effective();
+        let places = self.formula.token_count().max(1);
+        let tests = self.typed.as_ref().map_or(&[][..], TypedFormula::tests);
+        let constants = PLACE_COST * places + tests.iter().map(TextTest::bytes).sum::<usize>();
+        let fuel = usize::try_from(limits.fuel_max).unwrap_or(usize::MAX);
+        let left = fuel.checked_sub(PAYMENTS * constants).filter(|_| constants <= limits.value_bytes_max)?;
+        Some(limits.value_bytes_max.min(left / (PAYMENTS * places)))
+    }
+
+    /// The tier for a block of so many rows, after those so far.
+    pub fn tier(&self, rows: usize) -> EvalTier {
+        if self.interpreter.is_none() {
+            return EvalTier::Evalexpr;
+        }
+        match self.choice {
+            TierChoice::Evalexpr => EvalTier::Evalexpr,
+            TierChoice::Interpreter => EvalTier::Interpreter,
+            TierChoice::Jit => self.jit_or_interpreter(),
+            TierChoice::Auto if rows < FEW_ROWS => EvalTier::Evalexpr,
+            TierChoice::Auto => {
+                let before = self.rows.fetch_add(rows as u64, Ordering::Relaxed);
+                if before < JIT_ROWS_MIN { EvalTier::Interpreter } else { self.jit_or_interpreter() }
+            }
+        }
+    }
+
+    /// The tier for a long run of rows.
+    pub fn long_run_tier(&self) -> EvalTier {
+        match (self.choice, &self.interpreter) {
+            (TierChoice::Evalexpr, _) | (_, None) => EvalTier::Evalexpr,
+            (TierChoice::Interpreter, _) => EvalTier::Interpreter,
+            (TierChoice::Auto | TierChoice::Jit, Some(_)) => self.jit_or_interpreter(),
+        }
+    }
+
+    #[cfg(not(feature = "jit"))]
+    fn jit_or_interpreter(&self) -> EvalTier {
+        EvalTier::Interpreter
+    }
+
+    /// Machine code, where there is any for this formula on this machine.
+    #[cfg(feature = "jit")]
+    fn jit_or_interpreter(&self) -> EvalTier {
+        if self.compiled(false).is_some() { EvalTier::Jit } else { EvalTier::Interpreter }
+    }
+
+    /// Machine code; without checks where no row can fail.
+    #[cfg(feature = "jit")]
+    pub(super) fn compiled(&self, proven: bool) -> Option<&Compiled> {
+        let typed = self
+            .typed
+            .as_ref()
+            .ok()
+            .filter(|typed| !typed.defers() && !matches!(self.interpreter, Some(Interpreted::Wide(_))))?;
+        let unchecked = proven && typed.can_fail();
+        let cell = &self.compiled[usize::from(unchecked)];
+        let checks = if unchecked { Checks::Proven } else { Checks::Checked };
+        let compile = || match Compiled::new(typed, checks) {
+            Ok(compiled) => Some(compiled),
+            Err(error) => {
+                tracing::debug!(%error, "formula is interpreted: it could not be compiled");
+                None
+            }
+        };
+        cell.get_or_init(compile).as_ref()
+    }
+
+    pub(super) fn interpreter(&self) -> Option<&Interpreted> {
+        self.interpreter.as_ref()
+    }
+
+    pub(super) fn nulls(&self) -> Option<&Interpreted> {
+        self.nulls.as_ref()
+    }
+
+    /// The evaluator of single rows on the tree, for one executor.
+    pub fn evaluator(&self) -> Evaluator {
+        Evaluator::new(&self.formula, &self.variables, &self.bindings, &self.limits)
+    }
+}
+
+impl std::fmt::Debug for Plan {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Plan").field("formula", &self.formula.text()).finish_non_exhaustive()
+    }
+}

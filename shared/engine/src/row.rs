@@ -1,0 +1,180 @@
+//! One row at a time: the typed form, interpreted by the definitions of its operations.
+//!
+//! For callers that have one row and want its value now. Nothing is allocated; the values, and which rows fail, are
+//! those of the other tiers.
+
+use quipu_formula::ValueRef;
+use quipu_formula::typed::{Operation, ReadColumn, Register, RegisterType, TypedFormula, apply_binary, apply_unary};
+use quipu_kernel::math;
+use quipu_spec::calendar::{DATES, TIMESTAMPS};
+use quipu_spec::decimal::Decimal;
+use quipu_spec::job::{ColumnType, Scalar};
+use std::collections::HashMap;
+
+/// A formula, ready for single rows. Shared by threads; each has registers of its own.
+#[derive(Debug)]
+pub struct RowProgram {
+    reads: Vec<ColumnRead>,
+    steps: Vec<RowStep>,
+    result: usize,
+    result_type: RegisterType,
+    /// Says whether the result is null, where it can be.
+    null: Option<usize>,
+    /// The registers before the first row: the constants.
+    registers: Vec<u64>,
+}
+
+/// A column whose value the formula reads.
+#[derive(Clone, Copy, Debug)]
+pub struct ColumnRead {
+    /// Its index among the columns that the formula was compiled for.
+    pub column: usize,
+    /// None for text, of which only the nulls are read.
+    ty: Option<RegisterType>,
+    /// Whether a null makes the row null.
+    is_strict: bool,
+    /// The register of its value. It is there even where no step needs it: evalexpr does, if the row fails.
+    value: usize,
+    /// The register that says whether it is null.
+    null: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct RowStep {
+    operation: Operation,
+    target: Register,
+}
+
+impl RowProgram {
+    /// Compiles a formula for the columns, by name and type, that it was typed for; none for one of decimals or texts.
+    pub fn new(typed: &TypedFormula, columns: &[(String, ColumnType)]) -> Option<Self> {
+        if typed.has_decimals() || typed.defers() || !typed.tests().is_empty() {
+            return None;
+        }
+        let read = |(index, read): (usize, &ReadColumn)| ColumnRead {
+            column: read.column,
+            ty: columns.get(read.column).and_then(|(_, ty)| RegisterType::of_column(*ty)),
+            is_strict: read.is_strict,
+            value: 2 * index,
+            null: 2 * index + 1,
+        };
+        let reads: Vec<ColumnRead> = typed.reads().iter().enumerate().map(read).collect();
+        let registers = vec![0; 2 * reads.len()];
+        let mut program =
+            Self { reads, steps: Vec::new(), result: 0, result_type: typed.result_type(), null: None, registers };
+        let mut known = HashMap::new();
+        program.result = program.append(typed, &mut known);
+        // Behind the value: what fails there has failed before.
+        program.null = typed.nulls().map(|nulls| program.append(nulls, &mut known));
+        Some(program)
+    }
+
+    /// Appends the steps of a formula whose values are not yet `known`; gives the register of its result.
+    fn append(&mut self, typed: &TypedFormula, known: &mut HashMap<Operation, Register>) -> usize {
+        let mut places: Vec<Register> = Vec::with_capacity(typed.instructions().len());
+        for instruction in typed.instructions() {
+            let at = |operand: Register| places[operand as usize];
+            let operation = match instruction.operation {
+                Operation::Input(input) => {
+                    let input = typed.inputs()[input as usize];
+                    let read = self.reads.iter().find(|read| read.column == input.column);
+                    let register = read.map_or(0, |read| if input.nulls { read.null } else { read.value });
+                    places.push(register as Register);
+                    continue;
+                }
+                Operation::Constant(bits) => Operation::Constant(bits),
+                Operation::Unary(operation, a) => Operation::Unary(operation, at(a)),
+                Operation::Binary(operation, a, b) => Operation::Binary(operation, at(a), at(b)),
+                Operation::Select(a, b, c) => Operation::Select(at(a), at(b), at(c)),
+            };
+            places.push(*known.entry(operation).or_insert_with(|| {
+                let target = self.registers.len() as Register;
+                if let Operation::Constant(bits) = operation {
+                    self.registers.push(bits);
+                } else {
+                    self.registers.push(0);
+                    self.steps.push(RowStep { operation, target });
+                }
+                target
+            }));
+        }
+        places[typed.result() as usize] as usize
+    }
+
+    /// The columns that it reads, in the order of their first use.
+    pub fn reads(&self) -> &[ColumnRead] {
+        &self.reads
+    }
+
+    /// Registers for one thread.
+    pub fn registers(&self) -> Vec<u64> {
+        self.registers.clone()
+    }
+
+    /// Computes the row whose columns are set; `None` where it fails. Null is [`Scalar::Empty`].
+    #[inline]
+    pub fn run(&self, registers: &mut [u64]) -> Option<Scalar> {
+        for step in &self.steps {
+            let at = |register: Register| registers[register as usize];
+            let value = match step.operation {
+                Operation::Binary(operation, a, b) => apply_binary(operation, at(a), at(b))?,
+                Operation::Unary(operation, a) => apply_unary(operation, at(a))?,
+                Operation::Select(condition, yes, no) => at(if at(condition) == 0 { no } else { yes }),
+                Operation::Input(_) | Operation::Constant(_) => continue,
+            };
+            registers[step.target as usize] = value;
+        }
+        if self.null.is_some_and(|null| registers[null] != 0) {
+            return Some(Scalar::Empty);
+        }
+        let bits = registers[self.result];
+        Some(match self.result_type {
+            RegisterType::Int => Scalar::Int(bits.cast_signed()),
+            RegisterType::Float => Scalar::Float(math::canonical(f64::from_bits(bits))),
+            RegisterType::Boolean => Scalar::Boolean(bits != 0),
+            RegisterType::Date => Scalar::Date(bits.cast_signed()),
+            RegisterType::Timestamp => Scalar::Timestamp(bits.cast_signed()),
+            // Of decimals only the nulls are read here.
+            RegisterType::Decimal => return None,
+        })
+    }
+}
+
+impl ColumnRead {
+    /// Sets the registers of the column; false where the row is null, or the value is of another type.
+    #[inline]
+    pub fn set(&self, registers: &mut [u64], value: ValueRef<'_>) -> bool {
+        let bits = match (self.ty, value) {
+            (Some(RegisterType::Float), ValueRef::Float(float)) => float.to_bits(),
+            (Some(RegisterType::Int), ValueRef::Int(int)) => int.cast_unsigned(),
+            (Some(RegisterType::Boolean), ValueRef::Boolean(boolean)) => boolean.into(),
+            (Some(RegisterType::Date), ValueRef::Date(value)) if DATES.contains(&value) => value.cast_unsigned(),
+            (Some(RegisterType::Timestamp), ValueRef::Timestamp(value)) if TIMESTAMPS.contains(&value) => {
+                value.cast_unsigned()
+            }
+            (None, ValueRef::String(_)) | (Some(RegisterType::Decimal), ValueRef::Decimal(_)) => 0,
+            (_, ValueRef::Null) if !self.is_strict => 0,
+            _ => return false,
+        };
+        registers[self.value] = bits;
+        if !self.is_strict {
+            registers[self.null] = (value == ValueRef::Null).into();
+        }
+        true
+    }
+
+    /// The value that was set last.
+    pub fn get(&self, registers: &[u64]) -> ValueRef<'static> {
+        let bits = registers[self.value];
+        match self.ty {
+            _ if registers[self.null] != 0 => ValueRef::Null,
+            Some(RegisterType::Int) => ValueRef::Int(bits.cast_signed()),
+            Some(RegisterType::Float) => ValueRef::Float(f64::from_bits(bits)),
+            Some(RegisterType::Boolean) => ValueRef::Boolean(bits != 0),
+            Some(RegisterType::Date) => ValueRef::Date(bits.cast_signed()),
+            Some(RegisterType::Timestamp) => ValueRef::Timestamp(bits.cast_signed()),
+            Some(RegisterType::Decimal) => ValueRef::Decimal(Decimal::ZERO),
+            None => ValueRef::String(""),
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! Axes: `x=START:STOP:STEP`, `x=START:STOP/COUNT` and `x=a,b,c`.
+
+use super::error::SourceError;
+use super::text::{check_name, list, list_type, literal, split, split_name};
+use super::{ROWS_MAX, list_column};
+use quipu_kernel::decimal::shortest;
+use quipu_spec::block::Column;
+use quipu_spec::job::{Axis, AxisValues, ColumnType, Scalar};
+
+/// Points of one axis; as many as a job may have rows, and few enough that every index is an exact float.
+pub const AXIS_POINTS_MAX: u64 = ROWS_MAX;
+
+/// Largest whole number in which decimals are counted: 15 digits, so that two of them are never the same float.
+const WHOLE_MAX: i64 = 1_000_000_000_000_000;
+
+/// Reads one axis.
+pub fn parse_axis(text: &str) -> Result<Axis, SourceError> {
+    let fail = |problem: String| SourceError::Axis { input: text.to_owned(), problem };
+    let Some((name, rest)) = split_name(text) else {
+        return Err(fail("write a name, = and values, as in x=0:10:1, x=0:1/11 or x=1,2,3".into()));
+    };
+    check_name(name)?;
+    let axis = Axis { name: name.to_owned(), values: values(rest).map_err(fail)? };
+    Points::new(&axis.values).map_err(fail)?;
+    Ok(axis)
+}
+
+fn values(text: &str) -> Result<AxisValues, String> {
+    match split(text, ':')[..] {
+        [_] => Ok(AxisValues::List(list(&split(text, ','))?)),
+        [start, stop, step] => match (number(start)?, number(stop)?, number(step)?) {
+            (Scalar::Int(start), Scalar::Int(stop), Scalar::Int(step)) => {
+                Ok(AxisValues::IntRange { start, stop, step })
+            }
+            (start, stop, step) => {
+                Ok(AxisValues::FloatRange { start: as_float(start)?, stop: as_float(stop)?, step: as_float(step)? })
+            }
+        },
+        [start, stop] if [start, stop].iter().all(|end| matches!(number(end), Ok(Scalar::Int(_)))) => {
+            values(&format!("{text}:1"))
+        }
+        [start, rest] => {
+            let [stop, count] = split(rest, '/')[..] else {
+                return Err(format!(
+                    "{text:?} has no step and no count; write {text}:STEP for START + i*STEP below STOP, or {text}/COUNT \
+                     for COUNT points with both ends"
+                ));
+            };
+            let count = match number(count)? {
+                Scalar::Int(count) if count > 0 => count as u64,
+                _ => return Err(format!("{count:?} is no number of points; write a positive integer")),
+            };
+            Ok(AxisValues::Linspace { start: as_float(number(start)?)?, stop: as_float(number(stop)?)?, count })
+        }
+        _ => Err(format!("{text:?} has too many colons; a range is START:STOP:STEP or START:STOP/COUNT")),
+    }
+}
+
+fn number(text: &str) -> Result<Scalar, String> {
+    if text.is_empty() {
+        return Err("a part of the range is empty; it has no defaults".into());
+    }
+    match literal(text) {
+        Ok(int @ Scalar::Int(_)) => Ok(int),
+        Ok(Scalar::Float(x)) if x.is_finite() => {
+            if text.trim_start_matches(['-', '+']).bytes().all(|b| b.is_ascii_digit()) {
+                return Err(format!("{text} is outside the range of an int (64 bits); write {text}.0 for a float"));
+            }
+            Ok(Scalar::Float(x))
+        }
+        _ => Err(format!("{text:?} is not a finite number")),
+    }
+}
+
+/// An integer of a float axis must be a float without rounding.
+fn as_float(number: Scalar) -> Result<Scalar, String> {
+    match number {
+        Scalar::Int(x) if x as f64 as i128 != i128::from(x) => {
+            Err(format!("{x} stands beside floats, but is no float itself: {} is the nearest", x as f64))
+        }
+        Scalar::Int(x) => Ok(Scalar::Float(x as f64)),
+        other => Ok(other),
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Points {
+    pub(super) len: u64,
+    pub(super) kind: PointsKind,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum PointsKind {
+    /// start + i * step.
+    Ints {
+        start: i64,
+        step: i64,
+    },
+    /// (start + i * step) / divisor, except that the last may be given.
+    ///
+    /// Axes are written in decimals, and so are their points: `0:1:0.1` has 0.3, where 3 * 0.1 is above it. The three are
+    /// therefore whole numbers, which floats hold exactly, and each point is rounded once. Where an axis needs more than
+    /// 15 digits, its step is a float, and the divisor 1.
+    Floats {
+        start: f64,
+        step: f64,
+        divisor: f64,
+        last: Option<f64>,
+    },
+    List(Column),
+}
+
+impl Points {
+    /// Checks an axis; the error is a problem for people.
+    pub(super) fn new(values: &AxisValues) -> Result<Self, String> {
+        let points = match values {
+            AxisValues::IntRange { start, stop, step } => Self::int_range(*start, *stop, *step)?,
+            AxisValues::FloatRange { start, stop, step } => {
+                Self::float_range(finite(start)?, finite(stop)?, finite(step)?)?
+            }
+            AxisValues::Linspace { start, stop, count } => Self::linspace(finite(start)?, finite(stop)?, *count)?,
+            AxisValues::List(values) => {
+                let ty = list_type(values)?;
+                Self { len: values.len() as u64, kind: PointsKind::List(list_column(values, ty)) }
+            }
+        };
+        if points.len > AXIS_POINTS_MAX {
+            return Err(format!("it has {} points; at most {AXIS_POINTS_MAX} are taken", points.len));
+        }
+        Ok(points)
+    }
+
+    fn int_range(start: i64, stop: i64, step: i64) -> Result<Self, String> {
+        check_direction(&start, &stop, step > 0, step < 0)?;
+        let distance = start.abs_diff(stop);
+        Ok(Self { len: distance.div_ceil(step.unsigned_abs()), kind: PointsKind::Ints { start, step } })
+    }
+
+    fn float_range(start: f64, stop: f64, step: f64) -> Result<Self, String> {
+        check_direction(&start, &stop, step > 0.0, step < 0.0)?;
+        if let Some(([start, stop, step], unit)) = whole([start, stop, step])
+            && start.abs_diff(stop) <= WHOLE_MAX as u64
+        {
+            let len = start.abs_diff(stop).div_ceil(step.unsigned_abs());
+            return Ok(Self::decimals(len, start, step, unit));
+        }
+        let value = |i: u64| start + i as f64 * step;
+        if value(1) == start {
+            return Err(format!("the step {step} is too small to change {start}"));
+        }
+        // Values never turn back, so the number of those before STOP can be searched for.
+        let before = |i: u64| if step > 0.0 { value(i) < stop } else { value(i) > stop };
+        if before(AXIS_POINTS_MAX) {
+            return Err(format!("it has more than {AXIS_POINTS_MAX} points, which is the limit; take a larger step"));
+        }
+        let (mut inside, mut outside) = (0, AXIS_POINTS_MAX);
+        while outside - inside > 1 {
+            let middle = inside + (outside - inside) / 2;
+            if before(middle) { inside = middle } else { outside = middle }
+        }
+        Ok(Self { len: outside, kind: PointsKind::Floats { start, step, divisor: 1.0, last: None } })
+    }
+
+    /// Points that are whole numbers of a unit: `start + i * step` of them, each divided by how many make 1.
+    fn decimals(len: u64, start: i64, step: i64, divisor: i64) -> Self {
+        let (start, step, divisor) = (start as f64, step as f64, divisor as f64);
+        Self { len, kind: PointsKind::Floats { start, step, divisor, last: None } }
+    }
+
+    fn linspace(start: f64, stop: f64, count: u64) -> Result<Self, String> {
+        if count == 0 {
+            return Err("it has no points; the count must be at least 1".into());
+        }
+        if count == 1 {
+            return Ok(Self { len: 1, kind: PointsKind::Floats { start, step: 0.0, divisor: 1.0, last: None } });
+        }
+        let steps = count - 1;
+        if let Some(([first, last], unit)) = whole([start, stop])
+            && let Ok(steps) = i64::try_from(steps)
+            && let Some(first_step) = first.checked_mul(steps)
+            && let Some(last_step) = last.checked_mul(steps)
+            && let Some(divisor) = unit.checked_mul(steps)
+            && [first_step, last_step, divisor].iter().all(|x| x.abs() <= WHOLE_MAX)
+            && first_step.abs_diff(last_step) <= WHOLE_MAX as u64
+        {
+            return Ok(Self::decimals(count, first_step, last - first, divisor));
+        }
+        if !(stop - start).is_finite() {
+            return Err(format!("the distance between {start} and {stop} is too large for a float"));
+        }
+        let step = (stop - start) / steps as f64;
+        Ok(Self { len: count, kind: PointsKind::Floats { start, step, divisor: 1.0, last: Some(stop) } })
+    }
+
+    pub(super) fn column_type(&self) -> ColumnType {
+        match &self.kind {
+            PointsKind::Ints { .. } | PointsKind::List(Column::Int(_)) => ColumnType::Int,
+            PointsKind::Floats { .. } | PointsKind::List(Column::Float(_)) => ColumnType::Float,
+            PointsKind::List(Column::Boolean(_)) => ColumnType::Boolean,
+            PointsKind::List(Column::Date(_)) => ColumnType::Date,
+            PointsKind::List(Column::Timestamp(_)) => ColumnType::Timestamp,
+            PointsKind::List(Column::Decimal(_)) => ColumnType::Decimal(None),
+            PointsKind::List(Column::String(_) | Column::Mixed(_)) => ColumnType::String,
+        }
+    }
+}
+
+fn check_direction<T: PartialOrd + std::fmt::Display>(start: &T, stop: &T, up: bool, down: bool) -> Result<(), String> {
+    if !up && !down {
+        return Err("the step is 0; write another one, or START:STOP/COUNT".into());
+    }
+    if start == stop {
+        return Err(format!("it has no points: it stops at {stop}, before its first; write {start} for one point"));
+    }
+    if up != (start < stop) {
+        let (way, sign) = if up { ("up", "negative") } else { ("down", "positive") };
+        return Err(format!(
+            "it has no points: the step goes {way}, but {stop} does not lie there; write a {sign} step"
+        ));
+    }
+    Ok(())
+}
+
+fn finite(scalar: &Scalar) -> Result<f64, String> {
+    match scalar {
+        Scalar::Float(x) if x.is_finite() => Ok(*x),
+        other => Err(format!("{other:?} is not a finite float")),
+    }
+}
+
+/// Finite floats as whole numbers of one decimal unit, and how many of it make 1; none where that takes too many digits.
+fn whole<const N: usize>(numbers: [f64; N]) -> Option<([i64; N], i64)> {
+    let mut decimals = [(0, 0); N];
+    for (slot, number) in decimals.iter_mut().zip(numbers) {
+        *slot = shortest(number)?;
+    }
+    let places = decimals.iter().map(|(_, exponent)| -exponent).max()?.max(0);
+    let unit = |places: i32| 10_i64.checked_pow(u32::try_from(places).ok()?).filter(|unit| *unit <= WHOLE_MAX);
+    let mut whole = [0; N];
+    for (slot, (digits, exponent)) in whole.iter_mut().zip(decimals) {
+        *slot = unit(exponent + places)?.checked_mul(digits).filter(|x| x.abs() <= WHOLE_MAX)?;
+    }
+    Some((whole, unit(places)?))
+}

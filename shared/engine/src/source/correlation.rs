@@ -1,0 +1,146 @@
+//! Draws that depend on each other: `x,y=0.7`.
+//!
+//! Behind each correlated variable stands a standard normal one, and these have the correlations that are asked for: they
+//! are sums of independent ones, by Cholesky's factor of the matrix of correlations. A draw has the same probability
+//! below it as its normal variable.
+
+use super::error::SourceError;
+use super::spread::Spread;
+use super::text::{check_name, literal, split_name};
+use quipu_kernel::math::{Function1, normal};
+use quipu_spec::job::{Correlation, Scalar};
+use std::collections::BTreeMap;
+
+/// Variables that depend on each other: the work of Cholesky's factor grows with their cube.
+const CORRELATED_MAX: usize = 64;
+/// The least rest of a variable's variance when the others are known: below it, rounding would decide.
+const VARIANCE_MIN: f64 = 1e-9;
+
+/// Reads one correlation.
+pub fn parse_correlation(text: &str) -> Result<Correlation, SourceError> {
+    let fail = |problem: String| SourceError::Correlation { input: text.to_owned(), problem };
+    let usage = || fail("write two variables, = and a number, as in x,y=0.7".into());
+    let (names, r) = split_name(text).ok_or_else(usage)?;
+    let (first, second) = names.split_once(',').ok_or_else(usage)?;
+    let [first, second] = [first, second].map(|name| name.trim().to_owned());
+    check_name(&first)?;
+    check_name(&second)?;
+    let r = match literal(r) {
+        Ok(Scalar::Int(r)) => r as f64,
+        Ok(Scalar::Float(r)) => r,
+        _ => return Err(fail(format!("{r:?} is no number"))),
+    };
+    let correlation = Correlation { first, second, r };
+    check(&correlation).map_err(fail)?;
+    Ok(correlation)
+}
+
+/// A correlation as [`parse_correlation`] reads it.
+pub fn correlation_text(correlation: &Correlation) -> String {
+    format!("{},{} = {}", correlation.first, correlation.second, correlation.r)
+}
+
+fn check(correlation: &Correlation) -> Result<(), String> {
+    let Correlation { first, second, r } = correlation;
+    if first == second {
+        return Err(format!("{first} stands twice; name two variables"));
+    }
+    if !(-1.0 < *r && *r < 1.0) {
+        return Err(format!(
+            "{r} is not between -1 and 1; a variable that follows from another one belongs into the formula"
+        ));
+    }
+    Ok(())
+}
+
+/// The normal variables behind those that depend on each other.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Mixture {
+    /// Places of the variables, in the order of the factor.
+    places: Vec<usize>,
+    /// Cholesky's factor: of each variable the parts of those up to it.
+    factor: Vec<Vec<f64>>,
+}
+
+impl Mixture {
+    /// Of variables in alphabetical order, so that no order of options changes a draw.
+    pub(super) fn new(names: &[&String], correlations: &[Correlation]) -> Result<Self, SourceError> {
+        let mut pairs = BTreeMap::new();
+        for correlation in correlations {
+            let fail = |problem| SourceError::Correlation { input: correlation_text(correlation), problem };
+            check(correlation).map_err(fail)?;
+            let place = |name: &String| {
+                names.binary_search(&name).map_err(|_| fail(format!("no draw is called {name}; add it, or correct it")))
+            };
+            let (a, b) = (place(&correlation.first)?, place(&correlation.second)?);
+            if pairs.insert((a.max(b), a.min(b)), correlation.r).is_some() {
+                return Err(fail("the pair is given twice; leave one out".into()));
+            }
+        }
+        let mut places: Vec<usize> = pairs.keys().flat_map(|(a, b)| [*a, *b]).collect();
+        places.sort_unstable();
+        places.dedup();
+        if places.len() > CORRELATED_MAX {
+            let found = places.len().to_string();
+            return Err(SourceError::TooMany { what: "correlated variables", found, max: CORRELATED_MAX as u64 });
+        }
+        let mut factor: Vec<Vec<f64>> = Vec::new();
+        for (at, place) in places.iter().enumerate() {
+            let mut parts = Vec::with_capacity(at + 1);
+            for (other, other_parts) in places.iter().zip(&factor) {
+                let r = pairs.get(&(*place, *other)).copied().unwrap_or_default();
+                let known: f64 = parts.iter().zip(other_parts).map(|(a, b)| a * b).sum();
+                parts.push((r - known) / other_parts.last().unwrap_or(&1.0));
+            }
+            let rest = 1.0 - parts.iter().map(|part| part * part).sum::<f64>();
+            if rest.is_nan() || rest <= VARIANCE_MIN {
+                let with = places[..at].iter().filter(|other| pairs.contains_key(&(*place, **other)));
+                let with: Vec<&str> = with.map(|other| names[*other].as_str()).collect();
+                return Err(SourceError::Contradiction { name: names[*place].clone(), others: with.join(", ") });
+            }
+            parts.push(rest.sqrt());
+            factor.push(parts);
+        }
+        Ok(Self { places, factor })
+    }
+
+    /// For each variable that depends on others, by its place, the normal variable behind its draws. The first of each
+    /// group depends on none.
+    pub(super) fn scores(&self, spreads: &[Spread], first_row: u64, len: usize) -> BTreeMap<usize, Vec<f64>> {
+        if self.places.is_empty() {
+            return BTreeMap::new();
+        }
+        let mut words = vec![0; len];
+        let mut independent = Vec::with_capacity(self.places.len());
+        for place in &self.places {
+            let mut values = vec![0.0; len];
+            spreads[*place].words(first_row, &mut words);
+            normal::quantiles(&words, &mut values, 0.0, 1.0);
+            independent.push(values);
+        }
+        let mixed = |(place, parts): (&usize, &Vec<f64>)| {
+            let parts = parts.iter().zip(&independent).filter(|(part, _)| **part != 0.0);
+            if parts.clone().count() == 1 {
+                return None;
+            }
+            let mut sums = vec![0.0; len];
+            for (part, values) in parts {
+                sums.iter_mut().zip(values).for_each(|(sum, value)| *sum += part * value);
+            }
+            Some((*place, sums))
+        };
+        self.places.iter().zip(&self.factor).filter_map(mixed).collect()
+    }
+}
+
+/// Words with the same probability below them as standard normal values.
+pub(super) fn words_of_scores(scores: &[f64], out: &mut [u64]) {
+    const TWO_64: f64 = 18_446_744_073_709_551_616.0;
+    let lower: Vec<f64> = scores.iter().map(|z| -z.abs()).collect();
+    let mut tails = vec![0.0; scores.len()];
+    Function1::NormCdf.over(&lower, &mut tails);
+    for ((word, z), tail) in out.iter_mut().zip(scores).zip(tails) {
+        let below = (tail * TWO_64) as u64;
+        *word = if *z > 0.0 { !below } else { below };
+    }
+}

@@ -1,0 +1,525 @@
+//! Quantile functions: the value of a distribution that has a given probability below it.
+//!
+//! A probability is given by its shorter side, as a [`Tail`], so that values near either end keep their digits.
+
+use quipu_kernel::math::odds::LogOdds;
+use quipu_kernel::math::{Function1, normal};
+use quipu_spec::job::Distribution;
+use std::sync::{Arc, OnceLock};
+
+/// 2^-52: the spacing of the probabilities of draws.
+const SPACING: f64 = 1.0 / 4_503_599_627_370_496.0;
+
+/// The probability that a value is below, or above, what is looked for: whichever is at most 1/2.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tail {
+    pub(super) p: f64,
+    pub(super) above: bool,
+}
+
+impl Tail {
+    /// Beyond what any word gives, on either side.
+    pub(super) const ENDS: [Self; 2] =
+        [Self { p: SPACING / 4.0, above: false }, Self { p: SPACING / 4.0, above: true }];
+
+    /// The upper 52 bits of a word, in the middle of their step.
+    #[inline(always)]
+    pub(super) fn of_word(word: u64) -> Self {
+        let below = ((word >> 12) as i64 as f64 + 0.5) * SPACING;
+        let above = word >> 63 == 1;
+        Self { p: if above { 1.0 - below } else { below }, above }
+    }
+
+    #[inline(always)]
+    fn below(self) -> f64 {
+        if self.above { 1.0 - self.p } else { self.p }
+    }
+
+    #[inline(always)]
+    fn above(self) -> f64 {
+        if self.above { self.p } else { 1.0 - self.p }
+    }
+
+    /// By the probabilities to be below a value and above it.
+    #[inline(always)]
+    fn shorter([below, above]: [f64; 2]) -> Self {
+        if above < below { Self { p: above, above: true } } else { Self { p: below, above: false } }
+    }
+}
+
+impl normal::Probability for Tail {
+    #[inline(always)]
+    fn above_half(self) -> f64 {
+        if self.above { 0.5 - self.p } else { self.p - 0.5 }
+    }
+
+    #[inline(always)]
+    fn tail(self) -> f64 {
+        self.p
+    }
+}
+
+/// From where to where the values of a distribution go, both ends included.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Bounds {
+    pub(super) lo: f64,
+    pub(super) hi: f64,
+}
+
+impl Bounds {
+    pub(super) const NONE: Self = Self { lo: f64::NEG_INFINITY, hi: f64::INFINITY };
+
+    /// Where both are.
+    pub(super) fn within(self, other: Self) -> Self {
+        Self { lo: self.lo.max(other.lo), hi: self.hi.min(other.hi) }
+    }
+}
+
+/// The part of a distribution between two bounds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Truncation {
+    bounds: Bounds,
+    /// The probabilities to be below the bounds, above them, and between them.
+    below: f64,
+    above: f64,
+    between: f64,
+}
+
+/// The least probability that is drawn from; smaller ones would lose digits.
+const BETWEEN_MIN: f64 = 1e-290;
+/// The least part of its end's tail that a truncated distribution may be: so many draws differ that none can tell.
+const PART_MIN: f64 = 1e-7;
+
+impl Truncation {
+    /// Of a distribution that is given by its quantile function and lies partly within the bounds and partly not.
+    pub(super) fn new(quantile: &Quantile, support: Bounds, bounds: Bounds) -> Result<Self, &'static str> {
+        let lo = if bounds.lo > support.lo { quantile.tails_at(bounds.lo, false) } else { [0.0, 1.0] };
+        let hi = if bounds.hi < support.hi { quantile.tails_at(bounds.hi, true) } else { [1.0, 0.0] };
+        let (between, longest) = if hi[0] <= 0.5 {
+            (hi[0] - lo[0], hi[0])
+        } else if lo[1] <= 0.5 {
+            (lo[1] - hi[1], lo[1])
+        } else {
+            (1.0 - lo[0] - hi[1], 1.0)
+        };
+        if longest.is_nan() || longest <= BETWEEN_MIN {
+            return Err("it is too unlikely to have a value there");
+        }
+        if between.is_nan() || between <= PART_MIN * longest {
+            return Err("the bounds are too close to each other; a uniform distribution between them is as good");
+        }
+        Ok(Self { bounds, below: lo[0], above: hi[1], between })
+    }
+
+    /// Of the probability in the middle of a word's step, as in [`Tail::of_word`].
+    #[inline(always)]
+    fn tail(&self, word: u64) -> Tail {
+        let u = ((word >> 12) as i64 as f64 + 0.5) * SPACING;
+        Tail::shorter([self.below + u * self.between, self.above + (1.0 - u) * self.between])
+    }
+
+    /// Writes the draws of words.
+    pub(super) fn over(&self, quantile: &Quantile, words: &[u64], out: &mut [f64]) {
+        let mut tails = [Tail::ENDS[0]; PIECE];
+        for (words, out) in words.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
+            let tails = &mut tails[..words.len()];
+            tails.iter_mut().zip(words).for_each(|(tail, word)| *tail = self.tail(*word));
+            quantile.over(tails, out);
+            out.iter_mut().for_each(|x| *x = x.clamp(self.bounds.lo, self.bounds.hi));
+        }
+    }
+}
+
+/// The quantile function of one distribution.
+#[derive(Clone, Debug)]
+pub(super) enum Quantile {
+    Normal {
+        mean: f64,
+        sd: f64,
+    },
+    Exponential {
+        rate: f64,
+    },
+    /// Of the logarithm.
+    LogNormal {
+        mean: f64,
+        sd: f64,
+    },
+    Triangular {
+        lo: f64,
+        mode: f64,
+        hi: f64,
+    },
+    Weibull {
+        shape: f64,
+        scale: f64,
+    },
+    /// `rate` is -ln(1 - p).
+    Geometric {
+        rate: f64,
+    },
+    /// `mean` times the variable over its shape.
+    Gamma {
+        mean: f64,
+        table: OddsTable,
+    },
+    /// A beta variable, stretched from 0 and 1 to `lo` and `hi`; `odds` are those of the shapes.
+    Beta {
+        odds: f64,
+        lo: f64,
+        hi: f64,
+        table: OddsTable,
+    },
+    /// The square over `df` is the odds of a beta variable of shapes 1/2 and df/2.
+    Student {
+        table: OddsTable,
+    },
+    Steps(Steps),
+}
+
+impl Quantile {
+    /// Of a distribution with valid parameters; none for those without one. Of counts only those within the bounds.
+    pub(super) fn new(distribution: &Distribution, bounds: Bounds) -> Option<Self> {
+        // Beyond the bounds, tables go as far as a truncated distribution may.
+        let table = |law| OddsTable::new(law, if bounds == Bounds::NONE { OCTAVES } else { OCTAVES_MAX });
+        let beta = |a: f64, b: f64, lo, hi| Self::Beta { odds: a / b, lo, hi, table: table(LogOdds::beta(a, b)) };
+        Some(match *distribution {
+            Distribution::Normal(mean, sd) => Self::Normal { mean, sd },
+            Distribution::Exponential(rate) => Self::Exponential { rate },
+            Distribution::LogNormal(mean, sd) => Self::LogNormal { mean, sd },
+            Distribution::Triangular(lo, mode, hi) => Self::Triangular { lo, mode, hi },
+            Distribution::Pert(lo, mode, hi) => {
+                // A beta variable whose mean weighs the mode by four.
+                let part = 4.0 * ((mode - lo) / (hi - lo));
+                beta(1.0 + part, 5.0 - part, lo, hi)
+            }
+            Distribution::Beta(a, b) => beta(a, b, 0.0, 1.0),
+            Distribution::Gamma(shape, scale) => {
+                Self::Gamma { mean: shape * scale, table: table(LogOdds::gamma(shape)) }
+            }
+            Distribution::Weibull(shape, scale) => Self::Weibull { shape, scale },
+            Distribution::Student(df) => Self::Student { table: table(LogOdds::beta(0.5, df / 2.0)) },
+            Distribution::Poisson(mean) => Self::Steps(Steps::poisson(mean, bounds)),
+            Distribution::Binomial { n, p } => Self::Steps(Steps::binomial(n as f64, p, bounds)),
+            Distribution::Geometric(p) => Self::Geometric { rate: -Function1::Log1p.of(-p) },
+            Distribution::Discrete(ref weights) => Self::Steps(Steps::discrete(weights, bounds)),
+            Distribution::Uniform(..)
+            | Distribution::Bernoulli(_)
+            | Distribution::Integer(..)
+            | Distribution::Choice(_) => return None,
+        })
+    }
+
+    /// Whether it is a table, which has only the values that are kept.
+    pub(super) fn is_table(&self) -> bool {
+        matches!(self, Self::Steps(_))
+    }
+
+    /// How many values its table has.
+    pub(super) fn table_len(&self) -> usize {
+        if let Self::Steps(steps) = self { steps.above.len() } else { 0 }
+    }
+
+    /// The probabilities to be below a value within the distribution's ends, and above it. The value of a count belongs
+    /// to the bound that it is.
+    fn tails_at(&self, x: f64, is_upper: bool) -> [f64; 2] {
+        let normal = |z: f64| [z, -z].map(|z| Function1::NormCdf.of(z));
+        // Of an exponential variable of rate 1.
+        let exponential = |x: f64| [-Function1::Expm1.of(-x), Function1::Exp.of(-x)];
+        let ln = |x: f64| Function1::Ln.of(x);
+        match self {
+            Self::Normal { mean, sd } => normal((x - mean) / sd),
+            Self::LogNormal { mean, sd } => normal((ln(x) - mean) / sd),
+            Self::Exponential { rate } => exponential(x * rate),
+            Self::Weibull { shape, scale } => exponential(Function1::Exp.of(shape * (ln(x) - ln(*scale)))),
+            Self::Geometric { rate } => exponential(rate * if is_upper { x } else { x - 1.0 }),
+            Self::Triangular { lo, mode, hi } => {
+                let width = hi - lo;
+                if x < *mode {
+                    let below = (x - lo) / width * ((x - lo) / (mode - lo));
+                    [below, 1.0 - below]
+                } else {
+                    let above = (hi - x) / width * ((hi - x) / (hi - mode));
+                    [1.0 - above, above]
+                }
+            }
+            Self::Gamma { mean, table } => table.law.tails(ln(x) - ln(*mean)),
+            Self::Beta { odds, lo, hi, table } => table.law.tails(ln((x - lo) / (hi - x)) - ln(*odds)),
+            Self::Student { table } => {
+                // Of the square, whose upper tail is both tails of the variable.
+                let [within, beyond] = table.law.tails(2.0 * ln(x.abs()));
+                let (longer, shorter) = (0.5 + 0.5 * within, 0.5 * beyond);
+                if x < 0.0 { [shorter, longer] } else { [longer, shorter] }
+            }
+            Self::Steps(_) => [0.0, 1.0],
+        }
+    }
+
+    /// The value of each tail, a whole one where the distribution has no others; `out` is as long as `tails`.
+    pub(super) fn over(&self, tails: &[Tail], out: &mut [f64]) {
+        match self {
+            Self::Normal { mean, sd } => normal::quantiles(tails, out, *mean, *sd),
+            Self::Exponential { rate } => {
+                exponentials(tails, out);
+                out.iter_mut().for_each(|x| *x /= rate);
+            }
+            Self::LogNormal { mean, sd } => {
+                normal::quantiles(tails, out, *mean, *sd);
+                apply(Function1::Exp, out);
+            }
+            Self::Triangular { lo, mode, hi } => {
+                let width = hi - lo;
+                let (left, right) = ((mode - lo) / width, (hi - mode) / width);
+                each(tails, out, |tail| {
+                    let from_lo = lo + width * (tail.below() * left).sqrt();
+                    let from_hi = hi - width * (tail.above() * right).sqrt();
+                    if tail.below() < left { from_lo } else { from_hi }
+                });
+            }
+            Self::Weibull { shape, scale } => {
+                exponentials(tails, out);
+                // A power is that of its logarithm: to 1e-13 of it, which no draw can tell.
+                apply(Function1::Ln, out);
+                out.iter_mut().for_each(|ln| *ln /= shape);
+                apply(Function1::Exp, out);
+                out.iter_mut().for_each(|x| *x *= scale);
+            }
+            Self::Geometric { rate } => {
+                exponentials(tails, out);
+                out.iter_mut().for_each(|x| *x = (*x / rate).ceil().max(1.0));
+            }
+            Self::Gamma { mean, table } => {
+                each(tails, out, |tail| table.of(tail));
+                apply(Function1::Exp, out);
+                out.iter_mut().for_each(|x| *x *= mean);
+            }
+            Self::Beta { odds, lo, hi, table } => {
+                each(tails, out, |tail| table.of(tail));
+                apply(Function1::Exp, out);
+                let width = hi - lo;
+                out.iter_mut().for_each(|x| *x = (lo + width / (1.0 + 1.0 / (odds * *x))).min(*hi));
+            }
+            Self::Student { table } => {
+                each(tails, out, |tail| {
+                    // Twice the tail is the probability that the magnitude is greater.
+                    let (beyond, within) = (2.0 * tail.p, 1.0 - 2.0 * tail.p);
+                    let above = beyond <= 0.5;
+                    0.5 * table.of(Tail { p: if above { beyond } else { within }, above })
+                });
+                apply(Function1::Exp, out);
+                for (t, tail) in out.iter_mut().zip(tails) {
+                    *t = if tail.above { *t } else { -*t };
+                }
+            }
+            Self::Steps(steps) => each(tails, out, |tail| steps.of(tail)),
+        }
+    }
+}
+
+#[inline(always)]
+fn each(tails: &[Tail], out: &mut [f64], value: impl Fn(Tail) -> f64) {
+    for (slot, tail) in out.iter_mut().zip(tails) {
+        *slot = value(*tail);
+    }
+}
+
+/// Values that are made together: they stay in the first-level cache.
+const PIECE: usize = 512;
+
+/// The function of each value, in its place.
+fn apply(function: Function1, values: &mut [f64]) {
+    let mut arguments = [0.0; PIECE];
+    for piece in values.chunks_mut(PIECE) {
+        let arguments = &mut arguments[..piece.len()];
+        arguments.copy_from_slice(piece);
+        function.over(arguments, piece);
+    }
+}
+
+/// Exponential values of rate 1.
+fn exponentials(tails: &[Tail], out: &mut [f64]) {
+    let mut logs = [0.0; PIECE];
+    for (tails, out) in tails.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
+        let logs = &mut logs[..tails.len()];
+        each(tails, out, |tail| tail.p);
+        Function1::Ln.over(out, logs);
+        each(tails, out, |tail| -tail.p);
+        apply(Function1::Log1p, out);
+        for ((log, near), tail) in out.iter_mut().zip(logs).zip(tails) {
+            // Taken from 0, so that no value is -0.
+            *log = 0.0 - if tail.above { *near } else { *log };
+        }
+    }
+}
+
+/// Powers of two down to the least probability of a draw.
+const OCTAVES: usize = 52;
+/// Down to those of a truncated distribution.
+const OCTAVES_MAX: usize = 970;
+/// Parts of an octave with a polynomial each.
+const PARTS: usize = 8;
+/// The exponent's bits of 1/4, with which the first octave begins.
+const FIRST_EXPONENT: u64 = 1021;
+const FRACTION: u64 = 0x000f_ffff_ffff_ffff;
+
+/// Where polynomials meet the function: cos((k + 1/2) pi / 9).
+const NODES: [f64; 9] = [
+    0.984_807_753_012_208,
+    -0.984_807_753_012_208,
+    0.0,
+    0.642_787_609_686_539_4,
+    -0.642_787_609_686_539_4,
+    0.866_025_403_784_438_6,
+    -0.866_025_403_784_438_6,
+    0.342_020_143_325_668_7,
+    -0.342_020_143_325_668_7,
+];
+
+/// Newton's form of the polynomials of an octave.
+type Octave = [[f64; NODES.len()]; PARTS];
+
+/// Quantiles of logarithmic odds by polynomials, each made when it is first needed.
+#[derive(Clone, Debug)]
+pub(super) struct OddsTable {
+    law: LogOdds,
+    /// Below and above, by turns.
+    octaves: Arc<[OnceLock<Box<Octave>>]>,
+}
+
+impl OddsTable {
+    fn new(law: LogOdds, octaves: usize) -> Self {
+        Self { law, octaves: (0..2 * octaves).map(|_| OnceLock::new()).collect() }
+    }
+
+    /// Within 1e-10 of the quantile, or that part of it.
+    #[inline(always)]
+    fn of(&self, tail: Tail) -> f64 {
+        let bits = tail.p.to_bits();
+        let octave = FIRST_EXPONENT.wrapping_sub(bits >> 52);
+        let index = octave.wrapping_mul(2).wrapping_add(tail.above.into()) as usize;
+        let Some(polynomials) = self.octaves.get(index) else { return self.law.quantile(tail.p, tail.above) };
+        let polynomials = polynomials.get_or_init(|| self.octave(octave, tail.above));
+        let part = (bits & FRACTION) >> 49;
+        let x = 2.0 * f64::from_bits(((bits << 3) & FRACTION) | 1.0_f64.to_bits()) - 3.0;
+        let terms = NODES.iter().zip(&polynomials[part as usize]).rev();
+        terms.fold(0.0, |sum, (node, coefficient)| sum * (x - node) + coefficient)
+    }
+
+    #[cold]
+    fn octave(&self, octave: u64, above: bool) -> Box<Octave> {
+        let least = f64::from_bits((FIRST_EXPONENT - octave) << 52);
+        let polynomial = |part: usize| {
+            let middle = 1.0 + (part as f64 + 0.5) / PARTS as f64;
+            let mut terms = NODES.map(|x| self.law.quantile(least * (middle + x / (2 * PARTS) as f64), above));
+            // Divided differences.
+            for order in 1..terms.len() {
+                for k in (order..terms.len()).rev() {
+                    terms[k] = (terms[k] - terms[k - 1]) / (NODES[k] - NODES[k - order]);
+                }
+            }
+            terms
+        };
+        Box::new(std::array::from_fn(polynomial))
+    }
+}
+
+/// Weights below this part of the greatest one are less likely than any word.
+const WEIGHT_MIN: f64 = 1e-20;
+
+/// Whole numbers in a row, each with its probability.
+#[derive(Clone, Debug)]
+pub(super) struct Steps {
+    first: f64,
+    /// Probabilities to be at most a number.
+    at_most: Vec<f64>,
+    /// Probabilities to be above it.
+    above: Vec<f64>,
+}
+
+impl Steps {
+    /// Numbers from `first` on, as likely as their weights say.
+    fn new(first: f64, weights: &[f64]) -> Self {
+        let total: f64 = weights.iter().sum();
+        let running = |sum: &mut f64, weight: &f64| {
+            *sum += weight / total;
+            Some(*sum)
+        };
+        let at_most = weights.iter().scan(0.0, running).collect();
+        let mut above: Vec<f64> = weights.iter().skip(1).rev().scan(0.0, running).collect();
+        above.reverse();
+        above.push(0.0);
+        Self { first, at_most, above }
+    }
+
+    /// 0, 1 and so on, as likely as their weights say.
+    fn discrete(weights: &[f64], bounds: Bounds) -> Self {
+        let first = bounds.lo.max(0.0);
+        let kept = weights.iter().enumerate().skip(first as usize).take_while(|(k, _)| *k as f64 <= bounds.hi);
+        Self::new(first, &kept.map(|(_, weight)| *weight).collect::<Vec<_>>())
+    }
+
+    fn poisson(rate: f64, bounds: Bounds) -> Self {
+        Self::around(rate.floor(), bounds, |k| rate / (k + 1.0))
+    }
+
+    fn binomial(n: f64, p: f64, bounds: Bounds) -> Self {
+        let odds = p / (1.0 - p);
+        Self::around(((n + 1.0) * p).floor().min(n), bounds, |k| (n - k) / (k + 1.0) * odds)
+    }
+
+    /// From 0 on, where `ratio(k)` is how much likelier k + 1 is than k, and `mode` is the likeliest; of these, the whole
+    /// numbers within the bounds.
+    fn around(mode: f64, bounds: Bounds, ratio: impl Fn(f64) -> f64) -> Self {
+        let bounds = bounds.within(Bounds { lo: 0.0, ..Bounds::NONE });
+        let mode = mode.clamp(bounds.lo, bounds.hi);
+        let next = |step: f64| {
+            let (mut k, mut weight, ratio) = (mode, 1.0, &ratio);
+            move || {
+                weight = if step > 0.0 { weight * ratio(k) } else { weight / ratio(k - 1.0) };
+                k += step;
+                (weight > WEIGHT_MIN && bounds.lo <= k && k <= bounds.hi).then_some(weight)
+            }
+        };
+        let mut weights: Vec<f64> = std::iter::from_fn(next(-1.0)).collect();
+        let first = mode - weights.len() as f64;
+        weights.reverse();
+        weights.push(1.0);
+        weights.extend(std::iter::from_fn(next(1.0)));
+        Self::new(first, &weights)
+    }
+
+    fn of(&self, tail: Tail) -> f64 {
+        let index = if tail.above {
+            self.above.partition_point(|above| *above > tail.p)
+        } else {
+            self.at_most.partition_point(|at_most| *at_most < tail.p)
+        };
+        self.first + index as f64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{LogOdds, OCTAVES, OddsTable, PARTS, Tail};
+
+    /// At the ends of polynomials and between their nodes, for shapes of every kind.
+    #[test]
+    fn tables_are_as_exact_as_they_say() {
+        let gammas = [0.05, 0.2, 0.5, 1.0, 30.0, 1e4, 1e9].map(LogOdds::gamma);
+        let betas = [(0.5, 0.05), (0.5, 2.5), (0.05, 0.05), (2.0, 3.0), (1e3, 0.2), (1e9, 1e9)];
+        for law in gammas.into_iter().chain(betas.map(|(a, b)| LogOdds::beta(a, b))) {
+            let table = OddsTable::new(law, OCTAVES);
+            for i in 0..OCTAVES * PARTS {
+                let start = 0.5_f64.powi((i / PARTS) as i32 + 2);
+                for part in [0.0, 0.02, 0.56, 0.999_999] {
+                    let p = start * (1.0 + ((i % PARTS) as f64 + part) / PARTS as f64);
+                    for above in [false, true] {
+                        let (found, exact) = (table.of(Tail { p, above }), law.quantile(p, above));
+                        let error = (found - exact).abs() / exact.abs().max(1.0);
+                        assert!(error < 1e-10, "{law:?} {p} {above}: {found} and not {exact}");
+                    }
+                }
+            }
+        }
+    }
+}

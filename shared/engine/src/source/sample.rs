@@ -1,0 +1,364 @@
+//! Samples: random draws.
+//!
+//! Draw i of a variable is a pure function of the seed, the variable's name and i. It is made from one 64-bit word
+//! ([`Spread`]), and is the greater the greater that word is:
+//! - `uniform(a,b)`: a + (b - a) * u with the upper 53 bits as u in [0, 1); what rounds up to b becomes the float
+//!   below b.
+//! - `normal(mean,sd)`: mean + sd * z, where z is the normal quantile of (k + 1/2) / 2^52 with the upper 52 bits as k.
+//! - `exponential(rate)`: -ln(u) / rate with 1 - k / 2^53 as u in (0, 1].
+//! - `bernoulli(p)`: 1 - (k + 1) / 2^53 < p.
+//! - `integer(lo,hi)` and `choice`: the high half of word * n (128 bits), where n is how many there are; the few words
+//!   that would make some values likelier than others are replaced by those of the draw's next attempts (Lemire 2019),
+//!   so there is no bias at all.
+//! - all others: the value with that probability below it, (k + 1/2) / 2^52 as for `normal` ([`Quantile`]).
+
+use super::correlation::{Mixture, words_of_scores};
+use super::draw::{bounds, check};
+use super::error::SourceError;
+use super::philox::Stream;
+use super::quantile::{Bounds, Quantile, Tail, Truncation};
+use super::spread::Spread;
+use super::text::{LIST_LEN_MAX, check_names};
+use super::{DRAWS_MAX, ROWS_MAX, RowSource, begin_block, booleans, floats, ints, list_column, longest_text, strings};
+use multiversion::multiversion;
+use quipu_kernel::math::{Function1, normal};
+use quipu_spec::block::{Block, Column};
+use quipu_spec::job::{ColumnType, Correlation, Distribution, Draw, SampleMethod};
+
+/// Words that are made at once: they stay in the first-level cache.
+const CHUNK: usize = 512;
+/// 2^-53: the spacing of uniform fractions.
+const SPACING_53: f64 = 1.0 / 9_007_199_254_740_992.0;
+/// Numbers in the tables of all counts and weights of a sample: 64 of the longest lists.
+const TABLED_MAX: usize = 64 * LIST_LEN_MAX;
+
+/// The draws of a sample.
+#[derive(Clone, Debug)]
+pub struct SampleSource {
+    variables: Vec<String>,
+    types: Vec<ColumnType>,
+    draws: Vec<Variable>,
+    /// By the variables' ranks.
+    spreads: Vec<Spread>,
+    mixture: Mixture,
+    rows: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Variable {
+    /// Its place in alphabetical order, so that the order of the draws changes nothing.
+    rank: usize,
+    stream: Stream,
+    law: Law,
+}
+
+/// A distribution, with what can be computed ahead.
+#[derive(Clone, Debug)]
+pub(super) enum Law {
+    Uniform {
+        a: f64,
+        b: f64,
+    },
+    Normal {
+        mean: f64,
+        sd: f64,
+    },
+    Exponential {
+        rate: f64,
+    },
+    Bernoulli {
+        p: f64,
+    },
+    /// `span` is how many there are; 0 stands for 2^64.
+    Integer {
+        lo: i64,
+        span: u64,
+    },
+    Choice(Column),
+    Float(Quantile, Option<Truncation>),
+    /// Of whole values.
+    Int(Quantile, Option<Truncation>),
+}
+
+impl Law {
+    /// Of a draw, if it can be had; the error is a problem for people.
+    pub(super) fn new(draw: &Draw) -> Result<(Self, ColumnType), String> {
+        let ty = check(&draw.distribution)?;
+        let kept = bounds(draw, ty)?;
+        let law = match (&draw.distribution, kept) {
+            (Distribution::Uniform(a, b), None) => Self::Uniform { a: *a, b: *b },
+            (Distribution::Uniform(..), Some((kept, _))) => Self::Uniform { a: kept.lo, b: kept.hi },
+            (Distribution::Integer(lo, hi), kept) => {
+                // Bounds that floats can't hold are those of the distribution.
+                let least = kept.map_or(*lo, |(kept, _)| (kept.lo as i64).max(*lo));
+                let greatest = kept.map_or(*hi, |(kept, _)| (kept.hi as i64).min(*hi));
+                Self::Integer { lo: least, span: least.abs_diff(greatest).wrapping_add(1) }
+            }
+            (Distribution::Normal(mean, sd), None) => Self::Normal { mean: *mean, sd: *sd },
+            (Distribution::Exponential(rate), None) => Self::Exponential { rate: *rate },
+            (Distribution::Bernoulli(p), _) => Self::Bernoulli { p: *p },
+            (Distribution::Choice(values), _) => Self::Choice(list_column(values, ty)),
+            (distribution, kept) => {
+                let Some(quantile) = Quantile::new(distribution, kept.map_or(Bounds::NONE, |(kept, _)| kept)) else {
+                    unreachable!("the others have a quantile function");
+                };
+                let truncation = match kept {
+                    Some((kept, support)) if !quantile.is_table() => Some(Truncation::new(&quantile, support, kept)?),
+                    _ => None,
+                };
+                if ty == ColumnType::Int { Self::Int(quantile, truncation) } else { Self::Float(quantile, truncation) }
+            }
+        };
+        Ok((law, ty))
+    }
+}
+
+impl SampleSource {
+    /// Checks draws, which are independent of each other.
+    ///
+    /// # Errors
+    /// For names, distributions and numbers of rows that can't be taken.
+    pub fn new(draws: &[Draw], rows: u64, seed: u64) -> Result<Self, SourceError> {
+        let variables = check_names("draw", DRAWS_MAX, draws.iter().map(|draw| &draw.name))?;
+        if rows > ROWS_MAX {
+            return Err(SourceError::TooMany { what: "rows", found: rows.to_string(), max: ROWS_MAX });
+        }
+        let mut names: Vec<&String> = variables.iter().collect();
+        names.sort_unstable();
+        let mut types = Vec::with_capacity(draws.len());
+        let mut laws = Vec::with_capacity(draws.len());
+        let mut tabled = 0;
+        for draw in draws {
+            let (law, ty) =
+                Law::new(draw).map_err(|problem| SourceError::Draw { input: draw.name.clone(), problem })?;
+            if let Law::Int(quantile, _) = &law {
+                tabled += quantile.table_len();
+            }
+            if tabled > TABLED_MAX {
+                let what = "different counts of all draws";
+                return Err(SourceError::TooMany { what, found: tabled.to_string(), max: TABLED_MAX as u64 });
+            }
+            types.push(ty);
+            let rank = names.binary_search(&&draw.name).unwrap_or_default();
+            laws.push(Variable { rank, stream: Stream::new(seed, &draw.name), law });
+        }
+        let source = Self { variables, types, draws: laws, spreads: Vec::new(), mixture: Mixture::default(), rows };
+        Ok(source.spread(SampleMethod::Random))
+    }
+
+    /// The same draws, spread in another way.
+    #[must_use]
+    pub fn spread(mut self, method: SampleMethod) -> Self {
+        let mut streams: Vec<(usize, Stream)> = self.draws.iter().map(|draw| (draw.rank, draw.stream)).collect();
+        streams.sort_unstable_by_key(|(rank, _)| *rank);
+        let streams: Vec<Stream> = streams.into_iter().map(|(_, stream)| stream).collect();
+        self.spreads = Spread::of_all(method, self.rows, &streams);
+        self
+    }
+
+    /// The same draws, of which some depend on others.
+    ///
+    /// # Errors
+    /// For correlations that are none of these draws, or that no variables can have.
+    pub fn correlate(mut self, correlations: &[Correlation]) -> Result<Self, SourceError> {
+        let mut names: Vec<&String> = self.variables.iter().collect();
+        names.sort_unstable();
+        self.mixture = Mixture::new(&names, correlations)?;
+        Ok(self)
+    }
+}
+
+impl RowSource for SampleSource {
+    fn variables(&self) -> &[String] {
+        &self.variables
+    }
+
+    fn column_types(&self) -> &[ColumnType] {
+        &self.types
+    }
+
+    fn rows(&self) -> u64 {
+        self.rows
+    }
+
+    fn text_bytes_max(&self) -> u64 {
+        let choices = self.draws.iter().filter_map(|draw| match &draw.law {
+            Law::Choice(values) => Some(longest_text(values)),
+            _ => None,
+        });
+        choices.sum()
+    }
+
+    fn fill(&self, first_row: u64, len: usize, block: &mut Block) {
+        begin_block(block, self.draws.len(), first_row, len);
+        let scores = self.mixture.scores(&self.spreads, first_row, len);
+        for (draw, column) in self.draws.iter().zip(&mut block.columns) {
+            let scores = scores.get(&draw.rank).map(Vec::as_slice);
+            if let (Law::Normal { mean, sd }, Some(scores)) = (&draw.law, scores) {
+                let out = floats(column);
+                out.clear();
+                out.extend(scores.iter().map(|z| mean + sd * z));
+                continue;
+            }
+            let words = Words { spread: &self.spreads[draw.rank], scores, first_row };
+            fill(&draw.law, draw.stream, words, len, column);
+        }
+    }
+}
+
+/// The words of a variable's draws in a block.
+#[derive(Clone, Copy)]
+struct Words<'a> {
+    spread: &'a Spread,
+    /// The normal variable behind it, where it depends on others.
+    scores: Option<&'a [f64]>,
+    first_row: u64,
+}
+
+impl Words<'_> {
+    fn write(self, first: usize, out: &mut [u64]) {
+        match self.scores {
+            None => self.spread.words(self.first_row + first as u64, out),
+            Some(scores) => words_of_scores(&scores[first..first + out.len()], out),
+        }
+    }
+}
+
+fn fill(law: &Law, stream: Stream, words: Words<'_>, len: usize, column: &mut Column) {
+    match law {
+        Law::Uniform { a, b } => pieces(words, len, floats(column), |_, words, piece| uniform(words, piece, *a, *b)),
+        Law::Normal { mean, sd } => {
+            pieces(words, len, floats(column), |_, words, piece| normal::quantiles(words, piece, *mean, *sd));
+        }
+        Law::Exponential { rate } => exponential(words, len, *rate, floats(column)),
+        Law::Bernoulli { p } => pieces(words, len, booleans(column), |_, words, piece| bernoulli(words, piece, *p)),
+        Law::Integer { lo, span } => {
+            each(words, len, ints(column), |i, word| lo.wrapping_add(below(stream, *span, i, word) as i64));
+        }
+        Law::Choice(Column::Int(values)) => choose(stream, words, len, ints(column), values),
+        Law::Choice(Column::Float(values)) => choose(stream, words, len, floats(column), values),
+        Law::Choice(Column::Boolean(values)) => choose(stream, words, len, booleans(column), values),
+        Law::Choice(Column::String(values)) => {
+            let span = values.len() as u64;
+            pieces(words, len, strings(column), |row, words, piece| {
+                for ((i, slot), word) in (row..).zip(piece).zip(words) {
+                    slot.clone_from(&values[below(stream, span, i, *word) as usize]);
+                }
+            });
+        }
+        Law::Choice(Column::Mixed(_) | Column::Date(_) | Column::Timestamp(_) | Column::Decimal(_)) => {
+            unreachable!("a choice has values of one type, no dates and no decimals")
+        }
+        Law::Float(quantile, truncation) => {
+            pieces(words, len, floats(column), |_, words, piece| quantiles(words, piece, quantile, truncation));
+        }
+        Law::Int(quantile, truncation) => {
+            let mut values = [0.0; CHUNK];
+            pieces(words, len, ints(column), |_, words, piece| {
+                let values = &mut values[..piece.len()];
+                quantiles(words, values, quantile, truncation);
+                piece.iter_mut().zip(values).for_each(|(slot, value)| *slot = *value as i64);
+            });
+        }
+    }
+}
+
+/// The upper 53 bits as a fraction in [0, 1).
+#[inline(always)]
+fn fraction(word: u64) -> f64 {
+    // Through i64, which machines convert in one instruction.
+    (word >> 11) as i64 as f64 * SPACING_53
+}
+
+/// Uniform below `span` (0 stands for 2^64), from the word of draw `i` and, where that is refused, its next attempts.
+#[inline(always)]
+fn below(stream: Stream, span: u64, i: u64, word: u64) -> u64 {
+    if span == 0 {
+        return word;
+    }
+    // Two words of 64 bits can't overflow 128, and a check would cost more than the product.
+    let product = |word: u64| u128::from(word).wrapping_mul(u128::from(span));
+    let mut scaled = product(word);
+    if (scaled as u64) < span {
+        let refused = span.wrapping_neg() % span;
+        let mut attempt = 1;
+        while (scaled as u64) < refused {
+            scaled = product(stream.word(i, attempt));
+            attempt = attempt.wrapping_add(1);
+        }
+    }
+    (scaled >> 64) as u64
+}
+
+/// Floats over `[a, b)`.
+#[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
+fn uniform(words: &[u64], out: &mut [f64], a: f64, b: f64) {
+    let (width, top) = (b - a, b.next_down());
+    for (slot, word) in out.iter_mut().zip(words) {
+        let x = a + width * fraction(*word);
+        *slot = if x < b { x } else { top };
+    }
+}
+
+/// True for the greatest words.
+#[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
+fn bernoulli(words: &[u64], out: &mut [bool], p: f64) {
+    for (slot, word) in out.iter_mut().zip(words) {
+        *slot = fraction(!*word) < p;
+    }
+}
+
+fn quantiles(words: &[u64], out: &mut [f64], quantile: &Quantile, truncation: &Option<Truncation>) {
+    if let Some(truncation) = truncation {
+        return truncation.over(quantile, words, out);
+    }
+    let mut tails = [Tail::ENDS[0]; CHUNK];
+    let tails = &mut tails[..words.len()];
+    tails.iter_mut().zip(words).for_each(|(tail, word)| *tail = Tail::of_word(*word));
+    quantile.over(tails, out);
+}
+
+/// Writes a draw for each row, piece by piece: `law(first row, words, draws)`.
+#[inline(always)]
+fn pieces<T: Clone + Default>(
+    source: Words<'_>,
+    len: usize,
+    out: &mut Vec<T>,
+    mut law: impl FnMut(u64, &[u64], &mut [T]),
+) {
+    out.resize(len, T::default());
+    let mut words = [0; CHUNK];
+    for (first, piece) in (0..).step_by(CHUNK).zip(out.chunks_mut(CHUNK)) {
+        let words = &mut words[..piece.len()];
+        source.write(first, words);
+        law(source.first_row + first as u64, words, piece);
+    }
+}
+
+/// Writes a draw for each row: `law(row, word)`.
+#[inline(always)]
+fn each<T: Copy + Default>(words: Words<'_>, len: usize, out: &mut Vec<T>, law: impl Fn(u64, u64) -> T) {
+    pieces(words, len, out, |row, words, piece| {
+        for (i, (slot, word)) in (row..).zip(piece.iter_mut().zip(words)) {
+            *slot = law(i, *word);
+        }
+    });
+}
+
+fn exponential(words: Words<'_>, len: usize, rate: f64, out: &mut Vec<f64>) {
+    each(words, len, out, |_, word| ((!word >> 11) + 1) as i64 as f64 * SPACING_53);
+    let mut logs = [0.0; CHUNK];
+    for piece in out.chunks_mut(CHUNK) {
+        let logs = &mut logs[..piece.len()];
+        Function1::Ln.over(piece, logs);
+        for (slot, log) in piece.iter_mut().zip(logs) {
+            // Taken from 0, so that ln 1 gives +0.
+            *slot = (0.0 - *log) / rate;
+        }
+    }
+}
+
+fn choose<T: Copy + Default>(stream: Stream, words: Words<'_>, len: usize, out: &mut Vec<T>, values: &[T]) {
+    let span = values.len() as u64;
+    each(words, len, out, |i, word| values[below(stream, span, i, word) as usize]);
+}

@@ -1,0 +1,385 @@
+//! Every tier against evalexpr's evaluator, on columns seeded with edges.
+
+use super::{Engine, Plan};
+use quipu_formula::{Evaluator, Formula, FormulaLimits};
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::{Block, Column, RowError, RowState, Values};
+use quipu_spec::calendar::{DATES, TIMESTAMPS};
+use quipu_spec::decimal::{Decimal, POWERS_OF_TEN};
+use quipu_spec::error::Code;
+use quipu_spec::evaluation::TierChoice;
+use quipu_spec::job::{ColumnType, OnError, Scalar};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+const FLOATS: [f64; 14] = [
+    f64::NAN,
+    0.0,
+    -0.0,
+    f64::INFINITY,
+    f64::NEG_INFINITY,
+    5e-324,
+    -2.2e-308,
+    1.0,
+    -1.5,
+    2.5,
+    1e300,
+    f64::MAX,
+    0.3,
+    -7.25,
+];
+const INTS: [i64; 12] = [i64::MIN, i64::MAX, -1, 0, 1, 2, 63, 64, -64, 3_037_000_500, 1 << 52, -4_503_599_627_370_497];
+
+/// Rows in which every edge meets every other; the ints are small where `small` says so.
+fn block(rows: usize, small: bool) -> Block {
+    let ints = |step: usize| {
+        let of = |i: usize| if small { (i * step % 2001) as i64 - 1000 } else { INTS[i / step % INTS.len()] };
+        Column::Int((0..rows).map(of).collect())
+    };
+    let floats = |step: usize| Column::Float((0..rows).map(|i| FLOATS[i / step % FLOATS.len()]).collect());
+    // Both ends of what there is, and days between.
+    let moments = |range: &RangeInclusive<i64>, step: usize| -> Vec<i64> {
+        let span = range.end() - range.start();
+        let of = |i: usize| match i * step % 16 {
+            0 => *range.start(),
+            1 => *range.end(),
+            _ => range.start() + (i * step) as i64 * (span / 4096 / 16 + 1) % span,
+        };
+        (0..rows).map(of).collect()
+    };
+    // Of few digits and of most, with places of their own.
+    let decimals = |step: usize, places: Option<u8>| {
+        let of = |i: usize| {
+            let units = match i * step % 11 {
+                0 if !small => POWERS_OF_TEN[38] - 1,
+                1 if !small => -POWERS_OF_TEN[37],
+                2 => 0,
+                kind => ((i * step) as i128 - 2000) * POWERS_OF_TEN[kind * if small { 0 } else { 2 }],
+            };
+            Decimal::new(units, places.unwrap_or((i % 7) as u8)).unwrap()
+        };
+        Column::Decimal((0..rows).map(of).collect())
+    };
+    Block {
+        first_row: BLOCK_ROWS,
+        len: rows,
+        columns: vec![
+            floats(1),
+            floats(14),
+            ints(1),
+            ints(12),
+            Column::Boolean((0..rows).map(|i| i % 3 == 0).collect()),
+            Column::Date(moments(&DATES, 1)),
+            Column::Date(moments(&DATES, 7)),
+            Column::Timestamp(moments(&TIMESTAMPS, 1)),
+            decimals(1, Some(2)),
+            decimals(3, None),
+            Column::String((0..rows).map(|i| TEXTS[i % TEXTS.len()].to_owned()).collect()),
+        ],
+        nulls: vec![
+            None,
+            Some((0..rows).map(|i| i % 17 == 5).collect()),
+            None,
+            Some((0..rows).map(|i| i % 19 == 3).collect()),
+            None,
+            None,
+            Some((0..rows).map(|i| i % 23 == 2).collect()),
+            None,
+            None,
+            Some((0..rows).map(|i| i % 29 == 4).collect()),
+            Some((0..rows).map(|i| i % 31 == 8).collect()),
+        ],
+        bad_rows: (0..rows)
+            .filter(|i| i % 101 == 7)
+            .map(|i| RowError::new(BLOCK_ROWS + i as u64, Code::CellType, "bad"))
+            .collect(),
+    }
+}
+
+fn columns() -> Vec<(String, ColumnType)> {
+    use ColumnType::{Boolean, Date, Decimal, Float, Int, Timestamp};
+    let numbers = [("x", Float), ("y", Float), ("i", Int), ("j", Int), ("b", Boolean)];
+    let dates = [("d", Date), ("c", Date), ("at", Timestamp)];
+    let decimals = [("price", Decimal(Some(2))), ("rate", Decimal(None))];
+    let texts = [("land", ColumnType::String)];
+    numbers.into_iter().chain(dates).chain(decimals).chain(texts).map(|(name, ty)| (name.into(), ty)).collect()
+}
+
+const TEXTS: [&str; 7] = ["DE", "NL", "", "de", "DEU", "\u{d6}sterreich", "NL "];
+
+const FORMULAS: [&str; 159] = [
+    "x + y * 2 - x / y",
+    "x % y",
+    "-x",
+    "i + j",
+    "i - j",
+    "i * j",
+    "i / j",
+    "i % j",
+    "-i",
+    "math::abs(i) + math::abs(j)",
+    "math::abs(x)",
+    "floor(x) + ceil(y) + round(x * 3.7)",
+    "math::sqrt(x)",
+    "math::sin(x) * math::exp(y) + math::ln(x)",
+    "x ^ y",
+    "x ^ 2",
+    "2 ^ x",
+    "i ^ j",
+    "math::atan2(x, y) + math::hypot(x, 3)",
+    "math::log(x, 2) + math::cbrt(y)",
+    "min(x, y, 0.0)",
+    "max(x, y)",
+    "min(i, j, 3)",
+    "max(-1, i)",
+    "bitand(i, j) + bitor(1, bitxor(i, 2)) ",
+    "bitnot(i)",
+    "shl(i, j)",
+    "shr(i, j)",
+    "shl(1, 3) + i",
+    "i < j",
+    "x <= y",
+    "i >= y",
+    "i == x",
+    "x != i || i < y",
+    "i > 2.5 && i != 2.0",
+    "x <= 9007199254740993",
+    "i == j && x != y || !b",
+    "b == (x > 0.0)",
+    "if(b, x, y)",
+    "if(i > j, i / 3, j % 7)",
+    "is_null(y)",
+    "coalesce(y, x)",
+    "coalesce(y, 1.0) + coalesce(j, 2) + x",
+    "coalesce(i / j, j, -1)",
+    "if(is_null(y), x, y * 2.0)",
+    "if(is_null(y) && i > 0, i / j, i)",
+    "if(b, y, x)",
+    "if(y > 1.0, null, 3)",
+    "if(b, null, if(x > 0.0, null, x))",
+    "nullif(x, y)",
+    "nullif(coalesce(j, 0), 1) / i",
+    "t = y; u = t + 1.0; if(is_null(u), 0.0, u)",
+    "b || y > 1.0",
+    "coalesce(b && i / j > 0, is_null(j))",
+    "if(j == 0, 0, i / j)",
+    "j != 0 && i / j > 3",
+    "i > 0 || math::abs(i) > 7 && -i < 9",
+    "if(b, if(i < 0, -i, i + j), shl(i, j))",
+    "if(i / j > 1, j / i, 0) + i / j",
+    "if(b, (t = i * j; t - i), (t = j; t)) + t",
+    "if(b, (i = 3; 1), i % j) * i",
+    "math::is_nan(x) || math::is_finite(y) && math::is_infinite(x) != math::is_normal(y)",
+    "t = x * x; u = t + y; t += 1.0; t * u",
+    "i / j; 1.5",
+    "x / y; 2",
+    "i * i * i - 2 * i * j + 7",
+    "3.5",
+    "round(x, 2) + round_even(y, -1) + round_even(x) + trunc(y)",
+    "sign(x) + sign(i)",
+    "clamp(x, -1.0, y) + clamp(i, -3, j)",
+    "mod(x, y) + floor_div(x, 3)",
+    "mod(i, j)",
+    "floor_div(i, j)",
+    "sum(i, j, x) + mean(x, i, y)",
+    "median(x, y, 1) + median(i, x, y, j)",
+    "gcd(i, j) - lcm(i, 6)",
+    "int(x) + int(b) + int(i) + int(y / 3.0)",
+    "if(bool(i) == bool(x), float(b), float(i) + float(int(x)))",
+    "binomial(i, j) + factorial(i)",
+    "contains((1, 2.0, 3, 64, true), i)",
+    "contains((0.0, nan, x, 7), y) || contains((i, 1), i / j)",
+    "lookup(i, (1, x), (2.0, y), (j, 0.5), -1.0)",
+    "lookup(b, (true, i), 0) + lookup(x > y, (b, 1), (!b, 2), 3)",
+    "step(x, 0, (-1.5, 1), (0, 2), (2.5, 3), (1e300, j))",
+    "step(i, false, (0, true), (1.5, b))",
+    "interpolate(x, (-7.5, 1), (0, 2), (0.3, -1e300), (1e3, 0.1))",
+    "interpolate(i, (-100, x), (1, y), (64.5, 3))",
+    "polynomial(x, 1, 0.5, i, y)",
+    "try(i / j, -1) + try(i % j, -2)",
+    "try(i + j, 1) - try(i - j, 2) / 3",
+    "try(i * j, 7)",
+    "try(-i, 5) + try(math::abs(j), 6)",
+    "try(shl(i, j), 0) + try(shr(i, j), 1)",
+    "try(int(x * 1e17), try(int(y), factorial(5)))",
+    "try(factorial(i) * factorial(j), i / j)",
+    "try(i / j + j / i, if(b, i / j, 9)) + i / 3",
+    "t = 1; try((t = i * j; t + i), t) + t",
+    "if(b, try(i * i, null), coalesce(try(j / i, j), 4))",
+    "polynomial(i, y) + polynomial(1.5, x, x)",
+    "tau * erf(x) + expm1(y) - log1p(x) + norm_inv(norm_cdf(x)) + gamma(y) + lgamma(x) + degrees(radians(x)) + erfc(y)",
+    "d + 1",
+    "d - i",
+    "d - c",
+    "1 + min(c, d)",
+    "if(b, d, c) > \"2024-02-29\"",
+    "\"2024-02-29T10:00+01:00\" != at",
+    "year(d) * 400 + yearday(d) + weekday(c)",
+    "week(d) + month(at) * quarter(c) - day(at)",
+    "hour(at) * 3600 + minute(at) * 60 + second(at)",
+    "hour(at, \"Asia/Kolkata\") + year(at, \"Europe/Berlin\")",
+    "date(at)",
+    "date(at, \"America/New_York\")",
+    "timestamp(d)",
+    "timestamp(c, \"Europe/Berlin\")",
+    "trunc(d, \"week\")",
+    "trunc(at, \"month\", \"Europe/Berlin\")",
+    "trunc(at, \"minute\")",
+    "date_add(d, i, \"month\")",
+    "date_add(at, j, \"days\", \"Europe/Berlin\")",
+    "date_diff(c, d, \"year\")",
+    "date_diff(at, timestamp(d), \"hour\")",
+    "date(2000 + i % 100, 1 + mod(i, 12), 1 + mod(j, 31))",
+    "if(b, d + i, date(i))",
+    "if(is_null(c), d, c + j)",
+    "coalesce(c, date(\"2024-02-29\"))",
+    "price + rate",
+    "price * i - rate",
+    "price * 0.19 + dec(\"0.005\")",
+    "round(price * rate, 2)",
+    "round_even(price, -1) + floor(rate) + ceil(rate) + trunc(price)",
+    "divide(price, rate, 3)",
+    "if(rate == 0, price, divide_even(price, rate, 2))",
+    "if(b, price, -abs(rate)) > i",
+    "price >= rate || rate < 2.5",
+    "min(price, rate, i) + max(price, 0)",
+    "sum(price, i, 1.25)",
+    "clamp(rate, -1, price)",
+    "int(price) % 100 + i",
+    "float(rate) * x + sqrt(price)",
+    "price ^ 2",
+    "bool(price) && is_null(rate)",
+    "coalesce(rate, price)",
+    "nullif(price, 0)",
+    "nullif(i, price) + 1",
+    "if(is_null(rate), dec(i), rate * 1.5)",
+    "total = price; total += 1; total * 2",
+    "dec(x) + price",
+    "lookup(price, (0, 1.5), (-19.5, 2.5), 0.5)",
+    "step(rate, dec(\"0.1\"), (0, dec(\"0.2\")), (100, dec(\"0.30\")))",
+    "land == \"DE\"",
+    "\"DE\" != land && x > 0",
+    "land < \"NL\" || \"E\" >= land",
+    "starts_with(land, \"DE\") || ends_with(land, \" \")",
+    "contains((\"DE\", \"NL\", \"\"), land)",
+    "lookup(land, (\"DE\", 19), (\"NL\", i), (\"DE\", 7), j)",
+    "if(land == \"DE\", price * 1.19, price)",
+    "if(is_null(land), 0.0, if(land == \"NL\", x, y))",
+    "coalesce(land == \"DE\", b)",
+    "if(land == \"NL\", 100 / i, 0)",
+];
+
+fn check(text: &str, choice: TierChoice, block: &Block, selected: Option<&[bool]>, on_error: OnError) {
+    check_with(&[], text, choice, block, selected, on_error);
+}
+
+fn check_with(
+    bindings: &[(String, Scalar)],
+    text: &str,
+    choice: TierChoice,
+    block: &Block,
+    selected: Option<&[bool]>,
+    on_error: OnError,
+) {
+    let limits = FormulaLimits::default();
+    let formula = Formula::parse(text, &limits).unwrap();
+    let columns = columns();
+    let names: Vec<String> = columns.iter().map(|(name, _)| name.clone()).collect();
+    let expected = Evaluator::new(&formula, &names, bindings, &limits).evaluate_where(block, selected, on_error);
+    let plan = Arc::new(Plan::new(&formula, &columns, bindings, &limits, choice));
+    assert!(plan.typed().is_ok(), "{text}: {:?}", plan.typed());
+    let mut engine = Engine::new(&plan);
+    let mut values = Values::default();
+    // Twice, so that buffers that are used again show.
+    for _ in 0..2 {
+        engine.evaluate(block, selected, on_error, &mut values);
+    }
+    assert_eq!(values.first_row, expected.first_row, "{text}");
+    assert_eq!(values.states, expected.states, "{text}");
+    assert_eq!(values.errors.len(), expected.errors.len(), "{text}");
+    for (ours, theirs) in values.errors.iter().zip(&expected.errors) {
+        assert_eq!(ours.row, theirs.row, "{text}");
+        assert!(ours == theirs || ours.code.is_empty(), "{text}: {ours:?} but {theirs:?}");
+    }
+    for row in (0..block.len).filter(|row| values.states[*row] == RowState::Valid) {
+        let (ours, theirs) = (values.column.get(row), expected.column.get(row));
+        let same = match (&ours, &theirs) {
+            (Scalar::Float(a), Scalar::Float(b)) => a.to_bits() == b.to_bits(),
+            (a, b) => a == b,
+        };
+        assert!(same, "{text} ({choice:?}) at {row}: {ours:?} but evalexpr says {theirs:?}");
+    }
+}
+
+#[test]
+fn tiers_agree_with_evalexpr_on_edges() {
+    for small in [false, true] {
+        for rows in [1, 9, 1023, 1024, 1025, 4096] {
+            let block = block(rows, small);
+            let selected: Vec<bool> = (0..rows).map(|i| i % 5 != 1).collect();
+            for text in FORMULAS {
+                for choice in [TierChoice::Auto, TierChoice::Interpreter, TierChoice::Jit] {
+                    check(text, choice, &block, None, OnError::Null);
+                }
+                check(text, TierChoice::Interpreter, &block, Some(&selected), OnError::Skip);
+            }
+        }
+    }
+}
+
+#[test]
+fn tiers_agree_on_values_for_nulls() {
+    let bindings = [("y".to_owned(), Scalar::Float(0.25)), ("j".to_owned(), Scalar::Int(0))];
+    let block = block(4096, true);
+    for text in ["x * y", "i / j", "if(is_null(j), 1, i / (j + 2000))", "coalesce(y, 1.0) + if(b, y, x)", "j"] {
+        for choice in [TierChoice::Interpreter, TierChoice::Jit] {
+            check_with(&bindings, text, choice, &block, None, OnError::Null);
+        }
+    }
+}
+
+#[test]
+fn texts_that_are_too_long_fail_where_a_test_would_answer() {
+    let formula = Formula::parse("s == \"DE\"", &FormulaLimits::default()).unwrap();
+    let columns = [("s".to_owned(), ColumnType::String)];
+    let texts = |long: usize| Column::String((0..100).map(|i| "x".repeat(if i == 50 { long } else { i })).collect());
+    for (limits, long, failed) in [
+        (FormulaLimits::default(), 32 * 1024, 0),
+        (FormulaLimits::default(), 32 * 1024 + 1, 1),
+        (FormulaLimits { value_bytes_max: 200, ..FormulaLimits::default() }, 201, 1),
+        (FormulaLimits { fuel_max: 300, ..FormulaLimits::default() }, 1_000, 1),
+    ] {
+        let block = Block { len: 100, columns: vec![texts(long)], nulls: vec![None], ..Block::default() };
+        let plan = Arc::new(Plan::new(&formula, &columns, &[], &limits, TierChoice::Interpreter));
+        assert!(plan.typed().is_ok());
+        let mut values = Values::default();
+        Engine::new(&plan).evaluate(&block, None, OnError::Null, &mut values);
+        let expected = Evaluator::new(&formula, &["s".to_owned()], &[], &limits).evaluate(&block, OnError::Null);
+        assert_eq!((&values.errors, &values.states), (&expected.errors, &expected.states), "{limits:?}");
+        assert_eq!(values.errors.len(), failed, "{limits:?}: {:?}", values.errors);
+    }
+}
+
+#[test]
+fn failures_beyond_the_first_are_counted_without_a_message() {
+    let formula = Formula::parse("1 / i", &FormulaLimits::default()).unwrap();
+    let columns = vec![("i".to_string(), ColumnType::Int)];
+    let plan = Arc::new(Plan::new(&formula, &columns, &[], &FormulaLimits::default(), TierChoice::Interpreter));
+    let block = Block { len: 4096, columns: vec![Column::Int(vec![0; 4096])], ..Block::default() };
+    let mut values = Values::default();
+    Engine::new(&plan).evaluate(&block, None, OnError::Skip, &mut values);
+    assert_eq!(values.errors.len(), 4096);
+    assert_eq!(values.errors[999].code, "division_by_zero");
+    assert_eq!(values.errors[1000].code, "");
+}
+
+#[test]
+fn column_of_another_type_goes_to_evalexpr() {
+    let formula = Formula::parse("i + 1", &FormulaLimits::default()).unwrap();
+    let columns = vec![("i".to_string(), ColumnType::Int)];
+    let plan = Arc::new(Plan::new(&formula, &columns, &[], &FormulaLimits::default(), TierChoice::Interpreter));
+    let block = Block { len: 2, columns: vec![Column::Float(vec![0.5, 1.5])], ..Block::default() };
+    let mut values = Values::default();
+    Engine::new(&plan).evaluate(&block, None, OnError::Skip, &mut values);
+    assert_eq!(values.column, Column::Float(vec![1.5, 2.5]));
+}

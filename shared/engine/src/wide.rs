@@ -1,0 +1,336 @@
+//! The interpreter of typed formulas that have decimals, for which registers of 64 bits are too narrow, or calls of
+//! expensive functions, which have any number of operands.
+//!
+//! As [`super::interpreter`] it runs one operation at a time over a chunk of rows, and what is no decimal runs on the same
+//! loops. Such formulas are not compiled.
+
+use super::calls::CallContext;
+use super::interpreter::{REGISTERS_MAX, RegisterProgram, Registers};
+use super::lanes::{self, Lanes, RowChecks};
+use quipu_formula::typed::{
+    BinaryOperation, Instruction, Operation, Register, RegisterType, TypedFormula, UnaryOperation,
+};
+use quipu_kernel::columns::make_canonical;
+use quipu_kernel::decimal;
+use quipu_kernel::decimal::DecimalPair;
+use quipu_spec::decimal::Decimal;
+use std::ops::Range;
+
+/// Rows of a chunk: a register of it is 24 KiB, and a few of them fit into the second level of cache.
+const CHUNK_ROWS: usize = 1024;
+
+/// A typed formula, ready to be interpreted. Shared by threads.
+#[derive(Debug)]
+pub(super) enum Interpreted {
+    Bits(RegisterProgram),
+    Wide(WideProgram),
+}
+
+#[derive(Debug)]
+pub(super) struct WideProgram {
+    instructions: Vec<Instruction>,
+    decimals: Vec<Decimal>,
+    results: Vec<Register>,
+}
+
+/// One register for each instruction; they only grow.
+#[derive(Debug, Default)]
+pub(super) struct WideRegisters {
+    bits: Vec<Vec<u64>>,
+    decimals: Vec<Vec<Decimal>>,
+    pub(super) calls: CallContext,
+}
+
+/// The inputs of a formula: for each its bits or its decimals, and nothing in the other list.
+pub(super) struct BlockInputs<'a> {
+    pub(super) bits: Vec<&'a [u64]>,
+    pub(super) decimals: Vec<&'a [Decimal]>,
+}
+
+/// Where the values of a block go. Where they have another type, only the failures are wanted.
+pub(super) enum ResultSlots<'a, 'b> {
+    /// One a value: several where formulas were joined.
+    Bits(&'a mut [&'b mut [u64]]),
+    Decimals(&'a mut [Decimal]),
+}
+
+/// An operand over a chunk.
+#[derive(Clone, Copy)]
+enum DecimalLanes<'a> {
+    Each(&'a [Decimal]),
+    All(Decimal),
+}
+
+impl Interpreted {
+    /// Makes a program; `None` where it would need too many registers.
+    pub(super) fn new(formula: &TypedFormula) -> Option<Self> {
+        let instructions = formula.instructions();
+        if formula.calls() == 0 && instructions.iter().all(|instruction| instruction.ty != RegisterType::Decimal) {
+            return RegisterProgram::new(formula).map(Self::Bits);
+        }
+        let program = WideProgram {
+            instructions: instructions.to_vec(),
+            decimals: formula.decimals().to_vec(),
+            results: formula.results().to_vec(),
+        };
+        (instructions.len() <= REGISTERS_MAX).then_some(Self::Wide(program))
+    }
+
+    /// Computes as many rows as there are slots; see [`RegisterProgram::run`].
+    pub(super) fn run(
+        &self,
+        registers: &mut Registers,
+        inputs: &BlockInputs<'_>,
+        out: ResultSlots<'_, '_>,
+        checks: RowChecks<'_>,
+    ) -> bool {
+        match (self, out) {
+            (Self::Bits(program), ResultSlots::Bits(out)) => program.run(registers, &inputs.bits, out, checks),
+            (Self::Bits(_), ResultSlots::Decimals(_)) => unreachable!("only a wide program gives decimals"),
+            (Self::Wide(program), out) => program.run(&mut registers.wide, inputs, out, checks),
+        }
+    }
+}
+
+impl WideProgram {
+    fn run(
+        &self,
+        registers: &mut WideRegisters,
+        inputs: &BlockInputs<'_>,
+        mut out: ResultSlots<'_, '_>,
+        mut checks: RowChecks<'_>,
+    ) -> bool {
+        let count = self.instructions.len();
+        registers.bits.resize_with(registers.bits.len().max(count), Vec::new);
+        registers.decimals.resize_with(registers.decimals.len().max(count), Vec::new);
+        let len = match &out {
+            ResultSlots::Bits(outs) => outs.first().map_or(0, |out| out.len()),
+            ResultSlots::Decimals(out) => out.len(),
+        };
+        let mut any = false;
+        for start in (0..len).step_by(CHUNK_ROWS) {
+            let rows = start..len.min(start + CHUNK_ROWS);
+            for index in 0..count {
+                let checks = match &mut checks {
+                    RowChecks::Proven => RowChecks::Proven,
+                    RowChecks::Any => RowChecks::Any,
+                    RowChecks::Mark(marks) => RowChecks::Mark(&mut marks[rows.clone()]),
+                };
+                any |= self.step(index, registers, inputs, &rows, checks);
+            }
+            let ty = self.instructions[self.results[0] as usize].ty;
+            match &mut out {
+                ResultSlots::Bits(outs) if ty != RegisterType::Decimal => {
+                    for (result, out) in self.results.iter().zip(outs.iter_mut()) {
+                        let out = &mut out[rows.clone()];
+                        self.bits(*result, registers, inputs, &rows).write(out);
+                        if self.instructions[*result as usize].ty == RegisterType::Float {
+                            make_canonical(out);
+                        }
+                    }
+                }
+                ResultSlots::Decimals(out) if ty == RegisterType::Decimal => {
+                    let out = &mut out[rows.clone()];
+                    match self.decimals(self.results[0], registers, inputs, &rows) {
+                        DecimalLanes::Each(values) => out.copy_from_slice(values),
+                        DecimalLanes::All(value) => out.fill(value),
+                    }
+                }
+                _ => {}
+            }
+        }
+        any
+    }
+
+    fn bits<'a>(
+        &self,
+        register: Register,
+        registers: &'a WideRegisters,
+        inputs: &'a BlockInputs<'_>,
+        rows: &Range<usize>,
+    ) -> Lanes<'a> {
+        match self.instructions[register as usize].operation {
+            Operation::Input(input) => Lanes::Each(&inputs.bits[input as usize][rows.clone()]),
+            Operation::Constant(bits) => Lanes::All(bits),
+            _ => Lanes::Each(&registers.bits[register as usize][..rows.len()]),
+        }
+    }
+
+    fn decimals<'a>(
+        &self,
+        register: Register,
+        registers: &'a WideRegisters,
+        inputs: &'a BlockInputs<'_>,
+        rows: &Range<usize>,
+    ) -> DecimalLanes<'a> {
+        match self.instructions[register as usize].operation {
+            Operation::Input(input) => DecimalLanes::Each(&inputs.decimals[input as usize][rows.clone()]),
+            Operation::Constant(place) => DecimalLanes::All(self.decimals[place as usize]),
+            _ => DecimalLanes::Each(&registers.decimals[register as usize][..rows.len()]),
+        }
+    }
+
+    /// Runs one instruction over a chunk; gives whether a row failed.
+    fn step(
+        &self,
+        index: usize,
+        registers: &mut WideRegisters,
+        inputs: &BlockInputs<'_>,
+        rows: &Range<usize>,
+        checks: RowChecks<'_>,
+    ) -> bool {
+        let Instruction { operation, ty } = self.instructions[index];
+        if matches!(operation, Operation::Input(_) | Operation::Constant(_)) {
+            return false;
+        }
+        // Taken out, so that the operands can be read while it is written.
+        if ty == RegisterType::Decimal {
+            let mut to = std::mem::take(&mut registers.decimals[index]);
+            to.resize(rows.len(), Decimal::ZERO);
+            let failed = self.to_decimals(operation, registers, inputs, rows, &mut to, checks);
+            registers.decimals[index] = to;
+            failed
+        } else {
+            let mut to = std::mem::take(&mut registers.bits[index]);
+            to.resize(rows.len(), 0);
+            let failed = self.to_bits(operation, registers, inputs, rows, &mut to, checks);
+            registers.bits[index] = to;
+            failed
+        }
+    }
+
+    fn to_decimals(
+        &self,
+        operation: Operation,
+        registers: &WideRegisters,
+        inputs: &BlockInputs<'_>,
+        rows: &Range<usize>,
+        to: &mut [Decimal],
+        checks: RowChecks<'_>,
+    ) -> bool {
+        let bits = |register| self.bits(register, registers, inputs, rows);
+        let decimals = |register| self.decimals(register, registers, inputs, rows);
+        match operation {
+            Operation::Unary(UnaryOperation::IntToDecimal, a) => {
+                let a = bits(a);
+                each(to, checks, |row| Some(Decimal::from(a.at(row).cast_signed())))
+            }
+            Operation::Unary(UnaryOperation::FloatToDecimal, a) => {
+                let a = bits(a);
+                each(to, checks, |row| decimal::of_float(f64::from_bits(a.at(row))))
+            }
+            Operation::Unary(UnaryOperation::Decimal(function), a) => {
+                let a = decimals(a);
+                each(to, checks, |row| function.of(a.at(row)))
+            }
+            Operation::Binary(BinaryOperation::Decimal(pair), a, b) => {
+                let (a, b) = (decimals(a), decimals(b));
+                // Loops of their own: in them the function is known.
+                match pair {
+                    DecimalPair::Add => pairs(a, b, to, checks, |a, b| DecimalPair::Add.of(a, b)),
+                    DecimalPair::Subtract => pairs(a, b, to, checks, |a, b| DecimalPair::Subtract.of(a, b)),
+                    DecimalPair::Multiply => pairs(a, b, to, checks, |a, b| DecimalPair::Multiply.of(a, b)),
+                    _ => pairs(a, b, to, checks, |a, b| pair.of(a, b)),
+                }
+            }
+            Operation::Select(condition, yes, no) => {
+                let (condition, yes, no) = (bits(condition), decimals(yes), decimals(no));
+                each(to, checks, |row| Some(if condition.at(row) == 0 { no.at(row) } else { yes.at(row) }))
+            }
+            _ => unreachable!("no other operation gives decimals"),
+        }
+    }
+
+    fn to_bits(
+        &self,
+        operation: Operation,
+        registers: &WideRegisters,
+        inputs: &BlockInputs<'_>,
+        rows: &Range<usize>,
+        to: &mut [u64],
+        checks: RowChecks<'_>,
+    ) -> bool {
+        let bits = |register| self.bits(register, registers, inputs, rows);
+        let decimals = |register| self.decimals(register, registers, inputs, rows);
+        match operation {
+            Operation::Unary(UnaryOperation::DecimalToInt, a) => {
+                let a = decimals(a);
+                each(to, checks, |row| decimal::to_int(a.at(row)).map(i64::cast_unsigned))
+            }
+            Operation::Unary(UnaryOperation::DecimalToFloat, a) => {
+                let a = decimals(a);
+                each(to, checks, |row| Some(decimal::to_float(a.at(row)).to_bits()))
+            }
+            Operation::Binary(BinaryOperation::CompareDecimal(comparison), a, b) => {
+                let (a, b) = (decimals(a), decimals(b));
+                each(to, checks, |row| Some(comparison.holds(Some(decimal::order(a.at(row), b.at(row)))).into()))
+            }
+            Operation::Binary(BinaryOperation::Call(function), mut list, taken) => {
+                let RowChecks::Mark(marks) = checks else { unreachable!("the rows of formulas with calls are marked") };
+                let mut arguments = Vec::new();
+                while let Operation::Binary(_, before, last) = self.instructions[list as usize].operation {
+                    arguments.insert(0, bits(last));
+                    list = before;
+                }
+                registers.calls.call(function, &arguments, bits(taken), to, marks)
+            }
+            Operation::Unary(operation, a) => lanes::unary(operation, bits(a), to, checks),
+            Operation::Binary(operation, a, b) => lanes::binary(operation, bits(a), bits(b), to, checks),
+            Operation::Select(condition, yes, no) => {
+                lanes::select(bits(condition), bits(yes), bits(no), to);
+                false
+            }
+            Operation::Input(_) | Operation::Constant(_) => false,
+        }
+    }
+}
+
+impl DecimalLanes<'_> {
+    #[inline(always)]
+    fn at(self, row: usize) -> Decimal {
+        match self {
+            Self::Each(values) => values[row],
+            Self::All(value) => value,
+        }
+    }
+}
+
+/// Writes the value of each row; one without a value has failed.
+#[inline(always)]
+fn each<T>(out: &mut [T], mut checks: RowChecks<'_>, of: impl Fn(usize) -> Option<T>) -> bool {
+    let mut any = false;
+    for (row, slot) in out.iter_mut().enumerate() {
+        match of(row) {
+            Some(value) => *slot = value,
+            None => {
+                any = true;
+                if let RowChecks::Mark(marks) = &mut checks {
+                    marks[row] |= 1;
+                }
+            }
+        }
+    }
+    any
+}
+
+#[inline(always)]
+fn pairs(
+    a: DecimalLanes<'_>,
+    b: DecimalLanes<'_>,
+    out: &mut [Decimal],
+    checks: RowChecks<'_>,
+    of: impl Fn(Decimal, Decimal) -> Option<Decimal>,
+) -> bool {
+    let n = out.len();
+    match (a, b) {
+        (DecimalLanes::Each(a), DecimalLanes::Each(b)) => {
+            let (a, b) = (&a[..n], &b[..n]);
+            each(out, checks, |row| of(a[row], b[row]))
+        }
+        (DecimalLanes::Each(a), DecimalLanes::All(b)) => {
+            let a = &a[..n];
+            each(out, checks, |row| of(a[row], b))
+        }
+        _ => each(out, checks, |row| of(a.at(row), b.at(row))),
+    }
+}

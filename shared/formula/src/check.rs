@@ -1,0 +1,289 @@
+//! Checks what a formula names against what it may name.
+
+use super::custom::CustomFunction;
+use super::error::{ErrorCode, FormulaError, echo};
+use super::functions::{self, Arguments, FunctionInfo};
+use super::help;
+use super::parse::Formula;
+use super::scan::Kind;
+use super::table::FUNCTIONS;
+use super::tree::walk;
+use evalexpr::{Node, Operator};
+use quipu_kernel::calendar;
+use quipu_kernel::decimal;
+use quipu_kernel::math;
+use quipu_spec::decimal::Decimal;
+use quipu_spec::job::{ColumnType, FunctionSet, Scalar, SymbolPolicy};
+use std::cmp::Ordering;
+use std::collections::HashMap;
+
+/// Least likeness of a name that is worth suggesting: 1 is the same name.
+const LIKENESS_MIN: f64 = 0.75;
+/// Errors of each sort that are told together.
+pub const ERRORS_EACH_MAX: usize = 16;
+
+/// The symbols that a formula can see.
+#[derive(Clone, Debug, Default)]
+pub struct Symbols {
+    /// Columns, axes, draws and bindings, with their types where those are known.
+    pub variables: Vec<(String, Option<ColumnType>)>,
+    /// The variables and functions that a formula may name.
+    pub policy: SymbolPolicy,
+}
+
+/// Gives variables the types that a policy declares for them: an int becomes a float where no digit is lost, and a text
+/// the date or timestamp that it says. A variable that has another type then is refused by [`Formula::check`]. Whoever
+/// evaluates with values of others calls it first.
+pub fn declare(variables: &mut [(String, Scalar)], policy: &SymbolPolicy) {
+    let declared = policy.vars_only.iter().flatten().filter_map(|(name, ty)| Some((name.as_str(), (*ty)?)));
+    let types: HashMap<&str, ColumnType> = declared.collect();
+    for (name, value) in variables {
+        if let Some(ty) = types.get(name.as_str()) {
+            become_type(value, *ty);
+        }
+    }
+}
+
+/// Makes a value one of a type where that loses nothing: an int a float, a text the date or timestamp that it says,
+/// a number or text the decimal.
+pub fn become_type(value: &mut Scalar, ty: ColumnType) {
+    let found = match (&*value, ty) {
+        (Scalar::Int(int), ColumnType::Float) if math::order(*int, *int as f64).is_some_and(Ordering::is_eq) => {
+            Some(Scalar::Float(*int as f64))
+        }
+        (Scalar::String(text), ColumnType::Date) => calendar::parse_date(text.as_bytes()).map(Scalar::Date),
+        (Scalar::String(text), ColumnType::Timestamp) => {
+            calendar::parse_timestamp(text.as_bytes()).map(Scalar::Timestamp)
+        }
+        (value, ColumnType::Decimal(places)) => as_decimal(value, places).map(Scalar::Decimal),
+        _ => None,
+    };
+    if let Some(found) = found {
+        *value = found;
+    }
+}
+
+/// The decimal that a value says, with so many places where those are told.
+fn as_decimal(value: &Scalar, places: Option<u8>) -> Option<Decimal> {
+    let found = match value {
+        Scalar::Int(int) => Decimal::from(*int),
+        Scalar::Float(float) => decimal::of_float(*float)?,
+        Scalar::String(text) => Decimal::parse(text.trim().as_bytes())?,
+        Scalar::Decimal(decimal) => *decimal,
+        _ => return None,
+    };
+    places.map_or(Some(found), |places| decimal::with_places(found, places))
+}
+
+impl FunctionInfo {
+    /// Whether formulas that are kept to a set may call it.
+    pub fn is_in(&self, set: FunctionSet) -> bool {
+        set == FunctionSet::All || (set == FunctionSet::Math && self.math)
+    }
+}
+
+impl Symbols {
+    /// Columns with their types, and bindings with those of their values.
+    pub fn new(columns: &[(String, ColumnType)], bindings: &[(String, Scalar)], policy: &SymbolPolicy) -> Self {
+        let columns = columns.iter().map(|(name, ty)| (name.clone(), Some(*ty)));
+        let bindings = bindings.iter().map(|(name, value)| (name.clone(), value.column_type()));
+        Self { variables: columns.chain(bindings).collect(), policy: policy.clone() }
+    }
+}
+
+impl Formula {
+    /// Checks that every variable is known (or assigned before it is read), that the policy allows it, that every
+    /// function is known, allowed, and called with as many arguments as it takes, and that no part of the formula fails in
+    /// every row that evaluates it because of its types.
+    ///
+    /// Names that the formula assigns are its own: `vars_only` narrows its inputs.
+    ///
+    /// # Errors
+    /// The first error in the order of the text.
+    pub fn check(&self, symbols: &Symbols) -> Result<(), FormulaError> {
+        self.errors(symbols, 1).into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// The errors that [`Formula::check`] finds, in the order of the text: at most `each_max` of variables that are unknown, of
+    /// functions, and some of types. What is nearest to a name costs a look at every other.
+    pub fn errors(&self, symbols: &Symbols, each_max: usize) -> Vec<FormulaError> {
+        let mut errors = Vec::new();
+        let mut unknown: Vec<(Option<usize>, &str)> = Vec::new();
+        for name in self.variables() {
+            match self.check_variable(name, symbols) {
+                Ok(true) => {}
+                Ok(false) => unknown.push((self.token_named(&[Kind::Name, Kind::Target], name), name)),
+                Err(error) => errors.push(error),
+            }
+        }
+        unknown.sort_by_key(|(place, _)| *place);
+        let known = || symbols.variables.iter().map(|(name, _)| name.as_str());
+        errors.extend(unknown.iter().take(each_max).map(|(_, name)| self.unknown_variable(name, known())));
+        let mut calls = Vec::new();
+        walk(self.tree(), self.tokens(), |node, token| {
+            if let Operator::FunctionIdentifier { identifier } = node.operator() {
+                calls.push((identifier.as_str(), arguments(node), token));
+            }
+        });
+        calls.sort_by_key(|(.., token)| *token);
+        let allowed = symbols.policy.functions;
+        let wrong =
+            calls.into_iter().filter_map(|(name, given, token)| self.check_function(name, given, token, allowed).err());
+        errors.extend(wrong.take(each_max));
+        errors.extend(self.type_errors(symbols));
+        errors.sort_by_key(|error| (error.line, error.column));
+        errors
+    }
+
+    /// Whether a variable that the formula reads is known.
+    fn check_variable(&self, name: &str, symbols: &Symbols) -> Result<bool, FormulaError> {
+        let known = symbols.variables.iter().find(|(known, _)| known == name);
+        let token = self.token_named(&[Kind::Name, Kind::Target], name);
+        let is_declared =
+            symbols.policy.vars_only.iter().flatten().any(|(declared, _)| declared == name) || known.is_some();
+        if !is_declared && functions::constant(name).is_some() {
+            return Ok(true);
+        }
+        if let Some(allowed) = &symbols.policy.vars_only {
+            let Some((_, wanted)) = allowed.iter().find(|(allowed, _)| allowed == name) else {
+                let allowed = list(allowed.iter().map(|(name, _)| name.as_str()));
+                let message = format!("the variable {} is not allowed here, only {allowed}", echo(name));
+                return Err(self.error_at(token, ErrorCode::VariableNotAllowed, message));
+            };
+            if let (Some(wanted), Some((_, Some(actual)))) = (wanted, known)
+                && !wanted.takes(*actual)
+            {
+                let message =
+                    format!("the variable {} must be {}, but is {}", echo(name), wanted.name(), actual.name());
+                return Err(self.error_at(token, ErrorCode::WrongVariableType, message));
+            }
+        }
+        Ok(known.is_some())
+    }
+
+    /// The arguments of a function, built in or the caller's own.
+    fn arguments_of(&self, name: &str) -> Option<Arguments> {
+        let own = || self.custom_functions().iter().find(|function| function.name() == name);
+        self.function(name).map(|info| info.arguments).or_else(|| own().map(CustomFunction::arguments))
+    }
+
+    fn check_function(
+        &self,
+        name: &str,
+        given: Option<usize>,
+        token: Option<usize>,
+        allowed: FunctionSet,
+    ) -> Result<(), FormulaError> {
+        let Some(arguments) = self.arguments_of(name) else { return Err(self.unknown_function(token)) };
+        // A function of the caller's own is allowed because the caller has added it.
+        if self.function(name).is_some_and(|info| !info.is_in(allowed)) {
+            let set = match allowed {
+                FunctionSet::None => "operators may be used (--functions none)",
+                _ => "functions of the set math may be called (--functions math)",
+            };
+            let message = format!("{name} is not allowed here: only {set}");
+            return Err(self.error_at(token, ErrorCode::FunctionNotAllowed, message));
+        }
+        match given {
+            Some(given) if !arguments.takes(given) => {
+                Err(self.error_at(token, ErrorCode::WrongArgumentCount, arguments.count_message(name, given)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The error for a variable that is not there, with the nearest one that is.
+    pub(super) fn unknown_variable<'n>(&self, name: &str, known: impl Iterator<Item = &'n str>) -> FormulaError {
+        let known: Vec<&str> = known.collect();
+        let hint = if name.starts_with(|first: char| first.is_ascii_digit() || first == '.') {
+            "numbers are written as in 1000, 2.5, 1e-3 or 0x1f".into()
+        } else if name.starts_with('\'') {
+            "strings are written in double quotes".into()
+        } else if let Some(near) = nearest(name, known.iter().copied()) {
+            format!("did you mean {}?", echo(near))
+        } else if functions::find(name).is_some() || self.definitions().has(name) {
+            format!("{name} is a function: write {name}(...)")
+        } else if known.is_empty() {
+            "there are no variables here: give it a value".into()
+        } else {
+            format!("known here: {}", list(known.iter().copied()))
+        };
+        let token = self.token_named(&[Kind::Name, Kind::Target], name);
+        self.error_at(token, ErrorCode::UnknownVariable, format!("unknown variable {}: {hint}", echo(name)))
+    }
+
+    /// The error for a call of something that is no function, with the nearest one that is.
+    pub(super) fn unknown_function(&self, token: Option<usize>) -> FormulaError {
+        let name = token.and_then(|token| self.tokens().get(token)).map_or("", |token| token.name.as_str());
+        let next = token.and_then(|token| self.tokens().get(token + 1)).map_or("", |token| token.name.as_str());
+        let own = self.custom_functions().iter().map(CustomFunction::name).chain(self.definitions().names());
+        self.error_at(token, ErrorCode::UnknownFunction, unknown_function(name, next, own))
+    }
+}
+
+/// The message for a call of something that is no function. `next` is the name behind it, `own` are functions beside the
+/// built-in ones.
+pub(super) fn unknown_function<'n>(name: &str, next: &str, own: impl Iterator<Item = &'n str>) -> String {
+    let names = FUNCTIONS.iter().map(|info| info.name).chain(own);
+    let hint = if let Some((sign, ours)) = [name, next].iter().find_map(|sign| Some((sign, help::for_sign(sign)?))) {
+        format!("write {ours} for {sign}")
+    } else if let Some(near) = help::for_function(name).or_else(|| nearest(name, names)) {
+        format!("did you mean {near}?")
+    } else if functions::is_number_like(name) {
+        "an operator is missing after it".into()
+    } else {
+        "see the list of functions, and write * to multiply".into()
+    };
+    format!("unknown function {}: {hint}", echo(name))
+}
+
+/// The function of this name, or an error that names the nearest one.
+pub fn function_named(name: &str) -> Result<&'static FunctionInfo, String> {
+    functions::find(name).ok_or_else(|| {
+        let near = help::for_function(name).or_else(|| nearest(name, FUNCTIONS.iter().map(|info| info.name)));
+        let hint = near.map_or_else(String::new, |near| format!(": did you mean {near}?"));
+        format!("there is no function {}{hint}", echo(name))
+    })
+}
+
+/// How many arguments a call gives, where that shows: a tuple's elements, or one literal or operator.
+fn arguments(call: &Node) -> Option<usize> {
+    let mut argument = call.children().first()?;
+    while argument.operator() == &Operator::RootNode {
+        match argument.children().first() {
+            Some(only) => argument = only,
+            None => return Some(0),
+        }
+    }
+    match argument.operator() {
+        Operator::Tuple => Some(argument.children().len()),
+        Operator::VariableIdentifierRead { .. } | Operator::FunctionIdentifier { .. } | Operator::Chain => None,
+        _ => Some(1),
+    }
+}
+
+/// The name most like another one, if it is near.
+pub(super) fn nearest<'n>(name: &str, known: impl Iterator<Item = &'n str>) -> Option<&'n str> {
+    // Likeness costs the product of both lengths.
+    if name.len() > 64 {
+        return None;
+    }
+    let folded = name.to_lowercase();
+    known
+        .filter(|known| known.len() <= 64)
+        .map(|known| (strsim::normalized_damerau_levenshtein(&folded, &known.to_lowercase()), known))
+        .filter(|(likeness, _)| *likeness >= LIKENESS_MIN)
+        .max_by(|a, b| a.0.total_cmp(&b.0))
+        .map(|(_, known)| known)
+}
+
+/// Names in a message: the first few.
+fn list<'n>(names: impl Iterator<Item = &'n str>) -> String {
+    const SHOWN: usize = 5;
+    let names: Vec<&str> = names.collect();
+    let mut text = names.iter().take(SHOWN).map(|name| echo(name)).collect::<Vec<_>>().join(", ");
+    if names.len() > SHOWN {
+        text.push_str(&format!(" and {} more", names.len() - SHOWN));
+    }
+    if text.is_empty() { "none".into() } else { text }
+}

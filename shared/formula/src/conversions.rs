@@ -1,0 +1,212 @@
+//! Conversions between types. Text that does not say a value is an error that shows the text.
+
+use super::calls::{Outcome, string, wrong_count, wrong_type};
+use super::error::{ErrorCode, echo};
+use super::functions::FunctionInfo;
+use super::meter::{Meter, ValueFailure};
+use super::numbers::out_of_range;
+use super::value::Value;
+use quipu_kernel::decimal;
+use quipu_kernel::math;
+
+/// Longest text of a number: more digits than any float needs.
+const NUMBER_BYTES_MAX: usize = 1100;
+
+pub(super) fn unreadable(info: &FunctionInfo, text: &str, wanted: &str) -> ValueFailure {
+    let message = format!("{} can't read \"{}\" as {wanted}", info.name, echo(text));
+    ValueFailure::new(ErrorCode::UnreadableText, message)
+}
+
+/// A date is no number of something: who wants one says of what.
+fn no_number(info: &FunctionInfo, date: &Value) -> ValueFailure {
+    wrong_type(info, "numbers, booleans and text (date_diff counts days and other units)", date)
+}
+
+pub(super) fn int(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    let found = match argument {
+        Value::Int(int) => *int,
+        Value::Boolean(boolean) => i64::from(*boolean),
+        Value::Float(float) => math::float_to_int(*float)
+            .ok_or_else(|| out_of_range(info, &format!("has no int of 64 bits for {float:?}")))?,
+        Value::String(text) => text.trim().parse().map_err(|_| unreadable(info, text, "an int of 64 bits"))?,
+        Value::Decimal(number) => decimal::to_int(*number)
+            .ok_or_else(|| out_of_range(info, &format!("has no int of 64 bits for {number}")))?,
+        Value::Date(_) | Value::Timestamp(_) => return Err(no_number(info, argument)),
+        Value::Tuple(_) | Value::Empty => return Err(wrong_count(info, argument)),
+    };
+    Ok(Value::Int(found))
+}
+
+pub(super) fn float(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    let found = match argument {
+        Value::Int(int) => *int as f64,
+        Value::Boolean(boolean) => f64::from(*boolean),
+        Value::Float(float) => *float,
+        Value::String(text) => {
+            let number = text.trim();
+            let parsed = if number.len() <= NUMBER_BYTES_MAX { number.parse().ok() } else { None };
+            parsed.ok_or_else(|| unreadable(info, text, "a float"))?
+        }
+        Value::Decimal(number) => decimal::to_float(*number),
+        Value::Date(_) | Value::Timestamp(_) => return Err(no_number(info, argument)),
+        Value::Tuple(_) | Value::Empty => return Err(wrong_count(info, argument)),
+    };
+    Ok(Value::Float(found))
+}
+
+pub(super) fn boolean(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    const TRUE: [&str; 4] = ["true", "yes", "on", "1"];
+    const FALSE: [&str; 4] = ["false", "no", "off", "0"];
+    let found = match argument {
+        Value::Int(int) => *int != 0,
+        Value::Boolean(boolean) => *boolean,
+        Value::Float(float) => *float != 0.0,
+        Value::String(text) => {
+            let word = text.trim();
+            let is_one_of = |words: &[&str]| words.iter().any(|known| known.eq_ignore_ascii_case(word));
+            match (is_one_of(&TRUE), is_one_of(&FALSE)) {
+                (true, _) => true,
+                (_, true) => false,
+                _ => return Err(unreadable(info, text, "true or false (yes/no, on/off, 1/0)")),
+            }
+        }
+        Value::Decimal(number) => number.units() != 0,
+        Value::Date(_) | Value::Timestamp(_) => return Err(no_number(info, argument)),
+        Value::Tuple(_) | Value::Empty => return Err(wrong_count(info, argument)),
+    };
+    Ok(Value::Boolean(found))
+}
+
+/// How a language writes numbers.
+struct NumberStyle {
+    /// Between groups of digits.
+    groups: &'static [char],
+    /// Before the fraction.
+    point: char,
+    /// Whether the groups above the last one may have 2 digits, as in India.
+    short_groups: bool,
+}
+
+const SPACES: &[char] = &[' ', '\u{a0}', '\u{202f}', '\u{2009}'];
+const APOSTROPHES: &[char] = &['\'', '\u{2019}'];
+
+/// The style of a tag as `de`, `de-CH` or `pt_BR`; `None` where it is not known.
+fn style(locale: &str) -> Option<NumberStyle> {
+    let (language, region) = locale.split_once(['-', '_']).unwrap_or((locale, ""));
+    let style = |groups, point, short_groups| Some(NumberStyle { groups, point, short_groups });
+    match (language.to_ascii_lowercase().as_str(), region.to_ascii_uppercase().as_str()) {
+        ("de" | "fr" | "it" | "en", "CH") | ("de", "LI") => style(APOSTROPHES, '.', false),
+        ("es", "MX" | "US") => style(&[','], '.', false),
+        ("en" | "hi", "IN") | ("hi", "") => style(&[','], '.', true),
+        ("en" | "ja" | "ko" | "zh" | "th" | "he", _) => style(&[','], '.', false),
+        ("da" | "de" | "el" | "es" | "hr" | "id" | "it" | "nl" | "pt" | "ro" | "sl" | "tr" | "vi", _) => {
+            style(&['.'], ',', false)
+        }
+        ("bg" | "cs" | "et" | "fi" | "fr" | "hu" | "lt" | "lv" | "nb" | "no" | "pl" | "ru" | "sk" | "sv" | "uk", _) => {
+            style(SPACES, ',', false)
+        }
+        _ => None,
+    }
+}
+
+/// Whether a word beside a number says its currency: a sign, or a code as EUR.
+fn is_currency(word: &str) -> bool {
+    const SIGNS: &str = "$€£¥¢₣₤₦₩₪₫₱₴₸₹₺₽₿฿";
+    let mut characters = word.chars();
+    match (characters.next(), characters.next()) {
+        (Some(sign), None) => SIGNS.contains(sign),
+        _ => word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_uppercase()),
+    }
+}
+
+/// The text without a currency at one of its ends.
+fn without_currency(text: &str) -> &str {
+    let is_part = |c: char| {
+        !c.is_ascii_digit() && !c.is_whitespace() && !matches!(c, '.' | ',' | '-' | '+' | '(' | ')' | '%' | '\'')
+    };
+    let rest = text.trim_start_matches(is_part);
+    if rest.len() < text.len() {
+        return if is_currency(&text[..text.len() - rest.len()]) { rest.trim_start() } else { text };
+    }
+    let rest = text.trim_end_matches(is_part);
+    if rest.len() < text.len() && is_currency(&text[rest.len()..]) { rest.trim_end() } else { text }
+}
+
+/// Reads a number as people write it: `1,234.50`, `(1.234,50 €)`, `-12 %`.
+fn read_number(text: &str, style: &NumberStyle) -> Option<f64> {
+    let mut rest = text.trim();
+    if rest.len() > NUMBER_BYTES_MAX {
+        return None;
+    }
+    let mut is_negative = false;
+    if let Some(inner) = rest.strip_prefix('(') {
+        (rest, is_negative) = (inner.strip_suffix(')')?.trim(), true);
+    }
+    let sign = |rest: &mut &str, is_negative: &mut bool| {
+        if let Some(after) = rest.strip_prefix(['-', '\u{2212}', '+'])
+            && !*is_negative
+        {
+            *is_negative = !rest.starts_with('+');
+            *rest = after.trim_start();
+        }
+    };
+    sign(&mut rest, &mut is_negative);
+    rest = without_currency(rest);
+    // The sign also stands between currency and number.
+    sign(&mut rest, &mut is_negative);
+    let percent = rest.strip_suffix('%').map(str::trim_end);
+    let number = percent.unwrap_or(rest);
+    let (whole, fraction) = number.split_once(style.point).unwrap_or((number, ""));
+    let mut digits = String::with_capacity(number.len() + 4);
+    let mut groups = whole.split(|c: char| style.groups.contains(&c)).peekable();
+    let (mut is_first, has_groups) = (true, whole.contains(|c: char| style.groups.contains(&c)));
+    while let Some(group) = groups.next() {
+        let is_last = groups.peek().is_none();
+        let is_whole = match group.len() {
+            _ if !has_groups => true,
+            1 | 2 if is_first => true,
+            2 => style.short_groups && !is_last,
+            3 => is_last || !style.short_groups,
+            _ => false,
+        };
+        if !is_whole || !group.bytes().all(|byte| byte.is_ascii_digit()) {
+            return None;
+        }
+        digits.push_str(group);
+        is_first = false;
+    }
+    if !fraction.bytes().all(|byte| byte.is_ascii_digit()) || digits.len() + fraction.len() == 0 {
+        return None;
+    }
+    digits.push('.');
+    digits.push_str(fraction);
+    // Moved before it is rounded, so that 10 % is the float of 0.1.
+    digits.push_str(if percent.is_some() { "e-2" } else { "e0" });
+    let size: f64 = digits.parse().ok()?;
+    Some(if is_negative { -size } else { size })
+}
+
+pub(super) fn parse_number(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    let (text, locale) = match argument {
+        Value::Tuple(elements) => match elements.as_slice() {
+            [text, locale] => (text, string(info, locale)?),
+            _ => return Err(wrong_count(info, argument)),
+        },
+        text => (text, "en"),
+    };
+    match text {
+        Value::Int(int) => return Ok(Value::Float(*int as f64)),
+        Value::Float(_) => return Ok(text.clone()),
+        Value::String(_) => {}
+        _ => return Err(wrong_type(info, "a string", text)),
+    }
+    let text = string(info, text)?;
+    let style = style(locale).ok_or_else(|| {
+        let message = format!("does not know the language \"{}\": write one such as en, de, fr or de-CH", echo(locale));
+        out_of_range(info, &message)
+    })?;
+    read_number(text, &style).map(Value::Float).ok_or_else(|| {
+        let wanted = format!("a number of the language {}, as 1{}234{}5", echo(locale), style.groups[0], style.point);
+        unreadable(info, text, &wanted)
+    })
+}

@@ -1,0 +1,297 @@
+//! Functions of the caller's own, and values as callers hand them in.
+
+use super::calls;
+use super::error::{ErrorCode, echo};
+use super::evaluate::{from_scalar, into_scalar};
+use super::functions::{self, Arguments};
+use super::meter::{Meter, ValueFailure};
+use super::value::Value;
+#[cfg(feature = "wasm")]
+use crate::wasm::{CallFailure, WasmFunction};
+use quipu_spec::decimal::Decimal;
+use quipu_spec::job::{ColumnType, Scalar};
+use std::fmt;
+use std::slice;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// Longest name of a function.
+const NAME_BYTES_MAX: usize = 64;
+
+type Body = dyn Fn(&[Scalar]) -> Result<Scalar, String> + Send + Sync;
+
+/// Who computes a function of one's own.
+#[derive(Clone)]
+enum CustomBody {
+    Program(Arc<Body>),
+    #[cfg(feature = "wasm")]
+    Module(Arc<WasmFunction>),
+}
+
+/// A function that formulas may call beside the built-in ones.
+///
+/// It should give the same value for the same arguments and have no effect: how often it is called is not promised. Its
+/// arguments and its result count against the limits as those of built-in functions do; what it does inside is its own.
+#[derive(Clone)]
+pub struct CustomFunction {
+    name: Arc<str>,
+    arguments: Arguments,
+    types: Option<Arc<[ColumnType]>>,
+    /// The type of its value, where that is always the same.
+    result: Option<ColumnType>,
+    body: CustomBody,
+}
+
+/// Why a function can't be added.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CustomFunctionError {
+    /// The name is that of a built-in function.
+    #[error("{0} is a built-in function: give yours another name")]
+    BuiltIn(String),
+    /// The name is none that a formula can call.
+    #[error(
+        "{0:?} is no name of a function: use letters, digits and _, with :: between parts, at most {NAME_BYTES_MAX} bytes"
+    )]
+    BadName(String),
+}
+
+/// Refuses a name that a function of the caller's own can't have.
+pub(super) fn check_name(name: &str) -> Result<(), CustomFunctionError> {
+    if functions::find(name).is_some_and(|info| info.name == name) {
+        return Err(CustomFunctionError::BuiltIn(name.into()));
+    }
+    let is_part = |part: &str| {
+        let mut letters = part.chars();
+        letters.next().is_some_and(|first| first.is_ascii_alphabetic() || first == '_')
+            && letters.all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
+    };
+    if name.len() <= NAME_BYTES_MAX && name.split("::").all(is_part) && !super::scan::is_literal(name) {
+        return Ok(());
+    }
+    Err(CustomFunctionError::BadName(echo(name)))
+}
+
+impl CustomFunction {
+    /// A function of values of any type. An error's text stands in the error of the row.
+    ///
+    /// # Errors
+    /// The name belongs to a built-in function, or a formula can't call it.
+    pub fn new(
+        name: &str,
+        arguments: Arguments,
+        body: impl Fn(&[Scalar]) -> Result<Scalar, String> + Send + Sync + 'static,
+    ) -> Result<Self, CustomFunctionError> {
+        check_name(name)?;
+        let body = CustomBody::Program(Arc::new(body));
+        Ok(Self { name: name.into(), arguments, types: None, result: None, body })
+    }
+
+    /// A function of as many arguments as there are `types`, each of its type; an int is taken for a float.
+    ///
+    /// # Errors
+    /// The same as for [`CustomFunction::new`].
+    pub fn typed(
+        name: &str,
+        types: &[ColumnType],
+        body: impl Fn(&[Scalar]) -> Result<Scalar, String> + Send + Sync + 'static,
+    ) -> Result<Self, CustomFunctionError> {
+        let function = Self::new(name, Arguments::Exactly(types.len()), body)?;
+        Ok(Self { types: Some(types.into()), ..function })
+    }
+
+    /// A function of a module in WebAssembly.
+    #[cfg(feature = "wasm")]
+    pub(super) fn of_module(name: &str, function: WasmFunction) -> Result<Self, CustomFunctionError> {
+        check_name(name)?;
+        let arguments = Arguments::Exactly(function.parameters().len());
+        let (types, result) = (Some(function.parameters().into()), Some(function.result()));
+        Ok(Self { name: name.into(), arguments, types, result, body: CustomBody::Module(Arc::new(function)) })
+    }
+
+    /// The function of a module that it is.
+    #[cfg(feature = "wasm")]
+    pub fn module(&self) -> Option<&WasmFunction> {
+        match &self.body {
+            CustomBody::Module(function) => Some(function),
+            CustomBody::Program(_) => None,
+        }
+    }
+
+    /// The types of its parameters and of its value, which only a function of a module says.
+    pub(super) fn signature(&self) -> Option<(&[ColumnType], ColumnType)> {
+        self.types.as_deref().zip(self.result)
+    }
+
+    /// Whether a call would not wait for a compiler; waits for that until this time.
+    #[cfg_attr(not(feature = "wasm"), expect(unused_variables, reason = "only modules are compiled"))]
+    pub(super) fn is_compiled(&self, owner: &str, until: Instant) -> bool {
+        match &self.body {
+            CustomBody::Program(_) => true,
+            #[cfg(feature = "wasm")]
+            CustomBody::Module(function) => {
+                function.is_compiled(owner, until.saturating_duration_since(Instant::now()))
+            }
+        }
+    }
+
+    /// Bytes of memory that it takes, about.
+    pub(super) fn memory_bytes(&self) -> usize {
+        match &self.body {
+            CustomBody::Program(_) => 0,
+            #[cfg(feature = "wasm")]
+            CustomBody::Module(function) => function.memory_bytes(),
+        }
+    }
+
+    /// The type of its value, where that is always the same.
+    pub(super) fn result(&self) -> Option<ColumnType> {
+        self.result
+    }
+
+    /// The type of a parameter, where it has declared them.
+    pub(super) fn parameter(&self, place: usize) -> Option<ColumnType> {
+        self.types.as_deref()?.get(place).copied()
+    }
+
+    /// Its name in formulas.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// How many arguments it takes.
+    pub fn arguments(&self) -> Arguments {
+        self.arguments
+    }
+
+    /// Calls it with evalexpr's argument, which has been paid for.
+    pub(super) fn call(&self, argument: &Value, meter: &Meter) -> Result<Value, ValueFailure> {
+        let given = match argument {
+            _ if self.arguments == Arguments::Any => slice::from_ref(argument),
+            Value::Tuple(elements) => elements.as_slice(),
+            Value::Empty => &[],
+            _ => slice::from_ref(argument),
+        };
+        if !self.arguments.takes(given.len()) {
+            let message = self.arguments.count_message(&self.name, given.len());
+            return Err(ValueFailure::new(ErrorCode::WrongArgumentCount, message));
+        }
+        let mut arguments: Vec<Scalar> = given.iter().map(|value| into_scalar(value.clone())).collect();
+        for (argument, wanted) in arguments.iter_mut().zip(self.types.iter().flat_map(|types| types.iter())) {
+            match (&*argument, wanted) {
+                (Scalar::Int(int), ColumnType::Float) => *argument = Scalar::Float(*int as f64),
+                (given, wanted) if given.column_type().is_some_and(|given| wanted.takes(given)) => {}
+                (given, wanted) => {
+                    let given = calls::describe(&from_scalar(given));
+                    let message = format!("{} takes the type {}, not {given}", self.name, wanted.name());
+                    return Err(ValueFailure::new(ErrorCode::WrongType, message));
+                }
+            }
+        }
+        let failed = |error| ValueFailure::new(ErrorCode::FunctionFailed, format!("{}: {error}", self.name));
+        let result = match &self.body {
+            CustomBody::Program(body) => body(&arguments).map_err(failed)?,
+            #[cfg(feature = "wasm")]
+            CustomBody::Module(function) => {
+                let bits = |argument: &Scalar| match argument {
+                    Scalar::Int(int) => int.cast_unsigned(),
+                    Scalar::Float(float) => float.to_bits(),
+                    other => (*other == Scalar::Boolean(true)).into(),
+                };
+                let arguments: Vec<u64> = arguments.iter().map(bits).collect();
+                let (called, units) = function.call(&arguments, meter.left(), meter.control.as_ref());
+                meter.spend(units);
+                let bits = called.map_err(|failure| match failure {
+                    CallFailure::Trapped(why) => failed(why),
+                    CallFailure::OutOfFuel | CallFailure::Interrupted => ValueFailure::out_of_fuel(&self.name),
+                })?;
+                match function.result() {
+                    ColumnType::Int => Scalar::Int(bits.cast_signed()),
+                    ColumnType::Float => Scalar::Float(f64::from_bits(bits)),
+                    _ => Scalar::Boolean(bits != 0),
+                }
+            }
+        };
+        let result = from_scalar(&result);
+        meter.admit(&result)?;
+        Ok(result)
+    }
+}
+
+impl fmt::Debug for CustomFunction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CustomFunction").field("name", &self.name).field("arguments", &self.arguments).finish()
+    }
+}
+
+/// One value of a row, lent by the caller.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum ValueRef<'a> {
+    /// An int.
+    Int(i64),
+    /// A float.
+    Float(f64),
+    /// A boolean.
+    Boolean(bool),
+    /// A string.
+    String(&'a str),
+    /// A date: days since 1970-01-01.
+    Date(i64),
+    /// A timestamp: microseconds since 1970-01-01T00:00:00Z.
+    Timestamp(i64),
+    /// A decimal.
+    Decimal(Decimal),
+    /// No value: a row whose formula reads it has no value either.
+    Null,
+}
+
+impl ValueRef<'_> {
+    /// Its type; `None` for a null.
+    pub fn column_type(self) -> Option<ColumnType> {
+        match self {
+            Self::Int(_) => Some(ColumnType::Int),
+            Self::Float(_) => Some(ColumnType::Float),
+            Self::Boolean(_) => Some(ColumnType::Boolean),
+            Self::String(_) => Some(ColumnType::String),
+            Self::Date(_) => Some(ColumnType::Date),
+            Self::Timestamp(_) => Some(ColumnType::Timestamp),
+            Self::Decimal(decimal) => Some(ColumnType::Decimal(Some(decimal.scale()))),
+            Self::Null => None,
+        }
+    }
+}
+
+impl From<i64> for ValueRef<'_> {
+    fn from(value: i64) -> Self {
+        Self::Int(value)
+    }
+}
+
+impl From<f64> for ValueRef<'_> {
+    fn from(value: f64) -> Self {
+        Self::Float(value)
+    }
+}
+
+impl From<bool> for ValueRef<'_> {
+    fn from(value: bool) -> Self {
+        Self::Boolean(value)
+    }
+}
+
+impl From<Decimal> for ValueRef<'_> {
+    fn from(value: Decimal) -> Self {
+        Self::Decimal(value)
+    }
+}
+
+impl<'a> From<&'a str> for ValueRef<'a> {
+    fn from(value: &'a str) -> Self {
+        Self::String(value)
+    }
+}
+
+impl<'a, T: Into<ValueRef<'a>>> From<Option<T>> for ValueRef<'a> {
+    fn from(value: Option<T>) -> Self {
+        value.map_or(Self::Null, Into::into)
+    }
+}

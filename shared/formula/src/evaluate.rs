@@ -1,0 +1,496 @@
+//! Evaluates a formula row by row: once, one row of values, or over blocks of rows.
+//!
+//! Every formula can be evaluated here. The faster tiers of [`quipu_engine`] take numbers and booleans only, and come
+//! back here for the exact error of a row that fails.
+
+use super::custom::ValueRef;
+use super::error::{ErrorCode, FormulaError};
+use super::functions;
+use super::meter::{ValueFailure, measure};
+use super::parse::Formula;
+use super::program::Program;
+use super::row::{Row, Stop, VariableValue};
+use super::stack::with_levels;
+use super::value::Value;
+use quipu_kernel::budget::{Charge, OverBudget};
+use quipu_kernel::calendar::NO_DATE;
+use quipu_kernel::control::RunControl;
+use quipu_kernel::math;
+use quipu_kernel::memory::RunMemory;
+use quipu_spec::block::{Block, Column, RowError, RowState, Values};
+use quipu_spec::calendar::{DATES, TIMESTAMPS};
+use quipu_spec::decimal::Decimal;
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::job::{OnError, Scalar};
+use std::mem;
+use std::sync::Arc;
+
+/// Bytes of values that are charged at once.
+const VALUES_STEP_BYTES: u64 = 1024 * 1024;
+/// Rows between two looks at the clock: a row takes some 10 ms at most, and mostly less than a microsecond.
+const ROWS_UNCHECKED: usize = 8;
+
+/// A formula with its variables bound to columns and values. One a thread; a row never sees another row's assignments.
+pub struct Evaluator {
+    formula: Formula,
+    row: Row,
+    /// Slots filled from columns.
+    inputs: Vec<Input>,
+    /// The value of each slot before a row begins, except for columns.
+    bound: Vec<VariableValue>,
+    /// Slots that the formula assigns: restored before each row.
+    assigned: Vec<usize>,
+    /// Every variable, for messages.
+    known: Vec<String>,
+    /// The charge for the values of a block.
+    charge: Option<ValueCharge>,
+}
+
+/// The memory of a block's texts and tuples, which is charged while they are made.
+pub struct ValueCharge {
+    memory: Arc<RunMemory>,
+    charge: Charge,
+    bytes: u64,
+    refused: Option<OverBudget>,
+}
+
+impl ValueCharge {
+    /// Starts with an empty charge against `memory`.
+    pub fn new(memory: &Arc<RunMemory>) -> Result<Self, OverBudget> {
+        Ok(Self { memory: Arc::clone(memory), charge: memory.charge(0)?, bytes: 0, refused: None })
+    }
+
+    /// Whether there is room for one more value.
+    fn admits(&mut self, value: &Value) -> bool {
+        if matches!(value, Value::String(_) | Value::Tuple(_)) {
+            self.bytes += measure(value).0 as u64;
+            if self.bytes > self.charge.bytes() {
+                let more = (self.bytes - self.charge.bytes()).max(VALUES_STEP_BYTES);
+                self.refused = self.memory.grow(&mut self.charge, more).err();
+            }
+        }
+        self.refused.is_none()
+    }
+}
+
+struct Input {
+    slot: usize,
+    column: usize,
+    /// Whether the formula reads it before assigning it.
+    read: bool,
+    /// Whether a null makes the row null in any case.
+    strict: bool,
+    /// The variable's value where the column is null.
+    null: VariableValue,
+}
+
+impl Evaluator {
+    /// Binds a formula: `variables` names the columns of the blocks to come, in their order; `bindings` are variables
+    /// with one value for all rows, or, where a column has the same name, the value for its nulls.
+    pub fn new(formula: &Formula, variables: &[String], bindings: &[(String, Scalar)], limits: &FormulaLimits) -> Self {
+        let names = formula.names();
+        let mut bound = vec![VariableValue::Unknown; names.slots.len()];
+        for (name, value) in bindings {
+            if let Some(slot) = names.slot(name) {
+                bound[slot] = match value {
+                    Scalar::Empty => VariableValue::Null,
+                    value => VariableValue::Value(from_scalar(value)),
+                };
+            }
+        }
+        let mut inputs = Vec::new();
+        for (slot, name) in names.slots.iter().enumerate() {
+            let Some(column) = variables.iter().position(|variable| variable == name) else { continue };
+            let read = names.inputs.contains(name);
+            let (strict, null) = match mem::take(&mut bound[slot]) {
+                VariableValue::Value(value) => (false, VariableValue::Value(value)),
+                VariableValue::Null | VariableValue::Unknown => (names.strict.contains(name), VariableValue::Null),
+            };
+            inputs.push(Input { slot, column, read, strict, null });
+        }
+        for name in &names.inputs {
+            if let (Some(slot), Some(constant)) = (names.slot(name), functions::constant(name))
+                && matches!(bound[slot], VariableValue::Unknown)
+                && !inputs.iter().any(|input| input.slot == slot)
+            {
+                bound[slot] = VariableValue::Value(Value::Float(constant));
+            }
+        }
+        let assigned = names.assigned.iter().filter_map(|name| names.slot(name)).collect();
+        let row = Row::new(bound.clone(), &limits.effective(), formula.custom_functions());
+        let known = variables.iter().chain(bindings.iter().map(|(name, _)| name)).cloned().collect();
+        Self { formula: formula.clone(), row, inputs, bound, assigned, known, charge: None }
+    }
+
+    /// The formula.
+    pub fn formula(&self) -> &Formula {
+        &self.formula
+    }
+
+    /// Charges the values of blocks from now on.
+    pub fn charge_values(&mut self, charge: ValueCharge) {
+        self.charge = Some(charge);
+    }
+
+    /// Leaves out the rest of a block when the run is over, whose caller then has no use for the values.
+    pub fn end_with(&mut self, control: &Arc<RunControl>) {
+        self.row.meter.control = Some(Arc::clone(control));
+    }
+
+    /// Whether its run is over.
+    pub fn is_over(&self) -> bool {
+        self.row.meter.control.as_ref().is_some_and(|control| control.check().is_err())
+    }
+
+    /// Fails if there was no memory for the values of the last block, which are then incomplete.
+    ///
+    /// # Errors
+    /// The values did not fit their budget.
+    pub fn check_memory(&mut self) -> Result<(), OverBudget> {
+        self.charge.as_mut().and_then(|charge| charge.refused.take()).map_or(Ok(()), Err)
+    }
+
+    /// Evaluates without columns, from fresh variables. Null is [`Scalar::Empty`].
+    pub fn evaluate_once(&mut self) -> Result<Scalar, FormulaError> {
+        self.row.slots.clone_from(&self.bound);
+        let formula = self.formula.clone();
+        let program = formula.program();
+        with_levels(program.depth(), || self.evaluate_program(program)).map(scalar_or_empty)
+    }
+
+    /// Evaluates every row of a block.
+    ///
+    /// A row with a null that the formula reads is null; a row that could not be read fails with its own error.
+    /// `on_error` says what failed rows become; all of them are listed.
+    pub fn evaluate(&mut self, block: &Block, on_error: OnError) -> Values {
+        self.evaluate_where(block, None, on_error)
+    }
+
+    /// Evaluates the rows of a block that are `selected` (one flag a row; `None` is all). The others are holes: they
+    /// are not evaluated, and can't fail.
+    pub fn evaluate_where(&mut self, block: &Block, selected: Option<&[bool]>, on_error: OnError) -> Values {
+        let formula = self.formula.clone();
+        let program = formula.program();
+        with_levels(program.depth(), || self.rows(program, block, selected, on_error))
+    }
+
+    /// Evaluates one row of a block, by its index there, whose strict columns have no null.
+    ///
+    /// # Errors
+    /// Why the row fails.
+    pub fn evaluate_row(&mut self, block: &Block, index: usize) -> Result<Scalar, FormulaError> {
+        let formula = self.formula.clone();
+        let program = formula.program();
+        with_levels(program.depth(), || {
+            self.fill(block, index).and_then(|()| self.evaluate_program(program)).map(scalar_or_empty)
+        })
+    }
+
+    /// Evaluates one row whose values `fetch` gives: called once for each column that the formula mentions, with the
+    /// column's index and whether its value is read. `None` is a null, which ends the row without a value.
+    ///
+    /// # Errors
+    /// Why the row fails, or what `fetch` says.
+    pub fn evaluate_values<'v>(
+        &mut self,
+        mut fetch: impl FnMut(usize, bool) -> Result<ValueRef<'v>, FormulaError>,
+    ) -> Result<Option<Scalar>, FormulaError> {
+        for &slot in &self.assigned {
+            self.row.slots[slot].clone_from(&self.bound[slot]);
+        }
+        for input in &self.inputs {
+            let value = match fetch(input.column, input.read)? {
+                ValueRef::Int(int) => Value::Int(int),
+                ValueRef::Float(float) => Value::Float(float),
+                ValueRef::Boolean(boolean) => Value::Boolean(boolean),
+                ValueRef::Date(days) if DATES.contains(&days) => Value::Date(days),
+                ValueRef::Timestamp(microseconds) if TIMESTAMPS.contains(&microseconds) => {
+                    Value::Timestamp(microseconds)
+                }
+                ValueRef::Decimal(decimal) => Value::Decimal(decimal),
+                ValueRef::Date(_) | ValueRef::Timestamp(_) => {
+                    let failure = ValueFailure::new(ErrorCode::ArgumentOutOfRange, NO_DATE);
+                    return Err(self.input_error(input, failure));
+                }
+                ValueRef::String(text) => {
+                    if let Err(failure) = self.row.meter.admit_bytes(text.len()) {
+                        return Err(self.input_error(input, failure));
+                    }
+                    match mem::take(&mut self.row.slots[input.slot]) {
+                        VariableValue::Value(Value::String(mut buffer)) => {
+                            buffer.clear();
+                            buffer.push_str(text);
+                            Value::String(buffer)
+                        }
+                        _ => Value::String(text.into()),
+                    }
+                }
+                ValueRef::Null if input.strict => return Ok(None),
+                ValueRef::Null => {
+                    self.row.slots[input.slot].clone_from(&input.null);
+                    continue;
+                }
+            };
+            self.row.slots[input.slot] = VariableValue::Value(value);
+        }
+        let formula = self.formula.clone();
+        let program = formula.program();
+        with_levels(program.depth(), || self.evaluate_program(program)).map(|value| value.map(into_scalar))
+    }
+
+    fn rows(&mut self, program: &Program, block: &Block, selected: Option<&[bool]>, on_error: OnError) -> Values {
+        let failed = match on_error {
+            OnError::Null => RowState::Null,
+            OnError::Skip | OnError::Fail => RowState::Hole,
+        };
+        let mut results = Results::new(block);
+        if let Some(charge) = &mut self.charge {
+            charge.bytes = 0;
+        }
+        let mut bad_rows = block.bad_rows.iter().peekable();
+        let nulls: Vec<&[bool]> = self
+            .inputs
+            .iter()
+            .filter(|input| input.strict)
+            .filter_map(|input| block.nulls.get(input.column)?.as_deref())
+            .collect();
+        for index in 0..block.len {
+            if index.is_multiple_of(ROWS_UNCHECKED) && self.is_over() {
+                results.leave_out(block.len - index);
+                break;
+            }
+            let row = block.first_row + index as u64;
+            if selected.is_some_and(|selected| selected.get(index) != Some(&true)) {
+                results.without_value(RowState::Hole);
+                continue;
+            }
+            while bad_rows.peek().is_some_and(|bad| bad.row < row) {
+                bad_rows.next();
+            }
+            if let Some(bad) = bad_rows.next_if(|bad| bad.row == row) {
+                results.failed(failed, bad.clone());
+                continue;
+            }
+            if nulls.iter().any(|nulls| nulls.get(index) == Some(&true)) {
+                results.without_value(RowState::Null);
+                continue;
+            }
+            match self.fill(block, index).and_then(|()| self.evaluate_program(program)) {
+                Ok(None) => results.without_value(RowState::Null),
+                Ok(Some(value)) if self.charge.as_mut().is_none_or(|charge| charge.admits(&value)) => {
+                    results.valid(value);
+                }
+                // The caller drops these values when `check_memory` fails.
+                Ok(Some(_)) => {
+                    results.leave_out(block.len - index);
+                    break;
+                }
+                Err(error) => {
+                    results.failed(failed, RowError::new(row, error.code, error.to_string()));
+                }
+            }
+        }
+        results.finish()
+    }
+
+    #[inline]
+    fn fill(&mut self, block: &Block, index: usize) -> Result<(), FormulaError> {
+        for &slot in &self.assigned {
+            self.row.slots[slot].clone_from(&self.bound[slot]);
+        }
+        for input in &self.inputs {
+            if !input.strict
+                && let Some(Some(nulls)) = block.nulls.get(input.column)
+                && nulls.get(index) == Some(&true)
+            {
+                self.row.slots[input.slot].clone_from(&input.null);
+                continue;
+            }
+            let value = match block.columns.get(input.column) {
+                Some(Column::Float(values)) => values.get(index).map(|&value| Value::Float(value)),
+                Some(Column::Int(values)) => values.get(index).map(|&value| Value::Int(value)),
+                Some(Column::Boolean(values)) => values.get(index).map(|&value| Value::Boolean(value)),
+                Some(Column::Date(values)) => values.get(index).map(|&value| Value::Date(value)),
+                Some(Column::Timestamp(values)) => values.get(index).map(|&value| Value::Timestamp(value)),
+                Some(Column::Decimal(values)) => values.get(index).map(|&value| Value::Decimal(value)),
+                Some(Column::String(values)) => match values.get(index) {
+                    Some(_) if !input.read => Some(Value::String(String::new())),
+                    Some(text) => {
+                        self.row.meter.admit_bytes(text.len()).map_err(|failure| self.input_error(input, failure))?;
+                        Some(Value::String(text.clone()))
+                    }
+                    None => None,
+                },
+                Some(Column::Mixed(values)) => match values.get(index).map(from_scalar) {
+                    Some(value) => {
+                        self.row.meter.refill();
+                        self.row.meter.admit(&value).map_err(|failure| self.input_error(input, failure))?;
+                        Some(value)
+                    }
+                    None => None,
+                },
+                None => None,
+            };
+            self.row.slots[input.slot] = value.map_or(VariableValue::Unknown, VariableValue::Value);
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn evaluate_program(&mut self, program: &Program) -> Result<Option<Value>, FormulaError> {
+        self.row.meter.refill();
+        match self.row.value(program, program.root()) {
+            Ok(value) => Ok(value),
+            // Assigned in both branches of a condition, which was null.
+            Err(Stop::UnknownVariable(slot)) if !self.formula.names().is_input(slot) => Ok(None),
+            Err(stop) => Err(self.explain(stop)),
+        }
+    }
+
+    fn input_error(&self, input: &Input, failure: ValueFailure) -> FormulaError {
+        let name = self.formula.names().slots.get(input.slot).map_or("", String::as_str);
+        self.formula.variable_error(failure.code, name, &failure.message)
+    }
+
+    /// Why a row has no value, with the place where that is known.
+    #[cold]
+    fn explain(&self, stop: Stop) -> FormulaError {
+        let formula = &self.formula;
+        match stop {
+            Stop::Failed(failure, place) => formula.error_at(place, failure.code, failure.message),
+            Stop::UnknownFunction(place) => formula.unknown_function(place),
+            Stop::UnknownVariable(slot) => {
+                let name = formula.names().slots.get(slot).map_or("", String::as_str);
+                formula.unknown_variable(name, self.known.iter().map(String::as_str))
+            }
+        }
+    }
+}
+
+fn scalar_or_empty(value: Option<Value>) -> Scalar {
+    value.map_or(Scalar::Empty, into_scalar)
+}
+
+pub(super) fn from_scalar(scalar: &Scalar) -> Value {
+    match scalar {
+        Scalar::Int(int) => Value::Int(*int),
+        Scalar::Float(float) => Value::Float(*float),
+        Scalar::Boolean(boolean) => Value::Boolean(*boolean),
+        Scalar::String(string) => Value::String(string.clone()),
+        Scalar::Date(days) => Value::Date(*days),
+        Scalar::Timestamp(microseconds) => Value::Timestamp(*microseconds),
+        Scalar::Decimal(decimal) => Value::Decimal(*decimal),
+        Scalar::Tuple(elements) => Value::Tuple(elements.iter().map(from_scalar).collect()),
+        Scalar::Empty => Value::Empty,
+    }
+}
+
+/// The scalar of a value; NaN is canonical.
+pub(super) fn into_scalar(value: Value) -> Scalar {
+    match value {
+        Value::Int(int) => Scalar::Int(int),
+        Value::Float(float) => Scalar::Float(math::canonical(float)),
+        Value::Boolean(boolean) => Scalar::Boolean(boolean),
+        Value::String(string) => Scalar::String(string),
+        Value::Date(days) => Scalar::Date(days),
+        Value::Timestamp(microseconds) => Scalar::Timestamp(microseconds),
+        Value::Decimal(decimal) => Scalar::Decimal(decimal),
+        Value::Tuple(elements) => Scalar::Tuple(elements.into_iter().map(into_scalar).collect()),
+        Value::Empty => Scalar::Empty,
+    }
+}
+
+/// Results of a block while they come in; typed for as long as all valid values share a type.
+struct Results {
+    first_row: u64,
+    column: Option<Column>,
+    states: Vec<RowState>,
+    errors: Vec<RowError>,
+    capacity: usize,
+}
+
+impl Results {
+    fn new(block: &Block) -> Self {
+        Self {
+            first_row: block.first_row,
+            column: None,
+            states: Vec::with_capacity(block.len),
+            errors: Vec::new(),
+            capacity: block.len,
+        }
+    }
+
+    fn failed(&mut self, state: RowState, error: RowError) {
+        self.errors.push(error);
+        self.without_value(state);
+    }
+
+    fn without_value(&mut self, state: RowState) {
+        self.states.push(state);
+        match &mut self.column {
+            Some(Column::Int(values) | Column::Date(values) | Column::Timestamp(values)) => values.push(0),
+            Some(Column::Float(values)) => values.push(0.0),
+            Some(Column::Decimal(values)) => values.push(Decimal::ZERO),
+            Some(Column::Boolean(values)) => values.push(false),
+            Some(Column::String(values)) => values.push(String::new()),
+            Some(Column::Mixed(values)) => values.push(Scalar::Empty),
+            None => {}
+        }
+    }
+
+    fn leave_out(&mut self, rows: usize) {
+        (0..rows).for_each(|_| self.without_value(RowState::Hole));
+    }
+
+    #[inline]
+    fn valid(&mut self, value: Value) {
+        match (&mut self.column, value) {
+            (Some(Column::Float(values)), Value::Float(value)) => values.push(math::canonical(value)),
+            (Some(Column::Int(values)), Value::Int(value))
+            | (Some(Column::Date(values)), Value::Date(value))
+            | (Some(Column::Timestamp(values)), Value::Timestamp(value)) => values.push(value),
+            (Some(Column::Decimal(values)), Value::Decimal(value)) => values.push(value),
+            (Some(Column::Boolean(values)), Value::Boolean(value)) => values.push(value),
+            (Some(Column::String(values)), Value::String(value)) => values.push(value),
+            (_, value) => self.first_of_type(value),
+        }
+        self.states.push(RowState::Valid);
+    }
+
+    /// The first valid value fixes the type of the column; the first of another type makes it mixed.
+    fn first_of_type(&mut self, value: Value) {
+        let missing = self.states.len();
+        let column = self.column.take();
+        self.column = Some(match (column, value) {
+            (None, Value::Int(value)) => Column::Int(self.begin(missing, 0, value)),
+            (None, Value::Float(value)) => Column::Float(self.begin(missing, 0.0, math::canonical(value))),
+            (None, Value::Boolean(value)) => Column::Boolean(self.begin(missing, false, value)),
+            (None, Value::String(value)) => Column::String(self.begin(missing, String::new(), value)),
+            (None, Value::Date(value)) => Column::Date(self.begin(missing, 0, value)),
+            (None, Value::Timestamp(value)) => Column::Timestamp(self.begin(missing, 0, value)),
+            (None, Value::Decimal(value)) => Column::Decimal(self.begin(missing, Decimal::ZERO, value)),
+            (None, value) => Column::Mixed(self.begin(missing, Scalar::Empty, into_scalar(value))),
+            (Some(column), value) => {
+                let mut values = match column {
+                    Column::Mixed(values) => values,
+                    other => (0..other.len()).map(|index| other.get(index)).collect(),
+                };
+                values.push(into_scalar(value));
+                Column::Mixed(values)
+            }
+        });
+    }
+
+    fn begin<T: Clone>(&self, missing: usize, filler: T, first: T) -> Vec<T> {
+        let mut values = Vec::with_capacity(self.capacity);
+        values.resize(missing, filler);
+        values.push(first);
+        values
+    }
+
+    fn finish(self) -> Values {
+        let rows = self.states.len();
+        let column = self.column.unwrap_or_else(|| Column::Float(vec![0.0; rows]));
+        Values { first_row: self.first_row, column, states: self.states, errors: self.errors }
+    }
+}

@@ -1,0 +1,317 @@
+//! Functions of the language: what the table of them consists of, and how they are found and called.
+
+use super::calls;
+use super::dates;
+use super::error::ErrorCode;
+use super::meter::{Meter, ValueFailure};
+use super::numbers;
+use super::table::FUNCTIONS;
+use super::value::Value;
+use quipu_kernel::calendar::DateField;
+use quipu_kernel::math::{DistributionFunction, Function1, Function2};
+use quipu_spec::job::ColumnType;
+
+/// How many arguments a function takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Arguments {
+    /// One value; a tuple counts as several.
+    One,
+    /// One value of any type: several arguments are one tuple.
+    Any,
+    /// This many.
+    Exactly(usize),
+    /// From this many to that many.
+    Between(usize, usize),
+    /// At least this many.
+    AtLeast(usize),
+}
+
+/// A function of the language.
+#[derive(Clone, Copy, Debug)]
+pub struct FunctionInfo {
+    /// Its name in formulas, with its module.
+    pub name: &'static str,
+    /// Its parameters, those with a default last, and what it gives: `x: number, places: int = 0 -> float`.
+    pub signature: &'static str,
+    /// How many arguments it takes, as the signature says.
+    pub arguments: Arguments,
+    /// Whether it belongs to the set `math` of `--functions`.
+    pub math: bool,
+    /// The type of its result where that depends on nothing.
+    pub result: Option<ColumnType>,
+    /// Its description, in one line.
+    pub summary: &'static str,
+    /// A call and its value.
+    pub example: (&'static str, &'static str),
+    /// The effect of a null argument.
+    pub nulls: &'static str,
+    /// Errors of arguments that have the right types.
+    pub errors: &'static [ErrorCode],
+    /// Whether its result is a number or boolean wherever its arguments are, for no fuel.
+    pub(super) from_scalars: bool,
+    /// Whether tuples that stand in a call are arguments, as pairs are, and no values.
+    pub(super) takes_tables: bool,
+    body: FunctionBody,
+}
+
+/// The implementation of a function.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum FunctionBody {
+    Float(fn(f64) -> f64),
+    Math(Function1),
+    MathPair(Function2),
+    Test(fn(f64) -> bool),
+    Int(fn(i64) -> i64),
+    IntPair(fn(i64, i64) -> i64),
+    DateField(DateField),
+    Distribution(DistributionFunction),
+    General(fn(&FunctionInfo, &Value, &Meter) -> Result<Value, ValueFailure>),
+}
+
+/// The effect of a null argument on most functions.
+pub(super) const NULL_IN_NULL_OUT: &str = "the row is null";
+
+/// An entry of the table of functions; what follows from the signature is read from it.
+pub(super) const fn function(
+    name: &'static str,
+    signature: &'static str,
+    body: FunctionBody,
+    summary: &'static str,
+    example: (&'static str, &'static str),
+) -> FunctionInfo {
+    let bytes = signature.as_bytes();
+    let result = if ends_with(bytes, b"-> float") {
+        Some(ColumnType::Float)
+    } else if ends_with(bytes, b"-> int") {
+        Some(ColumnType::Int)
+    } else if ends_with(bytes, b"-> boolean") {
+        Some(ColumnType::Boolean)
+    } else if ends_with(bytes, b"-> string") {
+        Some(ColumnType::String)
+    } else if ends_with(bytes, b"-> date") {
+        Some(ColumnType::Date)
+    } else if ends_with(bytes, b"-> timestamp") {
+        Some(ColumnType::Timestamp)
+    } else if ends_with(bytes, b"-> decimal") {
+        Some(ColumnType::Decimal(None))
+    } else {
+        None
+    };
+    FunctionInfo {
+        name,
+        signature,
+        arguments: arguments(bytes),
+        math: true,
+        result,
+        summary,
+        example,
+        nulls: NULL_IN_NULL_OUT,
+        errors: &[],
+        from_scalars: !ends_with(bytes, b"-> string")
+            && !ends_with(bytes, b"-> tuple")
+            && !matches!(body, FunctionBody::Distribution(_)),
+        takes_tables: false,
+        body,
+    }
+}
+
+impl FunctionInfo {
+    /// Errors beside those of wrong types.
+    pub(super) const fn fails(mut self, errors: &'static [ErrorCode]) -> Self {
+        self.errors = errors;
+        self
+    }
+
+    /// For functions that a null argument does not always make null.
+    pub(super) const fn with_nulls(mut self, nulls: &'static str) -> Self {
+        self.nulls = nulls;
+        self
+    }
+
+    /// Several arguments are one tuple.
+    pub(super) const fn takes_any(mut self) -> Self {
+        self.arguments = Arguments::Any;
+        self
+    }
+
+    /// For functions whose tuples are arguments.
+    pub(super) const fn with_tables(mut self) -> Self {
+        self.takes_tables = true;
+        self
+    }
+
+    /// For functions outside the set `math`.
+    pub(super) const fn outside_math(mut self) -> Self {
+        self.math = false;
+        self
+    }
+}
+
+const fn ends_with(bytes: &[u8], end: &[u8]) -> bool {
+    let Some(start) = bytes.len().checked_sub(end.len()) else { return false };
+    let mut at = 0;
+    while at < end.len() {
+        if bytes[start + at] != end[at] {
+            return false;
+        }
+        at += 1;
+    }
+    true
+}
+
+/// The arguments of a signature: each parameter has a colon, one with a default a `=`, and `..` stands for more.
+const fn arguments(signature: &[u8]) -> Arguments {
+    let (mut parameters, mut defaults, mut more, mut at) = (0, 0, false, 0);
+    while at < signature.len() {
+        match signature[at] {
+            b':' => parameters += 1,
+            b'=' => defaults += 1,
+            b'.' => more = true,
+            _ => {}
+        }
+        at += 1;
+    }
+    match (parameters, defaults, more) {
+        (_, _, true) => Arguments::AtLeast(parameters),
+        (1, 0, false) => Arguments::One,
+        (_, 0, false) => Arguments::Exactly(parameters),
+        (_, _, false) => Arguments::Between(parameters - defaults, parameters),
+    }
+}
+
+/// Names that are numbers where no variable has them.
+pub const CONSTANTS: [(&str, f64); 3] =
+    [("pi", std::f64::consts::PI), ("e", std::f64::consts::E), ("tau", std::f64::consts::TAU)];
+
+/// The constant of this name.
+pub fn constant(name: &str) -> Option<f64> {
+    CONSTANTS.iter().find(|(known, _)| *known == name).map(|(_, value)| *value)
+}
+
+/// The function of this name, whose module may be left out: `sqrt` is `math::sqrt`.
+pub(super) fn find(name: &str) -> Option<&'static FunctionInfo> {
+    index_of(name).map(|index| &FUNCTIONS[index])
+}
+
+fn index_of(name: &str) -> Option<usize> {
+    let is_short = |info: &FunctionInfo| info.name.split_once("::").is_some_and(|(_, short)| short == name);
+    FUNCTIONS.iter().position(|info| info.name == name).or_else(|| FUNCTIONS.iter().position(is_short))
+}
+
+/// A function that [`quipu_kernel::math`] defines.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum MathFunction {
+    One(Function1),
+    Two(Function2),
+}
+
+impl Arguments {
+    /// Whether a call with this many arguments is right.
+    pub(super) fn takes(self, given: usize) -> bool {
+        match self {
+            Self::Any => true,
+            Self::One => given == 1,
+            Self::Exactly(count) => given == count,
+            Self::Between(low, high) => (low..=high).contains(&given),
+            Self::AtLeast(low) => given >= low,
+        }
+    }
+
+    /// The error message for a call of `name` with this many arguments.
+    pub(super) fn count_message(self, name: &str, given: usize) -> String {
+        let wanted = match self {
+            Self::One | Self::Any | Self::Exactly(1) => "1 argument".into(),
+            Self::Exactly(count) => format!("{count} arguments"),
+            Self::Between(low, high) => format!("{low} to {high} arguments"),
+            Self::AtLeast(low) => format!("{low} or more arguments"),
+        };
+        format!("{name} takes {wanted}, not {given}")
+    }
+}
+
+impl FunctionInfo {
+    /// The definition in [`quipu_kernel::math`] that it stands for.
+    pub(super) fn math_function(&self) -> Option<MathFunction> {
+        match self.body {
+            FunctionBody::Math(function) => Some(MathFunction::One(function)),
+            FunctionBody::MathPair(function) => Some(MathFunction::Two(function)),
+            _ => None,
+        }
+    }
+
+    /// Units of the last place within which its result is of the exact one, where it is not exact or rounded once.
+    pub(super) fn within_ulps(&self) -> Option<f64> {
+        match self.body {
+            FunctionBody::Math(function) => Some(function.ulps_max()),
+            FunctionBody::MathPair(_) => Some(1.0),
+            _ => None,
+        }
+    }
+
+    /// The type of each argument, where that is the same for all of them; an int is taken for a float.
+    pub(super) fn takes(&self) -> Option<ColumnType> {
+        match self.body {
+            FunctionBody::Float(_)
+            | FunctionBody::Test(_)
+            | FunctionBody::Math(_)
+            | FunctionBody::MathPair(_)
+            | FunctionBody::Distribution(_) => Some(ColumnType::Float),
+            FunctionBody::Int(_) | FunctionBody::IntPair(_) => Some(ColumnType::Int),
+            FunctionBody::DateField(_) | FunctionBody::General(_) => None,
+        }
+    }
+
+    /// Name and types of a parameter, as the signature has them.
+    pub(super) fn parameter(&self, place: usize) -> Option<(&'static str, &'static str)> {
+        let parameters = self.signature.split(" -> ").next()?;
+        let (name, types) = parameters.split(", ").nth(place)?.split_once(": ")?;
+        Some((name, types.split(" = ").next()?))
+    }
+
+    /// Whether it takes or gives dates, timestamps or decimals.
+    pub(super) fn says_its_types(&self) -> bool {
+        ["date", "timestamp", "decimal"].iter().any(|name| self.signature.contains(name))
+    }
+
+    /// The function of a distribution that it is.
+    pub(super) fn distribution_function(&self) -> Option<DistributionFunction> {
+        match self.body {
+            FunctionBody::Distribution(function) => Some(function),
+            _ => None,
+        }
+    }
+
+    /// The part of a date that it gives.
+    pub(super) fn date_field(&self) -> Option<DateField> {
+        match self.body {
+            FunctionBody::DateField(field) => Some(field),
+            _ => None,
+        }
+    }
+
+    /// Calls the function with evalexpr's argument: one value, or a tuple of several.
+    pub(super) fn call(&self, argument: &Value, meter: &Meter) -> Result<Value, ValueFailure> {
+        match self.body {
+            FunctionBody::Float(body) => Ok(Value::Float(body(calls::number(self, argument)?))),
+            FunctionBody::Test(body) => Ok(Value::Boolean(body(calls::number(self, argument)?))),
+            FunctionBody::Int(body) => Ok(Value::Int(body(calls::int(self, argument)?))),
+            FunctionBody::Math(body) => Ok(Value::Float(body.of(calls::number(self, argument)?))),
+            FunctionBody::MathPair(body) => {
+                let [a, b] = calls::exactly(self, argument)?;
+                Ok(Value::Float(body.of(calls::number(self, a)?, calls::number(self, b)?)))
+            }
+            FunctionBody::IntPair(body) => {
+                let [a, b] = calls::exactly(self, argument)?;
+                Ok(Value::Int(body(calls::int(self, a)?, calls::int(self, b)?)))
+            }
+            FunctionBody::DateField(field) => dates::field(self, argument, field),
+            FunctionBody::Distribution(body) => numbers::of_distribution(self, body, argument, meter),
+            FunctionBody::General(body) => body(self, argument, meter),
+        }
+    }
+}
+
+/// Whether a name looks like the number that someone meant to multiply with what follows, as in `2x (y)`.
+pub(super) fn is_number_like(name: &str) -> bool {
+    name.starts_with(|first: char| first.is_ascii_digit())
+}

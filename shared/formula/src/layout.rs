@@ -1,0 +1,172 @@
+//! `format`: values within a text, as `format("{}: {:>9,.2}", name, total)`.
+
+use super::calls::{Outcome, string, string_from, wrong_count};
+use super::decimals::text_with_places;
+use super::functions::FunctionInfo;
+use super::meter::{Meter, ValueFailure};
+use super::numbers::out_of_range;
+use super::value::Value;
+use quipu_kernel::math::{Function2, PLACES_MAX};
+
+/// Most decimal places: a float has no more digits that count.
+const DIGITS_MAX: usize = 100;
+
+/// The value of a text in which each `{}` stands for one of the other arguments.
+pub(super) fn format(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
+    let Value::Tuple(arguments) = argument else { return Err(wrong_count(info, argument)) };
+    let [pattern, values @ ..] = arguments.as_slice() else { return Err(wrong_count(info, argument)) };
+    let mut rest = string(info, pattern)?;
+    let mut out = String::new();
+    let mut append = |text: &str| -> Result<(), ValueFailure> {
+        meter.admit_bytes(out.len() + text.len())?;
+        meter.charge(text.len())?;
+        out.push_str(text);
+        Ok(())
+    };
+    let mut next = 0;
+    while let Some(at) = rest.find(['{', '}']) {
+        append(&rest[..at])?;
+        rest = &rest[at..];
+        if rest.starts_with("{{") || rest.starts_with("}}") {
+            append(&rest[..1])?;
+            rest = &rest[2..];
+            continue;
+        }
+        let Some(end) = rest.find('}').filter(|end| *end > 0) else {
+            return Err(out_of_range(info, "has a { or } without its partner: write {{ or }} for one that is text"));
+        };
+        let place = &rest[..=end];
+        let (index, form) = rest[1..end].split_once(':').unwrap_or((&rest[1..end], ""));
+        rest = &rest[end + 1..];
+        let index = if index.is_empty() { Some(next) } else { index.parse().ok() };
+        let value = index.and_then(|index: usize| values.get(index));
+        let value = value.ok_or_else(|| out_of_range(info, &format!("has no argument for {place}")))?;
+        let form = Form::parse(form).ok_or_else(|| {
+            out_of_range(
+                info,
+                &format!("can't read {place}: write it as {{:>9,.2}}, in this order, or leave parts out"),
+            )
+        })?;
+        next += 1;
+        meter.admit_bytes(form.width)?;
+        append(&form.write(info, value, meter)?)?;
+    }
+    append(rest)?;
+    Ok(Value::String(out))
+}
+
+/// `[[fill]align][+][0][width][,][.places][%]`
+struct Form {
+    fill: char,
+    align: Option<char>,
+    plus: bool,
+    zeros: bool,
+    width: usize,
+    groups: bool,
+    places: Option<usize>,
+    percent: bool,
+}
+
+impl Form {
+    fn parse(text: &str) -> Option<Self> {
+        let is_align = |c: &char| matches!(c, '<' | '^' | '>');
+        let mut letters = text.chars();
+        let (first, second) = (letters.next(), letters.next());
+        let (fill, align, mut rest) = match (first, second.filter(is_align), first.filter(is_align)) {
+            (Some(fill), Some(align), _) => (fill, Some(align), letters.as_str()),
+            (_, None, Some(align)) => (' ', Some(align), &text[1..]),
+            _ => (' ', None, text),
+        };
+        let (plus, zeros) = (take(&mut rest, '+'), take(&mut rest, '0'));
+        let width = number(&mut rest)?.unwrap_or(0);
+        let (groups, has_places) = (take(&mut rest, ','), take(&mut rest, '.'));
+        let places = number(&mut rest)?;
+        let percent = rest == "%";
+        let is_whole = (percent || rest.is_empty()) && has_places == places.is_some();
+        let fits = places.is_none_or(|places| places <= DIGITS_MAX);
+        (is_whole && fits).then_some(Self { fill, align, plus, zeros, width, groups, places, percent })
+    }
+
+    fn write(&self, info: &FunctionInfo, value: &Value, meter: &Meter) -> Result<String, ValueFailure> {
+        let is_number = matches!(value, Value::Int(_) | Value::Float(_) | Value::Decimal(_));
+        let mut text = match (value, self.places) {
+            (Value::Int(int), Some(places)) if !self.percent => match places {
+                0 => int.to_string(),
+                places => format!("{int}.{:0places$}", 0),
+            },
+            (Value::Int(int), _) if self.percent => percent(format!("{int}.{:01$}", 0, self.places.unwrap_or(0) + 2)),
+            (Value::Float(float), _) if self.percent => percent(decimal(*float, self.places.unwrap_or(0) + 2)),
+            (Value::Float(float), Some(places)) => decimal(*float, places),
+            (Value::Decimal(value), _) if self.percent => {
+                percent(text_with_places(*value, self.places.unwrap_or(0) + 2))
+            }
+            (Value::Decimal(value), Some(places)) => text_with_places(*value, places),
+            (Value::String(text), Some(places)) => text.chars().take(places).collect(),
+            _ => match string_from(info, value, meter)? {
+                Value::String(text) => text,
+                _ => String::new(),
+            },
+        };
+        if is_number {
+            let begin = usize::from(text.starts_with('-'));
+            if self.groups {
+                let whole = text[begin..].find(|c: char| !c.is_ascii_digit()).map_or(text.len(), |end| begin + end);
+                let places = (begin + 1..whole).rev().filter(|at| (whole - at).is_multiple_of(3));
+                places.for_each(|at| text.insert(at, ','));
+            }
+            if self.plus && begin == 0 {
+                text.insert(0, '+');
+            }
+            if self.percent {
+                text.push('%');
+            }
+        }
+        let missing = self.width.saturating_sub(text.chars().count());
+        let fill = |count: usize, fill: char| std::iter::repeat_n(fill, count).collect::<String>();
+        if self.zeros && is_number && self.align.is_none() {
+            text.insert_str(usize::from(text.starts_with(['-', '+'])), &fill(missing, '0'));
+            return Ok(text);
+        }
+        let before = match self.align {
+            Some('<') => 0,
+            Some('^') => missing / 2,
+            None if !is_number => 0,
+            _ => missing,
+        };
+        Ok(fill(before, self.fill) + &text + &fill(missing - before, self.fill))
+    }
+}
+
+/// Takes a sign, if the text begins with it.
+fn take(text: &mut &str, sign: char) -> bool {
+    let after = text.strip_prefix(sign);
+    *text = after.unwrap_or(text);
+    after.is_some()
+}
+
+/// Takes the digits that a text begins with; none where it begins with no digit. Fails for more than any text has.
+fn number(text: &mut &str) -> Option<Option<usize>> {
+    let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let (digits, rest) = text.split_at(end);
+    *text = rest;
+    if digits.is_empty() { Some(None) } else { digits.parse().ok().map(Some) }
+}
+
+/// The hundredfold of a decimal. Its digits move, because a product would be rounded once more.
+fn percent(decimal: String) -> String {
+    let Some((whole, (hundredths, rest))) = decimal.split_once('.').map(|(whole, rest)| (whole, rest.split_at(2)))
+    else {
+        return decimal;
+    };
+    let (sign, whole) = whole.strip_prefix('-').map_or(("", whole), |digits| ("-", digits));
+    let digits = format!("{whole}{hundredths}");
+    let digits = digits.trim_start_matches('0');
+    let digits = if digits.is_empty() { "0" } else { digits };
+    if rest.is_empty() { format!("{sign}{digits}") } else { format!("{sign}{digits}.{rest}") }
+}
+
+/// With so many decimal places, rounded as `round` does.
+fn decimal(x: f64, places: usize) -> String {
+    let rounded = if places as i64 <= PLACES_MAX { Function2::RoundTo.of(x, places as f64) } else { x };
+    format!("{rounded:.places$}")
+}

@@ -1,0 +1,155 @@
+//! The budget of a row, and the size of its values.
+
+use super::error::ErrorCode;
+use super::value::Value;
+use quipu_kernel::control::RunControl;
+use quipu_spec::evaluation::FormulaLimits;
+use std::cell::Cell;
+use std::sync::Arc;
+
+/// Bytes that an element of a tuple counts beside those of its strings: the size of evalexpr's value in memory.
+pub(super) const ELEMENT_BYTES: usize = 32;
+
+/// Why a value or a function's call is refused.
+#[derive(Debug)]
+pub(super) struct ValueFailure {
+    pub(super) code: ErrorCode,
+    pub(super) message: String,
+}
+
+impl ValueFailure {
+    pub(super) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self { code, message: message.into() }
+    }
+
+    /// Of a call that needs more than [`Meter::left`].
+    pub(super) fn out_of_fuel(function: &str) -> Self {
+        Self::new(ErrorCode::TooMuchWork, format!("{function} needs more work units than a row has (fuel_max)"))
+    }
+
+    /// Whether other values of the same types, and as large, might not fail: what `try` catches.
+    pub(super) fn depends_on_values(&self) -> bool {
+        !matches!(self.code, ErrorCode::WrongType | ErrorCode::WrongArgumentCount | ErrorCode::TooMuchWork)
+    }
+}
+
+pub(super) struct Meter {
+    fuel: Cell<u64>,
+    /// The fuel of expensive calls. It is apart from that of texts, so that the typed form can share it out.
+    call_fuel: Cell<u64>,
+    /// The run whose end also ends a block, and a call in it.
+    pub(super) control: Option<Arc<RunControl>>,
+    fuel_max: u64,
+    value_bytes_max: usize,
+    value_depth_max: usize,
+}
+
+impl Meter {
+    pub(super) fn new(limits: &FormulaLimits) -> Self {
+        Self {
+            fuel: Cell::new(limits.fuel_max),
+            call_fuel: Cell::new(limits.fuel_max),
+            control: None,
+            fuel_max: limits.fuel_max,
+            value_bytes_max: limits.value_bytes_max,
+            value_depth_max: limits.value_depth_max,
+        }
+    }
+
+    pub(super) fn refill(&self) {
+        self.fuel.set(self.fuel_max);
+        self.call_fuel.set(self.fuel_max);
+    }
+
+    /// Work units that the row has left for expensive calls.
+    pub(super) fn left(&self) -> u64 {
+        self.call_fuel.get()
+    }
+
+    /// Takes some of them.
+    pub(super) fn spend(&self, units: u64) {
+        self.call_fuel.set(self.left().saturating_sub(units));
+    }
+
+    /// Pays for work before it is done.
+    pub(super) fn charge(&self, units: usize) -> Result<(), ValueFailure> {
+        match self.fuel.get().checked_sub(units as u64) {
+            Some(left) => {
+                self.fuel.set(left);
+                Ok(())
+            }
+            None => {
+                self.fuel.set(0);
+                let message = format!(
+                    "the formula needs more than {} work units in one row (fuel_max): shorten its strings and tuples",
+                    self.fuel_max
+                );
+                Err(ValueFailure::new(ErrorCode::TooMuchWork, message))
+            }
+        }
+    }
+
+    /// Refuses a value of this many bytes before it is made.
+    pub(super) fn admit_bytes(&self, bytes: usize) -> Result<(), ValueFailure> {
+        if bytes <= self.value_bytes_max {
+            return Ok(());
+        }
+        let message = format!(
+            "a value of {bytes} bytes or more where {} are allowed (value_bytes_max): shorten the string or tuple",
+            self.value_bytes_max
+        );
+        Err(ValueFailure::new(ErrorCode::ValueTooLarge, message))
+    }
+
+    /// Pays for the arguments of a call. They are limited one by one, because together they are not a value.
+    pub(super) fn pay_for_call(&self, argument: &Value) -> Result<(), ValueFailure> {
+        match argument {
+            Value::Tuple(arguments) => arguments
+                .iter()
+                .filter(|argument| is_large(argument))
+                .try_for_each(|argument| self.charge(measure(argument).0 + 1)),
+            argument if is_large(argument) => self.charge(measure(argument).0 + 1),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a value that is too large or too deep, and pays for one copy of it. Numbers and booleans cost nothing.
+    #[inline]
+    pub(super) fn admit(&self, value: &Value) -> Result<(), ValueFailure> {
+        if is_large(value) { self.admit_large(value) } else { Ok(()) }
+    }
+
+    fn admit_large(&self, value: &Value) -> Result<(), ValueFailure> {
+        let (bytes, depth) = measure(value);
+        self.charge(bytes + 1)?;
+        self.admit_bytes(bytes)?;
+        if depth <= self.value_depth_max {
+            return Ok(());
+        }
+        let message = format!("tuples are nested deeper than {} levels (value_depth_max)", self.value_depth_max);
+        Err(ValueFailure::new(ErrorCode::ValueTooDeep, message))
+    }
+}
+
+/// Whether a value can be larger than its own place.
+#[inline]
+fn is_large(value: &Value) -> bool {
+    matches!(value, Value::String(_) | Value::Tuple(_))
+}
+
+/// Bytes of a value beyond its own place, and its levels of tuples.
+pub(super) fn measure(value: &Value) -> (usize, usize) {
+    match value {
+        Value::String(string) => (string.len(), 0),
+        Value::Tuple(elements) => {
+            let (mut bytes, mut depth) = (0, 0);
+            for element in elements {
+                let (element_bytes, element_depth) = measure(element);
+                bytes += ELEMENT_BYTES + element_bytes;
+                depth = depth.max(element_depth);
+            }
+            (bytes, depth + 1)
+        }
+        _ => (0, 0),
+    }
+}

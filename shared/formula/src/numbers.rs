@@ -1,0 +1,186 @@
+//! Functions of numbers that are more than one operation. `typed::lower` makes the same of columns.
+
+use super::calls::{self, Outcome, exactly, int, number, wrong_count, wrong_type};
+use super::decimals;
+use super::error::ErrorCode;
+use super::functions::FunctionInfo;
+use super::meter::{Meter, ValueFailure};
+use super::operators;
+use super::value::Value;
+use quipu_kernel::decimal::Rounding;
+use quipu_kernel::math;
+use quipu_kernel::math::{DistributionFunction, Function2, IntFunction, PLACES_MAX};
+use quipu_spec::decimal::Decimal;
+use std::slice;
+
+/// The failure of an argument that has a type the function takes, but no value for it.
+pub(super) fn out_of_range(info: &FunctionInfo, message: &str) -> ValueFailure {
+    ValueFailure::new(ErrorCode::ArgumentOutOfRange, format!("{} {message}", info.name))
+}
+
+fn overflow(info: &FunctionInfo, arguments: &str) -> ValueFailure {
+    let message = format!("{}({arguments}) does not fit in a 64-bit int", info.name);
+    ValueFailure::new(ErrorCode::IntOverflow, message)
+}
+
+/// Numbers, given one by one or as a tuple: at least one.
+fn numbers<'v>(info: &FunctionInfo, argument: &'v Value) -> Result<&'v [Value], ValueFailure> {
+    let elements = match argument {
+        Value::Tuple(elements) => elements.as_slice(),
+        Value::Empty => &[],
+        _ => slice::from_ref(argument),
+    };
+    match elements.iter().find(|element| !matches!(element, Value::Int(_) | Value::Float(_) | Value::Decimal(_))) {
+        _ if elements.is_empty() => Err(wrong_count(info, argument)),
+        Some(other) => Err(wrong_type(info, "numbers", other)),
+        None => Ok(elements),
+    }
+}
+
+pub(super) fn round(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    to_places(info, argument, Function2::RoundTo, Rounding::HalfUp)
+}
+
+pub(super) fn round_even(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    to_places(info, argument, Function2::RoundEven, Rounding::HalfEven)
+}
+
+fn to_places(info: &FunctionInfo, argument: &Value, function: Function2, rounding: Rounding) -> Outcome {
+    if let [Value::Decimal(decimal), places @ ..] = calls::arguments(argument) {
+        return decimals::round(info, *decimal, places, rounding, argument);
+    }
+    let Value::Tuple(_) = argument else {
+        return Ok(Value::Float(function.of(number(info, argument)?, 0.0)));
+    };
+    let [value, places] = exactly(info, argument)?;
+    let (value, places) = (number(info, value)?, int(info, places)?);
+    if !(-PLACES_MAX..=PLACES_MAX).contains(&places) {
+        let message = format!("takes -{PLACES_MAX} to {PLACES_MAX} decimal places, not {places}");
+        return Err(out_of_range(info, &message));
+    }
+    Ok(Value::Float(function.of(value, places as f64)))
+}
+
+pub(super) fn sign(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    match argument {
+        Value::Int(int) => Ok(Value::Int(int.signum())),
+        Value::Decimal(decimal) => Ok(Value::Decimal(Decimal::from(decimal.units().signum() as i64))),
+        _ => {
+            let value = number(info, argument)?;
+            Ok(Value::Float(if value == 0.0 || value.is_nan() { value } else { value.signum() }))
+        }
+    }
+}
+
+/// `min(max(value, low), high)`.
+pub(super) fn clamp(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
+    let [value, low, high] = exactly(info, argument)?;
+    let raised = calls::max(info, &Value::Tuple(vec![value.clone(), low.clone()]), meter)?;
+    calls::min(info, &Value::Tuple(vec![raised, high.clone()]), meter)
+}
+
+pub(super) fn modulo(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    divide(info, argument, Function2::Mod, |rest, _, divisor, is_below| if is_below { rest + divisor } else { rest })
+}
+
+pub(super) fn floor_div(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    divide(info, argument, Function2::FloorDiv, |_, quotient, _, is_below| quotient - i64::from(is_below))
+}
+
+/// For ints, `of` takes remainder, quotient, divisor, and whether remainder and divisor have different signs.
+fn divide(info: &FunctionInfo, argument: &Value, floats: Function2, of: fn(i64, i64, i64, bool) -> i64) -> Outcome {
+    let [dividend, divisor] = exactly(info, argument)?;
+    if matches!(dividend, Value::Decimal(_)) || matches!(divisor, Value::Decimal(_)) {
+        return decimals::divide_whole(info, dividend, divisor, floats);
+    }
+    let (Value::Int(a), Value::Int(b)) = (dividend, divisor) else {
+        return Ok(Value::Float(floats.of(number(info, dividend)?, number(info, divisor)?)));
+    };
+    match (a.checked_rem(*b), a.checked_div(*b)) {
+        (Some(rest), Some(quotient)) => Ok(Value::Int(of(rest, quotient, *b, rest != 0 && (rest ^ b) < 0))),
+        _ if *b == 0 => {
+            let message = format!("{}({a}, 0) has no int result: make one argument a float, as in 1.0", info.name);
+            Err(ValueFailure::new(ErrorCode::DivisionByZero, message))
+        }
+        _ => Err(overflow(info, &format!("{a}, {b}"))),
+    }
+}
+
+pub(super) fn sum(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
+    let numbers = numbers(info, argument)?;
+    numbers[1..].iter().try_fold(numbers[0].clone(), |sum, next| operators::add(&sum, next, meter))
+}
+
+fn floats(info: &FunctionInfo, argument: &Value) -> Result<Vec<f64>, ValueFailure> {
+    numbers(info, argument)?.iter().map(|value| number(info, value)).collect()
+}
+
+pub(super) fn mean(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    let values = floats(info, argument)?;
+    // From the first value on: a sum that begins with 0 would lose the sign of -0.
+    let sum = values.iter().copied().reduce(|sum, next| sum + next).unwrap_or(0.0);
+    Ok(Value::Float(sum / values.len() as f64))
+}
+
+pub(super) fn median(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    let mut values = floats(info, argument)?;
+    if values.iter().any(|value| value.is_nan()) {
+        return Ok(Value::Float(f64::NAN));
+    }
+    values.sort_unstable_by(f64::total_cmp);
+    let half = values.len() / 2;
+    let is_odd = values.len() % 2 == 1;
+    Ok(Value::Float(if is_odd { values[half] } else { (values[half - 1] + values[half]) / 2.0 }))
+}
+
+pub(super) fn gcd(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    of_ints(info, argument, IntFunction::Gcd)
+}
+
+pub(super) fn lcm(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    of_ints(info, argument, IntFunction::Lcm)
+}
+
+pub(super) fn binomial(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    let [n, k] = exactly(info, argument)?;
+    // Of no elements there is one set, whatever n is: the typed form needs an argument without failures.
+    if int(info, k)? < 0 || (int(info, n)? < 0 && *k != Value::Int(0)) {
+        return Err(out_of_range(info, "takes no negative ints"));
+    }
+    of_ints(info, argument, IntFunction::Binomial)
+}
+
+fn of_ints(info: &FunctionInfo, argument: &Value, function: IntFunction) -> Outcome {
+    let [a, b] = exactly(info, argument)?;
+    let (a, b) = (int(info, a)?, int(info, b)?);
+    function.of(a, b).map(Value::Int).ok_or_else(|| overflow(info, &format!("{a}, {b}")))
+}
+
+pub(super) fn factorial(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
+    let n = int(info, argument)?;
+    math::factorial(n).map(Value::Int).ok_or_else(|| {
+        let message = format!("takes an int of 0 to 20, not {n}: math::gamma(n + 1.0) is its value as a float");
+        out_of_range(info, &message)
+    })
+}
+
+pub(super) fn of_distribution(
+    info: &FunctionInfo,
+    function: DistributionFunction,
+    argument: &Value,
+    meter: &Meter,
+) -> Outcome {
+    let given = floats(info, argument)?;
+    if given.len() != function.arguments() {
+        return Err(wrong_count(info, argument));
+    }
+    let numbers = std::array::from_fn(|place| given.get(place).copied().unwrap_or_default());
+    let refuse = || out_of_range(info, &format!("takes {}, not {given:?}", function.domain()));
+    let units = function.units(numbers).ok_or_else(refuse)?;
+    if units > meter.left() {
+        return Err(ValueFailure::out_of_fuel(info.name));
+    }
+    meter.spend(units);
+    let value = function.of(numbers);
+    Ok(if function.gives_counts() { Value::Int(value as i64) } else { Value::Float(value) })
+}

@@ -1,0 +1,498 @@
+//! A parsed formula: the text, its tokens, evalexpr's tree, and what it names.
+
+use super::custom::CustomFunction;
+use super::definitions::{Definitions, is_of_call};
+use super::error::{ErrorCode, FormulaError, echo};
+use super::functions::{self, FunctionInfo};
+use super::grammar;
+use super::program::{Part, Program};
+use super::scan::{self, FormulaToken, Kind};
+use super::stack::with_levels;
+use super::tree::{Form, Tree, arity, assigns, form, is_null, walk};
+use evalexpr::{EvalexprError, Node, Operator, Value};
+use quipu_spec::evaluation::FormulaLimits;
+use std::collections::{BTreeSet, HashMap};
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+/// A formula that parses and keeps to its limits. Cheap to clone; may be dropped on any stack.
+#[derive(Clone)]
+pub struct Formula {
+    inner: Arc<ParsedFormula>,
+}
+
+pub(super) struct ParsedFormula {
+    text: String,
+    /// Those of the tree, in its order.
+    tokens: Vec<FormulaToken>,
+    /// Those of the text, where definitions of functions are written out.
+    given: Option<Vec<FormulaToken>>,
+    tree: Tree,
+    names: Names,
+    functions: Arc<[CustomFunction]>,
+    definitions: Arc<Definitions>,
+    program: OnceLock<Program>,
+}
+
+/// The names in a formula. Each variable has a slot: its index in `slots`.
+#[derive(Default)]
+pub(super) struct Names {
+    /// Every variable, in the order of first mention.
+    pub(super) slots: Vec<String>,
+    /// Variables that are read before the formula assigns them.
+    pub(super) inputs: Vec<String>,
+    /// Those of them whose null makes the whole row null. The others are read in a branch that may not be taken, or where
+    /// the formula may ask whether they are null.
+    pub(super) strict: Vec<String>,
+    /// Variables that the formula assigns.
+    pub(super) assigned: Vec<String>,
+    /// Functions, in the order of first mention.
+    pub(super) functions: Vec<String>,
+}
+
+impl Formula {
+    /// Parses a formula within limits. What it names is not looked at: see [`Formula::check`].
+    pub fn parse(text: &str, limits: &FormulaLimits) -> Result<Self, FormulaError> {
+        Self::parse_calling(text, limits, Arc::default(), &Arc::default())
+    }
+
+    /// Parses a formula that may call functions of one's own.
+    pub fn parse_with(
+        text: &str,
+        limits: &FormulaLimits,
+        definitions: &Arc<Definitions>,
+    ) -> Result<Self, FormulaError> {
+        Self::parse_calling(text, limits, Arc::default(), definitions)
+    }
+
+    /// Parses a formula that may call `functions` too.
+    pub fn parse_calling(
+        text: &str,
+        limits: &FormulaLimits,
+        functions: Arc<[CustomFunction]>,
+        definitions: &Arc<Definitions>,
+    ) -> Result<Self, FormulaError> {
+        let limits = limits.effective();
+        let tokens = scan::scan(text, &limits)?;
+        grammar::check(text, &tokens, &limits)?;
+        let (tree, tokens, given) = match definitions.write_out(text, &tokens, &limits)? {
+            None => (build_tree(text, text, &tokens, &limits)?, tokens, None),
+            Some(written) => (build_tree(text, &written.text, &written.tokens, &limits)?, written.tokens, Some(tokens)),
+        };
+        let names = Names::of(&tree, &tokens);
+        let functions = match definitions.modules() {
+            [] => functions,
+            modules => functions.iter().chain(modules).cloned().collect(),
+        };
+        Ok(Self {
+            inner: Arc::new(ParsedFormula {
+                text: text.into(),
+                tokens,
+                given,
+                tree,
+                names,
+                functions,
+                definitions: Arc::clone(definitions),
+                program: OnceLock::new(),
+            }),
+        })
+    }
+
+    /// The text as it was given.
+    pub fn text(&self) -> &str {
+        &self.inner.text
+    }
+
+    /// The variables that the formula needs: read before it assigns them, in the order of their first use.
+    pub fn variables(&self) -> &[String] {
+        &self.inner.names.inputs
+    }
+
+    /// The functions that it calls, known or not, in the order of their first use.
+    pub fn functions(&self) -> &[String] {
+        &self.inner.names.functions
+    }
+
+    /// Whether the modules in WebAssembly that it calls are compiled, so that an evaluation does not wait for that. Has them
+    /// compiled, one at a time for each `owner`, and waits for at most `patience`.
+    pub fn is_compiled(&self, owner: &str, patience: Duration) -> bool {
+        let mut until = None;
+        let mut called =
+            self.custom_functions().iter().filter(|own| self.functions().iter().any(|name| name == own.name()));
+        called.all(|function| function.is_compiled(owner, *until.get_or_insert_with(|| Instant::now() + patience)))
+    }
+
+    /// Whether it assigns variables.
+    pub fn assigns(&self) -> bool {
+        !self.inner.names.assigned.is_empty()
+    }
+
+    /// The variables that it assigns.
+    pub fn assigned(&self) -> &[String] {
+        &self.inner.names.assigned
+    }
+
+    /// Whether, from inputs that are numbers and booleans, it makes nothing else: its cost then is that of its nodes.
+    pub fn is_scalar(&self) -> bool {
+        self.program().scalar_only()
+    }
+
+    /// Bytes of memory that it may come to take, about.
+    pub fn memory_bytes(&self) -> usize {
+        let inner = &self.inner;
+        let node = size_of::<Node>() + size_of::<Part>();
+        let given = inner.given.as_deref().map_or(0, size_of_val);
+        let tokens = size_of_val(inner.tokens.as_slice()) + given;
+        inner.text.len() + tokens + inner.tree.nodes() * node + inner.definitions.memory_bytes()
+    }
+
+    /// The built-in function that it calls by this name, if it is not one of the caller's own.
+    pub(super) fn function(&self, name: &str) -> Option<&'static FunctionInfo> {
+        let is_own = self.custom_functions().iter().any(|function| function.name() == name);
+        if is_own { None } else { functions::find(name) }
+    }
+
+    /// Functions of the caller's own that the formula may call.
+    pub fn custom_functions(&self) -> &Arc<[CustomFunction]> {
+        &self.inner.functions
+    }
+
+    /// Functions of one's own that the formula may call.
+    pub(super) fn definitions(&self) -> &Definitions {
+        &self.inner.definitions
+    }
+
+    /// How many tokens the formula has.
+    pub fn token_count(&self) -> usize {
+        self.tokens().len()
+    }
+
+    /// The tokens of the tree: functions of one's own are written out.
+    pub(super) fn tokens(&self) -> &[FormulaToken] {
+        &self.inner.tokens
+    }
+
+    /// The tokens of the text.
+    pub(super) fn given_tokens(&self) -> &[FormulaToken] {
+        self.inner.given.as_deref().unwrap_or(&self.inner.tokens)
+    }
+
+    /// What a token of the tree is in the text that it comes from.
+    pub(super) fn source_of(&self, token: &FormulaToken) -> Option<&str> {
+        match self.definitions().source_of(token) {
+            Some((_, source)) => Some(source),
+            None => self.text().get(token.start..token.end),
+        }
+    }
+
+    pub(super) fn tree(&self) -> &Tree {
+        &self.inner.tree
+    }
+
+    pub(super) fn names(&self) -> &Names {
+        &self.inner.names
+    }
+
+    /// The tree that rows are evaluated on.
+    pub(super) fn program(&self) -> &Program {
+        self.inner.program.get_or_init(|| Program::new(self))
+    }
+
+    pub(super) fn error_at(&self, token: Option<usize>, code: ErrorCode, message: String) -> FormulaError {
+        self.placed(FormulaError::new(code, message), token)
+    }
+
+    /// An error about the value of a variable, where the variable is read first.
+    pub fn variable_error(&self, code: ErrorCode, name: &str, message: &str) -> FormulaError {
+        self.error_at(self.token_named(&[Kind::Name], name), code, format!("{}: {message}", echo(name)))
+    }
+
+    /// The error, placed at a token where that is known.
+    pub(super) fn placed(&self, error: FormulaError, token: Option<usize>) -> FormulaError {
+        match token.and_then(|token| self.inner.tokens.get(token)) {
+            Some(token) => self.inner.definitions.placed(error, &self.inner.text, token),
+            None => error,
+        }
+    }
+
+    /// The first token that reads a variable or calls a function of this name.
+    pub(super) fn token_named(&self, kinds: &[Kind], name: &str) -> Option<usize> {
+        self.inner.tokens.iter().position(|token| kinds.contains(&token.kind) && token.name == name)
+    }
+}
+
+impl fmt::Debug for Formula {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Formula").field(&self.inner.text).finish()
+    }
+}
+
+impl Names {
+    /// Collects names in the order of evaluation, which is from left to right. What is assigned in a branch may be
+    /// missing after it.
+    pub(super) fn of(tree: &Tree, tokens: &[FormulaToken]) -> Self {
+        enum Step<'t> {
+            Enter(&'t Node),
+            Leave(&'t Node),
+            BeginBranch,
+            EndBranch,
+            /// Around what may be null without the row being null.
+            BeginNullable,
+            EndNullable,
+            /// After both values of an `if`, of which one was evaluated.
+            JoinBoth,
+            /// After the right side of `&&` or `||`, which may not have been evaluated.
+            DropOne,
+        }
+        let mut names = Self::default();
+        // What a variable holds may be asked for later.
+        let asks = tokens.iter().any(|token| matches!(token.name.as_str(), "is_null" | "coalesce" | "try"));
+        let mut nullable_depth = 0_usize;
+        let mut flow = NullFlow::default();
+        // Variables that are assigned in every row by now, and where in them each branch begins.
+        let mut surely: Vec<&str> = Vec::new();
+        let (mut begins, mut ended) = (Vec::new(), Vec::new());
+        let mut steps = vec![Step::Enter(tree.root())];
+        while let Some(step) = steps.pop() {
+            match step {
+                Step::Enter(node) => {
+                    match node.operator() {
+                        Operator::FunctionIdentifier { identifier } => note(&mut names.functions, identifier),
+                        operator if is_null(operator) => {}
+                        Operator::VariableIdentifierRead { identifier } => {
+                            let is_input = names.read(identifier, &surely);
+                            flow.read(identifier, is_input, nullable_depth == 0);
+                        }
+                        Operator::VariableIdentifierWrite { identifier } => note(&mut names.slots, identifier),
+                        _ => {}
+                    }
+                    steps.push(Step::Leave(node));
+                    flow.open.extend(target(node).map(|_| BTreeSet::new()));
+                    let branch = |node| [Step::EndBranch, Step::Enter(node), Step::BeginBranch];
+                    let nullable = |node| [Step::EndNullable, Step::Enter(node), Step::BeginNullable];
+                    match (node.operator(), node.children(), form(node)) {
+                        (_, _, Some(Form::If([condition, yes, no]))) => {
+                            steps.push(Step::JoinBoth);
+                            steps.extend(branch(no));
+                            steps.extend(branch(yes));
+                            steps.push(Step::Enter(condition));
+                        }
+                        (_, _, Some(Form::IsNull(value))) => steps.extend(nullable(value)),
+                        (_, _, Some(Form::NullIf([value, other]))) => {
+                            steps.extend(nullable(other));
+                            steps.push(Step::Enter(value));
+                        }
+                        (_, _, Some(Form::Coalesce(values))) => {
+                            for value in values.iter().skip(1).rev() {
+                                steps.push(Step::DropOne);
+                                steps.extend(branch(value));
+                            }
+                            steps.extend(values.iter().take(1).flat_map(nullable));
+                        }
+                        (_, _, Some(Form::Try([value, otherwise]))) => {
+                            steps.push(Step::DropOne);
+                            steps.extend(branch(otherwise));
+                            steps.push(Step::DropOne);
+                            steps.extend(branch(value));
+                        }
+                        // An argument of a function counts where that needs it.
+                        (_, [name, value], _) if target(node).is_some_and(|name| asks || is_of_call(name)) => {
+                            steps.extend(nullable(value));
+                            steps.push(Step::Enter(name));
+                        }
+                        (Operator::And | Operator::Or, [left, right], _) => {
+                            steps.push(Step::DropOne);
+                            steps.extend(branch(right));
+                            steps.push(Step::Enter(left));
+                        }
+                        (_, children, _) => steps.extend(children.iter().rev().map(Step::Enter)),
+                    }
+                }
+                Step::Leave(node) => {
+                    if let Some(target) = target(node) {
+                        if node.operator() != &Operator::Assign {
+                            let is_input = names.read(target, &surely);
+                            flow.read(target, is_input, nullable_depth == 0 && !asks);
+                        }
+                        flow.assign(target);
+                        note(&mut names.assigned, target);
+                        if !surely.contains(&target) {
+                            surely.push(target);
+                        }
+                    }
+                }
+                Step::BeginNullable => nullable_depth += 1,
+                Step::EndNullable => nullable_depth -= 1,
+                Step::BeginBranch => {
+                    nullable_depth += 1;
+                    begins.push(surely.len());
+                }
+                Step::EndBranch => {
+                    nullable_depth -= 1;
+                    ended.push(surely.split_off(begins.pop().unwrap_or_default()));
+                }
+                Step::JoinBoth => {
+                    let (no, yes) = (ended.pop().unwrap_or_default(), ended.pop().unwrap_or_default());
+                    surely.extend(yes.into_iter().filter(|name| no.contains(name)));
+                }
+                Step::DropOne => drop(ended.pop()),
+            }
+        }
+        names.strict = flow.strict.into_iter().map(str::to_owned).collect();
+        names
+    }
+
+    /// Gives whether it is an input.
+    fn read(&mut self, name: &str, assigned: &[&str]) -> bool {
+        note(&mut self.slots, name);
+        let is_input = !assigned.contains(&name);
+        if is_input {
+            note(&mut self.inputs, name);
+        }
+        is_input
+    }
+
+    /// Whether the variable of a slot is read before it is assigned.
+    pub(super) fn is_input(&self, slot: usize) -> bool {
+        self.slots.get(slot).is_some_and(|name| self.inputs.contains(name))
+    }
+
+    pub(super) fn slot(&self, name: &str) -> Option<usize> {
+        self.slots.iter().position(|slot| slot == name)
+    }
+}
+
+/// Follows nulls through assignments: an input that is assigned to a variable makes the row null only if that variable does.
+#[derive(Default)]
+struct NullFlow<'t> {
+    /// The inputs whose null makes the row null.
+    strict: BTreeSet<&'t str>,
+    /// The same for the value of each assignment that has begun.
+    open: Vec<BTreeSet<&'t str>>,
+    /// The same for each variable.
+    carried: HashMap<&'t str, BTreeSet<&'t str>>,
+}
+
+impl<'t> NullFlow<'t> {
+    fn read(&mut self, name: &'t str, is_input: bool, is_strict: bool) {
+        let reached = self.open.last_mut().unwrap_or(&mut self.strict);
+        match self.carried.get(name) {
+            _ if !is_strict => {}
+            Some(inputs) => reached.extend(inputs),
+            None => reached.extend(is_input.then_some(name)),
+        }
+    }
+
+    fn assign(&mut self, name: &'t str) {
+        self.carried.insert(name, self.open.pop().unwrap_or_default());
+    }
+}
+
+fn note(names: &mut Vec<String>, name: &str) {
+    if !names.iter().any(|known| known == name) {
+        names.push(name.into());
+    }
+}
+
+/// The variable that a node assigns.
+pub(super) fn target(node: &Node) -> Option<&str> {
+    match (assigns(node.operator()), node.children().first().map(Node::operator)) {
+        (true, Some(Operator::VariableIdentifierWrite { identifier })) => Some(identifier),
+        _ => None,
+    }
+}
+
+/// Parses a source whose tokens are in order; places are those of `text`.
+pub(super) fn build_tree(
+    text: &str,
+    source: &str,
+    tokens: &[FormulaToken],
+    limits: &FormulaLimits,
+) -> Result<Tree, FormulaError> {
+    // A token deepens the parser's trees, finished or half built, by two levels at most, and dropping a level takes a
+    // small part of what evaluating it does.
+    let levels = tokens.len() + 2;
+    let tree = with_levels(levels, || evalexpr::build_operator_tree(source).map(Tree::new));
+    let tree = tree.map_err(|error| refused(text, &error))?;
+    check_size(&tree, limits)?;
+    check_nodes(text, tokens, &tree, limits)?;
+    Ok(tree)
+}
+
+fn check_size(tree: &Tree, limits: &FormulaLimits) -> Result<(), FormulaError> {
+    if tree.nodes() > limits.nodes_max {
+        let message = format!(
+            "the formula has {} nodes where {} are allowed (nodes_max): split it",
+            tree.nodes(),
+            limits.nodes_max
+        );
+        return Err(FormulaError::new(ErrorCode::TooManyNodes, message));
+    }
+    if tree.depth() > limits.tree_depth_max {
+        let message = format!(
+            "the formula is {} operators deep where {} are allowed (tree_depth_max): put parts of a long chain in \
+             parentheses, as in (a + b) + (c + d)",
+            tree.depth(),
+            limits.tree_depth_max
+        );
+        return Err(FormulaError::new(ErrorCode::TreeTooDeep, message));
+    }
+    Ok(())
+}
+
+/// Refuses trees that evalexpr builds but cannot evaluate, assignments to computed names, and literals that are too
+/// large.
+fn check_nodes(text: &str, tokens: &[FormulaToken], tree: &Tree, limits: &FormulaLimits) -> Result<(), FormulaError> {
+    let mut found: Option<FormulaError> = None;
+    let (mut targets, mut assignments) = (0_usize, 0_usize);
+    walk(tree, tokens, |node, token| {
+        let error = |code, message: String| {
+            let error = FormulaError::new(code, message);
+            match token.and_then(|token| tokens.get(token)) {
+                Some(token) => error.with_place(text, token.start..token.end),
+                None => error,
+            }
+        };
+        let operator = node.operator();
+        let wrong_count = arity(operator).is_some_and(|count| count != node.children().len());
+        let wrong_root = operator == &Operator::RootNode && node.children().len() > 1;
+        if wrong_count || wrong_root {
+            found.get_or_insert_with(|| {
+                error(ErrorCode::Malformed, "this operator does not get its operands: add parentheses".into())
+            });
+        }
+        targets += usize::from(matches!(operator, Operator::VariableIdentifierWrite { .. }));
+        if assigns(operator) {
+            assignments += usize::from(target(node).is_some());
+            if target(node).is_none() {
+                found.get_or_insert_with(|| {
+                    error(ErrorCode::InvalidAssignment, "left of this assignment stands no single name".into())
+                });
+            }
+        }
+        if let Operator::Const { value: Value::String(string) } = operator
+            && string.len() > limits.value_bytes_max
+        {
+            found.get_or_insert_with(|| {
+                let message = format!(
+                    "a string literal has {} bytes where {} are allowed (value_bytes_max)",
+                    string.len(),
+                    limits.value_bytes_max
+                );
+                error(ErrorCode::ValueTooLarge, message)
+            });
+        }
+    });
+    if found.is_none() && targets != assignments {
+        let message = "an assignment does not stand by itself: put it in parentheses".into();
+        found = Some(FormulaError::new(ErrorCode::InvalidAssignment, message));
+    }
+    found.map_or(Ok(()), Err)
+}
+
+/// The error for a formula that evalexpr's parser refuses although the order of the tokens is right.
+fn refused(text: &str, error: &EvalexprError) -> FormulaError {
+    let message = format!("{} does not parse: {}", echo(text), echo(&error.to_string()));
+    FormulaError::new(ErrorCode::Malformed, message)
+}

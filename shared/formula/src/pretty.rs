@@ -1,0 +1,266 @@
+//! A formula's text in its usual layout: one blank where one belongs, and lines that are not too long.
+
+use super::parse::Formula;
+use super::scan::{FormulaToken, Kind};
+use std::ops::Range;
+
+/// Blanks of one level.
+const INDENT: usize = 4;
+/// Levels that are broken into lines; what lies deeper stays on one.
+const LEVELS_MAX: usize = 32;
+
+/// Where a part that is too long is broken, the first kind that it has.
+const BREAKS: [fn(Kind) -> bool; 7] = [
+    |kind| kind == Kind::Semicolon,
+    |kind| kind == Kind::Comma,
+    |kind| kind == Kind::Or,
+    |kind| kind == Kind::And,
+    |kind| {
+        use Kind::{Equal, Greater, GreaterEqual, Less, LessEqual, NotEqual};
+        matches!(kind, Equal | NotEqual | Greater | GreaterEqual | Less | LessEqual)
+    },
+    |kind| matches!(kind, Kind::Plus | Kind::Minus),
+    |kind| matches!(kind, Kind::Star | Kind::Slash | Kind::Percent),
+];
+
+impl Formula {
+    /// The formula in its usual layout, in lines of at most `width` characters where that can be. It has the same tokens
+    /// and comments, and so the same meaning.
+    pub fn layout(&self, width: usize) -> String {
+        let mut layout = Layout { text: self.text(), tokens: self.tokens(), width, out: String::new() };
+        layout.part(0..layout.tokens.len(), 0, 0);
+        let last = layout.tokens.last().map_or(0, |token| token.end);
+        let comment = layout.text[last..].trim();
+        if !comment.is_empty() {
+            layout.out.push(' ');
+            layout.out.push_str(comment);
+        }
+        layout.out
+    }
+}
+
+struct Layout<'a> {
+    text: &'a str,
+    tokens: &'a [FormulaToken],
+    width: usize,
+    out: String,
+}
+
+/// Whether a blank stands between two tokens.
+fn are_apart(left: Kind, right: Kind) -> bool {
+    !(matches!(left, Kind::Open | Kind::Negate | Kind::Not)
+        || matches!(right, Kind::Close | Kind::Comma | Kind::Semicolon)
+        || (left, right) == (Kind::Function, Kind::Open))
+}
+
+impl Layout<'_> {
+    fn token(&self, at: usize) -> &str {
+        let token = &self.tokens[at];
+        &self.text[token.start..token.end]
+    }
+
+    /// The comments before a token.
+    fn comment(&self, at: usize) -> &str {
+        let start = if at == 0 { 0 } else { self.tokens[at - 1].end };
+        self.text[start..self.tokens[at].start].trim()
+    }
+
+    /// The comments before a token, with what parts them from it.
+    fn lead(&self, at: usize, indent: usize) -> String {
+        match self.comment(at) {
+            "" => String::new(),
+            // The rest of the line belongs to the comment.
+            comment if comment.contains("//") => format!("{comment}\n{}", " ".repeat(indent)),
+            comment => format!("{comment} "),
+        }
+    }
+
+    /// Tokens on one line, but for comments that end theirs.
+    fn line(&self, range: Range<usize>, indent: usize) -> String {
+        let mut line = String::new();
+        for at in range.clone() {
+            if at > range.start {
+                let (left, right) = (self.tokens[at - 1].kind, self.tokens[at].kind);
+                let lead = self.lead(at, indent);
+                if !lead.is_empty() || are_apart(left, right) {
+                    line.push(' ');
+                }
+                line.push_str(&lead);
+            }
+            line.push_str(self.token(at));
+        }
+        line
+    }
+
+    fn column(&self) -> usize {
+        self.out.rsplit('\n').next().map_or(0, |line| line.chars().count())
+    }
+
+    fn next_line(&mut self, indent: usize) {
+        self.out.push('\n');
+        self.out.extend(std::iter::repeat_n(' ', indent));
+    }
+
+    /// Appends tokens, in as many lines as they need.
+    fn part(&mut self, range: Range<usize>, indent: usize, level: usize) {
+        self.push_lead(range.clone(), indent);
+        self.behind_lead(range, indent, level);
+    }
+
+    /// The same, but for the comments before the first token.
+    fn behind_lead(&mut self, range: Range<usize>, indent: usize, level: usize) {
+        if range.is_empty() {
+            return;
+        }
+        let line = self.line(range.clone(), indent);
+        let fits = !line.contains('\n') && self.column() + line.chars().count() <= self.width;
+        if fits || level == LEVELS_MAX {
+            self.out.push_str(&line);
+        } else if let Some(places) = self.breaks(&range) {
+            self.broken(range, &places, indent, level);
+        } else if let Some(open) = range.clone().find(|&at| self.tokens[at].kind == Kind::Open) {
+            self.enclosed(range, open, indent, level);
+        } else {
+            self.out.push_str(&line);
+        }
+    }
+
+    /// Appends tokens with a new line at each of these places: behind commas and semicolons, before operators.
+    fn broken(&mut self, range: Range<usize>, places: &[usize], indent: usize, level: usize) {
+        let mut start = range.start;
+        for &place in places {
+            let is_behind = matches!(self.tokens[place].kind, Kind::Comma | Kind::Semicolon);
+            if start > range.start {
+                self.push_lead(start..place, indent);
+            }
+            self.statement(start..place, indent, level);
+            if !is_behind {
+                self.next_line(indent);
+            }
+            let lead = self.lead(place, indent);
+            self.out.push_str(&lead);
+            self.out.push_str(&self.text[self.tokens[place].start..self.tokens[place].end]);
+            match is_behind {
+                true if place + 1 < range.end => self.next_line(indent),
+                true => {}
+                false => self.out.push(' '),
+            }
+            start = place + 1;
+        }
+        self.push_lead(start..range.end, indent);
+        self.statement(start..range.end, indent, level);
+    }
+
+    fn push_lead(&mut self, range: Range<usize>, indent: usize) {
+        if !range.is_empty() {
+            let lead = self.lead(range.start, indent);
+            self.out.push_str(&lead);
+        }
+    }
+
+    /// Appends one of several parts behind its comments; an assignment stays with what it assigns.
+    fn statement(&mut self, range: Range<usize>, indent: usize, level: usize) {
+        let is_assignment = range.len() > 2 && self.tokens[range.start + 1].kind.is_assignment();
+        if !is_assignment {
+            return self.behind_lead(range, indent, level + 1);
+        }
+        let target = self.line(range.start..range.start + 2, indent);
+        self.out.push_str(&target);
+        self.out.push(' ');
+        self.part(range.start + 2..range.end, indent + INDENT, level + 1);
+    }
+
+    /// Appends tokens whose first parentheses have lines of their own.
+    fn enclosed(&mut self, range: Range<usize>, open: usize, indent: usize, level: usize) {
+        let close = self.closing(open, range.end);
+        let before = self.line(range.start..open + 1, indent);
+        self.out.push_str(&before);
+        if close > open + 1 {
+            self.next_line(indent + INDENT);
+            self.part(open + 1..close, indent + INDENT, level + 1);
+            self.next_line(indent);
+        }
+        let lead = self.lead(close, indent);
+        let after = self.line(close..range.end, indent);
+        self.out.push_str(&lead);
+        self.out.push_str(&after);
+    }
+
+    /// The parenthesis that closes this one.
+    fn closing(&self, open: usize, end: usize) -> usize {
+        let mut depth = 0_usize;
+        for at in open..end {
+            match self.tokens[at].kind {
+                Kind::Open => depth += 1,
+                Kind::Close if depth == 1 => return at,
+                Kind::Close => depth -= 1,
+                _ => {}
+            }
+        }
+        end - 1
+    }
+
+    /// The tokens outside parentheses at which the range is best broken.
+    fn breaks(&self, range: &Range<usize>) -> Option<Vec<usize>> {
+        let mut depth = 0_usize;
+        let mut outside = Vec::new();
+        for at in range.clone() {
+            match self.tokens[at].kind {
+                Kind::Open => depth += 1,
+                Kind::Close => depth = depth.saturating_sub(1),
+                kind if depth == 0 => outside.push((at, kind)),
+                _ => {}
+            }
+        }
+        let places = |is_break: &fn(Kind) -> bool| -> Vec<usize> {
+            outside.iter().filter(|(_, kind)| is_break(*kind)).map(|(at, _)| *at).collect()
+        };
+        BREAKS.iter().map(places).find(|places| !places.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Formula, FormulaLimits};
+
+    fn layout(text: &str, width: usize) -> String {
+        Formula::parse(text, &FormulaLimits::default()).unwrap().layout(width)
+    }
+
+    #[test]
+    fn blanks_stand_where_they_belong() {
+        for (text, wanted) in [
+            ("a+b*  2", "a + b * 2"),
+            ("- a--b", "-a - -b"),
+            ("! ( x>=3 )&&y", "!(x >= 3) && y"),
+            ("min( 1 ,2,( 3))", "min(1, 2, (3))"),
+            ("a=1 ;a+=2;a", "a = 1; a += 2; a"),
+            ("floor x", "floor x"),
+            ("1e-3+1", "1e-3 + 1"),
+            ("a /* why */+b", "a /* why */ + b"),
+            ("a // why\n+b", "a\n// why\n+ b"),
+            ("/* c */a+b", "/* c */ a + b"),
+        ] {
+            assert_eq!(layout(text, 80), wanted, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn long_formulas_have_lines() {
+        let text =
+            "net = price * qty * (1.0 - discount); if(country == \"IS\" && net > 100.0, net * 1.24, net + shipping)";
+        let wanted = "\
+net = price * qty * (1.0 - discount);
+if(
+    country == \"IS\" && net > 100.0,
+    net * 1.24,
+    net + shipping
+)";
+        assert_eq!(layout(text, 40), wanted);
+        assert_eq!(
+            layout("/* c */ aaaa + /* d */ (bbbbbbbbbbbb)", 12),
+            "/* c */ aaaa\n+ /* d */ (\n    bbbbbbbbbbbb\n)"
+        );
+        assert_eq!(layout("aaaa + bbbb * cccc - dddd", 12), "aaaa\n+ bbbb\n* cccc\n- dddd");
+    }
+}

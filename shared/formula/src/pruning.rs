@@ -1,0 +1,111 @@
+//! What a condition says of rows of which only some values are known, such as those of a partition.
+
+use super::scan::Kind;
+use super::tree::unwrapped;
+use super::typed::Comparison;
+use super::{Definitions, Evaluator, Formula, Symbols};
+use evalexpr::{Node, Operator, Value};
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::job::{Scalar, SymbolPolicy};
+
+/// The parts of a condition between its `&&`: a row is left out unless all are true.
+#[derive(Default)]
+pub struct Conjuncts {
+    formulas: Vec<Formula>,
+    symbols: SymbolPolicy,
+    limits: FormulaLimits,
+}
+
+impl Conjuncts {
+    /// Those of a condition. One that does not parse has none: its job says what is wrong with it.
+    pub fn of(condition: &str, symbols: &SymbolPolicy, limits: &FormulaLimits) -> Self {
+        let Ok(definitions) = Definitions::parse(&symbols.definitions, limits, &[]) else { return Self::default() };
+        let parse = |text: &str| Formula::parse_with(text, limits, &definitions).ok();
+        let (mut pending, mut formulas) = (Vec::from_iter(parse(condition)), Vec::new());
+        while let Some(formula) = pending.pop() {
+            match split(&formula) {
+                Some(texts) => pending.extend(texts.into_iter().filter_map(parse)),
+                None => formulas.push(formula),
+            }
+        }
+        Self { formulas, symbols: symbols.clone(), limits: limits.clone() }
+    }
+
+    /// Whether the condition is true in no row that has these values.
+    pub fn excludes(&self, known: &[(String, Scalar)]) -> bool {
+        let is_known = |name: &String| known.iter().any(|(known, _)| known == name);
+        self.formulas.iter().filter(|formula| formula.variables().iter().all(is_known)).any(|formula| {
+            let checked = formula.check(&Symbols::new(&[], known, &self.symbols));
+            let value = checked.and_then(|()| Evaluator::new(formula, &[], known, &self.limits).evaluate_once());
+            matches!(value, Ok(Scalar::Boolean(false) | Scalar::Empty))
+        })
+    }
+}
+
+impl Formula {
+    /// The comparisons of a variable with a value that a condition begins with, between `&&`. The values are literals, or those
+    /// of `bindings`. Where one of these comparisons is not true, nothing behind it is evaluated.
+    pub fn leading_comparisons(&self, bindings: &[(String, Scalar)]) -> Vec<(&str, Comparison, Scalar)> {
+        let (mut pending, mut found) = (vec![self.tree().root()], Vec::new());
+        while let Some(node) = pending.pop().map(unwrapped) {
+            let [left, right] = node.children() else { break };
+            if *node.operator() == Operator::And {
+                pending.extend([right, left]);
+                continue;
+            }
+            let Some(comparison) = crate::typed::comparison_of(node.operator()) else { break };
+            let either_way = [(left, comparison, right), (right, comparison.exchanged(), left)];
+            let Some(one) = either_way.into_iter().find_map(|(variable, comparison, value)| {
+                Some((variable_of(variable)?, comparison, value_of(value, bindings)?))
+            }) else {
+                break;
+            };
+            found.push(one);
+        }
+        found
+    }
+}
+
+fn variable_of(node: &Node) -> Option<&str> {
+    match unwrapped(node).operator() {
+        Operator::VariableIdentifierRead { identifier } => Some(identifier),
+        _ => None,
+    }
+}
+
+fn value_of(node: &Node, bindings: &[(String, Scalar)]) -> Option<Scalar> {
+    let node = unwrapped(node);
+    match (node.operator(), node.children().first().map(|operand| unwrapped(operand).operator())) {
+        (Operator::Const { value: Value::Int(int) }, _) => Some(Scalar::Int(*int)),
+        (Operator::Const { value: Value::Float(float) }, _) => Some(Scalar::Float(*float)),
+        (Operator::Const { value: Value::String(text) }, _) => Some(Scalar::String(text.clone())),
+        (Operator::Neg, Some(Operator::Const { value: Value::Int(int) })) => int.checked_neg().map(Scalar::Int),
+        (Operator::Neg, Some(Operator::Const { value: Value::Float(float) })) => Some(Scalar::Float(-float)),
+        _ => bindings.iter().find(|(name, _)| Some(name.as_str()) == variable_of(node)).map(|(_, value)| value.clone()),
+    }
+}
+
+/// The operands of a formula whose outermost operators are `&&`, or what its outermost parentheses hold.
+fn split(formula: &Formula) -> Option<Vec<&str>> {
+    let (text, mut depth, mut outer) = (formula.text(), 0, Vec::new());
+    for token in formula.given_tokens() {
+        depth -= i32::from(token.kind == Kind::Close);
+        if depth == 0 {
+            outer.push(token);
+        }
+        depth += i32::from(token.kind == Kind::Open);
+    }
+    if formula.assigns() || outer.iter().any(|token| matches!(token.kind, Kind::Or | Kind::Comma | Kind::Semicolon)) {
+        return None;
+    }
+    if let [open, close] = outer[..]
+        && open.kind == Kind::Open
+    {
+        return Some(vec![text.get(open.end..close.start)?]);
+    }
+    outer.retain(|token| token.kind == Kind::And);
+    outer.first()?;
+    let starts = [0].into_iter().chain(outer.iter().map(|and| and.end));
+    let ends = outer.iter().map(|and| and.start).chain([text.len()]);
+    starts.zip(ends).map(|(start, end)| text.get(start..end)).collect()
+}

@@ -1,0 +1,75 @@
+//! Comparison with evalexpr itself.
+
+use super::eval_with;
+use crate::FormulaError;
+use crate::evaluate::into_scalar;
+use crate::value::Value;
+use evalexpr::{ContextWithMutableVariables, EvalexprResult, HashMapContext};
+use quipu_spec::job::Scalar;
+
+/// A value as evalexpr has it.
+fn of_evalexpr(scalar: &Scalar) -> evalexpr::Value {
+    match scalar {
+        Scalar::Int(int) => evalexpr::Value::Int(*int),
+        Scalar::Float(float) => evalexpr::Value::Float(*float),
+        Scalar::Boolean(boolean) => evalexpr::Value::Boolean(*boolean),
+        Scalar::String(string) => evalexpr::Value::String(string.clone()),
+        Scalar::Tuple(elements) => evalexpr::Value::Tuple(elements.iter().map(of_evalexpr).collect()),
+        Scalar::Empty => evalexpr::Value::Empty,
+        Scalar::Date(_) | Scalar::Timestamp(_) | Scalar::Decimal(_) => panic!("evalexpr has no such values"),
+    }
+}
+
+/// What evalexpr makes of a formula, with its own context and functions.
+pub(super) fn evalexpr_says(text: &str, bindings: &[(&str, Scalar)]) -> EvalexprResult<Scalar> {
+    let mut context = HashMapContext::new();
+    for (name, value) in bindings {
+        context.set_value((*name).to_string(), of_evalexpr(value)).expect("a fresh name takes any value");
+    }
+    evalexpr::eval_with_context_mut(text, &mut context).map(|value| into_scalar(Value::from(&value)))
+}
+
+/// Steps between two floats; 0 where they are the same, zeros of both signs and every NaN told apart by kind only.
+pub(super) fn ulps(a: f64, b: f64) -> u64 {
+    if a.is_nan() && b.is_nan() {
+        return 0;
+    }
+    if a.is_nan() || b.is_nan() {
+        return u64::MAX;
+    }
+    let ordered = |x: f64| {
+        let bits = x.to_bits() as i64;
+        i128::from(if bits < 0 { i64::MIN - bits } else { bits })
+    };
+    let zeros_differ = u64::from(a.to_bits() != b.to_bits());
+    u64::try_from((ordered(a) - ordered(b)).unsigned_abs()).unwrap_or(u64::MAX).max(zeros_differ)
+}
+
+/// Whether two values have one type and one value, floats within a number of ulps.
+pub(super) fn same(ours: &Scalar, theirs: &Scalar, ulps_max: u64) -> bool {
+    match (ours, theirs) {
+        (Scalar::Float(a), Scalar::Float(b)) => ulps(*a, *b) <= ulps_max,
+        (Scalar::Tuple(a), Scalar::Tuple(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b, ulps_max))
+        }
+        (a, b) => a == b,
+    }
+}
+
+/// Whether a formula has parts that we evaluate only in some rows, and evalexpr in all.
+pub(super) fn has_branches(text: &str) -> bool {
+    ["if", "&&", "||"].iter().any(|sign| text.contains(sign))
+}
+
+/// Asserts that we and evalexpr agree on a formula: value and type, or that it fails, where no branch hides that.
+pub(super) fn assert_same(text: &str, bindings: &[(&str, Scalar)], ulps_max: u64) -> Result<Scalar, FormulaError> {
+    let ours = eval_with(text, bindings);
+    let theirs = evalexpr_says(text, bindings);
+    match (&ours, &theirs) {
+        (Ok(a), Ok(b)) => assert!(same(a, b, ulps_max), "{text}: {a:?} here, {b:?} in evalexpr"),
+        (Err(_), Err(_)) => {}
+        (Ok(_), Err(_)) if has_branches(text) => {}
+        _ => panic!("{text}: {ours:?} here, {theirs:?} in evalexpr"),
+    }
+    ours
+}

@@ -1,0 +1,264 @@
+//! Random formulas and random bytes: they end, do not panic, and mean what evalexpr takes them to mean.
+
+use super::eval_with;
+use super::reference::{evalexpr_says, has_branches, same};
+use crate::{ErrorCode, FUNCTIONS, Formula, FormulaLimits, Symbols, constant, parse_literal};
+use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
+use proptest::sample::select;
+use quipu_spec::job::{Scalar, SymbolPolicy};
+
+const PIECES: &[&str] = &[
+    "1",
+    "2",
+    "0",
+    "3.5",
+    "1e3",
+    "1e-3",
+    ".5",
+    "5.",
+    "0x1f",
+    "true",
+    "false",
+    "nan",
+    "inf",
+    "9223372036854775807",
+    "\"a\"",
+    "\"\"",
+    "\"\u{e9}\"",
+    "x",
+    "y",
+    "s",
+    "t",
+    "b",
+    "unknown",
+    "+",
+    "-",
+    "*",
+    "/",
+    "%",
+    "^",
+    "==",
+    "!=",
+    "<",
+    ">",
+    "<=",
+    ">=",
+    "&&",
+    "||",
+    "!",
+    "=",
+    "+=",
+    "-=",
+    "*=",
+    "/=",
+    "%=",
+    "^=",
+    "&&=",
+    "||=",
+    "(",
+    ")",
+    "(",
+    ")",
+    ",",
+    ";",
+    "()",
+    "min",
+    "max",
+    "floor",
+    "if",
+    "if(",
+    "len",
+    "typeof",
+    "contains",
+    "contains_any(",
+    "math::abs",
+    "math::sqrt",
+    "math::pow(",
+    "str::from",
+    "str::trim",
+    "str::to_uppercase",
+    "bitand(",
+    "bitnot",
+    "round ",
+    " ",
+    "/**/",
+    "/* c */",
+    "//c\n",
+    "&",
+    "|",
+    "a=",
+    "a",
+    "a+=",
+    "1e",
+    "e",
+    "_",
+    "#",
+    "\u{3b1}",
+];
+
+fn bindings() -> Vec<(&'static str, Scalar)> {
+    vec![
+        ("x", Scalar::Int(3)),
+        ("y", Scalar::Float(-2.5)),
+        ("s", Scalar::String("abc".into())),
+        ("t", Scalar::Tuple(vec![Scalar::Int(1), Scalar::Int(2)])),
+        ("b", Scalar::Boolean(true)),
+    ]
+}
+
+/// What evalexpr evaluates and we refuse on purpose in well-formed text: names computed at run time, assignments that
+/// are operands, and `1;2,3;4`, which evalexpr takes for `1;(2,3,4)`.
+const REFUSED: &[ErrorCode] = &[ErrorCode::InvalidAssignment, ErrorCode::MixedSequence];
+/// In any text also operators before their operands (`+ 1 2`), and parentheses that evalexpr drops (`2 + 3 ()`).
+const REFUSED_IN_SOUP: &[ErrorCode] = &[
+    ErrorCode::InvalidAssignment,
+    ErrorCode::MixedSequence,
+    ErrorCode::MissingOperand,
+    ErrorCode::MissingOperator,
+    ErrorCode::UnexpectedEnd,
+];
+
+fn soup(count: usize) -> impl Strategy<Value = String> {
+    let piece = prop_oneof![8 => select(PIECES), 1 => Just(" ")];
+    proptest::collection::vec(piece, 0..count).prop_map(|pieces| pieces.concat())
+}
+
+/// Well-formed expressions, so that evaluation is reached more often than by soup.
+fn expression() -> impl Strategy<Value = String> {
+    let leaf = select(&["1", "0", "2.5", "-3", "true", "\"a\"", "x", "y", "s", "t", "b", "nan", "()", "1e300"][..])
+        .prop_map(str::to_string);
+    leaf.prop_recursive(5, 40, 3, |inner| {
+        let operator = select(
+            &["+", "-", "*", "/", "%", "^", "==", "!=", "<", ">=", "&&", "||", ",", ";", " + ", "; a = ", "; a += "][..],
+        );
+        let function = select(
+            &["min", "max", "floor", "if", "len", "typeof", "contains", "contains_any", "math::abs", "str::from", "round "]
+                [..],
+        );
+        prop_oneof![
+            4 => (inner.clone(), operator, inner.clone()).prop_map(|(a, op, b)| format!("{a}{op}{b}")),
+            2 => inner.clone().prop_map(|a| format!("({a})")),
+            1 => inner.clone().prop_map(|a| format!("-{a}")),
+            1 => inner.clone().prop_map(|a| format!("!{a}")),
+            2 => (function, inner.clone()).prop_map(|(f, a)| format!("{f}({a})")),
+            1 => (inner.clone(), inner.clone(), inner).prop_map(|(a, b, c)| format!("if({a}, {b}, {c})")),
+        ]
+    })
+}
+
+/// Whether a formula may have another value here on purpose: by `min` and `max`, because an int may equal a float, or
+/// because an assignment in a branch that is not taken does not happen.
+fn outside_comparison(text: &str) -> bool {
+    let assigns = || Formula::parse(text, &FormulaLimits::default()).is_ok_and(|formula| formula.assigns());
+    ["min", "max", "==", "!=", "contains"].iter().any(|sign| text.contains(sign)) || has_branches(text) && assigns()
+}
+
+/// Asserts that no formula with a value is refused for its types.
+fn assert_not_refused(text: &str) {
+    let owned: Vec<_> = bindings().into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+    let symbols = Symbols::new(&[], &owned, &SymbolPolicy::default());
+    let checked = Formula::parse(text, &FormulaLimits::default()).and_then(|formula| formula.check(&symbols));
+    assert!(checked.as_ref().err().is_none_or(|error| error.code != ErrorCode::WrongType), "{text}: {checked:?}");
+}
+
+/// evalexpr has no constants.
+fn reads_constant(text: &str) -> bool {
+    let formula = Formula::parse(text, &FormulaLimits::default());
+    formula.is_ok_and(|formula| formula.variables().iter().any(|name| constant(name).is_some()))
+}
+
+fn agree(text: &str, refused: &[ErrorCode]) {
+    let ours = eval_with(text, &bindings());
+    if outside_comparison(text) || reads_constant(text) {
+        return;
+    }
+    let theirs = evalexpr_says(text, &bindings());
+    match (&ours, &theirs) {
+        (Ok(ours), Ok(theirs)) => {
+            assert!(same(ours, theirs, 4), "{text:?}: {ours:?} here, {theirs:?} in evalexpr");
+            assert_not_refused(text);
+        }
+        (Err(error), Ok(theirs)) => {
+            assert!(refused.contains(&error.code), "{text:?}: {error:?} here, {theirs:?} in evalexpr");
+        }
+        (Ok(_), Err(_)) if has_branches(text) => {}
+        (Ok(ours), Err(theirs)) => panic!("{text:?}: {ours:?} here, {theirs:?} in evalexpr"),
+        (Err(_), Err(_)) => {}
+    }
+}
+
+/// What a formula says, whatever its blanks and comments.
+fn said(formula: &Formula) -> Vec<String> {
+    let text = |token: &crate::scan::FormulaToken| match token.name.as_str() {
+        "" => format!("{:?} {}", token.kind, &formula.text()[token.start..token.end]),
+        name => format!("{:?} {name}", token.kind),
+    };
+    formula.tokens().iter().map(text).collect()
+}
+
+fn check_layout(text: &str, width: usize) {
+    let limits = FormulaLimits::default();
+    let Ok(formula) = Formula::parse(text, &limits) else { return };
+    let laid_out = formula.layout(width);
+    let again =
+        Formula::parse(&laid_out, &limits).unwrap_or_else(|error| panic!("{text:?} became {laid_out:?}: {error}"));
+    assert_eq!(said(&again), said(&formula), "{text:?} became {laid_out:?}");
+    assert_eq!(again.layout(width), laid_out, "{text:?} has no one layout");
+}
+
+proptest! {
+    #[test]
+    fn layout_says_the_same_and_is_one(soup in soup(12), formula in expression(), width in 1_usize..60) {
+        check_layout(&soup, width);
+        check_layout(&formula, width);
+    }
+
+    #[test]
+    fn token_soup_means_what_evalexpr_takes_it_to_mean(text in soup(12)) {
+        agree(&text, REFUSED_IN_SOUP);
+    }
+
+    #[test]
+    fn expressions_mean_what_evalexpr_takes_them_to_mean(text in expression()) {
+        agree(&text, REFUSED);
+    }
+
+    #[test]
+    fn long_token_soup_ends(text in soup(400)) {
+        let _ = eval_with(&text, &bindings());
+    }
+
+    #[test]
+    fn functions_of_any_arguments_end(
+        index in 0..FUNCTIONS.len(),
+        arguments in proptest::collection::vec(select(&["s", "u", "n", "m", "x", "b", "t"][..]), 0..5),
+        s in any::<String>(),
+        u in ".{0,8}",
+        n in any::<i64>(),
+        m in -3_i64..40,
+        x in any::<f64>(),
+    ) {
+        let bindings = [
+            ("s", Scalar::String(s)),
+            ("u", Scalar::String(u)),
+            ("n", Scalar::Int(n)),
+            ("m", Scalar::Int(m)),
+            ("x", Scalar::Float(x)),
+            ("b", Scalar::Boolean(true)),
+            ("t", Scalar::Tuple(vec![Scalar::Int(n), Scalar::Float(x)])),
+        ];
+        let _ = eval_with(&format!("{}({})", FUNCTIONS[index].name, arguments.join(", ")), &bindings);
+    }
+
+    #[test]
+    fn any_text_ends(text in any::<String>()) {
+        let _ = eval_with(&text, &bindings());
+        let _ = parse_literal(&text);
+    }
+
+    #[test]
+    fn any_bytes_end(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        let text = String::from_utf8_lossy(&bytes);
+        let _ = Formula::parse(&text, &FormulaLimits::default());
+    }
+}

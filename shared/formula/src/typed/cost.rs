@@ -1,0 +1,73 @@
+//! An estimate of a typed formula's cost for a row: enough to choose a tier, to size shards and to tell users.
+
+use super::{BinaryOperation, ExpensiveFunction, Operation, TypedFormula, UnaryOperation};
+use crate::parse::Formula;
+use quipu_kernel::math::{Function1, Function2};
+
+/// Nanoseconds a row of an operation over blocks that are in cache, on a machine of 2020s make with 256-bit vectors.
+const SIMPLE_NS: f64 = 0.15;
+const DIVIDE_NS: f64 = 0.6;
+const CHECKED_NS: f64 = 0.4;
+const INT_DIVIDE_NS: f64 = 3.0;
+const FUNCTION_NS: f64 = 2.5;
+const POWER_NS: f64 = 8.0;
+const REMAINDER_NS: f64 = 10.0;
+const SPECIAL_NS: f64 = 15.0;
+const INT_FUNCTION_NS: f64 = 30.0;
+const DATE_NS: f64 = 5.0;
+const DECIMAL_NS: f64 = 4.0;
+const DISTRIBUTION_NS: f64 = 500.0;
+/// What a module does is not known.
+const MODULE_NS: f64 = 100.0;
+const TEXT_TEST_NS: f64 = 4.0;
+/// Nanoseconds of one node of evalexpr's tree.
+const TREE_NODE_NS: f64 = 25.0;
+
+impl TypedFormula {
+    /// Nanoseconds a row, over blocks.
+    pub fn cost_ns(&self) -> f64 {
+        let tests = self.tests().len() as f64 * TEXT_TEST_NS;
+        tests + self.instructions().iter().map(|instruction| cost_of(instruction.operation)).sum::<f64>()
+    }
+}
+
+impl Formula {
+    /// Nanoseconds a row where evalexpr evaluates it.
+    pub fn tree_cost_ns(&self) -> f64 {
+        self.tree().nodes() as f64 * TREE_NODE_NS
+    }
+}
+
+fn cost_of(operation: Operation) -> f64 {
+    use BinaryOperation as B;
+    use UnaryOperation as U;
+    match operation {
+        Operation::Constant(_) | Operation::Binary(B::Argument, ..) => 0.0,
+        Operation::Binary(B::Call(ExpensiveFunction::Module(_)), ..) => MODULE_NS,
+        Operation::Binary(B::Call(ExpensiveFunction::Distribution(_)), ..) => DISTRIBUTION_NS,
+        Operation::Unary(
+            U::Math(
+                Function1::Erf
+                | Function1::Erfc
+                | Function1::Gamma
+                | Function1::LnGamma
+                | Function1::NormCdf
+                | Function1::NormInv,
+            ),
+            _,
+        ) => SPECIAL_NS,
+        Operation::Unary(U::Math(_), _) => FUNCTION_NS,
+        Operation::Unary(U::Sqrt, _) | Operation::Binary(B::DivFloat, ..) => DIVIDE_NS,
+        Operation::Binary(B::DivInt | B::RemInt, ..) => INT_DIVIDE_NS,
+        Operation::Binary(B::Math(Function2::Pow | Function2::Log), ..) => POWER_NS,
+        Operation::Binary(B::Math(Function2::Rem | Function2::Mod | Function2::FloorDiv), ..) => REMAINDER_NS,
+        Operation::Binary(B::Math(_), ..) => 2.0 * FUNCTION_NS,
+        Operation::Unary(U::Date(..), _) | Operation::Binary(B::Date(..), ..) => DATE_NS,
+        Operation::Unary(U::FloatToDecimal | U::DecimalToInt | U::DecimalToFloat | U::Decimal(_), _)
+        | Operation::Binary(B::Decimal(_) | B::CompareDecimal(_), ..) => DECIMAL_NS,
+        other if other.is_int_function() => INT_FUNCTION_NS,
+        Operation::Binary(B::CompareMixed(_), ..) => CHECKED_NS,
+        other if other.can_fail() => CHECKED_NS,
+        _ => SIMPLE_NS,
+    }
+}

@@ -1,0 +1,251 @@
+//! Functions of dates and timestamps in the typed form; `formula::dates` defines them for single values.
+
+use super::lower::{Lowered, Lowerer, Term, untyped};
+use super::{BinaryOperation, Register, RegisterType, UnaryOperation};
+use crate::functions::FunctionInfo;
+use crate::tree::unwrapped;
+use evalexpr::{Node, Operator, Value};
+use quipu_kernel::calendar;
+use quipu_kernel::calendar::{DateFunction, DatePair, DateUnit, Precision, Zone};
+use quipu_spec::decimal::Decimal;
+use quipu_spec::job::Scalar;
+
+impl Lowerer<'_> {
+    /// The text that a node says: a literal, or a variable that is bound to one. The typed form has no texts, but units,
+    /// time zones and dates can be said by them.
+    pub(super) fn text(&self, node: &Node) -> Option<String> {
+        match unwrapped(node).operator() {
+            Operator::Const { value: Value::String(text) } => Some(text.clone()),
+            Operator::VariableIdentifierRead { identifier } if self.is_bound(identifier) => {
+                match self.binding(identifier) {
+                    Some(Scalar::String(text)) => Some(text.clone()),
+                    _ => None,
+                }
+            }
+            _ => None,
+        }
+    }
+
+    /// A call whose last arguments are texts; `None` where those are nothing that the typed form knows.
+    pub(super) fn call_with_texts(&mut self, name: &str, nodes: &[Node]) -> Option<Lowered<Term>> {
+        let mut texts: Vec<String> = nodes.iter().rev().map_while(|node| self.text(node)).collect();
+        texts.reverse();
+        let (others, said) = nodes.split_at(nodes.len() - texts.len());
+        let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
+        let info = self.formula.function(name)?;
+        let zone = |names: &[&str]| match names {
+            [] => Some(None),
+            [name] => Zone::named(name).map(Some),
+            _ => None,
+        };
+        let call = match (info.name, others.len(), texts.as_slice()) {
+            ("date", 0, [text]) => Call::Constant(calendar::parse_date(text.as_bytes())?, RegisterType::Date),
+            ("dec", 0, [text]) => Call::Decimal(Decimal::parse(text.trim().as_bytes())?),
+            ("timestamp", 0, [text, rest @ ..]) => {
+                let moment = calendar::parse_timestamp_in(text.as_bytes(), zone(rest)?)?;
+                Call::Constant(moment, RegisterType::Timestamp)
+            }
+            ("date_add" | "date_diff", 2, [unit, rest @ ..]) | ("trunc", 1, [unit, rest @ ..]) => {
+                Call::OfUnit(DateUnit::named(unit)?, zone(rest)?)
+            }
+            ("date" | "timestamp", 1, [name]) => Call::Convert(Zone::named(name)?),
+            (_, 1, [name]) if info.date_field().is_some() => Call::Field(Zone::named(name)?),
+            _ => return None,
+        };
+        let arguments: Lowered<Vec<Term>> = others.iter().map(|node| self.value(node)).collect();
+        for text in said {
+            self.places.take(unwrapped(text).operator());
+        }
+        let called = |this: &mut Self, registers: &[Register]| this.date_call(info, &call, registers);
+        Some(arguments.and_then(|arguments| self.strictly(&arguments, called)))
+    }
+
+    fn date_call(&mut self, info: &FunctionInfo, call: &Call, arguments: &[Register]) -> Lowered<Register> {
+        match (call, arguments) {
+            (Call::Constant(value, ty), _) => self.constant(value.cast_unsigned(), *ty),
+            (Call::Decimal(value), _) => self.decimal(*value),
+            (Call::Field(zone), [a]) => {
+                let precision = self.precision(*a, Some(*zone), info.name)?;
+                self.date_field(info, precision, *a)
+            }
+            (Call::Convert(zone), [a]) if info.name == "timestamp" => {
+                self.all(&[*a], RegisterType::Date, info.name)?;
+                let begin = UnaryOperation::Date(Precision::Day, DateFunction::BeginIn(*zone));
+                self.unary(begin, *a, RegisterType::Timestamp)
+            }
+            (Call::Convert(zone), [a]) => {
+                let precision = self.precision(*a, Some(*zone), info.name)?;
+                self.unary(UnaryOperation::Date(precision, DateFunction::Convert), *a, RegisterType::Date)
+            }
+            (Call::OfUnit(unit, zone), [first, rest @ ..]) => {
+                let precision = self.precision(*first, *zone, info.name)?;
+                if !unit.is_of(precision) {
+                    return untyped(format!("{} with a unit that dates don't have fails in every row", info.name));
+                }
+                self.of_unit(info.name, precision, *unit, *first, rest.first().copied())
+            }
+            _ => untyped(format!("{} has the wrong number of arguments", info.name)),
+        }
+    }
+
+    fn of_unit(
+        &mut self,
+        name: &str,
+        precision: Precision,
+        unit: DateUnit,
+        first: Register,
+        second: Option<Register>,
+    ) -> Lowered<Register> {
+        let ty = self.ty(first);
+        match second {
+            None => self.unary(UnaryOperation::Date(precision, DateFunction::Truncate(unit)), first, ty),
+            Some(count) if name == "date_add" => {
+                self.all(&[count], RegisterType::Int, name)?;
+                self.binary(BinaryOperation::Date(precision, DatePair::Add(unit)), first, count, ty)
+            }
+            Some(to) => {
+                self.all(&[to], ty, name)?;
+                self.binary(BinaryOperation::Date(precision, DatePair::Difference(unit)), first, to, RegisterType::Int)
+            }
+        }
+    }
+
+    /// How a date or timestamp is seen.
+    fn precision(&self, register: Register, zone: Option<Zone>, what: &str) -> Lowered<Precision> {
+        match (self.ty(register), zone) {
+            (RegisterType::Date, None) => Ok(Precision::Day),
+            (RegisterType::Timestamp, zone) => Ok(zone.map_or(Precision::Microsecond, Zone::precision)),
+            (other, _) => untyped(format!("{what} of a {} fails in every row", other.name())),
+        }
+    }
+
+    fn date_field(&mut self, info: &FunctionInfo, precision: Precision, a: Register) -> Lowered<Register> {
+        match info.date_field().filter(|field| field.is_of(precision)) {
+            Some(field) => {
+                self.unary(UnaryOperation::Date(precision, DateFunction::Field(field)), a, RegisterType::Int)
+            }
+            None => untyped(format!("{} of a date fails in every row", info.name)),
+        }
+    }
+
+    /// A function of dates and timestamps without units and time zones; `None` if it is another one.
+    pub(super) fn date_function(&mut self, info: &FunctionInfo, arguments: &[Register]) -> Option<Lowered<Register>> {
+        use RegisterType::{Date, Timestamp};
+        Some(match (info.name, arguments) {
+            (name @ ("date" | "timestamp"), [a]) if self.ty(*a).name() == name => Ok(*a),
+            ("date", [a]) if self.ty(*a) == Timestamp => {
+                self.unary(UnaryOperation::Date(Precision::Microsecond, DateFunction::Convert), *a, Date)
+            }
+            ("date", [_] | [_, _] | [_, _, _]) => self.date(arguments),
+            ("timestamp", [a]) => self
+                .all(&[*a], Date, info.name)
+                .and_then(|()| self.unary(UnaryOperation::Date(Precision::Day, DateFunction::Convert), *a, Timestamp)),
+            (name, [a]) if info.date_field().is_some() => {
+                self.precision(*a, None, name).and_then(|precision| self.date_field(info, precision, *a))
+            }
+            _ => return None,
+        })
+    }
+
+    /// The date of a year, a month and a day, of which the last ones may be left out.
+    fn date(&mut self, parts: &[Register]) -> Lowered<Register> {
+        self.all(parts, RegisterType::Int, "date")?;
+        let one = self.constant(1, RegisterType::Int)?;
+        let mut date = [one; 3];
+        date[..parts.len()].copy_from_slice(parts);
+        // In a branch that is not taken, all parts are 1: for some years no month is harmless.
+        let guard = self.guard.take();
+        if let Some(guard) = guard {
+            for part in &mut date {
+                *part = self.select(guard, *part, one)?;
+            }
+        }
+        let [year, month, day] = date;
+        let pair = |function| BinaryOperation::Date(Precision::Day, function);
+        let first = self.binary(pair(DatePair::FirstOfMonth), year, month, RegisterType::Date)?;
+        let date = self.binary(pair(DatePair::DayOfMonth), first, day, RegisterType::Date)?;
+        self.guard = guard;
+        Ok(date)
+    }
+
+    /// A sum or difference with a date; `None` if there is none.
+    pub(super) fn days(&mut self, operator: &Operator, a: Register, b: Register) -> Option<Lowered<Register>> {
+        use RegisterType::{Date, Int};
+        let pair = |function| BinaryOperation::Date(Precision::Day, function);
+        let add = pair(DatePair::Add(DateUnit::Day));
+        Some(match (operator, self.ty(a), self.ty(b)) {
+            (Operator::Add, Date, Int) => self.binary(add, a, b, Date),
+            (Operator::Add, Int, Date) => self.binary(add, b, a, Date),
+            (Operator::Sub, Date, Int) => {
+                let back = self.unary(UnaryOperation::NegateInt, b, Int);
+                back.and_then(|back| self.binary(add, a, back, Date))
+            }
+            (Operator::Sub, Date, Date) => self.binary(pair(DatePair::Difference(DateUnit::Day)), b, a, Int),
+            _ => return None,
+        })
+    }
+
+    /// The operands of an operator, and its token. A text that is compared with a date or timestamp is read as one.
+    pub(super) fn operands(
+        &mut self,
+        operator: &Operator,
+        [left, right]: [&Node; 2],
+    ) -> Lowered<([Term; 2], Option<usize>)> {
+        use Operator::{Eq, Geq, Gt, Leq, Lt, Neq};
+        let texts = match operator {
+            Eq | Neq | Lt | Leq | Gt | Geq => [self.text(left), self.text(right)],
+            _ => [None, None],
+        };
+        let a = self.unless_text(left, texts[0].is_some())?;
+        let token = self.places.take(operator);
+        let b = self.unless_text(right, texts[1].is_some())?;
+        let operands = match (a, b, texts) {
+            (Some(a), Some(b), _) => [a, b],
+            (Some(a), None, [_, Some(text)]) => [a, self.like(a, &text)?],
+            (None, Some(b), [Some(text), _]) => [self.like(b, &text)?, b],
+            _ => return untyped("it has a string"),
+        };
+        Ok((operands, token))
+    }
+
+    /// What is compared with a value; a text is read as a date or timestamp like that.
+    pub(super) fn compared_with(&mut self, value: Term, other: &Node) -> Lowered<Term> {
+        let text = self.text(other);
+        match self.unless_text(other, text.is_some())? {
+            Some(other) => Ok(other),
+            None => self.like(value, &text.unwrap_or_default()),
+        }
+    }
+
+    fn unless_text(&mut self, node: &Node, is_text: bool) -> Lowered<Option<Term>> {
+        if !is_text {
+            return self.value(node).map(Some);
+        }
+        self.places.take(unwrapped(node).operator());
+        Ok(None)
+    }
+
+    /// A text as a date or timestamp, whichever the other operand is.
+    fn like(&mut self, other: Term, text: &str) -> Lowered<Term> {
+        let ty = self.ty(other.register);
+        let found = match ty {
+            RegisterType::Date => calendar::parse_date(text.as_bytes()),
+            RegisterType::Timestamp => calendar::parse_timestamp(text.as_bytes()),
+            _ => return untyped("it has a string"),
+        };
+        match found {
+            Some(value) => Ok(Term { register: self.constant(value.cast_unsigned(), ty)?, null: None }),
+            None => untyped(format!("a text that is no {} is compared with one", ty.name())),
+        }
+    }
+}
+
+/// The operation of a call with texts.
+enum Call {
+    Constant(i64, RegisterType),
+    Decimal(Decimal),
+    /// A part of a timestamp in a time zone.
+    Field(Zone),
+    Convert(Zone),
+    OfUnit(DateUnit, Option<Zone>),
+}

@@ -1,0 +1,264 @@
+//! Operators and functions of decimals in the typed form; `formula::decimals` defines them for single values.
+
+use super::lower::{Lowered, Lowerer, untyped};
+use super::{BinaryOperation, Comparison, Operation, Register, RegisterType, UnaryOperation};
+use crate::functions::FunctionInfo;
+use evalexpr::Operator;
+use quipu_kernel::decimal;
+use quipu_kernel::decimal::{DecimalFunction, DecimalPair, Rounding};
+use quipu_spec::decimal::{DIGITS_MAX, Decimal};
+use quipu_spec::job::ColumnType;
+
+impl Lowerer<'_> {
+    pub(super) fn is_decimal(&self, register: Register) -> bool {
+        self.ty(register) == RegisterType::Decimal
+    }
+
+    /// A constant, whose bits are its place in the list of them.
+    pub(super) fn decimal(&mut self, value: Decimal) -> Lowered<Register> {
+        let place = self.decimals.iter().position(|known| *known == value).unwrap_or_else(|| {
+            self.decimals.push(value);
+            self.decimals.len() - 1
+        });
+        self.constant(place as u64, RegisterType::Decimal)
+    }
+
+    /// The decimal that a register always holds.
+    fn known(&self, register: Register) -> Option<Decimal> {
+        self.bits(register).filter(|_| self.is_decimal(register)).map(|place| self.decimals[place as usize])
+    }
+
+    /// A number beside a decimal, as one.
+    fn beside(&mut self, register: Register, what: &str) -> Lowered<Register> {
+        let bits = self.bits(register);
+        match self.ty(register) {
+            RegisterType::Decimal => Ok(register),
+            RegisterType::Int => match bits {
+                Some(bits) => self.decimal(Decimal::from(bits.cast_signed())),
+                None => self.unary(UnaryOperation::IntToDecimal, register, RegisterType::Decimal),
+            },
+            RegisterType::Float => match bits.and_then(|bits| decimal::of_float(f64::from_bits(bits))) {
+                Some(value) => self.decimal(value),
+                None => self.unary(UnaryOperation::FloatToDecimal, register, RegisterType::Decimal),
+            },
+            other => untyped(format!("{what} of a {} fails in every row", other.name())),
+        }
+    }
+
+    /// A decimal as a float.
+    pub(super) fn decimal_to_float(&mut self, register: Register) -> Lowered<Register> {
+        match self.known(register) {
+            Some(value) => self.constant(decimal::to_float(value).to_bits(), RegisterType::Float),
+            None => self.unary(UnaryOperation::DecimalToFloat, register, RegisterType::Float),
+        }
+    }
+
+    pub(super) fn of_decimal(&mut self, function: DecimalFunction, a: Register) -> Lowered<Register> {
+        match self.known(a).and_then(|a| function.of(a)) {
+            Some(value) => self.decimal(value),
+            None => self.unary(UnaryOperation::Decimal(function), a, RegisterType::Decimal),
+        }
+    }
+
+    fn of_decimals(&mut self, pair: DecimalPair, a: Register, b: Register, what: &str) -> Lowered<Register> {
+        let (a, b) = (self.beside(a, what)?, self.beside(b, what)?);
+        match self.known(a).zip(self.known(b)).and_then(|(a, b)| pair.of(a, b)) {
+            Some(value) => self.decimal(value),
+            None => self.binary(BinaryOperation::Decimal(pair), a, b, RegisterType::Decimal),
+        }
+    }
+
+    /// An operator of numbers of which one is a decimal; `None` for others.
+    pub(super) fn decimal_operator(
+        &mut self,
+        operator: &Operator,
+        a: Register,
+        b: Register,
+    ) -> Option<Lowered<Register>> {
+        if !self.is_decimal(a) && !self.is_decimal(b) {
+            return None;
+        }
+        Some(match operator {
+            Operator::Add => self.of_decimals(DecimalPair::Add, a, b, "+"),
+            Operator::Sub => self.of_decimals(DecimalPair::Subtract, a, b, "-"),
+            Operator::Mul => self.of_decimals(DecimalPair::Multiply, a, b, "*"),
+            Operator::Div => untyped("/ of decimals fails in every row"),
+            Operator::Mod => self.quotient(DecimalPair::Remainder, a, b),
+            _ => return None,
+        })
+    }
+
+    /// A comparison of numbers of which one is a decimal; `None` for others.
+    pub(super) fn decimal_comparison(
+        &mut self,
+        comparison: Comparison,
+        a: Register,
+        b: Register,
+    ) -> Option<Lowered<Register>> {
+        use RegisterType::{Decimal, Float, Int};
+        match (self.ty(a), self.ty(b)) {
+            (Decimal, Decimal | Int) | (Int, Decimal) => {}
+            // A float that is no decimal has an order beside them all the same.
+            (Float, Decimal) | (Decimal, Float) => {
+                let float = self.bits(if self.is_decimal(a) { b } else { a }).map(f64::from_bits);
+                if float.and_then(decimal::of_float).is_none() {
+                    return Some(untyped("it compares a decimal with a float that depends on the row"));
+                }
+            }
+            _ => return None,
+        }
+        Some(self.beside(a, "a comparison").and_then(|a| {
+            let b = self.beside(b, "a comparison")?;
+            match self.known(a).zip(self.known(b)) {
+                Some((a, b)) => {
+                    let holds = comparison.holds(Some(decimal::order(a, b)));
+                    self.constant(holds.into(), RegisterType::Boolean)
+                }
+                None => self.binary(BinaryOperation::CompareDecimal(comparison), a, b, RegisterType::Boolean),
+            }
+        }))
+    }
+
+    /// A function of decimals; `None` if it is another one, or takes decimals for floats.
+    pub(super) fn decimal_function(
+        &mut self,
+        info: &FunctionInfo,
+        arguments: &[Register],
+    ) -> Option<Lowered<Register>> {
+        use RegisterType::{Boolean, Int};
+        let any = arguments.iter().any(|argument| self.is_decimal(*argument));
+        let whole = |rounding| DecimalFunction::Round(0, rounding);
+        Some(match (info.name, arguments) {
+            ("dec", [a]) => self.beside(*a, "dec"),
+            ("divide", [a, b, places]) => self.divide(Rounding::HalfUp, *a, *b, *places),
+            ("divide_even", [a, b, places]) => self.divide(Rounding::HalfEven, *a, *b, *places),
+            _ if !any => return None,
+            ("floor", [a]) => self.of_decimal(whole(Rounding::Floor), *a),
+            ("ceil", [a]) => self.of_decimal(whole(Rounding::Ceil), *a),
+            ("trunc", [a]) => self.of_decimal(whole(Rounding::Down), *a),
+            ("round", [a, places @ ..]) if self.is_decimal(*a) => self.round_decimal(Rounding::HalfUp, *a, places),
+            ("round_even", [a, places @ ..]) if self.is_decimal(*a) => {
+                self.round_decimal(Rounding::HalfEven, *a, places)
+            }
+            ("math::abs", [a]) => self.of_decimal(DecimalFunction::Abs, *a),
+            ("min", [first, rest @ ..]) => self.fold_decimals(DecimalPair::Min, *first, rest, "min"),
+            ("max", [first, rest @ ..]) => self.fold_decimals(DecimalPair::Max, *first, rest, "max"),
+            ("sign", [a]) => self.decimal_sign(*a).and_then(|sign| self.beside(sign, "sign")),
+            ("floor_div", [a, b]) => self.quotient(DecimalPair::Divide(0, Rounding::Floor), *a, *b),
+            ("mod", [a, b]) => self.decimal_modulo(*a, *b),
+            ("int", [a]) => self.unary(UnaryOperation::DecimalToInt, *a, Int),
+            ("bool", [a]) => {
+                let zero = self.decimal(Decimal::ZERO);
+                zero.and_then(|zero| {
+                    self.binary(BinaryOperation::CompareDecimal(Comparison::NotEqual), *a, zero, Boolean)
+                })
+            }
+            ("number", _) => untyped(format!("{} of decimals", info.name)),
+            _ => return None,
+        })
+    }
+
+    fn fold_decimals(
+        &mut self,
+        pair: DecimalPair,
+        first: Register,
+        rest: &[Register],
+        what: &str,
+    ) -> Lowered<Register> {
+        let first = self.beside(first, what)?;
+        rest.iter().try_fold(first, |best, next| self.of_decimals(pair, best, *next, what))
+    }
+
+    /// The places that a call says, which must not depend on the row.
+    fn places(&self, places: Register, least: i64) -> Lowered<i8> {
+        self.all(&[places], RegisterType::Int, "the number of decimal places")?;
+        match self.bits(places).map(u64::cast_signed) {
+            Some(places) if (least..=i64::from(DIGITS_MAX)).contains(&places) => Ok(places as i8),
+            Some(_) => untyped("so many decimal places fail in every row"),
+            None => untyped("it has decimal places that depend on the row"),
+        }
+    }
+
+    fn round_decimal(&mut self, rounding: Rounding, a: Register, places: &[Register]) -> Lowered<Register> {
+        let places = match places {
+            [] => 0,
+            [places] => self.places(*places, -i64::from(DIGITS_MAX))?,
+            _ => return untyped("round has the wrong number of arguments"),
+        };
+        self.of_decimal(DecimalFunction::Round(places, rounding), a)
+    }
+
+    fn divide(&mut self, rounding: Rounding, a: Register, b: Register, places: Register) -> Lowered<Register> {
+        let places = self.places(places, 0)?;
+        self.quotient(DecimalPair::Divide(places.unsigned_abs(), rounding), a, b)
+    }
+
+    /// As an int.
+    fn decimal_sign(&mut self, a: Register) -> Lowered<Register> {
+        let zero = self.constant(0, RegisterType::Int)?;
+        [(Comparison::Less, -1_i64), (Comparison::Greater, 1)].into_iter().try_fold(zero, |sign, (side, unit)| {
+            let (is_there, unit) =
+                (self.comparison(side, a, zero)?, self.constant(unit.cast_unsigned(), RegisterType::Int)?);
+            self.select(is_there, unit, sign)
+        })
+    }
+
+    fn decimal_modulo(&mut self, a: Register, b: Register) -> Lowered<Register> {
+        let (b, zero) = (self.beside(b, "mod")?, self.decimal(Decimal::ZERO)?);
+        let rest = self.quotient(DecimalPair::Remainder, a, b)?;
+        let (of_rest, of_divisor) = (self.decimal_sign(rest)?, self.decimal_sign(b)?);
+        let differ = self.comparison(Comparison::NotEqual, of_rest, of_divisor)?;
+        let is_rest = self.comparison(Comparison::NotEqual, rest, zero)?;
+        let is_other_side = self.both(differ, is_rest)?;
+        let more = self.select(is_other_side, b, zero)?;
+        self.of_decimals(DecimalPair::Add, rest, more, "mod")
+    }
+
+    /// A quotient or a remainder.
+    fn quotient(&mut self, pair: DecimalPair, a: Register, b: Register) -> Lowered<Register> {
+        let (mut a, mut b) = (self.beside(a, "divide")?, self.beside(b, "divide")?);
+        // In a branch that is not taken, 0 is divided by 1: no divisor is harmless for all numbers.
+        let guard = self.guard.take();
+        if let Some(guard) = guard {
+            let (zero, one) = (self.decimal(Decimal::ZERO)?, self.decimal(Decimal::ONE)?);
+            (a, b) = (self.select(guard, a, zero)?, self.select(guard, b, one)?);
+        }
+        let quotient = self.of_decimals(pair, a, b, "divide");
+        self.guard = guard;
+        quotient
+    }
+
+    /// The most decimal places that the value of a register can have; none where that depends on the row, and for other
+    /// types.
+    pub(super) fn most_places(&self, register: Register) -> Option<u8> {
+        let mut all: Vec<Option<u8>> = Vec::with_capacity(self.instructions.len());
+        for instruction in &self.instructions {
+            let at = |register: Register| all[register as usize];
+            let most = |a: Register, b: Register| at(a).zip(at(b)).map(|(a, b)| a.max(b));
+            let places = match instruction.operation {
+                _ if instruction.ty != RegisterType::Decimal => None,
+                Operation::Input(input) => match self.variables[self.inputs[input as usize].column].1 {
+                    ColumnType::Decimal(places) => places,
+                    _ => None,
+                },
+                Operation::Constant(place) => Some(self.decimals[place as usize].scale()),
+                Operation::Unary(UnaryOperation::IntToDecimal, _) => Some(0),
+                Operation::Unary(UnaryOperation::Decimal(DecimalFunction::Round(places, _)), _) => {
+                    Some(places.max(0).unsigned_abs())
+                }
+                Operation::Unary(UnaryOperation::Decimal(_), a) => at(a),
+                Operation::Binary(BinaryOperation::Decimal(DecimalPair::Multiply), a, b) => {
+                    at(a).zip(at(b)).map(|(a, b)| a + b).filter(|places| *places <= DIGITS_MAX)
+                }
+                Operation::Binary(BinaryOperation::Decimal(DecimalPair::Divide(places, _)), ..) => Some(places),
+                Operation::Binary(_, a, b) | Operation::Select(_, a, b) => most(a, b),
+                Operation::Unary(..) => None,
+            };
+            all.push(places);
+            if all.len() > register as usize {
+                return places;
+            }
+        }
+        None
+    }
+}

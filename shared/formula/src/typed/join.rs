@@ -1,0 +1,88 @@
+//! Several typed formulas as one, which computes what they share once.
+
+use super::{Input, Instruction, Operation, Register, TypedFormula};
+use std::collections::HashMap;
+
+/// Where a formula of a join finds one of its columns.
+#[derive(Clone, Copy, Debug)]
+pub enum JoinSource {
+    /// In a column of the join.
+    Column(usize),
+    /// In the value of a formula that was added before.
+    Value(Register),
+}
+
+/// Formulas that are being joined. Nothing is rewritten: each value has the operations that its formula has, and a row
+/// fails where it fails in one of them.
+#[derive(Debug, Default)]
+pub struct Join {
+    inputs: Vec<Input>,
+    instructions: Vec<Instruction>,
+    known: HashMap<Instruction, Register>,
+}
+
+impl Join {
+    /// Adds a formula whose columns are at `sources`; gives the register of its value. Other formulas' values count as
+    /// never null.
+    pub fn add(&mut self, typed: &TypedFormula, sources: &[JoinSource]) -> Register {
+        let mut places: Vec<Register> = Vec::with_capacity(typed.instructions.len());
+        for instruction in &typed.instructions {
+            let to = |operand: Register| places[operand as usize];
+            let operation = match instruction.operation {
+                Operation::Input(input) => {
+                    let input = typed.inputs[input as usize];
+                    match sources[input.column] {
+                        JoinSource::Value(register) if !input.nulls => {
+                            places.push(register);
+                            continue;
+                        }
+                        JoinSource::Value(_) => Operation::Constant(0),
+                        JoinSource::Column(column) => Operation::Input(self.input(Input { column, ..input })),
+                    }
+                }
+                Operation::Constant(bits) => Operation::Constant(bits),
+                Operation::Unary(operation, a) => Operation::Unary(operation, to(a)),
+                Operation::Binary(operation, a, b) => Operation::Binary(operation, to(a), to(b)),
+                Operation::Select(a, b, c) => Operation::Select(to(a), to(b), to(c)),
+            };
+            let instruction = Instruction { operation, ty: instruction.ty };
+            let next = self.instructions.len() as Register;
+            let register = *self.known.entry(instruction).or_insert(next);
+            if register == next {
+                self.instructions.push(instruction);
+            }
+            places.push(register);
+        }
+        places[typed.result() as usize]
+    }
+
+    fn input(&mut self, input: Input) -> u32 {
+        let known = self.inputs.iter().position(|known| *known == input);
+        known.unwrap_or_else(|| {
+            self.inputs.push(input);
+            self.inputs.len() - 1
+        }) as u32
+    }
+
+    /// The joined form, whose values are in these registers; none without a value.
+    pub fn finish(self, results: Vec<Register>) -> Option<TypedFormula> {
+        let Self { inputs, instructions, .. } = self;
+        let (reads, nulls, makes_nulls) = (Vec::new(), None, false);
+        let (decimals, tests, places) = (Vec::new(), Vec::new(), None);
+        let joined = TypedFormula {
+            inputs,
+            instructions,
+            decimals,
+            tests,
+            results,
+            places,
+            reads,
+            nulls,
+            makes_nulls,
+            calls: 0,
+            defers: false,
+            is_mixed: false,
+        };
+        (!joined.results.is_empty()).then_some(joined)
+    }
+}

@@ -1,0 +1,142 @@
+//! Text columns in the typed form, which has no texts: what compares one with constants is an input of booleans.
+
+use super::lower::{Lowered, Lowerer, Term, untyped};
+use super::{Comparison, Input, RegisterType};
+use crate::tree::unwrapped;
+use evalexpr::{Node, Operator};
+use quipu_spec::job::{ColumnType, Scalar};
+
+/// A test of the texts of a column.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TextTest {
+    /// Whether it compares so with another text, by its bytes.
+    Compare(Comparison, String),
+    /// Whether it begins with another text.
+    StartsWith(String),
+    /// Whether it ends with another text.
+    EndsWith(String),
+    /// Whether it is one of some texts.
+    IsOneOf(Vec<String>),
+}
+
+impl TextTest {
+    /// The answer for one text.
+    #[inline]
+    pub fn holds(&self, text: &str) -> bool {
+        match self {
+            Self::Compare(Comparison::Equal, other) => text == other,
+            Self::Compare(comparison, other) => comparison.holds(Some(text.cmp(other))),
+            Self::StartsWith(part) => text.starts_with(part.as_str()),
+            Self::EndsWith(part) => text.ends_with(part.as_str()),
+            Self::IsOneOf(texts) => texts.iter().any(|other| text == other),
+        }
+    }
+
+    /// Bytes of the texts that it has.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Compare(_, text) | Self::StartsWith(text) | Self::EndsWith(text) => text.len(),
+            Self::IsOneOf(texts) => texts.iter().map(String::len).sum(),
+        }
+    }
+}
+
+impl Lowerer<'_> {
+    /// The text column that a node reads.
+    fn text_column(&self, node: &Node) -> Option<usize> {
+        let Operator::VariableIdentifierRead { identifier } = unwrapped(node).operator() else { return None };
+        let place = || self.variables.iter().position(|(known, _)| known == identifier);
+        place().filter(|column| !self.is_assigned(identifier) && self.variables[*column].1 == ColumnType::String)
+    }
+
+    /// The answers to a test, one a row.
+    fn test(&mut self, column: usize, test: TextTest) -> Lowered<Term> {
+        let name = &self.variables[column].0;
+        // For its nulls there may be another text.
+        let of_nulls = match self.binding(name) {
+            None => None,
+            Some(Scalar::String(text)) => Some(test.holds(text)),
+            Some(_) => return untyped(format!("nulls of {name} are no text")),
+        };
+        let place = self.tests.iter().position(|known| *known == test).unwrap_or_else(|| {
+            self.tests.push(test);
+            self.tests.len() - 1
+        });
+        let input = Input { column, ty: RegisterType::Boolean, nulls: false, test: Some(place) };
+        let register = self.input(input)?;
+        let Some(of_nulls) = of_nulls else { return Ok(Term { register, null: self.nulls_of(column)? }) };
+        let is_null = self.input(Input { nulls: true, test: None, ..input })?;
+        let of_nulls = self.constant(of_nulls.into(), RegisterType::Boolean)?;
+        Ok(Term { register: self.select(is_null, of_nulls, register)?, null: None })
+    }
+
+    /// A comparison of a text column with a text; `None` for others.
+    pub(super) fn text_comparison(&mut self, operator: &Operator, [left, right]: [&Node; 2]) -> Option<Lowered<Term>> {
+        let comparison = crate::typed::comparison_of(operator)?;
+        let (column, test) = match (self.text_column(left), self.text_column(right)) {
+            (Some(column), None) => (column, TextTest::Compare(comparison, self.text(right)?)),
+            (None, Some(column)) => (column, TextTest::Compare(comparison.exchanged(), self.text(left)?)),
+            _ => return None,
+        };
+        self.skip(left);
+        self.places.take(operator);
+        self.skip(right);
+        Some(self.test(column, test))
+    }
+
+    /// Goes past a name or a text whose value is not lowered.
+    fn skip(&mut self, node: &Node) {
+        self.places.take(unwrapped(node).operator());
+    }
+
+    /// A call that asks something of a text column; `None` for others.
+    pub(super) fn text_call(&mut self, name: &str, nodes: &[Node]) -> Option<Lowered<Term>> {
+        let info = self.formula.function(name)?;
+        match (info.name, nodes) {
+            ("str::starts_with" | "str::ends_with", [text, part]) => {
+                let (column, part) = (self.text_column(text)?, self.text(part)?);
+                nodes.iter().for_each(|node| self.skip(node));
+                let is_start = info.name == "str::starts_with";
+                Some(self.test(column, if is_start { TextTest::StartsWith(part) } else { TextTest::EndsWith(part) }))
+            }
+            ("contains", [elements, text]) => {
+                let elements = Some(unwrapped(elements)).filter(|node| *node.operator() == Operator::Tuple)?.children();
+                let column = self.text_column(text)?;
+                let texts = elements.iter().map(|element| self.text(element)).collect::<Option<Vec<_>>>()?;
+                elements.iter().chain([text]).for_each(|node| self.skip(node));
+                Some(self.test(column, TextTest::IsOneOf(texts)))
+            }
+            ("lookup", [text, entries @ .., otherwise]) if !entries.is_empty() => {
+                let column = self.text_column(text)?;
+                let mut pairs = Vec::with_capacity(entries.len());
+                for entry in entries.iter().map(unwrapped) {
+                    let [key, value] = entry.children() else { return None };
+                    pairs.push((key, self.text(key).filter(|_| *entry.operator() == Operator::Tuple)?, value));
+                }
+                self.skip(text);
+                Some(self.text_lookup(column, &pairs, otherwise))
+            }
+            _ => None,
+        }
+    }
+
+    fn text_lookup(&mut self, column: usize, pairs: &[(&Node, String, &Node)], otherwise: &Node) -> Lowered<Term> {
+        // The answers, and behind them the values.
+        let (mut answers, mut values) = (Vec::with_capacity(pairs.len()), Vec::with_capacity(pairs.len() + 1));
+        for (key, text, value) in pairs {
+            self.skip(key);
+            answers.push(self.test(column, TextTest::Compare(Comparison::Equal, text.clone()))?);
+            values.push(self.value(value)?);
+        }
+        values.push(self.value(otherwise)?);
+        self.strictly(&[answers, values].concat(), |this, registers| {
+            let (answers, values) = registers.split_at(pairs.len());
+            let mut found = values[pairs.len()];
+            for (answer, value) in answers.iter().zip(values).rev() {
+                this.check_alike("lookup", found, *value)?;
+                found = this.select(*answer, *value, found)?;
+            }
+            Ok(found)
+        })
+    }
+}

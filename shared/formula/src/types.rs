@@ -1,0 +1,658 @@
+//! What types the parts of a formula can have, found without a row: errors that no row can escape, whichever branches it
+//! takes, and notes on what surprises.
+
+use super::check::Symbols;
+use super::custom::CustomFunction;
+use super::dates;
+use super::decimals;
+use super::definitions::plain_name;
+use super::error::{ErrorCode, FormulaError, echo};
+use super::functions;
+use super::meter::ValueFailure;
+use super::parse::{Formula, target};
+use super::scan;
+use super::stack::with_levels;
+use super::tree::{Form, Places, form, is_null, unwrapped};
+use super::value;
+use evalexpr::{Node, Operator, Value};
+use quipu_spec::job::ColumnType;
+use std::collections::HashMap;
+use std::ops::{BitAnd, BitOr};
+
+/// Notes for each formula: nobody would read more.
+const NOTES_MAX: usize = 3;
+/// Errors of types that are collected: to find the place of each costs a look at the text before it.
+const ERRORS_MAX: usize = 16;
+
+const COMMENT_NOTE: &str = "// begins a comment: write floor_div(a, b) for the whole part of a quotient";
+const COMMA_NOTE: &str = "a comma separates values, also between digits: write 1000 for 1,000";
+const SEMICOLON_NOTE: &str = "a formula that ends with ; has no value: leave that out";
+const ASSIGNMENT_NOTE: &str = "= assigns and has no value: write == to compare";
+
+/// What the values of a formula are, nulls apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FormulaType {
+    /// Of this type in every row.
+    One(ColumnType),
+    /// An int in some rows and a float in others, as `max(x, 0)` of floats is.
+    IntOrFloat,
+    /// Tuples, values of several other types, or whatever a function gives.
+    Any,
+}
+
+impl FormulaType {
+    /// The type of every row, if there is one.
+    pub fn one(self) -> Option<ColumnType> {
+        if let Self::One(ty) = self { Some(ty) } else { None }
+    }
+
+    /// The type in which its values are reduced by group.
+    pub fn in_groups(self) -> Option<ColumnType> {
+        if self == Self::IntOrFloat { Some(ColumnType::Float) } else { self.one() }
+    }
+}
+
+/// The types that a value may have; none for a value that is never there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Types(u16);
+
+impl Types {
+    const NONE: Self = Self(0);
+    const INT: Self = Self(1);
+    const FLOAT: Self = Self(2);
+    const DECIMAL: Self = Self(256);
+    const NUMBER: Self = Self(1 | 2 | 256);
+    const BOOLEAN: Self = Self(4);
+    const STRING: Self = Self(8);
+    const TUPLE: Self = Self(16);
+    const EMPTY: Self = Self(32);
+    const DATE: Self = Self(64);
+    const TIMESTAMP: Self = Self(128);
+    const MOMENT: Self = Self(64 | 128);
+    const ANY: Self = Self(511);
+
+    fn of_value(value: &Value) -> Self {
+        match value {
+            Value::Int(_) => Self::INT,
+            Value::Float(_) => Self::FLOAT,
+            Value::Boolean(_) => Self::BOOLEAN,
+            Value::String(_) => Self::STRING,
+            Value::Tuple(_) => Self::TUPLE,
+            Value::Empty => Self::EMPTY,
+        }
+    }
+
+    fn of_column(ty: Option<ColumnType>) -> Self {
+        match ty {
+            Some(ColumnType::Int) => Self::INT,
+            Some(ColumnType::Float) => Self::FLOAT,
+            Some(ColumnType::Boolean) => Self::BOOLEAN,
+            Some(ColumnType::String) => Self::STRING,
+            Some(ColumnType::Date) => Self::DATE,
+            Some(ColumnType::Timestamp) => Self::TIMESTAMP,
+            Some(ColumnType::Decimal(_)) => Self::DECIMAL,
+            None => Self::ANY,
+        }
+    }
+
+    /// Those of a function's parameter, as its signature says.
+    fn of_parameter(info: &functions::FunctionInfo, place: usize) -> Self {
+        let Some((_, types)) = info.parameter(place) else { return Self::ANY };
+        let named = |name: &str| match ColumnType::ALL.into_iter().find(|ty| ty.name() == name) {
+            None if name == "number" => Self::NUMBER,
+            ty => Self::of_column(ty),
+        };
+        types.split(" or ").fold(Self::NONE, |all, name| all | named(name))
+    }
+
+    /// Whether no value of these types is of those.
+    fn is_never(self, others: Self) -> bool {
+        self != Self::NONE && others != Self::NONE && self & others == Self::NONE
+    }
+
+    /// For messages.
+    fn describe(self) -> String {
+        let names =
+            ["an int", "a float", "a boolean", "a string", "a tuple", "nothing", "a date", "a timestamp", "a decimal"];
+        let all = names.iter().enumerate().filter(|(bit, _)| self.0 & 1 << bit != 0);
+        all.map(|(_, name)| *name).collect::<Vec<_>>().join(" or ")
+    }
+}
+
+impl BitAnd for Types {
+    type Output = Self;
+    fn bitand(self, other: Self) -> Self {
+        Self(self.0 & other.0)
+    }
+}
+
+impl BitOr for Types {
+    type Output = Self;
+    fn bitor(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+}
+
+impl Formula {
+    /// Whether one of [`Formula::notes`] says that a formula is empty or cut, which hardly anybody means.
+    pub fn is_warning(note: &str) -> bool {
+        [COMMENT_NOTE, COMMA_NOTE, SEMICOLON_NOTE, ASSIGNMENT_NOTE].iter().any(|warning| note.ends_with(warning))
+    }
+
+    /// A few lines for people about what the formula does and may not be meant to: integer division, chained `^`,
+    /// columns that a literal hides.
+    pub fn notes(&self, symbols: &Symbols) -> Vec<String> {
+        let mut findings = Findings::new(self, symbols);
+        for (name, _) in &symbols.variables {
+            if scan::is_literal(name) && self.mentions_literal(name) {
+                let name = echo(name);
+                findings.note(format!(
+                    "{name} in the formula is a literal, not the variable of that name: rename the variable"
+                ));
+            }
+        }
+        if self.divides_by_comment(symbols) {
+            findings.note(COMMENT_NOTE.into());
+        }
+        if self.groups_thousands() {
+            findings.note(COMMA_NOTE.into());
+        }
+        if findings.visit_all() == Types::EMPTY {
+            findings.notes.splice(..0, self.why_empty().map(String::from));
+            findings.notes.truncate(NOTES_MAX);
+        }
+        findings.notes
+    }
+
+    /// The likely slip in a formula that has no value.
+    fn why_empty(&self) -> Option<&'static str> {
+        match self.given_tokens().last().map(|token| token.kind) {
+            Some(scan::Kind::Semicolon) => Some(SEMICOLON_NOTE),
+            _ => self.assigns().then_some(ASSIGNMENT_NOTE),
+        }
+    }
+
+    /// Whether a comma stands as in `1,000`: before three digits that begin with 0, or that are outside all parentheses.
+    fn groups_thousands(&self) -> bool {
+        let source = |token: &scan::FormulaToken| self.text().get(token.start..token.end).unwrap_or_default();
+        let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit()).then_some(text.len());
+        let mut open = 0;
+        self.given_tokens().array_windows().any(|[before, comma, after]| {
+            open += i32::from(before.kind == scan::Kind::Open) - i32::from(before.kind == scan::Kind::Close);
+            let group = source(after).split('.').next().unwrap_or_default();
+            comma.kind == scan::Kind::Comma
+                && after.start == before.end + 1
+                && matches!((digits(source(before)), digits(group)), (Some(1..=3), Some(3)))
+                && (open == 0 || group.starts_with('0'))
+        })
+    }
+
+    /// Whether a comment begins as the second half of a division does.
+    fn divides_by_comment(&self, symbols: &Symbols) -> bool {
+        let (text, tokens) = (self.text(), self.given_tokens());
+        let ends = tokens.iter().skip(1).map(|token| token.start).chain([text.len()]);
+        let mut gaps = tokens.iter().zip(ends).filter_map(|(token, end)| text.get(token.end..end));
+        gaps.any(|gap| {
+            let comment = gap.trim_start().strip_prefix("//").map(str::trim_start);
+            comment.is_some_and(|comment| {
+                let word = comment.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
+                let is_prose = comment[word.len()..].trim_start().starts_with(char::is_alphabetic);
+                let is_variable = !is_prose && symbols.variables.iter().any(|(name, _)| name == word);
+                is_variable || comment.starts_with(|c: char| c.is_ascii_digit() || c == '(')
+            })
+        })
+    }
+
+    /// Operators and functions whose operands are of a wrong type in every row.
+    pub(super) fn type_errors(&self, symbols: &Symbols) -> Vec<FormulaError> {
+        let mut findings = Findings::new(self, symbols);
+        findings.visit_all();
+        findings.errors
+    }
+
+    /// Checks that the formula's value can be of a type.
+    ///
+    /// # Errors
+    /// It never is, whatever the row.
+    pub fn check_result(&self, symbols: &Symbols, wanted: ColumnType) -> Result<(), FormulaError> {
+        let given = Findings::new(self, symbols).visit_all();
+        if !given.is_never(Types::of_column(Some(wanted))) {
+            return Ok(());
+        }
+        let mut message = format!("the formula gives {}, where its value must be {}", given.describe(), wanted.name());
+        if let Some(note) = self.why_empty().filter(|_| given == Types::EMPTY) {
+            message = format!("{message}; {note}");
+        }
+        let (text, start) = (self.text(), self.given_tokens().first().map_or(0, |token| token.start));
+        let end = self.given_tokens().last().map_or(text.len(), |token| token.end);
+        Err(FormulaError::new(ErrorCode::WrongType, message).with_place(text, start..end))
+    }
+
+    /// What the formula's value is in every row.
+    pub fn value_type(&self, symbols: &Symbols) -> FormulaType {
+        let given = Findings::new(self, symbols).visit_all();
+        match ColumnType::ALL.into_iter().find(|ty| Types::of_column(Some(*ty)) == given) {
+            Some(ty) => FormulaType::One(ty),
+            None if given == Types::INT | Types::FLOAT => FormulaType::IntOrFloat,
+            None => FormulaType::Any,
+        }
+    }
+
+    /// Nodes of the tree.
+    pub fn nodes(&self) -> usize {
+        self.tree().nodes()
+    }
+
+    fn mentions_literal(&self, name: &str) -> bool {
+        let literals = self.given_tokens().iter().filter(|token| token.kind == scan::Kind::Literal);
+        literals.into_iter().any(|token| self.text().get(token.start..token.end) == Some(name))
+    }
+}
+
+struct Findings<'a> {
+    formula: &'a Formula,
+    symbols: &'a Symbols,
+    places: Places<'a>,
+    /// The types of the variables that are assigned by now.
+    assigned: HashMap<&'a str, Types>,
+    /// How many branches are open: an assignment there may not have happened.
+    branches: usize,
+    notes: Vec<String>,
+    errors: Vec<FormulaError>,
+}
+
+impl<'a> Findings<'a> {
+    fn new(formula: &'a Formula, symbols: &'a Symbols) -> Self {
+        Self {
+            formula,
+            symbols,
+            places: Places::new(formula.tokens()),
+            assigned: HashMap::new(),
+            branches: 0,
+            notes: Vec::new(),
+            errors: Vec::new(),
+        }
+    }
+
+    fn visit_all(&mut self) -> Types {
+        let tree = self.formula.tree();
+        with_levels(tree.depth(), || self.visit(tree.root()))
+    }
+
+    fn note(&mut self, note: String) {
+        if self.notes.len() < NOTES_MAX && !self.notes.contains(&note) {
+            self.notes.push(note);
+        }
+    }
+
+    /// The column of a token, for a note that is still taken.
+    fn place(&self, token: Option<usize>) -> String {
+        if self.notes.len() == NOTES_MAX {
+            return String::new();
+        }
+        let Some(token) = token.and_then(|token| self.formula.tokens().get(token)) else { return String::new() };
+        if let Some((function, _)) = self.formula.definitions().source_of(token) {
+            return format!(" in the function {function}");
+        }
+        let column = self.formula.text().get(..token.start).map_or(0, |before| before.chars().count()) + 1;
+        format!(" at character {column}")
+    }
+
+    #[cold]
+    fn fail(&mut self, token: Option<usize>, message: String) {
+        self.refuse(token, ValueFailure::new(ErrorCode::WrongType, message));
+    }
+
+    #[cold]
+    fn refuse(&mut self, token: Option<usize>, failure: ValueFailure) {
+        if self.errors.len() < ERRORS_MAX {
+            self.errors.push(self.formula.error_at(token, failure.code, failure.message));
+        }
+    }
+
+    fn note_chained_power(&mut self, token: Option<usize>) {
+        let place = self.place(token);
+        self.note(format!("^{place} works from the left: 2^3^2 is (2^3)^2, which is 64"));
+    }
+
+    /// Fails if none of the types is wanted.
+    fn want(&mut self, what: &str, wanted: Types, given: Types, token: Option<usize>) {
+        if given.is_never(wanted) {
+            let wanted_numbers = wanted == Types::NUMBER;
+            let wanted = if wanted_numbers { "a number".into() } else { wanted.describe() };
+            let hint = if wanted_numbers { moment_hint(given, given, true) } else { "" };
+            self.fail(token, format!("{what} takes {wanted}, not {}{hint}", given.describe()));
+        }
+    }
+
+    /// Looks at a node and gives the types that its value can have.
+    fn visit(&mut self, node: &'a Node) -> Types {
+        let operator = node.operator();
+        match (operator, node.children()) {
+            (Operator::Const { value }, _) => Types::of_value(value),
+            (operator, _) if is_null(operator) => Types::NONE,
+            (Operator::VariableIdentifierRead { identifier }, _) => self.held(identifier).unwrap_or(Types::ANY),
+            (Operator::FunctionIdentifier { identifier }, [argument]) => {
+                let token = self.places.take(operator);
+                match form(node) {
+                    Some(Form::If(parts)) => self.choice(parts, token),
+                    Some(Form::IsNull(value)) => {
+                        self.visit(value);
+                        Types::BOOLEAN
+                    }
+                    Some(Form::Coalesce(values)) => {
+                        values.iter().fold(Types::NONE, |types, value| types | self.branch(value))
+                    }
+                    Some(Form::NullIf([value, other])) => {
+                        let (first, second) = (self.visit(value), self.visit(other));
+                        self.check_texts([(value, second), (other, first)], token);
+                        self.compare(first, second, "nullif", token);
+                        first
+                    }
+                    Some(Form::Try([value, otherwise])) => self.branch(value) | self.branch(otherwise),
+                    None => self.call(identifier, argument, token),
+                }
+            }
+            (Operator::Neg, [operand]) => {
+                let token = self.places.take(operator);
+                let operand = self.visit(operand);
+                self.want("-", Types::NUMBER, operand, token);
+                operand & Types::NUMBER
+            }
+            (Operator::Not, [operand]) => {
+                let token = self.places.take(operator);
+                let operand = self.visit(operand);
+                self.want("!", Types::BOOLEAN, operand, token);
+                Types::BOOLEAN
+            }
+            (Operator::And | Operator::Or, [left, right]) => {
+                let sign = if *operator == Operator::And { "&&" } else { "||" };
+                let left = self.visit(left);
+                let token = self.places.take(operator);
+                let right = self.branch(right);
+                self.want(sign, Types::BOOLEAN, left, token);
+                self.want(sign, Types::BOOLEAN, right, token);
+                Types::BOOLEAN
+            }
+            (Operator::RootNode, [only]) => self.visit(only),
+            (Operator::RootNode, _) => Types::EMPTY,
+            (Operator::Tuple, elements) => {
+                for element in elements {
+                    self.visit(element);
+                }
+                Types::TUPLE
+            }
+            (Operator::Chain, statements) => statements.iter().fold(Types::EMPTY, |_, statement| self.visit(statement)),
+            (_, [left, right]) => match target(node) {
+                Some(name) => {
+                    let token = self.places.take(operator);
+                    let right = self.visit(right);
+                    self.assign(name, operator, right, token);
+                    Types::EMPTY
+                }
+                None => {
+                    let first = self.visit(left);
+                    let token = self.places.take(operator);
+                    let second = self.visit(right);
+                    if operator == &Operator::Exp && left.operator() == &Operator::Exp {
+                        self.note_chained_power(token);
+                    }
+                    self.check_texts([(left, second), (right, first)], token);
+                    self.binary(operator, first, second, token)
+                }
+            },
+            _ => Types::ANY,
+        }
+    }
+
+    /// Fails for literals that are no date although dates are all that they can be compared with. Other operators refuse
+    /// texts anyway.
+    fn check_texts(&mut self, texts: [(&'a Node, Types); 2], token: Option<usize>) {
+        for (node, other) in texts {
+            let like = match other {
+                Types::DATE => value::Value::Date(0),
+                Types::TIMESTAMP => value::Value::Timestamp(0),
+                _ => continue,
+            };
+            if let Some(Err(failure)) = literal_text(node).map(|text| dates::read_as(&like, text)) {
+                self.refuse(token, failure);
+            }
+        }
+    }
+
+    /// Looks at what some rows do not evaluate.
+    fn branch(&mut self, node: &'a Node) -> Types {
+        self.branches += 1;
+        let types = self.visit(node);
+        self.branches -= 1;
+        types
+    }
+
+    fn choice(&mut self, [condition, yes, no]: [&'a Node; 3], token: Option<usize>) -> Types {
+        let condition = self.visit(condition);
+        self.want("if", Types::BOOLEAN, condition, token);
+        self.branch(yes) | self.branch(no)
+    }
+
+    /// The possible types of a variable; `None` where it is not known to be there.
+    fn held(&self, name: &str) -> Option<Types> {
+        self.assigned.get(name).copied().or_else(|| {
+            let (_, ty) = self.symbols.variables.iter().find(|(known, _)| known == name)?;
+            // One that is not allowed has its error, and none of its type beside that.
+            let only = self.symbols.policy.vars_only.as_ref();
+            let is_allowed = only.is_none_or(|only| only.iter().any(|(allowed, _)| allowed == name));
+            Some(Types::of_column(ty.filter(|_| is_allowed)))
+        })
+    }
+
+    fn assign(&mut self, name: &'a str, operator: &Operator, right: Types, token: Option<usize>) {
+        let held = self.held(name);
+        let value = match operator {
+            Operator::Assign => right,
+            _ => self.binary(operator, held.unwrap_or(Types::ANY), right, token),
+        };
+        if let Some(held) = held
+            && value.is_never(held)
+        {
+            let message = format!(
+                "{} holds {} and cannot be assigned {}: use another name",
+                echo(plain_name(name)),
+                held.describe(),
+                value.describe()
+            );
+            self.fail(token, message);
+        }
+        let before = held.filter(|_| self.branches > 0).unwrap_or(Types::NONE);
+        self.assigned.insert(name, before | value);
+    }
+
+    fn binary(&mut self, operator: &Operator, left: Types, right: Types, token: Option<usize>) -> Types {
+        use Operator as O;
+        let sign = token.and_then(|token| self.formula.tokens().get(token));
+        let sign = sign.and_then(|token| self.formula.source_of(token)).unwrap_or("an operator");
+        match operator {
+            O::Eq | O::Neq => {
+                if left == Types::NONE || right == Types::NONE {
+                    self.fail(token, format!("{sign} with null is always null: write is_null(..)"));
+                }
+                self.compare(left, right, sign, token);
+                Types::BOOLEAN
+            }
+            O::Add | O::AddAssign | O::Lt | O::Leq | O::Gt | O::Geq => {
+                let fits = |types: Types| left & types != Types::NONE && right & types != Types::NONE;
+                let (numbers, strings) = (fits(Types::NUMBER), fits(Types::STRING));
+                let is_sum = matches!(operator, O::Add | O::AddAssign);
+                let dates = if is_sum { days(operator, left, right) } else { Types::NONE };
+                let alike = !is_sum && (fits(Types::DATE) || fits(Types::TIMESTAMP) || is_said(left, right));
+                if !numbers && !strings && !alike && dates == Types::NONE && left != Types::NONE && right != Types::NONE
+                {
+                    let hint = moment_hint(left, right, is_sum);
+                    let (left, right) = (left.describe(), right.describe());
+                    self.fail(token, format!("{sign} takes two numbers or two strings, not {left} and {right}{hint}"));
+                    return Types::ANY;
+                }
+                if is_sum {
+                    let strings = if strings { Types::STRING } else { Types::NONE };
+                    dates | strings | if numbers { number(left, right) } else { Types::NONE }
+                } else {
+                    Types::BOOLEAN
+                }
+            }
+            O::Sub | O::SubAssign if days(operator, left, right) != Types::NONE => {
+                days(operator, left, right) | number(left, right)
+            }
+            O::AndAssign | O::OrAssign => {
+                self.want(sign, Types::BOOLEAN, left, token);
+                self.want(sign, Types::BOOLEAN, right, token);
+                Types::BOOLEAN
+            }
+            _ => {
+                self.want(sign, Types::NUMBER, left, token);
+                self.want(sign, Types::NUMBER, right, token);
+                match operator {
+                    O::Exp | O::ExpAssign => Types::FLOAT,
+                    O::Div if (left, right) == (Types::INT, Types::INT) => {
+                        let place = self.place(token);
+                        self.note(format!(
+                            "/{place} divides two ints and drops the fraction: write 2.0 for 2 to keep it"
+                        ));
+                        Types::INT
+                    }
+                    O::Div | O::DivAssign if left == Types::DECIMAL || right == Types::DECIMAL => {
+                        self.fail(token, decimals::DIVISION.into());
+                        Types::ANY
+                    }
+                    _ => number(left, right),
+                }
+            }
+        }
+    }
+
+    /// Fails for values that are never equal.
+    fn compare(&mut self, left: Types, right: Types, sign: &str, token: Option<usize>) {
+        // Numbers are equal by value, whatever their types.
+        let comparable = if left & Types::NUMBER == Types::NONE { left } else { left | Types::NUMBER };
+        if right.is_never(comparable) && !is_said(left, right) {
+            let hint = moment_hint(left, right, false);
+            let (left, right) = (left.describe(), right.describe());
+            self.fail(token, format!("{sign} compares {left} with {right}, which are never equal{hint}"));
+        }
+    }
+
+    fn call(&mut self, name: &str, argument: &'a Node, token: Option<usize>) -> Types {
+        let argument = unwrapped(argument);
+        let info = self.formula.function(name);
+        let own = self.formula.custom_functions().iter().find(|function| function.name() == name);
+        let wanted = |place| match info.map(|info| (info, info.takes())) {
+            Some((_, Some(ColumnType::Float))) => Types::NUMBER,
+            Some((_, Some(ty))) => Types::of_column(Some(ty)),
+            Some((info, None)) if info.says_its_types() => Types::of_parameter(info, place),
+            Some(_) => Types::ANY,
+            None => match own.and_then(|own| own.parameter(place)) {
+                Some(ColumnType::Float) => Types::NUMBER,
+                ty => Types::of_column(ty),
+            },
+        };
+        let (mut first, mut given) = (None, Types::NONE);
+        // Of a table of pairs: the place of the value for what it lacks, and the types of all its values.
+        let (mut otherwise, mut found) = (None, Types::ANY);
+        if argument.operator() == &Operator::Tuple {
+            otherwise = match info.map(|info| info.name) {
+                Some("step") => Some(1),
+                Some("lookup") => argument.children().len().checked_sub(1),
+                _ => None,
+            };
+            found = Types::NONE;
+            for (place, argument) in argument.children().iter().enumerate() {
+                let is_entry = place > 0 && otherwise.is_some_and(|otherwise| otherwise != place);
+                let (types, value) = if is_entry { self.entry(argument) } else { (self.visit(argument), Types::NONE) };
+                found = found | if otherwise == Some(place) { types } else { value };
+                self.want(name, wanted(place), types, token);
+                let wrong =
+                    info.zip(literal_text(argument)).and_then(|(info, text)| dates::wrong_text(info, place, text));
+                if let Some(failure) = wrong {
+                    self.refuse(token, failure);
+                }
+                first.get_or_insert(types);
+                given = given | types;
+            }
+        } else {
+            given = self.visit(argument);
+            // A tuple may be all arguments.
+            if given & (Types::TUPLE | Types::EMPTY) == Types::NONE {
+                self.want(name, wanted(0), given, token);
+            }
+        }
+        let first = first.unwrap_or(given);
+        match info {
+            _ if otherwise.is_some() => found,
+            Some(info) if info.result.is_some() => Types::of_column(info.result),
+            // A date stays one, and so do a timestamp and a decimal; ints become floats.
+            Some(info) if info.says_its_types() => {
+                let is_plain = first & (Types::INT | Types::FLOAT) != Types::NONE;
+                first & (Types::MOMENT | Types::DECIMAL) | if is_plain { Types::FLOAT } else { Types::NONE }
+            }
+            // A function of numbers whose result has the type of its arguments.
+            Some(_) if given | Types::NUMBER == Types::NUMBER => given,
+            Some(_) => Types::ANY,
+            None => Types::of_column(own.and_then(CustomFunction::result)),
+        }
+    }
+
+    /// The types of an entry of a table, and of its value.
+    fn entry(&mut self, node: &'a Node) -> (Types, Types) {
+        let pair = unwrapped(node);
+        match (pair.operator(), pair.children()) {
+            (Operator::Tuple, [key, value]) => {
+                self.visit(key);
+                (Types::TUPLE, self.visit(value))
+            }
+            _ => (self.visit(node), Types::ANY),
+        }
+    }
+}
+
+/// The text that a node is.
+fn literal_text(node: &Node) -> Option<&str> {
+    match unwrapped(node).operator() {
+        Operator::Const { value: Value::String(text) } => Some(text),
+        _ => None,
+    }
+}
+
+/// Whether a text may stand beside a date, which it says.
+fn is_said(left: Types, right: Types) -> bool {
+    let is_text = |a: Types, b: Types| a & Types::STRING != Types::NONE && b & Types::MOMENT != Types::NONE;
+    is_text(left, right) || is_text(right, left)
+}
+
+/// The types of a sum or difference of dates and days.
+fn days(operator: &Operator, left: Types, right: Types) -> Types {
+    let of = |a: Types, b: Types, result| {
+        if left & a != Types::NONE && right & b != Types::NONE { result } else { Types::NONE }
+    };
+    let date = of(Types::DATE, Types::INT, Types::DATE);
+    match operator {
+        Operator::Add | Operator::AddAssign => date | of(Types::INT, Types::DATE, Types::DATE),
+        _ => date | of(Types::DATE, Types::DATE, Types::INT),
+    }
+}
+
+/// The hint where dates meet what they don't go with.
+fn moment_hint(left: Types, right: Types, computes: bool) -> &'static str {
+    match (left | right) & Types::MOMENT {
+        Types::NONE => "",
+        _ if computes => ": a date takes + and - with whole days; for all else there are date_add and date_diff",
+        _ => ": write date(..) or timestamp(..) around the other one",
+    }
+}
+
+/// The types of an operator's result that is a decimal beside one, an int for two ints, else a float.
+fn number(left: Types, right: Types) -> Types {
+    if left == Types::DECIMAL || right == Types::DECIMAL {
+        return Types::DECIMAL;
+    }
+    let ints = if left & right & Types::INT == Types::INT { Types::INT } else { Types::NONE };
+    let floats = if (left | right) & Types::FLOAT == Types::FLOAT { Types::FLOAT } else { Types::NONE };
+    ints | floats | (left | right) & Types::DECIMAL
+}

@@ -1,0 +1,146 @@
+//! Functions in WebAssembly, for what formulas can't say.
+//!
+//! A module is a core module without imports, start function, threads and relaxed vectors. [`survey`] checks it against the
+//! limits, [`instrument`] gives it a loop over columns, and [`runtime`] compiles and runs that with wasmtime.
+//!
+//! **A call depends on its arguments alone**: what it has written to memory or globals is undone before the next row, so that
+//! neither the order of rows nor their cut into shards can change a value. NaNs are canonical in every operation. Fuel and the
+//! depth of calls are counted by instructions that are added to the module, so that neither depends on a compiler or a machine.
+
+mod instrument;
+mod runtime;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+use instrument::{BATCH_ROWS, FUEL, RESULTS, SKIPPED, argument_column};
+use quipu_kernel::control::RunControl;
+use quipu_kernel::math;
+use quipu_spec::job::ColumnType;
+use runtime::{ModuleInstance, PreparedModule};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// An exported function of a module.
+pub struct WasmFunction {
+    module: Arc<PreparedModule>,
+    parameters: Vec<ColumnType>,
+    result: ColumnType,
+}
+
+/// Why a call has no value.
+#[derive(Debug, PartialEq, Eq)]
+pub enum CallFailure {
+    /// It needs more units than there are.
+    OutOfFuel,
+    /// It has trapped.
+    Trapped(String),
+    /// Its run was cancelled or is late, and has no use for values any more.
+    Interrupted,
+}
+
+impl WasmFunction {
+    /// The function that a module exports under this name, with these types. It is compiled when it is first called.
+    ///
+    /// # Errors
+    /// What is wrong with the module.
+    pub(crate) fn new(
+        wasm: &[u8],
+        export: &str,
+        parameters: &[ColumnType],
+        result: ColumnType,
+    ) -> Result<Self, String> {
+        let survey = survey::ModuleSurvey::new(wasm)?;
+        let function = survey.export(export, parameters, result)?;
+        runtime::engine()?;
+        let module = PreparedModule::shared(instrument::instrumented(&survey, function, parameters, result));
+        Ok(Self { module, parameters: parameters.to_vec(), result })
+    }
+
+    /// Bytes of memory that its code takes, about.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.module.memory_bytes()
+    }
+
+    /// Whether a call would not wait for the compiler. Has it compiled for an owner, and waits so long for that.
+    pub(crate) fn is_compiled(&self, owner: &str, patience: Duration) -> bool {
+        self.module.compiled_within(owner, patience).is_some()
+    }
+
+    pub(crate) fn parameters(&self) -> &[ColumnType] {
+        &self.parameters
+    }
+
+    pub(crate) fn result(&self) -> ColumnType {
+        self.result
+    }
+
+    /// Calls it once with the bits of its arguments and at most so many units; gives how many it took.
+    pub(crate) fn call(
+        &self,
+        arguments: &[u64],
+        units_max: u64,
+        control: Option<&Arc<RunControl>>,
+    ) -> (Result<u64, CallFailure>, u64) {
+        let called = self.module.with_instance(control, |instance| {
+            self.write_arguments(instance, 1, |place, column| column.fill(arguments[place]));
+            instance.words(SKIPPED, 1).fill(0);
+            let (_, failure) = instance.run(0..1, units_max);
+            let left = instance.words(FUEL, 1)[0].cast_signed().max(0).cast_unsigned();
+            (failure.map_or(Ok(instance.words(RESULTS, 1)[0]), Err), units_max.saturating_sub(left))
+        });
+        called.unwrap_or_else(|failure| (Err(failure), 0))
+    }
+
+    /// Calls it for the rows of `out`, at most [`BATCH_ROWS`], each with at most so many units. `argument` writes the column of
+    /// each argument. Rows whose word in `skipped` is not 0 are left out; `failed` is told the others that have no value.
+    pub fn call_rows(
+        &self,
+        argument: impl Fn(usize, &mut [u64]),
+        skipped: &[u64],
+        out: &mut [u64],
+        (units_max, control): (u64, Option<&Arc<RunControl>>),
+        mut failed: impl FnMut(usize),
+    ) {
+        let rows = out.len();
+        assert!(rows <= BATCH_ROWS, "the columns of an instance have no more rows");
+        let mut next = 0;
+        while next < rows {
+            let called = self.module.with_instance(control, |instance| {
+                self.write_arguments(instance, rows, &argument);
+                instance.words(SKIPPED, rows).copy_from_slice(skipped);
+                let first = next;
+                while next < rows && instance.is_usable() {
+                    let (reached, failure) = instance.run(next..rows, units_max);
+                    next = reached;
+                    if failure.is_some() && next < rows {
+                        failed(next);
+                        next += 1;
+                    }
+                }
+                out[first..next].copy_from_slice(&instance.words(RESULTS, rows)[first..next]);
+            });
+            if called.is_err() {
+                return (next..rows).for_each(failed);
+            }
+        }
+    }
+
+    fn write_arguments(&self, instance: &mut ModuleInstance, rows: usize, argument: impl Fn(usize, &mut [u64])) {
+        for (place, ty) in self.parameters.iter().enumerate() {
+            let column = instance.words(argument_column(place), rows);
+            argument(place, column);
+            // A function can look at the bits of a NaN, which differ from tier to tier.
+            if *ty == ColumnType::Float {
+                column.iter_mut().for_each(|bits| *bits = math::canonical(f64::from_bits(*bits)).to_bits());
+            }
+        }
+    }
+}
+
+impl fmt::Debug for WasmFunction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WasmFunction").field("parameters", &self.parameters).finish_non_exhaustive()
+    }
+}

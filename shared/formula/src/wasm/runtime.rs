@@ -1,0 +1,279 @@
+//! Compiles instrumented modules with wasmtime, once a process, and keeps instances of them for each thread.
+//!
+//! Each module is compiled on a thread of its own, so that who waits for it can still be cancelled, and nobody waits for the
+//! modules of another owner. One more thread advances wasmtime's epoch, at which running code looks whether its run is over.
+
+use super::CallFailure;
+use super::instrument::{BATCH, DEPTH, DEPTH_MAX, FUEL, LOG_BYTES, LOGGED, ROW, SCRATCH};
+use super::survey::{MEMORY_BYTES_MAX, TABLE_ELEMENTS_MAX};
+use quipu_kernel::control::RunControl;
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::{Arc, Condvar, LazyLock, Mutex, Once, PoisonError};
+use std::thread;
+use std::time::Duration;
+use wasmtime::{
+    Config, Engine, Instance, Memory, Module, Store, StoreLimits, StoreLimitsBuilder, Trap, TypedFunc, UpdateDeadline,
+};
+
+/// How often a call, or who waits for the compiler, looks whether its run is over.
+const TICK: Duration = Duration::from_millis(20);
+/// Stack for the calls of a row: four times what [`DEPTH_MAX`] slots of the widest values take.
+const STACK_BYTES: usize = 4 * 16 * DEPTH_MAX as usize;
+/// Stack for wasmtime itself, beside that.
+const HOST_STACK_BYTES: usize = 128 * 1024;
+/// Memory of compiled code: a multiple of its module, and some pages for any.
+const CODE_FACTOR: usize = 8;
+const CODE_BYTES_MIN: usize = 32 * 1024;
+/// Memory of the modules that a process keeps although no formula has them.
+const KEPT_BYTES_MAX: usize = 32 << 20;
+/// Instances that a thread keeps; each has at most 6 MiB.
+const INSTANCES_MAX: usize = 8;
+/// Modules that are compiled at once, each for another owner.
+const COMPILERS_MAX: usize = 2;
+
+/// An instrumented module, which is compiled when it is first needed.
+pub(super) struct PreparedModule {
+    digest: blake3::Hash,
+    wasm: Vec<u8>,
+    compilation: Mutex<Compilation>,
+    is_compiled: Condvar,
+}
+
+enum Compilation {
+    NotBegun,
+    Begun,
+    Done(Result<Module, String>),
+}
+
+/// The right of an owner to have one module compiled.
+pub(super) struct CompilerPermit(String);
+
+pub(super) struct ModuleInstance {
+    store: Store<HostState>,
+    batch: TypedFunc<(u32, u32, u64), ()>,
+    scratch: Memory,
+    is_interrupted: bool,
+}
+
+struct HostState {
+    limits: StoreLimits,
+    control: Option<Arc<RunControl>>,
+}
+
+/// Modules that were asked for last, the latest at the end.
+static KEPT: Mutex<VecDeque<Arc<PreparedModule>>> = Mutex::new(VecDeque::new());
+
+/// The owners that have a [`CompilerPermit`].
+static COMPILING: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+impl CompilerPermit {
+    pub(super) fn take(owner: &str) -> Option<Self> {
+        let mut owners = COMPILING.lock().unwrap_or_else(PoisonError::into_inner);
+        (owners.len() < COMPILERS_MAX && !owners.iter().any(|other| other == owner)).then(|| {
+            owners.push(owner.to_owned());
+            Self(owner.to_owned())
+        })
+    }
+}
+
+impl Drop for CompilerPermit {
+    fn drop(&mut self) {
+        COMPILING.lock().unwrap_or_else(PoisonError::into_inner).retain(|owner| *owner != self.0);
+    }
+}
+
+fn begin_ticks(engine: &'static Engine) {
+    static BEGUN: Once = Once::new();
+    let tick = move || {
+        loop {
+            thread::sleep(TICK);
+            engine.increment_epoch();
+        }
+    };
+    BEGUN.call_once(|| drop(thread::Builder::new().name("wasm-epoch".into()).spawn(tick).expect("a thread starts")));
+}
+
+thread_local! {
+    /// The instances that this thread has used last, the latest at the end.
+    static INSTANCES: RefCell<Vec<(blake3::Hash, ModuleInstance)>> = const { RefCell::new(Vec::new()) };
+}
+
+fn config() -> Config {
+    let mut config = Config::new();
+    config
+        .cranelift_nan_canonicalization(true)
+        .epoch_interruption(true)
+        .max_wasm_stack(STACK_BYTES)
+        .wasm_backtrace_max_frames(None)
+        // It would keep a file open for each module.
+        .memory_init_cow(false);
+    config
+}
+
+/// Fails where the system refuses executable memory.
+pub(super) fn engine() -> Result<&'static Engine, String> {
+    /// `(module (func))`
+    const PROBE: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x0a\x04\x01\x02\0\x0b";
+    static ENGINE: LazyLock<wasmtime::Result<Engine>> = LazyLock::new(|| {
+        let engine = Engine::new(&config())?;
+        Module::new(&engine, PROBE).map(|_| engine)
+    });
+    ENGINE.as_ref().map_err(|error| {
+        format!("modules need executable memory, which MemoryDenyWriteExecute and the like refuse: {error:#}")
+    })
+}
+
+fn is_over(control: Option<&Arc<RunControl>>) -> bool {
+    control.is_some_and(|control| control.check().is_err())
+}
+
+impl PreparedModule {
+    fn new(wasm: Vec<u8>) -> Self {
+        let digest = blake3::hash(&wasm);
+        Self { digest, wasm, compilation: Mutex::new(Compilation::NotBegun), is_compiled: Condvar::new() }
+    }
+
+    /// The one that the process has with these bytes, or a new one.
+    pub(super) fn shared(wasm: Vec<u8>) -> Arc<Self> {
+        let new = Self::new(wasm);
+        let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = kept.iter().rposition(|module| module.digest == new.digest).and_then(|at| kept.remove(at));
+        let module = found.unwrap_or_else(|| Arc::new(new));
+        kept.push_back(Arc::clone(&module));
+        while kept.iter().map(|module| module.memory_bytes()).sum::<usize>() > KEPT_BYTES_MAX {
+            kept.pop_front();
+        }
+        module
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        CODE_BYTES_MIN + CODE_FACTOR * self.wasm.len()
+    }
+
+    fn compile(&self, engine: &Engine, permit: CompilerPermit) {
+        // Who waits must hear of a module that finds a bug in the compiler.
+        let compiled = match panic::catch_unwind(AssertUnwindSafe(|| Module::new(engine, &self.wasm))) {
+            Ok(compiled) => compiled.map_err(|error| format!("the module can't be compiled: {error:#}")),
+            Err(_) => Err("the module can't be compiled".into()),
+        };
+        drop(permit);
+        *self.compilation.lock().unwrap_or_else(PoisonError::into_inner) = Compilation::Done(compiled);
+        self.is_compiled.notify_all();
+    }
+
+    /// Has it compiled if its owner may now, and waits so long for that. Nothing is queued, so that no module is compiled for
+    /// somebody who has left.
+    pub(super) fn compiled_within(self: &Arc<Self>, owner: &str, patience: Duration) -> Option<Result<Module, String>> {
+        let mut compilation = self.compilation.lock().unwrap_or_else(PoisonError::into_inner);
+        if matches!(*compilation, Compilation::NotBegun)
+            && let Some(permit) = CompilerPermit::take(owner)
+        {
+            let (module, engine) = (Arc::clone(self), engine().expect("no module is taken without it"));
+            begin_ticks(engine);
+            let compile = move || module.compile(engine, permit);
+            thread::Builder::new().name("wasm-compiler".into()).spawn(compile).expect("a thread starts");
+            *compilation = Compilation::Begun;
+        }
+        let is_open = |compilation: &mut Compilation| !matches!(compilation, Compilation::Done(_));
+        let waited = self.is_compiled.wait_timeout_while(compilation, patience, is_open);
+        let (compilation, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        if let Compilation::Done(compiled) = &*compilation { Some(compiled.clone()) } else { None }
+    }
+
+    fn compiled(self: &Arc<Self>, control: Option<&Arc<RunControl>>) -> Result<Module, CallFailure> {
+        let owner = control.map_or("", |control| control.owner());
+        while !is_over(control) {
+            if let Some(compiled) = self.compiled_within(owner, TICK) {
+                return compiled.map_err(CallFailure::Trapped);
+            }
+        }
+        Err(CallFailure::Interrupted)
+    }
+
+    /// Lends an instance that is usable, on a stack that is deep enough for it.
+    pub(super) fn with_instance<R>(
+        self: &Arc<Self>,
+        control: Option<&Arc<RunControl>>,
+        work: impl FnOnce(&mut ModuleInstance) -> R,
+    ) -> Result<R, CallFailure> {
+        if is_over(control) {
+            return Err(CallFailure::Interrupted);
+        }
+        let lend = |kept: &mut Vec<(blake3::Hash, ModuleInstance)>| {
+            let mut instance = match kept.iter().rposition(|(digest, _)| *digest == self.digest) {
+                Some(at) => kept.remove(at).1,
+                None => ModuleInstance::new(&self.compiled(control)?)?,
+            };
+            instance.store.data_mut().control = control.cloned();
+            let done = work(&mut instance);
+            if instance.is_usable() {
+                if kept.len() == INSTANCES_MAX {
+                    kept.remove(0);
+                }
+                kept.push((self.digest, instance));
+            }
+            Ok(done)
+        };
+        let needed = STACK_BYTES + HOST_STACK_BYTES;
+        stacker::maybe_grow(needed, needed, || INSTANCES.with_borrow_mut(lend))
+    }
+}
+
+impl ModuleInstance {
+    fn new(module: &Module) -> Result<Self, CallFailure> {
+        let limits = StoreLimitsBuilder::new()
+            .memory_size(MEMORY_BYTES_MAX as usize)
+            .table_elements(TABLE_ELEMENTS_MAX as usize)
+            .build();
+        let mut store = Store::new(module.engine(), HostState { limits, control: None });
+        store.limiter(|state| &mut state.limits);
+        store.epoch_deadline_callback(|store| {
+            Ok(if is_over(store.data().control.as_ref()) {
+                UpdateDeadline::Interrupt
+            } else {
+                UpdateDeadline::Continue(1)
+            })
+        });
+        let instance = Instance::new(&mut store, module, &[]).map_err(|error| trapped(trap_of(&error)))?;
+        let batch = instance.get_typed_func(&mut store, BATCH).expect("the module is instrumented");
+        let scratch = instance.get_memory(&mut store, SCRATCH).expect("the module is instrumented");
+        Ok(Self { store, batch, scratch, is_interrupted: false })
+    }
+
+    /// So many words of the second memory from an address on.
+    pub(super) fn words(&mut self, address: usize, count: usize) -> &mut [u64] {
+        bytemuck::cast_slice_mut(&mut self.scratch.data_mut(&mut self.store)[address..address + 8 * count])
+    }
+
+    /// Whether another row can run in it as in a new one.
+    pub(super) fn is_usable(&mut self) -> bool {
+        !self.is_interrupted && self.words(LOGGED, 1)[0] < LOG_BYTES as u64
+    }
+
+    /// Computes rows until one fails or leaves the instance unusable; gives the first that has no value, and its failure.
+    pub(super) fn run(&mut self, rows: Range<usize>, units_max: u64) -> (usize, Option<CallFailure>) {
+        self.words(ROW, 1)[0] = 8 * rows.start as u64;
+        let called = self.batch.call(&mut self.store, (8 * rows.start as u32, 8 * rows.end as u32, units_max));
+        let failure = called.err().map(|error| match trap_of(&error) {
+            Trap::Interrupt => CallFailure::Interrupted,
+            _ if self.words(FUEL, 1)[0].cast_signed() < 0 => CallFailure::OutOfFuel,
+            _ if self.words(DEPTH, 1)[0] > DEPTH_MAX as u64 => trapped(Trap::StackOverflow),
+            trap => trapped(trap),
+        });
+        self.is_interrupted = failure == Some(CallFailure::Interrupted);
+        (self.words(ROW, 1)[0] as usize / 8, failure)
+    }
+}
+
+/// # Panics
+/// For what is no trap, such as a lack of memory: that says nothing about a row, and must never become part of a result.
+fn trap_of(error: &wasmtime::Error) -> Trap {
+    *error.downcast_ref::<Trap>().unwrap_or_else(|| panic!("run a function in WebAssembly: {error:#}"))
+}
+
+fn trapped(trap: Trap) -> CallFailure {
+    CallFailure::Trapped(trap.to_string().trim_start_matches("wasm trap: ").into())
+}

@@ -1,0 +1,107 @@
+//! Dates and timestamps in forms of one's own, as `strftime` and `strptime` know them.
+
+use super::text::microseconds_of;
+use super::{Precision, Zone};
+use jiff::civil::{Date, DateTime, Time};
+use jiff::fmt::strtime::{self, BrokenDownTime};
+use jiff::tz::Offset;
+use quipu_spec::calendar::{MICROSECONDS_A_DAY, TIMESTAMPS, civil, date_of};
+
+/// Longest pattern: each of its bytes can make some 20 of text.
+const PATTERN_BYTES_MAX: usize = 256;
+
+/// Refuses what would make long texts, or texts that depend on more than the pattern.
+fn check(pattern: &str) -> Result<(), String> {
+    if pattern.len() > PATTERN_BYTES_MAX {
+        return Err(format!("it is longer than {PATTERN_BYTES_MAX} bytes"));
+    }
+    let mut rest = pattern;
+    while let Some((_, specifier)) = rest.split_once('%') {
+        let flags = |c: char| "_-^#:.".contains(c) || c.is_ascii_digit();
+        let mut after = specifier.trim_start_matches(flags).chars();
+        if let Some(local @ ('c' | 'r' | 'x' | 'X')) = after.next() {
+            return Err(format!("%{local} differs from country to country: say it in parts, as %Y-%m-%d %H:%M:%S"));
+        }
+        rest = after.as_str();
+    }
+    Ok(())
+}
+
+/// A date or timestamp by a pattern.
+///
+/// # Errors
+/// What is wrong with the pattern.
+pub fn format(precision: Precision, value: i64, pattern: &str) -> Result<String, String> {
+    check(pattern)?;
+    let (days, rest) = precision.split(value);
+    let [year, month, day] = civil(days);
+    let date = Date::new(year as i16, month as i8, day as i8).map_err(|error| error.to_string())?;
+    let mut parts = BrokenDownTime::from(date);
+    if precision != Precision::Day {
+        let seconds = rest / 1_000_000;
+        let nanoseconds = rest % 1_000_000 * 1_000;
+        let time =
+            Time::new((seconds / 3600) as i8, (seconds / 60 % 60) as i8, (seconds % 60) as i8, nanoseconds as i32)
+                .map_err(|error| error.to_string())?;
+        parts = BrokenDownTime::from(DateTime::from_parts(date, time));
+        let (name, offset) = match precision {
+            Precision::Zoned(zone) => (zone.name(), zone.offset(value) / 1_000_000),
+            _ => ("UTC", 0),
+        };
+        parts.set_offset(Offset::from_seconds(offset as i32).ok());
+        parts.set_iana_time_zone(Some(name.to_owned()));
+    }
+    parts.to_string(pattern).map_err(|error| error.to_string())
+}
+
+fn days_of(date: Date) -> Result<i64, String> {
+    let days = date_of(date.year().into(), date.month().into(), date.day().into());
+    days.ok_or_else(|| "it is outside of the years 1 to 9999".into())
+}
+
+fn parse(pattern: &str, text: &str) -> Result<BrokenDownTime, String> {
+    check(pattern)?;
+    // The error may hold all of the text.
+    let parts = strtime::parse(pattern, text).map_err(|error| format!("{:.300}", error.to_string()))?;
+    // `%Y` would take 24 for a year of the Romans.
+    let is_short = parts.year().is_some_and(|year| (0..1000).contains(&year) && !text.contains(&format!("{year:04}")));
+    if is_short && pattern.contains("%Y") {
+        return Err("%Y is a year of four digits, and %y one of two".into());
+    }
+    Ok(parts)
+}
+
+/// Reads a date by a pattern.
+///
+/// # Errors
+/// Why the text has none.
+pub fn parse_date_as(pattern: &str, text: &str) -> Result<i64, String> {
+    let date = parse(pattern, text)?.to_date().map_err(|error| error.to_string())?;
+    days_of(date)
+}
+
+/// Reads a timestamp by a pattern. Where the text has neither offset nor zone, it is of the one that is given, else of UTC.
+///
+/// # Errors
+/// Why the text has none.
+pub fn parse_timestamp_as(pattern: &str, text: &str, zone: Option<Zone>) -> Result<i64, String> {
+    let parts = parse(pattern, text)?;
+    let moment = if let Some(moment) = parts.timestamp() {
+        moment.as_microsecond()
+    } else {
+        let both = parts.to_datetime().map_err(|error| error.to_string())?;
+        let local = days_of(both.date())? * MICROSECONDS_A_DAY + microseconds_of(both.time());
+        let named = match parts.iana_time_zone() {
+            Some(name) => Some(Zone::named(name).ok_or_else(|| format!("there is no time zone {name}"))?),
+            None => zone,
+        };
+        match (parts.offset(), named) {
+            (Some(offset), _) => local - 1_000_000 * i64::from(offset.seconds()),
+            (None, Some(zone)) => zone.moment(local),
+            (None, None) => local,
+        }
+    };
+    Some(moment)
+        .filter(|moment| TIMESTAMPS.contains(moment))
+        .ok_or_else(|| "it is outside of the years 1 to 9999".into())
+}

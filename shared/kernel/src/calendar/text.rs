@@ -1,0 +1,67 @@
+//! Dates and timestamps as ISO 8601 writes them.
+
+use super::{Precision, Zone};
+use jiff::civil::Time;
+use jiff::fmt::temporal::Pieces;
+use quipu_spec::calendar::{self, MICROSECONDS_A_DAY, TIMESTAMPS, write_date, write_timestamp};
+
+/// Longest text of a timestamp that is read.
+const TEXT_BYTES_MAX: usize = 64;
+
+/// Appends a date of a formula: `2024-02-29`.
+pub fn write_day(out: &mut Vec<u8>, days: i64) {
+    write_date(out, Precision::Day.nearest(days));
+}
+
+/// Appends a timestamp of a formula: `2024-02-29T13:05:00.25Z`.
+pub fn write_moment(out: &mut Vec<u8>, microseconds: i64) {
+    write_timestamp(out, Precision::Microsecond.nearest(microseconds), 1_000_000, true);
+}
+
+/// A date as text.
+pub fn date_text(days: i64) -> String {
+    calendar::date_text(Precision::Day.nearest(days))
+}
+
+/// A timestamp as text.
+pub fn timestamp_text(microseconds: i64) -> String {
+    calendar::timestamp_text(Precision::Microsecond.nearest(microseconds))
+}
+
+/// Reads `2024-02-29`.
+pub fn parse_date(text: &[u8]) -> Option<i64> {
+    calendar::parse_date(text.trim_ascii())
+}
+
+/// Reads `2024-02-29T10:00:00+01:00`: without an offset it is of UTC, without a time the beginning of the day. What is
+/// below a microsecond is cut off.
+pub fn parse_timestamp(text: &[u8]) -> Option<i64> {
+    parse_timestamp_in(text, None)
+}
+
+/// The same, where a text without an offset is of a time zone.
+pub fn parse_timestamp_in(text: &[u8], zone: Option<Zone>) -> Option<i64> {
+    let text = text.trim_ascii();
+    let moment = |local: i64| Some(zone.map_or(local, |zone| zone.moment(local)));
+    let found = if let Some(days) = calendar::parse_date(text) {
+        moment(days * MICROSECONDS_A_DAY)
+    } else if text.len() <= TEXT_BYTES_MAX {
+        let pieces = Pieces::parse(text).ok().filter(|pieces| pieces.time_zone_annotation().is_none())?;
+        let (date, time) = (pieces.date(), pieces.time()?);
+        let days = calendar::date_of(date.year().into(), date.month().into(), date.day().into())?;
+        let local = days * MICROSECONDS_A_DAY + microseconds_of(time);
+        match pieces.to_numeric_offset() {
+            Some(offset) => Some(local - 1_000_000 * i64::from(offset.seconds())),
+            None => moment(local),
+        }
+    } else {
+        None
+    };
+    found.filter(|moment| TIMESTAMPS.contains(moment))
+}
+
+/// Microseconds since midnight; what is below a microsecond is cut off.
+pub(super) fn microseconds_of(time: Time) -> i64 {
+    let seconds = 3600 * i64::from(time.hour()) + 60 * i64::from(time.minute()) + i64::from(time.second());
+    1_000_000 * seconds + i64::from(time.subsec_nanosecond() / 1_000)
+}

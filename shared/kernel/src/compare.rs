@@ -1,0 +1,65 @@
+//! Comparison operators, and the order of two values of any types.
+
+use crate::{decimal, math};
+use quipu_spec::job::Scalar;
+use std::cmp::Ordering;
+
+/// How two numbers compare.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Comparison {
+    /// `==`
+    Equal,
+    /// `!=`
+    NotEqual,
+    /// `<`
+    Less,
+    /// `<=`
+    LessEqual,
+    /// `>`
+    Greater,
+    /// `>=`
+    GreaterEqual,
+}
+
+impl Comparison {
+    /// Whether two numbers of this order compare so; `None` is that of a NaN with anything.
+    pub fn holds(self, order: Option<Ordering>) -> bool {
+        match self {
+            Self::Equal => order == Some(Ordering::Equal),
+            Self::NotEqual => order != Some(Ordering::Equal),
+            Self::Less => order.is_some_and(Ordering::is_lt),
+            Self::LessEqual => order.is_some_and(Ordering::is_le),
+            Self::Greater => order.is_some_and(Ordering::is_gt),
+            Self::GreaterEqual => order.is_some_and(Ordering::is_ge),
+        }
+    }
+
+    /// The same comparison with its operands exchanged.
+    pub fn exchanged(self) -> Self {
+        match self {
+            Self::Equal | Self::NotEqual => self,
+            Self::Less => Self::Greater,
+            Self::LessEqual => Self::GreaterEqual,
+            Self::Greater => Self::Less,
+            Self::GreaterEqual => Self::LessEqual,
+        }
+    }
+}
+
+/// The order of two values; none with a null or NaN.
+pub fn order(first: &Scalar, second: &Scalar) -> Option<Ordering> {
+    use Scalar::{Boolean, Date, Decimal, Float, Int, String, Timestamp};
+    match (first, second) {
+        (Int(a), Int(b)) | (Date(a), Date(b)) | (Timestamp(a), Timestamp(b)) => Some(a.cmp(b)),
+        (Float(a), Float(b)) => a.partial_cmp(b),
+        (String(a), String(b)) => Some(a.cmp(b)),
+        (Boolean(a), Boolean(b)) => Some(a.cmp(b)),
+        (Int(a), Float(b)) => math::order(*a, *b),
+        (Decimal(a), Decimal(b)) => Some(decimal::order(*a, *b)),
+        (Decimal(a), Int(b)) => Some(decimal::order(*a, (*b).into())),
+        // A bound of 0.1 that was read as a float is meant to be the decimal 0.1.
+        (Decimal(a), Float(b)) => decimal::to_float(*a).partial_cmp(b),
+        (Float(_), Int(_)) | (Int(_) | Float(_), Decimal(_)) => order(second, first).map(Ordering::reverse),
+        _ => None,
+    }
+}

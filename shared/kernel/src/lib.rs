@@ -1,0 +1,19 @@
+//! The primitives that formulas, tables and aggregates share.
+//!
+//! [`math`] defines each numeric function once, bit for bit; [`calendar`] and [`decimal`] do the same for dates and
+//! decimals. [`budget`] and [`memory`] account for bytes before they are allocated, and [`control`] cancels a run.
+//!
+//! Parsing formulas, reading files and scheduling do not belong here.
+
+#![deny(unreachable_pub)]
+#![warn(missing_docs, unnameable_types)]
+
+pub mod budget;
+pub mod calendar;
+pub mod columns;
+pub mod compare;
+pub mod control;
+pub mod decimal;
+pub mod math;
+pub mod memory;
+pub mod syntax;

@@ -1,0 +1,177 @@
+//! The beta function, and the distributions that rest on it, for parameters that differ from row to row.
+
+use super::exp::exp;
+use super::log::ln;
+use super::normal;
+use super::odds::LogOdds;
+
+/// Shapes of beta and gamma distributions: between them, quantiles are as exact as they say.
+const SHAPE_MIN: f64 = 0.05;
+const SHAPE_MAX: f64 = 1e9;
+/// Variance of counts. Samples list their probabilities: some 17 standard deviations of them.
+pub const COUNT_VARIANCE_MAX: f64 = 1e6;
+/// Trials of a binomial distribution.
+pub const TRIALS_MAX: u64 = 1_000_000_000_000;
+/// Work units of any call, and those for the root of the lesser shape, with which continued fractions grow.
+const CALL_UNITS: f64 = 1_000.0;
+const UNITS_A_ROOT: f64 = 8.0;
+
+/// Returns whether a number is valid as a shape parameter.
+pub fn is_shape(shape: &f64) -> bool {
+    (SHAPE_MIN..=SHAPE_MAX).contains(shape)
+}
+
+/// Distributions that differ in their parameters alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum DistributionFamily {
+    /// Of two shapes.
+    Beta,
+    /// Of a shape, with the scale 1.
+    Gamma,
+    /// Of degrees of freedom.
+    Student,
+    /// Of a mean.
+    Poisson,
+    /// Of trials and a probability.
+    Binomial,
+}
+
+/// A function of two or three floats; a third that it does not take is 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum DistributionFunction {
+    /// Euler's beta function.
+    Beta,
+    /// The probability of the first argument or less; the others are parameters.
+    Cdf(DistributionFamily),
+    /// The least value of which that is the first argument or more.
+    Quantile(DistributionFamily),
+}
+
+impl DistributionFunction {
+    /// Returns how many arguments the function takes.
+    pub fn arguments(self) -> usize {
+        use DistributionFamily::{Beta, Binomial};
+        2 + usize::from(matches!(self, Self::Cdf(Beta | Binomial) | Self::Quantile(Beta | Binomial)))
+    }
+
+    /// Whether its values are ints.
+    pub fn gives_counts(self) -> bool {
+        matches!(self, Self::Quantile(DistributionFamily::Poisson | DistributionFamily::Binomial))
+    }
+
+    /// What a call costs; none where it has no value.
+    pub fn units(self, [x, a, b]: [f64; 3]) -> Option<u64> {
+        let size = match self {
+            Self::Beta => [x, a].iter().all(|shape| (1e-100..=1e100).contains(shape)).then_some(0.0),
+            Self::Cdf(family) => family.size(a, b).filter(|_| !x.is_nan()),
+            Self::Quantile(DistributionFamily::Poisson) if x == 1.0 => None,
+            Self::Quantile(family) => family.size(a, b).filter(|_| (0.0..=1.0).contains(&x)),
+        };
+        size.map(|size| (CALL_UNITS + UNITS_A_ROOT * size.sqrt()) as u64)
+    }
+
+    /// The arguments for which it has a value, for messages.
+    pub fn domain(self) -> String {
+        let (first, family) = match self {
+            Self::Beta => return "numbers from 1e-100 to 1e100".into(),
+            Self::Cdf(family) => ("a number", family),
+            Self::Quantile(family @ DistributionFamily::Poisson) => ("a probability below 1", family),
+            Self::Quantile(family) => ("a probability", family),
+        };
+        let parameters = match family {
+            DistributionFamily::Beta => "two shapes from 0.05 to 1e9",
+            DistributionFamily::Gamma => "a shape from 0.05 to 1e9",
+            DistributionFamily::Student => "0.1 to 2e9 degrees of freedom",
+            DistributionFamily::Poisson => "a mean from 0 to 1e6",
+            DistributionFamily::Binomial => "up to 1e12 whole trials with a probability, of a variance up to 1e6",
+        };
+        format!("{first} and {parameters}")
+    }
+
+    /// Its value, for arguments that have [`Self::units`].
+    pub fn of(self, [x, a, b]: [f64; 3]) -> f64 {
+        match self {
+            Self::Beta => exp(LogOdds::beta(x, a).ln_beta()),
+            Self::Cdf(family) => family.cdf(x, a, b).clamp(0.0, 1.0),
+            Self::Quantile(family) => family.quantile(x, a, b),
+        }
+    }
+}
+
+impl DistributionFamily {
+    /// The lesser shape of the beta distribution behind it, about; none for parameters that it does not take.
+    fn size(self, a: f64, b: f64) -> Option<f64> {
+        let variance = |variance: f64| (0.0..=COUNT_VARIANCE_MAX).contains(&variance).then_some(variance);
+        match self {
+            Self::Beta => (is_shape(&a) && is_shape(&b)).then_some(a.min(b)),
+            Self::Gamma => is_shape(&a).then_some(a),
+            Self::Student => is_shape(&(a / 2.0)).then_some(0.5),
+            Self::Poisson => variance(a),
+            Self::Binomial => {
+                let is_valid = (0.0..=TRIALS_MAX as f64).contains(&a) && a.fract() == 0.0 && (0.0..=1.0).contains(&b);
+                variance(a * b * (1.0 - b)).filter(|_| is_valid)
+            }
+        }
+    }
+
+    fn cdf(self, x: f64, a: f64, b: f64) -> f64 {
+        let of_beta = |x: f64, a: f64, b: f64| LogOdds::beta(a, b).tails(ln(x / (1.0 - x) * (b / a)));
+        let count = x.floor();
+        match self {
+            Self::Student => {
+                // The square of the variable is the odds of a beta variable, over those of its shapes.
+                let beyond = LogOdds::beta(0.5, a / 2.0).tails(2.0 * ln(x.abs()))[1] / 2.0;
+                if x < 0.0 { beyond } else { 1.0 - beyond }
+            }
+            _ if x < 0.0 => 0.0,
+            Self::Beta => of_beta(x.min(1.0), a, b)[0],
+            // So far out, the beta variable that stands for it is none any more.
+            Self::Gamma if x > a * SHAPE_MAX => 1.0,
+            Self::Gamma => LogOdds::gamma(a).tails(ln(x / a))[0],
+            Self::Poisson if count >= SHAPE_MAX => 1.0,
+            Self::Poisson => LogOdds::gamma(count + 1.0).tails(ln(a / (count + 1.0)))[1],
+            Self::Binomial if count >= a => 1.0,
+            Self::Binomial => of_beta(b, count + 1.0, a - count)[1],
+        }
+    }
+
+    fn quantile(self, p: f64, a: f64, b: f64) -> f64 {
+        match self {
+            Self::Beta => 1.0 / (1.0 + b / a * exp(-log_odds(LogOdds::beta(a, b), p, 1.0 - p))),
+            Self::Gamma => a * exp(log_odds(LogOdds::gamma(a), p, 1.0 - p)),
+            Self::Student => {
+                let beyond = 2.0 * p.min(1.0 - p);
+                exp(log_odds(LogOdds::beta(0.5, a / 2.0), 1.0 - beyond, beyond) / 2.0).copysign(p - 0.5)
+            }
+            _ if p == 0.0 => 0.0,
+            Self::Binomial if p == 1.0 => a * b.ceil(),
+            Self::Poisson => least_count(a + a.sqrt() * normal::quantile(p), |count| self.cdf(count, a, b) < p),
+            Self::Binomial => {
+                let guess = a * b + (a * b * (1.0 - b)).sqrt() * normal::quantile(p);
+                least_count(guess, |count| self.cdf(count, a, b) < p)
+            }
+        }
+    }
+}
+
+/// The quantile with these probabilities on its sides, found from the lesser one, which has more digits.
+fn log_odds(law: LogOdds, below: f64, above: f64) -> f64 {
+    let tail = below.min(above);
+    if tail == 0.0 { f64::INFINITY.copysign(below - above) } else { law.quantile(tail, above < below) }
+}
+
+/// The least whole number that is not too low, by steps that double from a guess, and then by bisection.
+fn least_count(guess: f64, is_low: impl Fn(f64) -> bool) -> f64 {
+    let mut near = guess.round().max(0.0);
+    let goes_up = is_low(near);
+    let mut step = if goes_up { 1.0 } else { -1.0 };
+    while is_low(near + step) == goes_up {
+        (near, step) = (near + step, 2.0 * step);
+    }
+    let (mut low, mut high) = (near.min(near + step), near.max(near + step));
+    while high - low > 1.0 {
+        let middle = ((low + high) / 2.0).floor();
+        *(if is_low(middle) { &mut low } else { &mut high }) = middle;
+    }
+    high
+}

@@ -1,0 +1,289 @@
+//! The quantile function of the normal distribution.
+//!
+//! Wichura's algorithm AS 241 (1988), routine PPND16: ratios of polynomials, good to about 1e-16 of the result. In the
+//! middle 85 % it takes no function at all; in the tails a square root, which IEEE 754 defines exactly, and a logarithm
+//! from `libm`, which is the same code on every machine.
+
+// The digits are those published, though a float keeps fewer.
+#![allow(clippy::excessive_precision)]
+
+use super::log::ln;
+use super::parts::polynomial;
+use multiversion::multiversion;
+
+/// Numerator and denominator for |u - 1/2| <= 0.425, highest power first.
+const MIDDLE: [[f64; 8]; 2] = [
+    [
+        2_509.080_928_730_122_672_7,
+        33_430.575_583_588_128_105,
+        67_265.770_927_008_700_853,
+        45_921.953_931_549_871_457,
+        13_731.693_765_509_461_125,
+        1_971.590_950_306_551_442_7,
+        133.141_667_891_784_377_45,
+        3.387_132_872_796_366_608,
+    ],
+    [
+        5_226.495_278_852_854_561,
+        28_729.085_735_721_942_674,
+        39_307.895_800_092_710_61,
+        21_213.794_301_586_595_867,
+        5_394.196_021_424_751_107_7,
+        687.187_007_492_057_908_3,
+        42.313_330_701_600_911_252,
+        1.0,
+    ],
+];
+/// For tails down to exp(-25).
+const TAIL: [[f64; 8]; 2] = [
+    [
+        7.745_450_142_783_414_076_4e-4,
+        0.022_723_844_989_269_184_583_3,
+        0.241_780_725_177_450_611_77,
+        1.270_458_252_452_368_382_58,
+        3.647_848_324_763_204_605_04,
+        5.769_497_221_460_691_405_5,
+        4.630_337_846_156_545_295_9,
+        1.423_437_110_749_683_577_34,
+    ],
+    [
+        1.050_750_071_644_416_843_24e-9,
+        5.475_938_084_995_344_946e-4,
+        0.015_198_666_563_616_457_196_6,
+        0.148_103_976_427_480_074_59,
+        0.689_767_334_985_100_004_55,
+        1.676_384_830_183_803_849_4,
+        2.053_191_626_637_758_821_87,
+        1.0,
+    ],
+];
+/// For tails beyond.
+const FAR_TAIL: [[f64; 8]; 2] = [
+    [
+        2.010_334_399_292_288_132_65e-7,
+        2.711_555_568_743_487_578_15e-5,
+        1.242_660_947_388_078_438_6e-3,
+        0.026_532_189_526_576_123_093,
+        0.296_560_571_828_504_891_23,
+        1.784_826_539_917_291_335_8,
+        5.463_784_911_164_114_369_9,
+        6.657_904_643_501_103_777_2,
+    ],
+    [
+        2.044_263_103_389_939_785_64e-15,
+        1.421_511_758_316_445_888_7e-7,
+        1.846_318_317_510_054_681_8e-5,
+        7.868_691_311_456_132_591e-4,
+        0.014_875_361_290_850_614_852_5,
+        0.136_929_880_922_735_805_31,
+        0.599_832_206_555_887_937_69,
+        1.0,
+    ],
+];
+
+/// How far from 1/2 the middle goes.
+const MIDDLE_MAX: f64 = 0.425;
+
+/// The z with probability `u` below it, for 0 < u < 1.
+pub(crate) fn quantile(u: f64) -> f64 {
+    let q = u - 0.5;
+    if q.abs() <= MIDDLE_MAX {
+        return middle(q);
+    }
+    let tail = if q < 0.0 { u } else { 1.0 - u };
+    let r = (-libm::log(tail)).sqrt();
+    let z = if r <= 5.0 { ratio(&TAIL, r - 1.6) } else { ratio(&FAR_TAIL, r - 5.0) };
+    if q < 0.0 { -z } else { z }
+}
+
+#[inline(always)]
+fn middle(q: f64) -> f64 {
+    q * ratio(&MIDDLE, 0.180_625 - q * q)
+}
+
+/// A probability between 0 and 1.
+pub trait Probability: Copy {
+    /// What it has above 1/2.
+    fn above_half(self) -> f64;
+
+    /// It, or what it has below 1: whichever is less.
+    #[inline(always)]
+    fn tail(self) -> f64 {
+        0.5 - self.above_half().abs()
+    }
+}
+
+/// The upper 52 bits of a random word, in the middle of their step.
+impl Probability for u64 {
+    #[inline(always)]
+    fn above_half(self) -> f64 {
+        // As the fraction of a float from 1 to 2: only the widest vectors convert ints. Nothing is rounded.
+        (f64::from_bits(1.0_f64.to_bits() | self >> 12) - 1.5) + STEP / 2.0
+    }
+}
+
+/// 2^-52.
+const STEP: f64 = 1.0 / 4_503_599_627_370_496.0;
+
+/// Writes the values of a normal distribution that have these probabilities below them.
+///
+/// Within 1e-11 of [`quantile`], as a part of it, and several times as fast: a wider middle takes 96 % of all
+/// probabilities, and what is left is computed together.
+pub fn quantiles<P: Probability>(probabilities: &[P], out: &mut [f64], mean: f64, sd: f64) {
+    let (mut places, mut tails) = ([0; PIECE], [0.0; PIECE]);
+    for (probabilities, out) in probabilities.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
+        wide_middles(probabilities, out, mean, sd);
+        let places = tail_places(probabilities, &mut places);
+        let probability = |place: &u16| probabilities[usize::from(*place)];
+        for (tail, place) in tails.iter_mut().zip(places) {
+            *tail = probability(place).tail();
+        }
+        // Whole vectors: what stands beyond the tails is not looked at.
+        near_tails(&mut tails[..places.len().next_multiple_of(LANES)]);
+        for (z, place) in tails.iter().zip(places) {
+            let probability = probability(place);
+            let below = if probability.tail() > FAR_TAIL_MAX { *z } else { quantile(probability.tail()) };
+            let z = if probability.above_half() < 0.0 { below } else { -below };
+            out[usize::from(*place)] = mean + sd * z;
+        }
+    }
+}
+
+/// Values that are made together.
+const PIECE: usize = 512;
+/// Floats of the widest vectors.
+const LANES: usize = 8;
+/// How far from 1/2 the middle of [`quantiles`] goes.
+const WIDE_MAX: f64 = 0.48;
+/// Numerator and denominator of z / q by [`WIDE_MAX`]^2 - q^2, lowest power first: a rational least-squares fit on
+/// Chebyshev's nodes, to 2.01e-12.
+const WIDE: [[f64; 8]; 2] = [
+    [
+        2.737_271_028_336_653e-6,
+        3.082_939_814_223_646e-4,
+        0.012_370_832_809_534_587,
+        0.217_193_801_792_975_12,
+        1.673_626_710_698_485_5,
+        5.086_176_923_088_415_5,
+        4.681_778_786_267_273,
+        0.581_199_873_608_324_7,
+    ],
+    [
+        6.397_520_586_876_642e-7,
+        7.736_748_995_627_29e-5,
+        3.403_101_206_856_304e-3,
+        0.067_511_100_899_130_77,
+        0.615_677_095_778_174_3,
+        2.391_317_283_143_05,
+        3.279_925_653_481_585_7,
+        1.0,
+    ],
+];
+
+/// Treats every probability as one of the middle.
+#[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
+fn wide_middles<P: Probability>(probabilities: &[P], out: &mut [f64], mean: f64, sd: f64) {
+    for (value, probability) in out.iter_mut().zip(probabilities) {
+        let q = probability.above_half();
+        let x = WIDE_MAX * WIDE_MAX - q * q;
+        *value = mean + sd * (q * (polynomial(x, &WIDE[0]) / polynomial(x, &WIDE[1])));
+    }
+}
+
+/// The places of probabilities outside the wide middle.
+fn tail_places<'a, P: Probability>(probabilities: &[P], places: &'a mut [u16; PIECE]) -> &'a [u16] {
+    let mut marks = [0; PIECE];
+    mark_tails(probabilities, &mut marks);
+    let mut count = 0;
+    for (first, marks) in (0..).step_by(8).zip(marks.as_chunks::<8>().0) {
+        let mut marks = u64::from_le_bytes(*marks);
+        // The first of eight is written without a branch, which no machine could predict.
+        loop {
+            places[count] = first + (marks.trailing_zeros() / 8) as u16;
+            count += usize::from(marks != 0);
+            marks &= marks.wrapping_sub(1);
+            if marks == 0 {
+                break;
+            }
+        }
+    }
+    &places[..count]
+}
+
+#[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
+fn mark_tails<P: Probability>(probabilities: &[P], marks: &mut [u8; PIECE]) {
+    for (mark, probability) in marks.iter_mut().zip(probabilities) {
+        *mark = u8::from(probability.above_half().abs() > WIDE_MAX);
+    }
+}
+
+/// A little above exp(-25), where [`FAR_TAIL`] begins.
+const FAR_TAIL_MAX: f64 = 1.4e-11;
+
+/// Makes probabilities below the wide middle standard normal values, as if none were far out.
+#[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
+fn near_tails(values: &mut [f64]) {
+    for value in values {
+        *value = -ratio(&TAIL, (-ln(*value)).sqrt() - 1.6);
+    }
+}
+
+#[inline(always)]
+fn ratio([numerator, denominator]: &[[f64; 8]; 2], x: f64) -> f64 {
+    let horner = |[highest, others @ ..]: &[f64; 8]| others.iter().fold(*highest, |sum, c| sum * x + c);
+    horner(numerator) / horner(denominator)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Probability, quantile};
+
+    /// Probability below z, by the complementary error function.
+    fn below(z: f64) -> f64 {
+        libm::erfc(-z / std::f64::consts::SQRT_2) / 2.0
+    }
+
+    #[test]
+    fn quantile_inverts_the_distribution() {
+        let mut z = -8.2;
+        while z <= 8.2 {
+            // Above 0 the probability is near 1 and has lost its digits: use the symmetry.
+            let found = if z <= 0.0 { quantile(below(z)) } else { -quantile(below(-z)) };
+            assert!((found - z).abs() <= 2e-14 * f64::max(1.0, z.abs()), "{z} came back as {found}");
+            z += 0.013;
+        }
+    }
+
+    #[test]
+    fn many_at_once_are_what_one_by_one_is_to_11_digits() {
+        let ends = (0..52).flat_map(|bit| [1 << 12 << bit, !(1 << 12 << bit)]);
+        let words: Vec<u64> = (0..50_000).map(|i| i << 48).chain(ends).collect();
+        let mut found = vec![0.0; words.len()];
+        super::quantiles(&words, &mut found, 0.0, 1.0);
+        for (z, word) in found.iter().zip(&words) {
+            let expected = quantile(0.5 + word.above_half());
+            assert!((z - expected).abs() <= 1e-11 * expected.abs(), "{z} and not {expected}");
+        }
+        // What stands beside a value changes nothing.
+        let mut alone = vec![0.0; words.len()];
+        words.chunks(7).zip(alone.chunks_mut(7)).for_each(|(of, out)| super::quantiles(of, out, 0.0, 1.0));
+        assert_eq!(found, alone);
+    }
+
+    #[test]
+    fn words_are_the_middles_of_their_steps() {
+        let step = 0.5_f64.powi(52);
+        for (word, u) in [(0, step / 2.0), (u64::MAX, 1.0 - step / 2.0), (3 << 62 | 0xfff, 0.75 + step / 2.0)] {
+            assert_eq!(0.5 + word.above_half(), u);
+        }
+    }
+
+    #[test]
+    fn tails_mirror_each_other() {
+        for k in [1_u64, 2, 1000, 1 << 40, (1 << 51) - 1] {
+            let u = k as f64 / (1_u64 << 52) as f64;
+            assert_eq!(quantile(u), -quantile(1.0 - u));
+        }
+        assert_eq!(quantile(0.5), 0.0);
+    }
+}

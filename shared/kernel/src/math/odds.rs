@@ -1,0 +1,259 @@
+//! The beta and gamma distributions: their tails, and their quantiles.
+//!
+//! A beta variable x of shapes a and b is looked at as the logarithm of its odds, d = ln(x / (1 - x)) - ln(a / b). There
+//! the density is log-concave for all shapes, and so is each tail: Newton's method on the logarithm of a tail finds a
+//! quantile from wherever it begins. The larger b is, the closer b x / (1 - x) comes to a gamma variable of shape a; with
+//! [`GAMMA`] for b no float differs, so that one code serves both.
+//!
+//! Tails come from the continued fraction of DiDonato and Morris (1992).
+
+use super::exp::exp;
+use super::hyperbolic::expm1;
+use super::log::{ln, log1p};
+use super::normal;
+use super::special::ln_gamma;
+
+/// The second shape of a gamma variable.
+const GAMMA: f64 = 1.267_650_600_228_229_4e30;
+/// ln(2 pi) / 2.
+const HALF_LN_TAU: f64 = 0.918_938_533_204_672_7;
+/// From here on Stirling's series is as exact as a float.
+const STIRLING_MIN: f64 = 16.0;
+/// Where the continued fraction ends: no term changes the last bit any more.
+const FRACTION_END: f64 = 2.5e-16;
+/// Terms and steps are bounded, though no shapes are known that need as many.
+const TERMS_MAX: u32 = 100_000;
+const STEPS_MAX: u32 = 200;
+/// Newton's method squares its error: after a step as small as this, in lengths over which the tail changes, it is done.
+const LAST_STEP: f64 = 1e-8;
+/// A distance at which both tails are powers, whatever the shapes.
+const FAR: f64 = 100.0;
+/// Shapes below this have no bell, so that the normal distribution is no good place to begin from.
+const BELL_MIN: f64 = 0.5;
+
+/// The distribution of the logarithm of odds, less that of a / b.
+#[derive(Clone, Copy, Debug)]
+pub struct LogOdds {
+    a: f64,
+    b: f64,
+    /// a / (a + b) and b / (a + b).
+    x: f64,
+    y: f64,
+    /// The logarithm of the density at 0.
+    top: f64,
+}
+
+impl LogOdds {
+    /// Of a beta variable.
+    pub fn beta(a: f64, b: f64) -> Self {
+        let n = a + b;
+        let (x, y) = (a / n, b / n);
+        let top = 0.5 * ln(a * y) - HALF_LN_TAU - stirling_rest(a) - stirling_rest(b) + stirling_rest(n);
+        Self { a, b, x, y, top }
+    }
+
+    /// Of a gamma variable over its shape.
+    pub fn gamma(shape: f64) -> Self {
+        Self::beta(shape, GAMMA)
+    }
+
+    /// The logarithm of the beta function of its shapes.
+    pub(super) fn ln_beta(self) -> f64 {
+        -self.a * log1p(self.b / self.a) - self.b * log1p(self.a / self.b) - self.top
+    }
+
+    /// With both sides exchanged.
+    fn mirrored(self) -> Self {
+        Self { a: self.b, b: self.a, x: self.y, y: self.x, top: self.top }
+    }
+
+    /// The form of the lesser shape loses no digits where the other shape is huge; far out, only one form stays finite.
+    fn ln_density(self, d: f64) -> f64 {
+        let n = self.a + self.b;
+        let by_a = if d.abs() < FAR { self.a <= self.b } else { d < 0.0 };
+        if by_a {
+            self.a * d - n * log1p(self.x * expm1(d)) + self.top
+        } else {
+            -self.b * d - n * log1p(self.y * expm1(-d)) + self.top
+        }
+    }
+
+    /// The probability to be below `d`, or above it, by the density there.
+    fn tail_by_density(self, d: f64, above: bool) -> f64 {
+        if d > 0.0 {
+            return self.mirrored().tail_by_density(-d, !above);
+        }
+        let e = expm1(d);
+        let scale = 1.0 / (1.0 + self.x * e);
+        let (x, y) = (self.x * exp(d) * scale, self.y * scale);
+        let left = -self.a * self.y * e * scale;
+        // The fraction of one tail converges here; the other tail is the rest. The lesser shape tells which, as above.
+        let n = self.a + self.b + 2.0;
+        let is_left = if self.a <= self.b { x * n < self.a + 1.0 } else { y * n > self.b + 1.0 };
+        let tail = if is_left { fraction(self.a, self.b, x, left) } else { fraction(self.b, self.a, y, -left) };
+        if is_left == above {
+            let density = exp(self.ln_density(d));
+            return (1.0 - density * tail) / density;
+        }
+        tail
+    }
+
+    /// The probabilities to be below `d` and above it.
+    pub fn tails(self, d: f64) -> [f64; 2] {
+        let density = exp(self.ln_density(d));
+        if density > 0.0 {
+            [false, true].map(|above| density * self.tail_by_density(d, above))
+        } else if d < 0.0 {
+            [0.0, 1.0]
+        } else {
+            [1.0, 0.0]
+        }
+    }
+
+    /// The d with probability `p` below it.
+    fn lower_quantile(self, p: f64) -> f64 {
+        let ln_p = ln(p);
+        let mut d = if self.a < BELL_MIN {
+            // As if the density were a power up to there.
+            (ln_p - self.top + ln(self.a)) / self.a
+        } else if self.b < BELL_MIN || self.a == GAMMA {
+            -log1p((-2.0 * ln_p / self.b).sqrt() - ln_p / self.b)
+        } else {
+            normal::quantile(p) * (1.0 / self.a + 1.0 / self.b).sqrt()
+        };
+        for _ in 0..STEPS_MAX {
+            let length = self.tail_by_density(d, false);
+            let step = (self.ln_density(d) + ln(length) - ln_p) * length;
+            d -= step;
+            if step.is_nan() || step.abs() <= LAST_STEP * length.min(1.0) {
+                break;
+            }
+        }
+        d
+    }
+
+    /// The d with probability `p` below it, or above it.
+    pub fn quantile(self, p: f64, above: bool) -> f64 {
+        if above { -self.mirrored().lower_quantile(p) } else { self.lower_quantile(p) }
+    }
+}
+
+/// The beta variable's lower tail at `x` by the density of its logarithmic odds; `left` is a - (a + b) x.
+fn fraction(a: f64, b: f64, x: f64, left: f64) -> f64 {
+    let mut value = a * (left + 1.0) / (a + 1.0);
+    // It is a divisor below, and 0 where the tails meet. Any number that is too small to count will do (Lentz).
+    if value == 0.0 {
+        value = 1e-150;
+    }
+    let (mut c, mut d) = (value, 0.0);
+    let mut k = 1.0;
+    for _ in 0..TERMS_MAX {
+        let by = 1.0 / (a + 2.0 * k - 1.0);
+        let rest = (b - k) * x * k * by;
+        let numerator = (a + k - 1.0) * by * ((a + b + k - 1.0) * x) * rest;
+        let term = k + rest + (a + k) * (left + 1.0 + k * (2.0 - x)) / (a + 2.0 * k + 1.0);
+        d = 1.0 / (term + numerator * d);
+        c = term + numerator / c;
+        let factor = c * d;
+        value *= factor;
+        if (factor - 1.0).abs() <= FRACTION_END {
+            break;
+        }
+        k += 1.0;
+    }
+    1.0 / value
+}
+
+/// ln gamma(z) - (z - 1/2) ln z + z - ln(2 pi) / 2.
+fn stirling_rest(z: f64) -> f64 {
+    if z < STIRLING_MIN {
+        return ln_gamma(z) - ((z - 0.5) * ln(z) - z + HALF_LN_TAU);
+    }
+    let w = 1.0 / (z * z);
+    let series = [1.0 / 12.0, -1.0 / 360.0, 1.0 / 1260.0, -1.0 / 1680.0, 1.0 / 1188.0, -691.0 / 360_360.0];
+    series.iter().rev().fold(0.0, |sum, term| sum * w + term) / z
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{GAMMA, LogOdds, exp, ln};
+
+    /// Tails of gamma variables from `mpmath`, which are the less likely ones: shape, value by the shape, probability,
+    /// whether it is the one above.
+    const GAMMA_TAILS: [(f64, f64, f64, bool); 19] = [
+        (0.01, 0.001, 0.103_663_201_732_802_8, true),
+        (0.01, 0.95, 0.040_140_314_977_568_89, true),
+        (0.01, 5.0, 0.024_452_116_006_979_75, true),
+        (0.5, 0.001, 0.025_227_120_630_039_61, false),
+        (0.5, 0.3, 0.416_117_579_229_634_8, false),
+        (0.5, 0.95, 0.329_719_297_312_679, true),
+        (0.5, 5.0, 0.025_347_318_677_468_264, true),
+        (1.0, 0.001, 0.000_999_500_166_625_008_3, false),
+        (1.0, 1.3, 0.272_531_793_034_012_6, true),
+        (3.7, 0.001, 6.496_445_702_336_899e-11, false),
+        (3.7, 0.95, 0.469_252_449_328_568_25, true),
+        (3.7, 5.0, 6.778_229_106_117_211e-6, true),
+        (120.0, 0.3, 2.812_183_104_131_370_6e-28, false),
+        (120.0, 0.95, 0.299_248_425_298_533_9, false),
+        (120.0, 1.004, 0.470_431_786_671_401_3, true),
+        (120.0, 1.3, 0.001_202_032_011_139_589_4, true),
+        (120.0, 5.0, 2.359_831_823_578_569_7e-127, true),
+        (250_000.0, 0.95, 6.090_575_474_285_54e-143, false),
+        (250_000.0, 1.004, 0.022_858_005_736_215_31, true),
+    ];
+
+    #[test]
+    fn gamma_quantiles_are_those_of_the_reference() {
+        for (shape, value, p, above) in GAMMA_TAILS {
+            let d = LogOdds::gamma(shape).quantile(p, above);
+            let error = (d - ln(value)).abs();
+            assert!(error < 1e-12, "{shape} {value}: {} is off by {error:e}", exp(d));
+        }
+    }
+
+    /// The tail of x^a for b = 1, of the arc sine for 1/2 and 1/2, and of the polynomial for 2 and 3.
+    #[test]
+    fn beta_quantiles_are_those_of_known_distributions() {
+        let value = |a: f64, b: f64, p: f64, above: bool| {
+            let odds = a / b * exp(LogOdds::beta(a, b).quantile(p, above));
+            1.0 / (1.0 + 1.0 / odds)
+        };
+        for p in [1e-14, 1e-5, 0.01, 0.3, 0.4999] {
+            for a in [0.001, 0.3, 1.0, 7.0, 1e4] {
+                let (found, known) = (value(a, 1.0, p, false), exp(ln(p) / a));
+                assert!((found - known).abs() <= 1e-12 * known, "{a} {p}: {found} and not {known}");
+                let (found, known) = (value(1.0, a, p, true), 1.0 - known);
+                assert!((found - known).abs() <= 1e-12, "{a} {p}: {found} and not {known}");
+            }
+            let (found, known) = (value(0.5, 0.5, p, false), (std::f64::consts::FRAC_PI_2 * p).sin().powi(2));
+            assert!((found - known).abs() <= 1e-13 * known, "{p}: {found} and not {known}");
+            let x = value(2.0, 3.0, p, false);
+            let again = x * x * (6.0 - 8.0 * x + 3.0 * x * x);
+            assert!((again - p).abs() <= 1e-13 * p, "{p}: {again}");
+        }
+    }
+
+    #[test]
+    fn few_steps_find_any_quantile() {
+        for a in [1e-3, 0.02, 0.4, 0.6, 1.0, 3.0, 50.0, 1e3, 1e6, 1e9] {
+            for b in [1e-3, 0.02, 0.4, 0.6, 1.0, 3.0, 50.0, 1e3, 1e6, 1e9, GAMMA] {
+                let law = LogOdds::beta(a, b);
+                let mut last = f64::NEG_INFINITY;
+                for (p, above) in [
+                    (1e-300, false),
+                    (1e-16, false),
+                    (1e-3, false),
+                    (0.49, false),
+                    (0.49, true),
+                    (1e-3, true),
+                    (1e-16, true),
+                    (1e-300, true),
+                ] {
+                    let d = law.quantile(p, above);
+                    assert!(d > last && d.is_finite(), "{a} {b} {p} {above}: {d} after {last}");
+                    last = d;
+                }
+            }
+        }
+    }
+}

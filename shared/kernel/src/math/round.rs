@@ -1,0 +1,142 @@
+//! Rounding to decimal places, and division that rounds down.
+
+use super::parts::{Pair, select, settle};
+
+/// Most decimal places before or after the point: the powers of ten up to this one are exact.
+pub const PLACES_MAX: i64 = 22;
+const POWERS_OF_TEN: [f64; PLACES_MAX as usize + 1] = [
+    1.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20,
+    1e21, 1e22,
+];
+/// 2^52: floats from there on are whole numbers.
+const INTEGERS: f64 = 4_503_599_627_370_496.0;
+/// 2^25: [`Pair::product`] of a whole number up to it is exact.
+const QUOTIENT_MAX: f64 = 33_554_432.0;
+
+/// `x` rounded to `places` after the point, or before it where that is negative. A float stands for the shortest decimal
+/// number that reads as it, so 2.675 becomes 2.68 though the float is a little less: it is a half if the decimal number
+/// of the half reads as `x`.
+#[inline(always)]
+fn to_places(x: f64, places: f64, at_half: impl Fn(f64) -> bool) -> f64 {
+    // A NaN becomes 0 here.
+    let power = POWERS_OF_TEN[(places.abs() as usize).min(PLACES_MAX as usize)];
+    let after = places >= 0.0;
+    let times = |value: f64, after: bool| if after { value * power } else { value / power };
+    let size = x.abs();
+    let units = times(size, after);
+    let whole = units.floor();
+    let half = times(whole + 0.5, !after);
+    let up = size > half || (size == half && at_half(whole));
+    let rounded = times(whole + select(up, 1.0, 0.0), !after);
+    // Larger numbers have no digits there, and infinite and NaN ones none at all.
+    settle(select(units < INTEGERS, rounded, size).copysign(x))
+}
+
+#[inline(always)]
+pub(super) fn half_away(x: f64, places: f64) -> f64 {
+    select(places.is_nan(), f64::NAN, to_places(x, places, |_| true))
+}
+
+#[inline(always)]
+pub(super) fn half_even(x: f64, places: f64) -> f64 {
+    select(places.is_nan(), f64::NAN, to_places(x, places, |whole| (whole * 0.5).floor() != whole * 0.5))
+}
+
+/// Whether [`near_remainder`] takes them: the quotient is small, and no part of a product is too large or too small.
+#[inline(always)]
+pub(super) fn are_near(x: f64, y: f64) -> bool {
+    (y.abs() > 1e-100) & (y.abs() < 1e100) & (x.abs() < y.abs() * QUOTIENT_MAX)
+}
+
+/// `x % y` without a loop. The rounded quotient is right or 1 too large, and what its exact product leaves of `x` is a float.
+#[inline(always)]
+pub(super) fn near_remainder(x: f64, y: f64) -> f64 {
+    let taken = Pair::product((x / y).abs().floor(), y.abs());
+    let rest = (x.abs() - taken.hi) - taken.lo;
+    select(rest < 0.0, rest + y.abs(), rest).copysign(x)
+}
+
+/// The remainder with the sign of `x`, which is `rest`.
+#[inline(always)]
+pub(super) fn remainder(_x: f64, _y: f64, rest: f64) -> f64 {
+    settle(rest)
+}
+
+/// The remainder with the sign of `y`.
+#[inline(always)]
+pub(super) fn modulo(_x: f64, y: f64, rest: f64) -> f64 {
+    let rest = if rest == 0.0 { rest.copysign(y) } else { rest };
+    settle(if rest * y.signum() < 0.0 { rest + y } else { rest })
+}
+
+/// The greatest whole number not above x / y, found from the exact remainder.
+#[inline(always)]
+pub(super) fn floor_div(x: f64, y: f64, rest: f64) -> f64 {
+    let quotient = x / y;
+    if !quotient.is_finite() {
+        return settle(quotient.floor());
+    }
+    if y.is_infinite() {
+        return if x * y.signum() < 0.0 { -1.0 } else { quotient };
+    }
+    let whole = ((x - modulo(x, y, rest)) / y).round();
+    settle(if whole == 0.0 { whole.copysign(quotient) } else { whole })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{PLACES_MAX, half_away, half_even};
+    use proptest::prelude::{any, prop_assert_eq, proptest};
+
+    /// `x` rounded as the decimal number that it prints as, digit by digit.
+    fn rounded_as_text(x: f64, places: i64, even: bool) -> f64 {
+        let text = format!("{:e}", x.abs());
+        let (digits, exponent) = text.split_once('e').expect("an exponent");
+        let digits: Vec<u64> = digits.bytes().filter(u8::is_ascii_digit).map(|digit| u64::from(digit - b'0')).collect();
+        // Digits that stay, counted from the first.
+        let kept = exponent.parse::<i64>().expect("a whole exponent") + 1 + places;
+        let kept = match usize::try_from(kept) {
+            Err(_) => return 0.0_f64.copysign(x),
+            Ok(kept) if kept >= digits.len() => return x,
+            Ok(kept) => kept,
+        };
+        let whole = digits[..kept].iter().fold(0, |whole, digit| whole * 10 + digit);
+        let is_half = digits[kept] == 5 && digits[kept + 1..].iter().all(|digit| *digit == 0);
+        let up = if is_half && even { whole % 2 == 1 } else { digits[kept] >= 5 };
+        let size: f64 = format!("{}e{}", whole + u64::from(up), -places).parse().expect("a number");
+        size.copysign(x)
+    }
+
+    proptest! {
+        #[test]
+        fn near_remainders_are_those_of_ieee_754(y in 0.5_f64..1.0, scale in -330..330, times in any::<u64>()) {
+            let y = y * 2_f64.powi(scale);
+            for multiple in (11..64).map(|shift| (times >> shift) as f64 * y) {
+                for x in [multiple, multiple.next_down(), -multiple.next_up(), multiple * 0.7, -0.0] {
+                    let found = if super::are_near(x, y) { super::near_remainder(x, -y) } else { x % y };
+                    prop_assert_eq!(found.to_bits(), (x % y).to_bits(), "{} % {}", x, y);
+                }
+            }
+        }
+
+        #[test]
+        fn rounding_is_that_of_the_decimal_number(cents in -10_000_000_i64..10_000_000, wide in any::<f64>(), places in -6_i64..=12) {
+            let wide = wide % 1e9;
+            for x in [cents as f64 / 1000.0, cents as f64 / 64.0, cents as f64, wide] {
+                let scaled = x.abs() * 10_f64.powi(places as i32);
+                // Beyond 15 digits several decimal numbers read as one float.
+                if scaled < 1e15 {
+                    prop_assert_eq!(half_away(x, places as f64).to_bits(), rounded_as_text(x, places, false).to_bits(), "{} to {}", x, places);
+                    prop_assert_eq!(half_even(x, places as f64).to_bits(), rounded_as_text(x, places, true).to_bits(), "{} to {}", x, places);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn numbers_without_such_digits_stay() {
+        for x in [1e300, -4_503_599_627_370_497.0, f64::INFINITY, 0.1, -0.0] {
+            assert_eq!(half_away(x, PLACES_MAX as f64).to_bits(), x.to_bits(), "{x}");
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! The memory that the runs of one process share.
+//!
+//! A run charges bytes before it allocates them: decoded pages, indexes of lookups, texts of a block, rendered rows. If
+//! other runs have taken the budget, it starts again when they have ended, and runs alone. If it does not fit even then, its
+//! job fails.
+
+use crate::budget::{ByteBudget, Charge, OverBudget};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::time::{Duration, Instant};
+
+/// How long a run that is alone waits until the master has fetched the outputs of earlier runs.
+const OUTPUTS_PATIENCE: Duration = Duration::from_secs(20);
+/// Time between two checks of them.
+const OUTPUTS_PERIOD: Duration = Duration::from_millis(10);
+
+/// What stays charged between runs, for as long as nobody else needs the memory.
+pub trait KeptMemory: std::fmt::Debug + Send + Sync {
+    /// Gives back what no run uses.
+    fn release(&self);
+}
+
+/// A budget with the lock that gives all of it to one run.
+#[derive(Debug)]
+pub struct RunMemory {
+    budget: Arc<ByteBudget>,
+    /// Each run holds it for reading. A run that needs the whole budget holds it for writing.
+    runs: RwLock<()>,
+    /// Caches that are emptied when the budget is full.
+    kept: Mutex<Vec<Weak<dyn KeptMemory>>>,
+}
+
+impl RunMemory {
+    /// Runs that share this budget.
+    pub fn new(budget: Arc<ByteBudget>) -> Arc<Self> {
+        Arc::new(Self { budget, runs: RwLock::default(), kept: Mutex::default() })
+    }
+
+    /// The budget.
+    pub fn budget(&self) -> &Arc<ByteBudget> {
+        &self.budget
+    }
+
+    /// Takes bytes until the charge is dropped.
+    ///
+    /// # Errors
+    /// If there is no room even after the caches are emptied.
+    pub fn charge(&self, bytes: u64) -> Result<Charge, OverBudget> {
+        self.budget.charge(bytes).or_else(|_| {
+            self.drop_kept();
+            self.budget.charge(bytes)
+        })
+    }
+
+    /// Takes more bytes with an existing charge.
+    ///
+    /// # Errors
+    /// As [`Self::charge`].
+    pub fn grow(&self, charge: &mut Charge, more: u64) -> Result<(), OverBudget> {
+        charge.grow(more).or_else(|_| {
+            self.drop_kept();
+            charge.grow(more)
+        })
+    }
+
+    /// Grows or shrinks a charge to this many bytes.
+    pub fn resize(&self, charge: &mut Charge, bytes: u64) -> Result<(), OverBudget> {
+        charge.shrink_to(bytes);
+        self.grow(charge, bytes - charge.bytes())
+    }
+
+    /// Adds a cache that may be emptied when the budget is full.
+    pub fn keep(&self, cache: &Arc<impl KeptMemory + 'static>) {
+        let cache = Arc::downgrade(cache);
+        let cache: Weak<dyn KeptMemory> = cache;
+        let mut kept = self.lock_kept();
+        kept.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&cache));
+        kept.push(cache);
+    }
+
+    fn drop_kept(&self) {
+        for cache in self.lock_kept().iter().filter_map(Weak::upgrade) {
+            cache.release();
+        }
+    }
+
+    fn lock_kept(&self) -> MutexGuard<'_, Vec<Weak<dyn KeptMemory>>> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Begins a run that shares the budget with others.
+    pub fn enter(&self) -> RwLockReadGuard<'_, ()> {
+        self.runs.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Begins a run that has the budget for itself: waits until the others have ended, and then until their outputs are
+    /// fetched, unless `is_over`. Returns false beside the lock if outputs still take a part of the budget.
+    pub fn enter_alone(&self, is_over: impl Fn() -> bool) -> (RwLockWriteGuard<'_, ()>, bool) {
+        let alone = self.runs.write().unwrap_or_else(PoisonError::into_inner);
+        self.drop_kept();
+        let since = Instant::now();
+        while self.budget.used() > 0 && since.elapsed() < OUTPUTS_PATIENCE && !is_over() {
+            std::thread::sleep(OUTPUTS_PERIOD);
+        }
+        (alone, self.budget.used() == 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RunMemory;
+    use crate::budget::ByteBudget;
+    use std::sync::Barrier;
+    use std::time::{Duration, Instant};
+
+    #[test]
+    fn run_alone_waits_for_others_and_for_outputs_on_their_way() {
+        let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 100));
+        let output = memory.charge(60).expect("room");
+        let entered = Barrier::new(2);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let beside = memory.enter();
+                entered.wait();
+                drop(beside);
+                // The other has entered when nobody else can.
+                let deadline = Instant::now() + Duration::from_secs(30);
+                while memory.runs.try_read().is_ok() {
+                    assert!(Instant::now() < deadline, "nobody enters");
+                    std::thread::yield_now();
+                }
+                drop(output);
+            });
+            entered.wait();
+            let (_alone, has_all) = memory.enter_alone(|| false);
+            assert!(has_all && memory.charge(100).is_ok());
+        });
+        let _output = memory.charge(60).expect("room");
+        assert!(!memory.enter_alone(|| true).1, "its time is over");
+    }
+
+    #[test]
+    fn charge_is_resized_within_the_budget() {
+        let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 100));
+        let mut charge = memory.charge(40).expect("room");
+        memory.resize(&mut charge, 90).expect("room");
+        assert_eq!(memory.resize(&mut charge, 101).expect_err("full").wanted, 11);
+        memory.resize(&mut charge, 10).expect("room");
+        assert_eq!(memory.budget().used(), 10);
+    }
+}

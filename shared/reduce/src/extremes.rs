@@ -1,0 +1,346 @@
+//! Least and greatest values, with the row that has them.
+//!
+//! NaN wins over everything, -0 is below +0, an integer and a float compare as the real numbers that they are (integer
+//! 0 as +0), and among equals the lowest row wins. That is a total order of (value, row), so any grouping of the rows
+//! gives the same answer.
+
+use super::kernels;
+use super::lanes::Mask;
+use super::partial;
+use quipu_kernel::decimal;
+use quipu_kernel::math;
+use quipu_spec::decimal::Decimal;
+use quipu_spec::job::Scalar;
+use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Number {
+    Int(i64),
+    Float(f64),
+    Date(i64),
+    Timestamp(i64),
+    Decimal(Decimal),
+}
+
+impl Number {
+    /// Numbers come before dates, and those before timestamps, where a formula gives several of them.
+    fn rank(self) -> u8 {
+        match self {
+            Self::Int(_) | Self::Float(_) | Self::Decimal(_) => 0,
+            Self::Date(_) => 1,
+            Self::Timestamp(_) => 2,
+        }
+    }
+
+    fn is_nan(self) -> bool {
+        matches!(self, Self::Float(x) if x.is_nan())
+    }
+}
+
+/// Compares numbers of which none is NaN.
+fn compare(a: Number, b: Number) -> Ordering {
+    match (a, b) {
+        (Number::Int(a), Number::Int(b))
+        | (Number::Date(a), Number::Date(b))
+        | (Number::Timestamp(a), Number::Timestamp(b)) => a.cmp(&b),
+        (Number::Float(a), Number::Float(b)) => {
+            a.partial_cmp(&b).unwrap_or(Ordering::Equal).then(b.is_sign_negative().cmp(&a.is_sign_negative()))
+        }
+        (Number::Int(a), Number::Float(b)) => compare_int(a, b),
+        (Number::Float(a), Number::Int(b)) => compare_int(b, a).reverse(),
+        (Number::Decimal(a), Number::Decimal(b)) => decimal::order(a, b),
+        (Number::Decimal(a), Number::Int(b)) => decimal::order(a, Decimal::from(b)),
+        (Number::Decimal(a), Number::Float(b)) => {
+            let order = decimal::order_float(a, b).unwrap_or(Ordering::Equal);
+            order.then(b.is_sign_negative().cmp(&(a.units() < 0)))
+        }
+        (Number::Int(_) | Number::Float(_), Number::Decimal(_)) => compare(b, a).reverse(),
+        (a, b) => a.rank().cmp(&b.rank()),
+    }
+}
+
+fn compare_int(a: i64, b: f64) -> Ordering {
+    let order = math::order(a, b).unwrap_or(Ordering::Equal);
+    // Equal numbers have one sign, but for 0 and the -0 below it.
+    order.then(b.is_sign_negative().cmp(&(a < 0)))
+}
+
+/// Which end of the order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    Lowest,
+    Highest,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct Best {
+    value: Number,
+    row: u64,
+    /// The row's inputs, where they are wanted.
+    inputs: Vec<InputCell>,
+}
+
+/// A row's input; inputs are never tuples.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) enum InputCell {
+    Int(i64),
+    Float(u64),
+    Boolean(bool),
+    String(String),
+    Empty,
+    Date(i64),
+    Timestamp(i64),
+    Decimal(Decimal),
+}
+
+impl From<Scalar> for InputCell {
+    fn from(scalar: Scalar) -> Self {
+        match scalar {
+            Scalar::Int(x) => Self::Int(x),
+            Scalar::Float(x) => Self::Float(if x.is_nan() { f64::NAN } else { x }.to_bits()),
+            Scalar::Boolean(x) => Self::Boolean(x),
+            Scalar::String(x) => Self::String(x),
+            Scalar::Date(x) => Self::Date(x),
+            Scalar::Timestamp(x) => Self::Timestamp(x),
+            Scalar::Decimal(x) => Self::Decimal(x),
+            Scalar::Tuple(_) | Scalar::Empty => Self::Empty,
+        }
+    }
+}
+
+impl From<InputCell> for Scalar {
+    fn from(cell: InputCell) -> Self {
+        match cell {
+            InputCell::Int(x) => Self::Int(x),
+            InputCell::Float(bits) => Self::Float(f64::from_bits(bits)),
+            InputCell::Boolean(x) => Self::Boolean(x),
+            InputCell::String(x) => Self::String(x),
+            InputCell::Date(x) => Self::Date(x),
+            InputCell::Timestamp(x) => Self::Timestamp(x),
+            InputCell::Decimal(x) => Self::Decimal(x),
+            InputCell::Empty => Self::Empty,
+        }
+    }
+}
+
+/// The state of `min` and `argmin`, or of `max` and `argmax`.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Extreme {
+    end: End,
+    best: Option<Best>,
+}
+
+const DATE: u64 = 1;
+const TIMESTAMP: u64 = 2;
+/// It has more than 64 bits, which [`super::decimals::DecimalsForm`] has.
+const DECIMAL: u64 = 3;
+
+/// [`Extreme`] in a partial.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ExtremeForm {
+    int: Option<i64>,
+    /// Bits of the float, if there is no int; else what the int is: 0, [`DATE`], [`TIMESTAMP`] or [`DECIMAL`].
+    float: u64,
+    row: u64,
+    #[serde(deserialize_with = "partial::cells")]
+    inputs: Vec<InputCell>,
+}
+
+impl Extreme {
+    pub(super) fn new(end: End) -> Self {
+        Self { end, best: None }
+    }
+
+    /// Whether the value would replace the best one.
+    fn improves(&self, value: Number, row: u64) -> bool {
+        let Some(best) = &self.best else { return true };
+        match (value.is_nan(), best.value.is_nan()) {
+            (true, false) => true,
+            (false, true) => false,
+            (true, true) => row < best.row,
+            (false, false) => {
+                let order = compare(value, best.value);
+                let order = if self.end == End::Lowest { order } else { order.reverse() };
+                order.is_lt() || (order.is_eq() && row < best.row)
+            }
+        }
+    }
+
+    /// Takes a block's floats, of which `bounds` tells the least, the greatest, and whether one is NaN.
+    pub(super) fn push_floats<M: Mask>(
+        &mut self,
+        values: &[f64],
+        mask: M,
+        bounds: (f64, f64, bool),
+        first_row: u64,
+        inputs: impl Fn(usize) -> Vec<InputCell>,
+    ) {
+        let (least, greatest, nan) = bounds;
+        let bound = if self.end == End::Lowest { least } else { greatest };
+        // Either zero may be in the block: the better one is looked for first.
+        let (first, second) = match (nan, bound == 0.0) {
+            (true, _) => (f64::NAN, f64::NAN),
+            (_, false) => (bound, bound),
+            (_, true) if self.end == End::Lowest => (-0.0, 0.0),
+            (_, true) => (0.0, -0.0),
+        };
+        if !self.improves(Number::Float(first), first_row) {
+            return;
+        }
+        let found = if nan {
+            (0..values.len()).find(|&i| mask.valid(i) && values[i].is_nan())
+        } else {
+            kernels::position(values, mask, first).or_else(|| kernels::position(values, mask, second))
+        };
+        if let Some(i) = found {
+            let value = if nan { f64::NAN } else { values[i] };
+            self.take(Number::Float(value), first_row + i as u64, || inputs(i));
+        }
+    }
+
+    /// Takes a block's integers, which stand for what `number` makes of them, and of which `bounds` tells the least and
+    /// the greatest.
+    pub(super) fn push_ints<M: Mask>(
+        &mut self,
+        values: &[i64],
+        number: fn(i64) -> Number,
+        mask: M,
+        bounds: (i64, i64),
+        first_row: u64,
+        inputs: impl Fn(usize) -> Vec<InputCell>,
+    ) {
+        let bound = if self.end == End::Lowest { bounds.0 } else { bounds.1 };
+        if !self.improves(number(bound), first_row) {
+            return;
+        }
+        if let Some(i) = (0..values.len()).find(|&i| values[i] == bound && mask.valid(i)) {
+            self.take(number(bound), first_row + i as u64, || inputs(i));
+        }
+    }
+
+    /// Takes a block's decimals.
+    pub(super) fn push_decimals<M: Mask>(
+        &mut self,
+        values: &[Decimal],
+        mask: M,
+        first_row: u64,
+        inputs: impl Fn(usize) -> Vec<InputCell>,
+    ) {
+        for (i, value) in values.iter().enumerate().filter(|(i, _)| mask.valid(*i)) {
+            self.take(Number::Decimal(*value), first_row + i as u64, || inputs(i));
+        }
+    }
+
+    /// Takes a row, if it is better than the best one.
+    pub(super) fn take(&mut self, value: Number, row: u64, inputs: impl FnOnce() -> Vec<InputCell>) {
+        if self.improves(value, row) {
+            self.best = Some(Best { value, row, inputs: inputs() });
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        if let Some(best) = other.best
+            && self.improves(best.value, best.row)
+        {
+            self.best = Some(best);
+        }
+    }
+
+    /// The value, its row and the row's inputs.
+    pub(super) fn best(&self) -> Option<(Number, u64, &[InputCell])> {
+        self.best.as_ref().map(|best| (best.value, best.row, &best.inputs[..]))
+    }
+
+    pub(super) fn to_form(&self) -> Option<ExtremeForm> {
+        self.best.as_ref().map(|best| {
+            let (int, float) = match best.value {
+                Number::Int(x) => (Some(x), 0),
+                Number::Date(x) => (Some(x), DATE),
+                Number::Timestamp(x) => (Some(x), TIMESTAMP),
+                Number::Decimal(_) => (Some(0), DECIMAL),
+                Number::Float(x) => (None, x.to_bits()),
+            };
+            ExtremeForm { int, float, row: best.row, inputs: best.inputs.clone() }
+        })
+    }
+
+    /// The best value, if it is a decimal.
+    pub(super) fn decimal(&self) -> Option<Decimal> {
+        match self.best.as_ref()?.value {
+            Number::Decimal(value) => Some(value),
+            _ => None,
+        }
+    }
+
+    /// `inputs` is how many a row has, and `decimal` the value where it is one; `None` where the form has another number of
+    /// them, or contradicts that.
+    pub(super) fn from_form(
+        end: End,
+        form: Option<ExtremeForm>,
+        inputs: usize,
+        decimal: Option<Decimal>,
+    ) -> Option<Self> {
+        let is_decimal = form.as_ref().is_some_and(|form| (form.int, form.float) == (Some(0), DECIMAL));
+        if is_decimal != decimal.is_some() {
+            return None;
+        }
+        let best = match form {
+            None => None,
+            Some(form) if form.inputs.len() == inputs => {
+                let float = f64::from_bits(form.float);
+                let float = if float.is_nan() { f64::NAN } else { float };
+                let value = match (decimal, form.int, form.float) {
+                    (Some(decimal), ..) => Number::Decimal(decimal),
+                    (_, None, _) => Number::Float(float),
+                    (_, Some(x), DATE) => Number::Date(x),
+                    (_, Some(x), TIMESTAMP) => Number::Timestamp(x),
+                    (_, Some(x), _) => Number::Int(x),
+                };
+                Some(Best { value, row: form.row, inputs: form.inputs })
+            }
+            Some(_) => return None,
+        };
+        Some(Self { end, best })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Number, compare};
+    use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptest};
+    use std::cmp::Ordering;
+
+    /// Integer and float as multiples of 2^-1074 would not fit; near the integers they do as multiples of 2^-40.
+    fn near_ints() -> impl Strategy<Value = (i64, f64)> {
+        let int = prop_oneof![any::<i64>(), -3..3_i64, Just(i64::MAX), Just(i64::MIN), Just((1 << 53) + 1)];
+        (int, -3..3_i32).prop_map(|(i, ulps)| {
+            let mut x = i as f64;
+            for _ in 0..ulps.abs() {
+                x = if ulps > 0 { x.next_up() } else { x.next_down() };
+            }
+            (i, x)
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn int_and_float_compare_without_rounding((i, x) in near_ints()) {
+            let whole = x.floor() as i128;
+            let expected = i128::from(i).cmp(&whole).then(if x.floor() < x { Ordering::Less } else { Ordering::Equal });
+            if !(i == 0 && x == 0.0) {
+                prop_assert_eq!(compare(Number::Int(i), Number::Float(x)), expected);
+                prop_assert_eq!(compare(Number::Float(x), Number::Int(i)), expected.reverse());
+            }
+        }
+    }
+
+    #[test]
+    fn zeros_are_ordered() {
+        let (negative, positive) = (Number::Float(-0.0), Number::Float(0.0));
+        assert_eq!(compare(negative, positive), Ordering::Less);
+        assert_eq!(compare(negative, Number::Int(0)), Ordering::Less);
+        assert_eq!(compare(positive, Number::Int(0)), Ordering::Equal);
+        assert_eq!(compare(Number::Int(0), Number::Int(0)), Ordering::Equal);
+    }
+}

@@ -1,0 +1,436 @@
+//! Reductions by group: one state for each combination of keys.
+//!
+//! A shard collects its groups in a hash table ([`table`]) of bounded size, and gives them as a sorted run ([`runs`]). Runs are
+//! merged when they have piled up, into files where they are large, and at the end. The states are those of [`laws`](super::laws), so that neither the order of
+//! rows nor that of merging matters.
+
+mod keys;
+mod rows;
+mod runs;
+mod table;
+
+pub(super) use keys::decimal_key;
+pub use runs::{RunFile, RunStorage};
+
+use super::job::{JobReducers, KeyColumn, NamedResult};
+use super::laws::{Accumulators, PassNeed};
+use super::{PARTIAL_BYTES_MAX, REDUCTIONS_MAX, ReduceError, parse};
+use bytes::Bytes;
+use quipu_spec::block::{Block, RowState, Values};
+use quipu_spec::job::{ColumnType, Reduction, RowFormat};
+use runs::{RangeGroups, RunEntry, RunWriter, SortedRun, entries_of, for_ranges, write_entry};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use table::KeyTable;
+
+/// A shard whose groups take more memory ends after the current block, and its other rows go to a new shard.
+const SHARD_BYTES_MAX: u64 = 24 << 20;
+/// Runs are left as they are up to so many, and so many bytes.
+const RUNS_MAX: usize = 512;
+const UNMERGED_BYTES_MIN: usize = 16 << 20;
+/// The same for runs in files, each of which is open.
+const FILES_MAX: usize = 16;
+
+/// What is reduced by what, and how results are written.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct GroupPlan {
+    /// Names and types of the keys.
+    pub keys: Vec<(String, ColumnType)>,
+    /// The type of each column that is reduced.
+    pub columns: Vec<ColumnType>,
+    /// The results, in their order.
+    pub results: Vec<NamedResult>,
+    /// The form of their rows.
+    pub format: RowFormat,
+    /// Groups that the job may have.
+    pub groups_max: u64,
+    /// The names of a block's columns.
+    pub inputs: Vec<String>,
+    /// Whether no result may be an estimate.
+    pub exact: bool,
+}
+
+impl GroupPlan {
+    /// Refuses reductions that groups don't have, or that don't take their column.
+    ///
+    /// # Errors
+    /// The first one.
+    pub fn check(&self) -> Result<(), ReduceError> {
+        use Reduction::{Argmax, Argmin, AutoHistogram, Histogram};
+        if self.results.len() > REDUCTIONS_MAX {
+            return Err(ReduceError::TooMany(self.results.len()));
+        }
+        for result @ NamedResult { reduction, column, .. } in &self.results {
+            let refuse =
+                |fix: &str| parse::argument(parse::base_name(reduction), format!("there is none by group; {fix}"));
+            match reduction {
+                Argmin | Argmax => return Err(refuse("top(1, ..) and bottom(1, ..) give the row")),
+                Histogram { .. } | AutoHistogram { .. } => {
+                    return Err(refuse(
+                        "count by one more key, such as floor(x / 10.0), or reduce one group (--where)",
+                    ));
+                }
+                _ => parse::check(std::slice::from_ref(reduction))?,
+            }
+            result.check_type(*self.columns.get(*column).ok_or(ReduceError::DAMAGED)?)?;
+        }
+        parse::check_ranked(self.results.iter().map(|result| &result.reduction), &self.inputs)
+    }
+
+    /// The names and types of the result's columns: the keys, then the reductions.
+    pub fn output_columns(&self) -> Vec<(String, ColumnType)> {
+        let column =
+            |result: &NamedResult| (result.name.clone(), result_type(&result.reduction, self.columns[result.column]));
+        self.keys.iter().cloned().chain(self.results.iter().map(column)).collect()
+    }
+
+    fn check_count(&self, groups: usize) -> Result<(), ReduceError> {
+        if groups as u64 > self.groups_max { Err(ReduceError::TooManyGroups(self.groups_max)) } else { Ok(()) }
+    }
+
+    /// The states of so many groups without a row.
+    fn accumulators(&self, groups: usize) -> Accumulators {
+        let wanted: Vec<_> = self.results.iter().map(|result| (result.column, &result.reduction)).collect();
+        let mut states = Accumulators::new(&wanted, &self.columns, &self.inputs, self.exact);
+        states.resize(groups);
+        states
+    }
+}
+
+/// The type of a reduction of values of type `of`. What is more than one value is JSON, as text.
+pub fn result_type(reduction: &Reduction, of: ColumnType) -> ColumnType {
+    use Reduction as R;
+    match reduction {
+        R::Count | R::Distinct => ColumnType::Int,
+        R::Sum if of == ColumnType::Boolean => ColumnType::Int,
+        R::Sum | R::Min | R::Max | R::First | R::Last => of,
+        R::Any | R::All => ColumnType::Boolean,
+        R::Top { .. } | R::Bottom { .. } | R::Argmin | R::Argmax | R::Histogram { .. } | R::AutoHistogram { .. } => {
+            ColumnType::String
+        }
+        _ => ColumnType::Float,
+    }
+}
+
+/// Makes the first group of `states` that of these entries.
+fn merge_entries(states: &mut Accumulators, entries: &[RunEntry<'_>]) -> Result<(), ReduceError> {
+    states.reset(0);
+    entries.iter().try_for_each(|entry| states.absorb(0, entry.states))
+}
+
+/// The groups of some blocks.
+#[derive(Clone, Debug)]
+pub struct GroupReducers {
+    plan: Arc<GroupPlan>,
+    /// The groups of the blocks that were pushed, with their states.
+    table: KeyTable,
+    states: Accumulators,
+    /// Those of partials.
+    runs: Vec<Arc<SortedRun>>,
+    /// Bytes of runs from which on they are merged.
+    merge_at_bytes: usize,
+}
+
+/// What [`GroupReducers::compacted`] and [`GroupReducers::spilled`] give.
+#[derive(Debug)]
+pub struct CompactedRuns {
+    made_of: Vec<Arc<SortedRun>>,
+    run: Arc<SortedRun>,
+    merge_at_bytes: usize,
+}
+
+impl CompactedRuns {
+    /// The bytes of its groups.
+    pub fn bytes(&self) -> u64 {
+        self.run.len() as u64
+    }
+
+    /// Its groups as partials of `job`, each with a range of keys and about `bytes_min` bytes. They may be read from a file.
+    pub fn partials(
+        &self,
+        job: &JobReducers,
+        bytes_min: usize,
+    ) -> impl Iterator<Item = Result<Vec<u8>, ReduceError>> + use<> {
+        let head = job.head_of_groups();
+        let partial = move |run: Vec<u8>| [&head[..], &run, &(run.len() as u64).to_le_bytes()].concat();
+        Arc::clone(&self.run).pieces(bytes_min).map(move |run| run.map(&partial))
+    }
+}
+
+impl GroupReducers {
+    /// No rows yet.
+    ///
+    /// # Errors
+    /// [`GroupPlan::check`].
+    pub fn new(plan: GroupPlan) -> Result<Self, ReduceError> {
+        plan.check()?;
+        Ok(Self::of_runs(Arc::new(plan), Vec::new()))
+    }
+
+    fn of_runs(plan: Arc<GroupPlan>, runs: Vec<Arc<SortedRun>>) -> Self {
+        Self {
+            states: plan.accumulators(0),
+            plan,
+            table: KeyTable::default(),
+            runs,
+            merge_at_bytes: UNMERGED_BYTES_MIN,
+        }
+    }
+
+    /// What it reduces.
+    pub fn plan(&self) -> &GroupPlan {
+        &self.plan
+    }
+
+    /// The bytes of its runs, wherever they are.
+    pub fn run_bytes(&self) -> usize {
+        self.runs.iter().map(|run| run.len()).sum()
+    }
+
+    fn runs_in_memory(&self) -> impl Iterator<Item = &Arc<SortedRun>> {
+        self.runs.iter().filter(|run| run.is_in_memory())
+    }
+
+    /// The bytes that [`Self::spilled`] would take out of memory.
+    pub fn unspilled_bytes(&self) -> usize {
+        self.runs_in_memory().map(|run| run.len()).sum()
+    }
+
+    /// How many of its runs are in files.
+    pub fn files(&self) -> usize {
+        self.runs.len() - self.runs_in_memory().count()
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let runs: usize = self.runs.iter().map(|run| run.memory_bytes()).sum();
+        (self.table.memory_bytes() + self.states.memory_bytes() + runs) as u64
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.memory_bytes() > SHARD_BYTES_MAX
+    }
+
+    pub(super) fn may_take_passes(&self) -> bool {
+        self.states.may_take_passes()
+    }
+
+    /// Fails where too many groups are known of; all are counted only at the end.
+    pub(super) fn check(&self) -> Result<(), ReduceError> {
+        self.plan.check_count(self.runs.iter().map(|run| run.groups()).fold(self.table.len(), usize::max))
+    }
+
+    /// Takes a block: its keys, the values of each column, and the states of its rows.
+    pub fn push(
+        &mut self,
+        block: &Block,
+        keys: &[KeyColumn<'_>],
+        columns: &[&Values],
+        states: &[RowState],
+    ) -> Result<(), ReduceError> {
+        // A further pass begins with states that say what to look for.
+        for run in std::mem::take(&mut self.runs) {
+            for entry in entries_of(&run.read_all()?) {
+                let group = self.table.group_of((entry.prefix, entry.key));
+                self.states.resize(self.table.len());
+                self.states.absorb(group as usize, entry.states)?;
+            }
+        }
+        let groups = self.table.groups_of(keys, states);
+        self.states.resize(self.table.len());
+        self.states.push(block, columns, Some(&groups));
+        self.check()
+    }
+
+    fn write_table(&self, out: &mut Vec<u8>) {
+        // States are written as they lie in memory; their bytes are few enough to be put in order within the cache.
+        let (mut states, mut starts) = (Vec::new(), vec![0]);
+        for group in 0..self.table.len() {
+            self.states.write(group, &mut states);
+            starts.push(states.len());
+        }
+        out.reserve(states.len() + self.table.key_bytes() + 4 * self.table.len());
+        self.table.sorted().for_each(|(key, group)| write_entry(out, key, &states[starts[group]..starts[group + 1]]));
+    }
+
+    /// All groups as runs.
+    fn all_runs(&self) -> Result<Vec<Arc<SortedRun>>, ReduceError> {
+        let (mut runs, mut own) = (self.runs.clone(), Vec::new());
+        self.write_table(&mut own);
+        runs.push(SortedRun::new(own.into())?);
+        runs.retain(|run| run.groups() > 0);
+        Ok(runs)
+    }
+
+    /// Takes over the runs of another partial, and leaves them as they are.
+    pub(super) fn append(&mut self, other: &Self) -> Result<(), ReduceError> {
+        // The limit may have been changed while the job ran.
+        if *self.plan != (GroupPlan { groups_max: self.plan.groups_max, ..GroupPlan::clone(&other.plan) }) {
+            return Err(ReduceError::Mismatch);
+        }
+        self.runs.extend(other.all_runs()?);
+        Ok(())
+    }
+
+    /// Whether it has several runs, which may take less memory as one.
+    pub fn can_compact(&self) -> bool {
+        self.runs.len() > 1
+    }
+
+    /// Whether its runs have piled up.
+    pub fn is_compaction_due(&self) -> bool {
+        // Only merging tells whether there are too many.
+        let is_suspect = self.runs.iter().map(|run| run.groups() as u64).sum::<u64>() / 2 > self.plan.groups_max;
+        let are_many = self.runs.len() > RUNS_MAX || self.files() > FILES_MAX;
+        self.can_compact() && (is_suspect || are_many || self.run_bytes() > self.merge_at_bytes)
+    }
+
+    /// Merges the runs into one in memory.
+    pub(super) fn compact(&mut self) -> Result<(), ReduceError> {
+        if self.can_compact() {
+            self.adopt(self.compacted(None)?);
+        }
+        Ok(())
+    }
+
+    /// Its runs as one, which goes to the storage if it is large. That takes long; a clone shares the runs, and can do it on
+    /// another thread.
+    ///
+    /// # Errors
+    /// A partial was damaged, or the storage fails.
+    pub fn compacted(&self, storage: Option<&dyn RunStorage>) -> Result<CompactedRuns, ReduceError> {
+        let mut merged = RunWriter::new(storage.map(|storage| (storage, storage.memory_bytes_max())));
+        self.write_merged(&self.runs, |entries| merged.push(entries))?;
+        let run = merged.finish();
+        // Where hardly a key came twice, merging again soon would only copy.
+        let growth = if run.len() > self.run_bytes() / 4 * 3 { 32 } else { 4 };
+        let merge_at_bytes = UNMERGED_BYTES_MIN.max(run.len().saturating_mul(growth));
+        Ok(CompactedRuns { made_of: self.runs.clone(), run, merge_at_bytes })
+    }
+
+    /// Its runs in memory as one in a file; those in files are not written again.
+    ///
+    /// # Errors
+    /// As [`Self::compacted`].
+    pub fn spilled(&self, storage: &dyn RunStorage) -> Result<CompactedRuns, ReduceError> {
+        let (made_of, mut merged): (Vec<_>, _) =
+            (self.runs_in_memory().cloned().collect(), RunWriter::new(Some((storage, 0))));
+        self.write_merged(&made_of, |entries| merged.push(entries))?;
+        Ok(CompactedRuns { made_of, run: merged.finish(), merge_at_bytes: self.merge_at_bytes })
+    }
+
+    /// Puts a run in the place of those that it was made of, if all of them are still there.
+    pub fn adopt(&mut self, CompactedRuns { made_of, run, merge_at_bytes }: CompactedRuns) {
+        let mut runs = self.runs.clone();
+        let remove = |old| runs.iter().position(|run| Arc::ptr_eq(run, old)).map(|at| runs.remove(at)).is_some();
+        if made_of.iter().all(remove) {
+            runs.insert(0, run);
+            (self.runs, self.merge_at_bytes) = (runs, merge_at_bytes);
+        }
+    }
+
+    fn write_merged(
+        &self,
+        runs: &[Arc<SortedRun>],
+        mut out: impl FnMut(&[u8]) -> Result<(), ReduceError>,
+    ) -> Result<(), ReduceError> {
+        if let [only] = runs
+            && only.is_in_memory()
+        {
+            return out(&only.read_all()?);
+        }
+        let merge = |groups: RangeGroups<'_, '_>| {
+            let (mut states, mut bytes, mut part) = (self.plan.accumulators(1), Vec::new(), Vec::new());
+            for entries in groups {
+                if let [only] = entries {
+                    write_entry(&mut part, only.key, only.states);
+                    continue;
+                }
+                merge_entries(&mut states, entries)?;
+                bytes.clear();
+                states.write(0, &mut bytes);
+                write_entry(&mut part, entries[0].key, &bytes);
+            }
+            Ok(part)
+        };
+        for_ranges(runs, (0, usize::MAX), merge, |part| out(&part))
+    }
+
+    /// Appends the plan, the run and its length; nothing that could be read where states are damaged.
+    pub(super) fn to_bytes(&self, begin: Vec<u8>) -> Vec<u8> {
+        // Writing into memory has no errors, and every length in the form is known.
+        let mut out = postcard::to_extend(&*self.plan, begin).unwrap_or_default();
+        let start = out.len();
+        if self.runs.is_empty() {
+            self.write_table(&mut out);
+        } else if self.all_runs().and_then(|runs| self.write_merged(&runs, appending(&mut out, u64::MAX))).is_err() {
+            return Vec::new();
+        }
+        out.extend(((out.len() - start) as u64).to_le_bytes());
+        out
+    }
+
+    pub(super) fn from_bytes(bytes: &[u8]) -> Result<Self, ReduceError> {
+        let (plan, rest) = postcard::take_from_bytes(bytes).map_err(|_| ReduceError::DAMAGED)?;
+        let whole = rest.split_last_chunk().filter(|(run, len)| u64::from_le_bytes(**len) == run.len() as u64);
+        let (run, _) = whole.ok_or(ReduceError::DAMAGED)?;
+        Ok(Self { runs: vec![SortedRun::new(Bytes::copy_from_slice(run))?], ..Self::new(plan)? })
+    }
+
+    /// What a further pass begins with, if one is needed.
+    pub(super) fn next_pass(&self) -> Result<Option<Self>, ReduceError> {
+        let look = |groups: RangeGroups<'_, '_>| {
+            let (mut states, mut bytes) = (self.plan.accumulators(1), Vec::new());
+            let (mut part, mut is_wanted) = (Vec::new(), false);
+            for entries in groups {
+                merge_entries(&mut states, entries)?;
+                bytes.clear();
+                let need = states.write_next_pass(0, &mut bytes);
+                if need != PassNeed::Nothing {
+                    write_entry(&mut part, entries[0].key, &bytes);
+                }
+                is_wanted |= need == PassNeed::Wanted;
+            }
+            Ok((part, is_wanted))
+        };
+        let (mut run, mut is_wanted) = (Vec::new(), false);
+        for_ranges(&self.all_runs()?, (0, usize::MAX), look, |(part, wants)| {
+            is_wanted |= wants;
+            match run.len() > PARTIAL_BYTES_MAX {
+                true if is_wanted => return Err(ReduceError::TooLarge(run.len())),
+                true => {}
+                false => run.extend(part),
+            }
+            Ok(())
+        })?;
+        let runs = vec![SortedRun::new(run.into())?];
+        Ok(is_wanted.then(|| Self::of_runs(Arc::clone(&self.plan), runs)))
+    }
+
+    /// A row for each group, in the order of their keys.
+    pub(super) fn finish(&self, bytes_max: u64) -> Result<Vec<u8>, ReduceError> {
+        let mut rows = Vec::new();
+        self.write_rows(bytes_max, &mut appending(&mut rows, bytes_max))?;
+        Ok(rows)
+    }
+
+    /// Gives the bytes of those rows to `out` as they are made. The rows that are in memory at once may take `bytes_max`.
+    ///
+    /// # Errors
+    /// That of `out`, [`ReduceError::ResultTooLarge`], [`ReduceError::TooManyGroups`], and that of a reduction.
+    pub fn write_rows(&self, bytes_max: u64, out: RowsSink<'_>) -> Result<(), ReduceError> {
+        rows::GroupRows::new(&self.plan, bytes_max).write(&self.all_runs()?, out)
+    }
+}
+
+/// Takes the next bytes of a result.
+pub type RowsSink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), ReduceError>;
+
+fn appending(out: &mut Vec<u8>, bytes_max: u64) -> impl FnMut(&[u8]) -> Result<(), ReduceError> {
+    move |bytes| {
+        out.extend_from_slice(bytes);
+        if out.len() as u64 > bytes_max { Err(ReduceError::ResultTooLarge(bytes_max)) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests;

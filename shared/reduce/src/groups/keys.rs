@@ -1,0 +1,180 @@
+//! Keys as bytes that sort as their values do: -0 is 0, the one NaN is the greatest float, and nulls come last.
+//!
+//! No key is the beginning of another one, so that zeros behind a key change neither its identity nor its order.
+
+use crate::KeyColumn;
+use crate::laws::{of_ordered_bits, ordered_bits};
+use quipu_kernel::decimal::i256;
+use quipu_spec::block::Column;
+use quipu_spec::decimal::{DIGITS_MAX, Decimal, POWERS_OF_TEN};
+use quipu_spec::job::{ColumnType, Scalar};
+
+/// Begins a float or a decimal.
+const VALUE: u8 = 1;
+/// An int begins with this plus the number of its bytes, a negative one with the complement of that.
+const INT: u8 = 0x80;
+const NULL: u8 = 0xff;
+/// Bytes of a key that are compared as one number.
+pub(super) const PREFIX_BYTES: usize = 16;
+
+/// The first bytes of the key of length `len` that `bytes` begin with.
+#[inline(always)]
+pub(super) fn prefix(bytes: &[u8], len: usize) -> u128 {
+    let word = bytes.first_chunk().copied().unwrap_or_else(|| {
+        let mut padded = [0; PREFIX_BYTES];
+        padded[..bytes.len()].copy_from_slice(bytes);
+        padded
+    });
+    u128::from_be_bytes(word) & if len < PREFIX_BYTES { !(u128::MAX >> (8 * len)) } else { u128::MAX }
+}
+
+#[inline(always)]
+pub(super) fn write_key(out: &mut Vec<u8>, key: &KeyColumn<'_>, row: usize) {
+    match key.column {
+        _ if key.nulls.is_some_and(|nulls| nulls.get(row) == Some(&true)) => out.push(NULL),
+        Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => write_int(out, all[row]),
+        Column::String(all) => write_text(out, &all[row]),
+        column => write_scalar(out, &column.get(row)),
+    }
+}
+
+fn write_scalar(out: &mut Vec<u8>, value: &Scalar) {
+    match value {
+        Scalar::Int(x) | Scalar::Date(x) | Scalar::Timestamp(x) => write_int(out, *x),
+        Scalar::Float(x) => out.extend([VALUE].into_iter().chain(ordered_bits(x + 0.0).to_be_bytes())),
+        Scalar::Boolean(x) => out.push((*x).into()),
+        Scalar::String(text) => write_text(out, text),
+        Scalar::Decimal(x) => out.extend([VALUE].into_iter().chain(decimal_key(*x))),
+        _ => out.push(NULL),
+    }
+}
+
+fn write_int(out: &mut Vec<u8>, x: i64) {
+    let (bits, len) = short_int(x);
+    write_short(out, bits, len);
+}
+
+/// Appends the first `len` bytes of a prefix.
+#[inline(always)]
+pub(super) fn write_short(out: &mut Vec<u8>, bits: u128, len: usize) {
+    // A copy of a fixed length is no call.
+    out.extend_from_slice(&bits.to_be_bytes());
+    out.truncate(out.len() - (PREFIX_BYTES - len));
+}
+
+/// A key as its prefix and its length. Of one that is longer than a prefix, only that is known.
+pub(super) type ShortKey = (u128, usize);
+const LONG: ShortKey = (0, PREFIX_BYTES + 1);
+
+#[inline(always)]
+fn short_int(x: i64) -> ShortKey {
+    let sign = x >> 63;
+    let unused = (x ^ sign).leading_zeros() / 8;
+    let tag = (INT + 8 - unused as u8) ^ sign as u8;
+    let used = x.cast_unsigned().unbounded_shl(8 * unused);
+    (u128::from(tag) << 120 | u128::from(used) << 56, 9 - unused as usize)
+}
+
+/// What [`write_text`] writes. The text is read as its first and its last word, which may overlap.
+#[inline(always)]
+fn short_text(text: &str) -> ShortKey {
+    const ONES: u128 = u128::MAX / 0xff;
+    let (bytes, len) = (text.as_bytes(), text.len());
+    let (first, last) = if len >= PREFIX_BYTES {
+        return LONG;
+    } else if let Some((first, last)) = bytes.first_chunk().zip(bytes.last_chunk()) {
+        (u128::from(u64::from_be_bytes(*first)) << 64, u64::from_be_bytes(*last))
+    } else if let Some((first, last)) = bytes.first_chunk().zip(bytes.last_chunk()) {
+        (u128::from(u32::from_be_bytes(*first)) << 96, u32::from_be_bytes(*last).into())
+    } else {
+        (0, bytes.iter().fold(0, |all, byte| all << 8 | u64::from(*byte)))
+    };
+    let unused = 8 * (PREFIX_BYTES - len) as u32;
+    ((first | u128::from(last).unbounded_shl(unused)).wrapping_add(ONES.unbounded_shl(unused)), len + 1)
+}
+
+/// Appends the values of these rows to their keys, as [`write_key`] does, but without going through memory byte by byte.
+pub(super) fn append_short(keys: &mut [ShortKey], column: &KeyColumn<'_>, rows: &[usize]) {
+    #[inline(always)]
+    fn append(keys: &mut [ShortKey], nulls: &[bool], rows: &[usize], of: impl Fn(usize) -> ShortKey) {
+        for ((bits, len), row) in keys.iter_mut().zip(rows) {
+            let more = if nulls.get(*row) == Some(&true) { (u128::from(NULL) << 120, 1) } else { of(*row) };
+            *bits |= if *len == 0 { more.0 } else { more.0.unbounded_shr(8 * *len as u32) };
+            *len += more.1;
+        }
+    }
+    let nulls = column.nulls.unwrap_or_default();
+    match column.column {
+        Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => {
+            append(keys, nulls, rows, |row| short_int(all[row]));
+        }
+        Column::String(all) => append(keys, nulls, rows, |row| short_text(&all[row])),
+        _ => keys.fill(LONG),
+    }
+}
+
+/// UTF-8 has no byte above 0xf4, so that each can be raised by one to leave 0 for the end.
+#[inline(always)]
+fn write_text(out: &mut Vec<u8>, text: &str) {
+    out.extend(text.as_bytes().iter().map(|byte| byte.wrapping_add(1)));
+    out.push(0);
+}
+
+/// What brings so many places to the most that there are.
+fn scaling(places: u8) -> i256 {
+    i256::from_i128(POWERS_OF_TEN[usize::from(DIGITS_MAX - places)])
+}
+
+/// The same bytes for equal decimals, whatever their places.
+pub(crate) fn decimal_key(x: Decimal) -> [u8; 32] {
+    (i256::from_i128(x.units()).wrapping_mul(scaling(x.scale())) ^ i256::MIN).to_be_bytes()
+}
+
+/// Takes a value from the front of a key; `None` if there is none of this type.
+pub(super) fn read_key(key: &mut &[u8], ty: ColumnType) -> Option<Scalar> {
+    if ty == ColumnType::String && *key.first()? != NULL {
+        let end = memchr::memchr(0, key)?;
+        let text = key.split_off(..=end)?[..end].iter().map(|byte| byte - 1).collect();
+        return String::from_utf8(text).ok().map(Scalar::String);
+    }
+    let tag = *key.split_off_first()?;
+    Some(match ty {
+        _ if tag == NULL => Scalar::Empty,
+        ColumnType::Boolean => Scalar::Boolean(tag != 0),
+        ColumnType::Float => Scalar::Float(of_ordered_bits(u64::from_be_bytes(key.split_off(..8)?.try_into().ok()?))),
+        ColumnType::Decimal(places) => {
+            let units = i256::from_be_bytes(key.split_off(..32)?.try_into().ok()?) ^ i256::MIN;
+            let is_enough = |places: &u8| units.wrapping_rem(scaling(*places)) == i256::ZERO;
+            let places = (places.unwrap_or(0)..=DIGITS_MAX).find(is_enough)?;
+            Scalar::Decimal(Decimal::new(units.wrapping_div(scaling(places)).to_i128()?, places)?)
+        }
+        _ => {
+            let (sign, len) = if tag < INT { (-1_i64, !tag - INT) } else { (0, tag - INT) };
+            let int = key.split_off(..usize::from(len))?.iter().fold(sign, |int, byte| int << 8 | i64::from(*byte));
+            match ty {
+                ColumnType::Date => Scalar::Date(int),
+                ColumnType::Timestamp => Scalar::Timestamp(int),
+                _ => Scalar::Int(int),
+            }
+        }
+    })
+}
+
+/// The places of so many keys, which come with their prefixes, in the order of the keys.
+///
+/// Plain words sort several times as fast as anything else. So each word has the first bits in which keys differ, and the place
+/// below them; only keys that agree in those bits are compared.
+pub(super) fn sorted_places<'a>(count: usize, key: impl Fn(usize) -> (u128, &'a [u8])) -> impl Iterator<Item = usize> {
+    let common = (1..count).fold(0, |differ, place| differ | (key(place).0 ^ key(0).0)).leading_zeros();
+    let low = count.next_power_of_two() as u64 - 1;
+    let word = |place: usize| (key(place).0.wrapping_shl(common) >> 64) as u64 & !low | place as u64;
+    let mut words: Vec<u64> = (0..count).map(word).collect();
+    words.sort_unstable();
+    for alike in words.chunk_by_mut(|a, b| a ^ b <= low) {
+        alike.sort_unstable_by_key(|word| {
+            let (first, all) = key((word & low) as usize);
+            (first, all.get(PREFIX_BYTES..))
+        });
+    }
+    words.into_iter().map(move |word| (word & low) as usize)
+}

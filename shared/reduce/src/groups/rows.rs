@@ -1,0 +1,267 @@
+//! Groups as the rows of a job's result.
+
+use super::keys::read_key;
+use super::runs::{RangeGroups, SortedRun, for_ranges};
+use super::{GroupPlan, RowsSink};
+use crate::ReduceError;
+use crate::laws::LawResult;
+use quipu_kernel::decimal::with_places;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::{Block, Column, RowState, Values};
+use quipu_spec::decimal::Decimal;
+use quipu_spec::job::{ColumnType, Scalar};
+use quipu_table::render::{
+    ColumnarWriter, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, RowRenderer, RowText, columnar_header,
+};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Room for the text of a range of groups, which is doubled where it is too small.
+const ROOM_BYTES: usize = 1024 * 1024;
+/// A row group of Parquet ends early once it has so many bytes.
+const ROW_GROUP_BYTES: u64 = 32 << 20;
+/// Texts are counted once they take so many bytes.
+const COUNTED_BYTES_MIN: usize = 64 << 10;
+
+/// Writes the groups of runs in the job's format.
+pub(super) struct GroupRows<'a> {
+    plan: &'a GroupPlan,
+    types: Vec<(String, ColumnType)>,
+    layout: OutputLayout,
+    bytes_max: u64,
+    /// Bytes of texts and of rendered rows that are not written yet. Threads count them as they come: both may be far larger than
+    /// states.
+    held_bytes: AtomicUsize,
+}
+
+impl<'a> GroupRows<'a> {
+    pub(super) fn new(plan: &'a GroupPlan, bytes_max: u64) -> Self {
+        let types = plan.output_columns();
+        let layout = OutputLayout::chosen((0..types.len()).map(OutputCell::Input).collect(), Vec::new(), 0);
+        Self { plan, types, layout, bytes_max, held_bytes: AtomicUsize::new(0) }
+    }
+
+    pub(super) fn write(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
+        if self.plan.format.is_columnar() { self.write_columns(runs, out) } else { self.write_text(runs, out) }
+    }
+
+    /// About the bytes of a row without its texts, and those that all rows in memory may take.
+    fn sizes(&self) -> (usize, usize) {
+        let row_bytes = self.types.iter().map(|(name, _)| name.len() + RESULT_BYTES_GUESS).sum();
+        (row_bytes, usize::try_from(self.bytes_max).unwrap_or(usize::MAX))
+    }
+
+    fn write_text(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
+        let names: Vec<String> = self.types.iter().map(|(name, _)| name.clone()).collect();
+        let renderer = || RowRenderer::new(&names, &self.layout, self.plan.format);
+        out(&renderer().header().unwrap_or_default())?;
+        let render = |groups: RangeGroups<'_, '_>| {
+            let (mut renderer, mut room, mut rows, mut held) = (renderer(), ROOM_BYTES, 0, 0);
+            let mut text = RowText::with_room(room);
+            while let Some(columns) = self.next_columns(groups, &mut held)? {
+                let (block, witness) = block_of(columns, 0);
+                while !renderer.render(&block, &witness, &mut text) {
+                    // Half of the room was counted before.
+                    self.hold(&mut held, room / 2)?;
+                    room *= 2;
+                    text.set_room(room);
+                }
+                rows += block.len;
+            }
+            Ok((rows, text.into_bytes(), held))
+        };
+        let mut count = 0;
+        for_ranges(runs, self.sizes(), render, |(rows, text, held)| {
+            count += rows;
+            self.plan.check_count(count)?;
+            out(&text)?;
+            self.held_bytes.fetch_sub(held, Ordering::Relaxed);
+            Ok(())
+        })
+    }
+
+    /// Ranges depend on the shards, and the bytes of a file in columns on its blocks. So rows are cut into blocks anew.
+    fn write_columns(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
+        let output = OutputColumns::of_inputs(&self.types, &self.layout, Vec::new());
+        let mut bytes = columnar_header(self.plan.format, &output).map_err(ReduceError::Write)?;
+        let Some(mut writer) = ColumnarWriter::new(self.plan.format, output).map_err(ReduceError::Write)? else {
+            return out(&bytes);
+        };
+        let (mut pending, mut pending_bytes, mut count) = (self.builders(), 0, 0);
+        let mut write = |columns| {
+            let (block, witness) = block_of(columns, count as u64);
+            writer.write_block(&block, &witness, &mut bytes).map_err(ReduceError::Write)?;
+            count += block.len;
+            self.plan.check_count(count)?;
+            self.check(writer.buffered_bytes())?;
+            if writer.buffered_bytes() >= ROW_GROUP_BYTES {
+                writer.finish(&mut bytes).map_err(ReduceError::Write)?;
+            }
+            out(&std::mem::take(&mut bytes))
+        };
+        let compute = |groups: RangeGroups<'_, '_>| {
+            let mut held = 0;
+            let pieces = std::iter::from_fn(|| self.next_columns(groups, &mut held).transpose());
+            Ok((pieces.collect::<Result<Vec<_>, _>>()?, held))
+        };
+        for_ranges(runs, self.sizes(), compute, |(pieces, held)| {
+            pending_bytes += held;
+            for piece in pieces {
+                pending.iter_mut().zip(piece).for_each(|(to, from)| to.append(from));
+                if rows_of(&pending) >= BLOCK_ROWS as usize {
+                    let rest = pending.iter_mut().map(|column| column.split_off(BLOCK_ROWS as usize)).collect();
+                    write(std::mem::replace(&mut pending, rest))?;
+                    self.held_bytes.fetch_sub(std::mem::take(&mut pending_bytes), Ordering::Relaxed);
+                }
+            }
+            Ok(())
+        })?;
+        if rows_of(&pending) > 0 {
+            write(pending)?;
+        }
+        writer.finish(&mut bytes).map_err(ReduceError::Write)?;
+        out(&bytes)
+    }
+
+    fn check(&self, bytes: u64) -> Result<(), ReduceError> {
+        if bytes > self.bytes_max { Err(ReduceError::ResultTooLarge(self.bytes_max)) } else { Ok(()) }
+    }
+
+    /// Counts more bytes for a range, which has so many already.
+    fn hold(&self, own: &mut usize, more: usize) -> Result<(), ReduceError> {
+        *own += more;
+        self.check((self.held_bytes.fetch_add(more, Ordering::Relaxed) + more) as u64)
+    }
+
+    fn builders(&self) -> Vec<ColumnBuilder> {
+        self.types.iter().map(|(_, ty)| ColumnBuilder { column: Column::of_type(*ty), nulls: Vec::new() }).collect()
+    }
+
+    /// The keys and results of the next block of groups.
+    fn next_columns(
+        &self,
+        groups: RangeGroups<'_, '_>,
+        held: &mut usize,
+    ) -> Result<Option<Vec<ColumnBuilder>>, ReduceError> {
+        let (mut columns, mut states, mut text_bytes) = (self.builders(), self.plan.accumulators(1), 0);
+        for entries in groups.take(BLOCK_ROWS as usize) {
+            super::merge_entries(&mut states, entries)?;
+            let mut key = entries[0].key;
+            for (place, (column, (_, ty))) in columns.iter_mut().zip(&self.types).enumerate() {
+                let value = match place.checked_sub(self.plan.keys.len()) {
+                    None => read_key(&mut key, *ty).ok_or(ReduceError::DAMAGED)?,
+                    Some(result) => match (states.result(0, result)?, ty) {
+                        // The sum of no decimals has no places of its own.
+                        (LawResult::Scalar(Scalar::Decimal(x)), ColumnType::Decimal(Some(places))) => {
+                            Scalar::Decimal(with_places(x, *places).unwrap_or(x))
+                        }
+                        (LawResult::Scalar(value), _) => value,
+                        (LawResult::Json(value), _) => Scalar::String(value.to_string()),
+                    },
+                };
+                if let Scalar::String(text) = &value {
+                    text_bytes += text.len();
+                    if text_bytes >= COUNTED_BYTES_MIN {
+                        self.hold(held, std::mem::take(&mut text_bytes))?;
+                    }
+                }
+                column.push(value);
+            }
+        }
+        self.hold(held, text_bytes)?;
+        Ok((rows_of(&columns) > 0).then_some(columns))
+    }
+}
+
+fn rows_of(columns: &[ColumnBuilder]) -> usize {
+    columns.first().map_or(0, |column| column.nulls.len())
+}
+
+/// The columns as a block, with values that say that each row is written.
+fn block_of(columns: Vec<ColumnBuilder>, first_row: u64) -> (Block, [Values; 1]) {
+    let len = rows_of(&columns);
+    let parts = |built: ColumnBuilder| (built.column, built.nulls.contains(&true).then_some(built.nulls));
+    let (columns, nulls) = columns.into_iter().map(parts).unzip();
+    let witness = Values { first_row, states: vec![RowState::Valid; len], ..Values::default() };
+    (Block { first_row, len, columns, nulls, bad_rows: Vec::new() }, [witness])
+}
+
+/// A column of results while it is made.
+struct ColumnBuilder {
+    column: Column,
+    nulls: Vec<bool>,
+}
+
+impl ColumnBuilder {
+    fn append(&mut self, mut other: Self) {
+        self.column.append(&mut other.column);
+        self.nulls.append(&mut other.nulls);
+    }
+
+    fn split_off(&mut self, at: usize) -> Self {
+        let column = match &mut self.column {
+            Column::Int(all) => Column::Int(all.split_off(at)),
+            Column::Float(all) => Column::Float(all.split_off(at)),
+            Column::Boolean(all) => Column::Boolean(all.split_off(at)),
+            Column::String(all) => Column::String(all.split_off(at)),
+            Column::Mixed(all) => Column::Mixed(all.split_off(at)),
+            Column::Date(all) => Column::Date(all.split_off(at)),
+            Column::Timestamp(all) => Column::Timestamp(all.split_off(at)),
+            Column::Decimal(all) => Column::Decimal(all.split_off(at)),
+        };
+        Self { column, nulls: self.nulls.split_off(at) }
+    }
+
+    /// A value of another type counts as null.
+    fn push(&mut self, value: Scalar) {
+        let is_there = match (&mut self.column, value) {
+            (Column::Int(all), Scalar::Int(x))
+            | (Column::Date(all), Scalar::Date(x))
+            | (Column::Timestamp(all), Scalar::Timestamp(x)) => {
+                all.push(x);
+                true
+            }
+            (Column::Float(all), Scalar::Float(x)) => {
+                all.push(x);
+                true
+            }
+            (Column::Boolean(all), Scalar::Boolean(x)) => {
+                all.push(x);
+                true
+            }
+            (Column::Decimal(all), Scalar::Decimal(x)) => {
+                all.push(x);
+                true
+            }
+            (Column::Decimal(all), _) => {
+                all.push(Decimal::ZERO);
+                false
+            }
+            (Column::String(all), Scalar::String(x)) => {
+                all.push(x);
+                true
+            }
+            (Column::Int(all) | Column::Date(all) | Column::Timestamp(all), _) => {
+                all.push(0);
+                false
+            }
+            (Column::Float(all), _) => {
+                all.push(0.0);
+                false
+            }
+            (Column::Boolean(all), _) => {
+                all.push(false);
+                false
+            }
+            (Column::String(all), _) => {
+                all.push(String::new());
+                false
+            }
+            (Column::Mixed(all), value) => {
+                all.push(value);
+                true
+            }
+        };
+        self.nulls.push(!is_there);
+    }
+}

@@ -1,0 +1,332 @@
+//! Sorted runs: groups as bytes, each a key and its states, in the order of their keys. Runs merge without a hash table, range
+//! of keys by range of keys, so that a group takes no more memory than its bytes, and hardly any where its run is in a file.
+
+use super::keys::{PREFIX_BYTES, prefix};
+use crate::ReduceError;
+use crate::laws::{put_slice, take_slice};
+use bytes::Bytes;
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::fmt::Debug;
+use std::ops::Range;
+use std::sync::{Arc, mpsc};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// A run is cut into spans of so many groups, or of so many bytes; ranges of keys begin where a span does.
+const SPAN_GROUPS: usize = 64;
+const SPAN_BYTES: usize = 16 << 10;
+/// Spans of all runs together in one range, whose entries then are sorted within the cache.
+const RANGE_SPANS: usize = 256;
+/// A range ends sooner where its groups, and what is made of them, take so many bytes.
+const RANGE_BYTES: usize = 2 << 20;
+const THREADS_MAX: usize = 8;
+/// What is made of a range may be so many times as large as is expected, as lists in JSON are.
+const RANGE_GROWTH: usize = 16;
+
+/// Where runs go that are too large for memory.
+pub trait RunStorage: Sync {
+    /// Bytes up to which a merged run stays in memory.
+    fn memory_bytes_max(&self) -> usize;
+
+    /// An empty file, which is removed when it is dropped.
+    ///
+    /// # Errors
+    /// [`ReduceError::Storage`].
+    fn create(&self) -> Result<Box<dyn RunFile>, ReduceError>;
+}
+
+/// The bytes of a run outside of memory.
+pub trait RunFile: Debug + Send + Sync {
+    /// Adds bytes at its end.
+    ///
+    /// # Errors
+    /// [`ReduceError::Storage`].
+    fn append(&mut self, bytes: &[u8]) -> Result<(), ReduceError>;
+
+    /// Bytes that were appended.
+    ///
+    /// # Errors
+    /// [`ReduceError::Storage`].
+    fn read(&self, bytes: Range<usize>) -> Result<Vec<u8>, ReduceError>;
+}
+
+/// A group in one run.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RunEntry<'a> {
+    pub(super) prefix: u128,
+    pub(super) key: &'a [u8],
+    pub(super) states: &'a [u8],
+}
+
+impl<'a> RunEntry<'a> {
+    #[inline(always)]
+    fn take(bytes: &mut &'a [u8]) -> Option<Self> {
+        let all = *bytes;
+        let key = take_slice(bytes)?;
+        let prefix = prefix(&all[all.len() - bytes.len() - key.len()..], key.len());
+        Some(Self { prefix, key, states: take_slice(bytes)? })
+    }
+
+    #[inline(always)]
+    fn order(&self, other: &RunEntry<'_>) -> Ordering {
+        let is_short = self.key.len().max(other.key.len()) <= PREFIX_BYTES;
+        let rest = || if is_short { self.key.len().cmp(&other.key.len()) } else { self.key.cmp(other.key) };
+        self.prefix.cmp(&other.prefix).then_with(rest)
+    }
+}
+
+pub(super) fn write_entry(out: &mut Vec<u8>, key: &[u8], states: &[u8]) {
+    put_slice(out, key);
+    put_slice(out, states);
+}
+
+pub(super) fn entries_of(mut bytes: &[u8]) -> impl Iterator<Item = RunEntry<'_>> {
+    std::iter::from_fn(move || RunEntry::take(&mut bytes))
+}
+
+/// Entries that follow each other in a run.
+#[derive(Debug)]
+struct RunSpan {
+    /// Where they end.
+    end: usize,
+    /// Where the first of their keys is in [`RunIndex::keys`].
+    key: usize,
+    checksum: u64,
+}
+
+/// What is in memory of every run.
+#[derive(Debug, Default)]
+struct RunIndex {
+    groups: usize,
+    spans: Vec<RunSpan>,
+    /// Entries without states.
+    keys: Vec<u8>,
+    span_bytes_max: usize,
+}
+
+impl RunIndex {
+    /// Fails unless the bytes are whole entries with rising keys.
+    fn extend(&mut self, mut rest: &[u8]) -> Result<(), ReduceError> {
+        let mut last = None::<RunEntry<'_>>;
+        while !rest.is_empty() {
+            let (all, key, mut groups) = (rest, self.keys.len(), 0);
+            while !rest.is_empty() && groups < SPAN_GROUPS && all.len() - rest.len() < SPAN_BYTES {
+                last = RunEntry::take(&mut rest).filter(|next| last.is_none_or(|last| last.order(next).is_lt()));
+                let Some(entry) = &last else { return Err(ReduceError::DAMAGED) };
+                if groups == 0 {
+                    write_entry(&mut self.keys, entry.key, &[]);
+                }
+                groups += 1;
+            }
+            let bytes = &all[..all.len() - rest.len()];
+            self.spans.push(RunSpan { end: self.start(self.spans.len()) + bytes.len(), key, checksum: xxh3_64(bytes) });
+            (self.groups, self.span_bytes_max) = (self.groups + groups, self.span_bytes_max.max(bytes.len()));
+        }
+        Ok(())
+    }
+
+    /// Where a span begins, or the run ends.
+    fn start(&self, span: usize) -> usize {
+        span.checked_sub(1).map_or(0, |before| self.spans[before].end)
+    }
+
+    fn first_of(&self, span: &RunSpan) -> Option<RunEntry<'_>> {
+        entries_of(&self.keys[span.key..]).next()
+    }
+
+    /// The spans that have the keys from that of `first` on and below that of `end`.
+    fn spans_between(&self, first: &RunEntry<'_>, end: Option<&RunEntry<'_>>) -> Range<usize> {
+        let up_to = |key: &RunEntry<'_>, holds: fn(Ordering) -> bool| {
+            self.spans.partition_point(|span| self.first_of(span).is_some_and(|own| holds(own.order(key))))
+        };
+        up_to(first, Ordering::is_le).saturating_sub(1)..end.map_or(self.spans.len(), |end| up_to(end, Ordering::is_lt))
+    }
+}
+
+#[derive(Debug)]
+enum RunPlace {
+    Memory(Bytes),
+    File(Box<dyn RunFile>),
+}
+
+#[derive(Debug)]
+pub(super) struct SortedRun {
+    place: RunPlace,
+    index: RunIndex,
+}
+
+impl SortedRun {
+    /// Fails unless the bytes are whole entries with rising keys.
+    pub(super) fn new(bytes: Bytes) -> Result<Arc<Self>, ReduceError> {
+        let mut index = RunIndex::default();
+        index.extend(&bytes)?;
+        Ok(Arc::new(Self { place: RunPlace::Memory(bytes), index }))
+    }
+
+    pub(super) fn groups(&self) -> usize {
+        self.index.groups
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.index.start(self.index.spans.len())
+    }
+
+    pub(super) fn is_in_memory(&self) -> bool {
+        matches!(self.place, RunPlace::Memory(_))
+    }
+
+    /// Of a file that is its index, and the least that is read at once.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let own = if self.is_in_memory() { self.len() } else { self.index.span_bytes_max };
+        own + size_of_val(&*self.index.spans) + self.index.keys.len()
+    }
+
+    pub(super) fn read_all(&self) -> Result<Cow<'_, [u8]>, ReduceError> {
+        self.read(0..self.index.spans.len())
+    }
+
+    fn read(&self, spans: Range<usize>) -> Result<Cow<'_, [u8]>, ReduceError> {
+        let (start, end) = (self.index.start(spans.start), self.index.start(spans.end));
+        let bytes = match &self.place {
+            RunPlace::Memory(bytes) => return Ok(bytes[start..end].into()),
+            RunPlace::File(file) => file.read(start..end)?,
+        };
+        let is_intact = |span: usize| {
+            let own = bytes.get(self.index.start(span) - start..self.index.spans[span].end - start);
+            own.is_some_and(|own| xxh3_64(own) == self.index.spans[span].checksum)
+        };
+        if spans.into_iter().all(is_intact) { Ok(bytes.into()) } else { Err(ReduceError::DAMAGED) }
+    }
+
+    /// Its bytes in pieces of whole entries, each of at least `bytes_min` but the last. There is at least one.
+    pub(super) fn pieces(
+        self: Arc<Self>,
+        bytes_min: usize,
+    ) -> impl Iterator<Item = Result<Vec<u8>, ReduceError>> + use<> {
+        let mut next = Some(0_usize);
+        std::iter::from_fn(move || {
+            let (start, spans) = (next.take()?, &self.index.spans);
+            let first = spans.partition_point(|span| span.end <= start);
+            let last = spans.partition_point(|span| span.end < start.saturating_add(bytes_min));
+            Some(self.read(first..spans.len().min(last + 1)).map(|bytes| {
+                let all = &bytes[start - self.index.start(first)..];
+                let mut rest = all;
+                while RunEntry::take(&mut rest).is_some() && all.len() - rest.len() < bytes_min {}
+                let piece = &all[..all.len() - rest.len()];
+                next = Some(start + piece.len()).filter(|next| *next < self.len());
+                piece.to_vec()
+            }))
+        })
+    }
+}
+
+/// Makes a run of entries that come in their order: in memory, and in a file once they are too many.
+pub(super) struct RunWriter<'a> {
+    /// With the bytes that may stay in memory.
+    storage: Option<(&'a dyn RunStorage, usize)>,
+    bytes: Vec<u8>,
+    file: Option<Box<dyn RunFile>>,
+    index: RunIndex,
+}
+
+impl<'a> RunWriter<'a> {
+    pub(super) fn new(storage: Option<(&'a dyn RunStorage, usize)>) -> Self {
+        Self { storage, bytes: Vec::new(), file: None, index: RunIndex::default() }
+    }
+
+    pub(super) fn push(&mut self, entries: &[u8]) -> Result<(), ReduceError> {
+        self.index.extend(entries)?;
+        match (&mut self.file, self.storage) {
+            (Some(file), _) => file.append(entries),
+            (none, Some((storage, bytes_max))) if self.bytes.len() + entries.len() > bytes_max => {
+                let file = none.insert(storage.create()?);
+                file.append(&std::mem::take(&mut self.bytes))?;
+                file.append(entries)
+            }
+            (None, _) => {
+                self.bytes.extend_from_slice(entries);
+                Ok(())
+            }
+        }
+    }
+
+    pub(super) fn finish(self) -> Arc<SortedRun> {
+        let Self { bytes, file, index, .. } = self;
+        let place = file.map_or_else(|| RunPlace::Memory(bytes.into_boxed_slice().into()), RunPlace::File);
+        Arc::new(SortedRun { place, index })
+    }
+}
+
+/// The groups of a range of keys in their order, each with its entries in all runs.
+pub(super) type RangeGroups<'a, 'b> = &'b mut dyn Iterator<Item = &'a [RunEntry<'a>]>;
+
+/// Gives each range of keys to `work`, on several threads where there are many, and the results to `take` in their order. `work`
+/// is expected to make about `group_bytes` of each group, and all results that are not taken yet have `bytes_max`.
+pub(super) fn for_ranges<T: Send>(
+    runs: &[Arc<SortedRun>],
+    (group_bytes, bytes_max): (usize, usize),
+    work: impl Fn(RangeGroups<'_, '_>) -> Result<T, ReduceError> + Sync,
+    mut take: impl FnMut(T) -> Result<(), ReduceError>,
+) -> Result<(), ReduceError> {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+    // Each thread has one result waiting and one in the making, and one is being taken.
+    let firsts = range_firsts(runs, group_bytes, RANGE_BYTES.min(bytes_max / (2 * threads + 1) / RANGE_GROWTH));
+    let range = |place: usize| {
+        let (first, end) = (&firsts[place], firsts.get(place + 1));
+        let spans = runs.iter().map(|run| run.read(run.index.spans_between(first, end)));
+        let spans = spans.collect::<Result<Vec<_>, _>>()?;
+        let (mut entries, mut sources) = (Vec::new(), 0);
+        for bytes in &spans {
+            let (own, before) = (entries_of(bytes).skip_while(|entry| entry.order(first).is_lt()), entries.len());
+            entries.extend(own.take_while(|entry| end.is_none_or(|end| entry.order(end).is_lt())));
+            sources += usize::from(entries.len() > before);
+        }
+        let entries = if sources > 1 { sorted(&entries) } else { entries };
+        work(&mut entries.chunk_by(|a, b| a.order(b).is_eq()))
+    };
+    let (range, ranges) = (&range, firsts.len());
+    let threads = threads.min(ranges);
+    if threads <= 1 {
+        return (0..ranges).try_for_each(|place| take(range(place)?));
+    }
+    std::thread::scope(|scope| {
+        let begin = |first: usize| {
+            let (sender, results) = mpsc::sync_channel(1);
+            scope.spawn(move || (first..ranges).step_by(threads).try_for_each(|place| sender.send(range(place)).ok()));
+            results
+        };
+        let results: Vec<_> = (0..threads).map(begin).collect();
+        // They end early only where a thread has panicked, and the scope then does, too.
+        let mut in_order = results.iter().cycle().take(ranges).map_while(|results| results.recv().ok());
+        in_order.try_for_each(|result| take(result?))
+    })
+}
+
+/// The keys with which ranges begin.
+fn range_firsts(runs: &[Arc<SortedRun>], group_bytes: usize, range_bytes_max: usize) -> Vec<RunEntry<'_>> {
+    let mut spans = Vec::new();
+    for SortedRun { index, .. } in runs.iter().map(Arc::as_ref) {
+        let bytes = |place: usize| index.spans[place].end - index.start(place) + SPAN_GROUPS * group_bytes;
+        spans.extend(
+            index.spans.iter().zip(0..).filter_map(|(span, place)| Some((index.first_of(span)?, bytes(place)))),
+        );
+    }
+    // Each run is in order, which this sort makes use of.
+    spans.sort_by(|(a, _), (b, _)| a.order(b));
+    // Each range passes over half a span in each run to find its beginning.
+    let spans_max = RANGE_SPANS.max(4 * runs.len());
+    let (mut firsts, mut count, mut range_bytes) = (Vec::new(), spans_max, 0);
+    for (first, bytes) in spans {
+        if count >= spans_max || range_bytes >= range_bytes_max {
+            firsts.push(first);
+            (count, range_bytes) = (0, 0);
+        }
+        (count, range_bytes) = (count + 1, range_bytes + bytes);
+    }
+    firsts
+}
+
+fn sorted<'a>(entries: &[RunEntry<'a>]) -> Vec<RunEntry<'a>> {
+    let places = super::keys::sorted_places(entries.len(), |place| (entries[place].prefix, entries[place].key));
+    places.map(|place| entries[place]).collect()
+}

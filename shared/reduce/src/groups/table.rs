@@ -1,0 +1,219 @@
+//! The hash table of a shard: gives each key a number, in the order in which they come.
+//!
+//! It is probed linearly, so that the place of a key follows from its hash and can be fetched ahead.
+
+use super::keys::{PREFIX_BYTES, ShortKey, append_short, prefix, sorted_places, write_key, write_short};
+use crate::KeyColumn;
+use crate::laws::NO_GROUP;
+use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
+use foldhash::quality::RandomState;
+use quipu_spec::block::{Column, RowState};
+use std::hash::BuildHasher;
+
+/// Where the key is one int, the groups of those from 0 up to this are found by their place in a list.
+const SMALL_INTS: usize = 1 << 17;
+/// A table has at least so many slots, and two for each group.
+const SLOTS_MIN: usize = 1 << 10;
+/// Marks the number of a group whose key is longer than its prefix.
+const IS_LONG: u32 = 1 << 31;
+
+/// Keys one after the other.
+#[derive(Clone, Debug, Default)]
+struct KeyList {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl KeyList {
+    /// A key with its prefix.
+    #[inline(always)]
+    fn get(&self, place: usize) -> (u128, &[u8]) {
+        let (start, end) = (place.checked_sub(1).map_or(0, |before| self.ends[before]), self.ends[place]);
+        (prefix(&self.bytes[start..], end - start), &self.bytes[start..end])
+    }
+}
+
+/// A group with the prefix of its key, which mostly is all of it.
+#[derive(Clone, Copy, Debug)]
+struct KeySlot {
+    prefix: [u8; PREFIX_BYTES],
+    group: u32,
+}
+
+const FREE: KeySlot = KeySlot { prefix: [0; PREFIX_BYTES], group: NO_GROUP };
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct KeyTable {
+    /// Its seed is random, so that no table is made to collide. Nothing depends on the order of hashes.
+    hasher: RandomState,
+    /// None, or a power of two.
+    slots: Vec<KeySlot>,
+    keys: KeyList,
+    small: Vec<u32>,
+    /// The long keys of a block.
+    scratch: KeyList,
+}
+
+impl KeyTable {
+    pub(super) fn len(&self) -> usize {
+        self.keys.ends.len()
+    }
+
+    pub(super) fn key_bytes(&self) -> usize {
+        self.keys.bytes.len()
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of_val(&*self.slots) + size_of_val(&*self.keys.ends) + self.keys.bytes.len() + self.scratch.bytes.len()
+    }
+
+    #[inline(always)]
+    fn hash(&self, (first, key): (u128, &[u8])) -> u64 {
+        if key.len() <= PREFIX_BYTES { self.hasher.hash_one(first) } else { self.hasher.hash_one(key) }
+    }
+
+    /// The group of a key with its prefix.
+    pub(super) fn group_of(&mut self, key: (u128, &[u8])) -> u32 {
+        self.make_room();
+        match key {
+            (first, short) if short.len() <= PREFIX_BYTES => self.group_of_short(self.hash(key), (first, short.len())),
+            _ => self.group_of_long(self.hash(key), key),
+        }
+    }
+
+    /// The first slot from that of a hash on that is free, or is the wanted one.
+    #[inline(always)]
+    fn probe(&self, hash: u64, is_wanted: impl Fn(&KeySlot) -> bool) -> usize {
+        let mask = self.slots.len().wrapping_sub(1);
+        let mut at = hash as usize & mask;
+        while self.slots[at].group != NO_GROUP && !is_wanted(&self.slots[at]) {
+            at = at.wrapping_add(1) & mask;
+        }
+        at
+    }
+
+    #[inline(always)]
+    fn group_of_short(&mut self, hash: u64, (key, len): ShortKey) -> u32 {
+        // No longer key has this prefix, since no key is the beginning of another one.
+        let at = self.probe(hash, |slot| u128::from_ne_bytes(slot.prefix) == key);
+        if self.slots[at].group != NO_GROUP {
+            return self.slots[at].group;
+        }
+        write_short(&mut self.keys.bytes, key, len);
+        self.insert(at, key, 0)
+    }
+
+    fn group_of_long(&mut self, hash: u64, (first, key): (u128, &[u8])) -> u32 {
+        let is_it = |slot: &KeySlot| {
+            slot.prefix == first.to_ne_bytes() && self.keys.get((slot.group & !IS_LONG) as usize).1 == key
+        };
+        let at = self.probe(hash, is_it);
+        if self.slots[at].group != NO_GROUP {
+            return self.slots[at].group & !IS_LONG;
+        }
+        self.keys.bytes.extend_from_slice(key);
+        self.insert(at, first, IS_LONG)
+    }
+
+    /// Gives a number and a free slot to the key whose bytes were just appended.
+    #[inline(never)]
+    fn insert(&mut self, at: usize, first: u128, mark: u32) -> u32 {
+        let group = self.len() as u32;
+        self.keys.ends.push(self.keys.bytes.len());
+        self.slots[at] = KeySlot { prefix: first.to_ne_bytes(), group: group | mark };
+        self.make_room();
+        group
+    }
+
+    /// Leaves more than half of the slots free.
+    #[inline(always)]
+    fn make_room(&mut self) {
+        if 2 * self.len() >= self.slots.len() {
+            self.grow();
+        }
+    }
+
+    #[cold]
+    fn grow(&mut self) {
+        let more = vec![FREE; SLOTS_MIN.max(2 * self.slots.len())];
+        // In this order they fill both halves of the new slots from front to back.
+        for slot in std::mem::replace(&mut self.slots, more).into_iter().filter(|slot| slot.group != NO_GROUP) {
+            let hash = match slot.group & IS_LONG {
+                0 => self.hasher.hash_one(u128::from_ne_bytes(slot.prefix)),
+                _ => self.hash(self.keys.get((slot.group & !IS_LONG) as usize)),
+            };
+            let at = self.probe(hash, |_| false);
+            self.slots[at] = slot;
+        }
+    }
+
+    /// Fetches the slot of the key that comes some rows after the one at `place`.
+    #[inline(always)]
+    fn look_ahead(&self, hashes: &[u64], place: usize) {
+        if let Some(hash) = hashes.get(place + ROWS_AHEAD).filter(|_| is_beyond_cache(&self.slots)) {
+            prefetch(&self.slots[*hash as usize & (self.slots.len() - 1)]);
+        }
+    }
+
+    /// The group of each row of a block.
+    #[inline(never)]
+    pub(super) fn groups_of(&mut self, keys: &[KeyColumn<'_>], states: &[RowState]) -> Vec<u32> {
+        let ints: &[i64] = match keys {
+            [KeyColumn { column: Column::Int(ints) | Column::Date(ints), nulls: None }] => ints,
+            _ => &[],
+        };
+        let known = |(int, state): (&i64, &RowState)| {
+            let group = usize::try_from(*int).ok().and_then(|int| self.small.get(int));
+            *group.filter(|_| *state != RowState::Hole).unwrap_or(&NO_GROUP)
+        };
+        let mut groups: Vec<u32> = ints.iter().zip(states).map(known).collect();
+        groups.resize(states.len(), NO_GROUP);
+        let is_open = |row: &usize| (groups[*row] == NO_GROUP) & (states[*row] != RowState::Hole);
+        // Without a branch, which could not be foreseen where some groups are known.
+        let (mut open, mut count) = (vec![0; states.len()], 0);
+        for row in 0..states.len() {
+            open[count] = row;
+            count += usize::from(is_open(&row));
+        }
+        open.truncate(count);
+        self.make_room();
+        let mut short = vec![(0, 0); open.len()];
+        keys.iter().for_each(|key| append_short(&mut short, key, &open));
+        let (mut scratch, mut long) = (std::mem::take(&mut self.scratch), Vec::new());
+        scratch.bytes.clear();
+        scratch.ends.clear();
+        let hashes: Vec<u64> = short.iter().map(|(key, _)| self.hasher.hash_one(*key)).collect();
+        for (place, (row, (key, len))) in open.into_iter().zip(short).enumerate() {
+            self.look_ahead(&hashes, place);
+            if len > PREFIX_BYTES {
+                keys.iter().for_each(|key| write_key(&mut scratch.bytes, key, row));
+                scratch.ends.push(scratch.bytes.len());
+                long.push(row);
+                continue;
+            }
+            groups[row] = self.group_of_short(hashes[place], (key, len));
+            if let Some(int) = ints.get(row).and_then(|int| usize::try_from(*int).ok()).filter(|int| *int < SMALL_INTS)
+            {
+                self.small.resize(self.small.len().max(int + 1), NO_GROUP);
+                self.small[int] = groups[row];
+            }
+        }
+        // Keys are written first and looked up afterwards: reading a word right after its bytes were written is slow.
+        let hashes: Vec<u64> = (0..long.len()).map(|place| self.hash(scratch.get(place))).collect();
+        for (place, row) in long.into_iter().enumerate() {
+            self.look_ahead(&hashes, place);
+            groups[row] = match scratch.get(place) {
+                long if long.1.len() > PREFIX_BYTES => self.group_of_long(hashes[place], long),
+                // Of floats and decimals it was not known.
+                (first, short) => self.group_of_short(hashes[place], (first, short.len())),
+            };
+        }
+        self.scratch = scratch;
+        groups
+    }
+
+    /// Each key with its group, in the order of the keys.
+    pub(super) fn sorted(&self) -> impl Iterator<Item = (&[u8], usize)> {
+        sorted_places(self.len(), |group| self.keys.get(group)).map(|group| (self.keys.get(group).1, group))
+    }
+}

@@ -1,0 +1,294 @@
+//! Groups against the exact reductions of each group alone, however rows are cut and merged.
+
+use super::keys::{PREFIX_BYTES, append_short, prefix, read_key, write_key};
+use super::{GroupPlan, GroupReducers, KeyColumn, RunFile, RunStorage};
+use crate::{JobReducers, NamedResult, ReduceError, ReducerSet, parse_reductions, reduction_name};
+use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
+use quipu_spec::block::{Block, Column, RowState, Values};
+use quipu_spec::job::{ColumnType, Reduction, RowFormat, Scalar};
+
+const REDUCTIONS: &str = "count,sum,mean,min,max,variance,stddev,median,distinct,product";
+
+fn plan(ty: ColumnType, reductions: &[Reduction]) -> GroupPlan {
+    let result = |reduction: &Reduction| NamedResult {
+        name: reduction_name(reduction),
+        column: 0,
+        reduction: reduction.clone(),
+    };
+    GroupPlan {
+        keys: vec![("k".into(), ColumnType::Int)],
+        columns: vec![ty],
+        results: reductions.iter().map(result).collect(),
+        format: RowFormat::Ndjson,
+        groups_max: 1_000,
+        inputs: Vec::new(),
+        exact: false,
+    }
+}
+
+fn values(column: Column, nulls: &[bool]) -> Values {
+    let states = nulls.iter().map(|null| if *null { RowState::Null } else { RowState::Valid }).collect();
+    Values { first_row: 0, column, states, errors: Vec::new() }
+}
+
+fn push(groups: &mut GroupReducers, keys: &[i64], values: &Values) {
+    let column = Column::Int(keys.to_vec());
+    let states = vec![RowState::Valid; keys.len()];
+    groups.push(&Block::default(), &[KeyColumn { column: &column, nulls: None }], &[values], &states).unwrap();
+}
+
+proptest! {
+    #[test]
+    fn each_group_has_the_exact_reductions_of_its_rows(
+        rows in proptest::collection::vec((0..4_i64, any::<f64>(), any::<bool>()), 1..60),
+        cut in 0..60_usize,
+        ints in any::<bool>(),
+    ) {
+        let reductions = parse_reductions(REDUCTIONS).unwrap();
+        let keys: Vec<i64> = rows.iter().map(|(key, ..)| *key).collect();
+        let nulls: Vec<bool> = rows.iter().map(|(.., null)| *null).collect();
+        let column = |range: std::ops::Range<usize>| match ints {
+            true => Column::Int(rows[range].iter().map(|(_, x, _)| (x.to_bits() >> 12) as i64).collect()),
+            false => Column::Float(rows[range].iter().map(|(_, x, _)| *x).collect()),
+        };
+        let plan = plan(if ints { ColumnType::Int } else { ColumnType::Float }, &reductions);
+        let mut whole = GroupReducers::new(plan.clone()).unwrap();
+        push(&mut whole, &keys, &values(column(0..rows.len()), &nulls));
+        // In two parts, the second one first, and through bytes.
+        let cut = cut.min(rows.len());
+        let mut parts = [cut..rows.len(), 0..cut].map(|range| {
+            let mut part = GroupReducers::new(plan.clone()).unwrap();
+            push(&mut part, &keys[range.clone()], &values(column(range.clone()), &nulls[range]));
+            GroupReducers::from_bytes(&part.to_bytes(Vec::new())).unwrap()
+        }).into_iter();
+        let mut merged = parts.next().unwrap();
+        merged.append(&parts.next().unwrap()).unwrap();
+        let text = whole.finish(u64::MAX).unwrap();
+        prop_assert!(merged.finish(u64::MAX).unwrap() == text);
+        let mut expected = String::new();
+        let mut present = keys.clone();
+        present.sort_unstable();
+        present.dedup();
+        for key in present {
+            let mut alone = values(column(0..rows.len()), &nulls);
+            for (state, _) in alone.states.iter_mut().zip(&keys).filter(|(_, other)| **other != key) {
+                *state = RowState::Hole;
+            }
+            let mut set = ReducerSet::new(&reductions, &[], true).unwrap();
+            set.push(&Block::default(), &alone).unwrap();
+            let document = set.finish(0, 0).unwrap();
+            expected.push_str(&format!("{{\"k\":{key},{}\n", &document["result"].to_string()[1..]));
+        }
+        // A float column has 0.0 where the document has 0.
+        let read = |text: &str| -> Vec<Vec<String>> {
+            let cell = |cell: &serde_json::Value| cell.as_f64().map_or(cell.to_string(), |x| x.to_string());
+            let row = |line: &str| -> Vec<String> {
+                serde_json::from_str::<serde_json::Map<_, _>>(line).unwrap().values().map(cell).collect()
+            };
+            text.lines().map(row).collect()
+        };
+        prop_assert_eq!(read(std::str::from_utf8(&text).unwrap()), read(&expected));
+    }
+
+    #[test]
+    fn short_keys_are_the_prefixes_of_their_bytes(
+        text in "[\0a-z\u{e9}\u{10ffff}]{0,17}",
+        int in any::<i64>(),
+        shift in 0..64_u32,
+        parts in proptest::collection::vec((0..2_usize, proptest::bool::weighted(0.2)), 1..4),
+    ) {
+        let columns = [Column::String(vec![text]), Column::Int(vec![int >> shift])];
+        let (mut bytes, mut short) = (Vec::new(), [(0, 0)]);
+        for (column, is_null) in parts {
+            let key = KeyColumn { column: &columns[column], nulls: Some(&[is_null]) };
+            write_key(&mut bytes, &key, 0);
+            append_short(&mut short, &key, &[0]);
+        }
+        prop_assert_eq!(short[0].1 > PREFIX_BYTES, bytes.len() > PREFIX_BYTES);
+        prop_assert!(bytes.len() > PREFIX_BYTES || short[0] == (prefix(&bytes, bytes.len()), bytes.len()));
+    }
+
+    #[test]
+    fn keys_sort_as_their_values_do(a in any::<f64>(), b in any::<f64>(), i in any::<i64>(), j in any::<i64>(), s in ".{0,4}", t in "[\0a]{0,3}") {
+        let key = |column: Column| {
+            let mut bytes = Vec::new();
+            write_key(&mut bytes, &KeyColumn { column: &column, nulls: None }, 0);
+            bytes
+        };
+        let (i, j) = (i >> (j & 63), j >> (i & 63));
+        let floats = [a, b].map(|x| key(Column::Float(vec![x])));
+        if !a.is_nan() && !b.is_nan() {
+            prop_assert_eq!(Some(floats[0].cmp(&floats[1])), a.partial_cmp(&b));
+        }
+        prop_assert_eq!(key(Column::Int(vec![i])).cmp(&key(Column::Int(vec![j]))), i.cmp(&j));
+        prop_assert_eq!(key(Column::String(vec![s.clone()])).cmp(&key(Column::String(vec![t.clone()]))), s.cmp(&t));
+        let both = [key(Column::String(vec![t.clone()])), key(Column::Int(vec![i]))].concat();
+        let types = [ColumnType::String, ColumnType::Int];
+        let mut rest = &both[..];
+        prop_assert_eq!(types.map(|ty| read_key(&mut rest, ty)), [Some(Scalar::String(t)), Some(Scalar::Int(i))]);
+    }
+}
+
+#[test]
+fn nulls_are_a_group_and_holes_are_none() {
+    let mut groups = GroupReducers::new(plan(ColumnType::Boolean, &[Reduction::Count, Reduction::Mean])).unwrap();
+    let column = Column::Int(vec![7, 0, 7, 1]);
+    let nulls = [false, true, false, false];
+    let states = [RowState::Valid, RowState::Valid, RowState::Valid, RowState::Hole];
+    let values = values(Column::Boolean(vec![true, true, false, true]), &[false; 4]);
+    groups.push(&Block::default(), &[KeyColumn { column: &column, nulls: Some(&nulls) }], &[&values], &states).unwrap();
+    let text = String::from_utf8(groups.finish(u64::MAX).unwrap()).unwrap();
+    assert_eq!(text, "{\"k\":7,\"count\":2,\"mean\":0.5}\n{\"k\":null,\"count\":1,\"mean\":1.0}\n");
+}
+
+#[test]
+fn damaged_partials_are_refused() {
+    let mut groups = GroupReducers::new(plan(
+        ColumnType::Int,
+        &parse_reductions(&format!("{REDUCTIONS},geomean,first,top(2)")).unwrap(),
+    ))
+    .unwrap();
+    push(&mut groups, &[1, 2, 2], &values(Column::Int(vec![5, 6, -7]), &[false; 3]));
+    let bytes = groups.to_bytes(Vec::new());
+    for end in 0..bytes.len() {
+        assert!(GroupReducers::from_bytes(&bytes[..end]).is_err(), "{end}");
+    }
+    for place in 0..bytes.len() {
+        let mut damaged = bytes.clone();
+        damaged[place] ^= 0xff;
+        // Whatever it reads as can be written.
+        if let Ok(groups) = GroupReducers::from_bytes(&damaged) {
+            let _ = groups.finish(u64::MAX);
+        }
+    }
+}
+
+#[test]
+fn runs_that_were_compacted_elsewhere_count_once_whatever_came_meanwhile() {
+    let plan = plan(ColumnType::Int, &[Reduction::Count]);
+    let mut part = GroupReducers::new(plan.clone()).unwrap();
+    push(&mut part, &[1], &values(Column::Int(vec![1]), &[false]));
+    let mut all = GroupReducers::new(plan).unwrap();
+    (0..2).for_each(|_| all.append(&part).unwrap());
+    let [first, stale] = [(); 2].map(|()| all.compacted(None).unwrap());
+    (0..2).for_each(|_| all.append(&part).unwrap());
+    for compacted in [first, stale] {
+        all.adopt(compacted);
+        assert_eq!((all.runs.len(), all.finish(u64::MAX).unwrap()), (3, b"{\"k\":1,\"count\":4}\n".to_vec()));
+    }
+}
+
+#[test]
+fn partials_of_compacted_runs_have_each_group_once_in_any_pass() {
+    let mut groups = GroupReducers::new(plan(ColumnType::Int, &[Reduction::Sum])).unwrap();
+    let keys: Vec<i64> = (0..500).collect();
+    push(&mut groups, &keys, &values(Column::Int(keys.clone()), &[false; 500]));
+    let first = JobReducers::Groups(Box::new(groups)).to_bytes();
+    for bytes in [[&[0xf3, 1, 0][..], &first].concat(), first] {
+        let mut job = JobReducers::from_bytes(&bytes).unwrap();
+        let compacted = job.groups().unwrap().compacted(None).unwrap();
+        for (bytes_min, count) in [(1, 500), (usize::MAX, 1)] {
+            let partials =
+                compacted.partials(&job, bytes_min).map(|bytes| JobReducers::from_bytes(&bytes.unwrap()).unwrap());
+            let mut partials: Vec<_> = partials.collect();
+            assert_eq!(partials.len(), count);
+            let mut merged = partials.remove(0);
+            partials.into_iter().for_each(|partial| merged.append(partial).unwrap());
+            assert_eq!(merged.to_bytes(), bytes);
+        }
+    }
+}
+
+#[test]
+fn short_and_long_keys_are_found_again_in_a_table_that_has_grown() {
+    let mut plan = plan(ColumnType::Int, &[Reduction::Count]);
+    plan.keys[0].1 = ColumnType::String;
+    let mut groups = GroupReducers::new(plan).unwrap();
+    let mut texts: Vec<String> = (0..600).map(|n| format!("{}{n}", "k".repeat(n % 24))).collect();
+    let (column, values) = (Column::String(texts.clone()), values(Column::Int(vec![1; 600]), &[false; 600]));
+    for _ in 0..2 {
+        let keys = [KeyColumn { column: &column, nulls: None }];
+        groups.push(&Block::default(), &keys, &[&values], &values.states).unwrap();
+    }
+    texts.sort();
+    let expected: String = texts.iter().map(|text| format!("{{\"k\":\"{text}\",\"count\":2}}\n")).collect();
+    assert_eq!(String::from_utf8(groups.finish(u64::MAX).unwrap()).unwrap(), expected);
+}
+
+/// Keeps no run in memory; its files are lists of bytes, of which a damaged one reads with a wrong bit.
+#[derive(Clone, Debug, Default)]
+struct Files {
+    bytes: Vec<u8>,
+    is_damaged: bool,
+}
+
+impl RunStorage for Files {
+    fn memory_bytes_max(&self) -> usize {
+        0
+    }
+
+    fn create(&self) -> Result<Box<dyn RunFile>, ReduceError> {
+        Ok(Box::new(self.clone()))
+    }
+}
+
+impl RunFile for Files {
+    fn append(&mut self, bytes: &[u8]) -> Result<(), ReduceError> {
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn read(&self, bytes: std::ops::Range<usize>) -> Result<Vec<u8>, ReduceError> {
+        let mut bytes = self.bytes[bytes].to_vec();
+        bytes.last_mut().into_iter().for_each(|last| *last ^= u8::from(self.is_damaged));
+        Ok(bytes)
+    }
+}
+
+/// Twelve partials of 50,000 groups, some with long keys. Each key is in several of them.
+fn many_groups(format: RowFormat, mut after_each: impl FnMut(usize, &mut GroupReducers)) -> GroupReducers {
+    let keys = vec![("k".into(), ColumnType::String)];
+    let plan = GroupPlan { keys, format, groups_max: 50_000, ..plan(ColumnType::Float, &[Reduction::Sum]) };
+    let mut all = GroupReducers::new(plan.clone()).unwrap();
+    for number in 0..12 {
+        let rows = || number * 12_000..(number + 1) * 12_000;
+        let key = |key: usize| format!("{key}{}", "k".repeat(if key.is_multiple_of(999) { 9_000 } else { 0 }));
+        let column = Column::String(rows().map(|row| key(row * 7_919 % 50_000)).collect());
+        let values = values(Column::Float(rows().map(|row| (row as f64).sqrt()).collect()), &[false; 12_000]);
+        let mut part = GroupReducers::new(plan.clone()).unwrap();
+        part.push(&Block::default(), &[KeyColumn { column: &column, nulls: None }], &[&values], &values.states)
+            .unwrap();
+        all.append(&part).unwrap();
+        after_each(number, &mut all);
+    }
+    all
+}
+
+#[test]
+fn runs_in_files_give_the_bytes_of_runs_in_memory() {
+    for format in [RowFormat::Csv, RowFormat::Parquet, RowFormat::Arrow] {
+        let in_memory = many_groups(format, |_, _| {});
+        let spilled = many_groups(format, |number, all| match number {
+            2 | 7 | 8 => all.adopt(all.spilled(&Files::default()).unwrap()),
+            5 => all.adopt(all.compacted(Some(&Files::default())).unwrap()),
+            _ => {}
+        });
+        assert_eq!((spilled.files(), spilled.runs.len()), (3, 6));
+        assert!(spilled.memory_bytes() < in_memory.memory_bytes() / 2);
+        assert!(spilled.finish(u64::MAX).unwrap() == in_memory.finish(u64::MAX).unwrap(), "{format:?}");
+
+        let compacted = spilled.compacted(Some(&Files::default())).unwrap();
+        let mut again = JobReducers::Groups(Box::new(GroupReducers::new(spilled.plan().clone()).unwrap()));
+        for partial in compacted.partials(&again, 100_000) {
+            again.append(JobReducers::from_bytes(&partial.unwrap()).unwrap()).unwrap();
+        }
+        assert!(again.to_bytes() == JobReducers::Groups(Box::new(in_memory)).to_bytes());
+    }
+}
+
+#[test]
+fn a_damaged_file_gives_no_rows() {
+    let mut all = many_groups(RowFormat::Csv, |_, _| {});
+    all.adopt(all.spilled(&Files { is_damaged: true, ..Files::default() }).unwrap());
+    assert_eq!(all.finish(u64::MAX), Err(ReduceError::DAMAGED));
+}

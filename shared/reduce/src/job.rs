@@ -1,0 +1,357 @@
+//! The reductions of a job: of its one column, of several columns, or of groups of rows.
+
+use super::groups::GroupReducers;
+use super::partial::ReductionForm;
+use super::{ReduceError, ReducerSet, parse};
+use quipu_spec::block::{Block, Column, RowError, Values};
+use quipu_spec::job::{ColumnType, Reduction};
+use serde::{Deserialize, Serialize};
+use serde_json::Map;
+
+/// First byte of a partial of several columns, and of one of groups. That of one column begins with its version.
+const SEVERAL: u8 = 0xf0;
+const GROUPS: u8 = 0xf2;
+/// Stands with a [`FurtherPass`] before one of those.
+const FURTHER: u8 = 0xf3;
+/// Columns of a partial at most: a reduction has one or two.
+const COLUMNS_MAX: usize = 2 * super::REDUCTIONS_MAX;
+
+/// The state of a job's reductions over some of its blocks.
+#[derive(Clone, Debug)]
+pub enum JobReducers {
+    /// The reductions of the job's one column.
+    One(Box<ReducerSet>),
+    /// Reductions of columns by name.
+    Several(ColumnReducers),
+    /// Reductions by group.
+    Groups(Box<GroupReducers>),
+    /// One of the others in a further pass over the rows.
+    Further(FurtherPass, Box<JobReducers>),
+}
+
+/// Which pass a partial is of. Each partial says all about that, so that any recorded one lets a new master go on.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FurtherPass {
+    /// How many passes came before.
+    number: u8,
+    /// The partial without rows that its shards begin with.
+    start: bytes::Bytes,
+}
+
+/// Reductions of several columns, each of which has a set of its own.
+#[derive(Clone, Debug)]
+pub struct ColumnReducers {
+    sets: Vec<ReducerSet>,
+    results: Vec<NamedResult>,
+}
+
+/// A result of the job: its name, and where it comes from.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NamedResult {
+    /// As it was asked for, such as `sum(price)`.
+    pub name: String,
+    /// The column, by its place among those that are reduced. A second column is the one behind it.
+    pub column: usize,
+    /// How its values are reduced.
+    #[serde(with = "ReductionForm")]
+    pub reduction: Reduction,
+}
+
+impl NamedResult {
+    /// Refuses a column of a type that the reduction does not take.
+    pub fn check_type(&self, ty: ColumnType) -> Result<(), ReduceError> {
+        let takes = |ty: &ColumnType| super::takes(&self.reduction, *ty);
+        if takes(&ty) {
+            return Ok(());
+        }
+        let taken: Vec<&str> = ColumnType::ALL.into_iter().filter(takes).map(|ty| ty.name()).collect();
+        let problem = format!("in {} it gets {}, and takes {}", self.name, ty.name(), taken.join(" or "));
+        Err(parse::argument(parse::base_name(&self.reduction), problem))
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct ColumnsForm {
+    results: Vec<NamedResult>,
+    sets: Vec<Vec<u8>>,
+}
+
+impl ColumnReducers {
+    /// No rows yet. `columns` is how many columns are reduced.
+    ///
+    /// # Errors
+    /// Refuses what [`ReducerSet::new`] does, of each column.
+    pub fn new(
+        results: Vec<NamedResult>,
+        columns: usize,
+        input_names: &[String],
+        exact: bool,
+    ) -> Result<Self, ReduceError> {
+        parse::check_ranked(results.iter().map(|result| &result.reduction), input_names)?;
+        let set = |column: usize| {
+            let own = results.iter().filter(|result| result.column == column);
+            let mut reductions: Vec<Reduction> = Vec::new();
+            for reduction in own.map(|result| &result.reduction) {
+                if !reductions.contains(reduction) {
+                    reductions.push(reduction.clone());
+                }
+            }
+            if reductions.is_empty() {
+                // It is only the second column of another one.
+                reductions.push(Reduction::Count);
+            }
+            ReducerSet::new(&reductions, input_names, exact)
+        };
+        let sets = (0..columns).map(set).collect::<Result<_, _>>()?;
+        Ok(Self { sets, results })
+    }
+
+    /// Takes the values of one of the columns, as [`ReducerSet::push`] does, with those of the column behind it.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn push(&mut self, column: usize, block: &Block, values: &Values, next: &Values) -> Result<(), RowError> {
+        self.sets.get_mut(column).map_or(Ok(()), |set| set.push_with(block, values, next))
+    }
+}
+
+impl JobReducers {
+    /// About the bytes of memory that it takes beside a few hundred.
+    pub fn memory_bytes(&self) -> u64 {
+        match self {
+            Self::One(set) => set.memory_bytes(),
+            Self::Several(columns) => columns.sets.iter().map(ReducerSet::memory_bytes).sum(),
+            Self::Groups(groups) => groups.memory_bytes(),
+            Self::Further(_, inner) => inner.memory_bytes(),
+        }
+    }
+
+    /// Whether a reduction needs the inputs of rows beside their values, or rows one by one.
+    pub fn wants_rows(&self) -> bool {
+        match self {
+            Self::One(set) => set.wants_inputs(),
+            Self::Several(_) | Self::Groups(_) => true,
+            Self::Further(_, inner) => inner.wants_rows(),
+        }
+    }
+
+    /// The partial as bytes: the same for the same rows, whatever the order of pushing and merging.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        match self {
+            Self::One(set) => set.to_bytes(),
+            Self::Several(columns) => {
+                let sets = columns.sets.iter().map(ReducerSet::to_bytes).collect();
+                let form = ColumnsForm { results: columns.results.clone(), sets };
+                // Writing into memory has no errors, and every length in the form is known.
+                postcard::to_extend(&form, vec![SEVERAL]).unwrap_or_default()
+            }
+            Self::Groups(groups) => groups.to_bytes(vec![GROUPS]),
+            Self::Further(pass, inner) => {
+                [postcard::to_extend(pass, vec![FURTHER]).unwrap_or_default(), inner.to_bytes()].concat()
+            }
+        }
+    }
+
+    /// What comes before the run in a partial of groups.
+    pub(super) fn head_of_groups(&self) -> Vec<u8> {
+        match self {
+            Self::One(_) | Self::Several(_) => Vec::new(),
+            Self::Groups(groups) => postcard::to_extend(groups.plan(), vec![GROUPS]).unwrap_or_default(),
+            Self::Further(pass, inner) => {
+                [postcard::to_extend(pass, vec![FURTHER]).unwrap_or_default(), inner.head_of_groups()].concat()
+            }
+        }
+    }
+
+    /// Reads a partial.
+    ///
+    /// # Errors
+    /// For bytes that [`JobReducers::to_bytes`] of this version would not write.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, ReduceError> {
+        match bytes.split_first() {
+            Some((&SEVERAL, rest)) => {
+                let form: ColumnsForm = postcard::from_bytes(rest).map_err(|_| ReduceError::DAMAGED)?;
+                let fits = form.results.iter().all(|result| result.column < form.sets.len());
+                if !fits || form.sets.len() > COLUMNS_MAX {
+                    return Err(ReduceError::Corrupt("it contradicts its reductions"));
+                }
+                let sets = form.sets.iter().map(|set| ReducerSet::from_bytes(set)).collect::<Result<_, _>>()?;
+                Ok(Self::Several(ColumnReducers { sets, results: form.results }))
+            }
+            Some((&FURTHER, rest)) => match postcard::take_from_bytes(rest) {
+                Ok((_, [FURTHER, ..])) | Err(_) => Err(ReduceError::DAMAGED),
+                Ok((pass, rest)) => Ok(Self::Further(pass, Box::new(Self::from_bytes(rest)?))),
+            },
+            Some((&GROUPS, rest)) => GroupReducers::from_bytes(rest).map(Box::new).map(Self::Groups),
+            _ => ReducerSet::from_bytes(bytes).map(|set| Self::One(Box::new(set))),
+        }
+    }
+
+    /// Takes over another partial of the same job, of other blocks. The order of merging changes nothing.
+    ///
+    /// # Errors
+    /// Partials of other reductions or inputs, and (where the law can tell) of the same blocks.
+    pub fn merge(&mut self, other: Self) -> Result<(), ReduceError> {
+        self.append(other)?;
+        self.groups().filter(|groups| groups.is_compaction_due()).map_or(Ok(()), GroupReducers::compact)
+    }
+
+    /// The same, but leaves it to the caller to compact the runs of groups, which takes long.
+    ///
+    /// # Errors
+    /// As [`Self::merge`].
+    pub fn append(&mut self, other: Self) -> Result<(), ReduceError> {
+        match (self, other) {
+            (Self::One(mine), Self::One(theirs)) => mine.merge(*theirs),
+            (Self::Several(mine), Self::Several(theirs)) if mine.results == theirs.results => {
+                mine.sets.iter_mut().zip(theirs.sets).try_for_each(|(mine, theirs)| mine.merge(theirs))
+            }
+            (Self::Groups(mine), Self::Groups(theirs)) => mine.append(&theirs),
+            (Self::Further(pass, mine), Self::Further(same, theirs)) if *pass == same => mine.append(*theirs),
+            _ => Err(ReduceError::Mismatch),
+        }
+    }
+
+    /// Fails where it has more groups or bytes than a job may. Merging does not look: what is stored must be read.
+    ///
+    /// # Errors
+    /// [`ReduceError::TooManyGroups`], [`ReduceError::TooLarge`].
+    pub fn check_size(&self) -> Result<(), ReduceError> {
+        match self {
+            Self::One(set) => set.check_size(),
+            Self::Several(columns) => columns.sets.iter().try_for_each(ReducerSet::check_size),
+            Self::Groups(groups) => groups.check(),
+            Self::Further(_, inner) => inner.check_size(),
+        }
+    }
+
+    /// Takes as little memory as it can.
+    ///
+    /// # Errors
+    /// A partial was damaged.
+    pub fn compact(&mut self) -> Result<(), ReduceError> {
+        self.groups().map_or(Ok(()), GroupReducers::compact)
+    }
+
+    /// Its groups, if it reduces by group.
+    pub fn groups(&mut self) -> Option<&mut GroupReducers> {
+        if let Self::Groups(groups) = self.current() { Some(groups) } else { None }
+    }
+
+    /// Whether its shard should end here, so that its memory stays bounded.
+    pub fn is_full(&self) -> bool {
+        match self {
+            Self::One(_) | Self::Several(_) => false,
+            Self::Groups(groups) => groups.is_full(),
+            Self::Further(_, inner) => inner.is_full(),
+        }
+    }
+
+    /// The reducers, whatever their pass.
+    pub fn current(&mut self) -> &mut Self {
+        match self {
+            Self::Further(_, inner) => inner,
+            first => first,
+        }
+    }
+
+    /// How many passes over the rows came before this one.
+    pub fn pass(&self) -> u8 {
+        if let Self::Further(pass, _) = self { pass.number } else { 0 }
+    }
+
+    /// The same of a partial as bytes.
+    pub fn pass_of(bytes: &[u8]) -> u8 {
+        if let [FURTHER, pass, ..] = bytes { *pass } else { 0 }
+    }
+
+    /// Whether a partial is one of groups, which grows with its rows.
+    pub fn has_groups(bytes: &[u8]) -> bool {
+        match bytes {
+            [FURTHER, _, rest @ ..] => matches!(super::laws::take_slice(&mut &*rest), Some([GROUPS, ..])),
+            _ => bytes.first() == Some(&GROUPS),
+        }
+    }
+
+    /// Whether it has a reduction for which one pass may not do.
+    pub fn may_take_passes(&self) -> bool {
+        match self {
+            Self::One(set) => set.others.may_take_passes(),
+            Self::Several(columns) => columns.sets.iter().any(|set| set.others.may_take_passes()),
+            Self::Groups(groups) => groups.may_take_passes(),
+            Self::Further(..) => true,
+        }
+    }
+
+    /// Of the reducers of all rows: what each shard of a further pass begins with, if one is needed. That has no rows, and knows
+    /// what to look for. A pass computes every reduction anew, so that nothing of the one before has to be kept.
+    ///
+    /// # Errors
+    /// A partial was damaged.
+    pub fn next_pass(&self) -> Result<Option<Self>, ReduceError> {
+        let number = self.pass().checked_add(1).ok_or(ReduceError::DAMAGED)?;
+        Ok(self
+            .narrowed()?
+            .map(|next| Self::Further(FurtherPass { number, start: next.to_bytes().into() }, Box::new(next))))
+    }
+
+    /// Of the partial of a further pass: the one without rows that each shard begins with.
+    pub fn start_of_pass(bytes: &[u8]) -> Option<bytes::Bytes> {
+        let (pass, rest): (FurtherPass, _) = postcard::take_from_bytes(bytes.strip_prefix(&[FURTHER])?).ok()?;
+        Some([&bytes[..bytes.len() - rest.len()], &pass.start[..]].concat().into())
+    }
+
+    fn narrowed(&self) -> Result<Option<Self>, ReduceError> {
+        Ok(match self {
+            _ if !self.may_take_passes() => None,
+            Self::One(set) => {
+                let (next, is_wanted) = set.next_pass()?;
+                is_wanted.then(|| Self::One(Box::new(next)))
+            }
+            Self::Several(ColumnReducers { sets, results }) => {
+                let (sets, wanted): (Vec<_>, Vec<bool>) =
+                    sets.iter().map(ReducerSet::next_pass).collect::<Result<_, _>>()?;
+                wanted.contains(&true).then(|| Self::Several(ColumnReducers { sets, results: results.clone() }))
+            }
+            Self::Groups(groups) => groups.next_pass()?.map(Box::new).map(Self::Groups),
+            Self::Further(_, inner) => inner.narrowed()?,
+        })
+    }
+
+    /// The job's result: the document of [`ReducerSet::finish`] on a line, or a row for each group in the job's format.
+    ///
+    /// # Errors
+    /// [`ReduceError::IntOverflow`] where a sum of integers is outside i64.
+    pub fn finish(self, rows: u64, failed: u64) -> Result<Vec<u8>, ReduceError> {
+        self.finish_within(rows, failed, u64::MAX)
+    }
+
+    /// The same, where the rows of groups may take so many bytes.
+    ///
+    /// # Errors
+    /// Also [`ReduceError::ResultTooLarge`].
+    pub fn finish_within(self, rows: u64, failed: u64, bytes_max: u64) -> Result<Vec<u8>, ReduceError> {
+        let document = match self {
+            Self::One(set) => set.finish(rows, failed)?,
+            Self::Several(columns) => {
+                let mut result = Map::new();
+                for NamedResult { name, column, reduction } in &columns.results {
+                    result.insert(name.clone(), columns.sets[*column].value(reduction)?);
+                }
+                serde_json::json!({ "version": 1, "rows": rows, "failed": failed, "result": result })
+            }
+            Self::Groups(groups) => return groups.finish(bytes_max),
+            Self::Further(_, inner) => return inner.finish_within(rows, failed, bytes_max),
+        };
+        Ok(format!("{document}\n").into_bytes())
+    }
+}
+
+/// The values that groups are made of: a column, and which of its rows are null.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyColumn<'a> {
+    /// The key of each row.
+    pub column: &'a Column,
+    /// Which keys are null, if any is.
+    pub nulls: Option<&'a [bool]>,
+}

@@ -1,0 +1,133 @@
+//! `distinct`: the set of the values' hashes while it is small, and a HyperLogLog of them beyond.
+//!
+//! Which of both it is depends on the set alone, not on how it came together.
+
+use super::{Law, LawResult, LawRows, Numeric, ordered_bits, put_slice, put_sorted, take_slice, take_words};
+use crate::ReduceError;
+use crate::groups::decimal_key;
+use quipu_spec::block::Column;
+use quipu_spec::job::{Reduction, Scalar};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// Different values up to which `distinct` counts them. Beyond, it estimates with a standard error of 0.41 %.
+pub const DISTINCT_EXACT_MAX: usize = 65_536;
+const REGISTER_BITS: u32 = 16;
+const REGISTERS: usize = 1 << REGISTER_BITS;
+/// The highest value of a register.
+const RANK_MAX: usize = 65 - REGISTER_BITS as usize;
+
+#[derive(Clone, Debug)]
+pub(super) struct DistinctLaw {
+    pub(super) exact: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct SeenValues {
+    hashes: Vec<u64>,
+    /// So many hashes at the front are sorted and different.
+    settled: usize,
+    /// Empty while hashes are kept.
+    registers: Vec<u8>,
+}
+
+impl SeenValues {
+    fn insert(&mut self, hash: u64) {
+        if let Some(register) = self.registers.get_mut(hash as usize % REGISTERS) {
+            *register = (*register).max((hash | (REGISTERS as u64 - 1)).leading_zeros() as u8 + 1);
+        } else if self.hashes[..self.settled].binary_search(&hash).is_err() {
+            self.hashes.push(hash);
+            if self.hashes.len() >= 2 * self.settled + 8 {
+                self.settle();
+            }
+        }
+    }
+
+    fn settle(&mut self) {
+        self.hashes.sort_unstable();
+        self.hashes.dedup();
+        self.settled = self.hashes.len();
+        if self.settled > DISTINCT_EXACT_MAX {
+            self.begin_registers();
+        }
+    }
+
+    fn settled(&self) -> Self {
+        let mut settled = self.clone();
+        settled.settle();
+        settled
+    }
+
+    fn begin_registers(&mut self) {
+        self.registers.resize(REGISTERS, 0);
+        self.settled = 0;
+        std::mem::take(&mut self.hashes).into_iter().for_each(|hash| self.insert(hash));
+    }
+
+    /// The improved raw estimate of Ertl 2017 ("New cardinality estimation algorithms for HyperLogLog sketches"), which needs
+    /// no table of biases. No job has the rows to fill registers of 48 bits.
+    fn estimate(&self) -> f64 {
+        let mut counts = [0.0; RANK_MAX + 1];
+        self.registers.iter().for_each(|register| counts[usize::from(*register).min(RANK_MAX)] += 1.0);
+        let m = REGISTERS as f64;
+        let (mut power, mut weight) = (counts[0] / m, 1.0);
+        let mut empty = power;
+        for _ in 0..2 * REGISTER_BITS {
+            power *= power;
+            empty += power * weight;
+            weight *= 2.0;
+        }
+        let filled = counts[1..].iter().rev().fold(0.0, |sum, count| (sum + count) / 2.0);
+        m * m / (2.0 * std::f64::consts::LN_2) / (filled + m * empty)
+    }
+}
+
+/// XXH3 of eight bytes is a permutation, so that two ints, or two floats, never collide.
+fn hash_of(value: &Scalar) -> u64 {
+    match (value, Numeric::of(value)) {
+        (Scalar::String(text), _) => xxh3_64(text.as_bytes()),
+        (Scalar::Decimal(x), _) => xxh3_64(&decimal_key(*x)),
+        (_, Numeric::Int(x)) => xxh3_64_with_seed(&x.to_le_bytes(), 0x5851_f42d_4c95_7f2d),
+        (_, Numeric::Float(x)) => xxh3_64_with_seed(&ordered_bits(x + 0.0).to_le_bytes(), 0x1405_7b7e_f767_814f),
+    }
+}
+
+impl Law for DistinctLaw {
+    type State = SeenValues;
+
+    fn add(&self, state: &mut SeenValues, rows: &LawRows<'_>, row: usize) {
+        state.insert(match &rows.values.column {
+            Column::String(texts) => xxh3_64(texts[row].as_bytes()),
+            column => hash_of(&column.get(row)),
+        });
+    }
+
+    fn write(&self, state: &SeenValues, out: &mut Vec<u8>) {
+        let state = state.settled();
+        put_slice(out, &state.registers);
+        put_sorted(out, state.hashes);
+    }
+
+    fn absorb(&self, state: &mut SeenValues, bytes: &mut &[u8]) -> Option<()> {
+        let registers = take_slice(bytes).filter(|registers| matches!(registers.len(), 0 | REGISTERS))?;
+        if !registers.is_empty() {
+            state.begin_registers();
+            state.registers.iter_mut().zip(registers).for_each(|(mine, theirs)| *mine = (*mine).max(*theirs));
+        }
+        take_words(bytes)?.for_each(|hash| state.insert(hash));
+        Some(())
+    }
+
+    fn result(&self, state: &SeenValues, _: &Reduction) -> Result<LawResult, ReduceError> {
+        let state = state.settled();
+        let count = match state.registers.is_empty() {
+            true => state.hashes.len() as i64,
+            false if self.exact => return Err(ReduceError::NeverExact),
+            false => (state.estimate().round() as i64).max(DISTINCT_EXACT_MAX as i64 + 1),
+        };
+        Ok(LawResult::Scalar(Scalar::Int(count)))
+    }
+
+    fn heap_bytes(state: &SeenValues) -> usize {
+        state.hashes.capacity() * size_of::<u64>() + state.registers.len()
+    }
+}

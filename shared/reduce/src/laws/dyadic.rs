@@ -1,0 +1,287 @@
+//! Sums without any error in 32 bytes: every float, and every product of two, is an integer times a power of two.
+//!
+//! The sum of ordinary data fits into 128 bits with an exponent. What does not fit is moved to an integer of any length.
+
+use super::{Numeric, put_count, put_slice, take_count, take_slice};
+use crate::wide;
+use num_bigint::{BigInt, Sign};
+use std::ops::{Add, Mul, Sub};
+
+/// A term of up to 2^64 can be shifted so far within 128 bits.
+const SHIFT_MAX: u32 = 62;
+/// A sum that begins with a float keeps so many bits free below it, so that smaller ones seldom have to shift it.
+const SPARE_BITS: i32 = 24;
+/// No sum of products of two floats has a bit beyond this exponent, in either direction.
+const EXPONENT_MAX: u32 = 2_304;
+/// What a long sum is counted as: it has up to twice as many bytes, and mostly a fifth.
+const LONG_BYTES: usize = 288;
+const PLUS_INFINITY: u8 = 1;
+const MINUS_INFINITY: u8 = 2;
+/// NaN is what both infinities together give.
+const NAN: u8 = PLUS_INFINITY | MINUS_INFINITY;
+
+/// `units * 2^exponent`
+#[derive(Clone, Debug, Default)]
+pub(super) struct Dyadic {
+    units: BigInt,
+    exponent: i32,
+}
+
+impl From<u64> for Dyadic {
+    fn from(count: u64) -> Self {
+        Self { units: count.into(), exponent: 0 }
+    }
+}
+
+impl Add for Dyadic {
+    type Output = Self;
+    #[expect(clippy::suspicious_arithmetic_impl, reason = "the shift aligns the exponents")]
+    fn add(self, other: Self) -> Self {
+        let exponent = self.exponent.min(other.exponent);
+        let aligned = |x: Self| x.units << x.exponent.abs_diff(exponent);
+        Self { units: aligned(self) + aligned(other), exponent }
+    }
+}
+
+impl Sub for Dyadic {
+    type Output = Self;
+    fn sub(self, other: Self) -> Self {
+        self.add(Self { units: -other.units, exponent: other.exponent })
+    }
+}
+
+impl Mul for &Dyadic {
+    type Output = Dyadic;
+    fn mul(self, other: Self) -> Dyadic {
+        Dyadic { units: &self.units * &other.units, exponent: self.exponent + other.exponent }
+    }
+}
+
+impl Dyadic {
+    pub(super) fn is_negative(&self) -> bool {
+        self.units.sign() == Sign::Minus
+    }
+
+    /// The quotient as the nearest float; `None` where the divisor is 0.
+    pub(super) fn over(&self, divisor: &Self) -> Option<f64> {
+        let magnitude = self.rounded_quotient(divisor, wide::nearest)?;
+        Some(if self.units.sign() * divisor.units.sign() == Sign::Minus { -magnitude } else { magnitude })
+    }
+
+    /// The same for the square root of the quotient's magnitude.
+    pub(super) fn root_over(&self, divisor: &Self) -> Option<f64> {
+        self.rounded_quotient(divisor, wide::root)
+    }
+
+    fn rounded_quotient(&self, divisor: &Self, round: fn(&[u64], i32, bool) -> f64) -> Option<f64> {
+        let (above, below) = (self.units.magnitude(), divisor.units.magnitude());
+        if below.bits() == 0 || above.bits() == 0 {
+            return (below.bits() > 0).then_some(0.0);
+        }
+        // A root wants 128 bits and an even unit.
+        let exponent = self.exponent - divisor.exponent;
+        let unit = (exponent - (130 + below.bits()).saturating_sub(above.bits()) as i32) & !1;
+        let shifted = above << exponent.abs_diff(unit);
+        let quotient = &shifted / below;
+        Some(round(&quotient.to_u64_digits(), unit, &quotient * below != shifted))
+    }
+}
+
+/// A number as units and exponent; `None` where it is not finite.
+#[inline(always)]
+pub(super) fn term(x: Numeric) -> Option<(i64, i32)> {
+    match x {
+        Numeric::Int(x) => Some((x, 0)),
+        Numeric::Float(x) => {
+            let (mantissa, place) = wide::parts(x);
+            let units = mantissa.cast_signed();
+            x.is_finite().then_some((if x < 0.0 { units.wrapping_neg() } else { units }, place as i32 - 1074))
+        }
+    }
+}
+
+/// `units * 2^exponent + long`
+#[derive(Clone, Debug, Default)]
+pub(super) struct ExactSum {
+    units: i128,
+    exponent: i32,
+    /// Which infinities were added.
+    special: u8,
+    long: Option<Box<Dyadic>>,
+}
+
+impl ExactSum {
+    #[inline(always)]
+    pub(super) fn add(&mut self, x: Numeric) {
+        match term(x) {
+            Some((units, exponent)) => self.add_short(units.into(), exponent),
+            None if x.float().is_nan() => self.special = NAN,
+            None => self.special |= if x.float() > 0.0 { PLUS_INFINITY } else { MINUS_INFINITY },
+        }
+    }
+
+    /// The same by one multiplication; false where that does not do, and the sum stays what it is.
+    #[inline(always)]
+    pub(super) fn add_quickly(&mut self, x: Numeric) -> bool {
+        let Some((units, exponent)) = term(x) else { return false };
+        if self.units == 0 && matches!(x, Numeric::Float(_)) {
+            self.exponent = exponent.wrapping_sub(SPARE_BITS);
+        }
+        let shift = exponent.wrapping_sub(self.exponent).cast_unsigned();
+        if shift > SHIFT_MAX {
+            return units == 0;
+        }
+        let sum = self.units.checked_add(i128::from(units).wrapping_mul((1_i64 << shift).into()));
+        self.units = sum.unwrap_or(self.units);
+        sum.is_some()
+    }
+
+    /// Adds a term of up to 2^64.
+    #[inline(always)]
+    fn add_short(&mut self, units: i128, exponent: i32) {
+        let shift = exponent.wrapping_sub(self.exponent).cast_unsigned();
+        if shift <= SHIFT_MAX
+            && let Some(sum) = self.units.checked_add(units << shift)
+        {
+            self.units = sum;
+        } else {
+            self.add_any(units, exponent);
+        }
+    }
+
+    fn add_any(&mut self, units: i128, exponent: i32) {
+        if units == 0 {
+            return;
+        }
+        if self.units != 0 {
+            let least = exponent.min(self.exponent);
+            let aligned = |units: i128, exponent: i32| {
+                let shift = exponent.abs_diff(least);
+                (shift < units.unsigned_abs().leading_zeros()).then(|| units << shift)
+            };
+            let both = aligned(units, exponent).zip(aligned(self.units, self.exponent));
+            if let Some(sum) = both.and_then(|(a, b)| a.checked_add(b)) {
+                (self.units, self.exponent) = (sum, least);
+                return;
+            }
+            self.add_long(Dyadic { units: self.units.into(), exponent: self.exponent });
+        }
+        (self.units, self.exponent) = (units, exponent);
+    }
+
+    #[cold]
+    fn add_long(&mut self, more: Dyadic) {
+        let long = self.long.get_or_insert_default();
+        **long = std::mem::take(&mut **long) + more;
+    }
+
+    /// The sum; `None` where a term was not finite.
+    pub(super) fn total(&self) -> Option<Dyadic> {
+        let short = Dyadic { units: self.units.into(), exponent: self.exponent };
+        (self.special == 0).then(|| self.long.iter().fold(short, |sum, long| sum + Dyadic::clone(long)))
+    }
+
+    /// A sum of ints.
+    pub(super) fn int(&self) -> Option<i128> {
+        let shift = u32::try_from(self.exponent).ok().filter(|shift| *shift < 127 && self.long.is_none())?;
+        self.units.checked_mul(1 << shift)
+    }
+
+    /// The sum divided by a count above 0, as the nearest float.
+    pub(super) fn over(&self, count: u64) -> f64 {
+        match self.special {
+            0 if self.long.is_some() => self.total().and_then(|sum| sum.over(&count.into())).unwrap_or(f64::NAN),
+            0 if self.units == 0 => 0.0,
+            0 => {
+                let shift = self.units.unsigned_abs().leading_zeros();
+                let (above, below) = (self.units.unsigned_abs() << shift, u128::from(count));
+                let quotient = if count == 1 { above } else { above / below };
+                let limbs = [quotient as u64, (quotient >> 64) as u64];
+                let magnitude = wide::nearest(&limbs, self.exponent - shift as i32, quotient * below != above);
+                if self.units < 0 { -magnitude } else { magnitude }
+            }
+            PLUS_INFINITY => f64::INFINITY,
+            MINUS_INFINITY => f64::NEG_INFINITY,
+            _ => f64::NAN,
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn heap_bytes(&self) -> usize {
+        if self.long.is_some() { LONG_BYTES } else { 0 }
+    }
+
+    /// Appends the odd units in two's complement and the exponent; for 0 and what is not finite, no units and which it is.
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        let exponent = if self.long.is_some()
+            && let Some(Dyadic { units, exponent }) = self.total()
+            && let Some(zeros) = units.trailing_zeros()
+        {
+            put_slice(out, &(units >> zeros).to_signed_bytes_le());
+            exponent + zeros as i32
+        } else if self.long.is_none() && self.special == 0 && self.units != 0 {
+            let zeros = self.units.trailing_zeros();
+            let units = self.units >> zeros;
+            let len = (128 - (units ^ (units >> 127)).leading_zeros()) / 8 + 1;
+            // What `put_slice` does, by a copy of a fixed length, which is no call.
+            out.push(len as u8);
+            out.extend_from_slice(&units.to_le_bytes());
+            out.truncate(out.len() - (16 - len as usize));
+            self.exponent + zeros as i32
+        } else {
+            put_slice(out, &[]);
+            self.special.into()
+        };
+        put_count(out, ((exponent << 1) ^ (exponent >> 31)).cast_unsigned().into());
+    }
+
+    pub(super) fn absorb(&mut self, bytes: &mut &[u8]) -> Option<()> {
+        let units = take_slice(bytes).filter(|units| units.len() <= EXPONENT_MAX as usize / 4)?;
+        let zigzag = take_count(bytes).filter(|zigzag| *zigzag <= u64::from(2 * EXPONENT_MAX))? as i32;
+        let exponent = (zigzag >> 1) ^ -(zigzag & 1);
+        match units.split_last() {
+            None => self.special |= u8::try_from(exponent).ok().filter(|special| *special <= NAN)?,
+            Some((top, low)) if low.len() < 16 => {
+                let top = i128::from(top.cast_signed());
+                self.add_any(low.iter().rev().fold(top, |units, byte| units << 8 | i128::from(*byte)), exponent);
+            }
+            Some(_) => self.add_long(Dyadic { units: BigInt::from_signed_bytes_le(units), exponent }),
+        }
+        Some(())
+    }
+}
+
+/// A sum of products, whose low and high bits are added apart so that each fits into 128 bits.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ProductSum([ExactSum; 2]);
+
+impl ProductSum {
+    #[inline(always)]
+    pub(super) fn add(&mut self, a: Numeric, b: Numeric) {
+        let [low, high] = &mut self.0;
+        let Some((a, b)) = term(a).zip(term(b)) else {
+            low.special = NAN;
+            return;
+        };
+        let (units, exponent) = (i128::from(a.0).wrapping_mul(b.0.into()), a.1 + b.1);
+        low.add_short(units & ((1 << SHIFT_MAX) - 1), exponent);
+        high.add_short(units >> SHIFT_MAX, exponent + SHIFT_MAX as i32);
+    }
+
+    pub(super) fn total(&self) -> Option<Dyadic> {
+        Some(self.0[0].total()? + self.0[1].total()?)
+    }
+
+    #[inline(always)]
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.0[0].heap_bytes() + self.0[1].heap_bytes()
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        self.0.iter().for_each(|half| half.write(out));
+    }
+
+    pub(super) fn absorb(&mut self, bytes: &mut &[u8]) -> Option<()> {
+        self.0.iter_mut().try_for_each(|half| half.absorb(bytes))
+    }
+}

@@ -1,0 +1,493 @@
+//! Laws that take rows one by one and lose nothing, so that neither the order of rows nor that of merging matters.
+//!
+//! A [`Law`] says what the state of one group is. [`Accumulators`] has the states of many groups for all results of a job,
+//! law by law, so that a block is one loop for each law. States merge through their bytes: there is one way in.
+
+mod bins;
+mod distinct;
+mod dyadic;
+mod product;
+mod quantiles;
+mod ranked;
+mod sums;
+
+pub use distinct::DISTINCT_EXACT_MAX;
+pub use quantiles::VALUES_KEPT_MAX;
+pub(super) use quantiles::{question_of, state_of_sketch};
+
+use super::ReduceError;
+use super::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
+use quipu_kernel::decimal::to_float;
+use quipu_spec::block::{Block, Column, RowState, Values};
+use quipu_spec::job::{ColumnType, Reduction, Scalar};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::fmt::Debug;
+
+/// The group of a row that is left out.
+pub(super) const NO_GROUP: u32 = u32::MAX;
+const SIGN: u64 = 1 << 63;
+
+/// A block as a law sees it.
+struct LawRows<'a> {
+    block: &'a Block,
+    values: &'a Values,
+    /// The second column of a law that has two; otherwise `values`.
+    second: &'a Values,
+}
+
+/// The result of a reduction.
+pub(super) enum LawResult {
+    Scalar(Scalar),
+    Json(serde_json::Value),
+}
+
+impl From<Option<f64>> for LawResult {
+    fn from(x: Option<f64>) -> Self {
+        Self::Scalar(x.map_or(Scalar::Empty, |x| Scalar::Float(quipu_kernel::math::canonical(x))))
+    }
+}
+
+trait Law: Clone + Debug + Send + Sync + 'static {
+    type State: Clone + Debug + Default + Send + Sync;
+
+    /// Takes a row that has a value.
+    fn add(&self, state: &mut Self::State, rows: &LawRows<'_>, row: usize);
+    /// Takes the value of a row as [`Self::add`] would, if that is quick and leaves [`Self::heap_bytes`] as it is.
+    #[inline(always)]
+    fn add_quickly(&self, _state: &mut Self::State, _x: Numeric) -> bool {
+        false
+    }
+    /// Takes a block whose rows all have values, if there is a faster way than row by row.
+    fn add_all(&self, _state: &mut Self::State, _column: &Column) -> bool {
+        false
+    }
+    /// Appends the state: the same bytes for the same rows.
+    fn write(&self, state: &Self::State, out: &mut Vec<u8>);
+    /// Merges the state at the front of `bytes`; `None` if there is none.
+    fn absorb(&self, state: &mut Self::State, bytes: &mut &[u8]) -> Option<()>;
+    fn result(&self, state: &Self::State, reduction: &Reduction) -> Result<LawResult, ReduceError>;
+    /// Memory beside the state itself.
+    fn heap_bytes(_state: &Self::State) -> usize {
+        0
+    }
+    /// Of the state of all rows: the one that a further pass would begin with, and whether this law needs that pass.
+    fn next_pass(&self, _state: &Self::State) -> Option<(Self::State, bool)> {
+        None
+    }
+}
+
+/// What the states of a group say about a further pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum PassNeed {
+    /// They would begin it empty.
+    Nothing,
+    /// They have their results, and have to bring what they found if others need the pass.
+    Settled,
+    Wanted,
+}
+
+/// The states of one law, whichever it is.
+trait AnyStates: Debug + Send + Sync {
+    fn boxed(&self) -> Box<dyn AnyStates>;
+    fn resize(&mut self, groups: usize);
+    fn push(&mut self, rows: &LawRows<'_>, groups: Option<&[u32]>);
+    fn write(&self, group: usize, out: &mut Vec<u8>);
+    fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()>;
+    fn result(&self, group: usize, reduction: &Reduction) -> Result<LawResult, ReduceError>;
+    fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed;
+    fn reset(&mut self, group: usize);
+    fn memory_bytes(&self) -> usize;
+}
+
+impl Clone for Box<dyn AnyStates> {
+    fn clone(&self) -> Self {
+        self.boxed()
+    }
+}
+
+#[derive(Clone, Debug)]
+struct LawStates<L: Law> {
+    law: L,
+    states: Vec<L::State>,
+    heap_bytes: usize,
+}
+
+impl<L: Law> LawStates<L> {
+    #[inline(always)]
+    fn change<T>(&mut self, group: usize, change: impl FnOnce(&L, &mut L::State) -> T) -> T {
+        let state = &mut self.states[group];
+        let before = L::heap_bytes(state);
+        let result = change(&self.law, state);
+        let after = L::heap_bytes(state);
+        if after != before {
+            self.heap_bytes = (self.heap_bytes + after).saturating_sub(before);
+        }
+        result
+    }
+
+    /// Takes the numbers of a block, each with its group.
+    #[inline(always)]
+    fn push_numbers(&mut self, rows: &LawRows<'_>, groups: &[u32], numbers: impl Iterator<Item = Numeric>) {
+        let ahead = self.groups_ahead(groups);
+        for (row, (group, x)) in groups.iter().zip(numbers).enumerate() {
+            self.prefetch(ahead.get(row));
+            // There is no state at `NO_GROUP`.
+            if self.states.get_mut(*group as usize).is_some_and(|state| !self.law.add_quickly(state, x)) {
+                self.add(*group, rows, row);
+            }
+        }
+    }
+
+    /// For each row the group of a later one, where states are so many that they should be fetched early.
+    fn groups_ahead<'a>(&self, groups: &'a [u32]) -> &'a [u32] {
+        groups.get(ROWS_AHEAD..).filter(|_| is_beyond_cache(&self.states)).unwrap_or_default()
+    }
+
+    #[inline(always)]
+    fn prefetch(&self, group: Option<&u32>) {
+        if let Some(state) = group.and_then(|group| self.states.get(*group as usize)) {
+            prefetch(state);
+        }
+    }
+
+    #[inline(never)]
+    fn add(&mut self, group: u32, rows: &LawRows<'_>, row: usize) {
+        self.change(group as usize, |law, state| law.add(state, rows, row));
+    }
+}
+
+impl<L: Law> AnyStates for LawStates<L> {
+    fn boxed(&self) -> Box<dyn AnyStates> {
+        Box::new(self.clone())
+    }
+
+    fn resize(&mut self, groups: usize) {
+        self.states.resize_with(groups, Default::default);
+    }
+
+    fn push(&mut self, rows: &LawRows<'_>, groups: Option<&[u32]>) {
+        let states = &rows.values.states;
+        let is_whole = |states: &[RowState]| super::count_valid(states) == states.len();
+        match (groups, &rows.values.column) {
+            _ if !is_whole(states) || !is_whole(&rows.second.states) => {}
+            (Some(groups), Column::Float(all)) => {
+                return self.push_numbers(rows, groups, all.iter().copied().map(Numeric::Float));
+            }
+            (Some(groups), Column::Int(all)) => {
+                return self.push_numbers(rows, groups, all.iter().copied().map(Numeric::Int));
+            }
+            (None, column) if self.change(0, |law, state| law.add_all(state, column)) => return,
+            _ => {}
+        }
+        let ahead = self.groups_ahead(groups.unwrap_or_default());
+        for (row, both) in states.iter().zip(&rows.second.states).enumerate() {
+            self.prefetch(ahead.get(row));
+            let group = groups.map_or(0, |groups| groups[row]);
+            if both == (&RowState::Valid, &RowState::Valid) && group != NO_GROUP {
+                self.change(group as usize, |law, state| law.add(state, rows, row));
+            }
+        }
+    }
+
+    fn write(&self, group: usize, out: &mut Vec<u8>) {
+        self.law.write(&self.states[group], out);
+    }
+
+    fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()> {
+        self.change(group, |law, state| law.absorb(state, bytes))
+    }
+
+    fn result(&self, group: usize, reduction: &Reduction) -> Result<LawResult, ReduceError> {
+        self.law.result(&self.states[group], reduction)
+    }
+
+    fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed {
+        let (state, need) = match self.law.next_pass(&self.states[group]) {
+            None => (L::State::default(), PassNeed::Nothing),
+            Some((state, false)) => (state, PassNeed::Settled),
+            Some((state, true)) => (state, PassNeed::Wanted),
+        };
+        self.law.write(&state, out);
+        need
+    }
+
+    fn reset(&mut self, group: usize) {
+        self.change(group, |_, state| *state = L::State::default());
+    }
+
+    fn memory_bytes(&self) -> usize {
+        size_of_val(&*self.states) + self.heap_bytes
+    }
+}
+
+/// Which law gives a reduction. Reductions of one column that have the same one share their states.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum LawKind {
+    Count,
+    Sum { floats: bool },
+    DecimalSum,
+    Spread,
+    Pair { squares: bool },
+    Product,
+    Distinct,
+    Quantiles { exact: bool },
+    Bins(u32),
+    Edge { last: bool },
+    Bound { highest: bool, ty: ColumnType },
+    Ranked { highest: bool, rows: Option<u32> },
+}
+
+impl LawKind {
+    fn of(reduction: &Reduction, ty: Option<ColumnType>, exact: bool) -> Self {
+        use Reduction as R;
+        match (reduction, ty) {
+            (R::Sum | R::Mean, Some(ColumnType::Decimal(_))) => Self::DecimalSum,
+            (R::Sum | R::Mean | R::Any | R::All, _) => Self::Sum { floats: ty == Some(ColumnType::Float) },
+            (R::Variance | R::Stddev, _) => Self::Spread,
+            (R::WeightedMean | R::Cov, _) => Self::Pair { squares: false },
+            (R::Corr | R::Slope | R::Intercept, _) => Self::Pair { squares: true },
+            (R::Product | R::Geomean, _) => Self::Product,
+            (R::Distinct, _) => Self::Distinct,
+            (R::Median | R::Quantile(_), _) => Self::Quantiles { exact },
+            (R::QuantileBy { exact: own, .. }, _) => Self::Quantiles { exact: exact || *own },
+            (R::AutoHistogram { bins }, _) => Self::Bins(*bins),
+            (R::First | R::Last, _) => Self::Edge { last: *reduction == R::Last },
+            (R::Min | R::Max, None | Some(ColumnType::Decimal(_))) => {
+                Self::Ranked { highest: *reduction == R::Max, rows: None }
+            }
+            (R::Min | R::Max, Some(ty)) => Self::Bound { highest: *reduction == R::Max, ty },
+            (R::Top { rows }, _) => Self::Ranked { highest: true, rows: Some(*rows) },
+            (R::Bottom { rows }, _) => Self::Ranked { highest: false, rows: Some(*rows) },
+            // Groups refuse the other three, and a reducer set has them itself.
+            (R::Count | R::Argmin | R::Argmax | R::Histogram { .. }, _) => Self::Count,
+        }
+    }
+
+    fn states<'a>(
+        self,
+        reductions: impl Iterator<Item = &'a Reduction>,
+        inputs: &[String],
+        exact: bool,
+    ) -> Box<dyn AnyStates> {
+        fn of<L: Law>(law: L) -> Box<dyn AnyStates> {
+            Box::new(LawStates { law, states: Vec::new(), heap_bytes: 0 })
+        }
+        match self {
+            Self::Count => of(sums::CountLaw),
+            Self::Sum { floats } => of(sums::SumLaw { floats }),
+            Self::DecimalSum => of(sums::DecimalSumLaw),
+            Self::Spread => of(sums::SpreadLaw),
+            Self::Pair { squares } => of(sums::PairLaw { squares }),
+            Self::Product => of(product::ProductLaw),
+            Self::Distinct => of(distinct::DistinctLaw { exact }),
+            Self::Quantiles { exact } => {
+                of(quantiles::QuantileLaw { exact, questions: reductions.filter_map(question_of).collect() })
+            }
+            Self::Bins(bins) => of(bins::BinsLaw { bins }),
+            Self::Edge { last } => of(ranked::EdgeLaw { last }),
+            Self::Bound { highest, ty } => of(ranked::BoundLaw { highest, ty }),
+            Self::Ranked { highest, rows } => of(ranked::RankedLaw { highest, rows, inputs: inputs.into() }),
+        }
+    }
+}
+
+/// The states of some groups for some reductions.
+#[derive(Clone, Debug)]
+pub(super) struct Accumulators {
+    /// Each with the column that it reads. A second column is the one behind it.
+    laws: Vec<(usize, LawKind, Box<dyn AnyStates>)>,
+    /// Each with the place of its law.
+    results: Vec<(usize, Reduction)>,
+}
+
+impl Accumulators {
+    /// No groups yet, for reductions of columns whose `types` may be unknown. `inputs` name the columns of a block.
+    pub(super) fn new(wanted: &[(usize, &Reduction)], types: &[ColumnType], inputs: &[String], exact: bool) -> Self {
+        let law_of = |&(column, reduction): &(usize, &Reduction)| {
+            (column, LawKind::of(reduction, types.get(column).copied(), exact))
+        };
+        let mut all = Self { laws: Vec::new(), results: Vec::new() };
+        for result in wanted {
+            let (column, kind) = law_of(result);
+            let known = all.laws.iter().position(|law| (law.0, law.1) == (column, kind));
+            all.results.push((known.unwrap_or(all.laws.len()), result.1.clone()));
+            if known.is_none() {
+                let sharing = wanted.iter().filter(|other| law_of(other) == (column, kind)).map(|other| other.1);
+                all.laws.push((column, kind, kind.states(sharing, inputs, exact)));
+            }
+        }
+        all
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.laws.is_empty()
+    }
+
+    pub(super) fn may_take_passes(&self) -> bool {
+        self.laws.iter().any(|(_, kind, _)| matches!(kind, LawKind::Quantiles { exact: true } | LawKind::Bins(_)))
+    }
+
+    /// Adds empty groups until there are so many.
+    pub(super) fn resize(&mut self, groups: usize) {
+        self.laws.iter_mut().for_each(|(.., states)| states.resize(groups));
+    }
+
+    pub(super) fn reset(&mut self, group: usize) {
+        self.laws.iter_mut().for_each(|(.., states)| states.reset(group));
+    }
+
+    /// Takes a block whose rows are of these groups, or all of the first one.
+    pub(super) fn push(&mut self, block: &Block, columns: &[&Values], groups: Option<&[u32]>) {
+        for (column, kind, states) in &mut self.laws {
+            let second = *column + usize::from(matches!(kind, LawKind::Pair { .. }));
+            if let (Some(values), Some(second)) = (columns.get(*column), columns.get(second)) {
+                states.push(&LawRows { block, values, second }, groups);
+            }
+        }
+    }
+
+    pub(super) fn write(&self, group: usize, out: &mut Vec<u8>) {
+        self.laws.iter().for_each(|(.., states)| states.write(group, out));
+    }
+
+    /// Merges what [`Self::write`] wrote into a group.
+    pub(super) fn absorb(&mut self, group: usize, mut bytes: &[u8]) -> Result<(), ReduceError> {
+        match self.laws.iter_mut().try_for_each(|(.., states)| states.absorb(group, &mut bytes)) {
+            Some(()) if bytes.is_empty() => Ok(()),
+            _ => Err(ReduceError::DAMAGED),
+        }
+    }
+
+    /// Writes the states that the group would begin a further pass with.
+    pub(super) fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed {
+        self.laws.iter().map(|(.., states)| states.write_next_pass(group, out)).fold(PassNeed::Nothing, Ord::max)
+    }
+
+    /// The place of a reduction among the results.
+    pub(super) fn place(&self, reduction: &Reduction) -> Option<usize> {
+        self.results.iter().position(|(_, known)| known == reduction)
+    }
+
+    pub(super) fn result(&self, group: usize, place: usize) -> Result<LawResult, ReduceError> {
+        let (law, reduction) = &self.results[place];
+        self.laws[*law].2.result(group, reduction)
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.laws.iter().map(|(.., states)| states.memory_bytes()).sum()
+    }
+}
+
+/// A value that laws compute with. Booleans are 0 and 1, dates their counts, and decimals the nearest floats.
+#[derive(Clone, Copy)]
+enum Numeric {
+    Int(i64),
+    Float(f64),
+}
+
+impl Numeric {
+    #[inline(always)]
+    fn at(values: &Values, row: usize) -> Self {
+        match &values.column {
+            Column::Float(all) => Self::Float(all[row]),
+            Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => Self::Int(all[row]),
+            Column::Boolean(all) => Self::Int(all[row].into()),
+            column => Self::of(&column.get(row)),
+        }
+    }
+
+    fn of(value: &Scalar) -> Self {
+        match *value {
+            Scalar::Float(x) => Self::Float(x),
+            Scalar::Int(x) | Scalar::Date(x) | Scalar::Timestamp(x) => Self::Int(x),
+            Scalar::Boolean(x) => Self::Int(x.into()),
+            Scalar::Decimal(x) => Self::Float(to_float(x)),
+            _ => Self::Float(f64::NAN),
+        }
+    }
+
+    #[inline(always)]
+    fn float(self) -> f64 {
+        match self {
+            Self::Int(x) => x as f64,
+            Self::Float(x) => x,
+        }
+    }
+}
+
+/// Bits that compare as floats do: -0 is below +0, and the one NaN is the greatest.
+#[inline]
+pub(super) fn ordered_bits(x: f64) -> u64 {
+    let bits = if x.is_nan() { f64::NAN } else { x }.to_bits();
+    if bits & SIGN == 0 { bits | SIGN } else { !bits }
+}
+
+pub(super) fn of_ordered_bits(bits: u64) -> f64 {
+    f64::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN })
+}
+
+/// Appends a value as postcard.
+fn put(out: &mut Vec<u8>, value: &impl Serialize) {
+    // Writing into memory has no errors.
+    *out = postcard::to_extend(value, std::mem::take(out)).unwrap_or_default();
+}
+
+fn take<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
+    let (value, rest) = postcard::take_from_bytes(bytes).ok()?;
+    *bytes = rest;
+    Some(value)
+}
+
+/// [`put`] for a number that mostly is small.
+#[inline]
+pub(super) fn put_count(out: &mut Vec<u8>, count: u64) {
+    match count {
+        ..0x80 => out.push(count as u8),
+        0x80..0x4000 => out.extend_from_slice(&[count as u8 | 0x80, (count >> 7) as u8]),
+        _ => put(out, &count),
+    }
+}
+
+#[inline]
+pub(super) fn take_count(bytes: &mut &[u8]) -> Option<u64> {
+    let (count, rest) = match *bytes {
+        [only @ ..0x80, rest @ ..] => (u64::from(*only), rest),
+        [low, high @ ..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
+        _ => return take(bytes),
+    };
+    *bytes = rest;
+    Some(count)
+}
+
+/// Adds the count at the front of `bytes`.
+#[inline]
+fn absorb_count(count: &mut u64, bytes: &mut &[u8]) -> Option<()> {
+    *count = count.checked_add(take_count(bytes)?).filter(|sum| *sum < SIGN)?;
+    Some(())
+}
+
+/// Appends bytes behind their length.
+#[inline]
+pub(super) fn put_slice(out: &mut Vec<u8>, slice: &[u8]) {
+    put_count(out, slice.len() as u64);
+    out.extend_from_slice(slice);
+}
+
+#[inline]
+pub(super) fn take_slice<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len = usize::try_from(take_count(bytes)?).ok()?;
+    bytes.split_off(..len)
+}
+
+/// Appends words in rising order.
+fn put_sorted(out: &mut Vec<u8>, mut words: Vec<u64>) {
+    words.sort_unstable();
+    put_count(out, size_of_val(&*words) as u64);
+    out.extend(words.iter().flat_map(|word| word.to_le_bytes()));
+}
+
+fn take_words<'a>(bytes: &mut &'a [u8]) -> Option<impl Iterator<Item = u64> + use<'a>> {
+    let (words, rest) = take_slice(bytes)?.as_chunks::<8>();
+    rest.is_empty().then(|| words.iter().map(|word| u64::from_le_bytes(*word)))
+}

@@ -1,0 +1,138 @@
+//! `product` and `geomean` as a sum of logarithms in fixed point.
+//!
+//! A product of floats depends on their order, and overflows on the way. A sum of integers does neither. Each logarithm is off
+//! by less than 2^-88, so that a product that is a float, such as 24, comes out as it is. Logarithm and exponential
+//! multiply by factors `1 + 2^-k`, which is a shift and an addition (Briggs' method).
+
+use super::dyadic::term;
+use super::{Law, LawResult, LawRows, Numeric, absorb_count, put, put_count, take};
+use crate::{ReduceError, wide};
+use quipu_spec::job::Reduction;
+
+const FRACTION_BITS: u32 = 124;
+const ONE: u128 = 1 << FRACTION_BITS;
+/// What is left after the last factor is its own logarithm, but for half of its square.
+const FACTORS: usize = 44;
+/// `ln(1 + 2^-k)`, by the series of `2 atanh(1 / (2^(k+1) + 1))`.
+const LOGS: [u128; FACTORS + 1] = {
+    let (mut logs, mut k) = ([0; FACTORS + 1], 0);
+    while k <= FACTORS {
+        let base = (2_u128 << k) + 1;
+        let (mut power, mut odd) = (2 * ONE / base, 1);
+        while power > 0 {
+            logs[k] += power / odd;
+            power /= base * base;
+            odd += 2;
+        }
+        k += 1;
+    }
+    logs
+};
+const LN_2: u128 = LOGS[0];
+
+/// What there was among the values.
+const ZERO: u8 = 1;
+const INFINITY: u8 = 2;
+/// NaN is what 0 times infinity gives.
+const NAN: u8 = ZERO | INFINITY;
+const NEGATIVE: u8 = 4;
+
+/// The logarithm of a number from 1 to 2.
+fn ln(mut x: u128) -> u128 {
+    let mut to_two = 0_u128;
+    for (k, log) in LOGS.iter().enumerate() {
+        let next = x.wrapping_add(x >> k);
+        (x, to_two) = std::hint::select_unpredictable(next <= 2 * ONE, (next, to_two.wrapping_add(*log)), (x, to_two));
+    }
+    LN_2.saturating_sub(to_two + (2 * ONE - x) / 2)
+}
+
+/// `2^octaves * e^log` as the nearest float, for a logarithm below that of 2.
+fn exp(octaves: i128, mut log: u128) -> f64 {
+    let mut x = ONE;
+    for k in 1..FRACTION_BITS as usize {
+        if let Some(left) = log.checked_sub(LOGS.get(k).copied().unwrap_or(ONE >> k)) {
+            (x, log) = (x + (x >> k), left);
+        }
+    }
+    let unit = octaves.clamp(-2_000, 2_000) as i32 - FRACTION_BITS as i32;
+    wide::nearest(&[x as u64, (x >> 64) as u64], unit, false)
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct ProductLaw;
+
+/// A product whose magnitude is `2^octaves * e^log`.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LogSum {
+    count: u64,
+    octaves: i128,
+    log: u128,
+    seen: u8,
+    is_negative: bool,
+}
+
+impl LogSum {
+    fn multiply(&mut self, octaves: i128, log: u128) {
+        let carries = self.log + log >= LN_2;
+        self.log = self.log + log - if carries { LN_2 } else { 0 };
+        self.octaves = self.octaves.saturating_add(octaves).saturating_add(carries.into());
+    }
+
+    /// The nth root of the magnitude.
+    fn root(&self, n: u64) -> f64 {
+        match self.seen & NAN {
+            ZERO => 0.0,
+            INFINITY => f64::INFINITY,
+            NAN => f64::NAN,
+            _ => {
+                let (left, divisor) = (self.octaves.rem_euclid(n.into()).cast_unsigned(), u128::from(n));
+                let log = left * (LN_2 / divisor) + (left * (LN_2 % divisor) + self.log) / divisor;
+                exp(self.octaves.div_euclid(n.into()), log)
+            }
+        }
+    }
+}
+
+impl Law for ProductLaw {
+    type State = LogSum;
+
+    fn add(&self, state: &mut LogSum, rows: &LawRows<'_>, row: usize) {
+        let number = Numeric::at(rows.values, row);
+        let x = number.float();
+        state.count += 1;
+        state.is_negative ^= x.is_sign_negative() && !x.is_nan();
+        state.seen |= if x < 0.0 { NEGATIVE } else { 0 };
+        match term(number) {
+            None => state.seen |= if x.is_nan() { NAN } else { INFINITY },
+            Some((0, _)) => state.seen |= ZERO,
+            Some((units, exponent)) => {
+                let top = units.unsigned_abs().ilog2();
+                let mantissa = u128::from(units.unsigned_abs()) << (FRACTION_BITS - top);
+                state.multiply(i128::from(exponent) + i128::from(top), ln(mantissa));
+            }
+        }
+    }
+
+    fn write(&self, state: &LogSum, out: &mut Vec<u8>) {
+        put_count(out, state.count);
+        put(out, &(state.octaves, state.log, state.seen, state.is_negative));
+    }
+
+    fn absorb(&self, state: &mut LogSum, bytes: &mut &[u8]) -> Option<()> {
+        absorb_count(&mut state.count, bytes)?;
+        let (octaves, log, seen, is_negative): (i128, u128, u8, bool) = take(bytes)?;
+        state.seen |= seen;
+        state.is_negative ^= is_negative;
+        (log < LN_2).then(|| state.multiply(octaves, log))
+    }
+
+    fn result(&self, state: &LogSum, reduction: &Reduction) -> Result<LawResult, ReduceError> {
+        let value = match reduction {
+            Reduction::Product => Some(if state.is_negative { -state.root(1) } else { state.root(1) }),
+            _ if state.seen & NEGATIVE != 0 => Some(f64::NAN),
+            _ => (state.count > 0).then(|| state.root(state.count)),
+        };
+        Ok(value.into())
+    }
+}

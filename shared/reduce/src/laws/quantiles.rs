@@ -1,0 +1,310 @@
+//! Quantiles: from the values themselves while they are few, else from a sketch, or exactly by further passes.
+//!
+//! The sketch of the first pass tells the 21 leading bits of the value of a rank. A further pass looks only at the window of
+//! values that have the known bits: it keeps them if they are few, and otherwise counts them by their next 15 bits. So the
+//! fourth pass is the last. Whether values are few depends on their number in all rows, never on a shard.
+
+use super::{
+    Law, LawResult, LawRows, Numeric, absorb_count, of_ordered_bits, ordered_bits, put, put_count, put_sorted, take,
+    take_count, take_words,
+};
+use crate::ReduceError;
+use crate::lanes::Dense;
+use crate::sketch;
+use crate::sketch::{Sketch, SketchForm};
+use quipu_spec::block::Column;
+use quipu_spec::job::{QuantileMethod, Reduction};
+
+/// Values of a group up to which all are kept, so that its quantiles are exact in one pass.
+pub const VALUES_KEPT_MAX: usize = 65_536;
+/// Values that go into a sketch together.
+const BATCH: usize = 1_024;
+/// Values that a window keeps: the windows of 64 quantiles then fit into a partial.
+const WINDOW_VALUES_MAX: usize = 16_384;
+const BITS_PER_PASS: u32 = 15;
+
+/// The share of values below a quantile, and what is taken between two of them.
+type Question = (f64, QuantileMethod);
+
+pub(crate) fn question_of(reduction: &Reduction) -> Option<Question> {
+    match *reduction {
+        Reduction::Median => Some((0.5, QuantileMethod::Linear)),
+        Reduction::Quantile(p) => Some((p, QuantileMethod::Linear)),
+        Reduction::QuantileBy { p, method, .. } => Some((p, method)),
+        _ => None,
+    }
+}
+
+/// The two ranks among `count` values that a quantile lies between, and how far it is from the first.
+fn ranks((p, method): Question, count: u64) -> ([u64; 2], f64) {
+    let last = count.saturating_sub(1);
+    let place = p * last as f64;
+    let place = match method {
+        QuantileMethod::Linear => place,
+        QuantileMethod::Lower => place.floor(),
+        QuantileMethod::Higher => place.ceil(),
+        QuantileMethod::Nearest => place.round_ties_even(),
+    };
+    ([place.floor(), place.ceil()].map(|rank| (rank as u64).min(last)), place.fract())
+}
+
+/// From the nearer end, so that the result never leaves the interval.
+fn interpolate(low: f64, high: f64, share: f64) -> f64 {
+    let width = high - low;
+    match width.is_finite() {
+        _ if low == high => low,
+        true if share < 0.5 => low + width * share,
+        true => high - width * (1.0 - share),
+        false => low * (1.0 - share) + high * share,
+    }
+}
+
+/// Both zeros are one value.
+#[inline(always)]
+fn bits_of(x: f64) -> u64 {
+    ordered_bits(x + 0.0)
+}
+
+/// The values whose ordered bits are those of `first` but for the `free` lowest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct BitRange {
+    first: u64,
+    free: u32,
+}
+
+/// What a pass finds in a range.
+#[derive(Clone, Debug, Default)]
+struct RankWindow {
+    range: BitRange,
+    below: u64,
+    /// The bits that are 1, and those that are 0, in any value inside: if no bit is both, the values are equal.
+    ones: u64,
+    zeros: u64,
+    values: Vec<u64>,
+    /// Empty while values are kept.
+    counts: Vec<u64>,
+}
+
+impl RankWindow {
+    fn free_after(&self) -> u32 {
+        self.range.free.saturating_sub(BITS_PER_PASS)
+    }
+
+    #[inline(always)]
+    fn add(&mut self, bits: u64) {
+        self.below = self.below.wrapping_add(u64::from(bits < self.range.first));
+        if (bits ^ self.range.first) >> self.range.free == 0 {
+            self.insert(bits);
+        }
+    }
+
+    fn insert(&mut self, bits: u64) {
+        (self.ones, self.zeros) = (self.ones | bits, self.zeros | !bits);
+        let bin = ((bits ^ self.range.first) >> self.free_after()) as usize;
+        match self.counts.get_mut(bin) {
+            Some(count) => *count += 1,
+            None => self.values.push(bits),
+        }
+        if self.values.len() > WINDOW_VALUES_MAX {
+            self.begin_counts();
+        }
+    }
+
+    fn begin_counts(&mut self) {
+        self.counts.resize(1 << (self.range.free - self.free_after()), 0);
+        std::mem::take(&mut self.values).into_iter().for_each(|bits| self.insert(bits));
+    }
+
+    /// What is known now of the value of a rank, if it is inside.
+    fn narrow(&self, rank: u64) -> Option<BitRange> {
+        let rank = rank.checked_sub(self.below)?;
+        if rank < self.values.len() as u64 {
+            return Some(BitRange { first: *self.values.clone().select_nth_unstable(rank as usize).1, free: 0 });
+        }
+        let mut passed = 0_u64;
+        let bin = self.counts.iter().position(|count| {
+            passed = passed.saturating_add(*count);
+            passed > rank
+        })?;
+        Some(match self.ones & self.zeros {
+            0 => BitRange { first: self.ones, free: 0 },
+            _ => BitRange { first: self.range.first | (bin as u64) << self.free_after(), free: self.free_after() },
+        })
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        put(out, &(self.ones, self.zeros, !self.counts.is_empty()));
+        self.counts.iter().chain([&self.below]).for_each(|count| put_count(out, *count));
+        put_sorted(out, self.values.clone());
+    }
+
+    fn absorb(&mut self, bytes: &mut &[u8]) -> Option<()> {
+        let (ones, zeros, has_counts): (u64, u64, bool) = take(bytes)?;
+        (self.ones, self.zeros) = (self.ones | ones, self.zeros | zeros);
+        if has_counts {
+            self.begin_counts();
+            self.counts.iter_mut().try_for_each(|count| absorb_count(count, bytes))?;
+        }
+        absorb_count(&mut self.below, bytes)?;
+        take_words(bytes)?.for_each(|bits| self.add(bits));
+        Some(())
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct QuantileLaw {
+    pub(super) exact: bool,
+    pub(super) questions: Vec<Question>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct QuantileState {
+    count: u64,
+    /// All values, or those that wait for the sketch.
+    values: Vec<f64>,
+    sketch: Option<Box<Sketch>>,
+    sketch_bytes: usize,
+    /// In a further pass, these take the values.
+    windows: Vec<RankWindow>,
+}
+
+impl QuantileState {
+    #[inline(always)]
+    fn push(&mut self, values: &[f64]) {
+        self.count += values.len() as u64;
+        if self.windows.is_empty() {
+            self.values.extend_from_slice(values);
+            self.bound();
+        }
+        for window in &mut self.windows {
+            values.iter().for_each(|x| window.add(bits_of(*x)));
+        }
+    }
+
+    #[inline(always)]
+    fn bound(&mut self) {
+        if self.values.len() > if self.sketch.is_some() { BATCH } else { VALUES_KEPT_MAX } {
+            self.fill_sketch();
+        }
+    }
+
+    fn fill_sketch(&mut self) {
+        let sketch = self.sketch.get_or_insert_default();
+        self.values.chunks(4 * BATCH).for_each(|values| sketch.push(values, Dense));
+        self.sketch_bytes = sketch.memory_bytes();
+        self.values.clear();
+        self.values.shrink_to(4 * BATCH);
+    }
+
+    /// The sketch of all values, where they are too many to be kept.
+    fn whole_sketch(&self) -> Option<Box<Sketch>> {
+        let mut sketch = self.sketch.clone()?;
+        sketch.push(&self.values, Dense);
+        Some(sketch)
+    }
+
+    fn narrow(&self, rank: u64) -> Option<BitRange> {
+        self.windows.iter().filter_map(|window| window.narrow(rank)).min_by_key(|range| range.free)
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        put_count(out, self.count);
+        put(out, &self.whole_sketch().map(|sketch| sketch.to_form()));
+        put_sorted(out, self.values.iter().filter(|_| self.sketch.is_none()).map(|x| bits_of(*x)).collect());
+        put_count(out, self.windows.len() as u64);
+        for window in &self.windows {
+            put(out, &(window.range.first, window.range.free));
+            window.write(out);
+        }
+    }
+}
+
+/// The bytes of the state that has a sketch of so many values.
+pub(crate) fn state_of_sketch(count: u64, sketch: Sketch) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    QuantileState { count, sketch: Some(Box::new(sketch)), ..QuantileState::default() }.write(&mut bytes);
+    bytes
+}
+
+impl Law for QuantileLaw {
+    type State = QuantileState;
+
+    #[inline(always)]
+    fn add(&self, state: &mut QuantileState, rows: &LawRows<'_>, row: usize) {
+        state.push(&[Numeric::at(rows.values, row).float()]);
+    }
+
+    fn add_all(&self, state: &mut QuantileState, column: &Column) -> bool {
+        let Column::Float(floats) = column else { return false };
+        state.push(floats);
+        true
+    }
+
+    fn write(&self, state: &QuantileState, out: &mut Vec<u8>) {
+        state.write(out);
+    }
+
+    fn absorb(&self, state: &mut QuantileState, bytes: &mut &[u8]) -> Option<()> {
+        absorb_count(&mut state.count, bytes)?;
+        if let Some(form) = take::<Option<SketchForm>>(bytes)? {
+            state.sketch.get_or_insert_default().merge(&Sketch::from_form(&form)?);
+            state.fill_sketch();
+        }
+        state.values.extend(take_words(bytes)?.map(of_ordered_bits));
+        state.bound();
+        let windows = take_count(bytes).filter(|windows| *windows <= 2 * self.questions.len() as u64)?;
+        for place in 0..windows as usize {
+            let (first, free) = take::<(u64, u32)>(bytes).filter(|(_, free)| *free <= sketch::SHIFT)?;
+            let range = BitRange { first, free };
+            if place == state.windows.len() {
+                state.windows.push(RankWindow { range, ..RankWindow::default() });
+            }
+            state.windows.get_mut(place).filter(|window| window.range == range)?.absorb(bytes)?;
+        }
+        Some(())
+    }
+
+    fn result(&self, state: &QuantileState, reduction: &Reduction) -> Result<LawResult, ReduceError> {
+        let Some(question) = question_of(reduction).filter(|_| state.count > 0) else { return Ok(None.into()) };
+        let (ranks, share) = ranks(question, state.count);
+        let found = match state.whole_sketch() {
+            Some(sketch) if sketch.has_nan() => [Some(f64::NAN); 2],
+            Some(sketch) => ranks.map(|rank| sketch.at_rank(rank).filter(|_| !self.exact)),
+            None if !state.windows.is_empty() => ranks.map(|rank| {
+                state.narrow(rank).filter(|range| range.free == 0).map(|range| of_ordered_bits(range.first))
+            }),
+            None if state.values.len() as u64 != state.count => return Err(ReduceError::DAMAGED),
+            None if state.values.iter().any(|x| x.is_nan()) => [Some(f64::NAN); 2],
+            None => {
+                let mut all: Vec<u64> = state.values.iter().map(|x| bits_of(*x)).collect();
+                ranks.map(|rank| Some(of_ordered_bits(*all.select_nth_unstable(rank as usize).1)))
+            }
+        };
+        let [Some(low), Some(high)] = found else { return Err(ReduceError::NeedsPasses("an exact quantile")) };
+        Ok(Some(interpolate(low, high, share)).into())
+    }
+
+    #[inline(always)]
+    fn heap_bytes(state: &QuantileState) -> usize {
+        let windows: usize = state.windows.iter().map(|window| window.values.capacity() + window.counts.len()).sum();
+        (state.values.capacity() + windows) * size_of::<u64>() + state.sketch_bytes
+    }
+
+    fn next_pass(&self, state: &QuantileState) -> Option<(QuantileState, bool)> {
+        let sketch = state.whole_sketch().filter(|sketch| self.exact && !sketch.has_nan());
+        let narrow = |rank: u64| match &sketch {
+            Some(sketch) => {
+                let free = sketch::SHIFT;
+                sketch.at_rank(rank).map(|near| BitRange { first: bits_of(near) >> free << free, free })
+            }
+            None => state.narrow(rank),
+        };
+        let all_ranks = self.questions.iter().flat_map(|question| ranks(*question, state.count).0);
+        let mut ranges: Vec<BitRange> = all_ranks.map(narrow).collect::<Option<_>>()?;
+        ranges.sort_unstable();
+        ranges.dedup();
+        let is_wanted = ranges.iter().any(|range| range.free > 0);
+        let windows = ranges.into_iter().map(|range| RankWindow { range, ..RankWindow::default() }).collect();
+        Some((QuantileState { windows, ..QuantileState::default() }, is_wanted))
+    }
+}

@@ -1,0 +1,223 @@
+//! Laws that choose among values, by their rows or by their order. Of equal values the one in the lowest row comes first.
+
+use super::{Law, LawResult, LawRows, Numeric, SIGN, of_ordered_bits, ordered_bits, put, take};
+use crate::extremes::InputCell;
+use crate::{ReduceError, cell_json, row_inputs, row_json};
+use quipu_kernel::{decimal, math};
+use quipu_spec::decimal::Decimal;
+use quipu_spec::job::{ColumnType, Reduction, Scalar};
+use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+fn text_bytes(cell: &InputCell) -> usize {
+    if let InputCell::String(text) = cell { text.len() } else { 0 }
+}
+
+fn result_of(cell: Option<&InputCell>) -> LawResult {
+    LawResult::Scalar(cell.cloned().map_or(Scalar::Empty, Into::into))
+}
+
+/// `first` and `last`.
+#[derive(Clone, Debug)]
+pub(super) struct EdgeLaw {
+    pub(super) last: bool,
+}
+
+impl EdgeLaw {
+    fn offer(&self, state: &mut Option<(u64, InputCell)>, row: u64, value: impl FnOnce() -> InputCell) {
+        if state.as_ref().is_none_or(|(known, _)| (row > *known) == self.last) {
+            *state = Some((row, value()));
+        }
+    }
+}
+
+impl Law for EdgeLaw {
+    type State = Option<(u64, InputCell)>;
+
+    fn add(&self, state: &mut Self::State, rows: &LawRows<'_>, row: usize) {
+        self.offer(state, rows.values.first_row + row as u64, || rows.values.column.get(row).into());
+    }
+
+    fn write(&self, state: &Self::State, out: &mut Vec<u8>) {
+        put(out, state);
+    }
+
+    fn absorb(&self, state: &mut Self::State, bytes: &mut &[u8]) -> Option<()> {
+        if let Some((row, value)) = take::<Self::State>(bytes)? {
+            self.offer(state, row, || value);
+        }
+        Some(())
+    }
+
+    fn result(&self, state: &Self::State, _: &Reduction) -> Result<LawResult, ReduceError> {
+        Ok(result_of(state.as_ref().map(|(_, value)| value)))
+    }
+
+    fn heap_bytes(state: &Self::State) -> usize {
+        state.as_ref().map_or(0, |(_, value)| text_bytes(value))
+    }
+}
+
+/// `min` and `max` of values of 64 bits. The state is an int that is the greater the better its value is.
+#[derive(Clone, Debug)]
+pub(super) struct BoundLaw {
+    pub(super) highest: bool,
+    pub(super) ty: ColumnType,
+}
+
+impl BoundLaw {
+    #[inline(always)]
+    fn directed(&self, x: i64) -> i64 {
+        if self.highest { x } else { !x }
+    }
+}
+
+impl Law for BoundLaw {
+    type State = Option<i64>;
+
+    #[inline(always)]
+    fn add(&self, state: &mut Option<i64>, rows: &LawRows<'_>, row: usize) {
+        self.add_quickly(state, Numeric::at(rows.values, row));
+    }
+
+    #[inline(always)]
+    fn add_quickly(&self, state: &mut Option<i64>, x: Numeric) -> bool {
+        *state = (*state).max(Some(match x {
+            Numeric::Int(x) => self.directed(x),
+            // In either direction these are the bits of a NaN.
+            Numeric::Float(x) if x.is_nan() => i64::MAX,
+            Numeric::Float(x) => self.directed((ordered_bits(x) ^ SIGN).cast_signed()),
+        }));
+        true
+    }
+
+    fn write(&self, state: &Option<i64>, out: &mut Vec<u8>) {
+        put(out, state);
+    }
+
+    fn absorb(&self, state: &mut Option<i64>, bytes: &mut &[u8]) -> Option<()> {
+        *state = (*state).max(take(bytes)?);
+        Some(())
+    }
+
+    fn result(&self, state: &Option<i64>, _: &Reduction) -> Result<LawResult, ReduceError> {
+        Ok(match (state.map(|x| self.directed(x)), self.ty) {
+            (Some(x), ColumnType::Int) => LawResult::Scalar(Scalar::Int(x)),
+            (Some(x), ColumnType::Date) => LawResult::Scalar(Scalar::Date(x)),
+            (Some(x), ColumnType::Timestamp) => LawResult::Scalar(Scalar::Timestamp(x)),
+            (x, _) => x.map(|x| of_ordered_bits(x.cast_unsigned() ^ SIGN)).into(),
+        })
+    }
+}
+
+/// The exact order of numbers of any types; NaN is the greatest.
+#[inline]
+fn order(a: &InputCell, b: &InputCell) -> Ordering {
+    use InputCell::{Date, Decimal as Dec, Float, Int, Timestamp};
+    let found = match (a, b) {
+        (Float(a), Float(b)) => {
+            let [a, b] = [a, b].map(|bits| ordered_bits(f64::from_bits(*bits) + 0.0));
+            Some(a.cmp(&b))
+        }
+        (Int(a), Int(b)) | (Date(a), Date(b)) | (Timestamp(a), Timestamp(b)) => Some(a.cmp(b)),
+        (Dec(a), Dec(b)) => Some(decimal::order(*a, *b)),
+        (Int(a), Float(b)) => math::order(*a, f64::from_bits(*b)),
+        (Dec(a), Float(b)) => decimal::order_float(*a, f64::from_bits(*b)),
+        (Int(a), Dec(b)) => Decimal::new((*a).into(), 0).map(|a| decimal::order(a, *b)),
+        (Float(_), Int(_) | Dec(_)) | (Dec(_), Int(_)) => Some(order(b, a).reverse()),
+        _ => Some(Ordering::Equal),
+    };
+    found.unwrap_or(Ordering::Less)
+}
+
+/// `top` and `bottom`; without `rows`, the one best value.
+#[derive(Clone, Debug)]
+pub(super) struct RankedLaw {
+    pub(super) highest: bool,
+    pub(super) rows: Option<u32>,
+    pub(super) inputs: Arc<[String]>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct RankedRow {
+    value: InputCell,
+    row: u64,
+    #[serde(deserialize_with = "crate::partial::cells")]
+    inputs: Vec<InputCell>,
+}
+
+impl RankedRow {
+    fn heap_bytes(&self) -> usize {
+        size_of_val(&*self.inputs) + self.inputs.iter().map(text_bytes).sum::<usize>()
+    }
+}
+
+/// The best first.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RankedRows {
+    rows: VecDeque<RankedRow>,
+    input_bytes: usize,
+}
+
+impl RankedLaw {
+    fn rows_max(&self) -> usize {
+        self.rows.unwrap_or(1) as usize
+    }
+
+    #[inline]
+    fn offer(&self, state: &mut RankedRows, value: InputCell, row: u64, inputs: impl FnOnce() -> Vec<InputCell>) {
+        let is_better = |known: &RankedRow| {
+            let by_value = if self.highest { order(&value, &known.value) } else { order(&known.value, &value) };
+            by_value.then(known.row.cmp(&row)).is_lt()
+        };
+        if state.rows.len() >= self.rows_max() {
+            if state.rows.back().is_some_and(is_better) {
+                return;
+            }
+            state.input_bytes -= state.rows.pop_back().map_or(0, |worst| worst.heap_bytes());
+        }
+        let place = state.rows.partition_point(is_better);
+        let ranked = RankedRow { value, row, inputs: inputs() };
+        state.input_bytes += ranked.heap_bytes();
+        if state.rows.capacity() == 0 {
+            state.rows.reserve_exact(self.rows_max().min(4));
+        }
+        state.rows.insert(place, ranked);
+    }
+}
+
+impl Law for RankedLaw {
+    type State = RankedRows;
+
+    #[inline]
+    fn add(&self, state: &mut RankedRows, rows: &LawRows<'_>, row: usize) {
+        let inputs = || row_inputs(rows.block, row, self.rows.is_some());
+        self.offer(state, rows.values.column.get(row).into(), rows.values.first_row + row as u64, inputs);
+    }
+
+    fn write(&self, state: &RankedRows, out: &mut Vec<u8>) {
+        put(out, &state.rows);
+    }
+
+    fn absorb(&self, state: &mut RankedRows, bytes: &mut &[u8]) -> Option<()> {
+        for _ in 0..take::<usize>(bytes).filter(|rows| *rows <= self.rows_max())? {
+            let RankedRow { value, row, inputs } = take(bytes)?;
+            self.offer(state, value, row, || inputs);
+        }
+        Some(())
+    }
+
+    fn result(&self, state: &RankedRows, _: &Reduction) -> Result<LawResult, ReduceError> {
+        let json = |ranked: &RankedRow| row_json(cell_json(&ranked.value), ranked.row, &self.inputs, &ranked.inputs);
+        Ok(match self.rows {
+            Some(_) => LawResult::Json(state.rows.iter().map(json).collect()),
+            None => result_of(state.rows.front().map(|best| &best.value)),
+        })
+    }
+
+    fn heap_bytes(state: &RankedRows) -> usize {
+        state.rows.capacity() * size_of::<RankedRow>() + state.input_bytes
+    }
+}

@@ -1,0 +1,254 @@
+//! Counts, and what follows from exact sums of values and of their products. Each result is rounded once.
+
+use super::dyadic::{Dyadic, ExactSum, ProductSum};
+use super::{Law, LawResult, LawRows, Numeric, absorb_count, put, put_count, take};
+use crate::ReduceError;
+use crate::decimals::DecimalSums;
+use crate::lanes::Dense;
+use quipu_spec::job::{Reduction, Scalar};
+
+#[derive(Clone, Debug)]
+pub(super) struct CountLaw;
+
+impl Law for CountLaw {
+    type State = u64;
+
+    #[inline(always)]
+    fn add(&self, count: &mut u64, _: &LawRows<'_>, _: usize) {
+        *count += 1;
+    }
+
+    #[inline(always)]
+    fn add_quickly(&self, count: &mut u64, _: Numeric) -> bool {
+        *count += 1;
+        true
+    }
+
+    fn write(&self, count: &u64, out: &mut Vec<u8>) {
+        put_count(out, *count);
+    }
+
+    fn absorb(&self, count: &mut u64, bytes: &mut &[u8]) -> Option<()> {
+        absorb_count(count, bytes)
+    }
+
+    fn result(&self, count: &u64, _: &Reduction) -> Result<LawResult, ReduceError> {
+        Ok(LawResult::Scalar(Scalar::Int(count.cast_signed())))
+    }
+}
+
+/// `sum`, `mean`, `any` and `all`.
+#[derive(Clone, Debug)]
+pub(super) struct SumLaw {
+    pub(super) floats: bool,
+}
+
+impl Law for SumLaw {
+    type State = (u64, ExactSum);
+
+    #[inline(always)]
+    fn add(&self, (count, sum): &mut Self::State, rows: &LawRows<'_>, row: usize) {
+        *count += 1;
+        sum.add(Numeric::at(rows.values, row));
+    }
+
+    #[inline(always)]
+    fn add_quickly(&self, (count, sum): &mut Self::State, x: Numeric) -> bool {
+        let is_added = sum.add_quickly(x);
+        *count += u64::from(is_added);
+        is_added
+    }
+
+    fn write(&self, (count, sum): &Self::State, out: &mut Vec<u8>) {
+        put_count(out, *count);
+        sum.write(out);
+    }
+
+    fn absorb(&self, (count, sum): &mut Self::State, bytes: &mut &[u8]) -> Option<()> {
+        absorb_count(count, bytes)?;
+        sum.absorb(bytes)
+    }
+
+    fn result(&self, (count, sum): &Self::State, reduction: &Reduction) -> Result<LawResult, ReduceError> {
+        let int = || sum.int().ok_or(ReduceError::DAMAGED);
+        Ok(LawResult::Scalar(match reduction {
+            Reduction::Mean if *count == 0 => Scalar::Empty,
+            Reduction::Mean => Scalar::Float(sum.over(*count)),
+            Reduction::Any => Scalar::Boolean(int()? > 0),
+            Reduction::All => Scalar::Boolean(int()? == i128::from(*count)),
+            _ if self.floats => Scalar::Float(sum.over(1)),
+            _ => {
+                let value = int()?;
+                Scalar::Int(i64::try_from(value).map_err(|_| ReduceError::IntOverflow { reduction: "sum", value })?)
+            }
+        }))
+    }
+
+    #[inline(always)]
+    fn heap_bytes((_, sum): &Self::State) -> usize {
+        sum.heap_bytes()
+    }
+}
+
+/// `sum` and `mean` of decimals.
+#[derive(Clone, Debug)]
+pub(super) struct DecimalSumLaw;
+
+impl Law for DecimalSumLaw {
+    type State = DecimalSums;
+
+    fn add(&self, sums: &mut DecimalSums, rows: &LawRows<'_>, row: usize) {
+        if let Scalar::Decimal(x) = rows.values.column.get(row) {
+            sums.push(&[x], Dense, 1);
+        }
+    }
+
+    fn write(&self, sums: &DecimalSums, out: &mut Vec<u8>) {
+        put(out, &sums.to_form());
+    }
+
+    fn absorb(&self, sums: &mut DecimalSums, bytes: &mut &[u8]) -> Option<()> {
+        let (parts, count): (Vec<_>, u64) = take(bytes)?;
+        sums.merge(&DecimalSums::from_form(&parts, count)?);
+        Some(())
+    }
+
+    fn result(&self, sums: &DecimalSums, reduction: &Reduction) -> Result<LawResult, ReduceError> {
+        Ok(match reduction {
+            Reduction::Mean if sums.is_empty() => None.into(),
+            Reduction::Mean => sums.mean(0, 0).into(),
+            _ => LawResult::Scalar(Scalar::Decimal(sums.sum(0).ok_or(ReduceError::DecimalOverflow("sum"))?)),
+        })
+    }
+
+    fn heap_bytes(sums: &DecimalSums) -> usize {
+        // One node of its map.
+        if sums.is_empty() { 0 } else { 384 }
+    }
+}
+
+/// `n` times the sum of the products of the distances from the means; `None` where a value was not finite.
+fn centred(n: u64, products: &ProductSum, a: &ExactSum, b: &ExactSum) -> Option<Dyadic> {
+    Some(&Dyadic::from(n) * &products.total()? - &a.total()? * &b.total()?)
+}
+
+/// What divides [`centred`] for the variance of a sample.
+fn pairs(n: u64) -> Dyadic {
+    &Dyadic::from(n) * &Dyadic::from(n - 1)
+}
+
+/// `variance` and `stddev`.
+#[derive(Clone, Debug)]
+pub(super) struct SpreadLaw;
+
+impl Law for SpreadLaw {
+    type State = (u64, ExactSum, ProductSum);
+
+    #[inline(always)]
+    fn add(&self, (count, sum, squares): &mut Self::State, rows: &LawRows<'_>, row: usize) {
+        let x = Numeric::at(rows.values, row);
+        *count += 1;
+        sum.add(x);
+        squares.add(x, x);
+    }
+
+    fn write(&self, (count, sum, squares): &Self::State, out: &mut Vec<u8>) {
+        put_count(out, *count);
+        sum.write(out);
+        squares.write(out);
+    }
+
+    fn absorb(&self, (count, sum, squares): &mut Self::State, bytes: &mut &[u8]) -> Option<()> {
+        absorb_count(count, bytes)?;
+        sum.absorb(bytes)?;
+        squares.absorb(bytes)
+    }
+
+    fn result(&self, (n, sum, squares): &Self::State, reduction: &Reduction) -> Result<LawResult, ReduceError> {
+        if *n < 2 {
+            return Ok(None.into());
+        }
+        let divide = if *reduction == Reduction::Stddev { Dyadic::root_over } else { Dyadic::over };
+        Ok(centred(*n, squares, sum, sum).map_or(Some(f64::NAN), |spread| divide(&spread, &pairs(*n))).into())
+    }
+
+    #[inline(always)]
+    fn heap_bytes((_, sum, squares): &Self::State) -> usize {
+        sum.heap_bytes() + squares.heap_bytes()
+    }
+}
+
+/// The weighted mean and `cov`; with `squares` also `corr`, `slope` and `intercept`.
+#[derive(Clone, Debug)]
+pub(super) struct PairLaw {
+    pub(super) squares: bool,
+}
+
+/// Of the rows that have both values, y and x.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PairSums {
+    count: u64,
+    /// Of y and x.
+    sums: [ExactSum; 2],
+    /// Of xy, yy and xx.
+    products: [ProductSum; 3],
+}
+
+impl PairSums {
+    /// The outer `None` is for values that are not finite, the inner one for a division by 0.
+    fn value(&self, reduction: &Reduction) -> Option<Option<f64>> {
+        let (n, [y, x], [xy, yy, xx]) = (self.count, &self.sums, &self.products);
+        Some(match reduction {
+            Reduction::WeightedMean => xy.total()?.over(&x.total()?),
+            _ if n < 2 => None,
+            Reduction::Cov => centred(n, xy, x, y)?.over(&pairs(n)),
+            Reduction::Slope => centred(n, xy, x, y)?.over(&centred(n, xx, x, x)?),
+            Reduction::Intercept => {
+                (&y.total()? * &xx.total()? - &x.total()? * &xy.total()?).over(&centred(n, xx, x, x)?)
+            }
+            _ => {
+                let both = centred(n, xy, x, y)?;
+                let magnitude = (&both * &both).root_over(&(&centred(n, xx, x, x)? * &centred(n, yy, y, y)?));
+                magnitude.map(|magnitude| if both.is_negative() { -magnitude } else { magnitude })
+            }
+        })
+    }
+}
+
+impl Law for PairLaw {
+    type State = PairSums;
+
+    #[inline(always)]
+    fn add(&self, state: &mut PairSums, rows: &LawRows<'_>, row: usize) {
+        let (y, x) = (Numeric::at(rows.values, row), Numeric::at(rows.second, row));
+        state.count += 1;
+        state.sums[0].add(y);
+        state.sums[1].add(x);
+        state.products[0].add(x, y);
+        if self.squares {
+            state.products[1].add(y, y);
+            state.products[2].add(x, x);
+        }
+    }
+
+    fn write(&self, state: &PairSums, out: &mut Vec<u8>) {
+        put_count(out, state.count);
+        state.sums.iter().for_each(|sum| sum.write(out));
+        state.products.iter().for_each(|sum| sum.write(out));
+    }
+
+    fn absorb(&self, state: &mut PairSums, bytes: &mut &[u8]) -> Option<()> {
+        absorb_count(&mut state.count, bytes)?;
+        state.sums.iter_mut().try_for_each(|sum| sum.absorb(bytes))?;
+        state.products.iter_mut().try_for_each(|sum| sum.absorb(bytes))
+    }
+
+    fn result(&self, state: &PairSums, reduction: &Reduction) -> Result<LawResult, ReduceError> {
+        Ok(state.value(reduction).unwrap_or(Some(f64::NAN)).into())
+    }
+
+    #[inline(always)]
+    fn heap_bytes(state: &PairSums) -> usize {
+        state.sums.iter().map(ExactSum::heap_bytes).chain(state.products.iter().map(ProductSum::heap_bytes)).sum()
+    }
+}

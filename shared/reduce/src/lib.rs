@@ -1,0 +1,650 @@
+//! Reductions whose bits do not depend on sharding.
+//!
+//! A [`ReducerSet`] takes blocks ([`ReducerSet::push`]), merges with other sets of the same job in any order
+//! ([`ReducerSet::merge`]) and gives one JSON document ([`ReducerSet::finish`]). The laws, one a file: [`sum`](self)
+//! exact over block sums that are made in fixed lanes; variance over the aligned tree of block numbers; extremes by a
+//! total order of (value, row); histograms by counting. The other reductions have the laws of groups, with one group.
+//!
+//! A row without a value (null, filtered, failed) counts nowhere. Of no values, `count` and `sum` are 0, `any` is
+//! false, `all` is true, `histogram` has zeros, and everything else is null; `variance` and `stddev` need two values.
+//!
+//! An exact set adds every element as it is, and its square, to wide accumulators: `sum`, `mean`, `variance` and
+//! `stddev` are then the floats next to the true values, rounded once. Its quantiles may take further passes
+//! ([`JobReducers::next_pass`]).
+
+#![deny(unreachable_pub)]
+#![warn(missing_docs, unnameable_types)]
+
+mod decimals;
+mod error;
+mod exact;
+mod extremes;
+mod groups;
+mod histogram;
+mod job;
+mod kernels;
+mod lanes;
+mod laws;
+mod moments;
+mod parse;
+mod partial;
+mod prefetch;
+mod sketch;
+mod sum;
+mod wide;
+
+#[cfg(test)]
+mod tests;
+
+pub use error::ReduceError;
+pub use groups::{CompactedRuns, GroupPlan, GroupReducers, RowsSink, RunFile, RunStorage, result_type};
+pub use job::KeyColumn;
+pub use job::{ColumnReducers, FurtherPass, JobReducers, NamedResult};
+pub use laws::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};
+pub use parse::{
+    BINS_MAX, RANKED_ROWS_MAX, REDUCTIONS_MAX, aggregate_name, parse_aggregates, parse_reductions, plain_reductions,
+    reduction_name, split_list,
+};
+pub use parse::{check_aggregates, ranked_rows};
+pub use partial::PARTIAL_BYTES_MAX;
+
+use decimals::DecimalSums;
+use extremes::{End, Extreme, InputCell, Number};
+use histogram::Histogram;
+use lanes::{Dense, Mask, Sparse};
+use laws::{Accumulators, LawResult, PassNeed};
+use moments::{MomentTree, Moments};
+use quipu_kernel::calendar::{date_text, timestamp_text};
+use quipu_kernel::decimal::to_float;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::{Block, Column, RowError, RowState, Values};
+use quipu_spec::decimal::Decimal;
+use quipu_spec::error::Code;
+use quipu_spec::job::{ColumnType, Reduction, Scalar, float_name};
+use serde_json::{Map, Value};
+use sum::{Split, Squares, Sums, Total};
+
+/// The reductions of a job over some of its blocks.
+#[derive(Clone, Debug)]
+pub struct ReducerSet {
+    reductions: Vec<Reduction>,
+    inputs: Vec<String>,
+    exact: bool,
+    count: u64,
+    truth: Truth,
+    sums: Option<Sums>,
+    /// Beside `sums`, for decimals.
+    decimals: DecimalSums,
+    moments: Option<MomentTree>,
+    squares: Option<Squares>,
+    lowest: Option<Extreme>,
+    highest: Option<Extreme>,
+    histogram: Option<Histogram>,
+    /// The reductions that have no law above, as one group.
+    others: Accumulators,
+    wants_inputs: bool,
+    wants_numbers: bool,
+    /// Whether dates do where numbers are wanted: they have an order, but no sum.
+    takes_dates: bool,
+    wants_booleans: bool,
+    /// Whether booleans do where numbers are wanted: 0 and 1 have a sum and a mean.
+    takes_booleans: bool,
+    scratch: Scratch,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Truth {
+    truths: u64,
+    falsehoods: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Scratch {
+    mask: Vec<bool>,
+    floats: Vec<f64>,
+    split: Split,
+}
+
+impl ReducerSet {
+    /// No rows yet. `input_names` are the source's variables, in the order of a block's columns; `exact` is for results
+    /// that are rounded once.
+    ///
+    /// # Errors
+    /// Refuses the same reductions as [`parse_reductions`], as specs also come as JSON.
+    pub fn new(reductions: &[Reduction], input_names: &[String], exact: bool) -> Result<Self, ReduceError> {
+        parse::check(reductions)?;
+        parse::check_ranked(reductions.iter(), input_names)?;
+        let has = |wanted: &[Reduction]| reductions.iter().any(|reduction| wanted.contains(reduction));
+        let wants_booleans = has(&[Reduction::Any, Reduction::All]);
+        let histogram = reductions.iter().find_map(|reduction| match *reduction {
+            Reduction::Histogram { lo, hi, bins } => Some(Histogram::new(lo, hi, bins)),
+            _ => None,
+        });
+        let spread = has(&[Reduction::Variance, Reduction::Stddev]);
+        let others: Vec<_> = reductions.iter().filter(|r| !has_block_law(r)).map(|reduction| (0, reduction)).collect();
+        let mut others = Accumulators::new(&others, &[], input_names, exact);
+        others.resize(1);
+        let all_take = |ty| reductions.iter().all(|reduction| !wants_numbers(reduction) || takes(reduction, ty));
+        Ok(Self {
+            reductions: reductions.to_vec(),
+            inputs: input_names.to_vec(),
+            exact,
+            count: 0,
+            truth: Truth::default(),
+            sums: (has(&[Reduction::Sum, Reduction::Mean]) || (spread && exact)).then(Sums::default),
+            decimals: DecimalSums::default(),
+            moments: (spread && !exact).then(MomentTree::default),
+            squares: (spread && exact).then(Squares::default),
+            lowest: has(&[Reduction::Min, Reduction::Argmin]).then(|| Extreme::new(End::Lowest)),
+            highest: has(&[Reduction::Max, Reduction::Argmax]).then(|| Extreme::new(End::Highest)),
+            histogram,
+            others,
+            wants_inputs: has(&[Reduction::Argmin, Reduction::Argmax]),
+            wants_numbers: reductions.iter().any(wants_numbers),
+            takes_dates: all_take(ColumnType::Date),
+            wants_booleans,
+            takes_booleans: all_take(ColumnType::Boolean),
+            scratch: Scratch::default(),
+        })
+    }
+
+    /// About the bytes of memory that it takes beside a few hundred.
+    pub fn memory_bytes(&self) -> u64 {
+        let bytes = self.histogram.as_ref().map_or(0, Histogram::memory_bytes)
+            + self.others.memory_bytes()
+            + self.moments.as_ref().map_or(0, MomentTree::memory_bytes);
+        bytes as u64
+    }
+
+    /// Whether a reduction needs the inputs of rows beside their values.
+    pub(crate) fn wants_inputs(&self) -> bool {
+        self.wants_inputs || self.reductions.iter().any(|reduction| ranked_rows(reduction).is_some())
+    }
+
+    /// Takes a block's values; `block` has their inputs.
+    ///
+    /// # Errors
+    /// The first row whose value is of a type that a reduction does not take. The block has then left no trace, so a
+    /// caller may turn that row into a null or a hole and push again.
+    ///
+    /// # Panics
+    /// The values are no block: not aligned, too long, or without a state for each value.
+    pub fn push(&mut self, block: &Block, values: &Values) -> Result<(), RowError> {
+        self.push_with(block, values, values)
+    }
+
+    /// The same, with the second column of reductions that have two.
+    fn push_with(&mut self, block: &Block, values: &Values, second: &Values) -> Result<(), RowError> {
+        assert!(
+            values.first_row.is_multiple_of(BLOCK_ROWS)
+                && values.states.len() as u64 <= BLOCK_ROWS
+                && values.column.len() == values.states.len(),
+            "values of rows from {} on are no block",
+            values.first_row
+        );
+        let valid = count_valid(&values.states);
+        self.check_types(values, valid)?;
+        let number = values.first_row / BLOCK_ROWS;
+        if let Some(tree) = &self.moments
+            && tree.overlaps(number, 1)
+        {
+            let message = format!("rows from {} on have been reduced before", values.first_row);
+            return Err(RowError::new(values.first_row, Code::RepeatedRows, message));
+        }
+        // Taken out, so that the mask can be borrowed while the reducers change.
+        let mut scratch = std::mem::take(&mut self.scratch);
+        if valid == values.states.len() {
+            self.push_masked(block, values, Dense, &mut scratch, valid as u64);
+        } else {
+            let mut mask = std::mem::take(&mut scratch.mask);
+            mask.clear();
+            mask.extend(values.states.iter().map(|state| *state == RowState::Valid));
+            self.push_masked(block, values, Sparse(&mask), &mut scratch, valid as u64);
+            scratch.mask = mask;
+        }
+        self.scratch = scratch;
+        self.others.push(block, &[values, second], None);
+        Ok(())
+    }
+
+    fn check_types(&self, values: &Values, valid: usize) -> Result<(), RowError> {
+        if valid == 0 {
+            return Ok(());
+        }
+        let fits = |value: &Scalar| {
+            let date = matches!(value, Scalar::Date(_) | Scalar::Timestamp(_));
+            // Their squares are not summed exactly.
+            let decimal = matches!(value, Scalar::Decimal(_)) && self.squares.is_none();
+            let number = decimal || matches!(value, Scalar::Int(_) | Scalar::Float(_)) || (date && self.takes_dates);
+            let boolean = matches!(value, Scalar::Boolean(_));
+            (number || !self.wants_numbers || (boolean && self.takes_booleans)) && (boolean || !self.wants_booleans)
+        };
+        let mut rows = (0..values.states.len()).filter(|&i| values.states[i] == RowState::Valid);
+        let found = match &values.column {
+            Column::Mixed(mixed) => rows.find(|&i| {
+                !fits(&mixed[i]) || (self.wants_numbers && matches!(mixed[i], Scalar::Date(_) | Scalar::Timestamp(_)))
+            }),
+            // All values are of one type, so the first one speaks for them.
+            column => rows.next().filter(|&i| !fits(&column.get(i))),
+        };
+        match found {
+            None => Ok(()),
+            Some(i) => Err(self.type_error(values.first_row + i as u64, &values.column.get(i))),
+        }
+    }
+
+    fn type_error(&self, row: u64, value: &Scalar) -> RowError {
+        let names = |wanted: fn(&Reduction) -> bool| {
+            self.reductions.iter().find(|reduction| wanted(reduction)).map_or("reduction", parse::base_name)
+        };
+        let ty = match value {
+            Scalar::Int(_) => "an int",
+            Scalar::Float(_) => "a float",
+            Scalar::Boolean(_) => "a boolean",
+            Scalar::String(_) => "a string",
+            Scalar::Date(_) => "a date",
+            Scalar::Timestamp(_) => "a timestamp",
+            Scalar::Decimal(_) => "a decimal",
+            Scalar::Tuple(_) => "a tuple",
+            Scalar::Empty => "empty",
+        };
+        let boolean = |r: &Reduction| matches!(r, Reduction::Any | Reduction::All);
+        let is_number = matches!(value, Scalar::Int(_) | Scalar::Float(_));
+        if self.wants_numbers && !is_number && !(self.takes_booleans && matches!(value, Scalar::Boolean(_))) {
+            let name = match value {
+                // Some take booleans as 0 and 1.
+                Scalar::Boolean(_) => names(|r| !takes(r, ColumnType::Boolean)),
+                _ => names(wants_numbers),
+            };
+            let fix = match value {
+                Scalar::Boolean(_) => "; write if(.., 1, 0) around the formula",
+                Scalar::Decimal(_) => "; with --exact, write float(..) around the formula",
+                _ => "",
+            };
+            let message = format!("{name} takes numbers, but the value is {ty}{fix}");
+            RowError::new(row, Code::NotANumber, message)
+        } else {
+            let message = format!("{} takes booleans, but the value is {ty}; compare it, as in x > 0", names(boolean));
+            RowError::new(row, Code::NotABoolean, message)
+        }
+    }
+
+    /// The types are right, as far as any row is valid.
+    fn push_masked<M: Mask>(&mut self, block: &Block, values: &Values, mask: M, scratch: &mut Scratch, valid: u64) {
+        self.count = self.count.saturating_add(valid);
+        let number = values.first_row / BLOCK_ROWS;
+        match &values.column {
+            Column::Float(floats) => {
+                self.push_floats(block, values.first_row, floats, mask, valid);
+                self.push_as_floats(number, floats, mask, valid);
+            }
+            Column::Int(ints) => {
+                self.push_ints(block, values.first_row, ints, mask, valid);
+                if self.moments.is_some() || self.histogram.is_some() {
+                    scratch.floats.resize(ints.len(), 0.0);
+                    kernels::to_floats(ints, &mut scratch.floats);
+                    self.push_as_floats(number, &scratch.floats, mask, valid);
+                }
+            }
+            Column::Boolean(booleans) => {
+                if self.wants_booleans {
+                    let truths = kernels::truths(booleans, mask);
+                    self.push_truths(truths, valid - truths);
+                }
+                if let Some(sums) = &mut self.sums {
+                    sums.add_truths(kernels::truths(booleans, mask), valid);
+                }
+                self.push_as_floats(number, &[], mask, 0);
+            }
+            Column::Date(days) => self.push_extremes(block, values.first_row, days, Number::Date, mask, valid),
+            Column::Timestamp(moments) => {
+                self.push_extremes(block, values.first_row, moments, Number::Timestamp, mask, valid);
+            }
+            Column::Decimal(decimals) => {
+                self.push_decimals(block, values.first_row, decimals, mask, valid);
+                if self.moments.is_some() || self.histogram.is_some() {
+                    scratch.floats.clear();
+                    scratch.floats.extend(decimals.iter().map(|value| to_float(*value)));
+                    self.push_as_floats(number, &scratch.floats, mask, valid);
+                }
+            }
+            Column::String(_) => self.push_as_floats(number, &[], mask, 0),
+            Column::Mixed(mixed) => self.push_mixed(block, values.first_row, mixed, mask, scratch, valid),
+        }
+    }
+
+    fn push_mixed<M: Mask>(
+        &mut self,
+        block: &Block,
+        first_row: u64,
+        mixed: &[Scalar],
+        mask: M,
+        scratch: &mut Scratch,
+        valid: u64,
+    ) {
+        let Scratch { floats, split, .. } = scratch;
+        split.clear();
+        floats.clear();
+        let (mut ints_valid, mut truths, mut falsehoods) = (0, 0, 0);
+        let mut decimals = vec![None; mixed.len()];
+        for (i, value) in mixed.iter().enumerate() {
+            let (mut int, mut float) = (None, None);
+            match value {
+                _ if !mask.valid(i) => {}
+                Scalar::Int(x) => int = Some(*x),
+                Scalar::Float(x) => float = Some(*x),
+                Scalar::Decimal(x) => decimals[i] = Some(*x),
+                Scalar::Boolean(x) => {
+                    truths += u64::from(*x);
+                    falsehoods += u64::from(!*x);
+                    int = self.wants_numbers.then_some((*x).into());
+                }
+                Scalar::String(_) | Scalar::Date(_) | Scalar::Timestamp(_) | Scalar::Tuple(_) | Scalar::Empty => {}
+            }
+            ints_valid += u64::from(int.is_some());
+            split.push(int, float);
+            let float = float.or(decimals[i].map(to_float));
+            floats.push(int.map(|x| x as f64).or(float).unwrap_or(0.0));
+        }
+        self.push_truths(truths, falsehoods);
+        let numbers_valid = if self.wants_numbers { valid } else { 0 };
+        let decimals_valid = decimals.iter().flatten().count() as u64;
+        if decimals_valid > 0 {
+            let is_decimal: Vec<bool> = decimals.iter().map(Option::is_some).collect();
+            let values: Vec<Decimal> = decimals.iter().map(|value| value.unwrap_or(Decimal::ZERO)).collect();
+            self.push_decimals(block, first_row, &values, Sparse(&is_decimal), decimals_valid);
+        }
+        let (ints, int_mask) = split.ints();
+        self.push_ints(block, first_row, ints, int_mask, ints_valid);
+        let (own_floats, float_mask) = split.floats();
+        self.push_floats(
+            block,
+            first_row,
+            own_floats,
+            float_mask,
+            numbers_valid.saturating_sub(ints_valid + decimals_valid),
+        );
+        self.push_as_floats(first_row / BLOCK_ROWS, floats, mask, numbers_valid);
+    }
+
+    fn push_truths(&mut self, truths: u64, falsehoods: u64) {
+        if self.wants_booleans {
+            self.truth.truths = self.truth.truths.saturating_add(truths);
+            self.truth.falsehoods = self.truth.falsehoods.saturating_add(falsehoods);
+        }
+    }
+
+    fn push_floats<M: Mask>(&mut self, block: &Block, first_row: u64, floats: &[f64], mask: M, valid: u64) {
+        if valid == 0 {
+            return;
+        }
+        if let Some(sums) = &mut self.sums {
+            if self.exact {
+                sums.push_floats_exactly(floats, mask, valid);
+            } else {
+                sums.push_floats(floats, mask, valid);
+            }
+        }
+        if let Some(squares) = &mut self.squares {
+            squares.push_floats(floats, mask);
+        }
+        let wants_inputs = self.wants_inputs;
+        if self.lowest.is_some() || self.highest.is_some() {
+            let bounds = kernels::bounds(floats, mask);
+            for extreme in [&mut self.lowest, &mut self.highest].into_iter().flatten() {
+                extreme.push_floats(floats, mask, bounds, first_row, |i| row_inputs(block, i, wants_inputs));
+            }
+        }
+    }
+
+    fn push_ints<M: Mask>(&mut self, block: &Block, first_row: u64, ints: &[i64], mask: M, valid: u64) {
+        if valid == 0 {
+            return;
+        }
+        if let Some(sums) = &mut self.sums {
+            sums.push_ints(ints, mask, valid);
+        }
+        if let Some(squares) = &mut self.squares {
+            squares.push_ints(ints, mask);
+        }
+        self.push_extremes(block, first_row, ints, Number::Int, mask, valid);
+    }
+
+    fn push_decimals<M: Mask>(&mut self, block: &Block, first_row: u64, values: &[Decimal], mask: M, valid: u64) {
+        if valid == 0 {
+            return;
+        }
+        if self.sums.is_some() {
+            self.decimals.push(values, mask, valid);
+        }
+        let wants_inputs = self.wants_inputs;
+        for extreme in [&mut self.lowest, &mut self.highest].into_iter().flatten() {
+            extreme.push_decimals(values, mask, first_row, |i| row_inputs(block, i, wants_inputs));
+        }
+    }
+
+    /// Takes ints, which stand for what `number` makes of them, for the extremes only.
+    fn push_extremes<M: Mask>(
+        &mut self,
+        block: &Block,
+        first_row: u64,
+        ints: &[i64],
+        number: fn(i64) -> Number,
+        mask: M,
+        valid: u64,
+    ) {
+        let wants_inputs = self.wants_inputs;
+        if valid > 0 && (self.lowest.is_some() || self.highest.is_some()) {
+            let bounds = kernels::int_bounds(ints, mask);
+            for extreme in [&mut self.lowest, &mut self.highest].into_iter().flatten() {
+                extreme.push_ints(ints, number, mask, bounds, first_row, |i| row_inputs(block, i, wants_inputs));
+            }
+        }
+    }
+
+    /// For the laws that take every number as a float. A block without values is pushed too: it completes the tree.
+    fn push_as_floats<M: Mask>(&mut self, number: u64, floats: &[f64], mask: M, valid: u64) {
+        if let Some(tree) = &mut self.moments {
+            // `push` has made sure that the block is new.
+            let _ = tree.push(number, Moments::of_block(floats, mask, valid));
+        }
+        if valid == 0 {
+            return;
+        }
+        if let Some(histogram) = &mut self.histogram {
+            histogram.push(floats, mask);
+        }
+    }
+
+    /// Takes over another partial of the same job, of other blocks. The order of merging changes nothing.
+    ///
+    /// # Errors
+    /// Partials of other reductions or inputs, and (where the law can tell) of the same blocks; `self` is then as it was.
+    pub fn merge(&mut self, other: Self) -> Result<(), ReduceError> {
+        if self.reductions != other.reductions || self.inputs != other.inputs || self.exact != other.exact {
+            return Err(ReduceError::Mismatch);
+        }
+        if let (Some(mine), Some(theirs)) = (&mut self.moments, &other.moments) {
+            mine.merge(theirs).map_err(|overlap| ReduceError::Overlap { row: overlap.0.saturating_mul(BLOCK_ROWS) })?;
+        }
+        self.count = self.count.saturating_add(other.count);
+        self.push_truths(other.truth.truths, other.truth.falsehoods);
+        if let (Some(mine), Some(theirs)) = (&mut self.sums, &other.sums) {
+            mine.merge(theirs);
+        }
+        self.decimals.merge(&other.decimals);
+        if let (Some(mine), Some(theirs)) = (&mut self.squares, &other.squares) {
+            mine.merge(theirs);
+        }
+        if let (Some(mine), Some(theirs)) = (&mut self.lowest, other.lowest) {
+            mine.merge(theirs);
+        }
+        if let (Some(mine), Some(theirs)) = (&mut self.highest, other.highest) {
+            mine.merge(theirs);
+        }
+        if let (Some(mine), Some(theirs)) = (&mut self.histogram, &other.histogram) {
+            mine.merge(theirs);
+        }
+        let mut states = Vec::new();
+        other.others.write(0, &mut states);
+        self.others.absorb(0, &states)
+    }
+
+    /// Of the set of all rows: the one that a further pass would begin with, and whether this set needs that pass.
+    fn next_pass(&self) -> Result<(Self, bool), ReduceError> {
+        let (mut next, mut states) = (Self::new(&self.reductions, &self.inputs, self.exact)?, Vec::new());
+        let need = self.others.write_next_pass(0, &mut states);
+        next.others.absorb(0, &states)?;
+        Ok((next, need == PassNeed::Wanted))
+    }
+
+    /// The job's result: `{"version":1,"rows":..,"failed":..,"result":{..}}`, results in the order of the reductions.
+    ///
+    /// # Errors
+    /// [`ReduceError::IntOverflow`] where a sum of integers is outside i64.
+    pub fn finish(self, rows: u64, failed: u64) -> Result<Value, ReduceError> {
+        let mut result = Map::new();
+        for reduction in &self.reductions {
+            result.insert(reduction_name(reduction), self.value(reduction)?);
+        }
+        Ok(serde_json::json!({ "version": 1, "rows": rows, "failed": failed, "result": result }))
+    }
+
+    fn value(&self, reduction: &Reduction) -> Result<Value, ReduceError> {
+        let exact = self.squares.as_ref().zip(self.sums.as_ref());
+        let variance = || self.moments.as_ref().and_then(MomentTree::variance);
+        let name = parse::base_name(reduction);
+        Ok(match *reduction {
+            Reduction::Sum | Reduction::Mean if !self.decimals.is_empty() => {
+                let ints = self.sums.as_ref().and_then(Sums::ints);
+                let (ints, count) = ints.ok_or(ReduceError::DecimalsAndFloats(name))?;
+                if *reduction == Reduction::Sum {
+                    self.decimals.sum(ints).ok_or(ReduceError::DecimalOverflow(name))?.to_string().into()
+                } else {
+                    optional(self.decimals.mean(ints, count))
+                }
+            }
+            Reduction::Count => self.count.into(),
+            Reduction::Sum => match self.sums.as_ref().map_or(Total::Int(0), Sums::total) {
+                Total::Float(x) => float_json(x),
+                Total::Int(x) => i64::try_from(x)
+                    .map_err(|_| ReduceError::IntOverflow { reduction: parse::base_name(reduction), value: x })?
+                    .into(),
+            },
+            Reduction::Mean => optional(self.sums.as_ref().and_then(Sums::mean)),
+            Reduction::Min => self.extreme_value(self.lowest.as_ref()),
+            Reduction::Max => self.extreme_value(self.highest.as_ref()),
+            Reduction::Argmin => self.extreme_row(self.lowest.as_ref()),
+            Reduction::Argmax => self.extreme_row(self.highest.as_ref()),
+            Reduction::Variance => match exact {
+                Some((squares, sums)) => optional(squares.variance(sums)),
+                None => optional(variance()),
+            },
+            Reduction::Stddev => match exact {
+                Some((squares, sums)) => optional(squares.stddev(sums)),
+                None => optional(variance().map(f64::sqrt)),
+            },
+            Reduction::Any => (self.truth.truths > 0).into(),
+            Reduction::All => (self.truth.falsehoods == 0).into(),
+            Reduction::Histogram { .. } => self.histogram.as_ref().map_or(Value::Null, Histogram::to_json),
+            _ => match self.others.result(0, self.others.place(reduction).ok_or(ReduceError::Mismatch)?)? {
+                LawResult::Scalar(value) => cell_json(&value.into()),
+                LawResult::Json(value) => value,
+            },
+        })
+    }
+
+    fn extreme_value(&self, extreme: Option<&Extreme>) -> Value {
+        extreme.and_then(Extreme::best).map_or(Value::Null, |(value, _, _)| number_json(value))
+    }
+
+    fn extreme_row(&self, extreme: Option<&Extreme>) -> Value {
+        let Some((value, row, cells)) = extreme.and_then(Extreme::best) else { return Value::Null };
+        row_json(number_json(value), row, &self.inputs, cells)
+    }
+}
+
+/// A value with its row and that row's inputs.
+fn row_json(value: Value, row: u64, names: &[String], cells: &[InputCell]) -> Value {
+    let inputs: Map<String, Value> = names.iter().cloned().zip(cells.iter().map(cell_json)).collect();
+    serde_json::json!({ "value": value, "row": row, "inputs": inputs })
+}
+
+/// Whether a reducer set has a law for it that takes whole blocks.
+fn has_block_law(reduction: &Reduction) -> bool {
+    use Reduction::{All, Any, Argmax, Argmin, Count, Histogram, Max, Mean, Min, Stddev, Sum, Variance};
+    matches!(
+        reduction,
+        Count | Sum | Mean | Min | Max | Argmin | Argmax | Variance | Stddev | Any | All | Histogram { .. }
+    )
+}
+
+/// Whether a reduction takes values of a type.
+fn takes(reduction: &Reduction, ty: ColumnType) -> bool {
+    use Reduction as R;
+    match (reduction, ty) {
+        (R::Count | R::First | R::Last | R::Distinct, _) => true,
+        (R::Any | R::All, _) => ty == ColumnType::Boolean,
+        (_, ColumnType::Int | ColumnType::Float | ColumnType::Decimal(_)) => true,
+        (_, ColumnType::Boolean) => matches!(reduction, R::Sum | R::Mean) || reduction.takes_two(),
+        (_, ColumnType::Date | ColumnType::Timestamp) => {
+            matches!(reduction, R::Min | R::Max | R::Argmin | R::Argmax | R::Top { .. } | R::Bottom { .. })
+        }
+        _ => false,
+    }
+}
+
+fn wants_numbers(reduction: &Reduction) -> bool {
+    takes(reduction, ColumnType::Float) && !takes(reduction, ColumnType::String)
+}
+
+/// How many rows have a value. Counted in bytes, piece by piece, since that is what vectorises.
+fn count_valid(states: &[RowState]) -> usize {
+    let piece = |states: &[RowState]| states.iter().fold(0_u8, |n, s| n.wrapping_add(u8::from(*s == RowState::Valid)));
+    states.chunks(u8::MAX as usize).map(|states| usize::from(piece(states))).sum()
+}
+
+/// The inputs of the block's row `i`, where they are wanted.
+fn row_inputs(block: &Block, i: usize, wanted: bool) -> Vec<InputCell> {
+    if !wanted {
+        return Vec::new();
+    }
+    let null = |c: usize| block.nulls.get(c).and_then(Option::as_ref).is_some_and(|nulls| nulls[i]);
+    let cell = |(c, column): (usize, &Column)| if null(c) { InputCell::Empty } else { column.get(i).into() };
+    block.columns.iter().enumerate().map(cell).collect()
+}
+
+fn number_json(number: Number) -> Value {
+    match number {
+        Number::Int(x) => x.into(),
+        Number::Date(x) => date_text(x).into(),
+        Number::Timestamp(x) => timestamp_text(x).into(),
+        Number::Decimal(x) => x.to_string().into(),
+        Number::Float(x) => float_json(x),
+    }
+}
+
+fn cell_json(cell: &InputCell) -> Value {
+    match cell {
+        InputCell::Int(x) => (*x).into(),
+        InputCell::Float(bits) => float_json(f64::from_bits(*bits)),
+        InputCell::Boolean(x) => (*x).into(),
+        InputCell::String(x) => x.clone().into(),
+        InputCell::Date(x) => date_text(*x).into(),
+        InputCell::Timestamp(x) => timestamp_text(*x).into(),
+        InputCell::Decimal(x) => x.to_string().into(),
+        InputCell::Empty => Value::Null,
+    }
+}
+
+/// A float in shortest round-trip form, or the name of what JSON has no number for.
+fn float_json(x: f64) -> Value {
+    match float_name(x) {
+        Some(name) => name.into(),
+        None => x.into(),
+    }
+}
+
+fn optional(x: Option<f64>) -> Value {
+    x.map_or(Value::Null, float_json)
+}

@@ -1,0 +1,493 @@
+//! Reductions as users write them: `sum,mean,histogram(0,1,10),quantile(0.5)`.
+
+use super::error::ReduceError;
+use super::histogram;
+use quipu_kernel::syntax::split_at_commas;
+use quipu_spec::job::{Aggregate, QuantileMethod, Reduction};
+
+/// Reductions of one job. Each costs a pass over every block; nobody has use for more.
+pub const REDUCTIONS_MAX: usize = 64;
+/// Bins of a histogram: its partial then stays below a megabyte, and its JSON below four.
+pub const BINS_MAX: u32 = 100_000;
+
+/// Rows of `top` and `bottom`.
+pub const RANKED_ROWS_MAX: u32 = 1_000;
+
+const KNOWN: &str = "count sum mean min max argmin argmax variance stddev any all histogram(lo,hi,bins) quantile(p) median \
+                     first last distinct product geomean cov(y,x) corr(y,x) slope(y,x) intercept(y,x) top(k) bottom(k)";
+const METHODS: [(&str, QuantileMethod); 4] = [
+    ("linear", QuantileMethod::Linear),
+    ("lower", QuantileMethod::Lower),
+    ("higher", QuantileMethod::Higher),
+    ("nearest", QuantileMethod::Nearest),
+];
+
+/// Reads a comma-separated list of reductions; commas within parentheses belong to arguments.
+pub fn parse_reductions(text: &str) -> Result<Vec<Reduction>, ReduceError> {
+    let mut reductions = Vec::new();
+    for part in split(text)? {
+        reductions.push(parse_one(part, text)?);
+    }
+    check(&reductions)?;
+    reductions.iter().try_for_each(|reduction| check_formulas(reduction, 0))?;
+    Ok(reductions)
+}
+
+/// Reads a comma-separated list of reductions that may say what they reduce: `sum(price * qty)`, `share=mean(paid)`.
+pub fn parse_aggregates(text: &str) -> Result<Vec<Aggregate>, ReduceError> {
+    let parse = |part| parse_aggregate(part, text);
+    let aggregates = split_list(text)?.into_iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+    check_aggregates(&aggregates)?;
+    Ok(aggregates)
+}
+
+/// The list as a job has it: plain reductions where none says what it reduces or has a name.
+pub fn plain_reductions(aggregates: Vec<Aggregate>) -> (Vec<Reduction>, Vec<Aggregate>) {
+    if aggregates.iter().any(|aggregate| aggregate.of.is_some() || aggregate.name.is_some()) {
+        return (Vec::new(), aggregates);
+    }
+    (aggregates.into_iter().map(|aggregate| aggregate.reduction).collect(), Vec::new())
+}
+
+fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
+    let (name, part) = match part.split_once('=') {
+        Some((name, rest)) if !name.contains(['(', '"']) && !rest.starts_with('=') => (Some(name.trim()), rest.trim()),
+        _ => (None, part),
+    };
+    let (reduction, inner) = part.split_once('(').map_or((part, None), |(name, rest)| (name.trim_end(), Some(rest)));
+    let arguments = match inner {
+        None => Vec::new(),
+        Some(inner) => {
+            let problem = || format!("{part:?} goes on after its )");
+            let inner = inner
+                .strip_suffix(')')
+                .ok_or_else(|| ReduceError::Syntax { text: text.to_owned(), problem: problem() })?;
+            split_list(inner)?
+        }
+    };
+    let (formulas, own) = match (reduction, &arguments[..]) {
+        ("top" | "bottom", [_, ..]) => (&arguments[1..], &arguments[..1]),
+        ("histogram", [_, _, _, _] | [_, "auto", _]) => arguments.split_at(1),
+        ("quantile", [_, p, ..]) if !is_quantile_option(p) => arguments.split_at(1),
+        // A column may well be called `lower`.
+        ("median", [of, ..]) if *of != "exact" => arguments.split_at(1),
+        ("histogram" | "quantile" | "median", _) => arguments.split_at(0),
+        _ => arguments.split_at(arguments.len()),
+    };
+    let is_own_name = reduction == "median" && !own.is_empty();
+    let name = name.map(str::to_owned).or_else(|| is_own_name.then(|| format!("median({})", arguments.join(","))));
+    let reduction = match reduction_of(reduction, own)? {
+        Reduction::Mean if formulas.len() > 1 => Reduction::WeightedMean,
+        reduction => reduction,
+    };
+    check_formulas(&reduction, formulas.len())?;
+    let [of, with] = [0, 1].map(|place| formulas.get(place).map(|text: &&str| (*text).to_owned()));
+    Ok(Aggregate { reduction, of, with, name })
+}
+
+/// Refuses rows of `top` and `bottom` whose inputs would make a result large by their names alone.
+pub(super) fn check_ranked<'a>(
+    reductions: impl Iterator<Item = &'a Reduction>,
+    inputs: &[String],
+) -> Result<(), ReduceError> {
+    /// Memory of a member of a JSON object beside its name.
+    const MEMBER_BYTES: usize = 128;
+    const BYTES_MAX: usize = 64 << 20;
+    let rows = reductions.filter_map(ranked_rows).fold(0, usize::saturating_add);
+    if rows.saturating_mul(inputs.iter().map(|name| name.len() + MEMBER_BYTES).sum()) > BYTES_MAX {
+        return Err(argument(
+            "top",
+            format!("{rows} rows of {} inputs are too large a result; ask for fewer", inputs.len()),
+        ));
+    }
+    Ok(())
+}
+
+/// How many rows it gives with their inputs, if it is `top` or `bottom`.
+pub fn ranked_rows(reduction: &Reduction) -> Option<usize> {
+    if let Reduction::Top { rows } | Reduction::Bottom { rows } = reduction { Some(*rows as usize) } else { None }
+}
+
+fn check_formulas(reduction: &Reduction, count: usize) -> Result<(), ReduceError> {
+    let name = base_name(reduction);
+    match (reduction.takes_two(), count) {
+        (true, 2) | (false, 0 | 1) => Ok(()),
+        (true, _) => Err(argument(name, format!("it takes two formulas, as in {name}(price, qty)"))),
+        (false, _) => Err(argument(name, "it takes one formula, as in sum(price * qty)")),
+    }
+}
+
+/// The name of a result: as given, else as the reduction is written.
+pub fn aggregate_name(aggregate: &Aggregate) -> String {
+    let formulas: Vec<String> = aggregate.formulas().cloned().collect();
+    aggregate.name.clone().unwrap_or_else(|| written(&aggregate.reduction, formulas))
+}
+
+fn written(reduction: &Reduction, mut arguments: Vec<String>) -> String {
+    match *reduction {
+        Reduction::Quantile(p) => arguments.push(p.to_string()),
+        Reduction::QuantileBy { p, method, exact } => {
+            let method = METHODS[1..].iter().find(|(_, known)| *known == method).map(|(name, _)| *name);
+            arguments.push(p.to_string());
+            arguments.extend(method.into_iter().chain(exact.then_some("exact")).map(str::to_owned));
+        }
+        Reduction::Top { rows } | Reduction::Bottom { rows } => arguments.insert(0, rows.to_string()),
+        _ => {}
+    }
+    let name = base_name(reduction);
+    if arguments.is_empty() { name.to_owned() } else { format!("{name}({})", arguments.join(",")) }
+}
+
+/// Refuses too many, and two results of one name.
+pub fn check_aggregates(aggregates: &[Aggregate]) -> Result<(), ReduceError> {
+    if aggregates.len() > REDUCTIONS_MAX {
+        return Err(ReduceError::TooMany(aggregates.len()));
+    }
+    for (place, aggregate) in aggregates.iter().enumerate() {
+        let name = aggregate_name(aggregate);
+        if aggregates[..place].iter().any(|earlier| aggregate_name(earlier) == name) {
+            return Err(ReduceError::Repeated(name));
+        }
+        check(std::slice::from_ref(&aggregate.reduction))?;
+        let second = usize::from(aggregate.with.is_some());
+        check_formulas(&aggregate.reduction, 1 + second)?;
+    }
+    Ok(())
+}
+
+/// Splits at commas that are neither in parentheses nor in quotes.
+pub fn split_list(text: &str) -> Result<Vec<&str>, ReduceError> {
+    if text.trim().is_empty() {
+        return Err(ReduceError::Empty);
+    }
+    split_at_commas(text).map_err(|problem| ReduceError::Syntax { text: text.to_owned(), problem: problem.to_owned() })
+}
+
+/// The name of a reduction's result: `sum`, `histogram`, `quantile(0.5)`.
+pub fn reduction_name(reduction: &Reduction) -> String {
+    written(reduction, Vec::new())
+}
+
+/// The name without arguments.
+pub(super) fn base_name(reduction: &Reduction) -> &'static str {
+    match reduction {
+        Reduction::Count => "count",
+        Reduction::Sum => "sum",
+        Reduction::Mean | Reduction::WeightedMean => "mean",
+        Reduction::Min => "min",
+        Reduction::Max => "max",
+        Reduction::Argmin => "argmin",
+        Reduction::Argmax => "argmax",
+        Reduction::Variance => "variance",
+        Reduction::Stddev => "stddev",
+        Reduction::Any => "any",
+        Reduction::All => "all",
+        Reduction::Histogram { .. } | Reduction::AutoHistogram { .. } => "histogram",
+        Reduction::Quantile(_) | Reduction::QuantileBy { .. } => "quantile",
+        Reduction::Top { .. } => "top",
+        Reduction::Bottom { .. } => "bottom",
+        Reduction::Median => "median",
+        Reduction::First => "first",
+        Reduction::Last => "last",
+        Reduction::Distinct => "distinct",
+        Reduction::Product => "product",
+        Reduction::Geomean => "geomean",
+        Reduction::Cov => "cov",
+        Reduction::Corr => "corr",
+        Reduction::Slope => "slope",
+        Reduction::Intercept => "intercept",
+    }
+}
+
+/// Refuses what [`parse_reductions`] would refuse; specs also come as JSON.
+pub(super) fn check(reductions: &[Reduction]) -> Result<(), ReduceError> {
+    if reductions.is_empty() {
+        return Err(ReduceError::Empty);
+    }
+    if reductions.len() > REDUCTIONS_MAX {
+        return Err(ReduceError::TooMany(reductions.len()));
+    }
+    for (i, reduction) in reductions.iter().enumerate() {
+        let name = reduction_name(reduction);
+        if reductions[..i].iter().any(|earlier| reduction_name(earlier) == name) {
+            return Err(ReduceError::Repeated(name));
+        }
+        match *reduction {
+            Reduction::Histogram { lo, hi, bins } => histogram::check(lo, hi, bins)?,
+            Reduction::AutoHistogram { bins } => histogram::check(0.0, 1.0, bins)?,
+            Reduction::Top { rows } | Reduction::Bottom { rows } if !(1..=RANKED_ROWS_MAX).contains(&rows) => {
+                return Err(argument(base_name(reduction), format!("{rows} is not from 1 to {RANKED_ROWS_MAX}")));
+            }
+            Reduction::Quantile(p) | Reduction::QuantileBy { p, .. } if !(0.0..=1.0).contains(&p) => {
+                return Err(argument("quantile", format!("{p} is not from 0 to 1")));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn argument(reduction: &'static str, problem: impl Into<String>) -> ReduceError {
+    ReduceError::Argument { reduction, problem: problem.into() }
+}
+
+/// Splits at commas outside parentheses.
+fn split(text: &str) -> Result<Vec<&str>, ReduceError> {
+    let syntax = |problem: &str| ReduceError::Syntax { text: text.to_owned(), problem: problem.to_owned() };
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut open = false;
+    for (i, c) in text.char_indices() {
+        match c {
+            '(' if open => return Err(syntax("parentheses do not nest")),
+            '(' => open = true,
+            ')' if !open => return Err(syntax("a ) has no (")),
+            ')' => open = false,
+            ',' if !open => {
+                parts.push(text[start..i].trim());
+                start = i + 1;
+            }
+            _ => {}
+        }
+    }
+    if open {
+        return Err(syntax("a ( is not closed"));
+    }
+    parts.push(text[start..].trim());
+    if text.trim().is_empty() {
+        return Err(ReduceError::Empty);
+    }
+    if parts.iter().any(|part| part.is_empty()) {
+        return Err(syntax("there is nothing between two commas"));
+    }
+    Ok(parts)
+}
+
+fn parse_one(part: &str, text: &str) -> Result<Reduction, ReduceError> {
+    let (name, arguments) = match part.split_once('(') {
+        None => (part, None),
+        Some((name, rest)) => {
+            let Some(inner) = rest.strip_suffix(')') else {
+                return Err(ReduceError::Syntax {
+                    text: text.to_owned(),
+                    problem: format!("{part:?} goes on after its )"),
+                });
+            };
+            (name.trim_end(), Some(inner.split(',').map(str::trim).collect::<Vec<_>>()))
+        }
+    };
+    reduction_of(name, &arguments.unwrap_or_default())
+}
+
+/// A reduction by its name and those of its arguments that are no formulas.
+fn reduction_of(name: &str, arguments: &[&str]) -> Result<Reduction, ReduceError> {
+    let reduction = match name {
+        "count" => Reduction::Count,
+        "sum" => Reduction::Sum,
+        "mean" => Reduction::Mean,
+        "min" => Reduction::Min,
+        "max" => Reduction::Max,
+        "argmin" => Reduction::Argmin,
+        "argmax" => Reduction::Argmax,
+        "variance" => Reduction::Variance,
+        "stddev" => Reduction::Stddev,
+        "any" => Reduction::Any,
+        "all" => Reduction::All,
+        "median" if !arguments.is_empty() => return quantile_of(0.5, arguments),
+        "median" => Reduction::Median,
+        "first" => Reduction::First,
+        "last" => Reduction::Last,
+        "distinct" => Reduction::Distinct,
+        "product" => Reduction::Product,
+        "geomean" => Reduction::Geomean,
+        "cov" => Reduction::Cov,
+        "corr" => Reduction::Corr,
+        "slope" => Reduction::Slope,
+        "intercept" => Reduction::Intercept,
+        "histogram" => return histogram_of(arguments),
+        "quantile" => {
+            const USAGE: &str = "it takes one number from 0 to 1, as in quantile(0.5)";
+            let [p, options @ ..] = arguments else { return Err(argument("quantile", USAGE)) };
+            let order =
+                |_| argument("quantile", format!("{p:?} is not a finite number; write it as quantile(x, 0.95)"));
+            // Adding zero makes one name of -0 and 0.
+            return quantile_of(number("quantile", p).map_err(order)? + 0.0, options);
+        }
+        "top" => return rows_of("top", arguments).map(|rows| Reduction::Top { rows }),
+        "bottom" => return rows_of("bottom", arguments).map(|rows| Reduction::Bottom { rows }),
+        _ => return Err(unknown(name)),
+    };
+    if arguments.is_empty() { Ok(reduction) } else { Err(argument(base_name(&reduction), "it takes no arguments")) }
+}
+
+fn rows_of(name: &'static str, arguments: &[&str]) -> Result<u32, ReduceError> {
+    let rows = if let [rows] = arguments { rows.parse().ok() } else { None };
+    rows.ok_or_else(|| argument(name, format!("it takes a number of rows first, as in {name}(3, price)")))
+}
+
+fn histogram_of(arguments: &[&str]) -> Result<Reduction, ReduceError> {
+    const USAGE: &str = "it takes two edges, or auto, and a number of bins, as in histogram(0,1,10)";
+    let count = |bins: &str| {
+        let problem = || format!("{bins:?} is not a number of bins; write a positive integer");
+        let bins: u64 = bins.parse().map_err(|_| argument("histogram", problem()))?;
+        u32::try_from(bins).map_err(|_| ReduceError::TooManyBins(bins))
+    };
+    match arguments {
+        ["auto", bins] => count(bins).map(|bins| Reduction::AutoHistogram { bins }),
+        [lo, hi, bins] => {
+            Ok(Reduction::Histogram { lo: number("histogram", lo)?, hi: number("histogram", hi)?, bins: count(bins)? })
+        }
+        _ => Err(argument("histogram", USAGE)),
+    }
+}
+
+fn method_of(word: &str) -> Option<QuantileMethod> {
+    METHODS.iter().find(|(name, _)| *name == word).map(|(_, method)| *method)
+}
+
+fn is_quantile_option(word: &str) -> bool {
+    word == "exact" || method_of(word).is_some()
+}
+
+fn quantile_of(p: f64, options: &[&str]) -> Result<Reduction, ReduceError> {
+    let (method, exact) = match options {
+        [] | ["linear"] => return Ok(Reduction::Quantile(p)),
+        ["exact"] => (Some(QuantileMethod::Linear), true),
+        [method] => (method_of(method), false),
+        [method, "exact"] | ["exact", method] => (method_of(method), true),
+        _ => (None, false),
+    };
+    let problem =
+        || format!("{:?} is no option; there are exact and one of linear, lower, higher, nearest", options.join(","));
+    method.map(|method| Reduction::QuantileBy { p, method, exact }).ok_or_else(|| argument("quantile", problem()))
+}
+
+fn unknown(name: &str) -> ReduceError {
+    let close = KNOWN
+        .split(' ')
+        .filter_map(|known| known.split('(').next())
+        .map(|known| (strsim::damerau_levenshtein(known, name), known))
+        .min();
+    let hint = match close {
+        Some((distance, known)) if distance <= 2 => format!("; did you mean {known}?"),
+        _ => String::new(),
+    };
+    ReduceError::Unknown { name: name.to_owned(), hint, known: KNOWN }
+}
+
+fn number(reduction: &'static str, text: &str) -> Result<f64, ReduceError> {
+    match text.parse::<f64>() {
+        Ok(x) if x.is_finite() => Ok(x),
+        _ => Err(argument(reduction, format!("{text:?} is not a finite number"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{aggregate_name, parse_aggregates, parse_reductions, reduction_name};
+    use crate::ReduceError;
+    use quipu_spec::error::Code;
+    use quipu_spec::job::Reduction;
+
+    #[test]
+    fn list_is_read_in_order_with_commas_inside_parentheses() {
+        let parsed = parse_reductions(" sum, mean ,histogram(0, 1e1 ,10),quantile(0.5)").unwrap();
+        assert_eq!(
+            parsed,
+            [
+                Reduction::Sum,
+                Reduction::Mean,
+                Reduction::Histogram { lo: 0.0, hi: 10.0, bins: 10 },
+                Reduction::Quantile(0.5)
+            ]
+        );
+        let names: Vec<String> = parsed.iter().map(reduction_name).collect();
+        assert_eq!(names, ["sum", "mean", "histogram", "quantile(0.5)"]);
+    }
+
+    #[test]
+    fn every_name_without_arguments_reads_back_as_itself() {
+        let all = "count,sum,mean,min,max,argmin,argmax,variance,stddev,any,all";
+        let names: Vec<String> = parse_reductions(all).unwrap().iter().map(reduction_name).collect();
+        assert_eq!(names.join(","), all);
+    }
+
+    #[test]
+    fn refusals_name_the_input_and_the_fix() {
+        let cases = [
+            ("", "no reduction given; write for example sum,mean"),
+            ("sum,,mean", "can't read the reductions \"sum,,mean\": there is nothing between two commas"),
+            ("quantile(0.5", "can't read the reductions \"quantile(0.5\": a ( is not closed"),
+            ("quantile)0.5(", "can't read the reductions \"quantile)0.5(\": a ) has no ("),
+            ("quantile((0.5))", "can't read the reductions \"quantile((0.5))\": parentheses do not nest"),
+            ("sum(1)x", "can't read the reductions \"sum(1)x\": \"sum(1)x\" goes on after its )"),
+            ("sum(1)", "sum: it takes no arguments"),
+            ("quantile", "quantile: it takes one number from 0 to 1, as in quantile(0.5)"),
+            ("quantile(1.5)", "quantile: 1.5 is not from 0 to 1"),
+            ("quantile(nan)", "quantile: \"nan\" is not a finite number; write it as quantile(x, 0.95)"),
+            ("sum,sum", "sum is asked for twice; each result of a job has one name, so leave one out"),
+            (
+                "quantile(0),quantile(-0.0)",
+                "quantile(0) is asked for twice; each result of a job has one name, so leave one out",
+            ),
+            ("histogram(0,1)", "histogram: it takes two edges, or auto, and a number of bins, as in histogram(0,1,10)"),
+            ("histogram(0,1,0)", "histogram: there must be at least one bin"),
+            ("histogram(0,1,5000000000)", "histogram: 5000000000 bins; at most 100000 are taken"),
+            ("histogram(0,1,200000)", "histogram: 200000 bins; at most 100000 are taken"),
+            ("histogram(1,0,5)", "histogram: the lower edge 1 is not below the upper edge 0"),
+        ];
+        for (text, message) in cases {
+            assert_eq!(parse_reductions(text).unwrap_err().to_string(), message, "{text}");
+        }
+    }
+
+    #[test]
+    fn reductions_say_what_they_reduce() {
+        let text = "sum(price * (1.0 - off)), share=mean(paid == \\\"a,)b\\\"), quantile(x, 0.5), quantile(0.5), count, histogram(x,0,1,2)"
+            .replace("\\\"", "\"");
+        let parsed = parse_aggregates(&text).unwrap();
+        let found: Vec<(String, Option<&str>)> =
+            parsed.iter().map(|aggregate| (aggregate_name(aggregate), aggregate.of.as_deref())).collect();
+        let expected = [
+            ("sum(price * (1.0 - off))", Some("price * (1.0 - off)")),
+            ("share", Some("paid == \"a,)b\"")),
+            ("quantile(x,0.5)", Some("x")),
+            ("quantile(0.5)", None),
+            ("count", None),
+            ("histogram(x)", Some("x")),
+        ];
+        assert_eq!(found, expected.map(|(name, of)| (name.to_owned(), of)));
+        for text in [
+            "sum(a,b)",
+            "corr(a)",
+            "mean(a,b,c)",
+            "top(0,x)",
+            "top(x,3)",
+            "median(x,low)",
+            "quantile(0.5,lower,higher)",
+            "sum(a",
+            "sum(a)b",
+            "summ(a)",
+            "sum(a),sum(a)",
+            "sum()",
+            "quantile(x,2)",
+            "a=sum,a=count",
+        ] {
+            assert!(parse_aggregates(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn misspelt_name_is_answered_with_the_nearest() {
+        let error = parse_reductions("medan").unwrap_err();
+        assert!(error.to_string().starts_with("unknown reduction \"medan\"; did you mean mean?; known are count sum"));
+        assert_eq!(error.code(), Code::UnknownReduction);
+        assert!(matches!(parse_reductions("frobnicate"), Err(ReduceError::Unknown { hint, .. }) if hint.is_empty()));
+    }
+
+    #[test]
+    fn too_many_reductions_are_refused() {
+        let text = (0..65).map(|i| format!("quantile(0.{i:02})")).collect::<Vec<_>>().join(",");
+        assert_eq!(parse_reductions(&text), Err(ReduceError::TooMany(65)));
+    }
+}

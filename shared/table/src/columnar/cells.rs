@@ -1,0 +1,345 @@
+//! Columns of a file as columns of a block.
+
+use crate::STRING_CELL_BYTES_MAX;
+use arrow_array::cast::AsArray;
+use arrow_array::types::{
+    ArrowPrimitiveType, Date32Type, Date64Type, Decimal32Type, Decimal64Type, Decimal128Type, Decimal256Type,
+    DurationMicrosecondType, DurationMillisecondType, DurationNanosecondType, DurationSecondType, Float16Type,
+    Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, Time32MillisecondType, Time32SecondType,
+    Time64MicrosecondType, Time64NanosecondType, TimestampMicrosecondType, TimestampMillisecondType,
+    TimestampNanosecondType, TimestampSecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
+};
+use arrow_array::{Array, OffsetSizeTrait};
+use arrow_schema::{DataType, TimeUnit};
+use quipu_kernel::columns::{become_type, make_canonical};
+use quipu_kernel::decimal::{nearest_float, of_float, with_places};
+use quipu_kernel::math::canonical;
+use quipu_spec::block::{Column, RowError};
+use quipu_spec::calendar::{DATES, TIMESTAMPS};
+use quipu_spec::decimal::{DIGITS_MAX, Decimal, POWERS_OF_TEN};
+use quipu_spec::error::Code;
+use quipu_spec::job::{ColumnType, TableColumn};
+use std::ops::RangeInclusive;
+
+/// Strings of one block keep their allocation for the next one up to here.
+const STRING_KEPT_BYTES: usize = 256;
+
+const MILLISECONDS_A_DAY: i64 = 86_400_000;
+
+/// The problems of cells, by their index in the block.
+pub(crate) type Faults = Vec<(usize, RowError)>;
+
+/// Fills a column of a block. A null has an arbitrary value, and a cell that does not fit is a fault of its row.
+pub fn fill(
+    array: &dyn Array,
+    column: &TableColumn,
+    first_row: u64,
+    values: &mut Column,
+    nulls: &mut Option<Vec<bool>>,
+    faults: &mut Faults,
+) {
+    *nulls = array.logical_nulls().filter(|nulls| nulls.null_count() > 0).map(|nulls| {
+        let mut flags = Vec::with_capacity(nulls.len());
+        flags.extend(nulls.iter().map(|valid| !valid));
+        flags
+    });
+    let cells = Cells { array, column, first_row, nulls: nulls.as_deref() };
+    become_type(values, column.ty);
+    match values {
+        Column::Int(values) => cells.ints(values, faults),
+        Column::Date(values) => cells.dates(values, faults),
+        Column::Timestamp(values) => cells.timestamps(values, faults),
+        Column::Float(values) => cells.floats(values),
+        Column::Decimal(values) => cells.exactly(values, faults),
+        Column::Boolean(values) => {
+            values.clear();
+            values.extend(array.as_boolean_opt().into_iter().flat_map(|array| array.values().iter()));
+            values.resize(array.len(), false);
+        }
+        Column::String(values) => cells.strings(values, faults),
+        Column::Mixed(values) => values.clear(),
+    }
+}
+
+struct Cells<'a> {
+    array: &'a dyn Array,
+    column: &'a TableColumn,
+    first_row: u64,
+    nulls: Option<&'a [bool]>,
+}
+
+/// Calls `$visit::<Type>($args)` with the type whose native values are the column's integers.
+macro_rules! with_integers {
+    ($ty:expr, $visit:ident, $otherwise:expr) => {
+        match $ty {
+            DataType::Int8 => $visit!(Int8Type),
+            DataType::Int16 => $visit!(Int16Type),
+            DataType::Int32 => $visit!(Int32Type),
+            DataType::Int64 => $visit!(Int64Type),
+            DataType::UInt8 => $visit!(UInt8Type),
+            DataType::UInt16 => $visit!(UInt16Type),
+            DataType::UInt32 => $visit!(UInt32Type),
+            DataType::Date32 => $visit!(Date32Type),
+            DataType::Date64 => $visit!(Date64Type),
+            DataType::Time32(TimeUnit::Second) => $visit!(Time32SecondType),
+            DataType::Time32(_) => $visit!(Time32MillisecondType),
+            DataType::Time64(TimeUnit::Microsecond) => $visit!(Time64MicrosecondType),
+            DataType::Time64(_) => $visit!(Time64NanosecondType),
+            DataType::Timestamp(TimeUnit::Second, _) => $visit!(TimestampSecondType),
+            DataType::Timestamp(TimeUnit::Millisecond, _) => $visit!(TimestampMillisecondType),
+            DataType::Timestamp(TimeUnit::Microsecond, _) => $visit!(TimestampMicrosecondType),
+            DataType::Timestamp(TimeUnit::Nanosecond, _) => $visit!(TimestampNanosecondType),
+            DataType::Duration(TimeUnit::Second) => $visit!(DurationSecondType),
+            DataType::Duration(TimeUnit::Millisecond) => $visit!(DurationMillisecondType),
+            DataType::Duration(TimeUnit::Microsecond) => $visit!(DurationMicrosecondType),
+            DataType::Duration(TimeUnit::Nanosecond) => $visit!(DurationNanosecondType),
+            _ => $otherwise,
+        }
+    };
+}
+
+impl Cells<'_> {
+    fn primitive<T: ArrowPrimitiveType>(&self) -> &[T::Native] {
+        self.array.as_primitive_opt::<T>().map_or(&[], |array| array.values())
+    }
+
+    fn ints(&self, values: &mut Vec<i64>, faults: &mut Faults) {
+        values.clear();
+        macro_rules! copy {
+            ($ty:ty) => {
+                values.extend(self.primitive::<$ty>().iter().map(|value| i64::from(*value)))
+            };
+        }
+        with_integers!(self.array.data_type(), copy, self.unsigned(values, faults));
+        values.resize(self.array.len(), 0);
+    }
+
+    fn dates(&self, values: &mut Vec<i64>, faults: &mut Faults) {
+        self.ints(values, faults);
+        if *self.array.data_type() == DataType::Date64 {
+            values.iter_mut().for_each(|value| *value = value.div_euclid(MILLISECONDS_A_DAY));
+        }
+        self.refuse_outside(&DATES, values, faults);
+    }
+
+    /// Moments to the microsecond; what is below is cut off.
+    fn timestamps(&self, values: &mut Vec<i64>, faults: &mut Faults) {
+        self.ints(values, faults);
+        let scale = match self.array.data_type() {
+            DataType::Timestamp(TimeUnit::Second, _) => 1_000_000,
+            DataType::Timestamp(TimeUnit::Millisecond, _) => 1_000,
+            DataType::Timestamp(TimeUnit::Nanosecond, _) => {
+                return values.iter_mut().for_each(|value| *value = value.div_euclid(1_000));
+            }
+            _ => 1,
+        };
+        // What does not fit is outside of the range, too.
+        values.iter_mut().for_each(|value| *value = value.saturating_mul(scale));
+        self.refuse_outside(&TIMESTAMPS, values, faults);
+    }
+
+    fn refuse_outside(&self, range: &RangeInclusive<i64>, values: &mut [i64], faults: &mut Faults) {
+        for (row, value) in values.iter_mut().enumerate().filter(|(_, value)| !range.contains(value)) {
+            *value = 0;
+            if !self.is_null(row) {
+                let variable = &self.column.variable;
+                let message = format!(
+                    "column {variable:?} holds a date outside of the years 1 to 9999; --types {variable}=int reads it"
+                );
+                faults.push((row, self.fault(row, Code::CellType, message)));
+            }
+        }
+    }
+
+    fn unsigned(&self, values: &mut Vec<i64>, faults: &mut Faults) {
+        for (row, value) in self.primitive::<UInt64Type>().iter().enumerate() {
+            values.push(value.cast_signed());
+            if i64::try_from(*value).is_err() && !self.is_null(row) {
+                let variable = &self.column.variable;
+                let message = format!(
+                    "column {variable:?} holds {value}, over the greatest int; --types {variable}=float reads it"
+                );
+                faults.push((row, self.fault(row, Code::CellType, message)));
+            }
+        }
+    }
+
+    fn floats(&self, values: &mut Vec<f64>) {
+        values.clear();
+        macro_rules! round {
+            ($ty:ty) => {
+                values.extend(self.primitive::<$ty>().iter().map(|value| *value as f64))
+            };
+        }
+        match self.array.data_type() {
+            DataType::Float64 => {
+                values.extend_from_slice(self.primitive::<Float64Type>());
+                make_canonical(bytemuck::cast_slice_mut(values));
+            }
+            DataType::Float32 => {
+                values.extend(self.primitive::<Float32Type>().iter().map(|value| canonical(f64::from(*value))));
+            }
+            DataType::Float16 => {
+                values.extend(self.primitive::<Float16Type>().iter().map(|value| canonical(f64::from(*value))));
+            }
+            DataType::UInt64 => round!(UInt64Type),
+            DataType::Decimal32(_, scale) => self.decimals::<Decimal32Type>(*scale, values),
+            DataType::Decimal64(_, scale) => self.decimals::<Decimal64Type>(*scale, values),
+            DataType::Decimal128(_, scale) => self.decimals::<Decimal128Type>(*scale, values),
+            DataType::Decimal256(_, scale) => self.decimals::<Decimal256Type>(*scale, values),
+            ty => with_integers!(ty, round, ()),
+        }
+        values.resize(self.array.len(), 0.0);
+    }
+
+    /// Numbers with all their digits.
+    fn exactly(&self, values: &mut Vec<Decimal>, faults: &mut Faults) {
+        values.clear();
+        let places = if let ColumnType::Decimal(places) = self.column.ty { places } else { None };
+        let mut push = |value: Option<Decimal>| {
+            let row = values.len();
+            let value = value.and_then(|value| places.map_or(Some(value), |places| with_places(value, places)));
+            values.push(value.unwrap_or(Decimal::ZERO));
+            if value.is_none() && !self.is_null(row) {
+                let (variable, ty) = (&self.column.variable, self.column.ty.name());
+                let message = format!(
+                    "column {variable:?} holds a number that is no {ty} of at most {DIGITS_MAX} digits; --types \
+                     {variable}=float reads it"
+                );
+                faults.push((row, self.fault(row, Code::CellType, message)));
+            }
+        };
+        macro_rules! units {
+            ($ty:ty, $scale:expr) => {
+                self.primitive::<$ty>().iter().for_each(|value| push(of_units(i128::from(*value), *$scale)))
+            };
+        }
+        macro_rules! whole {
+            ($ty:ty) => {
+                self.primitive::<$ty>().iter().for_each(|value| push(Some(Decimal::from(i64::from(*value)))))
+            };
+        }
+        match self.array.data_type() {
+            DataType::Decimal32(_, scale) => units!(Decimal32Type, scale),
+            DataType::Decimal64(_, scale) => units!(Decimal64Type, scale),
+            DataType::Decimal128(_, scale) => units!(Decimal128Type, scale),
+            DataType::Decimal256(_, scale) => self
+                .primitive::<Decimal256Type>()
+                .iter()
+                .for_each(|value| push(value.to_i128().and_then(|units| of_units(units, *scale)))),
+            DataType::UInt64 => units!(UInt64Type, &0),
+            DataType::Float64 => self.primitive::<Float64Type>().iter().for_each(|value| push(of_float(*value))),
+            // By the digits that it has in its own width.
+            DataType::Float32 => self
+                .primitive::<Float32Type>()
+                .iter()
+                .for_each(|value| push(Decimal::parse(zmij::Buffer::new().format(*value).as_bytes()))),
+            ty => with_integers!(ty, whole, ()),
+        }
+        values.resize(self.array.len(), Decimal::ZERO);
+    }
+
+    /// Decimals rounded to the nearest float.
+    fn decimals<T: ArrowPrimitiveType>(&self, scale: i8, values: &mut Vec<f64>)
+    where
+        T::Native: std::fmt::Display,
+    {
+        let mut text = String::new();
+        for value in self.primitive::<T>() {
+            text.clear();
+            let _ = std::fmt::Write::write_fmt(&mut text, format_args!("{value}"));
+            values.push(decimal(&mut text, scale));
+        }
+    }
+
+    fn strings(&self, values: &mut Vec<String>, faults: &mut Faults) {
+        match self.array.data_type() {
+            DataType::Utf8 => self.bytes::<i32>(values, faults),
+            DataType::LargeUtf8 => self.bytes::<i64>(values, faults),
+            DataType::Utf8View => {
+                let Some(array) = self.array.as_string_view_opt() else { return values.clear() };
+                for row in 0..array.len() {
+                    self.text(values, row, || array.value(row), faults);
+                }
+            }
+            _ => values.clear(),
+        }
+        values.resize_with(self.array.len(), String::new);
+    }
+
+    fn bytes<O: OffsetSizeTrait>(&self, values: &mut Vec<String>, faults: &mut Faults) {
+        let Some(array) = self.array.as_string_opt::<O>() else { return values.clear() };
+        for row in 0..array.len() {
+            self.text(values, row, || array.value(row), faults);
+        }
+    }
+
+    fn text<'t>(&self, values: &mut Vec<String>, row: usize, text: impl FnOnce() -> &'t str, faults: &mut Faults) {
+        let mut text = if self.is_null(row) { "" } else { text() };
+        if text.len() > STRING_CELL_BYTES_MAX {
+            let message = format!(
+                "column {:?} holds {} bytes of text; a formula reads at most {STRING_CELL_BYTES_MAX}",
+                self.column.variable,
+                text.len()
+            );
+            faults.push((row, self.fault(row, Code::CellTooLong, message)));
+            text = "";
+        }
+        match values.get_mut(row) {
+            Some(value) if value.capacity() <= STRING_KEPT_BYTES => {
+                value.clear();
+                value.push_str(text);
+            }
+            Some(value) => *value = text.to_string(),
+            None => values.push(text.to_string()),
+        }
+    }
+
+    fn is_null(&self, row: usize) -> bool {
+        self.nulls.is_some_and(|nulls| nulls.get(row) == Some(&true))
+    }
+
+    fn fault(&self, row: usize, code: Code, message: String) -> RowError {
+        RowError::new(self.first_row + row as u64, code, message)
+    }
+}
+
+/// The decimal of so many units, whose scale may be below 0.
+fn of_units(units: i128, scale: i8) -> Option<Decimal> {
+    match u8::try_from(scale) {
+        Ok(scale) => Decimal::new(units, scale),
+        Err(_) => Decimal::new(units.checked_mul(*POWERS_OF_TEN.get(usize::from(scale.unsigned_abs()))?)?, 0),
+    }
+}
+
+/// A decimal's digits, without its point, as the nearest float; those of 256 bits may be more than ours have.
+fn decimal(digits: &mut String, scale: i8) -> f64 {
+    match (digits.parse::<i128>(), u8::try_from(scale)) {
+        (Ok(units), Ok(scale)) if scale <= DIGITS_MAX => nearest_float(units, scale),
+        _ => {
+            let _ = std::fmt::Write::write_fmt(digits, format_args!("e{}", -i32::from(scale)));
+            digits.parse().unwrap_or(f64::NAN)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::decimal;
+
+    #[test]
+    fn decimals_are_rounded_once() {
+        for (digits, scale, text) in [
+            ("12345", 2, "123.45"),
+            ("-5", 1, "-0.5"),
+            ("7", -3, "7000"),
+            ("9007199254740993", 0, "9007199254740993"),
+            ("123456789012345678901234567890", 25, "12345.6789012345678901234567890"),
+            ("1", 30, "1e-30"),
+            ("0", 5, "0"),
+        ] {
+            let expected: f64 = text.parse().unwrap();
+            assert_eq!(decimal(&mut digits.to_string(), scale).to_bits(), expected.to_bits(), "{digits} {scale}");
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! A cache of decoded parts of a file: the next shard often begins in the same part.
+
+use arrow_array::RecordBatch;
+use parquet::column::page::Page;
+use quipu_kernel::budget::Charge;
+use quipu_kernel::memory::KeptMemory;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Enough for one page of each column of a few shards that run together.
+const PARTS_KEPT_MAX: usize = 64;
+
+/// A part of a file, with the charge of its memory.
+#[derive(Clone, Debug)]
+pub(super) enum Decoded {
+    /// A page of Parquet, decompressed.
+    Page(Page, Arc<Charge>),
+    /// A record batch of Arrow IPC.
+    Batch(RecordBatch, Arc<Charge>),
+}
+
+/// The parts of one file that were used last.
+#[derive(Debug, Default)]
+pub struct KeptPages {
+    /// By their offset in the file.
+    parts: Mutex<VecDeque<(u64, Decoded)>>,
+}
+
+impl KeptPages {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(u64, Decoded)>> {
+        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn get(&self, offset: u64) -> Option<Decoded> {
+        self.lock().iter().find(|(kept, _)| *kept == offset).map(|(_, part)| part.clone())
+    }
+
+    /// Keeps a part, and drops the oldest one where there are too many.
+    pub(super) fn keep(&self, offset: u64, part: Decoded) {
+        let mut parts = self.lock();
+        parts.retain(|(kept, _)| *kept != offset);
+        parts.push_back((offset, part));
+        if parts.len() > PARTS_KEPT_MAX {
+            parts.pop_front();
+        }
+    }
+}
+
+impl KeptMemory for KeptPages {
+    /// Drops all parts. Readers that use one keep it alive.
+    fn release(&self) {
+        self.lock().clear();
+    }
+}

@@ -1,0 +1,71 @@
+//! Tables in columns: Parquet and Arrow IPC files.
+//!
+//! Such a file says itself what its columns are, and where its rows are stands in its footer. Whoever runs a shard
+//! opens the file (or is given the bytes of it that matter, at their places) and decodes only the columns and the
+//! pages that the shard's rows lie in. What types come to in formulas and in text, stands in docs/TABLES.md.
+//!
+//! Files come from anywhere. Before anything is allocated for a declared size, it is checked against the limits here
+//! and the existing bytes; a panic of a decoder is caught in one place ([`guard`]) and becomes an error of the table.
+
+mod buffers;
+mod cells;
+mod codecs;
+mod file;
+mod guard;
+mod ipc_file;
+mod kept;
+mod levels;
+mod nested;
+mod packed;
+mod pages;
+mod parquet_file;
+mod retype;
+mod schema;
+mod source;
+mod statistics;
+mod thrift;
+
+pub use codecs::Codec;
+pub use file::{ColumnarFile, ColumnarReader, Decode, RowsRequest};
+pub use kept::KeptPages;
+pub use packed::{Packing, unpack};
+pub use schema::{arrow_schema, check_formula_inputs, check_text_output, infer_columnar};
+pub use source::Source;
+pub use statistics::ColumnBound;
+
+pub use nested::nested_variables;
+
+pub use cells::fill;
+pub use file::unfolded_bytes;
+pub(crate) use guard::name as format_name;
+pub(crate) use schema::{check_columnar, encode as encode_types, infer_file};
+pub use schema::{default_type, reads_as};
+
+use quipu_spec::BLOCK_ROWS;
+
+/// Largest footer: thousands of row groups of hundreds of columns stay below it.
+pub const FOOTER_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// Nodes of a file's schema, columns and all that is nested in them.
+pub const SCHEMA_NODES_MAX: usize = 65_536;
+/// Levels that columns may nest: decoders recurse, and a thread's stack is no place for a file to choose.
+pub const SCHEMA_DEPTH_MAX: usize = 32;
+/// Largest page, decompressed; writers make pages of about a megabyte, and 100 MiB at most.
+pub const PAGE_BYTES_MAX: u64 = 128 * 1024 * 1024;
+/// Largest header of a page; it may hold the least and the greatest text of the page.
+pub const PAGE_HEADER_BYTES_MAX: usize = 1024 * 1024;
+/// Values of nested columns that are decoded together if rows need not come in whole blocks: a row may have millions.
+pub const NESTED_VALUES_AT_ONCE: u64 = 1024 * 1024;
+/// Bytes of rows that are decoded or copied together if they need not come in whole blocks.
+pub const PIECE_BYTES: u64 = 8 * 1024 * 1024;
+/// Largest record batch of Arrow IPC, and all dictionaries of a file: they are decoded as a whole.
+pub const BATCH_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// Values in one chunk of a nested column: one row may hold any number of them.
+pub const NESTED_VALUES_MAX: i64 = 64 * 1024 * 1024;
+
+/// The size of parts of a block that have up to `rows` rows: a power of two, so that no part reaches into the next block.
+pub fn part_of_block(rows: u64) -> u64 {
+    1 << rows.clamp(1, BLOCK_ROWS).ilog2()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,81 @@
+//! Values within structs and lists, by dotted names: `geo.lat`, `tags.0`.
+
+use super::schema::{arrow_schema, default_type};
+use crate::TableError;
+use crate::names::words;
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, ArrayRef, OffsetSizeTrait, UInt64Array};
+use arrow_schema::{ArrowError, DataType};
+use arrow_select::take::take;
+use quipu_spec::job::{ColumnType, TableSchema};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+/// Dotted names of one job: each is a column of its blocks.
+const NAMES_MAX: usize = 256;
+
+/// The words of formulas that name a value within a column, each with that column and its type.
+pub fn nested_variables<'f>(
+    schema: &TableSchema,
+    formulas: impl Iterator<Item = &'f str>,
+) -> Result<BTreeMap<&'f str, (usize, ColumnType)>, TableError> {
+    let Some(types) = arrow_schema(schema)? else { return Ok(BTreeMap::new()) };
+    let columns: HashMap<&str, usize> = schema.columns.iter().map(|column| &*column.variable).zip(0..).collect();
+    let within = |word: &'f str| {
+        let (root, path) = word.split_at(word.find('.').filter(|_| !columns.contains_key(word))?);
+        let column = *columns.get(root)?;
+        let (_, ty) = steps(types.field(column).data_type(), path)?;
+        Some((word, (column, default_type(ty)?)))
+    };
+    let found: BTreeMap<_, _> = formulas.flat_map(words).filter_map(within).collect();
+    if found.len() > NAMES_MAX {
+        return Err(TableError::BadSchema {
+            reason: format!("formulas name more than {NAMES_MAX} values within columns"),
+        });
+    }
+    Ok(found)
+}
+
+/// The field or element that each part of a path such as `.stops.0.lat` means, and the type at its end.
+fn steps<'t>(mut ty: &'t DataType, path: &str) -> Option<(Vec<usize>, &'t DataType)> {
+    let mut steps = Vec::new();
+    for part in path.strip_prefix('.')?.split('.') {
+        let (step, field) = match ty {
+            DataType::Struct(fields) => fields.find(part)?,
+            DataType::List(field) | DataType::LargeList(field) | DataType::FixedSizeList(field, _) => {
+                (part.parse().ok()?, field)
+            }
+            _ => return None,
+        };
+        steps.push(step);
+        ty = field.data_type();
+    }
+    Some((steps, ty))
+}
+
+/// The values at a path, or the column itself if that is none. They are null where something on the way is, or a list is too short.
+pub(super) fn values_of(mut array: &ArrayRef, path: &str) -> Result<ArrayRef, ArrowError> {
+    let Some((steps, _)) = steps(array.data_type(), path) else { return Ok(Arc::clone(array)) };
+    let mut places: Vec<Option<usize>> = (0..array.len()).map(Some).collect();
+    for step in steps {
+        let (inner, place): (&ArrayRef, &dyn Fn(usize) -> Option<usize>) = match array.data_type() {
+            DataType::List(_) => (array.as_list::<i32>().values(), &|row| element::<i32>(array, row, step)),
+            DataType::LargeList(_) => (array.as_list::<i64>().values(), &|row| element::<i64>(array, row, step)),
+            DataType::FixedSizeList(_, len) => (array.as_fixed_size_list().values(), &move |row| {
+                (step < *len as usize).then(|| row * *len as usize + step)
+            }),
+            _ => (array.as_struct().column(step), &Some),
+        };
+        places.iter_mut().for_each(|at| *at = at.filter(|row| array.is_valid(*row)).and_then(place));
+        array = inner;
+    }
+    if array.is_empty() {
+        return Ok(arrow_array::new_null_array(array.data_type(), places.len()));
+    }
+    take(array, &places.into_iter().map(|at| at.map(|at| at as u64)).collect::<UInt64Array>(), None)
+}
+
+fn element<O: OffsetSizeTrait>(lists: &ArrayRef, row: usize, index: usize) -> Option<usize> {
+    let offsets = lists.as_list::<O>().value_offsets();
+    (offsets[row].as_usize()..offsets[row + 1].as_usize()).nth(index)
+}

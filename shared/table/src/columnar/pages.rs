@@ -1,0 +1,458 @@
+//! The pages of a column, each checked before it is decoded, and charged before its bytes are taken.
+//!
+//! The headers of a chunk's pages are walked first, without their bodies: so it is known which rows each holds (and a
+//! page of other rows is never read), how much memory it takes, and that none declares more than its limit. What a page
+//! says of its own content is checked once it is decompressed, where the decoders would allocate as it says.
+
+use super::PAGE_HEADER_BYTES_MAX;
+use super::buffers::filled;
+use super::codecs::decompress;
+use super::kept::{Decoded, KeptPages};
+use super::levels::{longest_record, longest_text};
+use super::source::SharedSource;
+use super::thrift::{PageHeader, Trouble};
+use bytes::Bytes;
+use parquet::basic::{Compression, Encoding, Type};
+use parquet::column::page::{Page, PageMetadata, PageReader};
+use parquet::errors::{ParquetError, Result};
+use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
+use parquet::file::page_index::offset_index::PageLocation;
+use parquet::file::serialized_reader::SerializedPageReader;
+use parquet::schema::types::ColumnDescriptor;
+use quipu_kernel::budget::{Charge, OverBudget};
+use quipu_kernel::memory::RunMemory;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Bytes in which most headers of pages fit.
+const HEADER_BYTES_GUESS: usize = 512;
+/// Pages of this size and more are kept for the next shard, which may begin within them: to decompress them again takes
+/// longer than most shards.
+const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
+/// Bytes of the two levels of a value of a nested column.
+const LEVEL_BYTES: u64 = 4;
+/// Julian days of an INT96 timestamp whose microseconds fit into 64 bits, whatever its time of day is.
+const INT96_DAYS_MAX: u32 = 104_000_000;
+/// Bytes of a view of a text.
+const VIEW_BYTES: u64 = 16;
+/// Bytes that are held for each page before it is read.
+const FACTS_BYTES: u64 = (size_of::<PageFacts>() + size_of::<PageLocation>()) as u64;
+
+/// Charges the memory of pages and of the values that are decoded from them.
+#[derive(Debug)]
+pub(super) struct PageCharges {
+    memory: Arc<RunMemory>,
+    kept: Arc<KeptPages>,
+    /// The number of rows that are decoded together.
+    batch_rows: u64,
+    state: Mutex<ChargesState>,
+}
+
+#[derive(Debug, Default)]
+struct ChargesState {
+    /// Charges of the pages that the current rows are decoded from.
+    current: Vec<Arc<Charge>>,
+    refused: Option<OverBudget>,
+}
+
+impl PageCharges {
+    pub(super) fn new(memory: Arc<RunMemory>, kept: Arc<KeptPages>, batch_rows: u64) -> Arc<Self> {
+        Arc::new(Self { memory, kept, batch_rows, state: Mutex::default() })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ChargesState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Called before the next rows are decoded. Releases the charges of pages that no decoder uses any more.
+    pub(super) fn begin(&self) {
+        self.lock().current.retain(|charge| Arc::strong_count(charge) > 1);
+    }
+
+    /// The refused charge, if the decoder was stopped for lack of memory.
+    pub(super) fn take_refused(&self) -> Option<OverBudget> {
+        self.lock().refused.take()
+    }
+
+    fn granted<T>(&self, result: std::result::Result<T, OverBudget>) -> Result<T> {
+        result.map_err(|over| {
+            self.lock().refused = Some(over);
+            general(over.to_string())
+        })
+    }
+}
+
+/// The bytes of a page. The charge is released when the last reference to them is dropped.
+struct ChargedBytes {
+    bytes: Bytes,
+    _charge: Arc<Charge>,
+}
+
+impl AsRef<[u8]> for ChargedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+pub(super) fn general(reason: impl Into<String>) -> ParquetError {
+    ParquetError::General(reason.into())
+}
+
+/// The header of a page, in little space: a file may have millions.
+#[derive(Clone, Copy, Debug)]
+struct PageFacts {
+    offset: u64,
+    /// Bytes in the file, with the header.
+    size: u32,
+    uncompressed: u32,
+    values: u32,
+    is_data: bool,
+}
+
+/// Walks over the headers of a chunk's pages.
+fn walk(
+    source: &SharedSource,
+    chunk: &ColumnChunkMetaData,
+    charges: &PageCharges,
+) -> Result<(VecDeque<PageFacts>, Charge)> {
+    let (start, len) = chunk.byte_range();
+    let end = start.saturating_add(len);
+    let mut pages = VecDeque::new();
+    let mut charge = charges.granted(charges.memory.charge(0))?;
+    let (mut at, mut values) = (start, 0_i64);
+    while at < end {
+        let header = read_header(source, at, end)?;
+        let size = header.header_len as u64 + header.compressed.cast_unsigned();
+        if size > end - at {
+            return Err(general("a page is longer than its column"));
+        }
+        if header.is_data() {
+            values = values.saturating_add(header.values);
+        } else if header.kind != 2 || at != start {
+            // Only a dictionary page may precede the first data page, and no other page may stand between data pages.
+            return Err(general("a column has a page of another kind between its rows"));
+        }
+        if pages.len() == pages.capacity() {
+            charges.granted(charges.memory.grow(&mut charge, pages.len() as u64 * FACTS_BYTES))?;
+        }
+        // `PageHeader::read` has checked that these fit.
+        let narrow = |bytes: i64| u32::try_from(bytes).unwrap_or(u32::MAX);
+        pages.push_back(PageFacts {
+            offset: at,
+            size: u32::try_from(size).map_err(|error| general(error.to_string()))?,
+            uncompressed: narrow(header.uncompressed),
+            values: narrow(header.values),
+            is_data: header.is_data(),
+        });
+        at += size;
+    }
+    if values != chunk.num_values() {
+        return Err(general(format!("a column has {values} values of {}", chunk.num_values())));
+    }
+    Ok((pages, charge))
+}
+
+/// The place and the first row of each data page.
+fn locations(pages: &VecDeque<PageFacts>) -> Result<Vec<PageLocation>> {
+    let mut first_row_index = 0_i64;
+    let mut locations = Vec::with_capacity(pages.len());
+    for page in pages.iter().filter(|page| page.is_data) {
+        let compressed_page_size = i32::try_from(page.size).map_err(|error| general(error.to_string()))?;
+        locations.push(PageLocation { offset: page.offset.cast_signed(), compressed_page_size, first_row_index });
+        first_row_index = first_row_index.saturating_add(page.values.into());
+    }
+    Ok(locations)
+}
+
+fn read_header(source: &SharedSource, at: u64, end: u64) -> Result<PageHeader> {
+    let mut len = HEADER_BYTES_GUESS;
+    loop {
+        let there = usize::try_from(end - at).unwrap_or(usize::MAX).min(len);
+        let bytes = source.0.read(at, there).map_err(|error| general(error.to_string()))?;
+        match PageHeader::read(&bytes) {
+            Ok(header) => return Ok(header),
+            Err(Trouble::Short) if there == len && len < PAGE_HEADER_BYTES_MAX => len *= 4,
+            Err(Trouble::Short) => return Err(general("the header of a page is cut off or too long")),
+            Err(Trouble::Bad(reason)) => return Err(general(reason)),
+        }
+    }
+}
+
+/// Bytes of a decoded value of a column.
+pub(super) fn value_bytes(column: &ColumnDescriptor) -> u64 {
+    match column.physical_type() {
+        Type::BOOLEAN => 1,
+        Type::INT32 | Type::FLOAT => 4,
+        Type::INT64 | Type::DOUBLE => 8,
+        Type::INT96 => 12,
+        Type::BYTE_ARRAY => VIEW_BYTES,
+        Type::FIXED_LEN_BYTE_ARRAY => u64::try_from(column.type_length()).unwrap_or_default(),
+    }
+}
+
+pub(super) struct CheckedPages {
+    /// It takes the pages for uncompressed ones.
+    inner: SerializedPageReader<SharedSource>,
+    codec: Compression,
+    is_int96: bool,
+    /// Whether another shard may have rows of its row group.
+    is_shared: bool,
+    /// Highest repetition and definition level.
+    levels: [i16; 2],
+    value_bytes: u64,
+    charges: Arc<PageCharges>,
+    /// The pages that `inner` returns next.
+    ahead: VecDeque<PageFacts>,
+    /// A skipped dictionary that may be requested later.
+    deferred: Option<PageFacts>,
+    _ahead_charge: Charge,
+    /// The decoder has a copy of the dictionary as long as it reads the column.
+    _dictionary_charge: Option<Arc<Charge>>,
+}
+
+impl CheckedPages {
+    /// The pages of a column of a row group.
+    pub(super) fn open(
+        source: &SharedSource,
+        group: &RowGroupMetaData,
+        column: usize,
+        is_shared: bool,
+        charges: Arc<PageCharges>,
+    ) -> Result<Self> {
+        let chunk = group.columns().get(column).ok_or_else(|| general("there is no such column"))?;
+        let descriptor = chunk.column_descr();
+        let (ahead, ahead_charge) = walk(source, chunk, &charges)?;
+        let rows = usize::try_from(group.num_rows()).map_err(|error| general(error.to_string()))?;
+        // In a nested column only the levels tell which rows a page holds.
+        let locations = (descriptor.max_rep_level() == 0).then(|| locations(&ahead)).transpose()?;
+        let packed = chunk.clone().into_builder().set_compression(Compression::UNCOMPRESSED).build()?;
+        let inner = SerializedPageReader::new(Arc::new(source.clone()), &packed, rows, locations)?;
+        let levels = [descriptor.max_rep_level(), descriptor.max_def_level()];
+        let value_bytes = value_bytes(descriptor);
+        Ok(Self {
+            inner,
+            codec: chunk.compression(),
+            is_int96: descriptor.physical_type() == Type::INT96,
+            is_shared,
+            levels,
+            value_bytes,
+            charges,
+            ahead,
+            deferred: None,
+            _ahead_charge: ahead_charge,
+            _dictionary_charge: None,
+        })
+    }
+
+    /// Keeps a page charged for as long as a decoder uses it.
+    fn hold(&mut self, facts: PageFacts, charge: Arc<Charge>) {
+        if !facts.is_data {
+            self._dictionary_charge = Some(Arc::clone(&charge));
+        }
+        self.charges.lock().current.push(charge);
+    }
+
+    /// The page from the cache, or else from `read`.
+    fn decode(
+        &mut self,
+        facts: PageFacts,
+        skip: impl FnOnce(&mut SerializedPageReader<SharedSource>) -> Result<()>,
+        read: impl FnOnce(&mut SerializedPageReader<SharedSource>) -> Result<Option<Page>>,
+    ) -> Result<Option<Page>> {
+        let charges = Arc::clone(&self.charges);
+        if let Some(Decoded::Page(page, charge)) = charges.kept.get(facts.offset) {
+            skip(&mut self.inner)?;
+            self.hold(facts, charge);
+            return Ok(Some(page));
+        }
+        let bytes = u64::from(facts.uncompressed);
+        // All values of a dictionary are decoded.
+        let decoded = if facts.is_data { 0 } else { u64::from(facts.values).saturating_mul(self.value_bytes) };
+        let taken = bytes.saturating_add(decoded);
+        let mut charge = charges.granted(charges.memory.charge(taken.saturating_add(facts.size.into())))?;
+        let Some(page) = read(&mut self.inner)? else { return Ok(None) };
+        let page = self.unpacked(page, facts.uncompressed as usize)?;
+        // Without compression nobody has checked the size in the header.
+        charge.shrink_to(decoded.saturating_add(bytes.max(page.buffer().len() as u64)));
+        let expanded = self.check(&page)?;
+        charges.granted(charges.memory.grow(&mut charge, expanded))?;
+        let charge = Arc::new(charge);
+        let page = with_charge(page, &charge);
+        self.hold(facts, Arc::clone(&charge));
+        // An uncompressed page is no slower to read again, and may keep the whole input of a shard alive.
+        if self.is_shared && bytes >= KEPT_BYTES_MIN && u64::from(facts.size) < bytes {
+            charges.kept.keep(facts.offset, Decoded::Page(page.clone(), charge));
+        }
+        Ok(Some(page))
+    }
+
+    fn unpacked(&self, mut page: Page, len: usize) -> Result<Page> {
+        // In version 2 the levels are never compressed.
+        let (buf, plain) = match &mut page {
+            _ if self.codec == Compression::UNCOMPRESSED => return Ok(page),
+            Page::DataPageV2 { is_compressed: false, .. } => return Ok(page),
+            Page::DataPageV2 { buf, def_levels_byte_len, rep_levels_byte_len, .. } => {
+                (buf, *def_levels_byte_len as usize + *rep_levels_byte_len as usize)
+            }
+            Page::DataPage { buf, .. } | Page::DictionaryPage { buf, .. } => (buf, 0),
+        };
+        if plain > len.min(buf.len()) {
+            return Err(general("a page is shorter than its levels"));
+        }
+        let unpacked = filled(len, |out| {
+            out[..plain].copy_from_slice(&buf[..plain]);
+            decompress(self.codec, &buf[plain..], &mut out[plain..])
+        });
+        *buf = unpacked.map_err(|error| general(format!("a page can't be unpacked: {error}")))?;
+        Ok(page)
+    }
+
+    /// Refuses INT96 timestamps, as they stand in plain pages and dictionaries, that the decoder would wrap.
+    fn check_int96(&self, values: &[u8]) -> Result<()> {
+        let is_far = |[.., a, b, c, d]: &[u8; 12]| i32::from_le_bytes([*a, *b, *c, *d]).unsigned_abs() > INT96_DAYS_MAX;
+        if self.is_int96 && values.as_chunks().0.iter().any(is_far) {
+            return Err(general("a column of INT96 holds a timestamp that is more than 270,000 years away"));
+        }
+        Ok(())
+    }
+
+    /// Checks a decompressed page. Returns the additional bytes that decoding its rows needs.
+    fn check(&self, page: &Page) -> Result<u64> {
+        match page {
+            Page::DictionaryPage { buf, num_values, .. } => {
+                // A value takes a byte at least; there are no dictionaries of booleans.
+                if *num_values as usize > buf.len() {
+                    return Err(general("a dictionary has fewer bytes than values"));
+                }
+                self.check_int96(buf).map(|()| 0)
+            }
+            Page::DataPage { buf, num_values, encoding, .. } => {
+                let values = after_levels(buf, self.levels)?;
+                check_values(*encoding, values.clone(), *num_values)?;
+                let repetition = buf.get(4..).unwrap_or_default();
+                self.expanded(*encoding, repetition, &values, *num_values)
+            }
+            Page::DataPageV2 { buf, num_values, encoding, rep_levels_byte_len, def_levels_byte_len, .. } => {
+                let levels = (*rep_levels_byte_len as usize).saturating_add(*def_levels_byte_len as usize);
+                if levels > buf.len() {
+                    return Err(general("a page is shorter than its levels"));
+                }
+                let values = buf.slice(levels..);
+                check_values(*encoding, values.clone(), *num_values)?;
+                self.expanded(*encoding, buf, &values, *num_values)
+            }
+        }
+    }
+
+    /// The largest size of values that are decoded together and are not a part of the page's bytes: values of nested
+    /// columns, and texts that are stored as their difference from the previous one.
+    fn expanded(&self, encoding: Encoding, repetition: &[u8], values: &[u8], count: u32) -> Result<u64> {
+        if encoding == Encoding::PLAIN {
+            self.check_int96(values)?;
+        }
+        let (count, rows) = (u64::from(count), self.charges.batch_rows);
+        let at_once = match self.levels[0] {
+            0 => count.min(rows),
+            level => longest_record(repetition, level, count).saturating_mul(rows).min(count),
+        };
+        let nested = if self.levels[0] == 0 { 0 } else { self.value_bytes + LEVEL_BYTES };
+        // The decoders hold the lengths of all texts of a page.
+        let (text, length_bytes) = match encoding {
+            Encoding::DELTA_BYTE_ARRAY if !values.is_empty() => {
+                (longest_text(values, count).ok_or_else(|| general("a page has damaged lengths of texts"))?, 8)
+            }
+            Encoding::DELTA_LENGTH_BYTE_ARRAY => (0, 4),
+            _ => (0, 0),
+        };
+        Ok(at_once.saturating_mul(nested.saturating_add(text)).saturating_add(length_bytes * count))
+    }
+}
+
+/// Binds the charge to the page's bytes, because arrays of text keep them alive.
+fn with_charge(mut page: Page, charge: &Arc<Charge>) -> Page {
+    let (Page::DataPage { buf, .. } | Page::DataPageV2 { buf, .. } | Page::DictionaryPage { buf, .. }) = &mut page;
+    *buf = Bytes::from_owner(ChargedBytes { bytes: std::mem::take(buf), _charge: Arc::clone(charge) });
+    page
+}
+
+/// The values of a page of version 1, whose levels say themselves how long they are.
+fn after_levels(buf: &Bytes, levels: [i16; 2]) -> Result<Bytes> {
+    let mut rest = buf.clone();
+    for _ in levels.iter().filter(|level| **level > 0) {
+        let head = rest.get(..4).and_then(|head| head.try_into().ok()).map(u32::from_le_bytes);
+        let len = head.map(|len| len as usize).filter(|len| *len <= rest.len() - 4);
+        let len = len.ok_or_else(|| general("a page is shorter than its levels"))?;
+        rest = rest.slice(4 + len..);
+    }
+    Ok(rest)
+}
+
+/// Checks the number of values of encodings whose decoders believe it.
+fn check_values(encoding: Encoding, mut values: Bytes, page_values: u32) -> Result<()> {
+    // Prefixes and suffixes of the last one follow each other; the crate checks the second against the first.
+    let delta = matches!(
+        encoding,
+        Encoding::DELTA_BINARY_PACKED | Encoding::DELTA_LENGTH_BYTE_ARRAY | Encoding::DELTA_BYTE_ARRAY
+    );
+    if !delta || values.is_empty() {
+        return Ok(());
+    }
+    let mut number = || {
+        let mut value = 0_u64;
+        for shift in (0..64).step_by(7) {
+            let byte = *values.first()?;
+            values = values.slice(1..);
+            value |= u64::from(byte & 0x7f) << shift;
+            if byte & 0x80 == 0 {
+                return Some(value);
+            }
+        }
+        None
+    };
+    let (block, minis, count) = (number(), number(), number());
+    let fits = block.zip(minis).zip(count).is_some_and(|((block, minis), count)| {
+        block <= u64::from(u32::MAX) && minis <= block && count <= u64::from(page_values)
+    });
+    if fits { Ok(()) } else { Err(general("a page says more values of its encoding than it has")) }
+}
+
+impl Iterator for CheckedPages {
+    type Item = Result<Page>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.get_next_page().transpose()
+    }
+}
+
+impl PageReader for CheckedPages {
+    fn get_next_page(&mut self) -> Result<Option<Page>> {
+        match self.ahead.pop_front() {
+            Some(facts) => self.decode(facts, PageReader::skip_next_page, PageReader::get_next_page),
+            None => Ok(None),
+        }
+    }
+
+    fn peek_next_page(&mut self) -> Result<Option<PageMetadata>> {
+        self.inner.peek_next_page()
+    }
+
+    fn skip_next_page(&mut self) -> Result<()> {
+        self.deferred = self.ahead.pop_front().filter(|facts| !facts.is_data).or(self.deferred.take());
+        self.inner.skip_next_page()
+    }
+
+    fn supports_deferred_dictionary(&self) -> bool {
+        self.inner.supports_deferred_dictionary()
+    }
+
+    fn take_deferred_dictionary(&mut self) -> Result<Option<Page>> {
+        match self.deferred.take() {
+            Some(facts) => self.decode(facts, |_| Ok(()), PageReader::take_deferred_dictionary),
+            None => Ok(None),
+        }
+    }
+
+    fn at_record_boundary(&mut self) -> Result<bool> {
+        self.inner.at_record_boundary()
+    }
+}

@@ -1,0 +1,119 @@
+//! Row groups and pages of Parquet in which a condition is true in no row, as their least and greatest values show.
+
+use super::guard::guarded;
+use super::source::Source;
+use super::thrift::check_structure;
+use arrow_schema::{DataType, TimeUnit};
+use parquet::file::metadata::ColumnChunkMetaData;
+use parquet::file::page_index::column_index::{ColumnIndexMetaData, PrimitiveColumnIndex};
+use parquet::file::page_index::index_reader::{decode_column_index, decode_offset_index};
+use parquet::file::statistics::{Statistics, ValueStatistics};
+use quipu_kernel::compare::{Comparison, order};
+use quipu_spec::job::{Scalar, TableFormat};
+use std::ops::Range;
+
+/// A longer index of a chunk's pages is not read; this one has some 10,000 pages.
+const INDEX_BYTES_MAX: u64 = 256 << 10;
+
+/// A comparison that rows must fulfil. Nobody reads the other rows, nor those in which the column is null.
+#[derive(Clone, Debug)]
+pub struct ColumnBound {
+    /// By its index in the schema. Formulas read it in the type that the file gives it.
+    pub column: usize,
+    /// How the column is compared with `value`.
+    pub comparison: Comparison,
+    /// The constant on the right-hand side.
+    pub value: Scalar,
+}
+
+impl ColumnBound {
+    /// Whether it holds for no value of a column chunk. Statistics leave NaN out, for which only `!=` holds.
+    pub(super) fn excludes(&self, statistics: &Statistics, ty: &DataType) -> bool {
+        let Some([least, greatest]) = ends(statistics, ty) else { return false };
+        let Some((least, greatest)) = order(&least, &self.value).zip(order(&greatest, &self.value)) else {
+            return false;
+        };
+        match self.comparison {
+            Comparison::Equal => least.is_gt() || greatest.is_lt(),
+            Comparison::NotEqual => false,
+            Comparison::Less | Comparison::LessEqual => !self.comparison.holds(Some(least)),
+            Comparison::Greater | Comparison::GreaterEqual => !self.comparison.holds(Some(greatest)),
+        }
+    }
+
+    /// The rows of a column chunk whose pages it excludes; `None` without an index of them that can be read.
+    pub(super) fn excluded_pages(
+        &self,
+        source: &Source,
+        chunk: &ColumnChunkMetaData,
+        ty: &DataType,
+    ) -> Option<Vec<Range<u64>>> {
+        let read = |offset: Option<i64>, len: Option<i32>| {
+            let len = u64::try_from(len?).ok().filter(|len| *len <= INDEX_BYTES_MAX)?;
+            let bytes = source.read(u64::try_from(offset?).ok()?, len as usize).ok()?;
+            check_structure(&bytes).ok().map(|()| bytes)
+        };
+        let values = read(chunk.column_index_offset(), chunk.column_index_length())?;
+        let values = guarded(TableFormat::Parquet, || decode_column_index(&values, chunk.column_type())).ok()?;
+        let places = read(chunk.offset_index_offset(), chunk.offset_index_length())?;
+        let places = guarded(TableFormat::Parquet, || decode_offset_index(&places)).ok()?;
+        let starts = places.page_locations().iter().map(|page| page.first_row_index).chain([chunk.num_values()]);
+        let starts: Vec<i64> = starts.collect();
+        if starts[0] != 0 || !starts.is_sorted() || starts.len() as u64 != values.num_pages() + 1 {
+            return None;
+        }
+        let is_excluded = |page: &usize| of_page(&values, *page).is_some_and(|page| self.excludes(&page, ty));
+        let rows = |page: usize| starts[page].cast_unsigned()..starts[page + 1].cast_unsigned();
+        Some((0..starts.len() - 1).filter(is_excluded).map(rows).collect())
+    }
+}
+
+/// The least and the greatest value of a page, in the form of those of a chunk.
+fn of_page(index: &ColumnIndexMetaData, page: usize) -> Option<Statistics> {
+    fn both<T: Copy>(of: &PrimitiveColumnIndex<T>, page: usize) -> ValueStatistics<T> {
+        ValueStatistics::new(of.min_value(page).copied(), of.max_value(page).copied(), None, None, false)
+    }
+    Some(match index {
+        ColumnIndexMetaData::INT32(of) => Statistics::Int32(both(of, page)),
+        ColumnIndexMetaData::INT64(of) => Statistics::Int64(both(of, page)),
+        ColumnIndexMetaData::FLOAT(of) => Statistics::Float(both(of, page)),
+        ColumnIndexMetaData::DOUBLE(of) => Statistics::Double(both(of, page)),
+        ColumnIndexMetaData::BYTE_ARRAY(of) => {
+            let [least, greatest] = [of.min_value(page), of.max_value(page)].map(|text| Some(text?.to_vec().into()));
+            Statistics::byte_array(least, greatest, None, None, false)
+        }
+        _ => return None,
+    })
+}
+
+/// The least and the greatest value, as formulas see them.
+fn ends(statistics: &Statistics, ty: &DataType) -> Option<[Scalar; 2]> {
+    fn both<T>(of: &ValueStatistics<T>, scalar: impl Fn(&T) -> Option<Scalar>) -> Option<[Scalar; 2]> {
+        Some([scalar(of.min_opt()?)?, scalar(of.max_opt()?)?])
+    }
+    let microseconds = |unit: &TimeUnit, value: i64| match unit {
+        TimeUnit::Second => value.checked_mul(1_000_000),
+        TimeUnit::Millisecond => value.checked_mul(1_000),
+        TimeUnit::Microsecond => Some(value),
+        TimeUnit::Nanosecond => Some(value.div_euclid(1_000)),
+    };
+    match (statistics, ty) {
+        (Statistics::Int32(of), DataType::Int8 | DataType::Int16 | DataType::Int32) => {
+            both(of, |int| Some(Scalar::Int((*int).into())))
+        }
+        (Statistics::Int32(of), DataType::Date32) => both(of, |days| Some(Scalar::Date((*days).into()))),
+        (Statistics::Int64(of), DataType::Int64) => both(of, |int| Some(Scalar::Int(*int))),
+        (Statistics::Int64(of), DataType::Timestamp(unit, _)) => {
+            both(of, |moment| microseconds(unit, *moment).map(Scalar::Timestamp))
+        }
+        (Statistics::Float(of), DataType::Float32) => both(of, |float| Some(Scalar::Float((*float).into()))),
+        (Statistics::Double(of), DataType::Float64) => both(of, |float| Some(Scalar::Float(*float))),
+        // Early writers compared bytes as signed numbers.
+        (Statistics::ByteArray(of), DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View)
+            if !statistics.is_min_max_deprecated() =>
+        {
+            both(of, |text| Some(Scalar::String(text.as_utf8().ok()?.to_owned())))
+        }
+        _ => None,
+    }
+}

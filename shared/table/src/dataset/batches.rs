@@ -1,0 +1,269 @@
+//! The rows of parts in columns, as record batches with the columns and the blocks of their dataset.
+
+use super::pieces::Piece;
+use super::schema::{common_type, places_in_part, stored_type};
+use super::{PartBytes, Pieces};
+use crate::columnar::{
+    ColumnBound, ColumnarFile, ColumnarReader, Decode, KeptPages, PIECE_BYTES, RowsRequest, infer_file, unfolded_bytes,
+    unpack,
+};
+use crate::read::scalar_of;
+use crate::{TableError, arrow_schema};
+use arrow_array::cast::AsArray;
+use arrow_array::types::{
+    Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type,
+};
+use arrow_array::{
+    Array, ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, LargeStringArray,
+    RecordBatch, StringArray, TimestampMicrosecondArray, new_null_array,
+};
+use arrow_schema::{ArrowError, DataType, SchemaRef};
+use arrow_select::concat::concat_batches;
+use bytes::Bytes;
+use quipu_kernel::budget::Charge;
+use quipu_kernel::memory::RunMemory;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::Block;
+use quipu_spec::job::{Scalar, TableSchema};
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Parts that stay open after a shard: the next one often goes on in the same.
+const PARTS_KEPT_MAX: usize = 2;
+
+/// The parts of a job that this process has opened last.
+#[derive(Debug, Default)]
+pub struct OpenParts(Mutex<VecDeque<Arc<OpenPart>>>);
+
+#[derive(Debug)]
+struct OpenPart {
+    number: usize,
+    /// None where its bytes came with the shard.
+    bytes: Option<PartBytes>,
+    file: ColumnarFile,
+    schema: TableSchema,
+    kept: Arc<KeptPages>,
+}
+
+impl OpenPart {
+    fn check<T>(&self, read: Result<T, TableError>) -> Result<T, TableError> {
+        match &self.bytes {
+            Some(bytes) => bytes.check(read),
+            None => read,
+        }
+    }
+}
+
+/// Where a part has a column of the dataset.
+enum ColumnOrigin {
+    /// At this place of its batches.
+    Decoded(usize),
+    Constant(Scalar),
+}
+
+struct PieceRows {
+    part: Arc<OpenPart>,
+    reader: ColumnarReader,
+    origins: Vec<ColumnOrigin>,
+}
+
+pub(crate) struct PartBatches {
+    pieces: Arc<Pieces>,
+    open: Arc<OpenParts>,
+    schema: TableSchema,
+    /// The columns that are decoded, and their types.
+    columns: Vec<usize>,
+    types: SchemaRef,
+    bounds: Vec<ColumnBound>,
+    /// The piece that is read, or is to be opened.
+    at: usize,
+    current: Option<PieceRows>,
+    /// Decoded rows behind the end of the last block.
+    rest: Option<RecordBatch>,
+    memory: Arc<RunMemory>,
+    charge: Charge,
+}
+
+fn misfit(error: ArrowError) -> TableError {
+    TableError::BadSchema { reason: error.to_string() }
+}
+
+impl PartBatches {
+    pub(crate) fn new(
+        (pieces, open): (Arc<Pieces>, Arc<OpenParts>),
+        schema: &TableSchema,
+        columns: Vec<usize>,
+        bounds: &[ColumnBound],
+        memory: &Arc<RunMemory>,
+    ) -> Result<Self, TableError> {
+        let types = arrow_schema(schema)?.unwrap_or_else(arrow_schema::Schema::empty);
+        let types = Arc::new(types.project(&columns).map_err(misfit)?);
+        let (schema, charge, memory) = (schema.clone(), memory.charge(0)?, Arc::clone(memory));
+        let bounds = bounds.to_vec();
+        Ok(Self { pieces, open, schema, columns, types, bounds, at: 0, current: None, rest: None, memory, charge })
+    }
+
+    /// The first of these rows up to the end of their block; fewer where they are long and need not be `whole`.
+    pub(crate) fn next_batch(&mut self, rows: &Range<u64>, whole: bool) -> Result<RecordBatch, TableError> {
+        let mut lacking = (rows.end - rows.start).min(BLOCK_ROWS - rows.start % BLOCK_ROWS) as usize;
+        let (mut batches, mut bytes) = (Vec::new(), 0);
+        self.memory.resize(&mut self.charge, 0)?;
+        while lacking > 0 && (whole || bytes < PIECE_BYTES) {
+            let decoded = match self.rest.take() {
+                Some(rest) => rest,
+                None => self.decode()?.ok_or_else(|| TableError::Parts("the files have too few rows".into()))?,
+            };
+            let len = decoded.num_rows().min(lacking);
+            self.rest = (len < decoded.num_rows()).then(|| decoded.slice(len, decoded.num_rows() - len));
+            let batch = decoded.slice(0, len);
+            let more: u64 = batch.columns().iter().map(|array| unfolded_bytes(array)).sum();
+            self.memory.grow(&mut self.charge, more)?;
+            (lacking, bytes) = (lacking - len, bytes + more);
+            batches.push(batch);
+        }
+        if rows.end - rows.start == batches.iter().map(|batch| batch.num_rows() as u64).sum::<u64>() {
+            // At its end the last part is checked for a change.
+            self.decode()?;
+        }
+        concat_batches(&self.types, &batches).map_err(misfit)
+    }
+
+    fn decode(&mut self) -> Result<Option<RecordBatch>, TableError> {
+        let pieces = Arc::clone(&self.pieces);
+        while let Some((piece, sent)) = pieces.pieces.get(self.at) {
+            match self.decode_piece(piece, sent.as_ref()).map_err(|error| error.in_part(&piece.part.name))? {
+                None => self.at += 1,
+                batch => return Ok(batch),
+            }
+        }
+        Ok(None)
+    }
+
+    fn decode_piece(&mut self, piece: &Piece, sent: Option<&Bytes>) -> Result<Option<RecordBatch>, TableError> {
+        let mut rows = self.current.take().map_or_else(|| self.begin(piece, sent), Ok)?;
+        let own = match rows.reader.next_block(&mut Block::default(), false) {
+            Ok(Some(own)) => own,
+            ended => return rows.part.check(ended),
+        };
+        let mut arrays = Vec::new();
+        for (origin, field) in rows.origins.iter().zip(self.types.fields()) {
+            let (ty, len) = (field.data_type(), own.num_rows());
+            arrays.push(match origin {
+                ColumnOrigin::Decoded(place) => widened(own.column(*place), ty),
+                ColumnOrigin::Constant(value) => {
+                    let text = if let Scalar::String(text) = value { text.len() as u64 } else { 0 };
+                    self.memory
+                        .grow(&mut self.charge, null_bytes(ty).saturating_add(text).saturating_mul(len as u64))?;
+                    repeated(value, ty, len)
+                }
+            });
+        }
+        self.current = Some(rows);
+        RecordBatch::try_new(Arc::clone(&self.types), arrays).map(Some).map_err(misfit)
+    }
+
+    fn open(&self, piece: &Piece, sent: Option<&Bytes>) -> Result<Arc<OpenPart>, TableError> {
+        let (format, number) = (self.schema.format, piece.number);
+        let part = |file: ColumnarFile, bytes| -> Result<_, TableError> {
+            let schema = infer_file(format, &file)?.schema;
+            Ok(Arc::new(OpenPart { number, bytes, file, schema, kept: Arc::default() }))
+        };
+        if let Some(sent) = sent {
+            return part(ColumnarFile::open(format, unpack(format, sent)?)?, None);
+        }
+        let open = || self.open.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = open().iter().find(|part| part.number == number) {
+            return Ok(Arc::clone(known));
+        }
+        let bytes = self.pieces.opener.open(&piece.part, piece.folder.as_deref())?;
+        let part = part(bytes.check(ColumnarFile::open(format, bytes.source()?))?, Some(bytes))?;
+        if piece.rows.end < part.file.rows() {
+            let mut open = open();
+            open.push_front(Arc::clone(&part));
+            open.truncate(PARTS_KEPT_MAX);
+        }
+        Ok(part)
+    }
+
+    fn begin(&self, piece: &Piece, sent: Option<&Bytes>) -> Result<PieceRows, TableError> {
+        self.pieces.read_ahead(self.at);
+        let part = self.open(piece, sent)?;
+        let names: Vec<&str> = part.schema.columns.iter().map(|column| column.name.as_str()).collect();
+        let places = places_in_part(&self.schema, piece.part.values.len(), &names)?;
+        let own_type = |place: usize| part.file.types().field(place).data_type();
+        let place_of = |column: &usize| (*places.get(*column)?).filter(|place| !own_type(*place).is_null());
+        let mut decoded: Vec<usize> = self.columns.iter().filter_map(place_of).collect();
+        decoded.sort_unstable();
+        let mut origins = Vec::new();
+        for (column, field) in self.columns.iter().zip(self.types.fields()) {
+            origins.push(match place_of(column) {
+                Some(place) if common_type(own_type(place), field.data_type()).as_ref() != Some(field.data_type()) => {
+                    return Err(TableError::OtherColumns { found: part.file.types().to_string() });
+                }
+                Some(place) => ColumnOrigin::Decoded(decoded.partition_point(|other| *other < place)),
+                None => {
+                    let text = column.checked_sub(places.len()).and_then(|at| piece.part.values.get(at)?.as_deref());
+                    ColumnOrigin::Constant(scalar_of(&self.schema.columns[*column], text)?)
+                }
+            });
+        }
+        let decode = if decoded.is_empty() { Decode::Wanted } else { Decode::AllTyped };
+        let (kept, rows) = (Some(decoded), piece.rows.clone());
+        let own = |bound: &ColumnBound| Some(ColumnBound { column: place_of(&bound.column)?, ..bound.clone() });
+        let bounds: Vec<ColumnBound> = self.bounds.iter().filter_map(own).collect();
+        let request = RowsRequest { wanted: &[], decode, kept, whole_blocks: false, rows, bounds: &bounds };
+        self.memory.keep(&part.kept);
+        let reader = part.check(part.file.read(&part.schema, request, &self.memory, &part.kept))?;
+        Ok(PieceRows { part, reader, origins })
+    }
+}
+
+/// The most that a null of this type takes: types of a fixed size keep room for a value.
+fn null_bytes(ty: &DataType) -> u64 {
+    let size = |size: &i32| u64::try_from(*size).unwrap_or(u64::MAX);
+    match ty {
+        DataType::FixedSizeBinary(bytes) => size(bytes),
+        DataType::FixedSizeList(field, len) => null_bytes(field.data_type()).saturating_mul(size(len)),
+        DataType::Struct(fields) => fields.iter().map(|of| null_bytes(of.data_type())).fold(1, u64::saturating_add),
+        DataType::Union(fields, _) => fields.iter().map(|of| null_bytes(of.1.data_type())).fold(1, u64::saturating_add),
+        ty => ty.primitive_width().unwrap_or(size_of::<u128>()) as u64,
+    }
+}
+
+/// A column of one value; `ty` is the type of nulls.
+fn repeated(value: &Scalar, ty: &DataType, len: usize) -> ArrayRef {
+    let own = value.column_type().map_or(DataType::Null, stored_type);
+    match value {
+        Scalar::Int(value) => Arc::new(Int64Array::from_value(*value, len)),
+        Scalar::Float(value) => Arc::new(Float64Array::from_value(*value, len)),
+        Scalar::Boolean(value) => Arc::new(BooleanArray::from(vec![*value; len])),
+        Scalar::String(text) => Arc::new(StringArray::from_iter_values(std::iter::repeat_n(text, len))),
+        Scalar::Date(days) => Arc::new(Date32Array::from_value(*days as i32, len)),
+        Scalar::Timestamp(us) => Arc::new(TimestampMicrosecondArray::from_value(*us, len).with_data_type(own)),
+        Scalar::Decimal(value) => Arc::new(Decimal128Array::from_value(value.units(), len).with_data_type(own)),
+        Scalar::Tuple(_) | Scalar::Empty => new_null_array(ty, len),
+    }
+}
+
+/// The values in the type that [`common_type`] has chosen.
+fn widened(array: &ArrayRef, ty: &DataType) -> ArrayRef {
+    macro_rules! numbers {
+        ($from:ty => $to:ty) => {
+            Arc::new(array.as_primitive::<$from>().unary::<_, $to>(Into::into))
+        };
+    }
+    match array.data_type() {
+        own if own == ty => Arc::clone(array),
+        DataType::Int8 => numbers!(Int8Type => Int64Type),
+        DataType::Int16 => numbers!(Int16Type => Int64Type),
+        DataType::Int32 => numbers!(Int32Type => Int64Type),
+        DataType::UInt8 => numbers!(UInt8Type => Int64Type),
+        DataType::UInt16 => numbers!(UInt16Type => Int64Type),
+        DataType::UInt32 => numbers!(UInt32Type => Int64Type),
+        DataType::Float32 => numbers!(Float32Type => Float64Type),
+        DataType::Utf8 => Arc::new(array.as_string::<i32>().iter().collect::<LargeStringArray>()),
+        DataType::Utf8View => Arc::new(array.as_string_view().iter().collect::<LargeStringArray>()),
+        _ => Arc::clone(array),
+    }
+}

@@ -1,0 +1,317 @@
+//! Where the rows of a dataset are: found part by part, while shards already run.
+
+use super::pieces::{Piece, TextSpan, contents};
+use super::records::CsvLayout;
+use super::{OPENED_AT_ONCE, PartBytes, PartOpener, Pieces, in_parallel};
+use crate::columnar::{ColumnarFile, Packing, Source};
+use crate::{RecordIndexer, TableError};
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::dataset::{PartPlace, TablePart};
+use quipu_spec::job::{TableFormat, TableSchema};
+use std::io;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+
+/// Bytes of a file that are indexed at once: enough for a header, and few enough to stay in the processor's cache.
+const FILE_READ_BYTES: usize = 256 * 1024;
+/// The same of an object, where each read is a request.
+const OBJECT_READ_BYTES: usize = 8 * 1024 * 1024;
+/// Parts that are opened ahead.
+const PARTS_AHEAD: usize = 2 * OPENED_AT_ONCE;
+/// A footer that takes more memory is reported before it is opened, so that the caller may refuse it.
+const FOOTER_REPORTED_BYTES: u64 = 1024 * 1024;
+
+/// The index of a dataset. It takes memory for each part, and for each block of text; it keeps no file of a part open.
+#[derive(Debug)]
+pub struct DatasetIndex {
+    parts: Vec<TablePart>,
+    schema: TableSchema,
+    opener: Arc<dyn PartOpener>,
+    found: RwLock<Vec<IndexedPart>>,
+    /// How many parts are indexed to their ends. Whoever builds holds the lock.
+    done: Mutex<usize>,
+    rows_known: AtomicU64,
+    memory_bytes: AtomicU64,
+    stopped: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct IndexedPart {
+    /// Its rows in the dataset, as far as they are found.
+    rows: Range<u64>,
+    bytes: u64,
+    /// Of text: offset and line of each row in it that begins a block.
+    blocks: Vec<(u64, u64)>,
+    layout: Option<Arc<CsvLayout>>,
+    /// Of an uploaded part: what workers get their bytes from.
+    uploaded: Option<UploadedPart>,
+}
+
+#[derive(Clone, Debug)]
+enum UploadedPart {
+    Text(Arc<Source>),
+    Columns(Arc<ColumnarFile>),
+}
+
+/// The bytes of an uploaded part that travel with a piece.
+enum Payload {
+    Text(Arc<Source>, Range<u64>),
+    Columns(Arc<ColumnarFile>, Packing),
+}
+
+impl Payload {
+    fn bytes(&self) -> u64 {
+        match self {
+            Self::Text(_, range) => range.end - range.start,
+            Self::Columns(_, packing) => packing.bytes(),
+        }
+    }
+
+    fn read(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        match self {
+            Self::Text(source, range) => source.read(range.start + offset, len).map(Vec::from),
+            Self::Columns(file, packing) => packing.read(file.source(), offset, len),
+        }
+    }
+}
+
+impl IndexedPart {
+    /// Offset and line of a row that begins a block.
+    fn block_at(&self, row: u64) -> Option<(u64, u64)> {
+        let block = (row / BLOCK_ROWS).checked_sub(self.rows.start.div_ceil(BLOCK_ROWS))?;
+        self.blocks.get(usize::try_from(block).ok()?).copied().filter(|_| row.is_multiple_of(BLOCK_ROWS))
+    }
+
+    fn span(&self, rows: &Range<u64>) -> Option<TextSpan> {
+        let (start, line) = if rows.start == self.rows.start { (0, 1) } else { self.block_at(rows.start)? };
+        let end = if rows.end == self.rows.end { self.bytes } else { self.block_at(rows.end)?.0 };
+        Some(TextSpan { bytes: start..end, line, layout: self.layout.clone() })
+    }
+}
+
+impl DatasetIndex {
+    /// The index of parts that are still to be read.
+    pub fn new(parts: Vec<TablePart>, schema: TableSchema, opener: Arc<dyn PartOpener>) -> Self {
+        // A place is about as long as a name, and so are the values.
+        let each = |part: &TablePart| size_of::<(TablePart, IndexedPart)>() + 3 * part.name.len();
+        let memory_bytes = AtomicU64::new(parts.iter().map(each).sum::<usize>() as u64);
+        let (found, done, rows_known, stopped) = Default::default();
+        Self { parts, schema, opener, found, done, rows_known, memory_bytes, stopped }
+    }
+
+    /// About the bytes of memory that it takes.
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Rows whose places are known: whole blocks, or all.
+    pub fn rows_known(&self) -> u64 {
+        self.rows_known.load(Ordering::Acquire)
+    }
+
+    /// Makes [`Self::build`] return early.
+    pub fn stop(&self) {
+        self.stopped.store(true, Ordering::Relaxed);
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.stopped.load(Ordering::Relaxed)
+    }
+
+    fn found(&self) -> RwLockReadGuard<'_, Vec<IndexedPart>> {
+        self.found.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads the parts that were not read before, and reports the known rows, and whether they are all; blocks.
+    ///
+    /// # Errors
+    /// A part can't be read; the error names it.
+    pub fn build(&self, mut report: impl FnMut(u64, bool)) -> Result<(), TableError> {
+        let mut done = self.done.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut progress = |rows: u64| {
+            let whole = rows / BLOCK_ROWS * BLOCK_ROWS;
+            report(self.rows_known.fetch_max(whole, Ordering::AcqRel).max(whole), false);
+        };
+        let mut rows = done.checked_sub(1).map_or(0, |last| self.found()[last].rows.end);
+        for parts in self.parts[*done..].chunks(PARTS_AHEAD) {
+            let is_far = parts.iter().any(|part| matches!(part.place, PartPlace::Object(_)));
+            let opened = in_parallel(parts, if is_far { OPENED_AT_ONCE } else { 1 }, |part| self.open(part));
+            for (part, opened) in parts.iter().zip(opened) {
+                let indexed = opened.and_then(|(bytes, source)| match self.schema.format.is_columnar() {
+                    true => bytes.check(self.index_columns(*done, rows, source, &mut progress)),
+                    false => bytes.check(self.index_text(*done, rows, Arc::new(source), &mut progress)),
+                });
+                rows = indexed.map_err(|error| error.in_part(&part.name))?;
+                if self.is_stopped() {
+                    return Ok(());
+                }
+                *done += 1;
+            }
+            // The last row is held back, so that the end of the table comes with rows.
+            progress(rows.saturating_sub(1));
+        }
+        self.rows_known.store(rows, Ordering::Release);
+        report(rows, true);
+        Ok(())
+    }
+
+    fn open(&self, part: &TablePart) -> Result<(PartBytes, Source), TableError> {
+        let bytes = self.opener.open(part, None)?;
+        let source = bytes.source()?;
+        if matches!(part.place, PartPlace::Object(_)) {
+            // Brings what is read first into the cache of objects.
+            let first = if self.schema.format.is_columnar() { source.len().saturating_sub(1) } else { 0 };
+            bytes.check(source.read_up_to(first, 1).map_err(TableError::from))?;
+        }
+        Ok((bytes, source))
+    }
+
+    fn is_uploaded(&self, number: usize) -> bool {
+        matches!(self.parts[number].place, PartPlace::Uploaded { .. })
+    }
+
+    /// Changes the entry of a part, which is the last one or the next.
+    fn update(&self, number: usize, change: impl FnOnce(&mut IndexedPart)) {
+        let mut found = self.found.write().unwrap_or_else(PoisonError::into_inner);
+        found.resize_with(number + 1, IndexedPart::default);
+        change(&mut found[number]);
+    }
+
+    /// Gives the row behind the part's last.
+    fn index_columns(
+        &self,
+        number: usize,
+        first: u64,
+        source: Source,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<u64, TableError> {
+        let footer_bytes = ColumnarFile::opened_bytes(self.schema.format, &source)?;
+        self.memory_bytes.fetch_add(footer_bytes, Ordering::Relaxed);
+        if footer_bytes > FOOTER_REPORTED_BYTES {
+            progress(0);
+        }
+        if self.is_stopped() {
+            return Ok(first);
+        }
+        let file = ColumnarFile::open(self.schema.format, source)?;
+        let end = first.checked_add(file.rows()).filter(|end| i64::try_from(*end).is_ok());
+        let end = end.ok_or_else(|| TableError::Parts("the files have too many rows".into()))?;
+        let uploaded = self.is_uploaded(number).then(|| UploadedPart::Columns(Arc::new(file)));
+        if uploaded.is_none() {
+            self.memory_bytes.fetch_sub(footer_bytes, Ordering::Relaxed);
+        }
+        self.update(number, |part| (part.rows, part.uploaded) = (first..end, uploaded));
+        Ok(end)
+    }
+
+    /// Gives the row behind the part's last.
+    fn index_text(
+        &self,
+        number: usize,
+        first: u64,
+        source: Arc<Source>,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<u64, TableError> {
+        let is_object = matches!(self.parts[number].place, PartPlace::Object(_));
+        let at_once = if is_object { OBJECT_READ_BYTES } else { FILE_READ_BYTES };
+        let uploaded = self.is_uploaded(number).then(|| UploadedPart::Text(Arc::clone(&source)));
+        self.update(number, |part| {
+            (part.rows, part.bytes, part.uploaded) = (first..part.rows.end.max(first), source.len(), uploaded);
+        });
+        let mut indexer = RecordIndexer::new(&self.schema)?.behind(first);
+        for (reads, offset) in (0..source.len()).step_by(at_once).take_while(|_| !self.is_stopped()).enumerate() {
+            let bytes = source.read_up_to(offset, at_once)?;
+            if offset == 0 && self.schema.format == TableFormat::Csv {
+                self.note_layout(number, &bytes)?;
+            }
+            indexer.push(&bytes)?;
+            self.note_blocks(number, &indexer);
+            if is_object || reads % 4 == 3 {
+                progress(indexer.records().saturating_sub(1));
+            }
+        }
+        match indexer.open_quote() {
+            // It would go on in the next file.
+            Some(line) if self.parts.len() > 1 && !self.is_stopped() => {
+                Err(TableError::Parts(format!("a quote of the row at line {line} is never closed")))
+            }
+            _ => Ok(indexer.records()),
+        }
+    }
+
+    fn note_layout(&self, number: usize, head: &[u8]) -> Result<(), TableError> {
+        let Some(layout) = CsvLayout::of(&self.schema, self.parts[number].values.len(), head)? else { return Ok(()) };
+        let before = number.checked_sub(1).and_then(|before| self.found()[before].layout.clone());
+        let layout = before.filter(|before| **before == layout).unwrap_or_else(|| {
+            self.memory_bytes.fetch_add(size_of_val(&*layout.places) as u64, Ordering::Relaxed);
+            Arc::new(layout)
+        });
+        self.update(number, |part| part.layout = Some(layout));
+        Ok(())
+    }
+
+    fn note_blocks(&self, number: usize, indexer: &RecordIndexer) {
+        self.update(number, |part| {
+            let known = part.blocks.len();
+            part.blocks.extend(indexer.offsets().iter().copied().zip(indexer.lines().iter().copied()).skip(known));
+            part.rows.end = part.rows.end.max(indexer.records());
+            self.memory_bytes.fetch_add(size_of_val(&part.blocks[known..]) as u64, Ordering::Relaxed);
+        });
+    }
+
+    fn cut(&self, rows: &Range<u64>) -> Option<(Vec<Piece>, Vec<Payload>)> {
+        (rows.end <= self.rows_known()).then_some(())?;
+        let found = self.found();
+        let (mut pieces, mut payloads) = (Vec::new(), Vec::new());
+        let touched = found.iter().enumerate().skip(found.partition_point(|part| part.rows.end <= rows.start));
+        let touched = touched.take_while(|(_, part)| part.rows.start < rows.end);
+        for (number, indexed) in touched.filter(|(_, part)| !part.rows.is_empty()) {
+            let shared = rows.start.max(indexed.rows.start)..rows.end.min(indexed.rows.end);
+            let own = shared.start - indexed.rows.start..shared.end - indexed.rows.start;
+            let text = if self.schema.format.is_columnar() { TextSpan::default() } else { indexed.span(&shared)? };
+            let payload = indexed.uploaded.clone().map(|uploaded| match uploaded {
+                UploadedPart::Text(source) => Payload::Text(source, text.bytes.clone()),
+                UploadedPart::Columns(file) => Payload::Columns(Arc::clone(&file), file.packing(&own)),
+            });
+            let part = self.parts[number].clone();
+            let (folder, sent_bytes) = (self.opener.folder(&part), payload.as_ref().map(Payload::bytes));
+            pieces.push(Piece { number, part, folder, rows: own, text, sent_bytes });
+            payloads.extend(payload);
+        }
+        Some((pieces, payloads))
+    }
+
+    /// The length of the input of a shard with these known rows, which [`Pieces::parse`] takes.
+    pub fn input_bytes(&self, rows: &Range<u64>) -> Option<u64> {
+        let (pieces, payloads) = self.cut(rows)?;
+        Some(contents(&pieces).len() as u64 + payloads.iter().map(Payload::bytes).sum::<u64>())
+    }
+
+    /// Up to `len` bytes of that input, from `offset` on; blocks.
+    ///
+    /// # Errors
+    /// The rows are not known, or the upload can't be read.
+    pub fn read_input(&self, rows: &Range<u64>, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        let (pieces, payloads) = self.cut(rows).ok_or(io::ErrorKind::NotFound)?;
+        let head = Source::bytes(contents(&pieces).into());
+        let all = 0..head.len();
+        let (mut out, mut at, end) = (Vec::new(), 0, offset.saturating_add(len as u64));
+        for payload in std::iter::once(Payload::Text(Arc::new(head), all)).chain(payloads) {
+            let (from, to) = (offset.max(at), end.min(at + payload.bytes()));
+            if from < to {
+                out.extend(payload.read(from - at, (to - from) as usize)?);
+            }
+            at += payload.bytes();
+        }
+        Ok(out)
+    }
+
+    /// The pieces of known rows, for a run in this process.
+    ///
+    /// # Errors
+    /// The same as for [`Self::read_input`].
+    pub fn pieces(&self, rows: &Range<u64>) -> Result<Pieces, TableError> {
+        Pieces::parse(&self.read_input(rows, 0, usize::MAX)?.into(), Arc::clone(&self.opener))
+    }
+}

@@ -1,0 +1,109 @@
+//! A table in many files.
+//!
+//! Rows are numbered through all parts, so a block may lie in several files, and results are those of one file with the same
+//! rows. The submitting side makes one schema of those of the parts ([`unite`]). The master finds where the rows of each part
+//! are ([`DatasetIndex`]) and tells a worker the [`Pieces`] of a shard, which the worker reads in the columns of the dataset.
+
+mod batches;
+mod index;
+mod pieces;
+mod records;
+mod schema;
+mod summary;
+
+pub use index::DatasetIndex;
+pub use pieces::{Pieces, RowPlace};
+pub use schema::{PathColumn, check_dataset, common_type, given_type, unite};
+pub use summary::{ColumnSummary, TableSummary};
+
+pub use batches::OpenParts;
+pub(crate) use batches::PartBatches;
+
+use super::columnar::Source;
+use super::{TableError, TableFile};
+use quipu_spec::dataset::{ByteRanges, TablePart};
+use quipu_spec::job::FileVersion;
+use std::fmt::Debug;
+use std::fs::File;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Opens the parts of a dataset, as far as this process may.
+pub trait PartOpener: Debug + Send + Sync {
+    /// The bytes of a part. `folder` is what [`Self::folder`] has said on the master.
+    ///
+    /// # Errors
+    /// They are not there, not in this version, or not allowed.
+    fn open(&self, part: &TablePart, folder: Option<&str>) -> Result<PartBytes, TableError>;
+
+    /// The folder that links on the way to a part must not leave.
+    fn folder(&self, _part: &TablePart) -> Option<String> {
+        None
+    }
+}
+
+/// A part that is open.
+#[derive(Clone, Debug)]
+pub enum PartBytes {
+    /// A file of its own.
+    File(Arc<TableFile>),
+    /// An object, or a stretch of an upload.
+    Ranges(Arc<dyn ByteRanges>),
+}
+
+impl PartBytes {
+    /// A file in this version, or else in the present one.
+    ///
+    /// # Errors
+    /// It has another version.
+    pub fn of_file(file: File, version: Option<FileVersion>) -> Result<Self, TableError> {
+        Ok(Self::File(Arc::new(TableFile::new(String::new(), file, version)?)))
+    }
+
+    /// Its bytes, for a reader that calls [`Self::check`] afterwards.
+    ///
+    /// # Errors
+    /// The process has too many open files.
+    pub fn source(&self) -> Result<Source, TableError> {
+        Ok(match self {
+            Self::File(file) => Source::file(file.file().try_clone()?)?,
+            Self::Ranges(ranges) => Source::Ranges(Arc::clone(ranges)),
+        })
+    }
+
+    /// The outcome of a read, unless the part has changed: that may look like damage, or like success.
+    ///
+    /// # Errors
+    /// It has changed, or the read has failed.
+    pub fn check<T>(&self, read: Result<T, TableError>) -> Result<T, TableError> {
+        match self {
+            Self::File(file) => file.check().and(read),
+            Self::Ranges(ranges) if ranges.has_changed() => Err(TableError::Changed),
+            Self::Ranges(ranges) => read.map_err(|error| ranges.failure().map_or(error, TableError::Io)),
+        }
+    }
+}
+
+/// Parts that are opened at the same time where each takes a round trip to a store.
+pub const OPENED_AT_ONCE: usize = 8;
+
+/// The results of `work` for all items, in their order, from up to `threads` threads.
+pub fn in_parallel<T: Sync, R: Send>(items: &[T], threads: usize, work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let next = AtomicUsize::new(0);
+    let take = || {
+        let places = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        places.map_while(|place| Some((place, work(items.get(place)?)))).collect::<Vec<_>>()
+    };
+    let mut done = std::thread::scope(|scope| {
+        // Where no thread can be started, this one does all.
+        let start = |_| std::thread::Builder::new().spawn_scoped(scope, take).ok();
+        let others: Vec<_> = (1..threads.min(items.len())).filter_map(start).collect();
+        let mut done = take();
+        for other in others {
+            done.extend(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        }
+        done
+    });
+    done.sort_unstable_by_key(|(place, _)| *place);
+    done.into_iter().map(|(_, result)| result).collect()
+}

@@ -1,0 +1,164 @@
+//! The records of a part of text, rewritten to have the columns of its dataset.
+
+use super::pieces::Piece;
+use super::schema::places_in_part;
+use crate::infer::csv_headers;
+use crate::json_record::each_member;
+use crate::read::scalar_of;
+use crate::render::{write_csv_field, write_json};
+use crate::{BOM, CsvCursor, JsonCursor, TableError};
+use quipu_spec::job::{Scalar, TableColumn, TableFormat, TableSchema};
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+
+/// The columns of a CSV file that has others than its dataset, or has them in another order.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct CsvLayout {
+    /// How many it has.
+    columns: usize,
+    /// Where it has each one of the dataset.
+    pub(super) places: Vec<Option<usize>>,
+}
+
+impl CsvLayout {
+    /// Of a file that begins so; none where its columns are those of the schema without the last `constants`.
+    pub(super) fn of(schema: &TableSchema, constants: usize, head: &[u8]) -> Result<Option<Self>, TableError> {
+        let names = csv_headers(head.strip_prefix(BOM).unwrap_or(head), schema.delimiter)?;
+        let places = places_in_part(schema, constants, &names.iter().map(String::as_str).collect::<Vec<_>>())?;
+        let is_same = places.iter().copied().eq((0..names.len()).map(Some));
+        Ok((!is_same).then_some(Self { columns: names.len(), places }))
+    }
+}
+
+/// The text of a piece without what stands at the start of a file: a byte order mark, a header.
+fn body<'t>(schema: &TableSchema, piece: &Piece, text: &'t [u8]) -> &'t [u8] {
+    if piece.text.bytes.start > 0 {
+        return text;
+    }
+    let text = text.strip_prefix(BOM).unwrap_or(text);
+    let header = || CsvCursor::new(text, schema.delimiter).next_record(&mut Vec::new(), 0);
+    &text[(schema.format == TableFormat::Csv).then(header).flatten().map_or(0, |header| header.range.end)..]
+}
+
+/// Tells where each row is in the text of a piece.
+pub(super) fn each_record(schema: &TableSchema, piece: &Piece, text: &[u8], mut tell: impl FnMut(Range<usize>)) {
+    let body = body(schema, piece, text);
+    let skipped = text.len() - body.len();
+    let tell = |range: Range<usize>| tell(skipped + range.start..skipped + range.end);
+    if schema.format == TableFormat::Csv {
+        let (mut cursor, mut fields) = (CsvCursor::new(body, schema.delimiter), Vec::new());
+        std::iter::from_fn(|| Some(cursor.next_record(&mut fields, 0)?.range)).for_each(tell);
+    } else {
+        let mut cursor = JsonCursor::new(body);
+        std::iter::from_fn(|| cursor.next_record()).for_each(tell);
+    }
+}
+
+pub(super) struct RecordWriter<'p> {
+    schema: &'p TableSchema,
+    piece: &'p Piece,
+    /// The columns that `suffix` has. An object keeps its own member where the part has no value.
+    constants: Vec<&'p TableColumn>,
+    /// The part's values, each with a separator in front.
+    suffix: Vec<u8>,
+}
+
+impl<'p> RecordWriter<'p> {
+    pub(super) fn new(schema: &'p TableSchema, piece: &'p Piece) -> Result<Self, TableError> {
+        let columns = &schema.columns[schema.columns.len().saturating_sub(piece.part.values.len())..];
+        let (mut constants, mut suffix) = (Vec::new(), Vec::new());
+        let values = columns.iter().zip(&piece.part.values);
+        for (column, text) in values.filter(|(_, text)| text.is_some() || schema.format == TableFormat::Csv) {
+            constants.push(column);
+            let value = scalar_of(column, text.as_deref())?;
+            if schema.format == TableFormat::Csv {
+                suffix.push(schema.delimiter);
+                write_csv_field(&mut suffix, &value, schema.delimiter);
+            } else {
+                write_key(&mut suffix, &column.name);
+                write_json(&mut suffix, &value);
+            }
+        }
+        Ok(Self { schema, piece, constants, suffix })
+    }
+
+    /// The most that [`Self::write`] appends.
+    pub(super) fn bytes_max(&self) -> u64 {
+        let Piece { rows, text, .. } = self.piece;
+        let added = self.suffix.len() + text.layout.as_ref().map_or(0, |layout| layout.places.len() + 2);
+        (rows.end - rows.start).saturating_mul(added as u64).saturating_add(text.bytes.end - text.bytes.start + 1)
+    }
+
+    pub(super) fn write(&self, text: &[u8], out: &mut Vec<u8>) {
+        let Self { schema, piece, .. } = *self;
+        match &piece.text.layout {
+            Some(layout) => self.rearrange(layout, body(schema, piece, text), out),
+            None if self.suffix.is_empty() => {
+                out.extend_from_slice(body(schema, piece, text));
+                out.push(b'\n');
+            }
+            None => each_record(schema, piece, text, |record| {
+                if schema.format == TableFormat::Csv {
+                    out.extend_from_slice(&text[record]);
+                    out.extend_from_slice(&self.suffix);
+                } else {
+                    self.extend_object(&text[record], out);
+                }
+                out.push(b'\n');
+            }),
+        }
+    }
+
+    fn rearrange(&self, layout: &CsvLayout, body: &[u8], out: &mut Vec<u8>) {
+        let delimiter = self.schema.delimiter;
+        let (mut cursor, mut fields) = (CsvCursor::new(body, delimiter), Vec::new());
+        while let Some(record) = cursor.next_record(&mut fields, layout.columns) {
+            let start = out.len();
+            // A record with too few or too many fields stays one, and fails as it would in its own file.
+            let count = (layout.places.len() + record.fields).checked_sub(layout.columns);
+            let count = count.filter(|count| *count > 0 || record.fields == layout.columns);
+            for column in 0..count.unwrap_or(layout.places.len() + 1) {
+                let field = layout.places.get(column).and_then(|place| fields.get((*place)?));
+                out.extend_from_slice(field.map_or(&[][..], |field| field.raw(body)));
+                out.push(delimiter);
+            }
+            match self.suffix.get(1..) {
+                Some(values) => out.extend_from_slice(values),
+                None => out.truncate(start.max(out.len().saturating_sub(1))),
+            }
+            // A blank line would be no row.
+            out.extend_from_slice(if out.len() == start { b"\"\"\n" } else { b"\n" });
+        }
+    }
+
+    /// Writes an object with the part's values among its members. What is no object stays as it is, and fails its row.
+    fn extend_object(&self, record: &[u8], out: &mut Vec<u8>) {
+        let [b'{', inner @ .., b'}'] = record else { return out.extend_from_slice(record) };
+        let start = out.len();
+        let may_have = |column: &&TableColumn| memchr::memmem::find(inner, column.name.as_bytes()).is_some();
+        if self.constants.iter().any(may_have) {
+            let is_object = each_member(record, &mut |key, value| {
+                if self.constants.iter().all(|column| column.name != key) {
+                    write_key(out, key);
+                    out.extend_from_slice(value.as_bytes());
+                }
+            });
+            if !is_object {
+                out.truncate(start);
+                return out.extend_from_slice(record);
+            }
+        } else if !inner.trim_ascii().is_empty() {
+            out.push(b',');
+            out.extend_from_slice(inner);
+        }
+        out.extend_from_slice(&self.suffix);
+        out[start] = b'{';
+        out.push(b'}');
+    }
+}
+
+fn write_key(out: &mut Vec<u8>, key: &str) {
+    out.push(b',');
+    write_json(out, &Scalar::from(key));
+    out.push(b':');
+}

@@ -1,0 +1,357 @@
+//! Rows with a computed column as Arrow record batches, for output in columns.
+//!
+//! The type of each column is fixed before the first row is computed, so that shards can be put one after the other:
+//! a table in columns keeps its types, a table of text has those of its schema, and the computed column has the type
+//! that the formula has whatever its inputs hold. Ints beside floats are floats. Where there is no type (tuples, branches
+//! of several other types), it is text: strings as they are, other values as their JSON.
+
+use super::layout::own_names;
+use super::{Cell, OutputCell, OutputLayout};
+use crate::{TableError, arrow_schema};
+use arrow_array::{
+    Array, ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringArray,
+    TimestampMicrosecondArray,
+};
+use arrow_buffer::NullBuffer;
+use arrow_schema::{ArrowError, DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit};
+use arrow_select::filter::FilterBuilder;
+use quipu_kernel::calendar::{date_text, timestamp_text};
+use quipu_kernel::decimal::with_places;
+use quipu_spec::block::{Block, Column, RowState, Values};
+use quipu_spec::decimal::{DIGITS_MAX, Decimal};
+use quipu_spec::job::{ColumnType, TableSchema};
+use std::sync::Arc;
+
+/// The type of a computed column.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResultColumn {
+    /// i64.
+    Int,
+    /// f64.
+    Float,
+    /// true or false.
+    Boolean,
+    /// Days.
+    Date,
+    /// Microseconds of UTC.
+    Timestamp,
+    /// 128 bits, with so many decimal places.
+    Decimal(u8),
+    /// Strings as they are, other values as their JSON.
+    Text,
+}
+
+impl ResultColumn {
+    fn data_type(self) -> DataType {
+        match self {
+            Self::Int => type_of(ColumnType::Int),
+            Self::Float => type_of(ColumnType::Float),
+            Self::Boolean => type_of(ColumnType::Boolean),
+            Self::Date => type_of(ColumnType::Date),
+            Self::Timestamp => type_of(ColumnType::Timestamp),
+            Self::Decimal(places) => type_of(ColumnType::Decimal(Some(places))),
+            Self::Text => type_of(ColumnType::String),
+        }
+    }
+}
+
+/// The columns of an output, and how blocks become them.
+#[derive(Clone, Debug)]
+pub struct OutputColumns {
+    schema: SchemaRef,
+    /// Which column is what, where blocks or batches have the inputs.
+    layout: OutputLayout,
+    /// Types of the computed ones, in their order.
+    results: Vec<ResultColumn>,
+}
+
+impl OutputColumns {
+    /// Columns of a table and computed ones of these types.
+    ///
+    /// # Errors
+    /// The schema is not valid.
+    pub fn of_table(
+        schema: &TableSchema,
+        layout: &OutputLayout,
+        results: Vec<ResultColumn>,
+    ) -> Result<Self, TableError> {
+        let types = arrow_schema(schema)?;
+        let mut fields: Vec<Field> = Vec::with_capacity(schema.columns.len());
+        for (index, (column, own)) in schema.columns.iter().zip(own_names(schema)).enumerate() {
+            fields.push(match types.as_ref().and_then(|types| types.fields().get(index)) {
+                Some(field) => field.as_ref().clone().with_name(own),
+                None => Field::new(own, type_of(column.ty), true),
+            });
+        }
+        Ok(Self::new(&fields, layout, results))
+    }
+
+    /// Generated inputs and computed columns of these types.
+    pub fn of_inputs(inputs: &[(String, ColumnType)], layout: &OutputLayout, results: Vec<ResultColumn>) -> Self {
+        let fields: Vec<Field> = inputs.iter().map(|(name, ty)| Field::new(name, type_of(*ty), true)).collect();
+        Self::new(&fields, layout, results)
+    }
+
+    fn new(inputs: &[Field], layout: &OutputLayout, results: Vec<ResultColumn>) -> Self {
+        let mut computed = layout.names().iter().zip(&results);
+        let field = |cell: &OutputCell| match cell {
+            OutputCell::Input(input) => inputs.get(*input).cloned(),
+            OutputCell::Computed(_) => computed.next().map(|(name, result)| Field::new(name, result.data_type(), true)),
+        };
+        let fields: Vec<Field> = layout.cells().iter().filter_map(field).collect();
+        Self { schema: Arc::new(Schema::new(fields)), layout: layout.clone(), results }
+    }
+
+    /// The same for blocks or batches that have these inputs, in this order.
+    pub fn with_inputs(self, inputs: &[usize]) -> Self {
+        let layout = self.layout.with_inputs_at(|input| inputs.iter().position(|place| *place == input));
+        Self { layout, ..self }
+    }
+
+    /// The columns' names and types.
+    pub fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    /// The rows of a block that holds every input of the output; `values` are those of each formula.
+    ///
+    /// # Errors
+    /// The block does not have these columns.
+    pub fn of_block(&self, block: &Block, values: &[Values]) -> Result<RecordBatch, ArrowError> {
+        let arrays = self.arrays(values, |input, ty| {
+            let nulls = block.nulls.get(input).and_then(Option::as_ref);
+            let nulls = nulls.map(|nulls| nulls.iter().map(|null| !null).collect::<NullBuffer>());
+            block.columns.get(input).map(|column| array_of(column, nulls, ty))
+        })?;
+        RecordBatch::try_new(Arc::clone(&self.schema), self.without_holes(arrays, values)?)
+    }
+
+    /// The rows of a block whose columns were decoded as `batch`; types that hold the same text may differ.
+    ///
+    /// # Errors
+    /// The values can't have the computed column's type.
+    pub fn of_batch(&self, batch: &RecordBatch, values: &[Values]) -> Result<RecordBatch, ArrowError> {
+        let arrays = self.arrays(values, |input, _| batch.columns().get(input).cloned().map(Ok))?;
+        let types = arrays.iter().map(|array| array.data_type().clone());
+        let fields = self.schema.fields().iter().zip(types);
+        let fields: Vec<Field> = fields.map(|(field, ty)| field.as_ref().clone().with_data_type(ty)).collect();
+        RecordBatch::try_new(Arc::new(Schema::new(fields)), self.without_holes(arrays, values)?)
+    }
+
+    /// The output's columns; `input` gives those that are inputs, of a type.
+    fn arrays(
+        &self,
+        values: &[Values],
+        input: impl Fn(usize, &DataType) -> Option<Result<ArrayRef, ArrowError>>,
+    ) -> Result<Vec<ArrayRef>, ArrowError> {
+        let missing = || ArrowError::InvalidArgumentError("a column of the output is not there".into());
+        let mut results = self.results.iter();
+        let array = |(cell, field): (&OutputCell, &FieldRef)| match *cell {
+            OutputCell::Input(place) => input(place, field.data_type()).unwrap_or_else(|| Err(missing())),
+            OutputCell::Computed(formula) => {
+                let (result, values) = results.next().zip(values.get(formula)).ok_or_else(missing)?;
+                result.array(values)
+            }
+        };
+        self.layout.cells().iter().zip(self.schema.fields()).map(array).collect()
+    }
+
+    /// A row that is left out may be null also where a column has no nulls.
+    fn without_holes(&self, arrays: Vec<ArrayRef>, values: &[Values]) -> Result<Vec<ArrayRef>, ArrowError> {
+        let states = self.layout.states(values);
+        if !states.contains(&RowState::Hole) {
+            return Ok(arrays);
+        }
+        let kept: BooleanArray = states.iter().map(|state| Some(*state != RowState::Hole)).collect();
+        let kept = FilterBuilder::new(&kept).optimize().build();
+        arrays.iter().map(|array| kept.filter(array)).collect()
+    }
+}
+
+/// An int among floats. Nobody has asked for it to be rounded.
+fn exact_float(value: i64) -> Result<f64, ArrowError> {
+    if value as f64 as i128 == i128::from(value) {
+        return Ok(value as f64);
+    }
+    Err(ArrowError::CastError(format!(
+        "the formula gives floats, and {value}, which no float is; float(..) around it rounds, str(..) keeps all digits"
+    )))
+}
+
+impl ResultColumn {
+    fn array(self, values: &Values) -> Result<ArrayRef, ArrowError> {
+        let valid = |state: &RowState| *state == RowState::Valid;
+        let nulls = match values.states.iter().all(valid) {
+            true => None,
+            false => Some(values.states.iter().map(valid).collect::<NullBuffer>()),
+        };
+        let column = &values.column;
+        if column.len() == values.states.len()
+            && matches!(
+                (self, column),
+                (ResultColumn::Int, Column::Int(_))
+                    | (ResultColumn::Float, Column::Float(_))
+                    | (ResultColumn::Boolean, Column::Boolean(_))
+                    | (ResultColumn::Date, Column::Date(_))
+                    | (ResultColumn::Timestamp, Column::Timestamp(_))
+                    | (ResultColumn::Decimal(_), Column::Decimal(_))
+                    | (ResultColumn::Text, Column::String(_))
+            )
+        {
+            return array_of(column, nulls, &self.data_type());
+        }
+        let cells = values.states.iter().enumerate().map(|(row, state)| match valid(state) {
+            true => Cell::at(column, row),
+            false => Cell::Null,
+        });
+        let misfit = |cell: Cell<'_>| {
+            let mut text = Vec::new();
+            cell.json(&mut text);
+            let text = String::from_utf8_lossy(&text).into_owned();
+            ArrowError::InvalidArgumentError(format!("the formula gave {text} in a column of {self:?}"))
+        };
+        Ok(match self {
+            ResultColumn::Int => Arc::new(
+                cells
+                    .map(|cell| match cell {
+                        Cell::Int(value) => Ok(Some(value)),
+                        Cell::Null => Ok(None),
+                        other => Err(misfit(other)),
+                    })
+                    .collect::<Result<Int64Array, _>>()?,
+            ),
+            ResultColumn::Float => Arc::new(
+                cells
+                    .map(|cell| match cell {
+                        Cell::Float(value) => Ok(Some(value)),
+                        Cell::Int(value) => exact_float(value).map(Some),
+                        Cell::Null => Ok(None),
+                        other => Err(misfit(other)),
+                    })
+                    .collect::<Result<Float64Array, _>>()?,
+            ),
+            ResultColumn::Boolean => Arc::new(
+                cells
+                    .map(|cell| match cell {
+                        Cell::Boolean(value) => Ok(Some(value)),
+                        Cell::Null => Ok(None),
+                        other => Err(misfit(other)),
+                    })
+                    .collect::<Result<BooleanArray, _>>()?,
+            ),
+            ResultColumn::Date | ResultColumn::Timestamp => {
+                let values = cells.map(|cell| match (self, cell) {
+                    (ResultColumn::Date, Cell::Date(value)) | (ResultColumn::Timestamp, Cell::Timestamp(value)) => {
+                        Ok(value)
+                    }
+                    (_, Cell::Null) => Ok(0),
+                    (_, other) => Err(misfit(other)),
+                });
+                let values = values.collect::<Result<Vec<i64>, _>>()?;
+                match self {
+                    ResultColumn::Date => date_array(&values, nulls),
+                    _ => timestamp_array(values, nulls),
+                }
+            }
+            ResultColumn::Decimal(places) => {
+                let values = cells.map(|cell| match cell {
+                    Cell::Decimal(value) => Ok(value),
+                    Cell::Null => Ok(Decimal::ZERO),
+                    other => Err(misfit(other)),
+                });
+                decimal_array(&values.collect::<Result<Vec<_>, _>>()?, nulls, places)?
+            }
+            ResultColumn::Text => Arc::new(cells.map(text_of).collect::<StringArray>()),
+        })
+    }
+}
+
+fn type_of(ty: ColumnType) -> DataType {
+    match ty {
+        ColumnType::Int => DataType::Int64,
+        ColumnType::Float => DataType::Float64,
+        ColumnType::Boolean => DataType::Boolean,
+        ColumnType::String => DataType::Utf8,
+        ColumnType::Date => DataType::Date32,
+        ColumnType::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, Some(UTC.into())),
+        ColumnType::Decimal(Some(places)) => DataType::Decimal128(DIGITS_MAX, places as i8),
+        ColumnType::Decimal(None) => DataType::Utf8,
+    }
+}
+
+const UTC: &str = "UTC";
+
+/// Dates as Arrow has them; their range fits.
+pub fn date_array(values: &[i64], nulls: Option<NullBuffer>) -> ArrayRef {
+    let days: Vec<i32> = values.iter().map(|days| *days as i32).collect();
+    Arc::new(Date32Array::new(days.into(), nulls))
+}
+
+/// Builds an Arrow array from microseconds since the Unix epoch.
+pub fn timestamp_array(values: Vec<i64>, nulls: Option<NullBuffer>) -> ArrayRef {
+    Arc::new(TimestampMicrosecondArray::new(values.into(), nulls).with_timezone(UTC))
+}
+
+/// Decimals with so many places, of which none has more.
+pub fn decimal_array(values: &[Decimal], nulls: Option<NullBuffer>, places: u8) -> Result<ArrayRef, ArrowError> {
+    let units = values.iter().enumerate().map(|(row, value)| {
+        if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
+            return Ok(0);
+        }
+        let fitting = with_places(*value, places).map(Decimal::units);
+        fitting.ok_or_else(|| {
+            let message = format!("{value} needs more than {DIGITS_MAX} digits in a column of {places} decimal places");
+            ArrowError::InvalidArgumentError(message)
+        })
+    });
+    let array = Decimal128Array::new(units.collect::<Result<Vec<_>, _>>()?.into(), nulls);
+    Ok(Arc::new(array.with_precision_and_scale(DIGITS_MAX, places as i8)?))
+}
+
+/// A column as an array of this type.
+fn array_of(column: &Column, nulls: Option<NullBuffer>, ty: &DataType) -> Result<ArrayRef, ArrowError> {
+    Ok(match column {
+        Column::Int(values) => Arc::new(Int64Array::new(values.clone().into(), nulls)),
+        Column::Float(values) => Arc::new(Float64Array::new(values.clone().into(), nulls)),
+        Column::Boolean(values) => Arc::new(BooleanArray::new(values.as_slice().into(), nulls)),
+        Column::Date(values) => date_array(values, nulls),
+        Column::Timestamp(values) => timestamp_array(values.clone(), nulls),
+        Column::String(values) => {
+            let valid = |row: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
+            let texts = values.iter().enumerate().map(|(row, text)| valid(row).then_some(text));
+            Arc::new(texts.collect::<StringArray>())
+        }
+        Column::Mixed(values) => {
+            let valid = |row: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
+            let texts = values
+                .iter()
+                .enumerate()
+                .map(|(row, value)| text_of(if valid(row) { Cell::from(value) } else { Cell::Null }));
+            Arc::new(texts.collect::<StringArray>())
+        }
+        Column::Decimal(values) => match ty {
+            DataType::Decimal128(_, places) => decimal_array(values, nulls, places.unsigned_abs())?,
+            _ => {
+                let valid = |row: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
+                let texts = values.iter().enumerate().map(|(row, value)| valid(row).then(|| value.to_string()));
+                Arc::new(texts.collect::<StringArray>())
+            }
+        },
+    })
+}
+
+/// A value as text: strings, decimals and dates as CSV has them, anything else as its JSON.
+fn text_of(cell: Cell<'_>) -> Option<String> {
+    match cell {
+        Cell::Null => None,
+        Cell::Text(text) => Some(text.to_string()),
+        Cell::Decimal(value) => Some(value.to_string()),
+        Cell::Date(days) => Some(date_text(days)),
+        Cell::Timestamp(microseconds) => Some(timestamp_text(microseconds)),
+        other => {
+            let mut text = Vec::new();
+            other.json(&mut text);
+            String::from_utf8(text).ok()
+        }
+    }
+}

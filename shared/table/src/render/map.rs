@@ -1,0 +1,324 @@
+//! A table's rows with a computed column, as text.
+//!
+//! If the output has the input's format, the input's fields stay as they are, byte for byte.
+
+use super::layout::{computed, object_keys, own_names};
+use super::rows::csv_header;
+use super::{
+    Cell, OutputCell, OutputLayout, RowText, end_csv_line, json_escape_bytes, write_csv_text, write_json_text,
+};
+use crate::cell::{parse_flag, parse_float, parse_int, trim};
+use crate::{CsvCursor, Field, KeySink, NestedNames, scan_object};
+use quipu_spec::block::{Block, Values};
+use quipu_spec::error::Code;
+use quipu_spec::job::{ColumnType, RowFormat, TableFormat, TableSchema};
+use serde_json::{Map, Value};
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::ops::Range;
+
+/// Writes a table's rows and computed columns.
+#[derive(Clone, Debug)]
+pub struct MapRenderer {
+    schema: TableSchema,
+    layout: OutputLayout,
+    format: RowFormat,
+    /// The text before each value of an object: `{"a":`, `,"result":`.
+    keys: Vec<Vec<u8>>,
+    /// The same for the computed columns alone, without what stands before it: `"result":`.
+    name_keys: Vec<Vec<u8>>,
+    /// Columns by key, for objects whose values are looked for.
+    by_key: HashMap<String, usize>,
+    nested: NestedNames,
+    fields: Vec<Field>,
+}
+
+/// The computed values of a row.
+#[derive(Clone, Copy)]
+struct Computed<'a> {
+    values: &'a [Values],
+    row: usize,
+}
+
+impl<'a> Computed<'a> {
+    fn cell(self, formula: usize) -> Cell<'a> {
+        computed(self.values, formula, self.row)
+    }
+}
+
+impl MapRenderer {
+    /// For a table of this schema, an output of these columns, whose names were checked (see
+    /// [`crate::check_output_name`]), and its form.
+    pub fn new(schema: &TableSchema, layout: &OutputLayout, format: RowFormat) -> Self {
+        let names = own_names(schema);
+        let keys = object_keys(layout.headers(|input| names.get(input).copied().unwrap_or_default()).into_iter());
+        let name_key = |name: &String| object_keys([name.as_str()].into_iter())[0][1..].to_vec();
+        let name_keys = layout.names().iter().map(name_key).collect();
+        let by_key = schema.columns.iter().enumerate().map(|(index, column)| (column.name.clone(), index)).collect();
+        let (schema, layout) = (schema.clone(), layout.clone());
+        let nested = NestedNames::among(schema.columns.iter().map(|column| column.name.as_str()));
+        Self { schema, layout, format, keys, name_keys, by_key, nested, fields: Vec::new() }
+    }
+
+    /// The first bytes of the whole output.
+    pub fn header(&self) -> Option<Vec<u8>> {
+        let names = self.layout.headers(|input| self.schema.columns.get(input).map_or("", |column| &column.name));
+        (self.format == RowFormat::Csv).then(|| csv_header(names.into_iter(), self.delimiter()))
+    }
+
+    /// Separator of CSV output: the input's, where that is CSV too.
+    fn delimiter(&self) -> u8 {
+        if self.schema.format == TableFormat::Csv { self.schema.delimiter } else { b',' }
+    }
+
+    /// Appends the rows of a block whose records stand in `bytes` at `records`, as
+    /// [`crate::TableReader::next_block`] gave them; `values` are those of each formula. Holes are left out. A row
+    /// that could not be read and is kept (`--on-error null`) is made to fit the output: cells are added or cut, what is no
+    /// object becomes one. Returns false if there is no room for all rows; further calls append the rest.
+    pub fn render(
+        &mut self,
+        bytes: &[u8],
+        records: &[Range<usize>],
+        block: &Block,
+        values: &[Values],
+        out: &mut RowText,
+    ) -> bool {
+        let rows = out.rows_left(self.layout.rows(values).min(records.len()));
+        let begin = records.get(rows.start).map_or(0, |first| first.start);
+        let span = bytes.get(begin..records.last().map_or(0, |last| last.end)).unwrap_or_default();
+        // Records follow each other, so that one pass finds the fields of all.
+        let is_chosen = !self.layout.keeps_inputs();
+        let needs_fields = self.schema.format == TableFormat::Csv && (self.format == RowFormat::Ndjson || is_chosen);
+        let mut cursor = needs_fields.then(|| CsvCursor::new(span, self.schema.delimiter));
+        let mut bad_rows = block.bad_rows.iter().peekable();
+        for row in rows {
+            let (start, range) = (out.len(), &records[row]);
+            let number = block.first_row + row as u64;
+            while bad_rows.next_if(|bad| bad.row < number).is_some() {}
+            let fault = bad_rows.next_if(|bad| bad.row == number).and_then(|bad| bad.code.parse().ok());
+            if let Some(cursor) = &mut cursor {
+                cursor.next_record(&mut self.fields, self.schema.columns.len());
+            }
+            if self.layout.is_hole(values, row) {
+                continue;
+            }
+            let computed = Computed { values, row };
+            let record = bytes.get(range.clone()).unwrap_or_default();
+            if !out.fits_text(record, json_escape_bytes) {
+                return out.end_row(row, start);
+            }
+            match (self.schema.format, self.format) {
+                _ if is_chosen => self.chosen(record, span, fault, computed, out),
+                (_, RowFormat::Plain) => {
+                    for (index, formula) in self.layout.formulas().enumerate() {
+                        if index > 0 {
+                            out.push(b'\t');
+                        }
+                        computed.cell(formula).plain(out);
+                    }
+                    out.push(b'\n');
+                }
+                (TableFormat::Csv, RowFormat::Csv) => self.csv_to_csv(record, fault, computed, out),
+                (TableFormat::Csv, RowFormat::Ndjson) => self.csv_to_json(span, computed, out),
+                (TableFormat::Ndjson, RowFormat::Ndjson) => self.json_to_json(record, fault, computed, out),
+                (TableFormat::Ndjson, RowFormat::Csv) => self.json_to_csv(record, fault, computed, out),
+                // Tables and outputs in columns have renderers of their own.
+                (_, RowFormat::Csv | RowFormat::Ndjson | RowFormat::Parquet | RowFormat::Arrow) => {}
+            }
+            if !out.end_row(row, start) {
+                return false;
+            }
+        }
+        out.end_block()
+    }
+
+    /// Writes the chosen columns of a record; of a CSV record the fields were found last.
+    fn chosen(&self, record: &[u8], span: &[u8], fault: Option<Code>, computed: Computed<'_>, out: &mut Vec<u8>) {
+        let (start, delimiter) = (out.len(), self.delimiter());
+        let is_csv = self.schema.format == TableFormat::Csv;
+        let objects = if is_csv { Vec::new() } else { self.json_values(record, fault) };
+        for (index, cell) in self.layout.cells().iter().enumerate() {
+            match self.format {
+                RowFormat::Ndjson => out.extend_from_slice(&self.keys[index]),
+                _ if index == 0 => {}
+                RowFormat::Plain => out.push(b'\t'),
+                _ => out.push(delimiter),
+            }
+            match *cell {
+                OutputCell::Computed(formula) => match self.format {
+                    RowFormat::Ndjson => computed.cell(formula).json(out),
+                    RowFormat::Plain => computed.cell(formula).plain(out),
+                    _ => computed.cell(formula).csv(out, delimiter),
+                },
+                OutputCell::Input(input) if is_csv => {
+                    let field = self.fields.get(input);
+                    let text = field.map_or(Cow::Borrowed(&b""[..]), |field| field.text(span));
+                    match (self.format, field) {
+                        (RowFormat::Ndjson, _) => write_typed(out, self.schema.columns[input].ty, &text),
+                        (RowFormat::Plain, _) => out.extend_from_slice(&text),
+                        (_, Some(field)) if fault.is_none() => out.extend_from_slice(field.raw(span)),
+                        _ if text.is_empty() => {}
+                        _ => write_csv_text(out, &text, delimiter),
+                    }
+                }
+                OutputCell::Input(input) => match (self.format, objects.get(input).copied().flatten()) {
+                    (RowFormat::Ndjson, json) => out.extend_from_slice(json.unwrap_or("null").as_bytes()),
+                    (_, json) => write_json_as_csv(out, json),
+                },
+            }
+        }
+        match self.format {
+            RowFormat::Ndjson => out.extend_from_slice(b"}\n"),
+            RowFormat::Plain => out.push(b'\n'),
+            _ => end_csv_line(out, start),
+        }
+    }
+
+    fn csv_to_csv(&mut self, record: &[u8], fault: Option<Code>, computed: Computed<'_>, out: &mut Vec<u8>) {
+        let delimiter = self.schema.delimiter;
+        if matches!(fault, Some(Code::MissingCell | Code::ExtraCells | Code::UnclosedQuote)) {
+            let columns = self.schema.columns.len();
+            CsvCursor::new(record, delimiter).next_record(&mut self.fields, columns);
+            for index in 0..columns {
+                if index > 0 {
+                    out.push(delimiter);
+                }
+                match self.fields.get(index).map(|field| field.text(record)) {
+                    Some(text) if !text.is_empty() => write_csv_text(out, &text, delimiter),
+                    _ => {}
+                }
+            }
+        } else {
+            out.extend_from_slice(record);
+        }
+        for formula in self.layout.formulas() {
+            out.push(delimiter);
+            computed.cell(formula).csv(out, delimiter);
+        }
+        out.push(b'\n');
+    }
+
+    /// Writes the record whose fields were found last.
+    fn csv_to_json(&self, bytes: &[u8], computed: Computed<'_>, out: &mut Vec<u8>) {
+        for (index, (column, key)) in self.schema.columns.iter().zip(&self.keys).enumerate() {
+            out.extend_from_slice(key);
+            let text = self.fields.get(index).map_or(Cow::Borrowed(&b""[..]), |field| field.text(bytes));
+            write_typed(out, column.ty, &text);
+        }
+        self.end_object(self.schema.columns.is_empty(), computed, out);
+    }
+
+    /// Writes the computed fields and ends the object.
+    fn end_object(&self, first: bool, computed: Computed<'_>, out: &mut Vec<u8>) {
+        if first {
+            out.push(b'{');
+        }
+        self.end_spliced(first, computed, out);
+    }
+
+    fn json_to_json(&mut self, record: &[u8], fault: Option<Code>, computed: Computed<'_>, out: &mut Vec<u8>) {
+        let body = match fault {
+            Some(Code::BadRecord) => None,
+            Some(Code::NameTaken) => {
+                // The key is there already; only its value may change.
+                let mut object: Map<String, Value> = serde_json::from_slice(record).unwrap_or_default();
+                for name in self.layout.names() {
+                    object.shift_remove(name);
+                }
+                let text = Value::Object(object).to_string();
+                out.extend_from_slice(&text.as_bytes()[..text.len() - 1]);
+                return self.end_spliced(text.len() == 2, computed, out);
+            }
+            _ => record.strip_suffix(b"}"),
+        };
+        let Some(body) = body else { return self.end_object(true, computed, out) };
+        let is_empty = body.trim_ascii() == b"{";
+        out.extend_from_slice(body);
+        self.end_spliced(is_empty, computed, out);
+    }
+
+    /// Ends an object that was written but for its brace.
+    fn end_spliced(&self, is_empty: bool, computed: Computed<'_>, out: &mut Vec<u8>) {
+        for (index, (formula, key)) in self.layout.formulas().zip(&self.name_keys).enumerate() {
+            if !is_empty || index > 0 {
+                out.push(b',');
+            }
+            out.extend_from_slice(key);
+            computed.cell(formula).json(out);
+        }
+        out.extend_from_slice(b"}\n");
+    }
+
+    /// The JSON text of each column's value; nothing of a record that is no object.
+    fn json_values<'r>(&self, record: &'r [u8], fault: Option<Code>) -> Vec<Option<&'r str>> {
+        let mut row = Row { by_key: &self.by_key, values: vec![None; self.schema.columns.len()] };
+        if fault == Some(Code::BadRecord) || scan_object(record, &mut row).is_err() {
+            row.values.fill(None);
+        } else {
+            self.nested.fill(record, &mut row.values);
+        }
+        row.values
+    }
+
+    fn json_to_csv(&mut self, record: &[u8], fault: Option<Code>, computed: Computed<'_>, out: &mut Vec<u8>) {
+        let start = out.len();
+        for json in self.json_values(record, fault) {
+            write_json_as_csv(out, json);
+            out.push(b',');
+        }
+        for (index, formula) in self.layout.formulas().enumerate() {
+            if index > 0 {
+                out.push(b',');
+            }
+            computed.cell(formula).csv(out, b',');
+        }
+        end_csv_line(out, start);
+    }
+}
+
+/// Writes a value of an object as a CSV field.
+fn write_json_as_csv(out: &mut Vec<u8>, json: Option<&str>) {
+    match json {
+        None | Some("null") => {}
+        Some(json) if json.starts_with('"') => match serde_json::from_str::<String>(json) {
+            Ok(text) => write_csv_text(out, text.as_bytes(), b','),
+            Err(_) => write_csv_text(out, json.as_bytes(), b','),
+        },
+        Some(json) => write_csv_text(out, json.as_bytes(), b','),
+    }
+}
+
+/// Writes a CSV cell as the JSON of its type; one that does not fit stays text.
+fn write_typed(out: &mut Vec<u8>, ty: ColumnType, text: &[u8]) {
+    let cell = match ty {
+        ColumnType::Int => parse_int(text).map(Cell::Int),
+        ColumnType::Float => parse_float(text).map(Cell::Float),
+        ColumnType::Boolean => parse_flag(text).map(Cell::Boolean),
+        // As the text that they are.
+        ColumnType::String | ColumnType::Date | ColumnType::Timestamp | ColumnType::Decimal(_) => None,
+    };
+    match cell {
+        Some(cell) => cell.json(out),
+        None if text.is_empty() || (ty != ColumnType::String && trim(text).is_empty()) => Cell::Null.json(out),
+        None => write_json_text(out, &String::from_utf8_lossy(text)),
+    }
+}
+
+/// The values of an object, by column.
+struct Row<'k, 'a> {
+    by_key: &'k HashMap<String, usize>,
+    values: Vec<Option<&'a str>>,
+}
+
+impl<'a> KeySink<'a> for Row<'_, 'a> {
+    fn key(&mut self, key: &str) -> Option<usize> {
+        self.by_key.get(key).copied()
+    }
+
+    fn value(&mut self, slot: usize, json: &'a str) {
+        self.values[slot] = Some(json);
+    }
+}
+
+#[cfg(test)]
+mod tests;

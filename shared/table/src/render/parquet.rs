@@ -1,0 +1,254 @@
+//! Output as Parquet: workers encode whole row groups, and whoever writes the file puts them one after the other.
+//!
+//! A row group is made of the rows between two multiples of [`group_rows`], whoever computes them, so that the file
+//! does not depend on shards. On its way it is a small Parquet file of its own with its length in front; a file without
+//! rows comes first and names the columns.
+
+use crate::columnar::Codec;
+use arrow_array::RecordBatch;
+use arrow_schema::SchemaRef;
+use bytes::Bytes;
+use parquet::arrow::ArrowWriter;
+use parquet::basic::Compression;
+use parquet::column::page::{CompressedPage, Page, PageWriter};
+use parquet::column::writer::ColumnCloseResult;
+use parquet::errors::{ParquetError, Result};
+use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaDataReader};
+use parquet::file::properties::{EnabledStatistics, WriterProperties};
+use parquet::file::serialized_reader::SerializedPageReader;
+use parquet::file::writer::{SerializedFileWriter, SerializedPageWriter, TrackedWrite};
+use quipu_spec::BLOCK_ROWS;
+use std::io::{self, Write};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Blocks of a row group of a narrow table: as many rows as DuckDB's groups have, and few enough that a group of wide
+/// rows fits into a worker's memory.
+const GROUP_BLOCKS_MAX: u64 = 30;
+/// Cells of a row group: tables of more columns have smaller groups.
+const GROUP_CELLS_MAX: u64 = 8 * 1024 * 1024;
+/// Bytes of a column's dictionary in a row group: a column of more values is written plain from there on, as hashing
+/// every value of one that hardly repeats takes several times as long as writing it.
+const DICTIONARY_BYTES_MAX: usize = 64 * 1024;
+/// Bytes in front of each part: its length.
+const LENGTH_BYTES: usize = 8;
+/// Longest part; the length of a broken one is not believed.
+const PART_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
+
+/// Rows of a row group of the output, for a table of so many columns with the computed one: a multiple of
+/// [`BLOCK_ROWS`].
+pub(crate) fn group_rows(columns: usize) -> u64 {
+    let blocks = GROUP_CELLS_MAX / (columns.max(1) as u64).saturating_mul(BLOCK_ROWS);
+    blocks.clamp(1, GROUP_BLOCKS_MAX) * BLOCK_ROWS
+}
+
+fn properties() -> WriterProperties {
+    WriterProperties::builder()
+        .set_created_by(format!("quipu {}", env!("CARGO_PKG_VERSION")))
+        .set_compression(Compression::SNAPPY)
+        .set_statistics_enabled(EnabledStatistics::Chunk)
+        .set_offset_index_disabled(true)
+        .set_dictionary_page_size_limit(DICTIONARY_BYTES_MAX)
+        .set_max_row_group_row_count(None)
+        .build()
+}
+
+pub(super) struct ParquetGroups {
+    schema: SchemaRef,
+    group_rows: u64,
+    /// The group at hand, and the row that ends it.
+    group: Option<ArrowWriter<Vec<u8>>>,
+    end: u64,
+}
+
+impl ParquetGroups {
+    pub(super) fn new(schema: SchemaRef) -> Self {
+        let group_rows = group_rows(schema.fields().len());
+        Self { schema, group_rows, group: None, end: 0 }
+    }
+
+    /// The first bytes of the output: a part without rows.
+    pub(super) fn header(schema: &SchemaRef) -> Result<Vec<u8>> {
+        let mut out = Vec::new();
+        let writer = ArrowWriter::try_new(Vec::new(), Arc::clone(schema), Some(properties()))?;
+        write_part(writer, &mut out)?;
+        Ok(out)
+    }
+
+    /// Adds the rows of a block that begins with `first_row`.
+    pub(super) fn write(&mut self, first_row: u64, batch: &RecordBatch, out: &mut Vec<u8>) -> Result<()> {
+        if first_row >= self.end {
+            self.finish(out)?;
+            self.end = (first_row / self.group_rows + 1) * self.group_rows;
+        }
+        if batch.num_rows() == 0 {
+            return Ok(());
+        }
+        let group = match &mut self.group {
+            Some(group) => group,
+            none => none.insert(ArrowWriter::try_new(Vec::new(), Arc::clone(&self.schema), Some(properties()))?),
+        };
+        group.write(batch)
+    }
+
+    /// Bytes of the group at hand.
+    pub(super) fn buffered_bytes(&self) -> u64 {
+        self.group.as_ref().map_or(0, |group| group.memory_size() as u64)
+    }
+
+    pub(super) fn finish(&mut self, out: &mut Vec<u8>) -> Result<()> {
+        self.group.take().map_or(Ok(()), |group| write_part(group, out))
+    }
+}
+
+fn write_part(writer: ArrowWriter<Vec<u8>>, out: &mut Vec<u8>) -> Result<()> {
+    let part = writer.into_inner()?;
+    out.extend_from_slice(&(part.len() as u64).to_le_bytes());
+    out.extend_from_slice(&part);
+    Ok(())
+}
+
+/// Puts the parts of a result together to one file.
+#[derive(Default)]
+pub struct ParquetJoiner {
+    partial: Vec<u8>,
+    /// That of the file, where it is not that of the parts.
+    codec: Option<Codec>,
+    file: Option<SerializedFileWriter<Written>>,
+    written: Written,
+}
+
+/// Written bytes that are not yet taken.
+#[derive(Clone, Default)]
+pub(super) struct Written(Arc<Mutex<Vec<u8>>>);
+
+impl Written {
+    pub(super) fn take(&self) -> Vec<u8> {
+        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl Write for Written {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl ParquetJoiner {
+    /// For a file with this codec.
+    pub fn with_codec(codec: Codec) -> Self {
+        Self { codec: (codec != Codec::Snappy).then_some(codec), ..Self::default() }
+    }
+
+    /// Takes the next bytes of a result, in pieces of any size; gives the next bytes of the file.
+    ///
+    /// # Errors
+    /// The bytes are no parts.
+    pub fn push(&mut self, bytes: &[u8]) -> io::Result<Vec<u8>> {
+        self.partial.extend_from_slice(bytes);
+        let mut at = 0;
+        while let Some(head) = self.partial.get(at..at + LENGTH_BYTES) {
+            let len = head.try_into().map(u64::from_le_bytes).unwrap_or(u64::MAX);
+            if len > PART_BYTES_MAX {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "a row group is longer than any"));
+            }
+            let start = at + LENGTH_BYTES;
+            let end = start + len as usize;
+            let Some(part) = self.partial.get(start..end) else { break };
+            append(&mut self.file, &self.written, Bytes::copy_from_slice(part), self.codec).map_err(broken)?;
+            at = end;
+        }
+        self.partial.drain(..at);
+        Ok(self.written.take())
+    }
+
+    /// The end of the result; gives the rest of the file.
+    ///
+    /// # Errors
+    /// The result is not complete.
+    pub fn finish(mut self) -> io::Result<Vec<u8>> {
+        let file = self.file.take().filter(|_| self.partial.is_empty());
+        let file = file.ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "the result is cut off"))?;
+        file.close().map_err(broken)?;
+        Ok(self.written.take())
+    }
+}
+
+fn broken(error: ParquetError) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error.to_string())
+}
+
+/// Appends the row groups of a part; the first part begins the file.
+fn append(
+    file: &mut Option<SerializedFileWriter<Written>>,
+    written: &Written,
+    part: Bytes,
+    codec: Option<Codec>,
+) -> Result<()> {
+    let metadata = ParquetMetaDataReader::new().parse_and_finish(&part)?;
+    let of_part = metadata.file_metadata();
+    let file = match file {
+        Some(file) => file,
+        none => {
+            let schema = of_part.schema_descr().root_schema_ptr();
+            let named = properties().into_builder().set_key_value_metadata(of_part.key_value_metadata().cloned());
+            none.insert(SerializedFileWriter::new(written.clone(), schema, Arc::new(named.build()))?)
+        }
+    };
+    for group in metadata.row_groups() {
+        let mut next = file.next_row_group()?;
+        for column in group.columns() {
+            let (bytes, column) = match codec {
+                Some(codec) => recompressed(&part, column, group.num_rows() as usize, codec)?,
+                None => (part.clone(), column.clone()),
+            };
+            let closed = ColumnCloseResult {
+                bytes_written: column.compressed_size().cast_unsigned(),
+                rows_written: group.num_rows().cast_unsigned(),
+                metadata: column,
+                bloom_filter: None,
+                column_index: None,
+                offset_index: None,
+            };
+            next.append_column(&bytes, closed)?;
+        }
+        next.close()?;
+    }
+    Ok(())
+}
+
+/// A column of a part with another codec: its pages are unpacked and packed, and no value is decoded.
+fn recompressed(
+    part: &Bytes,
+    column: &ColumnChunkMetaData,
+    rows: usize,
+    codec: Codec,
+) -> Result<(Bytes, ColumnChunkMetaData)> {
+    let mut out = TrackedWrite::new(Vec::new());
+    let (mut data_at, mut unpacked) = (None, 0);
+    for page in SerializedPageReader::new(Arc::new(part.clone()), column, rows, None)? {
+        let mut page = page?;
+        if matches!(page, Page::DataPage { .. }) {
+            data_at.get_or_insert(out.bytes_written());
+        }
+        let (Page::DataPage { buf, .. } | Page::DictionaryPage { buf, .. }) = &mut page else {
+            return Err(ParquetError::General("a part has a page of version 2".into()));
+        };
+        let len = buf.len();
+        *buf = codec.compress(buf)?.into();
+        unpacked += SerializedPageWriter::new(&mut out).write_page(CompressedPage::new(page, len))?.uncompressed_size;
+    }
+    let metadata = column
+        .clone()
+        .into_builder()
+        .set_compression(codec.of_parquet())
+        .set_dictionary_page_offset(column.dictionary_page_offset().map(|_| 0))
+        .set_data_page_offset(data_at.unwrap_or_default() as i64)
+        .set_total_compressed_size(out.bytes_written() as i64)
+        .set_total_uncompressed_size(unpacked as i64);
+    Ok((out.into_inner()?.into(), metadata.build()?))
+}
