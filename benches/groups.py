@@ -21,7 +21,7 @@ import time
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
 parser.add_argument("what", choices=["groups", "h2o", "median", "same"])
 parser.add_argument("only", nargs="*")
-parser.add_argument("--quipu", default=pathlib.Path(__file__).resolve().parent.parent / "target/release/quipu")
+parser.add_argument("--quipu", default=pathlib.Path(__file__).resolve().parent.parent / "target/dist/quipu")
 parser.add_argument("--rows", type=int, default=10_000_000)
 parser.add_argument("--threads", default="2")
 parser.add_argument("--turns", type=int, default=1)

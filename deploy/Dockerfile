@@ -8,7 +8,7 @@ FROM rust:1.95-bookworm AS compiled
 RUN apt-get update && apt-get install -y --no-install-recommends cmake
 WORKDIR /src
 COPY . .
-RUN cargo build --release --locked && strip -o /quipu target/release/quipu
+RUN cargo build --profile dist --locked && strip -o /quipu target/dist/quipu
 
 FROM scratch AS prebuilt
 COPY quipu /quipu

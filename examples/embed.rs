@@ -1,6 +1,6 @@
 //! Quipu inside a program: a cluster of two executors, three jobs, and nothing that listens.
 //!
-//! `cargo run --release --example embed`; `examples/embed.expected` is what it prints.
+//! `cargo run --example embed`; `examples/embed.expected` is what it prints.
 
 #![allow(clippy::print_stdout)] // An example prints.
 

@@ -143,7 +143,7 @@ def main():
     parser.add_argument("--seconds", type=float, help="so long for each attack [default: 8, short 1]")
     parser.add_argument("attacks", nargs="*", help="names of attacks [default: all]")
     args = parser.parse_args()
-    binary = Path(os.environ.get("QUIPU_BIN", ROOT / "target/release/quipu")).resolve()
+    binary = Path(os.environ.get("QUIPU_BIN", ROOT / "target/dist/quipu")).resolve()
     nothing = ("nothing", "nobody", "no attack", True, {}, lambda target: target.rest() or "")
     attacks = [nothing, *ATTACKS]
     unknown = set(args.attacks) - {name for name, *_ in attacks}
