@@ -1,0 +1,135 @@
+"""Reads a master's gRPC definitions through server reflection, with just enough HTTP/2 and protobuf for one call."""
+
+import socket
+from collections import defaultdict
+from collections.abc import Iterator
+from urllib.parse import urlsplit
+
+from .cluster import Master
+from .compare import Observations, includes
+from .sandbox import TIMEOUT_S, ScenarioError
+
+SERVICE = b"quipu.v1.Quipu"
+REFLECTION_PATH = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
+
+PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+DATA, HEADERS, RST_STREAM, SETTINGS, GOAWAY = 0, 1, 3, 4, 7
+END_STREAM, END_HEADERS = 1, 4
+FRAME_HEADER_BYTES = 9
+# A compression flag and a length precede each gRPC message.
+MESSAGE_PREFIX_BYTES = 5
+VARINT, LENGTH_DELIMITED = 0, 2
+LABEL_REPEATED = 3
+# `FieldDescriptorProto.Type`, from 1.
+TYPES = (
+    "double float int64 uint64 int32 fixed64 fixed32 bool string group message bytes uint32 enum "
+    "sfixed32 sfixed64 sint32 sint64"
+)
+
+
+class Message:
+    """A decoded protobuf message. Callers name fields by their numbers in descriptor.proto and reflection.proto."""
+
+    def __init__(self, encoded: bytes) -> None:
+        self.numbers: dict[int, int] = defaultdict(int)
+        self._chunks: dict[int, list[bytes]] = defaultdict(list)
+        while encoded:
+            key, encoded = _varint(encoded)
+            value, encoded = _varint(encoded)
+            if key & 7 == VARINT:
+                self.numbers[key >> 3] = value
+            elif key & 7 == LENGTH_DELIMITED:
+                self._chunks[key >> 3].append(encoded[:value])
+                encoded = encoded[value:]
+            else:
+                raise ScenarioError(f"a descriptor has a field of wire type {key & 7}")
+
+    def text(self, field: int) -> str:
+        """Returns a string field."""
+        return b"".join(self._chunks[field]).decode()
+
+    def messages(self, field: int) -> list["Message"]:
+        """Returns a repeated message field."""
+        return [Message(chunk) for chunk in self._chunks[field]]
+
+
+def describe(master: Master) -> Observations:
+    """Returns the methods of each service, the fields of each message and the values of each enum."""
+    file_containing_symbol = bytes([4 << 3 | LENGTH_DELIMITED, len(SERVICE)]) + SERVICE
+    response = Message(_call(master, REFLECTION_PATH, file_containing_symbol))
+    found: Observations = {}
+    for file in (file for files in response.messages(4) for file in files.messages(1)):
+        package = file.text(2)
+        for service in file.messages(6):
+            found[f"grpc {package}.{service.text(1)}"] = includes(map(_method, service.messages(2)))
+        for name, members in _types(package, file.messages(4), file.messages(5)):
+            found[f"grpc {name}"] = includes(members)
+    if not found:
+        raise ScenarioError("gRPC reflection describes nothing")
+    return found
+
+
+def _method(method: Message) -> str:
+    request = "stream " * method.numbers[5] + method.text(2)
+    response = "stream " * method.numbers[6] + method.text(3)
+    return f"rpc {method.text(1)}({request}) returns ({response})"
+
+
+def _field(field: Message) -> str:
+    label = "repeated " if field.numbers[4] == LABEL_REPEATED else ""
+    return f"{label}{field.text(6) or TYPES.split()[field.numbers[5] - 1]} {field.text(1)} = {field.numbers[3]}"
+
+
+def _types(scope: str, messages: list[Message], enums: list[Message]) -> Iterator[tuple[str, list[str]]]:
+    for enum in enums:
+        yield f"{scope}.{enum.text(1)}", [f"{value.text(1)} = {value.numbers[2]}" for value in enum.messages(2)]
+    for message in messages:
+        name = f"{scope}.{message.text(1)}"
+        yield name, [_field(field) for field in message.messages(2)]
+        yield from _types(name, message.messages(3), message.messages(4))
+
+
+def _varint(encoded: bytes) -> tuple[int, bytes]:
+    value = 0
+    for index, byte in enumerate(encoded):
+        value |= (byte & 0x7F) << 7 * index
+        if not byte & 0x80:
+            return value, encoded[index + 1 :]
+    raise ScenarioError("a protobuf message is truncated")
+
+
+def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+    return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
+
+
+def _call(master: Master, path: str, request: bytes) -> bytes:
+    """Returns the first response message, which must fit the initial flow-control window of 64 KiB."""
+    url = urlsplit(master.ready()["http"])
+    headers = {
+        ":method": "POST",
+        ":scheme": "http",
+        ":path": path,
+        ":authority": url.netloc,
+        "content-type": "application/grpc",
+        "te": "trailers",
+        "authorization": f"Bearer {master.token}",
+    }
+    # HPACK literals without indexing; every length is below 127 and so takes one byte.
+    block = "".join(f"\0{chr(len(name))}{name}{chr(len(value))}{value}" for name, value in headers.items()).encode()
+    with socket.create_connection((url.hostname, url.port or 0), TIMEOUT_S) as connection:
+        connection.sendall(
+            PREFACE
+            + _frame(SETTINGS, 0, 0, b"")
+            + _frame(HEADERS, END_HEADERS, 1, block)
+            + _frame(DATA, END_STREAM, 1, len(request).to_bytes(MESSAGE_PREFIX_BYTES) + request)
+        )
+        body = b""
+        with connection.makefile("rb") as frames:
+            while header := frames.read(FRAME_HEADER_BYTES):
+                payload = frames.read(int.from_bytes(header[:3]))
+                kind, flags = header[3:5]
+                if kind == DATA:
+                    body += payload
+                if kind in (RST_STREAM, GOAWAY) or (kind in (DATA, HEADERS) and flags & END_STREAM):
+                    break
+    return body[MESSAGE_PREFIX_BYTES:]
