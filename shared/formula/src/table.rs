@@ -60,14 +60,14 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "min",
         "a: number, b: number, .. -> number",
         FunctionBody::General(calls::min),
-        "the least argument, of its type",
+        "the smallest argument",
         ("min(3, 1.5)", "1.5"),
     ),
     function(
         "max",
         "a: number, b: number, .. -> number",
         FunctionBody::General(calls::max),
-        "the greatest argument, of its type",
+        "the largest argument",
         ("max(3, 1.5)", "3"),
     ),
     function(
@@ -81,7 +81,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "sum",
         "a: number, .. -> number",
         FunctionBody::General(numbers::sum),
-        "the sum of the arguments, or of one tuple's elements, as by `+`",
+        "the sum of the arguments, or of one tuple's elements",
         ("sum(1, 2, 0.5)", "3.5"),
     )
     .fails(&[IntOverflow]),
@@ -89,35 +89,35 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "mean",
         "a: number, .. -> float",
         FunctionBody::General(numbers::mean),
-        "their sum as floats, divided by their number",
+        "the arithmetic mean of the arguments",
         ("mean(1, 2, 6)", "3.0"),
     ),
     function(
         "median",
         "a: number, .. -> float",
         FunctionBody::General(numbers::median),
-        "the middle one, or the mean of the middle two",
+        "the median of the arguments",
         ("median(9, 1, 5, 2)", "3.5"),
     ),
     function(
         "floor",
         "x: number -> float or decimal",
         FunctionBody::General(decimals::floor),
-        "the greatest whole number not above",
+        "rounds down",
         ("floor(-2.5)", "-3.0"),
     ),
     function(
         "ceil",
         "x: number -> float or decimal",
         FunctionBody::General(decimals::ceil),
-        "the least whole number not below",
+        "rounds up",
         ("ceil(2.1)", "3.0"),
     ),
     function(
         "trunc",
         "x: number or date or timestamp, unit: string = none, zone: string = \"UTC\" -> float or decimal or date or timestamp",
         FunctionBody::General(dates::trunc),
-        "the whole number towards 0; of a date, where its `week`, `month` or other unit begins",
+        "rounds towards zero; truncates a date or timestamp to a unit such as `month`",
         ("trunc(-2.7)", "-2.0"),
     )
     .fails(&[ArgumentOutOfRange]),
@@ -125,7 +125,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "round",
         "x: number, places: int = 0 -> float or decimal",
         FunctionBody::General(numbers::round),
-        "the nearest number with so many decimal places; halves away from 0",
+        "rounds to decimal places, half away from zero",
         ("round(2.675, 2)", "2.68"),
     )
     .fails(&[ArgumentOutOfRange, DecimalOverflow]),
@@ -133,7 +133,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "round_even",
         "x: number, places: int = 0 -> float or decimal",
         FunctionBody::General(numbers::round_even),
-        "the same with halves to the even digit",
+        "rounds to decimal places, half to even",
         ("round_even(2.5)", "2.0"),
     )
     .fails(&[ArgumentOutOfRange, DecimalOverflow]),
@@ -141,7 +141,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "sign",
         "x: number -> number",
         FunctionBody::General(numbers::sign),
-        "-1, 0 or 1, of the argument's type",
+        "-1, 0 or 1, in the argument's type",
         ("sign(-2.5)", "-1.0"),
     ),
     function(
@@ -156,7 +156,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "floor_div",
         "a: number, b: number -> number",
         FunctionBody::General(numbers::floor_div),
-        "the greatest whole number not above `a / b`",
+        "`a / b`, rounded down",
         ("floor_div(-7, 2)", "-4"),
     )
     .fails(&[DivisionByZero, IntOverflow]),
@@ -180,7 +180,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "factorial",
         "n: int -> int",
         FunctionBody::General(numbers::factorial),
-        "the product of all ints from 1 to `n`, which is 0 to 20",
+        "the factorial of `n`, from 0 to 20",
         ("factorial(5)", "120"),
     )
     .fails(&[ArgumentOutOfRange]),
@@ -188,7 +188,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "binomial",
         "n: int, k: int -> int",
         FunctionBody::General(numbers::binomial),
-        "how many sets of `k` there are of `n`",
+        "the binomial coefficient, `n` choose `k`",
         ("binomial(49, 6)", "13983816"),
     )
     .fails(&[ArgumentOutOfRange, IntOverflow]),
@@ -196,7 +196,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "int",
         "x: any -> int",
         FunctionBody::General(conversions::int),
-        "a float cut towards 0, 0 or 1 of a boolean, or the int that a text says",
+        "converts to an int, truncating towards zero",
         ("int(\"42\")", "42"),
     )
     .fails(&[ArgumentOutOfRange, UnreadableText]),
@@ -204,7 +204,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "float",
         "x: any -> float",
         FunctionBody::General(conversions::float),
-        "the number as a float, 0.0 or 1.0 of a boolean, or the number that a text says",
+        "converts to a float",
         ("float(\"1.5e3\")", "1500.0"),
     )
     .fails(&[UnreadableText]),
@@ -212,7 +212,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "bool",
         "x: any -> boolean",
         FunctionBody::General(conversions::boolean),
-        "whether a number is not 0; of text, `true` or `false`, `yes` or `no`, `on` or `off`, `1` or `0`",
+        "converts a number, or parses `true`/`false`, `yes`/`no`, `on`/`off` or `1`/`0`",
         ("bool(\"Yes\")", "true"),
     )
     .fails(&[UnreadableText]),
@@ -220,7 +220,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "str",
         "x: any -> string",
         FunctionBody::General(calls::string_from),
-        "the value as text, as `str::from`",
+        "converts to a string",
         ("str(1.5) + \" m\"", "\"1.5 m\""),
     )
     .takes_any()
@@ -229,7 +229,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "number",
         "text: string, language: string = \"en\" -> float",
         FunctionBody::General(conversions::parse_number),
-        "the number that a text says as people of a language write it, with groups, currency or percent",
+        "parses a localised number, with separators, currency or percent sign",
         ("number(\"1.234,50 €\", \"de\")", "1234.5"),
     )
     .fails(&[ArgumentOutOfRange, UnreadableText]),
@@ -237,7 +237,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "dec",
         "x: number or string -> decimal",
         FunctionBody::General(decimals::dec),
-        "the decimal that a text says, with all its places, or that a number is written as",
+        "converts to a decimal, keeping all decimal places",
         ("dec(\"0.10\") * 3", "dec(\"0.30\")"),
     )
     .fails(&[UnreadableText, ArgumentOutOfRange]),
@@ -245,7 +245,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "divide",
         "a: number, b: number, places: int -> decimal",
         FunctionBody::General(decimals::divide_up),
-        "`a / b` as a decimal with so many places; halves away from 0",
+        "decimal division, rounding half away from zero",
         ("divide(dec(\"10.00\"), 3, 2)", "dec(\"3.33\")"),
     )
     .fails(&[DivisionByZero, ArgumentOutOfRange, DecimalOverflow]),
@@ -253,7 +253,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "divide_even",
         "a: number, b: number, places: int -> decimal",
         FunctionBody::General(decimals::divide_even),
-        "the same with halves to the even digit",
+        "decimal division, rounding half to even",
         ("divide_even(1, 8, 2)", "dec(\"0.12\")"),
     )
     .fails(&[DivisionByZero, ArgumentOutOfRange, DecimalOverflow]),
@@ -261,39 +261,39 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "if",
         "condition: boolean, yes: any, no: any -> any",
         FunctionBody::General(calls::choose),
-        "the second argument if the first is true, else the third",
+        "`yes` if the condition is true, otherwise `no`",
         ("if(2 > 1, \"more\", \"less\")", "\"more\""),
     )
-    .with_nulls("the row is null if it is the condition or the value that is taken"),
+    .with_nulls("the result is null if the condition or the chosen value is null"),
     function(
         "is_null",
         "x: any -> boolean",
         FunctionBody::General(calls::is_null),
-        "whether it is null",
+        "whether `x` is null",
         ("is_null(null)", "true"),
     )
-    .with_nulls("the value is true"),
+    .with_nulls("the result is true"),
     function(
         "coalesce",
         "a: any, b: any, .. -> any",
         FunctionBody::General(calls::unpacked),
-        "the first argument that is not null",
+        "the first non-null argument",
         ("coalesce(null, 2)", "2"),
     )
-    .with_nulls("the next argument is taken; the row is null if all are"),
+    .with_nulls("null arguments are skipped; the result is null if all are null"),
     function(
         "nullif",
         "a: any, b: any -> any",
         FunctionBody::General(calls::unpacked),
-        "`a`, or null if both are equal",
+        "null if `a == b`, otherwise `a`",
         ("nullif(3, -1)", "3"),
     )
-    .with_nulls("the row is null if it is `a`; a null `b` is equal to nothing"),
+    .with_nulls("the result is null if `a` is null; a null `b` never matches"),
     function(
         "date",
         "x: string or date or timestamp or int, month_or_zone: int or string = 1, day: int = 1 -> date",
         FunctionBody::General(dates::date),
-        "the date that a text says, that of a timestamp (in UTC or a time zone), or that of a year, month and day",
+        "a date from an ISO string, a timestamp, or a year, month and day",
         ("date(2024, 2, 28) + 1", "date(\"2024-02-29\")"),
     )
     .fails(&[UnreadableText, ArgumentOutOfRange]),
@@ -301,26 +301,25 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "timestamp",
         "x: string or date or timestamp, zone: string = \"UTC\" -> timestamp",
         FunctionBody::General(dates::timestamp),
-        "the moment that a text says, which is of the time zone if it has no offset, or where a date begins there",
+        "a timestamp from an ISO string or a date; `zone` applies if there is no offset",
         ("timestamp(\"2024-02-29T10:00\", \"Europe/Berlin\")", "timestamp(\"2024-02-29T09:00:00Z\")"),
     )
     .fails(&[UnreadableText, ArgumentOutOfRange]),
-    part("year", OF_DATES, DateField::Year, "its year", ("year(date(\"2024-02-29\"))", "2024")),
-    part("quarter", OF_DATES, DateField::Quarter, "its quarter of the year, from 1", ("quarter(date(\"2024-02-29\"))", "1")),
-    part("month", OF_DATES, DateField::Month, "its month, from 1", ("month(date(\"2024-02-29\"))", "2")),
-    part("week", OF_DATES, DateField::Week, "its week of the year as ISO 8601 counts: the first one has the year's first Thursday", ("week(date(\"2024-02-29\"))", "9")),
-    part("day", OF_DATES, DateField::Day, "its day of the month", ("day(date(\"2024-02-29\"))", "29")),
+    part("year", OF_DATES, DateField::Year, "the year", ("year(date(\"2024-02-29\"))", "2024")),
+    part("quarter", OF_DATES, DateField::Quarter, "the quarter, 1 to 4", ("quarter(date(\"2024-02-29\"))", "1")),
+    part("month", OF_DATES, DateField::Month, "the month, 1 to 12", ("month(date(\"2024-02-29\"))", "2")),
+    part("week", OF_DATES, DateField::Week, "the ISO 8601 week number", ("week(date(\"2024-02-29\"))", "9")),
+    part("day", OF_DATES, DateField::Day, "the day of the month", ("day(date(\"2024-02-29\"))", "29")),
     part("weekday", OF_DATES, DateField::Weekday, "1 for Monday to 7 for Sunday", ("weekday(date(\"2024-02-29\"))", "4")),
-    part("yearday", OF_DATES, DateField::YearDay, "its day of the year, from 1", ("yearday(date(\"2024-02-29\"))", "60")),
-    part("hour", OF_TIMESTAMPS, DateField::Hour, "its hour, 0 to 23", ("hour(timestamp(\"2024-02-29T13:05:07Z\"), \"Asia/Kolkata\")", "18")),
-    part("minute", OF_TIMESTAMPS, DateField::Minute, "its minute, 0 to 59", ("minute(timestamp(\"2024-02-29T13:05:07Z\"))", "5")),
-    part("second", OF_TIMESTAMPS, DateField::Second, "its second without the fraction, 0 to 59", ("second(timestamp(\"2024-02-29T13:05:07Z\"))", "7")),
+    part("yearday", OF_DATES, DateField::YearDay, "the day of the year, from 1", ("yearday(date(\"2024-02-29\"))", "60")),
+    part("hour", OF_TIMESTAMPS, DateField::Hour, "the hour, 0 to 23", ("hour(timestamp(\"2024-02-29T13:05:07Z\"), \"Asia/Kolkata\")", "18")),
+    part("minute", OF_TIMESTAMPS, DateField::Minute, "the minute, 0 to 59", ("minute(timestamp(\"2024-02-29T13:05:07Z\"))", "5")),
+    part("second", OF_TIMESTAMPS, DateField::Second, "the whole second, 0 to 59", ("second(timestamp(\"2024-02-29T13:05:07Z\"))", "7")),
     function(
         "date_add",
         "d: date or timestamp, count: int, unit: string, zone: string = \"UTC\" -> date or timestamp",
         FunctionBody::General(dates::date_add),
-        "so many units later, `day`, `week`, `month`, `quarter`, `year`, of timestamps also smaller ones; the last day of \
-         a month that has no such day",
+        "adds `count` units, such as `day` or `month`, clamping to the end of the month",
         ("date_add(date(\"2024-01-31\"), 1, \"month\")", "date(\"2024-02-29\")"),
     )
     .fails(&[ArgumentOutOfRange]),
@@ -328,7 +327,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "date_diff",
         "from: date or timestamp, to: date or timestamp, unit: string, zone: string = \"UTC\" -> int",
         FunctionBody::General(dates::date_diff),
-        "the whole units from one to the other: as many as `date_add` can add without going beyond it",
+        "the number of complete units between two dates or timestamps",
         ("date_diff(date(\"2000-02-29\"), date(\"2024-02-28\"), \"year\")", "23"),
     )
     .fails(&[ArgumentOutOfRange]),
@@ -336,7 +335,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "date_format",
         "d: date or timestamp, pattern: string, zone: string = \"UTC\" -> string",
         FunctionBody::General(dates::date_format),
-        "as text by a pattern of strftime",
+        "formats with a strftime pattern",
         ("date_format(date(\"2024-02-29\"), \"%-d %B %Y\")", "\"29 February 2024\""),
     )
     .outside_math()
@@ -345,7 +344,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "date_parse",
         "text: string, pattern: string -> date",
         FunctionBody::General(dates::date_parse),
-        "the date that a text says by a pattern of strptime",
+        "parses a date with a strptime pattern",
         ("date_parse(\"29.02.2024\", \"%d.%m.%Y\")", "date(\"2024-02-29\")"),
     )
     .outside_math()
@@ -354,7 +353,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "timestamp_parse",
         "text: string, pattern: string, zone: string = \"UTC\" -> timestamp",
         FunctionBody::General(dates::timestamp_parse),
-        "the moment that a text says by a pattern, of the time zone if it has no offset",
+        "parses a timestamp with a strptime pattern; `zone` applies if there is no offset",
         ("timestamp_parse(\"29.02.24 14:05\", \"%d.%m.%y %H:%M\")", "timestamp(\"2024-02-29T14:05:00Z\")"),
     )
     .outside_math()
@@ -363,15 +362,15 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "try",
         "x: any, otherwise: any -> any",
         FunctionBody::General(calls::unpacked),
-        "the first argument, or the second where the first fails, as for a division by 0 or a text that can't be read",
+        "`x`, or `otherwise` if evaluating `x` fails",
         ("try(int(\"n/a\"), -1)", "-1"),
     )
-    .with_nulls("the row is null if it is the value that is taken"),
+    .with_nulls("the result is null if the chosen value is null"),
     function(
         "math::abs",
         "x: number -> number",
         FunctionBody::General(calls::abs),
-        "the absolute value, of the argument's type",
+        "the absolute value",
         ("abs(-3)", "3"),
     )
     .fails(&[IntOverflow]),
@@ -381,7 +380,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "math::hypot",
         "x: number, y: number -> float",
         FunctionBody::MathPair(Function2::Hypot),
-        "the square root of the sum of both squares",
+        "`sqrt(x * x + y * y)`",
         ("hypot(3, 4)", "5.0"),
     ),
     function(
@@ -391,11 +390,11 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "`x ^ y`",
         ("pow(2, 10)", "1024.0"),
     ),
-    math("math::exp", Function1::Exp, "e to the power", ("exp(0)", "1.0")),
-    math("math::exp2", Function1::Exp2, "2 to the power", ("exp2(10)", "1024.0")),
-    math("math::expm1", Function1::Expm1, "e to the power, minus 1: precise near 0", ("expm1(0)", "0.0")),
+    math("math::exp", Function1::Exp, "`e ^ x`", ("exp(0)", "1.0")),
+    math("math::exp2", Function1::Exp2, "`2 ^ x`", ("exp2(10)", "1024.0")),
+    math("math::expm1", Function1::Expm1, "`exp(x) - 1`, accurate near 0", ("expm1(0)", "0.0")),
     math("math::ln", Function1::Ln, "the natural logarithm", ("ln(e)", "1.0")),
-    math("math::log1p", Function1::Log1p, "the natural logarithm of `1 + x`: precise near 0", ("log1p(0)", "0.0")),
+    math("math::log1p", Function1::Log1p, "`ln(1 + x)`, accurate near 0", ("log1p(0)", "0.0")),
     function(
         "math::log",
         "x: number, base: number -> float",
@@ -405,9 +404,9 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     ),
     math("math::log2", Function1::Log2, "the logarithm to base 2", ("log2(8)", "3.0")),
     math("math::log10", Function1::Log10, "the logarithm to base 10", ("log10(1000)", "3.0")),
-    math("math::sin", Function1::Sin, "the sine of radians", ("sin(pi / 2)", "1.0")),
-    math("math::cos", Function1::Cos, "the cosine of radians", ("cos(0)", "1.0")),
-    math("math::tan", Function1::Tan, "the tangent of radians", ("tan(0)", "0.0")),
+    math("math::sin", Function1::Sin, "the sine of an angle in radians", ("sin(pi / 2)", "1.0")),
+    math("math::cos", Function1::Cos, "the cosine of an angle in radians", ("cos(0)", "1.0")),
+    math("math::tan", Function1::Tan, "the tangent of an angle in radians", ("tan(0)", "0.0")),
     math("math::asin", Function1::Asin, "the arc sine in radians", ("degrees(asin(1))", "90.0")),
     math("math::acos", Function1::Acos, "the arc cosine in radians", ("acos(1)", "0.0")),
     math("math::atan", Function1::Atan, "the arc tangent in radians", ("degrees(atan(1))", "45.0")),
@@ -424,56 +423,56 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     math("math::asinh", Function1::Asinh, "the inverse hyperbolic sine", ("asinh(0)", "0.0")),
     math("math::acosh", Function1::Acosh, "the inverse hyperbolic cosine", ("acosh(1)", "0.0")),
     math("math::atanh", Function1::Atanh, "the inverse hyperbolic tangent", ("atanh(0)", "0.0")),
-    math("math::degrees", Function1::Degrees, "radians in degrees", ("degrees(pi)", "180.0")),
-    math("math::radians", Function1::Radians, "degrees in radians", ("radians(180) == pi", "true")),
+    math("math::degrees", Function1::Degrees, "converts radians to degrees", ("degrees(pi)", "180.0")),
+    math("math::radians", Function1::Radians, "converts degrees to radians", ("radians(180) == pi", "true")),
     math("math::erf", Function1::Erf, "the error function", ("erf(0)", "0.0")),
-    math("math::erfc", Function1::Erfc, "`1 - erf(x)`: precise far from 0", ("erfc(0)", "1.0")),
+    math("math::erfc", Function1::Erfc, "`1 - erf(x)`, accurate for large `x`", ("erfc(0)", "1.0")),
     math("math::gamma", Function1::Gamma, "the gamma function: `(n - 1)!` for a whole `n`", ("gamma(5)", "24.0")),
-    math("math::lgamma", Function1::LnGamma, "the natural logarithm of its magnitude", ("lgamma(1)", "0.0")),
+    math("math::lgamma", Function1::LnGamma, "`ln(abs(gamma(x)))`", ("lgamma(1)", "0.0")),
     math(
         "math::norm_cdf",
         Function1::NormCdf,
-        "the probability that a standard normal variable is below `x`",
+        "the standard normal CDF",
         ("norm_cdf(0)", "0.5"),
     ),
-    math("math::norm_inv", Function1::NormInv, "the value with probability `x` below it", ("norm_inv(0.5)", "0.0")),
+    math("math::norm_inv", Function1::NormInv, "the standard normal quantile function", ("norm_inv(0.5)", "0.0")),
 distribution("math::beta", "a: number, b: number -> float", DistributionFunction::Beta, "the beta function: `gamma(a) * gamma(b) / gamma(a + b)`", ("round(beta(2, 4), 9)", "0.05")),
-distribution("math::beta_cdf", "x: number, a: number, b: number -> float", Cdf(Beta), "the probability that a beta variable of two shapes is at most `x`", ("round(beta_cdf(0.5, 2, 1), 3)", "0.25")),
-distribution("math::beta_inv", "p: number, a: number, b: number -> float", Quantile(Beta), "the least `x` for which `beta_cdf` is at least `p`", ("round(beta_inv(0.25, 2, 1), 3)", "0.5")),
-distribution("math::gamma_cdf", "x: number, shape: number -> float", Cdf(Gamma), "the probability that a gamma variable of scale 1 is at most `x`", ("round(gamma_cdf(1, 1), 3)", "0.632")),
-distribution("math::gamma_inv", "p: number, shape: number -> float", Quantile(Gamma), "the least `x` for which `gamma_cdf` is at least `p`", ("round(gamma_inv(0.5, 1), 3)", "0.693")),
-distribution("math::student_cdf", "x: number, df: number -> float", Cdf(Student), "the probability that a variable of Student's t distribution is at most `x`", ("round(student_cdf(1, 1), 3)", "0.75")),
-distribution("math::student_inv", "p: number, df: number -> float", Quantile(Student), "the least `x` for which `student_cdf` is at least `p`", ("round(student_inv(0.975, 10), 3)", "2.228")),
-distribution("math::poisson_cdf", "x: number, mean: number -> float", Cdf(Poisson), "the probability that a Poisson count is at most `x`", ("round(poisson_cdf(2, 3), 3)", "0.423")),
-distribution("math::poisson_inv", "p: number, mean: number -> int", Quantile(Poisson), "the least `x` for which `poisson_cdf` is at least `p`", ("poisson_inv(0.5, 3)", "3")),
-distribution("math::binomial_cdf", "x: number, trials: number, chance: number -> float", Cdf(Binomial), "the probability that the number of successes is at most `x`", ("round(binomial_cdf(1, 3, 0.5), 3)", "0.5")),
-distribution("math::binomial_inv", "p: number, trials: number, chance: number -> int", Quantile(Binomial), "the least `x` for which `binomial_cdf` is at least `p`", ("binomial_inv(0.9, 10, 0.5)", "7")),
+distribution("math::beta_cdf", "x: number, a: number, b: number -> float", Cdf(Beta), "the CDF of the beta distribution", ("round(beta_cdf(0.5, 2, 1), 3)", "0.25")),
+distribution("math::beta_inv", "p: number, a: number, b: number -> float", Quantile(Beta), "the quantile function of the beta distribution", ("round(beta_inv(0.25, 2, 1), 3)", "0.5")),
+distribution("math::gamma_cdf", "x: number, shape: number -> float", Cdf(Gamma), "the CDF of the gamma distribution with scale 1", ("round(gamma_cdf(1, 1), 3)", "0.632")),
+distribution("math::gamma_inv", "p: number, shape: number -> float", Quantile(Gamma), "the quantile function of the gamma distribution with scale 1", ("round(gamma_inv(0.5, 1), 3)", "0.693")),
+distribution("math::student_cdf", "x: number, df: number -> float", Cdf(Student), "the CDF of Student's t distribution", ("round(student_cdf(1, 1), 3)", "0.75")),
+distribution("math::student_inv", "p: number, df: number -> float", Quantile(Student), "the quantile function of Student's t distribution", ("round(student_inv(0.975, 10), 3)", "2.228")),
+distribution("math::poisson_cdf", "x: number, mean: number -> float", Cdf(Poisson), "the CDF of the Poisson distribution", ("round(poisson_cdf(2, 3), 3)", "0.423")),
+distribution("math::poisson_inv", "p: number, mean: number -> int", Quantile(Poisson), "the quantile function of the Poisson distribution", ("poisson_inv(0.5, 3)", "3")),
+distribution("math::binomial_cdf", "x: number, trials: number, chance: number -> float", Cdf(Binomial), "the CDF of the binomial distribution", ("round(binomial_cdf(1, 3, 0.5), 3)", "0.5")),
+distribution("math::binomial_inv", "p: number, trials: number, chance: number -> int", Quantile(Binomial), "the quantile function of the binomial distribution", ("binomial_inv(0.9, 10, 0.5)", "7")),
     function(
         "math::is_nan",
         "x: number -> boolean",
         FunctionBody::Test(f64::is_nan),
-        "whether it is NaN",
+        "whether `x` is NaN",
         ("is_nan(0.0 / 0)", "true"),
     ),
     function(
         "math::is_finite",
         "x: number -> boolean",
         FunctionBody::Test(f64::is_finite),
-        "whether it is neither infinite nor NaN",
+        "whether `x` is neither infinite nor NaN",
         ("is_finite(1.0 / 0)", "false"),
     ),
     function(
         "math::is_infinite",
         "x: number -> boolean",
         FunctionBody::Test(f64::is_infinite),
-        "whether it is infinite",
+        "whether `x` is infinite",
         ("is_infinite(1.0 / 0)", "true"),
     ),
     function(
         "math::is_normal",
         "x: number -> boolean",
         FunctionBody::Test(f64::is_normal),
-        "whether it is neither 0, subnormal, infinite nor NaN",
+        "whether `x` is not zero, subnormal, infinite or NaN",
         ("is_normal(1)", "true"),
     ),
     function(
@@ -496,7 +495,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "shl",
         "a: int, bits: int -> int",
         FunctionBody::General(calls::shl),
-        "shifted left by 0 to 63 bits",
+        "shifts left by 0 to 63 bits",
         ("shl(1, 4)", "16"),
     )
     .fails(&[ShiftOutOfRange]),
@@ -504,7 +503,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "shr",
         "a: int, bits: int -> int",
         FunctionBody::General(calls::shr),
-        "shifted right by 0 to 63 bits, keeping the sign",
+        "shifts right by 0 to 63 bits, keeping the sign",
         ("shr(-16, 2)", "-4"),
     )
     .fails(&[ShiftOutOfRange]),
@@ -512,7 +511,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "len",
         "x: string or tuple -> int",
         FunctionBody::General(calls::len),
-        "the bytes of a string, the elements of a tuple",
+        "the number of bytes in a string, or of elements in a tuple",
         ("len(\"é\")", "2"),
     )
     .takes_any()
@@ -521,7 +520,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "typeof",
         "x: any -> string",
         FunctionBody::General(calls::type_of),
-        "the name of its type: int, float, boolean, string, date, timestamp, decimal, tuple, empty",
+        "the name of the value's type",
         ("typeof(1.5)", "\"float\""),
     )
     .takes_any()
@@ -539,7 +538,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "lookup",
         "x: any, entry: tuple, .., otherwise: any -> any",
         FunctionBody::General(tables::lookup),
-        "the value of the first entry `(key, value)` whose key is equal to `x`, else the last argument",
+        "the value of the first `(key, value)` entry whose key equals `x`, or else `otherwise`",
         ("lookup(\"NL\", (\"DE\", 19), (\"NL\", 21), 0)", "21"),
     )
     .with_tables(),
@@ -547,7 +546,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "step",
         "x: any, before: any, entry: tuple, .. -> any",
         FunctionBody::General(tables::step),
-        "the value of the last entry `(from, value)` that begins at `x` or below, else the second argument",
+        "the value of the last `(from, value)` entry with `from <= x`, or else `before`",
         ("step(30000, 0.0, (12000, 0.2), (40000, 0.4))", "0.2"),
     )
     .with_tables(),
@@ -555,7 +554,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "interpolate",
         "x: number, point: tuple, point: tuple, .. -> float",
         FunctionBody::General(tables::interpolate),
-        "the value at `x` of the line through the points `(x, y)`, from left to right; level beyond both ends",
+        "linear interpolation between ascending `(x, y)` points; constant beyond the ends",
         ("interpolate(2.5, (0, 0), (2, 10), (4, 30))", "15.0"),
     )
     .fails(&[ArgumentOutOfRange])
@@ -571,7 +570,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "contains_any",
         "elements: tuple, others: tuple -> boolean",
         FunctionBody::General(calls::contains_any),
-        "whether the tuple has an element of the second tuple",
+        "whether the tuples have an element in common",
         ("contains_any((1, 2), (2, 5))", "true"),
     )
     .outside_math(),
@@ -579,7 +578,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::from",
         "x: any -> string",
         FunctionBody::General(calls::string_from),
-        "the value as text",
+        "converts to a string",
         ("str::from(1.5)", "\"1.5\""),
     )
     .takes_any()
@@ -588,7 +587,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::to_lowercase",
         "text: string -> string",
         FunctionBody::General(calls::to_lowercase),
-        "in lower case",
+        "converts to lower case",
         ("str::to_lowercase(\"Ab\")", "\"ab\""),
     )
     .outside_math(),
@@ -596,7 +595,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::to_uppercase",
         "text: string -> string",
         FunctionBody::General(calls::to_uppercase),
-        "in upper case",
+        "converts to upper case",
         ("str::to_uppercase(\"Ab\")", "\"AB\""),
     )
     .outside_math(),
@@ -604,7 +603,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::trim",
         "text: string -> string",
         FunctionBody::General(calls::trim),
-        "without white space at its ends",
+        "removes leading and trailing whitespace",
         ("str::trim(\" a b \")", "\"a b\""),
     )
     .outside_math(),
@@ -612,7 +611,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::substring",
         "text: string, from: int, to: int = len(text) -> string",
         FunctionBody::General(calls::substring),
-        "the bytes from one index up to another",
+        "the bytes from index `from` up to but excluding `to`",
         ("str::substring(\"abcd\", 1, 3)", "\"bc\""),
     )
     .fails(&[SubstringOutOfRange])
@@ -621,7 +620,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::char_len",
         "text: string -> int",
         FunctionBody::General(text::char_len),
-        "the number of its characters; `len` counts bytes",
+        "the number of characters; `len` counts bytes",
         ("str::char_len(\"é\")", "1"),
     )
     .outside_math(),
@@ -629,7 +628,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::starts_with",
         "text: string, part: string -> boolean",
         FunctionBody::General(text::starts_with),
-        "whether it begins with a part",
+        "whether the text starts with `part`",
         ("starts_with(\"abc\", \"ab\")", "true"),
     )
     .outside_math(),
@@ -637,7 +636,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::ends_with",
         "text: string, part: string -> boolean",
         FunctionBody::General(text::ends_with),
-        "whether it ends with a part",
+        "whether the text ends with `part`",
         ("ends_with(\"a.csv\", \".csv\")", "true"),
     )
     .outside_math(),
@@ -645,7 +644,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::find",
         "text: string, part: string -> int",
         FunctionBody::General(text::find),
-        "the byte where a part begins first, as `str::substring` counts, or -1",
+        "the byte index of the first occurrence of `part`, or -1",
         ("str::find(\"abcabc\", \"ca\")", "2"),
     )
     .outside_math(),
@@ -653,7 +652,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::replace",
         "text: string, from: string, to: string -> string",
         FunctionBody::General(text::replace),
-        "every `from` replaced",
+        "replaces every occurrence of `from`",
         ("replace(\"a-b-c\", \"-\", \"+\")", "\"a+b+c\""),
     )
     .outside_math(),
@@ -661,7 +660,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::split",
         "text: string, separator: string -> tuple",
         FunctionBody::General(text::split),
-        "the parts between separators",
+        "splits at a separator",
         ("split(\"a,b\", \",\")", "(\"a\", \"b\")"),
     )
     .fails(&[ArgumentOutOfRange])
@@ -670,7 +669,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::part",
         "text: string, separator: string, number: int -> string",
         FunctionBody::General(text::part),
-        "one of them, counted from 1, or from -1 backwards; empty where there is none",
+        "one field of the split text, counted from 1, or from -1 at the end; empty if missing",
         ("part(\"a/b/c\", \"/\", -1)", "\"c\""),
     )
     .fails(&[ArgumentOutOfRange])
@@ -679,7 +678,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::left",
         "text: string, count: int -> string",
         FunctionBody::General(text::left),
-        "its first characters",
+        "the first `count` characters",
         ("left(\"héllo\", 2)", "\"hé\""),
     )
     .fails(&[ArgumentOutOfRange])
@@ -688,7 +687,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::right",
         "text: string, count: int -> string",
         FunctionBody::General(text::right),
-        "its last characters",
+        "the last `count` characters",
         ("right(\"hello\", 2)", "\"lo\""),
     )
     .fails(&[ArgumentOutOfRange])
@@ -697,7 +696,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::pad_left",
         "text: string, width: int, fill: string = \" \" -> string",
         FunctionBody::General(text::pad_left),
-        "filled before it up to a width in characters",
+        "pads on the left to `width` characters",
         ("pad_left(\"7\", 3, \"0\")", "\"007\""),
     )
     .fails(&[ArgumentOutOfRange])
@@ -706,7 +705,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::pad_right",
         "text: string, width: int, fill: string = \" \" -> string",
         FunctionBody::General(text::pad_right),
-        "filled after it up to a width in characters",
+        "pads on the right to `width` characters",
         ("pad_right(\"ab\", 4, \".\")", "\"ab..\""),
     )
     .fails(&[ArgumentOutOfRange])
@@ -715,7 +714,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::repeat",
         "text: string, count: int -> string",
         FunctionBody::General(text::repeat),
-        "so many copies of it",
+        "repeats the text `count` times",
         ("repeat(\"ab\", 3)", "\"ababab\""),
     )
     .fails(&[ArgumentOutOfRange])
@@ -724,7 +723,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::reverse",
         "text: string -> string",
         FunctionBody::General(text::reverse),
-        "its characters from the last to the first",
+        "reverses the characters",
         ("reverse(\"abc\")", "\"cba\""),
     )
     .outside_math(),
@@ -732,7 +731,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::char",
         "code: int -> string",
         FunctionBody::General(text::character),
-        "the character with a code of Unicode",
+        "the character with a Unicode code point",
         ("char(65)", "\"A\""),
     )
     .fails(&[ArgumentOutOfRange])
@@ -741,7 +740,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::code",
         "text: string -> int",
         FunctionBody::General(text::code),
-        "the code of its first character",
+        "the code point of the first character",
         ("code(\"A\")", "65"),
     )
     .fails(&[ArgumentOutOfRange])
@@ -750,7 +749,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::levenshtein",
         "a: string, b: string -> int",
         FunctionBody::General(text::levenshtein),
-        "how many characters must be changed, added or left out to make one of the other",
+        "the edit distance in characters",
         ("levenshtein(\"kitten\", \"sitting\")", "3"),
     )
     .outside_math(),
@@ -758,7 +757,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "like",
         "text: string, pattern: string -> boolean",
         FunctionBody::General(text::like),
-        "whether it fits a pattern in which `%` is any text and `_` one character, as in SQL",
+        "SQL `LIKE`: `%` matches any text and `_` one character",
         ("like(\"invoice 17\", \"%17\")", "true"),
     )
     .outside_math(),
@@ -775,7 +774,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::regex_extract",
         "text: string, pattern: string, group: int = 0 -> string",
         FunctionBody::General(patterns::regex_extract),
-        "what it matches first, or a group of it; empty where it does not",
+        "the first match, or one of its capture groups; empty if there is none",
         ("regex_extract(\"id=17;\", \"id=([0-9]+)\", 1)", "\"17\""),
     )
     .fails(&[ArgumentOutOfRange])
@@ -784,7 +783,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "str::regex_replace",
         "text: string, pattern: string, to: string -> string",
         FunctionBody::General(patterns::regex_replace),
-        "every match replaced; `$1` is its first group",
+        "replaces every match; `$1` is the first capture group",
         ("regex_replace(\"a1b22\", \"[0-9]+\", \"#\")", "\"a#b#\""),
     )
     .fails(&[ArgumentOutOfRange])
@@ -793,7 +792,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "format",
         "pattern: string, value: any, .. -> string",
         FunctionBody::General(layout::format),
-        "the pattern with values for its `{}`, laid out as `{:>9,.2}` says: side, width, groups of thousands, decimal places",
+        "Python-style formatting, with alignment, width, thousands separators and precision",
         ("format(\"{}: {:,.2} ({:.1%})\", \"sum\", 1234.5, 0.125)", "\"sum: 1,234.50 (12.5%)\""),
     )
     .outside_math()
@@ -802,17 +801,17 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "json",
         "text: string, path: string -> any",
         FunctionBody::General(json::json),
-        "the value at a path of a text that is JSON; an array is a tuple",
+        "the value at a path in a JSON string; an array becomes a tuple",
         ("json(\"{\\\"a\\\": [{\\\"b\\\": 7}]}\", \"a[0].b\")", "7"),
     )
     .outside_math()
-    .with_nulls("the row is null, as it is where the text has nothing at the path, or null")
+    .with_nulls("the result is null, as it is for a missing path or a JSON null")
     .fails(&[UnreadableText]),
     function(
         "hash",
         "x: any -> int",
         FunctionBody::General(text::hash),
-        "the first 8 bytes, lowest first, of the BLAKE3 hash of the value as text",
+        "the first 8 bytes, little-endian, of the BLAKE3 hash of `str(x)`",
         ("(hash(1) == hash(\"1\"))", "true"),
     )
     .takes_any()
