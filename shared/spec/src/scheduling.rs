@@ -89,26 +89,25 @@ pub const NO_WORKER: &str = "no worker is connected";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SchedulerSettings {
-    /// How long a lease lives without news of it; workers report each second.
+    /// Time without a progress report after which a lease expires. Workers report every second.
     pub lease_ttl_ms: u64,
-    /// Execution time that a shard is cut for.
+    /// Target execution time of a shard.
     pub shard_target_ms: u64,
-    /// Deaths after which a shard is poison and its job fails.
+    /// Failed attempts of one shard after which its job fails.
     pub attempts_max: u32,
-    /// Which of the workers with room gets a shard.
+    /// Policy for choosing a worker.
     pub placement: PlacementPolicy,
-    /// Percent of the time in which something waits for a processor on a worker's host, past which it gets nothing
-    /// while others can work; 100 is never passed.
+    /// CPU stall percentage above which a worker is avoided; 100 disables the check.
     pub cpu_pressure_max: u8,
-    /// The same for memory.
+    /// Memory stall percentage above which a worker is avoided.
     pub memory_pressure_max: u8,
-    /// Bytes of memory that must be available on a worker's host, or it gets nothing while others can work.
+    /// Available memory below which a worker is avoided.
     pub memory_available_min_bytes: u64,
-    /// Failures in a row after which a worker is quarantined.
+    /// Consecutive failures after which a worker is quarantined.
     pub breaker_failures: u32,
-    /// First time of quarantine; doubles each time that the worker then fails its trial.
+    /// Initial quarantine time. It doubles after each failed trial.
     pub breaker_open_ms: u64,
-    /// Longest time of quarantine.
+    /// Longest quarantine time.
     pub breaker_open_max_ms: u64,
 }
 

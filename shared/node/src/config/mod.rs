@@ -102,29 +102,29 @@ impl Config {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NamespaceQuota {
-    /// Its jobs that have not ended.
+    /// Unfinished jobs.
     pub jobs_pending_max: Option<usize>,
-    /// Bytes of their specs.
+    /// Total size of the specs of unfinished jobs.
     pub pending_bytes_max: Option<u64>,
-    /// Bytes of its jobs' results on the disk, those of reductions included, for as long as they are kept.
+    /// Total size of retained results.
     pub result_bytes_max: Option<u64>,
-    /// Bytes of the tables that were uploaded to it.
+    /// Total size of uploads.
     pub upload_bytes_max: Option<u64>,
-    /// Bytes of the specs of its recurring jobs.
+    /// Total size of the specs of schedules.
     pub schedule_bytes_max: Option<u64>,
-    /// Rows a second that its jobs are leased, all together.
+    /// Rows per second across all jobs.
     pub rows_per_s_max: Option<u64>,
-    /// Its share of the executors, in proportion to those of other namespaces with work to do; 1 unless set.
+    /// Relative share of the slots, from 1 (the default) to 1000.
     pub weight: Option<u32>,
-    /// How many shards of a thousand are executed twice at least, whatever its jobs ask for.
+    /// Minimum number of shards per thousand that are verified.
     pub verify_permille: Option<u32>,
-    /// The functions that its formulas may call.
+    /// Allowed function set: `none`, `math` or `all`.
     pub functions: Option<FunctionSet>,
-    /// Folders whose tables it may open by their paths, instead of `cluster.shared_paths`.
+    /// Replaces `cluster.shared_paths`. Workers read it only at start.
     pub shared_paths: Option<Vec<PathBuf>>,
-    /// Prefixes of the objects that it may have nodes read, instead of `cluster.shared_urls`.
+    /// Replaces `cluster.shared_urls`. Workers read it only at start.
     pub shared_urls: Option<Vec<String>>,
-    /// Prefixes of the objects that it may have workers write, instead of `cluster.output_urls`.
+    /// Replaces `cluster.output_urls`. Workers read it only at start.
     pub output_urls: Option<Vec<String>>,
 }
 
@@ -132,15 +132,15 @@ pub struct NamespaceQuota {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClientSettings {
-    /// URL of the cluster's master, or of several, separated by commas; without it commands run on an embedded cluster.
+    /// URL of the master, or several separated by commas. If unset, commands run in-process.
     pub cluster: Option<String>,
-    /// File with a client's token, as `quipu secret token` prints it.
+    /// File that holds the client's token.
     pub token_file: Option<PathBuf>,
-    /// File with the authority that signed the master's certificate, as `quipu secret ca` prints it.
+    /// File that holds the CA certificate for verifying the master.
     pub ca_file: Option<PathBuf>,
-    /// The namespace of what is submitted and listed; a token that is kept to one needs none.
+    /// Namespace for submitting and listing. A scoped token does not need it.
     pub namespace: Option<Namespace>,
-    /// Form of results.
+    /// Default output format.
     pub output: Option<OutputFormat>,
 }
 
@@ -148,7 +148,7 @@ pub struct ClientSettings {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FunctionsConfig {
-    /// Their definitions, one a line, as `bmi(kg, m) = kg / (m * m)`.
+    /// User-defined functions, one per line. A master's are available to all its clients.
     pub define: String,
 }
 
@@ -171,30 +171,29 @@ pub enum OutputFormat {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterConfig {
-    /// Name of the cluster; two clusters with one secret stay apart by it.
+    /// Cluster name. It separates clusters that share a secret.
     pub id: String,
-    /// File with the cluster's secrets, one a line: the first signs, all are accepted.
+    /// File of secrets, one per line. The first signs; all are accepted.
     pub secret_file: Option<PathBuf>,
-    /// Own certificate of this node (PEM), instead of one that the secret's authority signs.
+    /// This node's certificate (PEM), in place of a derived one.
     pub tls_cert: Option<PathBuf>,
-    /// Its private key (PEM).
+    /// Private key for `cluster.tls_cert` (PEM).
     pub tls_key: Option<PathBuf>,
-    /// The authority that signed the nodes' certificates (PEM).
+    /// CA that signed the nodes' certificates (PEM).
     pub tls_ca: Option<PathBuf>,
-    /// Begin also with certificates from files that have expired.
+    /// Start even if a certificate file has expired.
     pub accept_expired: bool,
-    /// Folder for state: secrets that were made here, uploads, results.
+    /// Directory for the job log, uploads, results and any generated secret.
     pub data_dir: Option<PathBuf>,
-    /// Folders of a file system that all nodes share: tables in them may be opened by their paths (`--shared`), by every
-    /// namespace without `shared_paths` of its own.
+    /// Directories whose tables may be read in place with `--shared`.
     pub shared_paths: Vec<PathBuf>,
-    /// Prefixes of the objects that nodes read for every namespace without `shared_urls` of its own.
+    /// URL prefixes that nodes may read, such as `s3://lake/sales`.
     pub shared_urls: Vec<String>,
-    /// Networks beside the public Internet in which the web servers of those prefixes may be.
+    /// Private networks in which those URLs' web servers may be, such as `10.0.0.0/8`.
     pub shared_networks: Vec<Network>,
-    /// Prefixes of the objects that workers write for every namespace without `output_urls` of its own.
+    /// URL prefixes that workers may write with `--direct`.
     pub output_urls: Vec<String>,
-    /// Make nothing up: without `cluster.secret_file`, and a master without `cluster.data_dir`, a node does not start.
+    /// Refuse to start without a secret file or, for a master, a data directory.
     pub strict: bool,
 }
 
@@ -221,13 +220,13 @@ impl Default for ClusterConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GossipSettings {
-    /// `HOST:PORT` of nodes to join through; any node will do.
+    /// Gossip addresses (`HOST:PORT`) of nodes to contact first.
     pub seeds: Vec<String>,
-    /// `IP` or `IP:PORT` that others reach this node at, where that is not the bound address; `auto` takes the address of the route to the first seed.
+    /// `IP` or `IP:PORT` at which others reach this node. `auto` uses the route to the first seed.
     pub advertise: Option<String>,
-    /// Time between two probes.
+    /// Interval between probes.
     pub period_ms: u64,
-    /// How long a suspect may answer before it is down.
+    /// Time a suspected node has to respond before it is declared down.
     pub suspicion_ms: u64,
 }
 
@@ -255,47 +254,45 @@ impl GossipSettings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct MasterConfig {
-    /// Name of the node; without it a fresh one at every start.
+    /// Node name. If unset, one is generated.
     pub node_id: Option<NodeId>,
-    /// Where it serves clients; beyond loopback with TLS.
+    /// Listen address for clients. TLS is used beyond loopback.
     #[serde(deserialize_with = "listen_address::<_, HTTP_PORT>")]
     pub http: SocketAddr,
-    /// Where it listens for workers.
+    /// Listen address for workers.
     #[serde(deserialize_with = "listen_address::<_, RPC_PORT>")]
     pub rpc: SocketAddr,
-    /// Where it gossips.
+    /// Listen address for gossip.
     #[serde(deserialize_with = "listen_address::<_, GOSSIP_PORT>")]
     pub gossip: SocketAddr,
-    /// Where it talks with other masters, if several share a job log; without it, this one has its log for itself.
+    /// Listen address for other masters. Setting it enables replication.
     #[serde(deserialize_with = "optional_address::<_, PEERS_PORT>")]
     pub peers: Option<SocketAddr>,
-    /// Take part in the job log of the masters that gossip knows, with an empty data folder. Where that is done already, it
-    /// changes nothing.
+    /// Join the existing masters. The first start needs an empty data directory.
     pub join: bool,
-    /// With `master.join`: follow the log without a vote, until `quipu master add` gives it one.
+    /// With `master.join`, replicate without voting until `quipu master add`.
     pub standby: bool,
-    /// With `master.join`: the master that is taken out of the log once this one has caught up.
+    /// With `master.join`, the master to remove once this one has caught up.
     pub replace: Option<NodeId>,
-    /// About how long after the leader's last word another master stands for election; at least ten round trips between them.
+    /// Election timeout. Use at least ten round trips between masters.
     pub election_ms: u64,
-    /// How often one of several masters holds its results and uploads against their digests, and replaces damaged ones.
+    /// Interval at which a replicated master verifies and repairs its files.
     pub scrub_ms: u64,
-    /// Further host names that clients may call it by; they stand in its HTTP certificate too.
+    /// Additional host names to accept and to include in the HTTP certificate.
     pub host_names: Vec<String>,
-    /// Origins of other sites whose pages may ask, such as `https://app.example`; with a bearer token, as everybody.
+    /// Origins allowed by CORS, such as `https://app.example`.
     pub cors_origins: Vec<String>,
-    /// Path under which a reverse proxy serves it, such as `/quipu`; links and cookies then keep to it.
+    /// Path prefix behind a reverse proxy, such as `/quipu`.
     pub base_path: String,
-    /// Addresses and networks of reverse proxies, which are believed what `Forwarded` or `X-Forwarded-*` say of a client.
+    /// Addresses or networks whose `Forwarded` and `X-Forwarded-*` headers are trusted.
     pub trusted_proxies: Vec<Network>,
-    /// Own certificate for HTTP and gRPC alone (PEM), such as browsers take; read again when they change.
+    /// Certificate for HTTP and gRPC only (PEM), such as one that browsers accept.
     pub http_cert: Option<PathBuf>,
-    /// Its private key (PEM).
+    /// Private key for `master.http_cert` (PEM).
     pub http_key: Option<PathBuf>,
-    /// Hosts that jobs may have called when they end (`--notify`): names, `*.example.com`, and for addresses that are not
-    /// public their networks. Nobody is called unless there are some.
+    /// Hosts that `--notify` may call: names, wildcards, or networks for private addresses.
     pub webhook_hosts: Vec<String>,
-    /// Threads for formulas that are evaluated at once; 0 means half the cores.
+    /// Threads for synchronous evaluation; 0 means half the cores.
     pub eval_threads: usize,
 }
 
@@ -330,42 +327,40 @@ impl Default for MasterConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct WorkerConfig {
-    /// Name of the node; without it a fresh one at every start.
+    /// Node name. If unset, each start generates a new one.
     pub node_id: Option<NodeId>,
-    /// Address that its links go out from; the system chooses unless it is set. Its port is of no meaning.
+    /// Source address of outgoing links. Its port is ignored.
     #[serde(deserialize_with = "optional_address::<_, 0>")]
     pub rpc: Option<SocketAddr>,
-    /// Where it gossips; port 0 takes a free one.
+    /// Listen address for gossip; port 0 picks a free port.
     #[serde(deserialize_with = "listen_address::<_, 0>")]
     pub gossip: SocketAddr,
-    /// `HOST:PORT` of the links of masters to dial; the worker takes no part in gossip then.
+    /// Link addresses (`HOST:PORT`) of masters to connect to, instead of using gossip.
     pub masters: Vec<String>,
-    /// File with the token to join with, where the worker is not to hold the cluster's secret.
+    /// File that holds a join token, for a worker without the secret.
     pub join: Option<PathBuf>,
-    /// Executors; 0 means one a core.
+    /// Concurrent shards; 0 means one per core.
     pub slots: u32,
-    /// Where it stands, for people and placement.
+    /// Failure domain, used for display and placement.
     pub zone: String,
-    /// Its share of the shards under `scheduler.placement = "weighted"`; twice the weight, twice the shards.
+    /// Relative share of shards under `weighted` placement.
     pub weight: u32,
-    /// How long a worker waits for the master that it has served, before it serves one with another store.
+    /// Time to wait for the previous master before serving one with another store.
     pub master_wait_ms: u64,
-    /// How long a worker that leaves may finish what it has.
+    /// Time a draining worker has to finish its shards.
     pub drain_ms: u64,
-    /// After so long without work the worker drains and exits with 0; 0 means that it stays.
+    /// Drain and exit after this long without work; 0 disables it.
     pub idle_timeout_ms: u64,
-    /// After so long it does so whatever it does; 0 means that it stays.
+    /// Drain and exit after this long; 0 disables it.
     pub lifetime_ms: u64,
-    /// Who evaluates formulas.
+    /// Execution tier: `auto`, `evalexpr`, `interpreter` or `jit`.
     pub tier: TierChoice,
-    /// Folder for the outputs of shards of jobs with `--cache`; workers may share one. Without it a worker has no cache, and a
-    /// command without a cluster takes `~/.cache/quipu`.
+    /// Directory for `--cache`. If unset, workers have no cache and in-process jobs use `~/.cache/quipu`.
     pub cache_dir: Option<PathBuf>,
-    /// Bytes of that folder; the outputs that were not used for longest make room.
+    /// Size of the cache. The least recently used entries are evicted.
     pub cache_bytes_max: u64,
-    /// Bytes of decoded pages, indexes of lookups, texts and output that all slots take together; 0 means 256 MiB, and
-    /// 64 MiB for each slot beyond the first, but at most half of the memory that the host or its container has. A job whose
-    /// rows need more fails. The files of lookups take a quarter as much on top.
+    /// Memory shared by all slots. 0 means 256 MiB plus 64 MiB per additional slot, capped at half of the host's or
+    /// container's memory.
     pub memory_bytes_max: u64,
 }
 
@@ -415,158 +410,147 @@ impl Default for WorkerConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsConfig {
-    /// Jobs of one priority that are served at once, in equal parts for namespaces with jobs; each costs memory and a place
-    /// in the schedule.
+    /// Jobs of one priority that run concurrently, divided equally among namespaces. Others wait.
     pub jobs_active_max: usize,
-    /// Jobs that have not ended; those that are not served cost a line in memory and their record on the disk.
+    /// Unfinished jobs. Further submissions are told to retry.
     pub jobs_pending_max: usize,
-    /// Bytes of the specs of jobs that have not ended, on the disk.
+    /// Total size of the specs of unfinished jobs.
     pub pending_bytes_max: u64,
-    /// Ended jobs that can still be asked for; the one that would go first goes first.
+    /// Finished jobs that are retained. Those closest to expiry are deleted first.
     pub jobs_kept_max: usize,
-    /// How long an ended job can be asked for, unless it says so itself.
+    /// Default retention of a finished job.
     pub retention_ms: u64,
-    /// How long at most, where it says so itself.
+    /// Longest retention that a job can get.
     pub retention_max_ms: u64,
-    /// How long a node is listed that has left or was lost.
+    /// Time a departed node stays listed.
     pub nodes_gone_ms: u64,
-    /// Jobs that may wait for one.
+    /// Jobs that can depend on one job.
     pub dependents_max: u32,
-    /// Jobs that one may wait for: they are part of its record, which is written again at each change.
+    /// Jobs that one job can depend on.
     pub dependencies_max: usize,
-    /// Labels of a job, which are part of it too.
+    /// Labels per job.
     pub labels_max: usize,
-    /// Runs of a schedule that are made up for at most, after a time without a master.
+    /// Missed runs that a schedule catches up on. Older ones are skipped.
     pub catch_up_max: u32,
-    /// Bytes that results and uploads leave free on the disk of `cluster.data_dir`: with less, they wait or are refused;
-    /// with less than half of it, nothing new is taken on.
+    /// Disk space that results and uploads leave free. Below half of it, new work is rejected.
     pub disk_free_min_bytes: u64,
-    /// How long a job waits for room for its results before it fails.
+    /// Time a job waits for disk space before it fails.
     pub disk_wait_ms: u64,
-    /// Formulas of one `eval`; they are held in memory.
+    /// Formulas in one `eval` job.
     pub formulas_per_job_max: usize,
-    /// Rows of one sweep, sample or table. Row numbers stay exact in a double, and so in every client's JSON.
+    /// Rows per job. The default keeps row numbers exact in any JSON parser.
     pub rows_max: u64,
-    /// Files of one table.
+    /// Files per table after partition pruning. A command lists up to 20 times as many.
     pub table_files_max: usize,
-    /// Bytes of the temporary copies that a command makes of a table: unpacked, rewritten, or from a pipe.
+    /// Size of the client's temporary copies of decompressed, converted or piped input.
     pub table_copy_bytes_max: u64,
-    /// Bytes of a spreadsheet, unpacked.
+    /// Size of a spreadsheet after decompression.
     pub sheet_bytes_max: u64,
-    /// How long a request to an object store is tried again.
+    /// Time for which a failed object storage request is retried.
     pub object_retry_ms: u64,
-    /// Bytes of objects that a process keeps.
+    /// Size of each process's cache of object storage reads.
     pub object_cache_bytes_max: u64,
-    /// Bytes of a request's body, uploads apart; it is read into memory.
+    /// Size of a request body, except uploads.
     pub request_bytes_max: usize,
-    /// Bytes of one upload; it is spooled to `cluster.data_dir`.
+    /// Size of one upload.
     pub upload_bytes_max: u64,
-    /// Bytes of one job's results; they are spooled too.
+    /// Size of one job's results.
     pub job_spool_bytes_max: u64,
-    /// Bytes of the results of a namespace that has no `result_bytes_max` of its own, for as long as they are kept.
+    /// Default quota for a namespace's retained results.
     pub namespace_result_bytes_max: u64,
-    /// The same of its uploads.
+    /// Default quota for a namespace's uploads.
     pub namespace_upload_bytes_max: u64,
-    /// The same of the specs of its recurring jobs, which stay in memory.
+    /// Default quota for the specs of a namespace's schedules.
     pub namespace_schedule_bytes_max: u64,
-    /// Recurring jobs of one namespace.
+    /// Schedules per namespace.
     pub namespace_schedules_max: usize,
-    /// Recurring jobs in all; each is looked at whenever one is due.
+    /// Schedules in the cluster.
     pub schedules_max: usize,
-    /// Bytes of their specs, which stay in memory.
+    /// Total size of the specs of all schedules.
     pub schedule_bytes_max: u64,
-    /// Functions that namespaces have for their formulas (`quipu function add`), all together; they stay in memory. One
-    /// namespace gets half of them.
+    /// Namespace functions in the cluster. One namespace can have half.
     pub library_functions_max: usize,
-    /// Bytes of their definitions, modules in WebAssembly included.
+    /// Total size of namespace functions, including WebAssembly modules.
     pub library_bytes_max: u64,
-    /// Requests that are answered at once; more are told to try again.
+    /// Concurrent requests. Further ones are told to retry.
     pub requests_in_flight_max: usize,
-    /// Bytes of memory for the bodies of these and of their answers; parsed, a body counts as four times its text. One
-    /// namespace gets half of it.
+    /// Memory for request and response bodies; a parsed body counts four times. One namespace can use half.
     pub body_memory_bytes_max: u64,
-    /// Bytes of memory for results on their way from workers to the disk; further ones wait.
+    /// Memory for shard outputs that are not yet on disk. Further outputs wait.
     pub output_memory_bytes_max: u64,
-    /// Bytes of memory for what jobs keep while they are served: merged partials and indexes of tables. One namespace gets
-    /// half of it; groups beyond that go to files, and a job that needs more of anything else fails.
+    /// Memory for the merged partials and table indexes of running jobs. One namespace can use half. Beyond it, groups
+    /// spill to disk and other jobs fail.
     pub job_memory_bytes_max: u64,
-    /// Requests of one client, by its address, that are answered at once, so that it does not take the places of all others.
+    /// Concurrent requests per client address.
     pub requests_per_client_max: usize,
-    /// Namespaces with jobs that have not ended, those apart that are named in the configuration or by a token: these
-    /// always have a place.
+    /// Namespaces with unfinished jobs, not counting those named in the configuration or by a token.
     pub namespaces_max: usize,
-    /// The same that one token has opened.
+    /// Namespaces that one token can create under `limits.namespaces_max`.
     pub namespaces_per_token_max: usize,
-    /// Tokens of the HTTP API.
+    /// Access tokens. The same limit applies to join tokens.
     pub tokens_max: usize,
-    /// Workers that have joined with a token and hold no secret.
+    /// Workers that have joined with a token.
     pub joined_workers_max: u32,
-    /// How long the certificate of such a worker is good for; it gets a new one at half of that, while it is linked.
+    /// Lifetime of a joined worker's certificate. It renews at half this time.
     pub worker_certificate_ms: u64,
-    /// Messages a second of such a worker; one that sends more loses its link.
+    /// Messages per second from a joined worker before it is disconnected.
     pub worker_messages_per_s_max: u32,
-    /// Requests a second of a token that has no rate of its own; as many may come at once. The cluster's own is not held
-    /// to it.
+    /// Default rate limit and burst size per token. The admin token is exempt.
     pub token_requests_per_s_max: u32,
-    /// Answers a second and token that refuse (no token, no right, a request that makes no sense) and come at once; further
-    /// ones wait a second. Requests without a good token are counted together.
+    /// Rejections per second per token. Further ones are delayed by a second. Unauthenticated requests share one
+    /// budget.
     pub refusals_per_s_max: u32,
-    /// Streams of jobs' events at once. When all are taken, the one that is silent for longest of the token or namespace that
-    /// has most makes room for one that has fewer; the same holds for the next two.
+    /// Concurrent job event streams.
     pub event_streams_max: usize,
-    /// Streams of results at once, those of formulas over gRPC among them.
+    /// Concurrent result streams and gRPC evaluation streams.
     pub result_streams_max: usize,
-    /// Streams of the cluster as it changes at once, as open pages of the dashboard are.
+    /// Concurrent cluster streams, such as dashboard tabs.
     pub watchers_max: usize,
-    /// Requests and streams at once that a master passes on to the one that leads, where several share a job log.
+    /// Concurrent requests and streams that a follower forwards to the leader.
     pub passed_on_max: usize,
-    /// Requests of operators that are answered at once beyond [`Self::requests_in_flight_max`], so that others can't keep
-    /// them out.
+    /// Additional concurrent requests reserved for operators.
     pub operator_requests_max: usize,
-    /// Requests that need no token at once: logins, and health checks of gRPC. The oldest of the address that has most makes
-    /// room for the next.
+    /// Concurrent logins and gRPC health checks.
     pub anonymous_requests_max: usize,
-    /// Logins a minute of one address, and of one token; as many may come at once.
+    /// Logins per minute, per address and per token.
     pub logins_per_minute_max: u32,
-    /// How long the whole body of a request may take, uploads apart.
+    /// Timeout for a request body, except uploads.
     pub body_ms: u64,
-    /// The same of a request that needs no token.
+    /// Timeout for the body of an unauthenticated request.
     pub anonymous_body_ms: u64,
-    /// Bytes a second that every body has to bring, uploads included; counted over [`Self::body_idle_ms`].
+    /// Minimum transfer rate of any request body.
     pub body_bytes_per_s_min: u64,
-    /// How long a body may bring less.
+    /// Window over which that minimum rate is measured.
     pub body_idle_ms: u64,
-    /// Log lines a second that strangers can cause by connections that come to nothing; what is left out is counted.
+    /// Log lines per second caused by unauthenticated peers.
     pub stranger_logs_per_s_max: u32,
-    /// Logouts of one token that are remembered until the session would have ended by itself; the oldest goes first.
+    /// Logouts remembered per token. The oldest is dropped first.
     pub logouts_max: u32,
-    /// How long a browser stays logged in without a request.
+    /// Idle timeout of a dashboard session.
     pub session_idle_ms: u64,
-    /// How long a webhook may take to answer.
+    /// Timeout of one webhook call.
     pub webhook_ms: u64,
-    /// How long after a job's end its webhook is called again where that fails, with growing pauses.
+    /// Time after a job finishes for which its webhook is retried.
     pub webhook_retry_ms: u64,
-    /// Webhooks that are called at once.
+    /// Concurrent webhook calls.
     pub webhooks_in_flight_max: usize,
-    /// Bytes of the audit log's file before the next one is begun; eight are kept.
+    /// Size at which the audit log rotates. Eight files are kept.
     pub audit_bytes_max: u64,
-    /// Jobs of one batch; the whole of it must fit [`Self::request_bytes_max`].
+    /// Jobs per batch.
     pub batch_jobs_max: usize,
-    /// Connections of clients. When all are taken, the one that is silent for longest of the address that has most makes room;
-    /// a further one is told to try again only where all are in use.
+    /// Client connections. At the limit, an idle connection of the busiest address is closed.
     pub connections_max: usize,
-    /// Evaluations of one request to `/v1/eval`.
+    /// Evaluations per synchronous request.
     pub eval_batch_max: usize,
-    /// Bytes of the body of such a request.
+    /// Body size of a synchronous request.
     pub eval_bytes_max: usize,
-    /// Bytes of parsed formulas that are kept between such requests, and as many of values.
+    /// Size of the cache of parsed formulas, and of the cache of values.
     pub eval_cache_bytes_max: u64,
-    /// Such requests that wait for a thread; with more, the token that has most of them is told to try again.
+    /// Synchronous requests waiting for a thread. Beyond it, the token with the most is told to retry.
     pub eval_queue_max: usize,
-    /// How long such a request may take.
+    /// Timeout of a synchronous request.
     pub eval_deadline_ms: u64,
-    /// Estimated cost up to which such a request is evaluated on the thread that reads it; 0 sends all to threads of
-    /// their own.
+    /// Estimated cost up to which a request skips the thread pool; 0 sends all to the pool.
     pub eval_inline_cost_ns_max: u32,
     /// On each formula. Nothing raises them above [`FormulaLimits::CEILING`].
     pub formula: FormulaLimits,
@@ -659,15 +643,14 @@ impl Default for LimitsConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogConfig {
-    /// `error`, `warn`, `info`, `debug`, `trace`, `off`, or directives such as `info,quipu_master=debug`. Libraries log
-    /// from `warn` up, unless a directive names them.
+    /// `error`, `warn`, `info`, `debug`, `trace`, `off`, or directives such as `info,rustls=debug`. Dependencies
+    /// default to `warn`.
     pub level: String,
-    /// For people or for machines.
+    /// `text` or `json`.
     pub format: LogFormat,
-    /// Where masters and workers log, instead of standard error; opened again on SIGHUP.
+    /// Log file of a master or worker, instead of stderr. It is reopened on SIGHUP.
     pub file: Option<PathBuf>,
-    /// Bytes of that file before the next one is begun; four full ones are kept. With 0 it grows, for programs that move
-    /// it.
+    /// Size at which the log file rotates; 0 disables rotation. Four old files are kept.
     pub file_bytes_max: u64,
 }
 
@@ -691,11 +674,11 @@ pub enum LogFormat {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TelemetryConfig {
-    /// URL of a collector that takes OTLP over gRPC; without it no trace is exported.
+    /// URL of an OTLP gRPC collector. If unset, no traces are exported.
     pub otlp_endpoint: Option<String>,
-    /// Part of the traces that begin here which are sampled; of others, whoever began them has decided.
+    /// Fraction of the traces started by this process that are sampled.
     pub sample_ratio: f64,
-    /// Spans that wait to be sent; more are dropped. One takes about 1 kB.
+    /// Spans waiting for export, about 1 kB each. Further spans are dropped.
     pub queue_spans_max: usize,
 }
 
