@@ -3,7 +3,7 @@
 #   quipu token new prometheus --role read > /etc/prometheus/quipu.token
 #   quipu secret ca --secret-file /etc/quipu/secret > /etc/prometheus/quipu-ca.pem
 #
-# docs/METRICS.md says more. Check changes with scripts/promtool.
+# docs/MONITORING.md says more. Check changes with scripts/promtool.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

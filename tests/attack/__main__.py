@@ -17,7 +17,7 @@ from cluster import Cluster, forget_peak, resident, wait_for
 from wire import Client
 
 ROOT = Path(__file__).resolve().parents[2]
-# What an attack may cost, unless it says so itself: docs/SECURITY.md promises it. The master's memory is beside that of an idle one.
+# What an attack may cost, unless it says so itself: docs/TESTING.md promises it. The master's memory is beside that of an idle one.
 LIMITS = {"master_mb": 1000, "worker_mb": 512, "eval_ms": 50, "job_ms": 2000}
 # The short form judges no times: the machine may be busy with something else.
 SHORT_LIMITS = {"eval_ms": float("inf"), "job_ms": float("inf")}

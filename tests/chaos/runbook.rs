@@ -1,4 +1,4 @@
-//! What docs/CLUSTER.md tells operators of several masters to do, and what becomes of results and uploads meanwhile.
+//! What docs/HIGH-AVAILABILITY.md tells operators of several masters to do, and what becomes of results and uploads meanwhile.
 
 use crate::alone;
 use crate::support::masters::{Ensemble, MASTERS, Site, name};

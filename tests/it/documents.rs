@@ -62,8 +62,7 @@ fn documents_show_what_commands_print() {
         ("docs/ENGINE.md", 2),
         ("docs/REDUCTIONS.md", 2),
         ("docs/CHARTS.md", 1),
-        ("docs/LOOKUPS.md", 1),
-        ("docs/WORKBOOKS.md", 4),
+        ("docs/WORKBOOKS.md", 5),
     ] {
         let commands = shown(&text(document));
         assert!(commands.len() >= commands_min, "{document} shows commands: {commands:?}");
@@ -179,5 +178,12 @@ fn crates_with_unsafe_code_or_build_scripts_are_trusted_by_name() {
 fn documents_are_listed_their_links_lead_somewhere_and_their_commands_parse() {
     let mut script = Command::new(root().join("scripts/doc-test"));
     let output = script.arg("--syntax").env("QUIPU_BIN", quipu().get_program()).output().expect("python3 runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+fn command_reference_and_alert_table_are_current() {
+    let mut script = Command::new(root().join("scripts/reference"));
+    let output = script.arg("--check").env("QUIPU_BIN", quipu().get_program()).output().expect("python3 runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

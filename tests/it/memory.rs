@@ -22,11 +22,11 @@ use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The limit that docs/SECURITY.md promises for a worker with one slot.
+/// The limit that docs/SIZING.md promises for a worker with one slot.
 const WORKER_BYTES_MAX: u64 = 512_000_000;
 /// A master and a worker with their client in one process; results that wait for the client are in memory, too.
 const EMBEDDED_BYTES_MAX: u64 = 700_000_000;
-/// The limit that docs/SECURITY.md promises for a master, above its index of jobs.
+/// The limit that docs/SIZING.md promises for a master, above its index of jobs.
 const MASTER_BYTES_MAX: u64 = 1_000_000_000;
 /// Connections of one tenant: about as many as one address may have requests in flight.
 const CONNECTIONS: usize = 80;

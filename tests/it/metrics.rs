@@ -1,5 +1,5 @@
 //! What a running master tells Prometheus: the figures are right, the files in `deploy` name only what is there, and
-//! docs/METRICS.md all of it.
+//! docs/MONITORING.md all of it.
 
 use crate::support::{Cluster, START_PATIENCE, wait_for};
 use nix::sys::signal::Signal;
@@ -178,7 +178,7 @@ fn dashboard_alerts_and_documentation_name_what_is_there() {
         assert!(missing.is_empty(), "{what}: no master exports {missing:?}");
     }
 
-    let documented: BTreeSet<(String, String)> = read("docs/METRICS.md")
+    let documented: BTreeSet<(String, String)> = read("docs/MONITORING.md")
         .lines()
         .filter_map(|line| {
             let mut cells = line.strip_prefix("| `")?.split('|').map(str::trim);
@@ -188,9 +188,9 @@ fn dashboard_alerts_and_documentation_name_what_is_there() {
         })
         .collect();
     let missing: Vec<_> = families.difference(&documented).collect();
-    assert!(missing.is_empty(), "docs/METRICS.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/MONITORING.md lacks {missing:?}");
     let too_much: Vec<_> = documented.difference(&families).collect();
-    assert!(too_much.is_empty(), "docs/METRICS.md has what no master exports: {too_much:?}");
+    assert!(too_much.is_empty(), "docs/MONITORING.md has what no master exports: {too_much:?}");
 }
 
 #[test]

@@ -113,7 +113,7 @@ test('the documents are searched, and each link and picture leads somewhere', as
   await page.goto('/docs/');
   await page.getByRole('searchbox').fill('secret ROTATION');
   await page.keyboard.press('Enter');
-  await page.getByRole('link', { name: 'Cluster: Rotation' }).click();
+  await page.getByRole('link', { name: 'Clusters: Rotation' }).click();
   assert.equal(await page.locator(':target').innerText(), 'Rotation');
   const files = new Map([['README.html', await html('/docs/README.html')]]);
   for (const [from, text] of files) {

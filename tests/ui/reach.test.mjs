@@ -21,7 +21,7 @@ before(async () => {
   paths = ['/', '/jobs', `/jobs/${endless}`, `/jobs/${ended}`, `/jobs/${many}`, '/nodes/worker-1', '/nodes/worker-3', '/try', '/jobs?name=nobody'];
   await cluster.cli('submit', 'eval', '1', '--cron', '@yearly');
   await cluster.newToken('reports', 'read');
-  paths.push('/schedules', ...['uploads', 'tokens', 'audit', 'config'].map((name) => `/admin/${name}`), '/docs', '/docs/', '/docs/?q=lease', '/docs/DASHBOARD.html');
+  paths.push('/schedules', ...['uploads', 'tokens', 'audit', 'config'].map((name) => `/admin/${name}`), '/docs', '/docs/', '/docs/?q=lease', '/docs/MONITORING.html');
 });
 after(async () => {
   await browser?.close();

@@ -143,13 +143,13 @@ fn explain_check_and_the_detail_of_a_job_know_the_same_of_a_formula() {
     }
 }
 
-/// Blocks of a document that are fenced as `sh`.
-fn examples(document: &str) -> Vec<String> {
+/// Returns a document's code blocks in one language.
+fn examples(document: &str, language: &str) -> Vec<String> {
     let mut blocks: Vec<String> = Vec::new();
     let mut within = false;
     for line in document.lines() {
         if line.starts_with("```") {
-            within = !within && line == "```sh";
+            within = !within && line.strip_prefix("```") == Some(language);
             if within {
                 blocks.push(String::new());
             }
@@ -165,7 +165,7 @@ fn examples(document: &str) -> Vec<String> {
 fn examples_of_the_document_work() {
     let cluster = Cluster::start(1);
     let document = include_str!("../../../docs/HTTP.md");
-    let blocks = examples(document);
+    let blocks = examples(document, "sh");
     let ([begin, examples @ ..], true) = (&blocks[..], blocks.len() > 4) else { panic!("{blocks:?}") };
     let settings: String = begin.lines().filter(|line| line.starts_with("api()")).collect();
     let mut scripts = 0;
@@ -183,6 +183,32 @@ fn examples_of_the_document_work() {
         scripts += 1;
     }
     assert!(scripts >= 4);
+}
+
+/// Runs the example in docs/HTTP.md for a language. Its comments are the expected output.
+fn check_client_example(language: &str, comment: &str, interpreter: &mut Command) {
+    let cluster = Cluster::start(1);
+    let blocks = examples(include_str!("../../../docs/HTTP.md"), language);
+    let [example] = &blocks[..] else { panic!("expected one example in {language}: {blocks:?}") };
+    interpreter.arg(example).env("url", cluster.master.address("http")).env("token", token(&cluster));
+    let output = interpreter.stdin(Stdio::null()).output().expect("the interpreter is installed");
+    assert!(output.status.success(), "{output:?}");
+    let expected: Vec<_> = example.lines().filter_map(|line| line.strip_prefix(comment)).collect();
+    assert_eq!(String::from_utf8_lossy(&output.stdout).lines().collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn python_example_works() {
+    check_client_example("python", "# ", Command::new("python3").arg("-c"));
+}
+
+#[test]
+fn javascript_example_works() {
+    if Command::new("node").arg("--version").output().is_err() {
+        eprintln!("skipped: node is not installed");
+        return;
+    }
+    check_client_example("js", "// ", Command::new("node").args(["--input-type=module", "--eval"]));
 }
 
 #[test]

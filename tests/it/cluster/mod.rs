@@ -3,6 +3,7 @@
 mod columns;
 mod disk;
 mod equality;
+mod handbook;
 mod http;
 mod logs;
 mod reductions;

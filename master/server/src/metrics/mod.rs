@@ -4,7 +4,7 @@
 //! Everything that is known anyway is read by a collector at each scrape: jobs, nodes, links, gossip, the process. A
 //! part with metrics of its own adds a collector with [`Metrics::add`].
 //!
-//! The number of values of every label is bounded: by the code, or by a constant beside the label. docs/METRICS.md
+//! The number of values of every label is bounded: by the code, or by a constant beside the label. docs/MONITORING.md
 //! lists all metrics, and a test compares the two.
 
 mod http;

@@ -1,26 +1,37 @@
-//! The documents of `docs/SUMMARY.md` as pages, with a search; and the page of the API.
+//! Serves the manual (the pages listed in `docs/SUMMARY.md`) with a search, and the API reference.
 
 use super::layout::{self, Frame, Section};
 use super::{Ui, UiState, Who, format, nothing};
 use crate::web::pages::DocumentFiles;
 use axum::extract::{Extension, Path, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, PreEscaped, html};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use quipu_api::api::{DOCS_PATH, DOCUMENT_PATH};
 use quipu_api::service::Code;
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 const WORDS_MAX: usize = 8;
 const HITS_MAX: usize = 30;
 const EXCERPT_CHARS_MAX: usize = 240;
 
+/// Addresses that a release has served, and the sections they redirect to.
+const REDIRECTS: [(&str, &str); 6] = [
+    ("CACHE.html", "/docs/JOBS.html#caching"),
+    ("DASHBOARD.html", "/docs/MONITORING.html#dashboard"),
+    ("LOOKUPS.html", "/docs/WORKBOOKS.html#lookups-joins"),
+    ("METRICS.html", "/docs/MONITORING.html#metrics"),
+    ("PROXY.html", "/docs/CLUSTER.html#reverse-proxies"),
+    ("TRACING.html", "/docs/MONITORING.html#tracing"),
+];
+
 pub(crate) struct Chapter {
-    /// The heading of the summary that it stands under.
+    /// Its group in the summary.
     part: String,
     title: String,
-    /// Its file's name, without the ending.
+    /// Its file name, without the extension.
     name: String,
     html: String,
     passages: Vec<Passage>,
@@ -71,7 +82,7 @@ fn passages(events: &[Event<'_>]) -> Vec<Passage> {
     }
     let mut taken = BTreeSet::new();
     for passage in &mut passages {
-        // As mdBook and forges make them, so that one link serves all.
+        // Anchors match those of mdBook and GitHub, so the same link works everywhere.
         let mut plain = passage.heading.to_lowercase().replace(' ', "-");
         plain.retain(|sign| sign.is_alphanumeric() || "-_".contains(sign));
         let mut anchors = std::iter::once(plain.clone()).chain((1..).map(|number| format!("{plain}-{number}")));
@@ -88,7 +99,7 @@ fn render(markdown: &str) -> (String, Vec<Passage>) {
     events.retain_mut(|event| {
         match event {
             Event::Start(Tag::Heading { id, .. }) => *id = headings.next().map(|passage| passage.anchor.clone().into()),
-            // Sources and scripts are not served: the text of a link to one stays.
+            // Source files are not served, so a link to one becomes plain text.
             Event::Start(Tag::Link { dest_url, .. }) if dest_url.starts_with("../") => {
                 leads_out = true;
                 return false;
@@ -97,7 +108,7 @@ fn render(markdown: &str) -> (String, Vec<Passage>) {
             Event::Start(Tag::Link { dest_url, .. }) if !dest_url.contains("://") => {
                 *dest_url = dest_url.replace(".md", ".html").into();
             }
-            // They would be attributes `style`, which the pages' policy refuses.
+            // Alignments become `style` attributes, which the Content Security Policy forbids.
             Event::Start(Tag::Table(alignments)) => alignments.clear(),
             Event::Html(_) => return false,
             Event::InlineHtml(text) => *event = Event::Text(text.clone()),
@@ -107,7 +118,7 @@ fn render(markdown: &str) -> (String, Vec<Passage>) {
     });
     let mut html = String::new();
     pulldown_cmark::html::push_html(&mut html, events.into_iter());
-    // What scrolls must be reached by keyboard, and an empty cell heads nothing.
+    // For accessibility, scrollable elements must be focusable, and header cells must not be empty.
     let html = html.replace("<pre>", "<pre tabindex=\"0\">").replace("<table>", "<table tabindex=\"0\">");
     (html.replace("<th></th>", "<td></td>"), passages)
 }
@@ -131,6 +142,9 @@ pub(super) async fn page(
     headers: HeaderMap,
     Path(file): Path<String>,
 ) -> Response {
+    if let Some((_, target)) = REDIRECTS.iter().find(|(address, _)| *address == file) {
+        return Redirect::permanent(target).into_response();
+    }
     let chapters = ui.chapters();
     let Some(chapter) = chapters.iter().find(|chapter| file.strip_suffix(".html") == Some(&chapter.name)) else {
         return super::trouble(&caller, &headers, &nothing(Code::NoSuchRoute, "document", &file));
@@ -147,11 +161,20 @@ pub(super) async fn image(State(ui): UiState, Path(file): Path<String>) -> Respo
     };
     match media_type.and_then(|media_type| Some((media_type, (ui.sources.documents)(&format!("images/{file}"))?))) {
         Some((media_type, bytes)) => ([(header::CONTENT_TYPE, media_type)], bytes).into_response(),
-        None => (StatusCode::NOT_FOUND, "there is no such picture\n").into_response(),
+        None => (StatusCode::NOT_FOUND, "there is no such image\n").into_response(),
     }
 }
 
-/// The passages that have all words: first those that have them in their headings, then those that have them most often.
+/// Scores how well a heading matches: by the number of search words in it, then by its brevity.
+///
+/// A short heading is more specific, so "Backup" outranks "quipu master backup".
+fn heading_score(heading: &str, words: &[&str]) -> Option<(usize, Reverse<usize>)> {
+    let heading = heading.to_lowercase();
+    let matches = words.iter().filter(|word| heading.contains(**word)).count();
+    (matches > 0).then(|| (matches, Reverse(heading.split_whitespace().count())))
+}
+
+/// Lists the passages that contain every word, ranked by their heading and then by the number of occurrences.
 fn found(chapters: &[Chapter], asked: &str) -> Markup {
     let asked = asked.to_lowercase();
     let words: Vec<&str> = asked.split_whitespace().take(WORDS_MAX).collect();
@@ -159,7 +182,7 @@ fn found(chapters: &[Chapter], asked: &str) -> Markup {
     let all = chapters.iter().flat_map(|chapter| chapter.passages.iter().map(move |passage| (chapter, passage)));
     let mut hits: Vec<_> =
         all.filter(|(_, passage)| words.iter().all(|word| passage.searched.contains(word))).collect();
-    hits.sort_by_cached_key(|(_, hit)| std::cmp::Reverse((count(&hit.heading.to_lowercase()), count(&hit.searched))));
+    hits.sort_by_cached_key(|(_, hit)| Reverse((heading_score(&hit.heading, &words), count(&hit.searched))));
     html! {
         h1 { "Search" }
         p.note { (format::counted(hits.len() as u64, "section")) " found." }
@@ -177,7 +200,7 @@ fn beside_contents(chapters: &[Chapter], current: &str, asked: &str, article: &M
     html! {
         div.handbook {
             form method="get" action="/docs/" role="search" {
-                input name="q" type="search" value=(asked) aria-label="Search the documents" placeholder="Search";
+                input name="q" type="search" value=(asked) aria-label="Search the manual" placeholder="Search";
             }
             article { (article) }
             nav aria-label="Documents" {
@@ -188,7 +211,7 @@ fn beside_contents(chapters: &[Chapter], current: &str, asked: &str, article: &M
                     }
                 }
                 p {}
-                a href=(DOCS_PATH) { "Every endpoint, to try" }
+                a href=(DOCS_PATH) { "API reference" }
             }
         }
     }
@@ -200,10 +223,10 @@ pub(super) async fn api(Extension(caller): Who, headers: HeaderMap) -> Response 
     let content = html! {
         div.heading { h1 { "HTTP API" } a.button id="document" href=(DOCUMENT_PATH) { "OpenAPI document" } }
         p {
-            "Requests from this page act on this cluster, with the rights of your session. "
-            a href="/docs/HTTP.html" { "The documents" } " explain the API and everything else."
+            "Requests from this page act on this cluster, with your session's permissions. "
+            a href="/docs/HTTP.html" { "The manual" } " explains the API."
         }
-        noscript { p.error { "The endpoints are shown by a script, and this browser runs none." } }
+        noscript { p.error { "This page needs JavaScript." } }
     };
     layout::page(&frame, &content)
 }

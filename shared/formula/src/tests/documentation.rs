@@ -1,4 +1,4 @@
-//! What docs/FORMULAS.md says is so.
+//! Checks the tables of docs/FORMULAS.md, FUNCTIONS.md and ERRORS.md against the code.
 
 use super::{eval, eval_with};
 use crate::functions::{NULL_IN_NULL_OUT, find};
@@ -7,11 +7,12 @@ use quipu_kernel::calendar::{date_text, timestamp_text};
 use quipu_spec::job::{ColumnType, Scalar};
 use std::fmt::Write as _;
 
-const PAGE: &str = include_str!("../../../../docs/FORMULAS.md");
+const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
 
-/// The cells of every row of the table under a heading.
-fn table(heading: &str) -> Vec<Vec<String>> {
-    let (_, section) = PAGE.split_once(&format!("\n## {heading}\n")).expect("the heading stands");
+/// Returns the cells of the table under a heading of a page.
+fn table(page: &str, heading: &str) -> Vec<Vec<String>> {
+    let page = std::fs::read_to_string(format!("{DOCS}/{page}")).expect("the page can be read");
+    let (_, section) = page.split_once(&format!("\n## {heading}\n")).expect("the heading stands");
     let section = section.split("\n## ").next().unwrap_or(section);
     let rows = section.lines().filter(|line| line.starts_with('|')).skip(2);
     rows.map(|row| {
@@ -43,7 +44,7 @@ fn written(value: &Scalar) -> String {
 
 #[test]
 fn surprises_are_as_documented() {
-    let rows = table("What surprises");
+    let rows = table("FORMULAS.md", "Pitfalls");
     assert!(rows.len() > 20);
     for row in rows {
         let found = match eval(code(&row[0])) {
@@ -69,9 +70,9 @@ fn table_of_functions() -> String {
 
 #[test]
 fn the_section_of_functions_is_made_from_their_table() {
-    const BEGIN: &str = "<!-- made from shared/calc/src/formula/table.rs -->\n";
+    const BEGIN: &str = "<!-- made from shared/formula/src/table.rs -->\n";
     const END: &str = "<!-- end -->\n";
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/FORMULAS.md");
+    let path = &format!("{DOCS}/FUNCTIONS.md");
     let read = || std::fs::read_to_string(path).expect("the page can be read");
     let page = read();
     let (before, rest) = page.split_once(BEGIN).expect("the table begins");
@@ -125,7 +126,7 @@ fn nulls_do_what_the_help_says() {
 #[test]
 fn formulas_for_those_of_elsewhere_have_values() {
     let text = Scalar::String("12.5".into());
-    let rows = table("Coming from elsewhere");
+    let rows = table("FORMULAS.md", "From Excel, SQL and Python");
     assert!(rows.len() > 15);
     for row in rows {
         let formula = code(row.last().expect("a cell"));
@@ -138,7 +139,7 @@ fn formulas_for_those_of_elsewhere_have_values() {
 
 #[test]
 fn every_error_code_is_documented() {
-    let rows = table("Errors");
+    let rows = table("ERRORS.md", "Formulas");
     let documented: Vec<&str> = rows.iter().map(|row| code(&row[0])).collect();
     let (_, codes) = ErrorCode::SECTIONS.iter().find(|(section, _)| *section == "Formulas").expect("a section");
     assert_eq!(documented, codes.iter().map(|code| code.as_str()).collect::<Vec<_>>());
@@ -146,7 +147,7 @@ fn every_error_code_is_documented() {
 
 #[test]
 fn every_function_has_one_largest_cost() {
-    let rows = table("Costs");
+    let rows = table("FUNCTIONS.md", "Costs");
     let names = rows.iter().flat_map(|row| row[0].split(' ')).map(code);
     let mut named: Vec<&str> = names.map(|name| find(name).unwrap_or_else(|| panic!("{name}")).name).collect();
     let mut all: Vec<&str> = FUNCTIONS.iter().map(|info| info.name).collect();
@@ -159,7 +160,7 @@ fn every_function_has_one_largest_cost() {
 fn every_limit_is_documented() {
     let json = |limits: &FormulaLimits| serde_json::to_value(limits).expect("limits are plain data");
     let (defaults, ceilings) = (json(&FormulaLimits::default()), json(&FormulaLimits::CEILING));
-    let rows = table("Limits");
+    let rows = table("FORMULAS.md", "Limits");
     assert_eq!(Some(rows.len()), defaults.as_object().map(serde_json::Map::len));
     for row in rows {
         let key = code(&row[0]);

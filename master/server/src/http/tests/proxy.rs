@@ -21,7 +21,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-/// The configuration that docs/PROXY.md is about.
+/// The configuration that docs/CLUSTER.md#reverse-proxies is about.
 pub(super) const SITE: &str = include_str!("../../../../../deploy/proxy/nginx.conf");
 
 /// Buffering is on unless an answer or the site says otherwise. One process, so that none is left behind.

@@ -1,7 +1,7 @@
 //! How far the functions are from the exact values, over random and hard arguments.
 //!
-//! `QUIPU_ACCURACY_POINTS` sets how many arguments each function gets, `QUIPU_ACCURACY_SEED` which ones; the table of
-//! docs/FORMULAS.md is what these tests print with a million points.
+//! `QUIPU_ACCURACY_POINTS` sets how many arguments each function gets, `QUIPU_ACCURACY_SEED` which ones. With
+//! `--nocapture`, the tests print each function's largest error.
 
 use super::arguments::Words;
 use super::reference::{Reference, error_in_ulps};
