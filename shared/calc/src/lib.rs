@@ -1,20 +1,18 @@
-//! Safe formulas over one row or billions, with the same bits every time.
+//! Evaluates formulas safely over one row or billions, with bit-identical results.
 //!
-//! To evaluate formulas without a cluster, use the items at the root: [`Compiler`], [`Expression`] and what they
-//! make and take. docs/LIBRARY.md has examples. The modules are for the other crates of Quipu.
+//! To evaluate formulas without a cluster, use the items at the root, beginning with [`Compiler`] and [`Expression`].
+//! docs/LIBRARY.md has examples. The modules are for the other crates of Quipu.
 //!
-//! Reading order: [`formula`] (evalexpr behind guards, and its typed form), [`math`] (the one definition of each function),
-//! [`calendar`] and [`decimal`] (the same for dates and decimals), [`engine`] (evaluates blocks of rows in three
-//! tiers), [`source`] and [`table`] (where rows come from), [`reduce`] and [`render`] (where values go), [`program`] (a
-//! job, compiled and run shard by shard), [`budget`] (bytes that are counted before they are taken) and [`memory`] (the
-//! budget of all that runs in a process).
+//! This crate joins [`formula`], [`engine`], [`table`] and [`reduce`], which it re-exports, into a [`program`]: a job that is
+//! compiled once and run shard by shard. It also has [`lookup`]s and [`workbook`]s.
 //!
-//! Belongs here: everything that decides what a value is. Does not belong here: scheduling, sockets, actors, async code,
-//! configuration files. All is synchronous, and time comes in as a deadline only.
+//! Scheduling, sockets, actors, async code and configuration files do not belong here. Everything is synchronous, and time
+//! comes in only as a deadline.
 
 #![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
+mod error;
 mod expression;
 pub mod lookup;
 pub mod program;

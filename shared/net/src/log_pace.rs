@@ -1,4 +1,4 @@
-//! Log lines that strangers can cause: so many a second, and a count of those that were left out.
+//! Rate-limits log lines that unauthenticated peers can cause, and counts the suppressed ones.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! Tables at paths of a file system that all nodes share: which of them may be read, and how they are opened.
 //!
-//! Tenants name the paths, and may write to the folders. So a path is looked up anew below its folder each time, and a
+//! Tenants name the paths, and may write to the directories. So a path is looked up anew below its directory each time, and a
 //! link that leads out of it is refused by the kernel, whatever is exchanged meanwhile.
 
 use nix::errno::Errno;

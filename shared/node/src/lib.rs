@@ -1,4 +1,4 @@
-//! The common parts of all processes: [`config`], [`telemetry`], [`live`] settings, [`private`] folders,
+//! The common parts of all processes: [`config`], [`telemetry`], [`live`] settings, [`private`] directories,
 //! shared [`files`], and stores of [`objects`].
 //!
 //! Belongs here: the configuration of a process, its logs and traces. Does not belong here: what any component does
@@ -7,6 +7,8 @@
 pub mod config;
 pub mod files;
 pub mod live;
+mod object_error;
+mod object_url;
 pub mod objects;
 pub mod private;
 pub mod telemetry;

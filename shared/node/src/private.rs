@@ -1,4 +1,4 @@
-//! Folders that are nobody else's: what a node keeps is its owner's alone, whatever the umask was when it was made.
+//! Private directories: only their owner can access a node's files, whatever the umask was when they were created.
 
 use std::fs::{self, DirBuilder, Metadata, Permissions};
 use std::io;

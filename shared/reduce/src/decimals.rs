@@ -1,10 +1,11 @@
 //! Sums of decimals: exact, whatever the order, and with the places that the values have.
 
+use super::bounded::bounded;
 use super::lanes::Mask;
-use super::partial;
 use quipu_kernel::decimal;
 use quipu_kernel::decimal::i256;
 use quipu_spec::decimal::{DIGITS_MAX, Decimal, POWERS_OF_TEN};
+use serde::Deserializer;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ struct Halves {
 /// The decimal part of a partial. It stands behind the rest, where there are any.
 #[derive(Serialize, Deserialize)]
 pub(super) struct DecimalsForm {
-    #[serde(deserialize_with = "partial::places")]
+    #[serde(deserialize_with = "bounded_places")]
     pub(super) sums: Vec<(u8, i128, i128)>,
     pub(super) count: u64,
     pub(super) lowest: Option<Decimal>,
@@ -112,4 +113,9 @@ impl DecimalSums {
         let parts = sums.iter().map(|(scale, low, high)| (*scale, Halves { low: *low, high: *high })).collect();
         (is_sorted && sums.iter().all(fits)).then_some(Self { parts, count })
     }
+}
+
+/// Sums of decimals, by their places.
+fn bounded_places<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<(u8, i128, i128)>, D::Error> {
+    bounded::<_, _, { DIGITS_MAX as usize + 1 }>(d)
 }

@@ -1,8 +1,6 @@
 //! Errors of reductions, except for a row's value of the wrong type.
 
-use super::laws::DISTINCT_EXACT_MAX;
-use super::parse::{BINS_MAX, REDUCTIONS_MAX};
-use super::partial::PARTIAL_BYTES_MAX;
+use super::limits::{BINS_MAX, DISTINCT_EXACT_MAX, PARTIAL_BYTES_MAX, REDUCTIONS_MAX};
 use quipu_spec::error::Code;
 
 /// Why reductions are refused, a partial can't be taken, or a result can't be given.

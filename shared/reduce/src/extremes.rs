@@ -4,13 +4,15 @@
 //! 0 as +0), and among equals the lowest row wins. That is a total order of (value, row), so any grouping of the rows
 //! gives the same answer.
 
+use super::bounded::bounded;
 use super::kernels;
 use super::lanes::Mask;
-use super::partial;
+use super::limits::INPUTS_MAX;
 use quipu_kernel::decimal;
 use quipu_kernel::math;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
+use serde::Deserializer;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
@@ -143,7 +145,7 @@ pub(super) struct ExtremeForm {
     /// Bits of the float, if there is no int; else what the int is: 0, [`DATE`], [`TIMESTAMP`] or [`DECIMAL`].
     float: u64,
     row: u64,
-    #[serde(deserialize_with = "partial::cells")]
+    #[serde(deserialize_with = "bounded_cells")]
     inputs: Vec<InputCell>,
 }
 
@@ -303,6 +305,10 @@ impl Extreme {
         };
         Some(Self { end, best })
     }
+}
+
+fn bounded_cells<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<InputCell>, D::Error> {
+    bounded::<_, _, INPUTS_MAX>(d)
 }
 
 #[cfg(test)]

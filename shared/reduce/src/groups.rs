@@ -1,7 +1,7 @@
 //! Reductions by group: one state for each combination of keys.
 //!
 //! A shard collects its groups in a hash table ([`table`]) of bounded size, and gives them as a sorted run ([`runs`]). Runs are
-//! merged when they have piled up, into files where they are large, and at the end. The states are those of [`laws`](super::laws), so that neither the order of
+//! merged when they have piled up, into files where they are large, and at the end. The states are those of [`aggregators`](super::aggregators), so that neither the order of
 //! rows nor that of merging matters.
 
 mod keys;
@@ -9,11 +9,11 @@ mod rows;
 mod runs;
 mod table;
 
-pub(super) use keys::decimal_key;
 pub use runs::{RunFile, RunStorage};
 
-use super::job::{JobReducers, KeyColumn, NamedResult};
-use super::laws::{Accumulators, PassNeed};
+use super::aggregators::{Accumulators, PassNeed};
+use super::job::{JobReducers, NamedResult};
+use super::key_column::KeyColumn;
 use super::{PARTIAL_BYTES_MAX, REDUCTIONS_MAX, ReduceError, parse};
 use bytes::Bytes;
 use quipu_spec::block::{Block, RowState, Values};
@@ -112,7 +112,7 @@ pub fn result_type(reduction: &Reduction, of: ColumnType) -> ColumnType {
     }
 }
 
-/// Makes the first group of `states` that of these entries.
+/// Resets group 0 of `states` and merges `entries`, which share one key, into it.
 fn merge_entries(states: &mut Accumulators, entries: &[RunEntry<'_>]) -> Result<(), ReduceError> {
     states.reset(0);
     entries.iter().try_for_each(|entry| states.absorb(0, entry.states))

@@ -1,10 +1,12 @@
 //! Counts in equal bins: half open, the last one closed.
 
+use super::bounded::bounded;
 use super::error::ReduceError;
 use super::kernels::{self, PIECE};
 use super::lanes::Mask;
-use super::parse::{BINS_MAX, argument};
-use super::partial;
+use super::limits::BINS_MAX;
+use super::parse::argument;
+use serde::Deserializer;
 use serde::{Deserialize, Serialize};
 
 /// The state of `histogram`.
@@ -22,7 +24,7 @@ pub(super) struct Histogram {
 /// [`Histogram`] in a partial; its edges follow from the reduction.
 #[derive(Serialize, Deserialize)]
 pub(super) struct HistogramForm {
-    #[serde(deserialize_with = "partial::bins")]
+    #[serde(deserialize_with = "bounded_bins")]
     counts: Vec<u64>,
     under: u64,
     over: u64,
@@ -137,4 +139,8 @@ impl Histogram {
         let fits = form.counts.len() == self.counts.len();
         fits.then_some(Self { counts: form.counts, under: form.under, over: form.over, nan: form.nan, ..self })
     }
+}
+
+fn bounded_bins<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<u64>, D::Error> {
+    bounded::<_, _, { BINS_MAX as usize }>(d)
 }

@@ -3,7 +3,7 @@
 use super::groups::GroupReducers;
 use super::partial::ReductionForm;
 use super::{ReduceError, ReducerSet, parse};
-use quipu_spec::block::{Block, Column, RowError, Values};
+use quipu_spec::block::{Block, RowError, Values};
 use quipu_spec::job::{ColumnType, Reduction};
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
@@ -190,7 +190,7 @@ impl JobReducers {
     /// Takes over another partial of the same job, of other blocks. The order of merging changes nothing.
     ///
     /// # Errors
-    /// Partials of other reductions or inputs, and (where the law can tell) of the same blocks.
+    /// Partials of other reductions or inputs, and (where the aggregator can tell) of the same blocks.
     pub fn merge(&mut self, other: Self) -> Result<(), ReduceError> {
         self.append(other)?;
         self.groups().filter(|groups| groups.is_compaction_due()).map_or(Ok(()), GroupReducers::compact)
@@ -268,7 +268,7 @@ impl JobReducers {
     /// Whether a partial is one of groups, which grows with its rows.
     pub fn has_groups(bytes: &[u8]) -> bool {
         match bytes {
-            [FURTHER, _, rest @ ..] => matches!(super::laws::take_slice(&mut &*rest), Some([GROUPS, ..])),
+            [FURTHER, _, rest @ ..] => matches!(super::aggregators::take_slice(&mut &*rest), Some([GROUPS, ..])),
             _ => bytes.first() == Some(&GROUPS),
         }
     }
@@ -345,13 +345,4 @@ impl JobReducers {
         };
         Ok(format!("{document}\n").into_bytes())
     }
-}
-
-/// The values that groups are made of: a column, and which of its rows are null.
-#[derive(Clone, Copy, Debug)]
-pub struct KeyColumn<'a> {
-    /// The key of each row.
-    pub column: &'a Column,
-    /// Which keys are null, if any is.
-    pub nulls: Option<&'a [bool]>,
 }

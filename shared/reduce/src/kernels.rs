@@ -45,7 +45,7 @@ fn each<M: Mask, T: Copy + Default>(values: &[T], mask: M, neutral: T, mut f: im
     each_row(values, mask, |l, x, valid| f(l, if valid { x } else { neutral }));
 }
 
-/// Folds what counts with a law that no order changes: the compiler chooses the lanes.
+/// Folds what counts with an aggregator that no order changes: the compiler chooses the lanes.
 #[inline(always)]
 fn fold<M: Mask, T: Copy, A>(values: &[T], mask: M, neutral: T, start: A, f: impl Fn(A, T) -> A) -> A {
     match mask.flags() {

@@ -1,9 +1,9 @@
-//! Reductions whose bits do not depend on sharding.
+//! Aggregates and groups whose results are bit-identical for any sharding. Evaluating formulas does not belong here.
 //!
 //! A [`ReducerSet`] takes blocks ([`ReducerSet::push`]), merges with other sets of the same job in any order
-//! ([`ReducerSet::merge`]) and gives one JSON document ([`ReducerSet::finish`]). The laws, one a file: [`sum`](self)
+//! ([`ReducerSet::merge`]) and gives one JSON document ([`ReducerSet::finish`]). The aggregators, one a file: [`sum`](self)
 //! exact over block sums that are made in fixed lanes; variance over the aligned tree of block numbers; extremes by a
-//! total order of (value, row); histograms by counting. The other reductions have the laws of groups, with one group.
+//! total order of (value, row); histograms by counting. The other reductions have the aggregators of groups, with one group.
 //!
 //! A row without a value (null, filtered, failed) counts nowhere. Of no values, `count` and `sum` are 0, `any` is
 //! false, `all` is true, `histogram` has zeros, and everything else is null; `variance` and `stddev` need two values.
@@ -15,6 +15,8 @@
 #![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
+mod aggregators;
+mod bounded;
 mod decimals;
 mod error;
 mod exact;
@@ -23,8 +25,9 @@ mod groups;
 mod histogram;
 mod job;
 mod kernels;
+mod key_column;
 mod lanes;
-mod laws;
+mod limits;
 mod moments;
 mod parse;
 mod partial;
@@ -36,23 +39,22 @@ mod wide;
 #[cfg(test)]
 mod tests;
 
+pub use aggregators::VALUES_KEPT_MAX;
 pub use error::ReduceError;
 pub use groups::{CompactedRuns, GroupPlan, GroupReducers, RowsSink, RunFile, RunStorage, result_type};
-pub use job::KeyColumn;
 pub use job::{ColumnReducers, FurtherPass, JobReducers, NamedResult};
-pub use laws::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};
+pub use key_column::KeyColumn;
+pub use limits::{BINS_MAX, DISTINCT_EXACT_MAX, PARTIAL_BYTES_MAX, REDUCTIONS_MAX};
 pub use parse::{
-    BINS_MAX, RANKED_ROWS_MAX, REDUCTIONS_MAX, aggregate_name, parse_aggregates, parse_reductions, plain_reductions,
-    reduction_name, split_list,
+    RANKED_ROWS_MAX, aggregate_name, parse_aggregates, parse_reductions, plain_reductions, reduction_name, split_list,
 };
 pub use parse::{check_aggregates, ranked_rows};
-pub use partial::PARTIAL_BYTES_MAX;
 
+use aggregators::{Accumulators, AggregateResult, PassNeed};
 use decimals::DecimalSums;
 use extremes::{End, Extreme, InputCell, Number};
 use histogram::Histogram;
 use lanes::{Dense, Mask, Sparse};
-use laws::{Accumulators, LawResult, PassNeed};
 use moments::{MomentTree, Moments};
 use quipu_kernel::calendar::{date_text, timestamp_text};
 use quipu_kernel::decimal::to_float;
@@ -80,7 +82,7 @@ pub struct ReducerSet {
     lowest: Option<Extreme>,
     highest: Option<Extreme>,
     histogram: Option<Histogram>,
-    /// The reductions that have no law above, as one group.
+    /// The reductions that have no aggregator above, as one group.
     others: Accumulators,
     wants_inputs: bool,
     wants_numbers: bool,
@@ -121,7 +123,8 @@ impl ReducerSet {
             _ => None,
         });
         let spread = has(&[Reduction::Variance, Reduction::Stddev]);
-        let others: Vec<_> = reductions.iter().filter(|r| !has_block_law(r)).map(|reduction| (0, reduction)).collect();
+        let others: Vec<_> =
+            reductions.iter().filter(|r| !has_block_aggregator(r)).map(|reduction| (0, reduction)).collect();
         let mut others = Accumulators::new(&others, &[], input_names, exact);
         others.resize(1);
         let all_take = |ty| reductions.iter().all(|reduction| !wants_numbers(reduction) || takes(reduction, ty));
@@ -442,7 +445,7 @@ impl ReducerSet {
         }
     }
 
-    /// For the laws that take every number as a float. A block without values is pushed too: it completes the tree.
+    /// For the aggregators that take every number as a float. A block without values is pushed too: it completes the tree.
     fn push_as_floats<M: Mask>(&mut self, number: u64, floats: &[f64], mask: M, valid: u64) {
         if let Some(tree) = &mut self.moments {
             // `push` has made sure that the block is new.
@@ -459,7 +462,7 @@ impl ReducerSet {
     /// Takes over another partial of the same job, of other blocks. The order of merging changes nothing.
     ///
     /// # Errors
-    /// Partials of other reductions or inputs, and (where the law can tell) of the same blocks; `self` is then as it was.
+    /// Partials of other reductions or inputs, and (where the aggregator can tell) of the same blocks; `self` is then as it was.
     pub fn merge(&mut self, other: Self) -> Result<(), ReduceError> {
         if self.reductions != other.reductions || self.inputs != other.inputs || self.exact != other.exact {
             return Err(ReduceError::Mismatch);
@@ -548,8 +551,8 @@ impl ReducerSet {
             Reduction::All => (self.truth.falsehoods == 0).into(),
             Reduction::Histogram { .. } => self.histogram.as_ref().map_or(Value::Null, Histogram::to_json),
             _ => match self.others.result(0, self.others.place(reduction).ok_or(ReduceError::Mismatch)?)? {
-                LawResult::Scalar(value) => cell_json(&value.into()),
-                LawResult::Json(value) => value,
+                AggregateResult::Scalar(value) => cell_json(&value.into()),
+                AggregateResult::Json(value) => value,
             },
         })
     }
@@ -570,8 +573,8 @@ fn row_json(value: Value, row: u64, names: &[String], cells: &[InputCell]) -> Va
     serde_json::json!({ "value": value, "row": row, "inputs": inputs })
 }
 
-/// Whether a reducer set has a law for it that takes whole blocks.
-fn has_block_law(reduction: &Reduction) -> bool {
+/// Whether a reducer set has an aggregator for it that takes whole blocks.
+fn has_block_aggregator(reduction: &Reduction) -> bool {
     use Reduction::{All, Any, Argmax, Argmin, Count, Histogram, Max, Mean, Min, Stddev, Sum, Variance};
     matches!(
         reduction,

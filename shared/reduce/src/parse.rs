@@ -2,13 +2,9 @@
 
 use super::error::ReduceError;
 use super::histogram;
+use super::limits::{BINS_MAX, REDUCTIONS_MAX};
 use quipu_kernel::syntax::split_at_commas;
 use quipu_spec::job::{Aggregate, QuantileMethod, Reduction};
-
-/// Reductions of one job. Each costs a pass over every block; nobody has use for more.
-pub const REDUCTIONS_MAX: usize = 64;
-/// Bins of a histogram: its partial then stays below a megabyte, and its JSON below four.
-pub const BINS_MAX: u32 = 100_000;
 
 /// Rows of `top` and `bottom`.
 pub const RANKED_ROWS_MAX: u32 = 1_000;

@@ -1,29 +1,23 @@
 //! Partials as bytes: one byte of version, then postcard.
 
+use super::aggregators::state_of_sketch;
+use super::bounded::bounded;
 use super::decimals::{DecimalSums, DecimalsForm};
 use super::error::ReduceError;
-use super::extremes::{End, Extreme, ExtremeForm, InputCell};
+use super::extremes::{End, Extreme, ExtremeForm};
 use super::histogram::HistogramForm;
-use super::laws::state_of_sketch;
+use super::limits::{INPUTS_MAX, PARTIAL_BYTES_MAX, REDUCTIONS_MAX};
 use super::moments::{MomentTree, NodeForm};
-use super::parse::{BINS_MAX, REDUCTIONS_MAX};
-use super::sketch::{BUCKETS, Sketch, SketchForm};
+use super::sketch::{Sketch, SketchForm};
 use super::sum::{Squares, Sums, SumsForm};
 use super::{ReducerSet, Truth};
-use quipu_spec::decimal::{DIGITS_MAX, Decimal};
+use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{QuantileMethod, Reduction};
-use serde::de::{Error, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
-use std::fmt;
-use std::marker::PhantomData;
+use serde::{Deserialize, Serialize};
 
-/// Version of the form below; a change of any law or form raises it.
+/// Version of the form below; a change of any aggregator or form raises it.
 const PARTIAL_VERSION: u8 = 2;
-/// The largest partial that is read. A sketch with every bucket of both signs is 25 MB, a full histogram 1 MB.
-pub const PARTIAL_BYTES_MAX: usize = 32 << 20;
 
-/// Names of inputs, far above the columns of any table that is worth a formula.
-const INPUTS_MAX: usize = 1 << 16;
 /// Nodes of the tree of blocks: a shard has a hundred at most, and shards merge as they come.
 const NODES_MAX: usize = 1 << 18;
 
@@ -84,54 +78,13 @@ struct PartialForm {
     others: OthersForm,
 }
 
-/// The states of the reductions that have the laws of groups.
+/// The states of the reductions that have the aggregators of groups.
 #[derive(Serialize, Deserialize)]
 enum OthersForm {
     None,
     /// Only read: stores have quantiles in this form from before they kept values.
     Sketch(SketchForm),
     States(bytes::Bytes),
-}
-
-/// Reads a list of at most `MAX` elements: elements of a byte each may take forty in memory.
-fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(d: D) -> Result<Vec<T>, D::Error> {
-    struct Bounded<T, const MAX: usize>(PhantomData<T>);
-
-    impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for Bounded<T, MAX> {
-        type Value = Vec<T>;
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(f, "at most {MAX} elements")
-        }
-        fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Vec<T>, A::Error> {
-            let mut list = Vec::new();
-            while let Some(element) = seq.next_element()? {
-                if list.len() == MAX {
-                    return Err(A::Error::invalid_length(MAX, &self));
-                }
-                list.push(element);
-            }
-            Ok(list)
-        }
-    }
-
-    d.deserialize_seq(Bounded::<T, MAX>(PhantomData))
-}
-
-pub(super) fn bins<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<u64>, D::Error> {
-    bounded::<_, _, { BINS_MAX as usize }>(d)
-}
-
-pub(super) fn buckets<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<(u64, u64)>, D::Error> {
-    bounded::<_, _, { BUCKETS as usize }>(d)
-}
-
-/// Sums of decimals, by their places.
-pub(super) fn places<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<(u8, i128, i128)>, D::Error> {
-    bounded::<_, _, { DIGITS_MAX as usize + 1 }>(d)
-}
-
-pub(super) fn cells<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<InputCell>, D::Error> {
-    bounded::<_, _, INPUTS_MAX>(d)
 }
 
 impl ReducerSet {

@@ -4,9 +4,10 @@
 //! the same on every machine, with no logarithm in sight. A bucket `[a, b)` answers with `2ab / (a + b)`, which is off
 //! by at most `(b - a) / (b + a)`, and that is below 2^-10 (0.098 %). Buckets hold counts, so merging is exact.
 
+use super::bounded::bounded;
 use super::kernels;
 use super::lanes::Mask;
-use super::partial;
+use serde::Deserializer;
 use serde::{Deserialize, Serialize};
 
 /// The nine leading bits of the mantissa choose the bucket.
@@ -113,9 +114,9 @@ pub(super) struct Sketch {
 /// [`Sketch`] in a partial: buckets as steps from the one before, each with its count.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SketchForm {
-    #[serde(deserialize_with = "partial::buckets")]
+    #[serde(deserialize_with = "bounded_buckets")]
     negative: Vec<(u64, u64)>,
-    #[serde(deserialize_with = "partial::buckets")]
+    #[serde(deserialize_with = "bounded_buckets")]
     positive: Vec<(u64, u64)>,
     zero: u64,
     minus_infinity: u64,
@@ -280,6 +281,10 @@ impl Sketch {
             range,
         })
     }
+}
+
+fn bounded_buckets<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<(u64, u64)>, D::Error> {
+    bounded::<_, _, { BUCKETS as usize }>(d)
 }
 
 #[cfg(test)]

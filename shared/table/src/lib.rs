@@ -1,12 +1,14 @@
-//! Rows that are read: CSV, JSON-lines, and [`columnar`] files.
+//! Reads and writes tables: CSV, JSON lines, [`columnar`] files and [`dataset`]s of many files. [`render`] has the writers.
 //!
-//! The submitting side calls [`infer()`] on the file's head, which fixes the [`TableSchema`] of the job. Whoever holds
-//! the whole file runs a [`RecordIndexer`] over it, which tells where blocks of rows begin; shards are byte ranges
-//! between such places. The worker reads a shard's bytes with a [`TableReader`].
+//! The client calls [`infer()`] on the head of a file, which fixes the [`TableSchema`] of the job. The node that has the
+//! whole file runs a [`RecordIndexer`] over it to find the offset of each block of rows; a shard is the byte range between
+//! two offsets. The worker reads those bytes with a [`TableReader`].
 //!
-//! What a record is, is what the `csv` crate says (quotes open a field only at its start, `\n`, `\r` and `\r\n` end a
-//! record, blank lines are none), and for JSON-lines a line with anything but blanks. What a number is, stands in
-//! [`cell`].
+//! CSV records are split as by the `csv` crate: a quote opens a field only at its start, `\n`, `\r` and `\r\n` end a
+//! record, and blank lines are skipped. In JSON lines every line that is not blank is a record. [`cell`] defines the syntax
+//! of values.
+//!
+//! Formulas, finding files and object stores do not belong here.
 
 #![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]

@@ -2,10 +2,11 @@
 
 use super::keys::{is_null, shown, value, write_key};
 use super::{JoinColumns, check_size};
-use crate::program::{CompileError, RunControl, RunError, StepError};
+use crate::error::{CompileError, RunError, StepError};
 use bytes::Bytes;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::compare::order;
+use quipu_kernel::control::RunControl;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowState, Values};

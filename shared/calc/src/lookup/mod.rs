@@ -7,9 +7,10 @@ mod tests;
 
 pub(crate) use index::LookupIndex;
 
-use crate::program::{CompileError, RunControl, RunError, StepError};
+use crate::error::{CompileError, RunError, StepError};
 use bytes::Bytes;
 use quipu_kernel::budget::ByteBudget;
+use quipu_kernel::control::RunControl;
 use quipu_kernel::memory::{KeptMemory, RunMemory};
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, TableSchema};

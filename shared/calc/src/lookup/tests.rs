@@ -1,8 +1,9 @@
 //! The memory of an index is that of the runs.
 
 use super::{LoadedLookup, describe_table};
-use crate::program::{RunControl, RunError, StepError};
+use crate::error::{RunError, StepError};
 use quipu_kernel::budget::ByteBudget;
+use quipu_kernel::control::RunControl;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey};
 use quipu_table::infer_bytes;

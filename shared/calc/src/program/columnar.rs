@@ -1,8 +1,9 @@
 //! Rows of a table in columns: a shard decodes the blocks that it needs from the file itself.
 
 use super::output::ShardText;
-use super::run::{Rows, RunError, StepError};
+use super::run::Rows;
 use super::{JobProgram, ProgramInput};
+use crate::error::{RunError, StepError};
 use arrow_array::{Array, RecordBatch};
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;

@@ -2,6 +2,7 @@
 
 use super::columnar::OpenFile;
 use super::formulas::{FormulaSet, Reduced};
+use crate::error::CompileError;
 use quipu_engine::source::{RowSource, SampleSource, SweepSource, SweptSample};
 use quipu_engine::{FormulaFacts, Plan};
 use quipu_formula::FormulaType;
@@ -34,37 +35,6 @@ const CELL_BYTES_GUESS: u64 = 16;
 const NOTES_MAX: usize = 10;
 /// Formulas of an `eval` that are looked at for notes; one that surprises is enough.
 const FORMULAS_NOTED_MAX: usize = 100;
-
-/// Why a spec is no job.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum CompileError {
-    /// A formula of it is refused.
-    #[error("{error}")]
-    Formula {
-        /// The formula.
-        text: String,
-        /// The formula's error.
-        error: FormulaError,
-    },
-    /// Anything else of it.
-    #[error("{message}")]
-    Spec {
-        /// For programs.
-        code: Code,
-        /// For people.
-        message: String,
-    },
-}
-
-impl CompileError {
-    /// For programs.
-    pub fn code(&self) -> Code {
-        match self {
-            Self::Formula { error, .. } => error.code,
-            Self::Spec { code, .. } => *code,
-        }
-    }
-}
 
 /// Refuses fields that a job of another kind has.
 fn check_fields(spec: &JobSpec) -> Result<(), CompileError> {

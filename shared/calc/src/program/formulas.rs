@@ -1,13 +1,13 @@
 //! The formulas of a job over blocks of rows.
 //!
 //! Formulas that are numbers alone are joined to one typed program, which reads each column once and computes shared parts
-//! once. It has no word for a row that fails: a block in which one does is computed formula by formula, each reading the
-//! values of those before it, with the errors that evalexpr gives. Both ways give the same bits.
+//! once. It cannot report a row that fails: a block in which one does is computed formula by formula, each reading the
+//! values of those before it, with the errors that evalexpr gives. Both ways give bit-identical results.
 
 use super::RunControl;
-use super::run::StepError;
 use super::sheet::{Sheet, SheetFormula, ValueSource, formulas_of};
 use super::supplied::{Supplied, SupplyRun};
+use crate::error::StepError;
 use quipu_engine::{Engine, FormulaFacts, Plan, no_column};
 use quipu_formula::typed::{Join, JoinSource};
 use quipu_formula::{Formula, Symbols};

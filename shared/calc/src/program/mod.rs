@@ -9,11 +9,10 @@ mod run;
 mod sheet;
 mod supplied;
 
-pub use compile::{CompileError, FormulaProgram, FormulaSurroundings, JobProgram, RefusedFormula};
+pub use crate::error::{CompileError, RunError};
+pub use compile::{FormulaProgram, FormulaSurroundings, JobProgram, RefusedFormula};
 pub use fingerprint::Fingerprints;
 pub use quipu_kernel::control::RunControl;
-pub use run::RunError;
-pub(crate) use run::StepError;
 
 use bytes::Bytes;
 use quipu_kernel::budget::Charge;

@@ -27,7 +27,7 @@ impl ShardText {
     pub(super) fn new(memory: &Arc<RunMemory>, guess: u64) -> Result<Self, OverBudget> {
         let room = guess.min(ROOM_BYTES_MAX);
         let charge = memory.charge(room)?;
-        Ok(Self { text: RowText::with_room(room as usize), charge, memory: Arc::clone(memory) })
+        Ok(Self { text: RowText::with_limit(room as usize), charge, memory: Arc::clone(memory) })
     }
 
     /// Writes rows: calls `render` with more room each time, until it returns true.

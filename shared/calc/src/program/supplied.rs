@@ -1,12 +1,12 @@
 //! Values that have a name in a sheet and that no formula computes: columns of lookups, and draws for the rows of a table.
 //!
-//! Each stands in the sheet as the formula `true`, which settles which rows are left out or can't be read. Its values are
+//! Each appears in the sheet as the formula `true`, which settles which rows are left out or can't be read. Its values are
 //! then put in the place of that formula's. So they are ordered and pruned like all others, and a key may be any formula.
 
 use super::compile::refuse;
-use super::run::{RunError, StepError};
 use super::sheet::own_name;
 use super::{CompileError, JobProgram, RunControl};
+use crate::error::{RunError, StepError};
 use crate::lookup::{JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, check_keys, check_size, of_lookup};
 use quipu_engine::source::{ROWS_MAX, RowSource, SampleSource};
 use quipu_kernel::budget::Charge;

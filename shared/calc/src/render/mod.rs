@@ -1,4 +1,7 @@
 //! Values as text: the renderers of `quipu-table`, and the results of `eval`.
+//!
+//! Results of `eval` travel as JSON lines ([`write_eval_line`]). Every other format is made from such a line, so that it
+//! is the same wherever the formula ran.
 
 mod eval;
 

@@ -1,4 +1,4 @@
-//! From TOML to a workbook. Reading goes on after an error, so that all of them are told at once.
+//! Parses a workbook from TOML. Parsing continues after an error, so that all errors are reported together.
 
 use super::schema::DIALECT;
 use super::{BookGroup, BookLookup, BookSpan, BookTable, BookTest, BookText, REDUCE, ROWS, Workbook};

@@ -138,7 +138,7 @@ fn find_isa() -> Result<OwnedTargetIsa, String> {
         // Large frames touch their pages in line, without a call.
         ("probestack_strategy", "inline"),
         ("unwind_info", "false"),
-        ("enable_verifier", if cfg!(any(test, debug_assertions)) { "true" } else { "false" }),
+        ("enable_verifier", if cfg!(test) { "true" } else { "false" }),
     ] {
         flags.set(name, value).map_err(|error| error.to_string())?;
     }

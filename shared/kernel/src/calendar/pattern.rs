@@ -1,4 +1,4 @@
-//! Dates and timestamps in forms of one's own, as `strftime` and `strptime` know them.
+//! Dates and timestamps in user-defined formats, as in `strftime` and `strptime`.
 
 use super::text::microseconds_of;
 use super::{Precision, Zone};

@@ -3,7 +3,7 @@
 //! e^x = 2^k e^r with k the integer nearest x / ln 2 and |r| <= ln 2 / 2, where a polynomial serves. r is kept as two
 //! floats, so that little more than the last rounding is lost.
 
-use super::parts::{Pair, halves, nearest, polynomial, scale, select, settle};
+use super::parts::{Pair, canonicalize_nan, halves, nearest, polynomial, scale, select};
 use std::f64::consts::{LN_2, LOG2_E};
 
 /// ln 2 as the sum of two floats; the first has 42 bits, so that its product with an exponent is exact.
@@ -57,7 +57,7 @@ pub(super) fn exp_of_pair(x: Pair) -> f64 {
     let inside = x.hi < EXP_MAX && x.hi > EXP_MIN;
     let hi = select(x.hi > EXP_MAX, EXP_MAX, select(x.hi < EXP_MIN, EXP_MIN, x.hi));
     let (r, k) = reduce(Pair { hi, lo: select(inside, x.lo, 0.0) });
-    settle(scale(near_one(r).rounded(), k))
+    canonicalize_nan(scale(near_one(r).rounded(), k))
 }
 
 /// e^x as two floats that are still to be multiplied by 2^k, which stands in the lowest bits; |x| is below 800.
@@ -79,5 +79,5 @@ pub(super) fn exp2(x: f64) -> f64 {
     let (upper, lower) = halves(rest);
     let r = rest * LN_2;
     let error = ((upper * UPPER - r) + upper * LOWER + lower * UPPER) + lower * LOWER;
-    settle(scale(near_one(Pair { hi: r, lo: error + rest * LN_2_REST }).rounded(), bits))
+    canonicalize_nan(scale(near_one(Pair { hi: r, lo: error + rest * LN_2_REST }).rounded(), bits))
 }

@@ -3,7 +3,7 @@
 use super::exp::{EXP, exp_unscaled};
 use super::inverse::root;
 use super::log::ln_plus;
-use super::parts::{Pair, flip_sign, polynomial, power_of_two, scale, select, settle, sign_bit};
+use super::parts::{Pair, canonicalize_nan, flip_sign, polynomial, power_of_two, scale, select, sign_bit};
 
 /// Beyond this the hyperbolic sine and cosine are infinite.
 const SINH_MAX: f64 = 711.0;
@@ -103,7 +103,7 @@ pub(super) fn expm1(x: f64) -> f64 {
     let sum = Pair::sum(up.hi, -power_of_two(k_down.wrapping_neg()));
     let far = scale(sum.hi + (sum.lo + up.lo), k);
     let near = x + x * x * polynomial(x, &EXP);
-    settle(select(x == 0.0, x, select(x.abs() < EXPM1_NEAR, near, far)))
+    canonicalize_nan(select(x == 0.0, x, select(x.abs() < EXPM1_NEAR, near, far)))
 }
 
 #[inline(always)]
@@ -115,7 +115,7 @@ pub(super) fn sinh(x: f64) -> f64 {
     let far = scale(sum.hi + (sum.lo + up.lo), k.wrapping_sub(1));
     let z = size * size;
     let near = size + size * z * polynomial(z, &SINH);
-    settle(flip_sign(select(size < SINH_NEAR, near, far), sign_bit(x)))
+    canonicalize_nan(flip_sign(select(size < SINH_NEAR, near, far), sign_bit(x)))
 }
 
 #[inline(always)]
@@ -124,7 +124,7 @@ pub(super) fn cosh(x: f64) -> f64 {
     let size = select(size > SINH_MAX, SINH_MAX, size);
     let (up, down, k) = exp_both(size);
     let sum = Pair::sum_ordered(up.hi, down);
-    settle(scale(sum.hi + (sum.lo + up.lo), k.wrapping_sub(1)))
+    canonicalize_nan(scale(sum.hi + (sum.lo + up.lo), k.wrapping_sub(1)))
 }
 
 #[inline(always)]
@@ -141,7 +141,7 @@ pub(super) fn tanh(x: f64) -> f64 {
     let far = sum.hi + (sum.lo + part * inverse * below.lo);
     let z = size * size;
     let near = size + size * z * polynomial(z, &TANH);
-    settle(flip_sign(select(size < TANH_NEAR, near, far), sign_bit(x)))
+    canonicalize_nan(flip_sign(select(size < TANH_NEAR, near, far), sign_bit(x)))
 }
 
 /// ln(x + sqrt(x^2 + one)), for x > 0 and one = 1 or -1.
@@ -162,7 +162,7 @@ pub(super) fn asinh(x: f64) -> f64 {
     let size = x.abs();
     let z = size * size;
     let near = size + size * z * polynomial(z, &ASINH);
-    settle(flip_sign(select(size < ASINH_NEAR, near, log_of_root(size, 1.0)), sign_bit(x)))
+    canonicalize_nan(flip_sign(select(size < ASINH_NEAR, near, log_of_root(size, 1.0)), sign_bit(x)))
 }
 
 #[inline(always)]
@@ -171,7 +171,7 @@ pub(super) fn acosh(x: f64) -> f64 {
     let z = 0.5 * (x - 1.0);
     let s = root(Pair { hi: z, lo: 0.0 });
     let near = 2.0 * (s.hi + (s.lo + s.hi * z * polynomial(z, &ASINH)));
-    settle(select(x < ACOSH_NEAR, near, log_of_root(x, -1.0)))
+    canonicalize_nan(select(x < ACOSH_NEAR, near, log_of_root(x, -1.0)))
 }
 
 #[inline(always)]
@@ -182,5 +182,5 @@ pub(super) fn atanh(x: f64) -> f64 {
     let ratio = Pair::sum_ordered(1.0, size).quotient(Pair { hi: 1.0 - size, lo: 0.0 });
     let far = 0.5 * ln_plus(ratio.hi, 0.0, ratio.lo / ratio.hi);
     let far = select(size < 1.0, far, select(size == 1.0, f64::INFINITY, f64::NAN));
-    settle(flip_sign(select(size < ATANH_NEAR, near, far), sign_bit(x)))
+    canonicalize_nan(flip_sign(select(size < ATANH_NEAR, near, far), sign_bit(x)))
 }

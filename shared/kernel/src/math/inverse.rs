@@ -1,6 +1,6 @@
 //! Arc functions.
 
-use super::parts::{Pair, flip_sign, polynomial, select, settle, sign_bit};
+use super::parts::{Pair, canonicalize_nan, flip_sign, polynomial, select, sign_bit};
 use std::f64::consts::{FRAC_PI_2, FRAC_PI_4, PI};
 
 /// Pi/2 minus the float [`FRAC_PI_2`]; the other fractions of pi have the same error in proportion.
@@ -78,7 +78,7 @@ pub(super) fn asin(x: f64) -> f64 {
     let (outer, s, rest) = arc(x);
     let sum = Pair::sum_ordered(FRAC_PI_2, -2.0 * s);
     let from_top = sum.hi + (sum.lo + (FRAC_PI_2_REST - 2.0 * rest));
-    settle(flip_sign(select(outer, from_top, s + rest), sign_bit(x)))
+    canonicalize_nan(flip_sign(select(outer, from_top, s + rest), sign_bit(x)))
 }
 
 #[inline(always)]
@@ -90,7 +90,7 @@ pub(super) fn acos(x: f64) -> f64 {
     let turns = select(outer, turns, 1.0);
     let flip = if outer { negative } else { negative ^ 1 };
     let sum = Pair::sum_ordered(turns * FRAC_PI_2, flip_sign(double * s, flip));
-    settle(sum.hi + (sum.lo + (turns * FRAC_PI_2_REST + flip_sign(double * rest, flip))))
+    canonicalize_nan(sum.hi + (sum.lo + (turns * FRAC_PI_2_REST + flip_sign(double * rest, flip))))
 }
 
 /// The angle in [0, pi/2] whose tangent is a / b, for a and b >= 0 with normal inverses.
@@ -114,7 +114,7 @@ fn angle(a: f64, b: f64) -> Pair {
 pub(super) fn atan(x: f64) -> f64 {
     let size = x.abs();
     let size = select(size > TAN_MAX, TAN_MAX, size);
-    settle(flip_sign(angle(size, 1.0).rounded(), sign_bit(x)))
+    canonicalize_nan(flip_sign(angle(size, 1.0).rounded(), sign_bit(x)))
 }
 
 #[inline(always)]
@@ -133,5 +133,5 @@ pub(super) fn atan2(y: f64, x: f64) -> f64 {
     let back = Pair::sum_ordered(PI, -hi);
     let beyond = back.hi + (back.lo + (2.0 * FRAC_PI_2_REST - lo));
     let angle = flip_sign(select(sign_bit(x) == 1, beyond, hi + lo), sign_bit(y));
-    settle(select(x.is_nan() || y.is_nan(), f64::NAN, angle))
+    canonicalize_nan(select(x.is_nan() || y.is_nan(), f64::NAN, angle))
 }

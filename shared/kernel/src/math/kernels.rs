@@ -32,7 +32,7 @@ macro_rules! reduced1 {
             }
 
             fn slow(x: f64) -> f64 {
-                super::parts::settle($far(x))
+                super::parts::canonicalize_nan($far(x))
             }
         }
     )+};

@@ -4,7 +4,7 @@
 //! f - f^2/2 + s (f^2/2 + R(s^2)), where only the last, small part is rounded before the end (Sun's fdlibm).
 
 use super::exp::{LN_2_LOWER, LN_2_UPPER};
-use super::parts::{Pair, halves, polynomial, select, settle};
+use super::parts::{Pair, canonicalize_nan, halves, polynomial, select};
 
 /// The bits of the square root of 1/2.
 const SQRT_HALF: u64 = 0x3fe6_a09e_667f_3bcd;
@@ -96,7 +96,7 @@ pub(super) fn log1p(x: f64) -> f64 {
     let sum = Pair::sum(1.0, x);
     let log = ln_plus(sum.hi, -0.0, sum.lo / sum.hi);
     // Also keeps the sign of 0.
-    settle(select(x.abs() < SAME_AS_LOG1P, x, log))
+    canonicalize_nan(select(x.abs() < SAME_AS_LOG1P, x, log))
 }
 
 /// ln(2^k x) + small.

@@ -1,12 +1,12 @@
-//! The one definition of each math function, named by [`quipu_calc::NUMERICS_VERSION`].
+//! The one definition of each math function, named by [`NUMERICS_VERSION`].
 //!
 //! Every path of the product computes a function of a value here: the interpreter of rows through its table of
 //! functions, the engine a block at a time. A block's value at an index is what the function of one value gives, bit
 //! for bit, whatever the vector width of the machine.
 //!
 //! Functions that IEEE 754 defines exactly are the standard library's. The rest are kernels of our own, without
-//! branches, tables or fused operations, so that the compiler makes vector code of a loop over them, with the same bits
-//! for every width. No crate gives that: `sleef` needs nightly; `wide` and `pxfm` fuse where the target can, and their
+//! branches, tables or fused operations, so that the compiler makes vector code of a loop over them, with bit-identical
+//! results for every width. No crate gives that: `sleef` needs nightly; `wide` and `pxfm` fuse where the target can, and their
 //! bits differ with it; `pxfm`, `core-math` (C) and `libm` compute one value at a time. libm's sine, cosine and tangent
 //! serve arguments beyond 26 million, and its error and gamma functions all arguments.
 

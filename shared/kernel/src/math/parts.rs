@@ -15,9 +15,9 @@ pub(super) fn select(condition: bool, a: f64, b: f64) -> f64 {
     if condition { a } else { b }
 }
 
-/// The one NaN for every NaN.
+/// Maps every NaN to one bit pattern.
 #[inline(always)]
-pub(super) fn settle(x: f64) -> f64 {
+pub(super) fn canonicalize_nan(x: f64) -> f64 {
     select(x.is_nan(), f64::NAN, x)
 }
 

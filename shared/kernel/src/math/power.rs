@@ -2,7 +2,7 @@
 
 use super::exp::exp_of_pair;
 use super::log::{ln, ln_pair};
-use super::parts::{Pair, flip_sign, select, settle, sign_bit};
+use super::parts::{Pair, canonicalize_nan, flip_sign, select, sign_bit};
 
 /// 2^52 and 2^53: floats from there on are integers, and even integers.
 const INTEGERS: f64 = 4_503_599_627_370_496.0;
@@ -30,18 +30,18 @@ pub(super) fn pow_plain(x: f64, y: f64) -> f64 {
 
 #[inline(always)]
 pub(super) fn square(x: f64) -> f64 {
-    settle(x * x)
+    canonicalize_nan(x * x)
 }
 
 /// As a power: that of -0 is +0, and that of minus infinity is infinite.
 #[inline(always)]
 pub(super) fn root(x: f64) -> f64 {
-    settle(select(x == f64::NEG_INFINITY, f64::INFINITY, (x + 0.0).sqrt()))
+    canonicalize_nan(select(x == f64::NEG_INFINITY, f64::INFINITY, (x + 0.0).sqrt()))
 }
 
 #[inline(always)]
 pub(super) fn inverse(x: f64) -> f64 {
-    settle(1.0 / x)
+    canonicalize_nan(1.0 / x)
 }
 
 /// x^y for every other y: e^(y ln |x|), with the logarithm to 65 bits and the product to as many.
@@ -65,7 +65,7 @@ pub(super) fn pow(x: f64, y: f64) -> f64 {
     let power = select(base == f64::INFINITY, at_infinity, power);
     let undefined = (x < 0.0 && x > f64::NEG_INFINITY && !is_integer) || x.is_nan() || y.is_nan();
     let power = select(undefined, f64::NAN, flip_sign(power, odd & sign_bit(x)));
-    settle(select(x == 1.0 || y == 0.0, 1.0, power))
+    canonicalize_nan(select(x == 1.0 || y == 0.0, 1.0, power))
 }
 
 /// ln x / ln base, rounded once.
@@ -76,5 +76,5 @@ pub(super) fn log(x: f64, base: f64) -> f64 {
     // Zeros, infinities, negative numbers and bases of 1 follow the plain quotient.
     let plain = ln(x) / ln(base);
     let near = x > 0.0 && x < f64::INFINITY && base > 0.0 && base < f64::INFINITY && base != 1.0;
-    settle(select(near, quotient, plain))
+    canonicalize_nan(select(near, quotient, plain))
 }

@@ -1,7 +1,7 @@
 //! The cube root, and the square root of a sum of squares.
 
 use super::inverse::{GROW, LARGE, SHRINK, SMALL, root};
-use super::parts::{Pair, flip_sign, nearest, polynomial, power_of_two, select, settle, sign_bit};
+use super::parts::{Pair, canonicalize_nan, flip_sign, nearest, polynomial, power_of_two, select, sign_bit};
 
 const FRACTION: u64 = 0x000f_ffff_ffff_ffff;
 /// The bits of 2^52: an integer below 2^52 in the lowest bits makes 2^52 plus that integer.
@@ -45,7 +45,7 @@ pub(super) fn cbrt(x: f64) -> f64 {
     let found = t + ((m - cube.hi) - cube.lo) * (y * y) * THIRD;
     let found = found * power_of_two(shift) * select(subnormal, 1.0 / LIFT_ROOT, 1.0);
     let found = select(size == 0.0 || size == f64::INFINITY, size, found);
-    settle(flip_sign(select(x.is_nan(), f64::NAN, found), sign_bit(x)))
+    canonicalize_nan(flip_sign(select(x.is_nan(), f64::NAN, found), sign_bit(x)))
 }
 
 #[inline(always)]
@@ -59,5 +59,5 @@ pub(super) fn hypot(x: f64, y: f64) -> f64 {
     let sum = Pair::sum_ordered(first.hi, second.hi).plus(first.lo + second.lo);
     let found = root(sum).rounded() * back;
     let found = select(x.is_nan() || y.is_nan(), f64::NAN, found);
-    settle(select(a == f64::INFINITY || b == f64::INFINITY, f64::INFINITY, found))
+    canonicalize_nan(select(a == f64::INFINITY || b == f64::INFINITY, f64::INFINITY, found))
 }

@@ -1,6 +1,6 @@
 //! Rounding to decimal places, and division that rounds down.
 
-use super::parts::{Pair, select, settle};
+use super::parts::{Pair, canonicalize_nan, select};
 
 /// Most decimal places before or after the point: the powers of ten up to this one are exact.
 pub const PLACES_MAX: i64 = 22;
@@ -29,7 +29,7 @@ fn to_places(x: f64, places: f64, at_half: impl Fn(f64) -> bool) -> f64 {
     let up = size > half || (size == half && at_half(whole));
     let rounded = times(whole + select(up, 1.0, 0.0), !after);
     // Larger numbers have no digits there, and infinite and NaN ones none at all.
-    settle(select(units < INTEGERS, rounded, size).copysign(x))
+    canonicalize_nan(select(units < INTEGERS, rounded, size).copysign(x))
 }
 
 #[inline(always)]
@@ -59,14 +59,14 @@ pub(super) fn near_remainder(x: f64, y: f64) -> f64 {
 /// The remainder with the sign of `x`, which is `rest`.
 #[inline(always)]
 pub(super) fn remainder(_x: f64, _y: f64, rest: f64) -> f64 {
-    settle(rest)
+    canonicalize_nan(rest)
 }
 
 /// The remainder with the sign of `y`.
 #[inline(always)]
 pub(super) fn modulo(_x: f64, y: f64, rest: f64) -> f64 {
     let rest = if rest == 0.0 { rest.copysign(y) } else { rest };
-    settle(if rest * y.signum() < 0.0 { rest + y } else { rest })
+    canonicalize_nan(if rest * y.signum() < 0.0 { rest + y } else { rest })
 }
 
 /// The greatest whole number not above x / y, found from the exact remainder.
@@ -74,13 +74,13 @@ pub(super) fn modulo(_x: f64, y: f64, rest: f64) -> f64 {
 pub(super) fn floor_div(x: f64, y: f64, rest: f64) -> f64 {
     let quotient = x / y;
     if !quotient.is_finite() {
-        return settle(quotient.floor());
+        return canonicalize_nan(quotient.floor());
     }
     if y.is_infinite() {
         return if x * y.signum() < 0.0 { -1.0 } else { quotient };
     }
     let whole = ((x - modulo(x, y, rest)) / y).round();
-    settle(if whole == 0.0 { whole.copysign(quotient) } else { whole })
+    canonicalize_nan(if whole == 0.0 { whole.copysign(quotient) } else { whole })
 }
 
 #[cfg(test)]

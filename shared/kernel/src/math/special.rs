@@ -2,7 +2,7 @@
 
 use super::exp::exp;
 use super::normal::quantile;
-use super::parts::{Pair, select, settle};
+use super::parts::{Pair, canonicalize_nan, select};
 use std::f64::consts::{FRAC_1_SQRT_2, FRAC_2_SQRT_PI};
 
 /// The inverse of the root of 2 minus the float [`FRAC_1_SQRT_2`].
@@ -11,19 +11,19 @@ const FRAC_1_SQRT_2_REST: f64 = -4.833_646_656_726_457e-17;
 const NORMAL_MAX: f64 = 40.0;
 
 pub(super) fn erf(x: f64) -> f64 {
-    settle(libm::erf(x))
+    canonicalize_nan(libm::erf(x))
 }
 
 pub(super) fn erfc(x: f64) -> f64 {
-    settle(libm::erfc(x))
+    canonicalize_nan(libm::erfc(x))
 }
 
 pub(super) fn gamma(x: f64) -> f64 {
-    settle(libm::tgamma(x))
+    canonicalize_nan(libm::tgamma(x))
 }
 
 pub(super) fn ln_gamma(x: f64) -> f64 {
-    settle(libm::lgamma(x))
+    canonicalize_nan(libm::lgamma(x))
 }
 
 /// erfc(-x / sqrt(2)) / 2. In the tail the function changes by up to 1400 times what its argument does, so the
@@ -31,12 +31,12 @@ pub(super) fn ln_gamma(x: f64) -> f64 {
 pub(super) fn norm_cdf(x: f64) -> f64 {
     let x = select(x > NORMAL_MAX, NORMAL_MAX, select(x < -NORMAL_MAX, -NORMAL_MAX, x));
     let z = Pair::product(-x, FRAC_1_SQRT_2).plus(-x * FRAC_1_SQRT_2_REST);
-    settle(0.5 * (libm::erfc(z.hi) - z.lo * FRAC_2_SQRT_PI * exp(-z.hi * z.hi)))
+    canonicalize_nan(0.5 * (libm::erfc(z.hi) - z.lo * FRAC_2_SQRT_PI * exp(-z.hi * z.hi)))
 }
 
 pub(super) fn norm_inv(p: f64) -> f64 {
     if p > 0.0 && p < 1.0 {
         return quantile(p);
     }
-    settle(select(p == 0.0, f64::NEG_INFINITY, select(p == 1.0, f64::INFINITY, f64::NAN)))
+    canonicalize_nan(select(p == 0.0, f64::NEG_INFINITY, select(p == 1.0, f64::INFINITY, f64::NAN)))
 }

@@ -3,7 +3,7 @@
 //! x = n pi/2 + r with |r| <= pi/4 and r as two floats (Cody and Waite's reduction); polynomials for sine and cosine
 //! of r. Arguments beyond [`REDUCED_MAX`] are left to libm, one at a time.
 
-use super::parts::{Pair, flip_sign, nearest, polynomial, select, settle, sign_bit};
+use super::parts::{Pair, canonicalize_nan, flip_sign, nearest, polynomial, select, sign_bit};
 use std::f64::consts::{FRAC_2_PI, PI};
 
 /// The largest magnitude that is reduced here: n stays below 2^24. Every product of n with the first three parts of
@@ -66,13 +66,13 @@ fn sin_reduced(r: Pair, turns: u64) -> f64 {
 #[inline(always)]
 pub(super) fn sin(x: f64) -> f64 {
     let (r, turns) = reduce(x.abs());
-    settle(flip_sign(sin_reduced(r, turns), sign_bit(x)))
+    canonicalize_nan(flip_sign(sin_reduced(r, turns), sign_bit(x)))
 }
 
 #[inline(always)]
 pub(super) fn cos(x: f64) -> f64 {
     let (r, turns) = reduce(x.abs());
-    settle(sin_reduced(r, turns.wrapping_add(1)))
+    canonicalize_nan(sin_reduced(r, turns.wrapping_add(1)))
 }
 
 #[inline(always)]
@@ -86,7 +86,7 @@ pub(super) fn tan(x: f64) -> f64 {
     let above = Pair { hi: select(odd, cos.hi, sin.hi), lo: select(odd, cos.lo, sin.lo) };
     let below = Pair { hi: select(odd, sin.hi, cos.hi), lo: select(odd, sin.lo, cos.lo) };
     let quotient = above.quotient(below).rounded();
-    settle(flip_sign(flip_sign(quotient, turns), sign_bit(x)))
+    canonicalize_nan(flip_sign(flip_sign(quotient, turns), sign_bit(x)))
 }
 
 /// Whether an argument is left to libm.
@@ -98,10 +98,10 @@ pub(super) fn is_far(x: f64) -> bool {
 /// Both factors are within a third of a unit of the last place.
 #[inline(always)]
 pub(super) fn degrees(x: f64) -> f64 {
-    settle(x * (180.0 / PI))
+    canonicalize_nan(x * (180.0 / PI))
 }
 
 #[inline(always)]
 pub(super) fn radians(x: f64) -> f64 {
-    settle(x * (PI / 180.0))
+    canonicalize_nan(x * (PI / 180.0))
 }

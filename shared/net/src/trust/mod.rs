@@ -1,8 +1,8 @@
 //! Trust between nodes, which is based on one secret of the cluster.
 //!
 //! From the cluster secret every node derives the same keys and the same certificate authority, byte for byte, and
-//! signs a certificate for itself with it. So an operator only distributes a secret file, and whoever has it can do
-//! everything in the cluster. With own certificates ([`Pki::Own`]) the derived authority is not trusted; the secret is
+//! signs a certificate for itself with it. So an operator only distributes a secret file, and its holder has full
+//! access to the cluster. With own certificates ([`Pki::Own`]) the derived authority is not trusted; the secret is
 //! still needed, since both ends of a link prove that they have it ([`proof`]).
 //!
 //! A worker may do without the secret: a master signs a certificate for it, which is good for its own links alone

@@ -1,6 +1,6 @@
 //! Contexts: clusters by name, for commands that use one.
 //!
-//! A context is a configuration file in the user's folder, and the name of the one in use stands beside it. `quipu up` has
+//! A context is a configuration file in the user's directory, and a file beside it names the current one. `quipu up` has
 //! one called [`LOCAL`] while it runs; a lock on the file says that it does.
 
 use super::{Config, ConfigError, Surroundings};

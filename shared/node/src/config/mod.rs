@@ -21,7 +21,6 @@ pub use validate::{SLOTS_MAX, WEIGHT_MAX};
 pub use layers::{ConfigError, ContextUse, Loaded, Overrides, Shown, Surroundings};
 
 use crate::files::SharedFolders;
-use crate::objects::ObjectStores;
 use address::{listen_address, optional_address};
 use quipu_spec::access::Namespace;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
@@ -77,24 +76,6 @@ impl Config {
     pub fn shared_folders(&self) -> SharedFolders {
         let own = self.namespaces.values().filter_map(|quota| quota.shared_paths.as_ref()).flatten();
         SharedFolders::Below(self.cluster.shared_paths.iter().chain(own).cloned().collect())
-    }
-
-    /// The stores of a master, with the prefixes of namespaces that have none of their own.
-    pub fn master_stores(&self) -> ObjectStores {
-        self.stores_with(&BTreeMap::new())
-    }
-
-    /// The stores of a worker, with the prefixes of all namespaces.
-    pub fn worker_stores(&self) -> ObjectStores {
-        self.stores_with(&self.namespaces)
-    }
-
-    fn stores_with(&self, namespaces: &BTreeMap<Namespace, NamespaceQuota>) -> ObjectStores {
-        let inputs = namespaces.values().filter_map(|quota| quota.shared_urls.as_ref()).flatten();
-        let inputs = self.cluster.shared_urls.iter().chain(inputs).cloned().collect();
-        let outputs = namespaces.values().filter_map(|quota| quota.output_urls.as_ref()).flatten();
-        let outputs = self.cluster.output_urls.iter().chain(outputs).cloned().collect();
-        ObjectStores::of_node(&self.limits, [inputs, outputs], self.cluster.shared_networks.clone())
     }
 }
 

@@ -264,6 +264,6 @@ fn require(holds: bool, key: &str, problem: impl FnOnce() -> String) -> Checked 
 }
 
 fn check_prefixes<'a>(key: &str, mut prefixes: impl Iterator<Item = &'a String>) -> Checked {
-    let wrong = prefixes.find_map(|prefix| crate::objects::ObjectUrl::parse(prefix).err());
+    let wrong = prefixes.find_map(|prefix| crate::object_url::ObjectUrl::parse(prefix).err());
     wrong.map_or(Ok(()), |error| Err((key.to_owned(), format!("{error}; write prefixes such as s3://lake/sales"))))
 }

@@ -3,12 +3,13 @@
 //! Every call blocks: those who read tables do so on threads of their own. Credentials and endpoints come from the environment
 //! of the process, and from nowhere else.
 
+mod configured;
 mod read;
-mod url;
 mod web;
 mod write;
 
-pub use url::{ObjectUrl, SharedUrls, is_url};
+pub use crate::object_error::ObjectError;
+pub use crate::object_url::{ObjectUrl, SharedUrls, is_url};
 pub use write::{ObjectVersion, StagedObject};
 
 use crate::config::{LimitsConfig, Network};
@@ -40,32 +41,6 @@ const REASON_CHARS_MAX: usize = 300;
 static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("objects").enable_all().build()
 });
-
-/// Why a store did not do what was asked.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum ObjectError {
-    #[error("the URL {0}")]
-    BadUrl(&'static str),
-    #[error("{url} is below none of the prefixes that an operator has listed ({key})")]
-    NotAllowed { url: String, key: &'static str },
-    #[error("{0}")]
-    PrivateHost(String),
-    #[error("there is no such object or bucket")]
-    NotFound,
-    #[error("the store denies access; look at the credentials in the environment, and at this machine's clock")]
-    Denied,
-    #[error(
-        "the environment has no credentials, and this machine gives none; a public bucket needs AWS_SKIP_SIGNATURE=true"
-    )]
-    NoCredentials,
-    /// A condition of the request does not hold.
-    #[error("the object was written to meanwhile")]
-    Changed,
-    #[error("the server sends whole files only")]
-    NoRanges,
-    #[error("the store does not answer as it should: {0}")]
-    Unavailable(String),
-}
 
 impl From<object_store::Error> for ObjectError {
     fn from(error: object_store::Error) -> Self {

@@ -2,11 +2,11 @@
 //!
 //! No key is the beginning of another one, so that zeros behind a key change neither its identity nor its order.
 
-use crate::KeyColumn;
-use crate::laws::{of_ordered_bits, ordered_bits};
+use crate::aggregators::{of_ordered_bits, ordered_bits};
+use crate::key_column::{KeyColumn, decimal_key, scaling};
 use quipu_kernel::decimal::i256;
 use quipu_spec::block::Column;
-use quipu_spec::decimal::{DIGITS_MAX, Decimal, POWERS_OF_TEN};
+use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use quipu_spec::job::{ColumnType, Scalar};
 
 /// Begins a float or a decimal.
@@ -118,16 +118,6 @@ pub(super) fn append_short(keys: &mut [ShortKey], column: &KeyColumn<'_>, rows: 
 fn write_text(out: &mut Vec<u8>, text: &str) {
     out.extend(text.as_bytes().iter().map(|byte| byte.wrapping_add(1)));
     out.push(0);
-}
-
-/// What brings so many places to the most that there are.
-fn scaling(places: u8) -> i256 {
-    i256::from_i128(POWERS_OF_TEN[usize::from(DIGITS_MAX - places)])
-}
-
-/// The same bytes for equal decimals, whatever their places.
-pub(crate) fn decimal_key(x: Decimal) -> [u8; 32] {
-    (i256::from_i128(x.units()).wrapping_mul(scaling(x.scale())) ^ i256::MIN).to_be_bytes()
 }
 
 /// Takes a value from the front of a key; `None` if there is none of this type.

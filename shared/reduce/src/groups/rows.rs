@@ -4,7 +4,7 @@ use super::keys::read_key;
 use super::runs::{RangeGroups, SortedRun, for_ranges};
 use super::{GroupPlan, RowsSink};
 use crate::ReduceError;
-use crate::laws::LawResult;
+use crate::aggregators::AggregateResult;
 use quipu_kernel::decimal::with_places;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowState, Values};
@@ -57,7 +57,7 @@ impl<'a> GroupRows<'a> {
         out(&renderer().header().unwrap_or_default())?;
         let render = |groups: RangeGroups<'_, '_>| {
             let (mut renderer, mut room, mut rows, mut held) = (renderer(), ROOM_BYTES, 0, 0);
-            let mut text = RowText::with_room(room);
+            let mut text = RowText::with_limit(room);
             while let Some(columns) = self.next_columns(groups, &mut held)? {
                 let (block, witness) = block_of(columns, 0);
                 while !renderer.render(&block, &witness, &mut text) {
@@ -152,11 +152,11 @@ impl<'a> GroupRows<'a> {
                     None => read_key(&mut key, *ty).ok_or(ReduceError::DAMAGED)?,
                     Some(result) => match (states.result(0, result)?, ty) {
                         // The sum of no decimals has no places of its own.
-                        (LawResult::Scalar(Scalar::Decimal(x)), ColumnType::Decimal(Some(places))) => {
+                        (AggregateResult::Scalar(Scalar::Decimal(x)), ColumnType::Decimal(Some(places))) => {
                             Scalar::Decimal(with_places(x, *places).unwrap_or(x))
                         }
-                        (LawResult::Scalar(value), _) => value,
-                        (LawResult::Json(value), _) => Scalar::String(value.to_string()),
+                        (AggregateResult::Scalar(value), _) => value,
+                        (AggregateResult::Json(value), _) => Scalar::String(value.to_string()),
                     },
                 };
                 if let Scalar::String(text) = &value {

@@ -3,8 +3,8 @@
 //! It is probed linearly, so that the place of a key follows from its hash and can be fetched ahead.
 
 use super::keys::{PREFIX_BYTES, ShortKey, append_short, prefix, sorted_places, write_key, write_short};
-use crate::KeyColumn;
-use crate::laws::NO_GROUP;
+use crate::aggregators::NO_GROUP;
+use crate::key_column::KeyColumn;
 use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
 use foldhash::quality::RandomState;
 use quipu_spec::block::{Column, RowState};

@@ -1,7 +1,7 @@
-//! The laws, against references that are written another way.
+//! The aggregators, against references that are written another way.
 
+mod aggregators;
 mod exact;
-mod laws;
 mod moments;
 mod natural;
 mod partials;

@@ -9,7 +9,6 @@ use super::parquet_file::{ParquetFile, ParquetRows, nullable};
 use super::retype::retyped;
 use super::source::Source;
 use super::{ColumnBound, FOOTER_BYTES_MAX, KeptPages, PIECE_BYTES};
-use crate::dataset::{OpenParts, PartBatches, Pieces};
 use crate::{STRING_CELL_BYTES_MAX, TableError, arrow_schema};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, OffsetSizeTrait, RecordBatch, RecordBatchOptions, UInt64Array};
@@ -239,7 +238,13 @@ enum Batches {
     Bare,
     Parquet(Box<ParquetRows>),
     Arrow(IpcRows),
-    Parts(Box<PartBatches>),
+    Parts(Box<dyn BatchSource>),
+}
+
+/// Record batches that come from elsewhere than one file.
+pub(crate) trait BatchSource: Send {
+    /// Returns the next batch, which begins with the first of `rows`. With `whole` it ends only where a block does.
+    fn next_batch(&mut self, rows: &Range<u64>, whole: bool) -> Result<RecordBatch, TableError>;
 }
 
 impl ColumnarReader {
@@ -263,18 +268,14 @@ impl ColumnarReader {
         Ok(Self { format, batches, wanted, types, whole_blocks, rows, rest: None, memory, texts, repeats: None })
     }
 
-    /// Reads the rows of a shard of a dataset.
-    pub fn of_parts(
-        parts: (Arc<Pieces>, Arc<OpenParts>),
+    /// Reads from a source of batches; without one, rows are only counted.
+    pub(crate) fn from_source(
+        source: Option<Box<dyn BatchSource>>,
         schema: &TableSchema,
         request: RowsRequest<'_>,
         memory: &Arc<RunMemory>,
     ) -> Result<Self, TableError> {
-        let batches = match request.columns(schema) {
-            columns if columns.is_empty() => Batches::Bare,
-            columns => Batches::Parts(Box::new(PartBatches::new(parts, schema, columns, request.bounds, memory)?)),
-        };
-        Self::new(schema, request, batches, None, memory)
+        Self::new(schema, request, source.map_or(Batches::Bare, Batches::Parts), None, memory)
     }
 
     /// Reads up to [`BLOCK_ROWS`] rows into the block, with one column for each that is wanted; gives the columns that

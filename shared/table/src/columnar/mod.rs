@@ -1,8 +1,8 @@
 //! Tables in columns: Parquet and Arrow IPC files.
 //!
-//! Such a file says itself what its columns are, and where its rows are stands in its footer. Whoever runs a shard
-//! opens the file (or is given the bytes of it that matter, at their places) and decodes only the columns and the
-//! pages that the shard's rows lie in. What types come to in formulas and in text, stands in docs/TABLES.md.
+//! The footer of such a file has its schema and the offsets of its rows. The worker that runs a shard
+//! opens the file (or is given the bytes of it that matter, with their offsets) and decodes only the columns and the
+//! pages that the shard's rows lie in. docs/TABLES.md says how types are converted.
 //!
 //! Files come from anywhere. Before anything is allocated for a declared size, it is checked against the limits here
 //! and the existing bytes; a panic of a decoder is caught in one place ([`guard`]) and becomes an error of the table.
@@ -26,6 +26,7 @@ mod statistics;
 mod thrift;
 
 pub use codecs::Codec;
+pub(crate) use file::BatchSource;
 pub use file::{ColumnarFile, ColumnarReader, Decode, RowsRequest};
 pub use kept::KeptPages;
 pub use packed::{Packing, unpack};

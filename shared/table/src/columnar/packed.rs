@@ -1,8 +1,8 @@
 //! The parts of a file that a shard needs, as one run of bytes: for workers that can't open the file.
 //!
 //! A packing begins with its table of contents (four bytes of length, little endian; then the file's length and each
-//! part's place), and the parts follow. Whoever holds the file reads a packing at any offset without making it; who
-//! gets it makes a [`Source`] of it.
+//! part's offset), and the parts follow. The sender reads a packing at any offset without building it; the
+//! receiver makes a [`Source`] of it.
 
 use super::Source;
 use super::guard::invalid;

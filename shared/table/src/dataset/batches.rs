@@ -4,8 +4,8 @@ use super::pieces::Piece;
 use super::schema::{common_type, places_in_part, stored_type};
 use super::{PartBytes, Pieces};
 use crate::columnar::{
-    ColumnBound, ColumnarFile, ColumnarReader, Decode, KeptPages, PIECE_BYTES, RowsRequest, infer_file, unfolded_bytes,
-    unpack,
+    BatchSource, ColumnBound, ColumnarFile, ColumnarReader, Decode, KeptPages, PIECE_BYTES, RowsRequest, infer_file,
+    unfolded_bytes, unpack,
 };
 use crate::read::scalar_of;
 use crate::{TableError, arrow_schema};
@@ -68,7 +68,7 @@ struct PieceRows {
     origins: Vec<ColumnOrigin>,
 }
 
-pub(crate) struct PartBatches {
+struct PartBatches {
     pieces: Arc<Pieces>,
     open: Arc<OpenParts>,
     schema: TableSchema,
@@ -89,23 +89,25 @@ fn misfit(error: ArrowError) -> TableError {
     TableError::BadSchema { reason: error.to_string() }
 }
 
-impl PartBatches {
-    pub(crate) fn new(
-        (pieces, open): (Arc<Pieces>, Arc<OpenParts>),
+impl ColumnarReader {
+    /// Reads the rows of a shard of a dataset.
+    pub fn of_parts(
+        parts: (Arc<Pieces>, Arc<OpenParts>),
         schema: &TableSchema,
-        columns: Vec<usize>,
-        bounds: &[ColumnBound],
+        request: RowsRequest<'_>,
         memory: &Arc<RunMemory>,
     ) -> Result<Self, TableError> {
-        let types = arrow_schema(schema)?.unwrap_or_else(arrow_schema::Schema::empty);
-        let types = Arc::new(types.project(&columns).map_err(misfit)?);
-        let (schema, charge, memory) = (schema.clone(), memory.charge(0)?, Arc::clone(memory));
-        let bounds = bounds.to_vec();
-        Ok(Self { pieces, open, schema, columns, types, bounds, at: 0, current: None, rest: None, memory, charge })
+        let source: Option<Box<dyn BatchSource>> = match request.columns(schema) {
+            columns if columns.is_empty() => None,
+            columns => Some(Box::new(PartBatches::new(parts, schema, columns, request.bounds, memory)?)),
+        };
+        Self::from_source(source, schema, request, memory)
     }
+}
 
+impl BatchSource for PartBatches {
     /// The first of these rows up to the end of their block; fewer where they are long and need not be `whole`.
-    pub(crate) fn next_batch(&mut self, rows: &Range<u64>, whole: bool) -> Result<RecordBatch, TableError> {
+    fn next_batch(&mut self, rows: &Range<u64>, whole: bool) -> Result<RecordBatch, TableError> {
         let mut lacking = (rows.end - rows.start).min(BLOCK_ROWS - rows.start % BLOCK_ROWS) as usize;
         let (mut batches, mut bytes) = (Vec::new(), 0);
         self.memory.resize(&mut self.charge, 0)?;
@@ -127,6 +129,22 @@ impl PartBatches {
             self.decode()?;
         }
         concat_batches(&self.types, &batches).map_err(misfit)
+    }
+}
+
+impl PartBatches {
+    fn new(
+        (pieces, open): (Arc<Pieces>, Arc<OpenParts>),
+        schema: &TableSchema,
+        columns: Vec<usize>,
+        bounds: &[ColumnBound],
+        memory: &Arc<RunMemory>,
+    ) -> Result<Self, TableError> {
+        let types = arrow_schema(schema)?.unwrap_or_else(arrow_schema::Schema::empty);
+        let types = Arc::new(types.project(&columns).map_err(misfit)?);
+        let (schema, charge, memory) = (schema.clone(), memory.charge(0)?, Arc::clone(memory));
+        let bounds = bounds.to_vec();
+        Ok(Self { pieces, open, schema, columns, types, bounds, at: 0, current: None, rest: None, memory, charge })
     }
 
     fn decode(&mut self) -> Result<Option<RecordBatch>, TableError> {

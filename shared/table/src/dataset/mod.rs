@@ -17,7 +17,6 @@ pub use schema::{PathColumn, check_dataset, common_type, given_type, unite};
 pub use summary::{ColumnSummary, TableSummary};
 
 pub use batches::OpenParts;
-pub(crate) use batches::PartBatches;
 
 use super::columnar::Source;
 use super::{TableError, TableFile};

@@ -1,5 +1,5 @@
 //! Output as Arrow IPC. A result is a stream of encapsulated messages, the schema first, then a record batch for each
-//! block of rows; whoever writes a file makes the file format of them.
+//! block of rows; [`IpcJoiner`] turns them into the file format.
 
 use super::parquet::Written;
 use crate::columnar::Codec;

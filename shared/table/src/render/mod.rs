@@ -1,8 +1,7 @@
 //! Values as text: JSON, CSV and what a person reads.
 //!
 //! Rows are rendered where they are computed, so that a client only puts shards one after the other: [`RowRenderer`]
-//! for generated rows, [`MapRenderer`] for a table's. Results of `eval` travel as JSON lines ([`write_eval_line`]),
-//! and every other form of them is made from such a line, so that it is the same wherever the formula ran.
+//! for generated rows, [`MapRenderer`] for a table's.
 //!
 //! Floats are written so that they read back to the same bits (`1.0`, `1e300`), but for the plain form, which shows
 //! `8` for `8.0`. NaN and infinities are `NaN`, `inf` and `-inf`; JSON has them as strings, as it has dates and

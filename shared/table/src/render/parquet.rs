@@ -1,6 +1,6 @@
-//! Output as Parquet: workers encode whole row groups, and whoever writes the file puts them one after the other.
+//! Output as Parquet: workers encode whole row groups, and the writer of the file concatenates them.
 //!
-//! A row group is made of the rows between two multiples of [`group_rows`], whoever computes them, so that the file
+//! A row group is made of the rows between two multiples of [`group_rows`], on any worker, so that the file
 //! does not depend on shards. On its way it is a small Parquet file of its own with its length in front; a file without
 //! rows comes first and names the columns.
 

@@ -130,7 +130,7 @@ mod tests {
 
     fn rendered(format: RowFormat, column: Column) -> String {
         let mut renderer = RowRenderer::new(&["x".into(), "a b".into()], &one(2, "res\"ult"), format);
-        let mut out = RowText::with_room(0);
+        let mut out = RowText::with_limit(0);
         out.extend(renderer.header().unwrap_or_default());
         let (block, values) = (block(), values(column));
         let mut room = 0;
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn a_row_of_one_null_is_no_blank_line() {
         let mut renderer = RowRenderer::new(&[], &one(0, "result"), RowFormat::Csv);
-        let mut out = RowText::with_room(100);
+        let mut out = RowText::with_limit(100);
         renderer.render(&Block::default(), &values(Column::Int(vec![1, 2, 3, 4])), &mut out);
         assert_eq!(out.into_bytes(), b"1\n\"\"\n4\n");
     }
@@ -189,7 +189,7 @@ mod tests {
             ),
         ] {
             let mut renderer = RowRenderer::new(&["x".into(), "s".into()], &layout, format);
-            let mut out = RowText::with_room(1_000);
+            let mut out = RowText::with_limit(1_000);
             out.extend(renderer.header().unwrap_or_default());
             assert!(renderer.render(&block(), &both, &mut out));
             assert_eq!(String::from_utf8(out.into_bytes()).unwrap(), text);
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn columns_that_are_too_short_are_null() {
         let mut renderer = RowRenderer::new(&["x".into()], &one(1, "y"), RowFormat::Csv);
-        let mut out = RowText::with_room(100);
+        let mut out = RowText::with_limit(100);
         renderer.render(&Block::default(), &values(Column::Int(vec![1])), &mut out);
         assert_eq!(out.into_bytes(), b",1\n,\n,\n");
     }

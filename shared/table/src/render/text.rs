@@ -18,10 +18,10 @@ pub struct RowText {
 }
 
 impl RowText {
-    /// Room for so many bytes in all.
-    pub fn with_room(room: usize) -> Self {
+    /// Creates a buffer that holds at most `limit` bytes.
+    pub fn with_limit(limit: usize) -> Self {
         let mut text = Self::default();
-        text.set_room(room);
+        text.set_room(limit);
         text
     }
 

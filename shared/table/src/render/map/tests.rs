@@ -25,7 +25,7 @@ fn mapped_to(text: &str, schema: &TableSchema, layout: &OutputLayout, format: Ro
     indexer.push(text.as_bytes()).unwrap();
     let index = indexer.finish().unwrap();
     let mut renderer = MapRenderer::new(schema, layout, format);
-    let mut out = RowText::with_room(0);
+    let mut out = RowText::with_limit(0);
     out.extend(renderer.header().unwrap_or_default());
     if let Some(range) = index.range(0, index.records) {
         let bytes = &text.as_bytes()[range.start as usize..range.end as usize];
@@ -160,7 +160,7 @@ fn values_of_every_type_are_written() {
     let render = |format| {
         let states = vec![RowState::Valid; 3];
         let values = [Values { first_row: 0, column: Column::Mixed(values.clone()), states, errors: Vec::new() }];
-        let mut out = RowText::with_room(1_000);
+        let mut out = RowText::with_limit(1_000);
         MapRenderer::new(&schema, &all(&schema), format).render(
             b"1\n2\n3",
             &[0..1, 2..3, 4..5],

@@ -1,20 +1,20 @@
 //! Counts, and what follows from exact sums of values and of their products. Each result is rounded once.
 
 use super::dyadic::{Dyadic, ExactSum, ProductSum};
-use super::{Law, LawResult, LawRows, Numeric, absorb_count, put, put_count, take};
+use super::{AggregateResult, AggregateRows, Aggregator, Numeric, absorb_count, put, put_count, take};
 use crate::ReduceError;
 use crate::decimals::DecimalSums;
 use crate::lanes::Dense;
 use quipu_spec::job::{Reduction, Scalar};
 
 #[derive(Clone, Debug)]
-pub(super) struct CountLaw;
+pub(super) struct CountAggregator;
 
-impl Law for CountLaw {
+impl Aggregator for CountAggregator {
     type State = u64;
 
     #[inline(always)]
-    fn add(&self, count: &mut u64, _: &LawRows<'_>, _: usize) {
+    fn add(&self, count: &mut u64, _: &AggregateRows<'_>, _: usize) {
         *count += 1;
     }
 
@@ -32,22 +32,22 @@ impl Law for CountLaw {
         absorb_count(count, bytes)
     }
 
-    fn result(&self, count: &u64, _: &Reduction) -> Result<LawResult, ReduceError> {
-        Ok(LawResult::Scalar(Scalar::Int(count.cast_signed())))
+    fn result(&self, count: &u64, _: &Reduction) -> Result<AggregateResult, ReduceError> {
+        Ok(AggregateResult::Scalar(Scalar::Int(count.cast_signed())))
     }
 }
 
 /// `sum`, `mean`, `any` and `all`.
 #[derive(Clone, Debug)]
-pub(super) struct SumLaw {
+pub(super) struct SumAggregator {
     pub(super) floats: bool,
 }
 
-impl Law for SumLaw {
+impl Aggregator for SumAggregator {
     type State = (u64, ExactSum);
 
     #[inline(always)]
-    fn add(&self, (count, sum): &mut Self::State, rows: &LawRows<'_>, row: usize) {
+    fn add(&self, (count, sum): &mut Self::State, rows: &AggregateRows<'_>, row: usize) {
         *count += 1;
         sum.add(Numeric::at(rows.values, row));
     }
@@ -69,9 +69,9 @@ impl Law for SumLaw {
         sum.absorb(bytes)
     }
 
-    fn result(&self, (count, sum): &Self::State, reduction: &Reduction) -> Result<LawResult, ReduceError> {
+    fn result(&self, (count, sum): &Self::State, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
         let int = || sum.int().ok_or(ReduceError::DAMAGED);
-        Ok(LawResult::Scalar(match reduction {
+        Ok(AggregateResult::Scalar(match reduction {
             Reduction::Mean if *count == 0 => Scalar::Empty,
             Reduction::Mean => Scalar::Float(sum.over(*count)),
             Reduction::Any => Scalar::Boolean(int()? > 0),
@@ -92,12 +92,12 @@ impl Law for SumLaw {
 
 /// `sum` and `mean` of decimals.
 #[derive(Clone, Debug)]
-pub(super) struct DecimalSumLaw;
+pub(super) struct DecimalSumAggregator;
 
-impl Law for DecimalSumLaw {
+impl Aggregator for DecimalSumAggregator {
     type State = DecimalSums;
 
-    fn add(&self, sums: &mut DecimalSums, rows: &LawRows<'_>, row: usize) {
+    fn add(&self, sums: &mut DecimalSums, rows: &AggregateRows<'_>, row: usize) {
         if let Scalar::Decimal(x) = rows.values.column.get(row) {
             sums.push(&[x], Dense, 1);
         }
@@ -113,11 +113,11 @@ impl Law for DecimalSumLaw {
         Some(())
     }
 
-    fn result(&self, sums: &DecimalSums, reduction: &Reduction) -> Result<LawResult, ReduceError> {
+    fn result(&self, sums: &DecimalSums, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
         Ok(match reduction {
             Reduction::Mean if sums.is_empty() => None.into(),
             Reduction::Mean => sums.mean(0, 0).into(),
-            _ => LawResult::Scalar(Scalar::Decimal(sums.sum(0).ok_or(ReduceError::DecimalOverflow("sum"))?)),
+            _ => AggregateResult::Scalar(Scalar::Decimal(sums.sum(0).ok_or(ReduceError::DecimalOverflow("sum"))?)),
         })
     }
 
@@ -139,13 +139,13 @@ fn pairs(n: u64) -> Dyadic {
 
 /// `variance` and `stddev`.
 #[derive(Clone, Debug)]
-pub(super) struct SpreadLaw;
+pub(super) struct SpreadAggregator;
 
-impl Law for SpreadLaw {
+impl Aggregator for SpreadAggregator {
     type State = (u64, ExactSum, ProductSum);
 
     #[inline(always)]
-    fn add(&self, (count, sum, squares): &mut Self::State, rows: &LawRows<'_>, row: usize) {
+    fn add(&self, (count, sum, squares): &mut Self::State, rows: &AggregateRows<'_>, row: usize) {
         let x = Numeric::at(rows.values, row);
         *count += 1;
         sum.add(x);
@@ -164,7 +164,7 @@ impl Law for SpreadLaw {
         squares.absorb(bytes)
     }
 
-    fn result(&self, (n, sum, squares): &Self::State, reduction: &Reduction) -> Result<LawResult, ReduceError> {
+    fn result(&self, (n, sum, squares): &Self::State, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
         if *n < 2 {
             return Ok(None.into());
         }
@@ -180,7 +180,7 @@ impl Law for SpreadLaw {
 
 /// The weighted mean and `cov`; with `squares` also `corr`, `slope` and `intercept`.
 #[derive(Clone, Debug)]
-pub(super) struct PairLaw {
+pub(super) struct PairAggregator {
     pub(super) squares: bool,
 }
 
@@ -215,11 +215,11 @@ impl PairSums {
     }
 }
 
-impl Law for PairLaw {
+impl Aggregator for PairAggregator {
     type State = PairSums;
 
     #[inline(always)]
-    fn add(&self, state: &mut PairSums, rows: &LawRows<'_>, row: usize) {
+    fn add(&self, state: &mut PairSums, rows: &AggregateRows<'_>, row: usize) {
         let (y, x) = (Numeric::at(rows.values, row), Numeric::at(rows.second, row));
         state.count += 1;
         state.sums[0].add(y);
@@ -243,7 +243,7 @@ impl Law for PairLaw {
         state.products.iter_mut().try_for_each(|sum| sum.absorb(bytes))
     }
 
-    fn result(&self, state: &PairSums, reduction: &Reduction) -> Result<LawResult, ReduceError> {
+    fn result(&self, state: &PairSums, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
         Ok(state.value(reduction).unwrap_or(Some(f64::NAN)).into())
     }
 

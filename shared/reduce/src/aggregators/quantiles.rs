@@ -5,8 +5,8 @@
 //! fourth pass is the last. Whether values are few depends on their number in all rows, never on a shard.
 
 use super::{
-    Law, LawResult, LawRows, Numeric, absorb_count, of_ordered_bits, ordered_bits, put, put_count, put_sorted, take,
-    take_count, take_words,
+    AggregateResult, AggregateRows, Aggregator, Numeric, absorb_count, of_ordered_bits, ordered_bits, put, put_count,
+    put_sorted, take, take_count, take_words,
 };
 use crate::ReduceError;
 use crate::lanes::Dense;
@@ -152,7 +152,7 @@ impl RankWindow {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct QuantileLaw {
+pub(super) struct QuantileAggregator {
     pub(super) exact: bool,
     pub(super) questions: Vec<Question>,
 }
@@ -226,11 +226,11 @@ pub(crate) fn state_of_sketch(count: u64, sketch: Sketch) -> Vec<u8> {
     bytes
 }
 
-impl Law for QuantileLaw {
+impl Aggregator for QuantileAggregator {
     type State = QuantileState;
 
     #[inline(always)]
-    fn add(&self, state: &mut QuantileState, rows: &LawRows<'_>, row: usize) {
+    fn add(&self, state: &mut QuantileState, rows: &AggregateRows<'_>, row: usize) {
         state.push(&[Numeric::at(rows.values, row).float()]);
     }
 
@@ -264,7 +264,7 @@ impl Law for QuantileLaw {
         Some(())
     }
 
-    fn result(&self, state: &QuantileState, reduction: &Reduction) -> Result<LawResult, ReduceError> {
+    fn result(&self, state: &QuantileState, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
         let Some(question) = question_of(reduction).filter(|_| state.count > 0) else { return Ok(None.into()) };
         let (ranks, share) = ranks(question, state.count);
         let found = match state.whole_sketch() {

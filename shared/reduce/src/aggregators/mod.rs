@@ -1,7 +1,7 @@
-//! Laws that take rows one by one and lose nothing, so that neither the order of rows nor that of merging matters.
+//! Aggregators that are exact, so that neither the order of rows nor the order of merging affects a result.
 //!
-//! A [`Law`] says what the state of one group is. [`Accumulators`] has the states of many groups for all results of a job,
-//! law by law, so that a block is one loop for each law. States merge through their bytes: there is one way in.
+//! An [`Aggregator`] defines the state of one group. [`Accumulators`] holds the states of many groups for all results of a
+//! job, aggregator by aggregator, so that a block takes one loop for each. States are merged only through their bytes.
 
 mod bins;
 mod distinct;
@@ -11,7 +11,6 @@ mod quantiles;
 mod ranked;
 mod sums;
 
-pub use distinct::DISTINCT_EXACT_MAX;
 pub use quantiles::VALUES_KEPT_MAX;
 pub(super) use quantiles::{question_of, state_of_sketch};
 
@@ -28,31 +27,31 @@ use std::fmt::Debug;
 pub(super) const NO_GROUP: u32 = u32::MAX;
 const SIGN: u64 = 1 << 63;
 
-/// A block as a law sees it.
-struct LawRows<'a> {
+/// A block as an aggregator sees it.
+struct AggregateRows<'a> {
     block: &'a Block,
     values: &'a Values,
-    /// The second column of a law that has two; otherwise `values`.
+    /// The second column of an aggregator that has two; otherwise `values`.
     second: &'a Values,
 }
 
 /// The result of a reduction.
-pub(super) enum LawResult {
+pub(super) enum AggregateResult {
     Scalar(Scalar),
     Json(serde_json::Value),
 }
 
-impl From<Option<f64>> for LawResult {
+impl From<Option<f64>> for AggregateResult {
     fn from(x: Option<f64>) -> Self {
         Self::Scalar(x.map_or(Scalar::Empty, |x| Scalar::Float(quipu_kernel::math::canonical(x))))
     }
 }
 
-trait Law: Clone + Debug + Send + Sync + 'static {
+trait Aggregator: Clone + Debug + Send + Sync + 'static {
     type State: Clone + Debug + Default + Send + Sync;
 
     /// Takes a row that has a value.
-    fn add(&self, state: &mut Self::State, rows: &LawRows<'_>, row: usize);
+    fn add(&self, state: &mut Self::State, rows: &AggregateRows<'_>, row: usize);
     /// Takes the value of a row as [`Self::add`] would, if that is quick and leaves [`Self::heap_bytes`] as it is.
     #[inline(always)]
     fn add_quickly(&self, _state: &mut Self::State, _x: Numeric) -> bool {
@@ -66,12 +65,12 @@ trait Law: Clone + Debug + Send + Sync + 'static {
     fn write(&self, state: &Self::State, out: &mut Vec<u8>);
     /// Merges the state at the front of `bytes`; `None` if there is none.
     fn absorb(&self, state: &mut Self::State, bytes: &mut &[u8]) -> Option<()>;
-    fn result(&self, state: &Self::State, reduction: &Reduction) -> Result<LawResult, ReduceError>;
+    fn result(&self, state: &Self::State, reduction: &Reduction) -> Result<AggregateResult, ReduceError>;
     /// Memory beside the state itself.
     fn heap_bytes(_state: &Self::State) -> usize {
         0
     }
-    /// Of the state of all rows: the one that a further pass would begin with, and whether this law needs that pass.
+    /// Of the state of all rows: the one that a further pass would begin with, and whether this aggregator needs that pass.
     fn next_pass(&self, _state: &Self::State) -> Option<(Self::State, bool)> {
         None
     }
@@ -87,14 +86,14 @@ pub(super) enum PassNeed {
     Wanted,
 }
 
-/// The states of one law, whichever it is.
+/// The states of one aggregator, whichever it is.
 trait AnyStates: Debug + Send + Sync {
     fn boxed(&self) -> Box<dyn AnyStates>;
     fn resize(&mut self, groups: usize);
-    fn push(&mut self, rows: &LawRows<'_>, groups: Option<&[u32]>);
+    fn push(&mut self, rows: &AggregateRows<'_>, groups: Option<&[u32]>);
     fn write(&self, group: usize, out: &mut Vec<u8>);
     fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()>;
-    fn result(&self, group: usize, reduction: &Reduction) -> Result<LawResult, ReduceError>;
+    fn result(&self, group: usize, reduction: &Reduction) -> Result<AggregateResult, ReduceError>;
     fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed;
     fn reset(&mut self, group: usize);
     fn memory_bytes(&self) -> usize;
@@ -107,18 +106,18 @@ impl Clone for Box<dyn AnyStates> {
 }
 
 #[derive(Clone, Debug)]
-struct LawStates<L: Law> {
-    law: L,
+struct AggregatorStates<L: Aggregator> {
+    aggregator: L,
     states: Vec<L::State>,
     heap_bytes: usize,
 }
 
-impl<L: Law> LawStates<L> {
+impl<L: Aggregator> AggregatorStates<L> {
     #[inline(always)]
     fn change<T>(&mut self, group: usize, change: impl FnOnce(&L, &mut L::State) -> T) -> T {
         let state = &mut self.states[group];
         let before = L::heap_bytes(state);
-        let result = change(&self.law, state);
+        let result = change(&self.aggregator, state);
         let after = L::heap_bytes(state);
         if after != before {
             self.heap_bytes = (self.heap_bytes + after).saturating_sub(before);
@@ -128,12 +127,12 @@ impl<L: Law> LawStates<L> {
 
     /// Takes the numbers of a block, each with its group.
     #[inline(always)]
-    fn push_numbers(&mut self, rows: &LawRows<'_>, groups: &[u32], numbers: impl Iterator<Item = Numeric>) {
+    fn push_numbers(&mut self, rows: &AggregateRows<'_>, groups: &[u32], numbers: impl Iterator<Item = Numeric>) {
         let ahead = self.groups_ahead(groups);
         for (row, (group, x)) in groups.iter().zip(numbers).enumerate() {
             self.prefetch(ahead.get(row));
             // There is no state at `NO_GROUP`.
-            if self.states.get_mut(*group as usize).is_some_and(|state| !self.law.add_quickly(state, x)) {
+            if self.states.get_mut(*group as usize).is_some_and(|state| !self.aggregator.add_quickly(state, x)) {
                 self.add(*group, rows, row);
             }
         }
@@ -152,12 +151,12 @@ impl<L: Law> LawStates<L> {
     }
 
     #[inline(never)]
-    fn add(&mut self, group: u32, rows: &LawRows<'_>, row: usize) {
-        self.change(group as usize, |law, state| law.add(state, rows, row));
+    fn add(&mut self, group: u32, rows: &AggregateRows<'_>, row: usize) {
+        self.change(group as usize, |aggregator, state| aggregator.add(state, rows, row));
     }
 }
 
-impl<L: Law> AnyStates for LawStates<L> {
+impl<L: Aggregator> AnyStates for AggregatorStates<L> {
     fn boxed(&self) -> Box<dyn AnyStates> {
         Box::new(self.clone())
     }
@@ -166,7 +165,7 @@ impl<L: Law> AnyStates for LawStates<L> {
         self.states.resize_with(groups, Default::default);
     }
 
-    fn push(&mut self, rows: &LawRows<'_>, groups: Option<&[u32]>) {
+    fn push(&mut self, rows: &AggregateRows<'_>, groups: Option<&[u32]>) {
         let states = &rows.values.states;
         let is_whole = |states: &[RowState]| super::count_valid(states) == states.len();
         match (groups, &rows.values.column) {
@@ -177,7 +176,7 @@ impl<L: Law> AnyStates for LawStates<L> {
             (Some(groups), Column::Int(all)) => {
                 return self.push_numbers(rows, groups, all.iter().copied().map(Numeric::Int));
             }
-            (None, column) if self.change(0, |law, state| law.add_all(state, column)) => return,
+            (None, column) if self.change(0, |aggregator, state| aggregator.add_all(state, column)) => return,
             _ => {}
         }
         let ahead = self.groups_ahead(groups.unwrap_or_default());
@@ -185,30 +184,30 @@ impl<L: Law> AnyStates for LawStates<L> {
             self.prefetch(ahead.get(row));
             let group = groups.map_or(0, |groups| groups[row]);
             if both == (&RowState::Valid, &RowState::Valid) && group != NO_GROUP {
-                self.change(group as usize, |law, state| law.add(state, rows, row));
+                self.change(group as usize, |aggregator, state| aggregator.add(state, rows, row));
             }
         }
     }
 
     fn write(&self, group: usize, out: &mut Vec<u8>) {
-        self.law.write(&self.states[group], out);
+        self.aggregator.write(&self.states[group], out);
     }
 
     fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()> {
-        self.change(group, |law, state| law.absorb(state, bytes))
+        self.change(group, |aggregator, state| aggregator.absorb(state, bytes))
     }
 
-    fn result(&self, group: usize, reduction: &Reduction) -> Result<LawResult, ReduceError> {
-        self.law.result(&self.states[group], reduction)
+    fn result(&self, group: usize, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
+        self.aggregator.result(&self.states[group], reduction)
     }
 
     fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed {
-        let (state, need) = match self.law.next_pass(&self.states[group]) {
+        let (state, need) = match self.aggregator.next_pass(&self.states[group]) {
             None => (L::State::default(), PassNeed::Nothing),
             Some((state, false)) => (state, PassNeed::Settled),
             Some((state, true)) => (state, PassNeed::Wanted),
         };
-        self.law.write(&state, out);
+        self.aggregator.write(&state, out);
         need
     }
 
@@ -221,9 +220,9 @@ impl<L: Law> AnyStates for LawStates<L> {
     }
 }
 
-/// Which law gives a reduction. Reductions of one column that have the same one share their states.
+/// Which aggregator gives a reduction. Reductions of one column that have the same one share their states.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum LawKind {
+enum AggregatorKind {
     Count,
     Sum { floats: bool },
     DecimalSum,
@@ -238,7 +237,7 @@ enum LawKind {
     Ranked { highest: bool, rows: Option<u32> },
 }
 
-impl LawKind {
+impl AggregatorKind {
     fn of(reduction: &Reduction, ty: Option<ColumnType>, exact: bool) -> Self {
         use Reduction as R;
         match (reduction, ty) {
@@ -270,24 +269,24 @@ impl LawKind {
         inputs: &[String],
         exact: bool,
     ) -> Box<dyn AnyStates> {
-        fn of<L: Law>(law: L) -> Box<dyn AnyStates> {
-            Box::new(LawStates { law, states: Vec::new(), heap_bytes: 0 })
+        fn of<L: Aggregator>(aggregator: L) -> Box<dyn AnyStates> {
+            Box::new(AggregatorStates { aggregator, states: Vec::new(), heap_bytes: 0 })
         }
         match self {
-            Self::Count => of(sums::CountLaw),
-            Self::Sum { floats } => of(sums::SumLaw { floats }),
-            Self::DecimalSum => of(sums::DecimalSumLaw),
-            Self::Spread => of(sums::SpreadLaw),
-            Self::Pair { squares } => of(sums::PairLaw { squares }),
-            Self::Product => of(product::ProductLaw),
-            Self::Distinct => of(distinct::DistinctLaw { exact }),
+            Self::Count => of(sums::CountAggregator),
+            Self::Sum { floats } => of(sums::SumAggregator { floats }),
+            Self::DecimalSum => of(sums::DecimalSumAggregator),
+            Self::Spread => of(sums::SpreadAggregator),
+            Self::Pair { squares } => of(sums::PairAggregator { squares }),
+            Self::Product => of(product::ProductAggregator),
+            Self::Distinct => of(distinct::DistinctAggregator { exact }),
             Self::Quantiles { exact } => {
-                of(quantiles::QuantileLaw { exact, questions: reductions.filter_map(question_of).collect() })
+                of(quantiles::QuantileAggregator { exact, questions: reductions.filter_map(question_of).collect() })
             }
-            Self::Bins(bins) => of(bins::BinsLaw { bins }),
-            Self::Edge { last } => of(ranked::EdgeLaw { last }),
-            Self::Bound { highest, ty } => of(ranked::BoundLaw { highest, ty }),
-            Self::Ranked { highest, rows } => of(ranked::RankedLaw { highest, rows, inputs: inputs.into() }),
+            Self::Bins(bins) => of(bins::BinsAggregator { bins }),
+            Self::Edge { last } => of(ranked::EdgeAggregator { last }),
+            Self::Bound { highest, ty } => of(ranked::BoundAggregator { highest, ty }),
+            Self::Ranked { highest, rows } => of(ranked::RankedAggregator { highest, rows, inputs: inputs.into() }),
         }
     }
 }
@@ -296,64 +295,66 @@ impl LawKind {
 #[derive(Clone, Debug)]
 pub(super) struct Accumulators {
     /// Each with the column that it reads. A second column is the one behind it.
-    laws: Vec<(usize, LawKind, Box<dyn AnyStates>)>,
-    /// Each with the place of its law.
+    aggregators: Vec<(usize, AggregatorKind, Box<dyn AnyStates>)>,
+    /// Each with the place of its aggregator.
     results: Vec<(usize, Reduction)>,
 }
 
 impl Accumulators {
     /// No groups yet, for reductions of columns whose `types` may be unknown. `inputs` name the columns of a block.
     pub(super) fn new(wanted: &[(usize, &Reduction)], types: &[ColumnType], inputs: &[String], exact: bool) -> Self {
-        let law_of = |&(column, reduction): &(usize, &Reduction)| {
-            (column, LawKind::of(reduction, types.get(column).copied(), exact))
+        let aggregator_of = |&(column, reduction): &(usize, &Reduction)| {
+            (column, AggregatorKind::of(reduction, types.get(column).copied(), exact))
         };
-        let mut all = Self { laws: Vec::new(), results: Vec::new() };
+        let mut all = Self { aggregators: Vec::new(), results: Vec::new() };
         for result in wanted {
-            let (column, kind) = law_of(result);
-            let known = all.laws.iter().position(|law| (law.0, law.1) == (column, kind));
-            all.results.push((known.unwrap_or(all.laws.len()), result.1.clone()));
+            let (column, kind) = aggregator_of(result);
+            let known = all.aggregators.iter().position(|aggregator| (aggregator.0, aggregator.1) == (column, kind));
+            all.results.push((known.unwrap_or(all.aggregators.len()), result.1.clone()));
             if known.is_none() {
-                let sharing = wanted.iter().filter(|other| law_of(other) == (column, kind)).map(|other| other.1);
-                all.laws.push((column, kind, kind.states(sharing, inputs, exact)));
+                let sharing = wanted.iter().filter(|other| aggregator_of(other) == (column, kind)).map(|other| other.1);
+                all.aggregators.push((column, kind, kind.states(sharing, inputs, exact)));
             }
         }
         all
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.laws.is_empty()
+        self.aggregators.is_empty()
     }
 
     pub(super) fn may_take_passes(&self) -> bool {
-        self.laws.iter().any(|(_, kind, _)| matches!(kind, LawKind::Quantiles { exact: true } | LawKind::Bins(_)))
+        self.aggregators
+            .iter()
+            .any(|(_, kind, _)| matches!(kind, AggregatorKind::Quantiles { exact: true } | AggregatorKind::Bins(_)))
     }
 
     /// Adds empty groups until there are so many.
     pub(super) fn resize(&mut self, groups: usize) {
-        self.laws.iter_mut().for_each(|(.., states)| states.resize(groups));
+        self.aggregators.iter_mut().for_each(|(.., states)| states.resize(groups));
     }
 
     pub(super) fn reset(&mut self, group: usize) {
-        self.laws.iter_mut().for_each(|(.., states)| states.reset(group));
+        self.aggregators.iter_mut().for_each(|(.., states)| states.reset(group));
     }
 
     /// Takes a block whose rows are of these groups, or all of the first one.
     pub(super) fn push(&mut self, block: &Block, columns: &[&Values], groups: Option<&[u32]>) {
-        for (column, kind, states) in &mut self.laws {
-            let second = *column + usize::from(matches!(kind, LawKind::Pair { .. }));
+        for (column, kind, states) in &mut self.aggregators {
+            let second = *column + usize::from(matches!(kind, AggregatorKind::Pair { .. }));
             if let (Some(values), Some(second)) = (columns.get(*column), columns.get(second)) {
-                states.push(&LawRows { block, values, second }, groups);
+                states.push(&AggregateRows { block, values, second }, groups);
             }
         }
     }
 
     pub(super) fn write(&self, group: usize, out: &mut Vec<u8>) {
-        self.laws.iter().for_each(|(.., states)| states.write(group, out));
+        self.aggregators.iter().for_each(|(.., states)| states.write(group, out));
     }
 
     /// Merges what [`Self::write`] wrote into a group.
     pub(super) fn absorb(&mut self, group: usize, mut bytes: &[u8]) -> Result<(), ReduceError> {
-        match self.laws.iter_mut().try_for_each(|(.., states)| states.absorb(group, &mut bytes)) {
+        match self.aggregators.iter_mut().try_for_each(|(.., states)| states.absorb(group, &mut bytes)) {
             Some(()) if bytes.is_empty() => Ok(()),
             _ => Err(ReduceError::DAMAGED),
         }
@@ -361,7 +362,7 @@ impl Accumulators {
 
     /// Writes the states that the group would begin a further pass with.
     pub(super) fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed {
-        self.laws.iter().map(|(.., states)| states.write_next_pass(group, out)).fold(PassNeed::Nothing, Ord::max)
+        self.aggregators.iter().map(|(.., states)| states.write_next_pass(group, out)).fold(PassNeed::Nothing, Ord::max)
     }
 
     /// The place of a reduction among the results.
@@ -369,17 +370,17 @@ impl Accumulators {
         self.results.iter().position(|(_, known)| known == reduction)
     }
 
-    pub(super) fn result(&self, group: usize, place: usize) -> Result<LawResult, ReduceError> {
-        let (law, reduction) = &self.results[place];
-        self.laws[*law].2.result(group, reduction)
+    pub(super) fn result(&self, group: usize, place: usize) -> Result<AggregateResult, ReduceError> {
+        let (aggregator, reduction) = &self.results[place];
+        self.aggregators[*aggregator].2.result(group, reduction)
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.laws.iter().map(|(.., states)| states.memory_bytes()).sum()
+        self.aggregators.iter().map(|(.., states)| states.memory_bytes()).sum()
     }
 }
 
-/// A value that laws compute with. Booleans are 0 and 1, dates their counts, and decimals the nearest floats.
+/// A value that aggregators compute with. Booleans are 0 and 1, dates their counts, and decimals the nearest floats.
 #[derive(Clone, Copy)]
 enum Numeric {
     Int(i64),

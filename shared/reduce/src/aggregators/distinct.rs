@@ -2,22 +2,23 @@
 //!
 //! Which of both it is depends on the set alone, not on how it came together.
 
-use super::{Law, LawResult, LawRows, Numeric, ordered_bits, put_slice, put_sorted, take_slice, take_words};
+use super::{
+    AggregateResult, AggregateRows, Aggregator, Numeric, ordered_bits, put_slice, put_sorted, take_slice, take_words,
+};
 use crate::ReduceError;
-use crate::groups::decimal_key;
+use crate::key_column::decimal_key;
+use crate::limits::DISTINCT_EXACT_MAX;
 use quipu_spec::block::Column;
 use quipu_spec::job::{Reduction, Scalar};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// Different values up to which `distinct` counts them. Beyond, it estimates with a standard error of 0.41 %.
-pub const DISTINCT_EXACT_MAX: usize = 65_536;
 const REGISTER_BITS: u32 = 16;
 const REGISTERS: usize = 1 << REGISTER_BITS;
 /// The highest value of a register.
 const RANK_MAX: usize = 65 - REGISTER_BITS as usize;
 
 #[derive(Clone, Debug)]
-pub(super) struct DistinctLaw {
+pub(super) struct DistinctAggregator {
     pub(super) exact: bool,
 }
 
@@ -91,10 +92,10 @@ fn hash_of(value: &Scalar) -> u64 {
     }
 }
 
-impl Law for DistinctLaw {
+impl Aggregator for DistinctAggregator {
     type State = SeenValues;
 
-    fn add(&self, state: &mut SeenValues, rows: &LawRows<'_>, row: usize) {
+    fn add(&self, state: &mut SeenValues, rows: &AggregateRows<'_>, row: usize) {
         state.insert(match &rows.values.column {
             Column::String(texts) => xxh3_64(texts[row].as_bytes()),
             column => hash_of(&column.get(row)),
@@ -117,14 +118,14 @@ impl Law for DistinctLaw {
         Some(())
     }
 
-    fn result(&self, state: &SeenValues, _: &Reduction) -> Result<LawResult, ReduceError> {
+    fn result(&self, state: &SeenValues, _: &Reduction) -> Result<AggregateResult, ReduceError> {
         let state = state.settled();
         let count = match state.registers.is_empty() {
             true => state.hashes.len() as i64,
             false if self.exact => return Err(ReduceError::NeverExact),
             false => (state.estimate().round() as i64).max(DISTINCT_EXACT_MAX as i64 + 1),
         };
-        Ok(LawResult::Scalar(Scalar::Int(count)))
+        Ok(AggregateResult::Scalar(Scalar::Int(count)))
     }
 
     fn heap_bytes(state: &SeenValues) -> usize {

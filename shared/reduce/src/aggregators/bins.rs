@@ -1,6 +1,6 @@
 //! `histogram(auto, bins)`: the first pass finds the least and the greatest finite value, and the second one counts.
 
-use super::{Law, LawResult, LawRows, Numeric, put, take};
+use super::{AggregateResult, AggregateRows, Aggregator, Numeric, put, take};
 use crate::ReduceError;
 use crate::histogram;
 use crate::histogram::{Histogram, HistogramForm};
@@ -12,7 +12,7 @@ use quipu_spec::job::Reduction;
 const BATCH: usize = 1_024;
 
 #[derive(Clone, Debug)]
-pub(super) struct BinsLaw {
+pub(super) struct BinsAggregator {
     pub(super) bins: u32,
 }
 
@@ -39,7 +39,7 @@ impl BinsState {
     }
 }
 
-impl BinsLaw {
+impl BinsAggregator {
     /// A range that is too narrow for its bins, such as that of one value, gets room on both sides.
     fn edges(&self, state: &BinsState) -> Result<(f64, f64), ReduceError> {
         let fitting = |lo, hi| histogram::check(lo, hi, self.bins).map(|()| (lo, hi));
@@ -49,10 +49,10 @@ impl BinsLaw {
     }
 }
 
-impl Law for BinsLaw {
+impl Aggregator for BinsAggregator {
     type State = BinsState;
 
-    fn add(&self, state: &mut BinsState, rows: &LawRows<'_>, row: usize) {
+    fn add(&self, state: &mut BinsState, rows: &AggregateRows<'_>, row: usize) {
         let x = Numeric::at(rows.values, row).float();
         let Some(histogram) = &mut state.histogram else { return state.widen(x) };
         state.waiting.push(x);
@@ -86,10 +86,10 @@ impl Law for BinsLaw {
         Some(())
     }
 
-    fn result(&self, state: &BinsState, _: &Reduction) -> Result<LawResult, ReduceError> {
+    fn result(&self, state: &BinsState, _: &Reduction) -> Result<AggregateResult, ReduceError> {
         self.edges(state)?;
         let histogram = state.counted().ok_or(ReduceError::NeedsPasses("a histogram without edges"))?;
-        Ok(LawResult::Json(histogram.to_json()))
+        Ok(AggregateResult::Json(histogram.to_json()))
     }
 
     fn heap_bytes(state: &BinsState) -> usize {

@@ -1,6 +1,6 @@
 //! Addresses of objects, and which of them nodes may use for tenants.
 
-use super::ObjectError;
+use crate::object_error::ObjectError;
 use object_store::path::Path;
 use reqwest::Url;
 use std::fmt;
@@ -17,8 +17,8 @@ pub fn is_url(text: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectUrl {
     /// `s3://bucket`, `https://host:port`.
-    pub(super) root: String,
-    pub(super) key: Path,
+    pub(crate) root: String,
+    pub(crate) key: Path,
 }
 
 impl ObjectUrl {

@@ -1,6 +1,6 @@
-//! Laws that choose among values, by their rows or by their order. Of equal values the one in the lowest row comes first.
+//! Aggregators that choose among values, by their rows or by their order. Of equal values the one in the lowest row comes first.
 
-use super::{Law, LawResult, LawRows, Numeric, SIGN, of_ordered_bits, ordered_bits, put, take};
+use super::{AggregateResult, AggregateRows, Aggregator, Numeric, SIGN, of_ordered_bits, ordered_bits, put, take};
 use crate::extremes::InputCell;
 use crate::{ReduceError, cell_json, row_inputs, row_json};
 use quipu_kernel::{decimal, math};
@@ -15,17 +15,17 @@ fn text_bytes(cell: &InputCell) -> usize {
     if let InputCell::String(text) = cell { text.len() } else { 0 }
 }
 
-fn result_of(cell: Option<&InputCell>) -> LawResult {
-    LawResult::Scalar(cell.cloned().map_or(Scalar::Empty, Into::into))
+fn result_of(cell: Option<&InputCell>) -> AggregateResult {
+    AggregateResult::Scalar(cell.cloned().map_or(Scalar::Empty, Into::into))
 }
 
 /// `first` and `last`.
 #[derive(Clone, Debug)]
-pub(super) struct EdgeLaw {
+pub(super) struct EdgeAggregator {
     pub(super) last: bool,
 }
 
-impl EdgeLaw {
+impl EdgeAggregator {
     fn offer(&self, state: &mut Option<(u64, InputCell)>, row: u64, value: impl FnOnce() -> InputCell) {
         if state.as_ref().is_none_or(|(known, _)| (row > *known) == self.last) {
             *state = Some((row, value()));
@@ -33,10 +33,10 @@ impl EdgeLaw {
     }
 }
 
-impl Law for EdgeLaw {
+impl Aggregator for EdgeAggregator {
     type State = Option<(u64, InputCell)>;
 
-    fn add(&self, state: &mut Self::State, rows: &LawRows<'_>, row: usize) {
+    fn add(&self, state: &mut Self::State, rows: &AggregateRows<'_>, row: usize) {
         self.offer(state, rows.values.first_row + row as u64, || rows.values.column.get(row).into());
     }
 
@@ -51,7 +51,7 @@ impl Law for EdgeLaw {
         Some(())
     }
 
-    fn result(&self, state: &Self::State, _: &Reduction) -> Result<LawResult, ReduceError> {
+    fn result(&self, state: &Self::State, _: &Reduction) -> Result<AggregateResult, ReduceError> {
         Ok(result_of(state.as_ref().map(|(_, value)| value)))
     }
 
@@ -62,23 +62,23 @@ impl Law for EdgeLaw {
 
 /// `min` and `max` of values of 64 bits. The state is an int that is the greater the better its value is.
 #[derive(Clone, Debug)]
-pub(super) struct BoundLaw {
+pub(super) struct BoundAggregator {
     pub(super) highest: bool,
     pub(super) ty: ColumnType,
 }
 
-impl BoundLaw {
+impl BoundAggregator {
     #[inline(always)]
     fn directed(&self, x: i64) -> i64 {
         if self.highest { x } else { !x }
     }
 }
 
-impl Law for BoundLaw {
+impl Aggregator for BoundAggregator {
     type State = Option<i64>;
 
     #[inline(always)]
-    fn add(&self, state: &mut Option<i64>, rows: &LawRows<'_>, row: usize) {
+    fn add(&self, state: &mut Option<i64>, rows: &AggregateRows<'_>, row: usize) {
         self.add_quickly(state, Numeric::at(rows.values, row));
     }
 
@@ -102,11 +102,11 @@ impl Law for BoundLaw {
         Some(())
     }
 
-    fn result(&self, state: &Option<i64>, _: &Reduction) -> Result<LawResult, ReduceError> {
+    fn result(&self, state: &Option<i64>, _: &Reduction) -> Result<AggregateResult, ReduceError> {
         Ok(match (state.map(|x| self.directed(x)), self.ty) {
-            (Some(x), ColumnType::Int) => LawResult::Scalar(Scalar::Int(x)),
-            (Some(x), ColumnType::Date) => LawResult::Scalar(Scalar::Date(x)),
-            (Some(x), ColumnType::Timestamp) => LawResult::Scalar(Scalar::Timestamp(x)),
+            (Some(x), ColumnType::Int) => AggregateResult::Scalar(Scalar::Int(x)),
+            (Some(x), ColumnType::Date) => AggregateResult::Scalar(Scalar::Date(x)),
+            (Some(x), ColumnType::Timestamp) => AggregateResult::Scalar(Scalar::Timestamp(x)),
             (x, _) => x.map(|x| of_ordered_bits(x.cast_unsigned() ^ SIGN)).into(),
         })
     }
@@ -134,7 +134,7 @@ fn order(a: &InputCell, b: &InputCell) -> Ordering {
 
 /// `top` and `bottom`; without `rows`, the one best value.
 #[derive(Clone, Debug)]
-pub(super) struct RankedLaw {
+pub(super) struct RankedAggregator {
     pub(super) highest: bool,
     pub(super) rows: Option<u32>,
     pub(super) inputs: Arc<[String]>,
@@ -161,7 +161,7 @@ pub(super) struct RankedRows {
     input_bytes: usize,
 }
 
-impl RankedLaw {
+impl RankedAggregator {
     fn rows_max(&self) -> usize {
         self.rows.unwrap_or(1) as usize
     }
@@ -188,11 +188,11 @@ impl RankedLaw {
     }
 }
 
-impl Law for RankedLaw {
+impl Aggregator for RankedAggregator {
     type State = RankedRows;
 
     #[inline]
-    fn add(&self, state: &mut RankedRows, rows: &LawRows<'_>, row: usize) {
+    fn add(&self, state: &mut RankedRows, rows: &AggregateRows<'_>, row: usize) {
         let inputs = || row_inputs(rows.block, row, self.rows.is_some());
         self.offer(state, rows.values.column.get(row).into(), rows.values.first_row + row as u64, inputs);
     }
@@ -209,10 +209,10 @@ impl Law for RankedLaw {
         Some(())
     }
 
-    fn result(&self, state: &RankedRows, _: &Reduction) -> Result<LawResult, ReduceError> {
+    fn result(&self, state: &RankedRows, _: &Reduction) -> Result<AggregateResult, ReduceError> {
         let json = |ranked: &RankedRow| row_json(cell_json(&ranked.value), ranked.row, &self.inputs, &ranked.inputs);
         Ok(match self.rows {
-            Some(_) => LawResult::Json(state.rows.iter().map(json).collect()),
+            Some(_) => AggregateResult::Json(state.rows.iter().map(json).collect()),
             None => result_of(state.rows.front().map(|best| &best.value)),
         })
     }

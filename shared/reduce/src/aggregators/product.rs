@@ -5,7 +5,7 @@
 //! multiply by factors `1 + 2^-k`, which is a shift and an addition (Briggs' method).
 
 use super::dyadic::term;
-use super::{Law, LawResult, LawRows, Numeric, absorb_count, put, put_count, take};
+use super::{AggregateResult, AggregateRows, Aggregator, Numeric, absorb_count, put, put_count, take};
 use crate::{ReduceError, wide};
 use quipu_spec::job::Reduction;
 
@@ -60,7 +60,7 @@ fn exp(octaves: i128, mut log: u128) -> f64 {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct ProductLaw;
+pub(super) struct ProductAggregator;
 
 /// A product whose magnitude is `2^octaves * e^log`.
 #[derive(Clone, Debug, Default)]
@@ -94,10 +94,10 @@ impl LogSum {
     }
 }
 
-impl Law for ProductLaw {
+impl Aggregator for ProductAggregator {
     type State = LogSum;
 
-    fn add(&self, state: &mut LogSum, rows: &LawRows<'_>, row: usize) {
+    fn add(&self, state: &mut LogSum, rows: &AggregateRows<'_>, row: usize) {
         let number = Numeric::at(rows.values, row);
         let x = number.float();
         state.count += 1;
@@ -127,7 +127,7 @@ impl Law for ProductLaw {
         (log < LN_2).then(|| state.multiply(octaves, log))
     }
 
-    fn result(&self, state: &LogSum, reduction: &Reduction) -> Result<LawResult, ReduceError> {
+    fn result(&self, state: &LogSum, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
         let value = match reduction {
             Reduction::Product => Some(if state.is_negative { -state.root(1) } else { state.root(1) }),
             _ if state.seen & NEGATIVE != 0 => Some(f64::NAN),

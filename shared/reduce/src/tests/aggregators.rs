@@ -1,4 +1,4 @@
-//! Whatever the shards and the order of merging, the same bits; and each law against a naive form of it.
+//! Whatever the shards and the order of merging, the same bits; and each aggregator against a naive form of it.
 
 use super::{NUMERIC, TestBlock, any_blocks, any_number, booleans, floats, reduced, result, set};
 use crate::ReducerSet;

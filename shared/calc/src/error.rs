@@ -1,0 +1,147 @@
+//! Why a job does not compile, and why a shard has no output.
+
+use quipu_formula::FormulaError;
+use quipu_kernel::budget::OverBudget;
+use quipu_kernel::control::Interrupted;
+use quipu_reduce::ReduceError;
+use quipu_spec::error::Code;
+use quipu_table::TableError;
+
+/// Why a spec is no job.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum CompileError {
+    /// A formula of it is refused.
+    #[error("{error}")]
+    Formula {
+        /// The formula.
+        text: String,
+        /// The formula's error.
+        error: FormulaError,
+    },
+    /// Anything else of it.
+    #[error("{message}")]
+    Spec {
+        /// For programs.
+        code: Code,
+        /// For people.
+        message: String,
+    },
+}
+
+impl CompileError {
+    /// For programs.
+    pub fn code(&self) -> Code {
+        match self {
+            Self::Formula { error, .. } => error.code,
+            Self::Spec { code, .. } => *code,
+        }
+    }
+}
+
+/// Why an attempt has no output.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// It was asked to stop.
+    #[error("cancelled")]
+    Cancelled,
+    /// The job's time is over.
+    #[error("the deadline has passed")]
+    DeadlinePassed,
+    /// The job can't be run here.
+    #[error(transparent)]
+    Compile(#[from] CompileError),
+    /// It needs more memory than there is.
+    #[error("rows {first} and on need more memory than a worker has: {over}")]
+    Memory {
+        /// First row of the shard, from 1.
+        first: u64,
+        /// The charge that did not fit.
+        over: OverBudget,
+    },
+    /// The table is damaged. Every worker that reads it would fail.
+    #[error("{0}")]
+    Table(String),
+    /// The table was written to after the job was submitted.
+    #[error("{0}")]
+    Changed(String),
+    /// It has more groups than a job may have.
+    #[error("{0}")]
+    Groups(ReduceError),
+    /// The table of a lookup is not one.
+    #[error("{0}")]
+    Lookup(CompileError),
+    /// A value does not fit its column of the output.
+    #[error("{0}")]
+    Output(String),
+    /// The input can't be read.
+    #[error("{0}")]
+    Input(String),
+}
+
+impl RunError {
+    /// The error of a file that this node has opened by its path.
+    pub fn of_file(path: &str, error: TableError) -> Self {
+        let message = format!("{path}: {error}");
+        if matches!(error, TableError::Changed) { Self::Changed(message) } else { Self::Input(message) }
+    }
+
+    /// The code of an error that every run of the shard would end with, so that the job fails at once.
+    pub fn code(&self) -> Option<Code> {
+        match self {
+            Self::Memory { .. } => Some(Code::WorkerMemory),
+            Self::Table(_) => Some(Code::UnreadableTable),
+            Self::Lookup(error) => Some(error.code()),
+            Self::Changed(_) => Some(Code::TableChanged),
+            Self::Groups(error) => Some(error.code()),
+            Self::Output(_) => Some(Code::WrongType),
+            Self::Cancelled | Self::DeadlinePassed | Self::Compile(_) | Self::Input(_) => None,
+        }
+    }
+}
+
+/// Why a step of a run failed, before the run adds its rows to the message.
+pub(crate) enum StepError {
+    Memory(OverBudget),
+    Run(RunError),
+}
+
+impl From<OverBudget> for StepError {
+    fn from(over: OverBudget) -> Self {
+        Self::Memory(over)
+    }
+}
+
+impl From<Interrupted> for RunError {
+    fn from(reason: Interrupted) -> Self {
+        match reason {
+            Interrupted::Cancelled => Self::Cancelled,
+            Interrupted::DeadlinePassed => Self::DeadlinePassed,
+        }
+    }
+}
+
+impl From<Interrupted> for StepError {
+    fn from(reason: Interrupted) -> Self {
+        Self::Run(reason.into())
+    }
+}
+
+impl From<RunError> for StepError {
+    fn from(error: RunError) -> Self {
+        Self::Run(error)
+    }
+}
+
+/// For errors of a dataset, which name their parts.
+impl From<TableError> for StepError {
+    fn from(error: TableError) -> Self {
+        if let TableError::Memory(over) = error {
+            return Self::Memory(over);
+        }
+        Self::Run(match error.cause() {
+            TableError::Changed => RunError::Changed(error.to_string()),
+            TableError::Io(_) => RunError::Input(error.to_string()),
+            _ => RunError::Table(error.to_string()),
+        })
+    }
+}

@@ -1,0 +1,24 @@
+//! The keys by which rows are grouped.
+
+use quipu_kernel::decimal::i256;
+use quipu_spec::block::Column;
+use quipu_spec::decimal::{DIGITS_MAX, Decimal, POWERS_OF_TEN};
+
+/// The values that groups are made of: a column, and which of its rows are null.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyColumn<'a> {
+    /// The key of each row.
+    pub column: &'a Column,
+    /// Which keys are null, if any is.
+    pub nulls: Option<&'a [bool]>,
+}
+
+/// What brings so many places to the most that there are.
+pub(crate) fn scaling(places: u8) -> i256 {
+    i256::from_i128(POWERS_OF_TEN[usize::from(DIGITS_MAX - places)])
+}
+
+/// The same bytes for equal decimals, whatever their places.
+pub(crate) fn decimal_key(x: Decimal) -> [u8; 32] {
+    (i256::from_i128(x.units()).wrapping_mul(scaling(x.scale())) ^ i256::MIN).to_be_bytes()
+}
