@@ -37,6 +37,9 @@ impl Ran {
     }
 }
 
+/// How the line begins that an unoptimised build prints during a long job.
+pub const PROFILE_HINT: &str = "note: this is an unoptimised build";
+
 pub fn quipu(args: &[&str]) -> Command {
     let mut command = environment::quipu();
     command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -81,7 +84,9 @@ pub fn finish(mut child: Child, input: Vec<u8>) -> Ran {
         let bytes = reader.map(|r| r.join().expect("read from quipu")).unwrap_or_default();
         String::from_utf8(bytes).expect("output is UTF-8")
     };
-    Ran { code, out: text(out), err: text(err) }
+    // Whether the hint appears depends on how busy the machine is.
+    let err = text(err).split_inclusive('\n').filter(|line| !line.starts_with(PROFILE_HINT)).collect();
+    Ran { code, out: text(out), err }
 }
 
 #[track_caller]

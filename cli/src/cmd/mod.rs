@@ -35,6 +35,7 @@ mod parse;
 mod patience;
 mod pause;
 mod plot;
+mod profile_hint;
 mod queue;
 mod rejects;
 mod reload;

@@ -2,6 +2,7 @@
 //! gone.
 
 use crate::cmd::patience::Patience;
+use crate::cmd::profile_hint::hint_at_release;
 use crate::cmd::waiting::warn_without_workers;
 use crate::cmd::{Session, notes};
 use crate::failure::{Exit, Failure};
@@ -78,6 +79,7 @@ pub(crate) async fn follow(
     let result = tokio::select! {
         result = copy(session, job, encoder, out, on_interrupt) => result,
         never = warn_without_workers(session, job) => match never {},
+        never = hint_at_release(session) => match never {},
     };
     shown.stop().await;
     match result {

@@ -1,6 +1,6 @@
 //! `quipu sweep` and `quipu sample` end to end, on the cluster inside the process.
 
-use crate::support::command::{finish, interrupt, names, quipu, run, run_in, until, wait};
+use crate::support::command::{PROFILE_HINT, finish, interrupt, names, quipu, run, run_in, until, wait};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
@@ -171,6 +171,14 @@ fn deadline_ends_with_124() {
 
 /// More rows than any test waits for.
 const ENDLESS: [&str; 6] = ["sweep", "x + y", "--over", "x=0:1000000:1", "--over", "y=0:1000000:1"];
+
+#[test]
+fn only_a_dev_build_hints_at_release_and_only_once() {
+    let output = quipu(&ENDLESS).args(["--reduce", "sum", "--deadline", "5s"]).output().unwrap();
+    let err = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(124), "{err}");
+    assert_eq!(err.matches(PROFILE_HINT).count(), usize::from(cfg!(debug_assertions)), "{err}");
+}
 
 #[test]
 fn reader_that_has_gone_ends_the_command_quietly() {
