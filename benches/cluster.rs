@@ -1,4 +1,4 @@
-//! What a cluster costs and keeps: `cargo bench --bench cluster -- [hostile overhead formulas kill bits map]`.
+//! What a cluster costs and keeps: `scripts/bench cluster [hostile overhead formulas kill bits map]`.
 //!
 //! Everything runs on this machine, side by side in one run; figures are printed and never fail anything.
 
@@ -62,10 +62,7 @@ fn overhead() {
         assert_eq!(result, expected, "the same bits");
     }
     let (here, there) = (median(here), median(there));
-    println!(
-        "overhead/sweep/2e9: embedded {here:.2} s, two workers {there:.2} s, ratio {:.3} (aim: 1.10)",
-        there / here
-    );
+    println!("overhead/sweep/2e9: embedded {here:.2} s, two workers {there:.2} s, ratio {:.3}", there / here);
 }
 
 /// 100,000 distinct small formulas.
@@ -115,7 +112,7 @@ fn kill() {
     let share = killed + (whole - killed) * 2.0;
     println!(
         "kill/worker/1 of 2: {whole:.2} s undisturbed, killed at {killed:.2} s, ended at {seconds:.2} s where its share \
-         alone gives {share:.2} s: {:.2} s more (aim: 2 s)",
+         alone gives {share:.2} s: {:.2} s more",
         seconds - share
     );
 }
@@ -223,10 +220,7 @@ fn map() {
     let (seconds, memory) = peak_memory(cluster.client(&refs(&args(&there))));
     let nodes: Vec<u64> =
         [&cluster.master].into_iter().chain(&cluster.workers).map(|node| node.peak_memory() >> 20).collect();
-    println!(
-        "map/csv/1 GB: two workers {seconds:.1} s; client {} MB, master and workers {nodes:?} MB (aim: 256 MB)",
-        memory >> 20
-    );
+    println!("map/csv/1 GB: two workers {seconds:.1} s; client {} MB, master and workers {nodes:?} MB", memory >> 20);
     // Another digest, so that the master does not have the table yet.
     writeln!(fs::File::options().append(true).open(&input).expect("file")).expect("written");
     let (seconds, _) = peak_memory(cluster.client(&[&refs(&args(&there))[..], &["--pipelined"]].concat()));

@@ -1,4 +1,4 @@
-//! What durable jobs cost when there are many of them: `cargo bench --bench durable -- [queued bulk restart stopped]`.
+//! What durable jobs cost when there are many of them: `scripts/bench durable [queued bulk restart stopped]`.
 //!
 //! - `queued`: a million small jobs waiting, and what they take of the master's memory; then a restart over them.
 //! - `bulk`: a look at 100,000 waiting jobs, their cancellation and their removal, by one command each.
@@ -58,7 +58,7 @@ fn queued() {
     let mut cluster = Cluster::master();
     let rate = queue(&cluster, COUNT);
     let peak = megabytes(cluster.master.peak_memory());
-    println!("queued/submit/1e6: {rate:.0} jobs/s from one client, master at most {peak:.0} MB (aim: 1,000)");
+    println!("queued/submit/1e6: {rate:.0} jobs/s from one client, master at most {peak:.0} MB");
     let seconds = restart(&mut cluster);
     assert_eq!(last_job(&cluster), COUNT as u64, "nothing acknowledged is lost");
     let peak = megabytes(cluster.master.peak_memory());
@@ -117,8 +117,8 @@ fn half_done() {
     let end = job(&cluster, id);
     assert_eq!(end["rows_done"], end["rows_total"], "every row once");
     println!(
-        "restart/100,000 queued and {} of {} shards done: serves again after {seconds:.2} s (aim: 2), workers back \
-         {rejoined:.2} s later (aim: 5), {} shards retried in all; queued at {rate:.0} jobs/s",
+        "restart/100,000 queued and {} of {} shards done: serves again after {seconds:.2} s, workers back \
+         {rejoined:.2} s later, {} shards retried in all; queued at {rate:.0} jobs/s",
         done(&after),
         done(&end),
         end["shards"]["retried"],

@@ -1,4 +1,4 @@
-//! How fast formulas are evaluated: `cargo bench --bench engine -- [columns sweep decimals] [alone]`.
+//! How fast formulas are evaluated: `scripts/bench engine [columns sweep decimals] [alone]`.
 //!
 //! `columns`: four formulas over 10^7 rows in memory, results written to memory, on one and on two threads: a loop by
 //! hand with the same functions and checks, each tier, plain evalexpr, and (where Python has them) numexpr, DuckDB,
@@ -6,6 +6,9 @@
 //! cache. `decimals`: blocks of amounts in cache.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
+
+#[path = "../tests/support/mod.rs"]
+mod support;
 
 use evalexpr::{ContextWithMutableVariables, HashMapContext, Node, Value};
 use multiversion::multiversion;
@@ -207,7 +210,7 @@ fn peers(data: &[Column], threads: usize) -> BTreeMap<String, f64> {
     if std::env::args().any(|arg| arg == "alone") {
         return BTreeMap::new();
     }
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/peers/columns.py");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/columns.py");
     let output = Command::new("python3")
         .arg(script)
         .arg(folder.path())
@@ -279,7 +282,7 @@ fn over_columns() {
                 });
                 let plain = rate(few.len() * BLOCK_ROWS as usize, || plain_evalexpr(text, few));
                 println!(
-                    "columns/{name}: plain evalexpr {:.2} Mrows/s, ratio {:.0} (aim: 100); our evaluator on it {:.2}, ratio {:.0}",
+                    "columns/{name}: plain evalexpr {:.2} Mrows/s, ratio {:.0}; our evaluator on it {:.2}, ratio {:.0}",
                     plain / 1e6,
                     best / plain,
                     ours / 1e6,
@@ -365,7 +368,7 @@ fn sweep() {
         let seconds = (0..3).map(|_| {
             let start = Instant::now();
             let sweep = ["sweep", "1.1 * x * x + 2.2 * x + 3.3", "--over", "x=0.0:2.0/1000000000", "--reduce", "sum"];
-            let output = Command::new(env!("CARGO_BIN_EXE_quipu")).args(sweep).args(["--slots", slots]).output();
+            let output = Command::new(support::environment::binary()).args(sweep).args(["--slots", slots]).output();
             assert!(output.is_ok_and(|output| output.status.success()), "the sweep succeeds");
             start.elapsed().as_secs_f64()
         });

@@ -1,5 +1,5 @@
 //! Formulas evaluated at once over HTTP, beside a bare axum handler around evalexpr and a FastAPI handler around
-//! simpleeval, in one run, in turns: `cargo bench --bench eval -- [--quick]`.
+//! simpleeval, in one run, in turns: `scripts/bench eval [--quick]`.
 //!
 //! Three loads, each on keep-alive connections of one client thread that shares the cores with the server: a closed loop
 //! (every connection sends its next request when it has its answer), an open loop (requests are due at fixed times; the
@@ -311,7 +311,6 @@ async fn run(time: Duration) -> anyhow::Result<()> {
     let model = info.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": ")).map_or("", |m| m.1);
     let cores = std::thread::available_parallelism()?;
     println!("machine: {model}, {cores} cores, shared by server and load; the last column is the rate over quipu's");
-    println!("goals: closed loop 20,000/s; open loop at {OPEN_RATE_PER_S}/s p50 < 1 ms, p99 < 5 ms; no error but 429");
 
     let cluster = Cluster::master();
     let pooled = Cluster::master_on("127.0.0.1:0", |mut command| {
@@ -334,7 +333,7 @@ async fn run(time: Duration) -> anyhow::Result<()> {
     let host = free_port()?;
     let python = std::env::var("QUIPU_BENCH_PYTHON").unwrap_or_else(|_| "python3".into());
     let mut fastapi = Command::new(python);
-    fastapi.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/benches/peers"));
+    fastapi.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/peers"));
     fastapi.args(["eval_service.py", &host.port().to_string(), &cores.to_string()]);
     let _fastapi = match peer("fastapi", host, &mut fastapi) {
         Ok((peer, target)) => {

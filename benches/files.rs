@@ -1,6 +1,11 @@
+//! Files to files, and aggregates of files: `scripts/bench files [csv parquet gzip many sums]`.
+//!
 //! Beside it, in turns: DuckDB's `COPY (SELECT ..) TO`, polars' streaming sinks, and awk for CSV. All with two threads.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
+
+#[path = "../tests/support/mod.rs"]
+mod support;
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -35,7 +40,7 @@ fn seconds(command: &mut Command) -> Option<f64> {
 }
 
 fn quipu(input: &Path, output: &Path, slots: &str) -> Option<f64> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
+    let mut command = Command::new(support::environment::binary());
     command.args(["map", FORMULA]).arg(input).args(["--as", "revenue", "--slots", slots, "-q", "-o"]).arg(output);
     seconds(&mut command)
 }
@@ -89,7 +94,7 @@ fn compare(what: &str, rows: u64, input: &Path, folder: &Path, with_awk: bool) {
 /// The same rows in 1,000 files and in one: summed, and mapped.
 fn many_files(folder: &Path) {
     let run = |words: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
+        let mut command = Command::new(support::environment::binary());
         seconds(command.args(words).args(["--slots", THREADS, "-q"]).current_dir(folder)).expect("quipu runs")
     };
     for form in ["csv", "parquet"] {
@@ -130,7 +135,7 @@ fn sums(folder: &Path) {
             if peer_of("parquet_sums.py", &["write", pages, group_rows], &path).is_none() {
                 return println!("not measured: pyarrow and numpy are not here to write the input");
             }
-            let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
+            let mut command = Command::new(support::environment::binary());
             command.args(["map", "x * y", "--reduce", "sum", "--slots", THREADS, "-q"]).arg(&path);
             let ours = (0..TURNS).map(|_| seconds(&mut command).expect("a sum")).fold(f64::INFINITY, f64::min);
             let cell = |name| {
@@ -156,7 +161,7 @@ fn packed(csv: &Path) {
         std::io::copy(&mut text, &mut std::io::sink()).expect("inflated");
         start.elapsed().as_secs_f64()
     };
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
+    let mut command = Command::new(support::environment::binary());
     command.args(["map", FORMULA, "--reduce", "sum", "--slots", THREADS, "-q"]).arg(&path);
     let ours = (0..TURNS).map(|_| seconds(&mut command).expect("a sum")).fold(f64::INFINITY, f64::min);
     let (alone, tool) = ((0..TURNS).map(inflate).fold(f64::INFINITY, f64::min), gzip("-dc", &path, Stdio::null()));
@@ -169,7 +174,7 @@ fn packed(csv: &Path) {
 
 /// The seconds that a script prints.
 fn peer_of(script: &str, arguments: &[&str], file: &Path) -> Option<f64> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/peers").join(script);
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers").join(script);
     let output = Command::new("python3").arg(script).args(arguments).arg(file).stderr(Stdio::null()).output().ok()?;
     String::from_utf8_lossy(&output.stdout).trim().parse().ok()
 }

@@ -1,4 +1,4 @@
-//! What a flood of bad requests costs a job that runs meanwhile: `cargo bench --bench flood -- [--quick]`.
+//! What a flood of bad requests costs a job that runs meanwhile: `scripts/bench flood [--quick]`.
 //!
 //! One master, one worker of one slot, and the flood from a process of the least priority, on this machine: 64
 //! connections that ask again as soon as they are answered. Each kind of bad request has its turns, between turns without

@@ -1,4 +1,4 @@
-//! Every function of numbers, dates and nulls, with decimals and WebAssembly, on one thread: `cargo bench --bench functions`.
+//! Every function of numbers, dates and nulls, with decimals and WebAssembly, on one thread: `scripts/bench functions`.
 //!
 //! Prints a table in Markdown. Beside the engine: Quipu's walk over the tree, evalexpr's own where it has the function, and
 //! DuckDB and polars where Python has them. `peers/functions.txt` has each call in the words of all three.
@@ -92,7 +92,7 @@ fn plain_evalexpr(formula: &Formula, block: &Block) -> Option<f64> {
 
 /// The time of each call; none where the peer is not there.
 fn peer(name: &str) -> Vec<Option<f64>> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/peers/functions.py");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/functions.py");
     let output = Command::new("python3").args([script, name]).stderr(Stdio::inherit()).output();
     let lines = output.map(|output| output.stdout).unwrap_or_default();
     String::from_utf8_lossy(&lines).lines().map(|line| line.parse().ok()).collect()

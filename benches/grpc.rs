@@ -1,4 +1,4 @@
-//! Formulas over one gRPC stream of a real master: `cargo bench --bench grpc -- [--quick]`.
+//! Formulas over one gRPC stream of a real master: `scripts/bench grpc [--quick]`.
 //!
 //! `one by one` waits for each answer, `streamed` keeps the stream full. Figures are printed and never fail anything.
 

@@ -1,5 +1,5 @@
 //! Three masters beside three nodes of etcd, on the same disk, one after the other:
-//! `cargo bench --bench masters -- [failover] [submit] [join] [alone] [--rounds N] [--seconds N] [--state-mb N]`.
+//! `scripts/bench masters [failover] [submit] [join] [alone] [--rounds N] [--seconds N] [--state-mb N]`.
 //!
 //! `QUIPU_BIN` names the binary under test, and `QUIPU_OTHER_BIN` the one that `alone` compares it with. Quipu is asked over
 //! TLS; etcd (Debian's `etcd-server`) in the clear, through its JSON gateway. Figures are printed and never fail anything.
@@ -207,12 +207,8 @@ fn failover(rounds: usize) {
         ensemble.start_all(1);
     }
     drop(ensemble);
-    print_times("failover/quipu/next submit", &accepted, &format!("{rounds} rounds; goal: p99 2,500 ms, p50 1,000 ms"));
-    print_times(
-        "failover/quipu/next new shard",
-        &busy,
-        &format!("goal: 5,000 ms; {repeated} finished shards were lost"),
-    );
+    print_times("failover/quipu/next submit", &accepted, &format!("{rounds} rounds"));
+    print_times("failover/quipu/next new shard", &busy, &format!("{repeated} finished shards were lost"));
     let Some(mut etcd) = EtcdNodes::start() else { return };
     let round = |_| {
         let (leader, killed) = (etcd.leader(), Instant::now());
@@ -229,7 +225,6 @@ fn submits(time: Duration) {
     let mut ensemble = Ensemble::new(Site::Tls);
     ensemble.start_all(0);
     let at = |after| ensemble.client_of([(ensemble.leader() + after) % MASTERS]);
-    println!("goals: 10,000 single submits a second with p99 under 20 ms, 30,000 in batches, twice etcd");
     let single = load("submit/quipu/single", &at(0), submit, [CLIENTS, 1], wait);
     load("submit/quipu/at a follower", &at(1), submit, [CLIENTS, 1], wait);
     let batched = load("submit/quipu/batches", &at(0), submit, [4, BATCH_JOBS], wait);
@@ -268,9 +263,7 @@ fn join(state_mb: usize, time: Duration) {
         ensemble.wait_for_masters("a fourth vote", |masters| masters.get(MASTERS)?.votes.then_some(()));
     });
     let (seconds, memory) = (begun.elapsed().as_secs_f64(), ensemble.masters[&MASTERS].peak_memory() >> 20);
-    println!(
-        "masters/join: {state_mb} MB, a vote after {seconds:.1} s, with {memory} MB of memory; goal: 30 s, twice the p99"
-    );
+    println!("masters/join: {state_mb} MB, a vote after {seconds:.1} s, with {memory} MB of memory");
     println!("masters/join: {} times a master began to lead", ensemble.leads());
 }
 
@@ -295,7 +288,7 @@ fn alone(time: Duration) {
             load(&format!("alone/submit/{name}"), &ensemble.client(), submit, [CLIENTS, 1], || thread::sleep(time));
     }
     builds.iter().zip(starts).for_each(|((name, _), times)| print_times(&format!("alone/eval/{name}"), &times, ""));
-    println!("masters/alone: {:.3} times the other's rate; goal: 0.98", rates[0] / rates[1]);
+    println!("masters/alone: {:.3} times the other's rate", rates[0] / rates[1]);
 }
 
 fn main() {

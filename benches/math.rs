@@ -1,6 +1,6 @@
 //! What one value of each math function costs, in a block and alone, beside libm's function of one value.
 //!
-//! `cargo bench --bench math` prints nanoseconds a value, one thread, blocks in the second-level cache. Timing never
+//! `scripts/bench math` prints nanoseconds a value, one thread, blocks in the second-level cache. Timing never
 //! fails it.
 #![allow(clippy::print_stdout, reason = "figures go to stdout")]
 

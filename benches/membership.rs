@@ -1,6 +1,6 @@
 //! How fast real processes find each other, and miss each other, at the default settings of gossip.
 //!
-//! `cargo bench --bench membership` starts five processes on loopback, kills one with SIGKILL in each round, and prints
+//! `scripts/bench membership` starts five processes on loopback, kills one with SIGKILL in each round, and prints
 //! how long the first and the last survivor took to say so. Timing never fails it.
 #![allow(clippy::print_stdout, reason = "figures go to stdout")]
 
@@ -16,8 +16,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const NODES: usize = 5;
 const ROUNDS: usize = 5;
-/// What the design promises for a kill to be noticed by all.
-const DOWN_GOAL: Duration = Duration::from_millis(3500);
 /// After this something is broken, not slow.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Makes this program a node: its name and its seed.
@@ -183,11 +181,7 @@ fn measure() -> anyhow::Result<()> {
         println!("membership/rejoin/{NODES}: {:.2} s", last.as_secs_f64());
         nodes.push(again);
     }
-    let verdict = if worst <= DOWN_GOAL { "within" } else { "over" };
-    println!(
-        "membership/kill_to_down/{NODES}: worst {:.2} s, {verdict} the goal of {DOWN_GOAL:?}",
-        worst.as_secs_f64()
-    );
+    println!("membership/kill_to_down/{NODES}: worst {:.2} s", worst.as_secs_f64());
 
     let mut goes = nodes.remove(1);
     let since = Instant::now();

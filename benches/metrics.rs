@@ -1,4 +1,4 @@
-//! What counting costs where work is done, and what a scrape costs: `cargo bench --bench metrics`. Figures are printed and
+//! What counting costs where work is done, and what a scrape costs: `scripts/bench metrics`. Figures are printed and
 //! never fail anything.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]

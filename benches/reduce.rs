@@ -1,6 +1,6 @@
 //! What each reduction costs an element, and each source of rows a row, in one thread and in cache.
 //!
-//! `cargo bench --bench reduce` prints nanoseconds: `reduce/NAME/4096` for blocks of 4,096 rows that all have a value,
+//! `scripts/bench reduce` prints nanoseconds: `reduce/NAME/4096` for blocks of 4,096 rows that all have a value,
 //! `source/NAME/4096` for making them. A word after `--` keeps the lines that contain it. Timing never fails it.
 #![allow(clippy::print_stdout, reason = "figures go to stdout")]
 

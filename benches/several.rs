@@ -1,9 +1,12 @@
-//! Many answers from one pass: `cargo bench --bench several`. With `-- parquet` or `-- csv`, the formulas over that form alone.
+//! Many answers from one pass: `scripts/bench several`. With `-- parquet` or `-- csv`, the formulas over that form alone.
 //!
 //! One formula, ten that share a term, and ten that share no more than their columns, over 10^7 rows of Parquet and of CSV;
 //! then sums and means by group. Beside them, in turns, DuckDB and polars where Python has them. All with two threads.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
+
+#[path = "../tests/support/mod.rs"]
+mod support;
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -29,7 +32,7 @@ const APART: [&str; 10] = [
 const GROUPS: [&str; 3] = ["100", "10000", "1000000"];
 
 fn seconds(arguments: &[String]) -> Option<f64> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
+    let mut command = Command::new(support::environment::binary());
     command.args(arguments).args(["--slots", THREADS, "-q"]).env("QUIPU_LIMITS__FORMULA__GROUPS_MAX", "1000000");
     let start = Instant::now();
     let status = command.stdout(Stdio::null()).status().ok()?;
@@ -38,7 +41,7 @@ fn seconds(arguments: &[String]) -> Option<f64> {
 
 /// The least time of a peer for the same question, without the start of Python.
 fn peer(name: &str, table: &Path, question: &str) -> Option<f64> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/peers/several.py");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/several.py");
     let mut command = Command::new("python3");
     let output = command.args([script, name, THREADS, question]).arg(table).stderr(Stdio::null()).output().ok()?;
     String::from_utf8_lossy(&output.stdout).trim().parse().ok()

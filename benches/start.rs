@@ -1,35 +1,36 @@
 //! How long one short formula takes from the start of a process to its end, beside other calculators.
 //!
-//! `cargo bench --bench start` prints the median of 200 runs of `quipu eval '1+1'` and of each peer that is installed,
+//! `scripts/bench start` prints the median of 200 runs of `quipu eval '1+1'` and of each peer that is installed,
 //! and how many times as long as `awk` it took. Timing never fails it.
 #![allow(clippy::print_stdout, reason = "figures go to stdout")]
 
+#[path = "../tests/support/mod.rs"]
+mod support;
+
 use anyhow::ensure;
+use std::ffi::OsStr;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const RUNS: usize = 200;
-/// What the design promises for quipu.
-const GOAL: Duration = Duration::from_millis(5);
 
 const PEERS: [(&str, &[&str]); 5] = [
     ("true", &[]),
     ("awk", &["BEGIN{print 1+1}"]),
     ("sh", &["-c", "echo 1+1 | bc"]),
     ("python3", &["-c", "print(1+1)"]),
-    (env!("CARGO_BIN_EXE_quipu"), &["eval", "1+1"]),
+    ("quipu", &["eval", "1+1"]),
 ];
 
 fn main() -> anyhow::Result<()> {
     if !std::env::args().any(|argument| argument == "--bench") {
         return Ok(()); // Built and listed along with tests.
     }
-    println!("goal for quipu: a median of at most {GOAL:?}");
     let mut awk = None;
-    for (program, arguments) in PEERS {
-        let name = if arguments.first() == Some(&"eval") { "quipu" } else { program };
+    for (name, arguments) in PEERS {
+        let program = if name == "quipu" { support::environment::binary() } else { name.into() };
         let line = [&[name], arguments].concat().join(" ");
-        match median(program, arguments) {
+        match median(&program, arguments) {
             Ok(time) => {
                 if name == "awk" {
                     awk = Some(time);
@@ -45,7 +46,7 @@ fn main() -> anyhow::Result<()> {
 }
 
 /// Of the time from start to end.
-fn median(program: &str, arguments: &[&str]) -> anyhow::Result<Duration> {
+fn median(program: &OsStr, arguments: &[&str]) -> anyhow::Result<Duration> {
     let mut times = Vec::with_capacity(RUNS);
     for _ in 0..RUNS {
         let start = Instant::now();

@@ -1,5 +1,5 @@
 //! Durable submits beside Redis (`appendfsync always`) and etcd, on the same disk, in one run, in turns:
-//! `cargo bench --bench submit -- [--quick]`.
+//! `scripts/bench submit [--quick]`.
 //!
 //! Batches from one client, and single submits of 64 clients that wait for each answer. Every request carries the same
 //! bytes for every store: a spec and an idempotency key. Figures are printed and never fail anything.
@@ -306,9 +306,7 @@ async fn run(time: Duration) -> anyhow::Result<()> {
     let cluster = Cluster::master();
     let folder = cluster.folder.path();
     machine(folder)?;
-    println!(
-        "goals: 50,000 jobs/s in batches from one client; p99 below 10 ms at {CLIENTS} clients; the last column is the rate over quipu's"
-    );
+    println!("the last column is the rate over quipu's");
     let token =
         quipu().args(["secret", "token", "--cluster-id", "test", "--secret-file"]).arg(cluster.secret()).output()?;
     let token = String::from_utf8(token.stdout)?.trim().to_owned();

@@ -1,4 +1,4 @@
-//! What those who watch cost: `cargo bench --bench watchers -- [watchers] [pairs]`.
+//! What those who watch cost: `scripts/bench watchers [watchers] [pairs]`.
 //!
 //! A sweep on two workers of this machine, in turns with nobody and with a thousand watchers of `GET /v1/events`, which
 //! are read by one thread of this process: what reading costs is counted in, since it takes the same cores.
@@ -123,7 +123,7 @@ fn main() {
     };
     let ((alone, alone_ms), (watched, watched_ms)) = (medians(&alone), medians(&watched));
     println!(
-        "events/watch/{count}: the job takes {alone:.3} s alone and {watched:.3} s watched, {:+.1} % (aim: below 5 %); the \
+        "events/watch/{count}: the job takes {alone:.3} s alone and {watched:.3} s watched, {:+.1} %; the \
          master's CPU {alone_ms:.0} and {watched_ms:.0} ms a second; {:.1} MB were sent in the last run",
         (watched / alone - 1.0) * 100.0,
         bytes as f64 / 1e6

@@ -1,8 +1,11 @@
-//! Workbooks and lookups: `cargo bench --bench workbook`.
+//! Workbooks and lookups: `scripts/bench workbook`.
 //!
 //! The whole commands `quipu check` and `quipu explain` on a workbook of 1,000 cells in two passes, and what a lookup adds to a row.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
+
+#[path = "../tests/support/mod.rs"]
+mod support;
 
 use std::fmt::Write;
 use std::path::Path;
@@ -15,7 +18,7 @@ const ROWS: u32 = 10_000_000;
 /// The median of some runs of a command.
 fn seconds(folder: &Path, line: &str, turns: usize) -> f64 {
     let once = |_| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
+        let mut command = Command::new(support::environment::binary());
         let start = Instant::now();
         let status = command.args(line.split(' ')).current_dir(folder).stdout(Stdio::null()).status();
         assert!(status.is_ok_and(|status| status.success()), "{line}");

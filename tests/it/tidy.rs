@@ -1,5 +1,7 @@
 //! Keeps the tree honest: no dead file, one meaning a type's name, dependencies that run one way, pure cores.
 
+mod cycles;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -253,6 +255,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("sdk", &["master-core", "worker"]),
     ("cli", &["sdk", "master"]),
     ("quipu", &["cli"]),
+    ("benches", &["cli"]),
 ];
 
 /// What the tests of a crate may use besides: the simulator commits to a real store, and the client talks to a real server.

@@ -14,8 +14,13 @@ fn home() -> String {
 }
 
 pub fn quipu() -> Command {
-    let binary = std::env::var_os("QUIPU_BIN").unwrap_or_else(|| env!("CARGO_BIN_EXE_quipu").into());
-    of_build(&binary)
+    of_build(&binary())
+}
+
+pub fn binary() -> OsString {
+    // Cargo builds the binary only for the tests of its own package.
+    let built = || option_env!("CARGO_BIN_EXE_quipu").map(OsString::from);
+    std::env::var_os("QUIPU_BIN").or_else(built).expect("QUIPU_BIN names the binary; scripts/bench sets it")
 }
 
 /// The same of another build.

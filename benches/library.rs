@@ -1,4 +1,4 @@
-//! What one evaluation through the library costs, beside other evaluators: `cargo bench -p quipu-calc --bench library`.
+//! What one evaluation through the library costs, beside other evaluators: `scripts/bench library`.
 //!
 //! Each figure is the best of some rounds, in nanoseconds an evaluation (or a row, for slices), with the values of the row
 //! handed in anew each time. The others have no limits; fasteval and exmex have floats only.
