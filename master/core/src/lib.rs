@@ -8,6 +8,7 @@
 pub mod access;
 pub mod calendar;
 pub mod dispatcher;
+pub mod errors;
 pub mod eval;
 pub mod input;
 pub mod jobs;

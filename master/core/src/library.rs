@@ -1,7 +1,7 @@
 //! Functions that namespaces have for all their formulas. They are in the job log, and in memory for whoever admits
 //! formulas. A job's spec gets the definitions that it calls when it is admitted, and so keeps them whatever comes later.
 
-use crate::jobs::opening::store_error;
+use crate::errors::store_error;
 use crate::permits::NamespacePermits;
 use quipu_api::library::{FunctionView, NewFunctions};
 use quipu_api::service::{Code, ErrorKind, ServiceError};

@@ -2,8 +2,9 @@
 
 use crate::calendar::CronPattern;
 use quipu_api::service::{Code, ServiceError};
-use quipu_master_store::record::ScheduleRecord;
+use quipu_master_store::record::{RunHistory, ScheduleRecord};
 use quipu_spec::access::Namespace;
+use quipu_spec::ids::ScheduleId;
 use quipu_spec::job::{JobSpec, MissedRuns, Overlap, ScheduleSpec};
 use std::collections::BTreeSet;
 
@@ -11,6 +12,16 @@ use std::collections::BTreeSet;
 const LATE_MS: u64 = 5_000;
 /// Runs that are checked at once, so that a pattern of seconds and a long absence do not keep the master busy.
 const LOOK_MAX: u32 = 10_000;
+
+/// The figures of one schedule.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ScheduleFigures {
+    pub schedule: ScheduleId,
+    pub namespace: Namespace,
+    /// Runs left out, for whatever reason.
+    pub left_out: u64,
+    pub history: RunHistory,
+}
 
 /// A schedule's rules for runs that are late, or meet an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Tokens: made by an operator, shown once, stored as a digest in the job log and in memory.
 
 use crate::access::rate::UnitRate;
-use crate::jobs::opening::store_error;
+use crate::errors::store_error;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
 use quipu_master_store::Store;
 use quipu_master_store::apply::Changes;

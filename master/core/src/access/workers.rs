@@ -1,7 +1,7 @@
 //! Workers without the cluster's secret: the tokens with which they join, who of them belongs to the cluster, and who does
 //! not any more. All of it stands in the store, which is asked at each join and each new link: these are rare.
 
-use crate::jobs::opening::store_error;
+use crate::errors::store_error;
 use async_trait::async_trait;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
 use quipu_master_store::command::{Command, CommandOutcome, JoinCommand};

@@ -3,11 +3,12 @@
 
 use super::{Context, DispatcherArgs, DispatcherMessage};
 use crate::calendar::CronPattern;
+use crate::errors::store_error;
 use crate::input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};
 use crate::jobs::entry::ArrivingJobs;
 use crate::jobs::index::Opener;
-use crate::jobs::opening::{JobOrigin, store_error};
-use crate::metrics::schedules::ScheduleFigures;
+use crate::jobs::opening::JobOrigin;
+use crate::schedules::ScheduleFigures;
 use crate::schedules::{EarlierRuns, RunRules, ScheduleDecision, ScheduledUploads, SkipReason, decide, spec_of};
 use quipu_api::service::{ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;

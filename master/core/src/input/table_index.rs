@@ -1,7 +1,7 @@
 //! The byte offsets of each block of a table's records: found once, in the background, while shards already run.
 
 use super::uploads::EarlyTable;
-use crate::jobs::admission::shared_file_error;
+use crate::errors::shared_file_error;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::table::columnar::{ColumnarFile, Source};
 use quipu_calc::table::{RecordIndex, RecordIndexer, TableError, TableFile};

@@ -1,6 +1,7 @@
 //! Checks jobs before they are accepted, and computes their plan for the scheduler.
 
 use crate::access::tokens::TokenTable;
+use crate::errors::shared_file_error;
 use crate::jobs::index::{Index, Opener};
 use crate::library::LibraryTable;
 use crate::webhooks::WebhookHosts;
@@ -11,7 +12,7 @@ use quipu_calc::reduce::JobReducers;
 use quipu_calc::table::columnar::Codec;
 use quipu_calc::table::dataset::check_dataset;
 use quipu_node::config::{LimitsConfig, NamespaceQuota};
-use quipu_node::files::{SharedFileError, SharedFolders};
+use quipu_node::files::SharedFolders;
 use quipu_node::objects::{ObjectStores, SharedUrls};
 use quipu_scheduler::{JobPlan, Verification};
 use quipu_spec::BLOCK_ROWS;
@@ -386,12 +387,6 @@ impl Admission {
     pub fn function_set(&self, namespace: &Namespace) -> FunctionSet {
         self.namespaces.get(namespace).and_then(|quota| quota.functions).unwrap_or(FunctionSet::All)
     }
-}
-
-/// The error of a file that can't be opened by its path.
-pub fn shared_file_error(error: &SharedFileError) -> ServiceError {
-    let code = if error.is_refusal() { Code::SharedPathsOff } else { Code::UnreadableTable };
-    ServiceError::new(code, error.to_string())
 }
 
 /// Fixed variables are kept in memory by the master and by every worker for as long as the job runs.

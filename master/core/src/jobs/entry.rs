@@ -10,7 +10,7 @@ use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::Recheck;
 use crate::jobs::results::ResultLog;
 use crate::jobs::view::view_of;
-use crate::metrics::schedules::ScheduleFigures;
+use crate::schedules::ScheduleFigures;
 use quipu_api::service::{Code, JobState, JobView, ServiceError, ShardCounts};
 use quipu_calc::budget::Charge;
 use quipu_calc::reduce::{CompactedRuns, GroupReducers, JobReducers, ReduceError};

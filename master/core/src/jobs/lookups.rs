@@ -1,7 +1,7 @@
 //! The files of a job's lookups. Workers read them through the master as one run of bytes, in the order of their names.
 
-use crate::jobs::admission::shared_file_error;
-use crate::jobs::opening::{JobOpener, no_uploads, unknown_upload};
+use crate::errors::{no_uploads, shared_file_error, unknown_upload};
+use crate::jobs::opening::JobOpener;
 use quipu_api::service::{Code, ServiceError};
 use quipu_node::files::SharedFolders;
 use quipu_spec::job::JobSpec;

@@ -1,5 +1,6 @@
 //! Opens a job: makes the entry with which it is served from its stored state.
 
+use crate::errors::{gone, no_uploads, repeated_sink, store_error, unknown_upload};
 use crate::input::dataset::{AdmittedParts, RowIndex};
 use crate::input::table_index::{TableIndex, TablePlace};
 use crate::input::uploads::Uploads;
@@ -514,34 +515,4 @@ fn request_digest(spec: &JobSpec, defined: usize, json: &[u8]) -> Result<[u8; 32
     let json = serde_json::to_vec(&written)
         .map_err(|cause| ServiceError::new(Code::BadSpec, format!("write the job's spec: {cause}")))?;
     Ok(*blake3::hash(&json).as_bytes())
-}
-
-pub fn store_error(cause: StoreError) -> ServiceError {
-    match cause {
-        StoreError::Busy { .. } => ServiceError::new(Code::StoreBusy, cause.to_string()).retry_after(1),
-        StoreError::NotLeader { .. } => ServiceError::new(Code::NoLeader, cause.to_string()).retry_after(1),
-        StoreError::Undecided => ServiceError::new(Code::Undecided, cause.to_string()).retry_after(1),
-        StoreError::OlderMaster { .. } => ServiceError::new(Code::OlderMaster, cause.to_string()),
-        StoreError::Stopped(_) => ServiceError::new(Code::StoreStopped, cause.to_string()),
-        cause => ServiceError::new(Code::Store, cause.to_string()),
-    }
-}
-
-pub fn gone(job: JobId) -> ServiceError {
-    let message = format!("there is no job {job}; `quipu job list` shows those there are");
-    ServiceError::new(Code::UnknownJob, message)
-}
-
-/// The error for an upload that does not exist or belongs to somebody else.
-pub fn unknown_upload(digest: &str) -> ServiceError {
-    ServiceError::new(Code::UnknownUpload, format!("there is no upload {digest:.80}; upload the table first"))
-}
-
-pub fn repeated_sink() -> ServiceError {
-    let message = "a job whose workers write a dataset is not repeated, since nobody would commit its files; run its command again";
-    ServiceError::new(Code::BadField, message)
-}
-
-pub fn no_uploads() -> ServiceError {
-    ServiceError::new(Code::NoUploads, "an embedded cluster reads files itself and takes no uploads")
 }

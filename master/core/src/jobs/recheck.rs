@@ -4,7 +4,8 @@
 //! Each shard has the rows that it had before, so that its digest must be the same. Of a job with reductions there are no
 //! shards any more: all of it is computed again, and its document compared.
 
-use crate::jobs::opening::{JobOpener, gone, store_error};
+use crate::errors::{gone, store_error};
+use crate::jobs::opening::JobOpener;
 use crate::jobs::results::ResultLog;
 use bytes::Bytes;
 use quipu_api::service::{Code, JobState, ServiceError};

@@ -5,7 +5,7 @@
 //! store with its shard's record, a larger one into a file, which is synced before the record; both stay readable until
 //! the job is forgotten. Room on the disk is taken before an output is fetched ([`ResultLog::room`]).
 
-use crate::jobs::opening::gone;
+use crate::errors::gone;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quipu_api::service::{Code, ServiceError};

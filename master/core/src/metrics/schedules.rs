@@ -3,26 +3,15 @@
 use super::collect::{counters, gauges};
 use super::jobs::OTHERS;
 use crate::jobs::entry::JobTable;
+use crate::schedules::ScheduleFigures;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use quipu_master_store::record::RunHistory;
-use quipu_spec::access::Namespace;
-use quipu_spec::ids::ScheduleId;
 use std::fmt;
 use std::sync::Arc;
 
 /// Schedules with metrics of their own at most, the oldest: each has seven lines.
 pub const SCHEDULES_EXPORTED_MAX: usize = 100;
-
-/// The figures of one schedule.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ScheduleFigures {
-    pub schedule: ScheduleId,
-    pub namespace: Namespace,
-    /// Runs left out, for whatever reason.
-    pub left_out: u64,
-    pub history: RunHistory,
-}
 
 /// A line of the export: of a schedule, or of all that have none.
 #[derive(Debug, Default, PartialEq)]
@@ -91,6 +80,8 @@ fn line(figures: &ScheduleFigures) -> Line {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quipu_spec::access::Namespace;
+    use quipu_spec::ids::ScheduleId;
 
     #[test]
     fn schedules_beyond_the_limit_share_a_line_that_shows_the_worst() {

@@ -1,7 +1,8 @@
 //! The backup of a running master, as a stream.
 
 use super::MasterService;
-use crate::jobs::opening::{ResultStorage, store_error};
+use crate::errors::store_error;
+use crate::jobs::opening::ResultStorage;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quipu_api::service::{Code, ServiceError, no_backup};

@@ -1,8 +1,8 @@
 //! Changes of many jobs in one request.
 
 use super::MasterService;
+use crate::errors::{gone, store_error};
 use crate::jobs::index::PausedBy;
-use crate::jobs::opening::{gone, store_error};
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection, JobSelector};
 use quipu_api::service::{Code, JobQuery, JobState, ServiceError};
 use quipu_master_store::command::{Command, CommandOutcome};

@@ -1,5 +1,5 @@
 use super::MasterService;
-use crate::jobs::opening::{gone, store_error};
+use crate::errors::{gone, store_error};
 use crate::jobs::view::view_of;
 use quipu_api::detail::{
     AttemptList, ClusterView, FORMULAS_TOLD_MAX, FormulaForm, JobDetail, JobTally, NODES_TOLD_MAX, NodeAttempt,

@@ -3,7 +3,7 @@
 
 use super::MasterService;
 use crate::calendar::CronPattern;
-use crate::jobs::opening::store_error;
+use crate::errors::store_error;
 use crate::schedules::spec_of;
 use quipu_api::service::{Code, EndedRun, RefusedRun, ScheduleChange, ScheduleView, ServiceError};
 use quipu_master_store::command::{Command, CommandOutcome};
@@ -72,7 +72,7 @@ fn check(service: &MasterService, spec: &ScheduleSpec) -> Result<Vec<u8>, Servic
     service.opener.admission.get().admit_new(&mut spec.job.clone())?;
     service.opener.check_input(&spec.job)?;
     if spec.job.sink.is_some() {
-        return Err(crate::jobs::opening::repeated_sink());
+        return Err(crate::errors::repeated_sink());
     }
     if spec.job.queue.not_before_ms.is_some() || !spec.job.queue.after.is_empty() {
         let message = "a recurring job runs by its pattern; it can't wait for a time or for jobs as well";

@@ -29,7 +29,7 @@ use quipu_api::api::{APPLIED_HEADER, BATCH_PATH, JOBS_PATH, LEADER_HEADER};
 use quipu_api::service::Code;
 use quipu_master_core::access::places::{PlaceUsage, SharedPlaces, client_of};
 use quipu_master_core::access::shares::Claim;
-use quipu_master_core::jobs::opening::store_error;
+use quipu_master_core::errors::store_error;
 use quipu_master_core::leadership::{Lead, Leader, Leadership};
 use quipu_master_store::{Store, StoreError};
 use quipu_net::link::MasterChannel;

@@ -1,0 +1,42 @@
+//! Constructors of the [`ServiceError`]s that several modules return.
+
+use quipu_api::service::{Code, ServiceError};
+use quipu_master_store::StoreError;
+use quipu_node::files::SharedFileError;
+use quipu_spec::ids::JobId;
+
+pub fn store_error(cause: StoreError) -> ServiceError {
+    match cause {
+        StoreError::Busy { .. } => ServiceError::new(Code::StoreBusy, cause.to_string()).retry_after(1),
+        StoreError::NotLeader { .. } => ServiceError::new(Code::NoLeader, cause.to_string()).retry_after(1),
+        StoreError::Undecided => ServiceError::new(Code::Undecided, cause.to_string()).retry_after(1),
+        StoreError::OlderMaster { .. } => ServiceError::new(Code::OlderMaster, cause.to_string()),
+        StoreError::Stopped(_) => ServiceError::new(Code::StoreStopped, cause.to_string()),
+        cause => ServiceError::new(Code::Store, cause.to_string()),
+    }
+}
+
+pub fn gone(job: JobId) -> ServiceError {
+    let message = format!("there is no job {job}; `quipu job list` shows those there are");
+    ServiceError::new(Code::UnknownJob, message)
+}
+
+/// The error for an upload that does not exist or belongs to somebody else.
+pub fn unknown_upload(digest: &str) -> ServiceError {
+    ServiceError::new(Code::UnknownUpload, format!("there is no upload {digest:.80}; upload the table first"))
+}
+
+pub fn repeated_sink() -> ServiceError {
+    let message = "a job whose workers write a dataset is not repeated, since nobody would commit its files; run its command again";
+    ServiceError::new(Code::BadField, message)
+}
+
+pub fn no_uploads() -> ServiceError {
+    ServiceError::new(Code::NoUploads, "an embedded cluster reads files itself and takes no uploads")
+}
+
+/// The error of a file that can't be opened by its path.
+pub fn shared_file_error(error: &SharedFileError) -> ServiceError {
+    let code = if error.is_refusal() { Code::SharedPathsOff } else { Code::UnreadableTable };
+    ServiceError::new(code, error.to_string())
+}
