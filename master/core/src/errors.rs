@@ -5,6 +5,7 @@ use quipu_master_store::StoreError;
 use quipu_node::files::SharedFileError;
 use quipu_spec::ids::JobId;
 
+/// Converts an error of the store. Transient errors carry a retry delay.
 pub fn store_error(cause: StoreError) -> ServiceError {
     match cause {
         StoreError::Busy { .. } => ServiceError::new(Code::StoreBusy, cause.to_string()).retry_after(1),
@@ -16,26 +17,29 @@ pub fn store_error(cause: StoreError) -> ServiceError {
     }
 }
 
-pub fn gone(job: JobId) -> ServiceError {
+/// Returns the error for a job that does not exist or that the caller may not see.
+pub fn unknown_job(job: JobId) -> ServiceError {
     let message = format!("there is no job {job}; `quipu job list` shows those there are");
     ServiceError::new(Code::UnknownJob, message)
 }
 
-/// The error for an upload that does not exist or belongs to somebody else.
+/// Returns the error for an upload that does not exist or belongs to another namespace.
 pub fn unknown_upload(digest: &str) -> ServiceError {
     ServiceError::new(Code::UnknownUpload, format!("there is no upload {digest:.80}; upload the table first"))
 }
 
+/// Returns the error for repeating a job whose workers write a dataset.
 pub fn repeated_sink() -> ServiceError {
     let message = "a job whose workers write a dataset is not repeated, since nobody would commit its files; run its command again";
     ServiceError::new(Code::BadField, message)
 }
 
+/// Returns the error for an upload to an embedded cluster.
 pub fn no_uploads() -> ServiceError {
     ServiceError::new(Code::NoUploads, "an embedded cluster reads files itself and takes no uploads")
 }
 
-/// The error of a file that can't be opened by its path.
+/// Converts the error of a file that cannot be opened by its path.
 pub fn shared_file_error(error: &SharedFileError) -> ServiceError {
     let code = if error.is_refusal() { Code::SharedPathsOff } else { Code::UnreadableTable };
     ServiceError::new(code, error.to_string())

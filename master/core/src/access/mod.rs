@@ -3,7 +3,7 @@
 //! [`quipu_master_server::http`]'s.
 
 pub mod audit;
-pub mod places;
+pub mod pool;
 pub mod rate;
 pub mod sessions;
 pub mod shares;

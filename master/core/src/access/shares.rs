@@ -1,4 +1,4 @@
-//! Places that many share: connections, streams, sessions. When all are taken, a newcomer gets the place that was silent
+//! Places that many share: connections, streams, sessions. When all are taken, a newcomer gets the permit that was idle
 //! for longest of the holder that has most, so that nobody who takes many keeps others out. Pure: time comes in as an
 //! argument, and what is to end goes out as a value.
 //!
@@ -8,37 +8,37 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// The holder of a place, which knows since when it is silent.
+/// The value stored with a permit. It reports how long the permit has been idle.
 pub(crate) trait Occupant {
-    /// The time of its last use; `now` while it is in use. It never goes back.
-    fn silent_since_ns(&self, now_ns: u64) -> u64;
+    /// Returns the time of the last use, or `now_ns` while the permit is in use. The value never decreases.
+    fn idle_since_ns(&self, now_ns: u64) -> u64;
 }
 
-/// The rights of a newcomer if no other holder has more places than it would have then.
+/// What a request may evict when the pool is full and no other holder has more permits than the requester would have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// It is refused.
+    /// Nothing: the request is refused.
     Share,
-    /// It takes the place of its own holder's oldest silent one, or else of anybody's.
+    /// The longest-idle permit of the same client, or else an idle permit of any holder.
     Renewal,
-    /// It takes the place of another tenant's, however few that has.
+    /// An idle permit of another tenant, however few permits that tenant has.
     Operator,
 }
 
-/// A place, by its number.
+/// Identifies a permit. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct PlaceId(u64);
+pub(crate) struct PermitId(u64);
 
-/// Something that holds places, and ranks among others by how many.
+/// A tenant or client, ranked by the number of its permits.
 trait Holding {
     fn count(&self) -> usize;
-    /// When the place was used last that it would give, as far as is known.
+    /// Returns the recorded time of last use of the permit that would be evicted next.
     fn next_ns(&self) -> u64;
 }
 
-/// The places of one client, the one first that is noted as silent for longest. What is noted may be out of date: it is
-/// brought up to date when it is looked at, so that using a place costs no lock.
-struct Client<P>(BTreeMap<(u64, PlaceId), P>);
+/// The permits of one client, ordered by recorded time of last use. That time may be stale: eviction refreshes it, so
+/// that using a permit takes no lock.
+struct Client<P>(BTreeMap<(u64, PermitId), P>);
 
 impl<P> Default for Client<P> {
     fn default() -> Self {
@@ -56,7 +56,7 @@ impl<P> Holding for Client<P> {
     }
 }
 
-/// Holders by how many places they have, the largest first, and of equal ones the one that is silent for longest.
+/// Holders ordered by permit count, largest first. Among equals, the one that has been idle longest comes first.
 struct Ranking<K, H> {
     holders: BTreeMap<K, H>,
     ranks: BTreeSet<(Reverse<usize>, u64, K)>,
@@ -80,7 +80,7 @@ impl<K: Ord + Clone, H: Holding> Holding for Ranking<K, H> {
 }
 
 impl<K: Ord + Clone, H: Holding + Default> Ranking<K, H> {
-    /// Changes a holder and ranks it anew; one without places is forgotten.
+    /// Changes a holder and updates its rank. A holder without permits is removed.
     fn change<R>(&mut self, key: &K, change: impl FnOnce(&mut H) -> R) -> R {
         let mut holder = self.holders.remove(key).unwrap_or_default();
         self.ranks.remove(&(Reverse(holder.count()), holder.next_ns(), key.clone()));
@@ -98,75 +98,75 @@ impl<K: Ord + Clone, H: Holding + Default> Ranking<K, H> {
         self.holders.get(key).map_or(0, Holding::count)
     }
 
-    /// Others than `own` that have more than `count` places, the largest first.
+    /// Returns the holders other than `own` that have more than `count` permits, largest first.
     fn larger(&self, own: Option<&K>, count: usize) -> impl Iterator<Item = (&K, &H)> {
         let larger = self.ranks.iter().take_while(move |(Reverse(theirs), ..)| *theirs > count);
         larger.filter(move |(.., key)| own != Some(key)).filter_map(|(.., key)| Some((key, self.holders.get(key)?)))
     }
 }
 
-/// The places of tenants `T` with clients `C`, and in each a `P`.
+/// The permits of tenants `T` and their clients `C`. Each permit stores a `P`.
 pub(crate) struct Shares<T, C, P> {
-    places_max: usize,
+    permits_max: usize,
     tenants: Ranking<T, Ranking<C, Client<P>>>,
-    /// Whose each place is, and the time that is noted of it.
-    places: HashMap<PlaceId, (T, C, u64)>,
+    /// The holder of each permit, and its recorded time of last use.
+    permits: HashMap<PermitId, (T, C, u64)>,
     last_id: u64,
 }
 
 impl<T: Ord + Clone, C: Ord + Clone, P: Occupant> Shares<T, C, P> {
-    pub fn new(places_max: usize) -> Self {
-        Self { places_max, tenants: Ranking::default(), places: HashMap::new(), last_id: 0 }
+    pub fn new(permits_max: usize) -> Self {
+        Self { permits_max, tenants: Ranking::default(), permits: HashMap::new(), last_id: 0 }
     }
 
-    /// How many places are taken.
+    /// Returns the number of permits in use or idle.
     pub fn count(&self) -> usize {
-        self.places.len()
+        self.permits.len()
     }
 
-    /// Takes a place; gives its number and whoever has to leave for it. Errors: Gives the newcomer back where there is
-    /// no place for it.
-    pub fn enter(
+    /// Returns the new permit and the holder evicted for it, if any. Errors: Returns `newcomer` if the pool is full and
+    /// no permit can be evicted.
+    pub fn acquire(
         &mut self,
         tenant: &T,
         client: &C,
         claim: Claim,
         newcomer: P,
         now_ns: u64,
-    ) -> Result<(PlaceId, Option<P>), P> {
-        let mut left = None;
-        if self.places.len() >= self.places_max {
-            left = self.make_room(tenant, client, claim, now_ns);
-            if left.is_none() {
+    ) -> Result<(PermitId, Option<P>), P> {
+        let mut evicted = None;
+        if self.permits.len() >= self.permits_max {
+            evicted = self.evict(tenant, client, claim, now_ns);
+            if evicted.is_none() {
                 return Err(newcomer);
             }
         }
         self.last_id += 1;
-        let id = PlaceId(self.last_id);
+        let id = PermitId(self.last_id);
         self.put(id, tenant, client, now_ns, newcomer);
-        Ok((id, left))
+        Ok((id, evicted))
     }
 
-    /// Gives a place back; none where it had to be given up already.
-    pub fn leave(&mut self, id: PlaceId) -> Option<P> {
-        let (tenant, client, noted_ns) = self.places.remove(&id)?;
-        self.tenants.change(&tenant, |clients| clients.change(&client, |places| places.0.remove(&(noted_ns, id))))
+    /// Releases a permit and returns its value, or `None` if it was already evicted.
+    pub fn release(&mut self, id: PermitId) -> Option<P> {
+        let (tenant, client, noted_ns) = self.permits.remove(&id)?;
+        self.tenants.change(&tenant, |clients| clients.change(&client, |permits| permits.0.remove(&(noted_ns, id))))
     }
 
-    fn put(&mut self, id: PlaceId, tenant: &T, client: &C, at_ns: u64, place: P) {
-        self.places.insert(id, (tenant.clone(), client.clone(), at_ns));
-        self.tenants.change(tenant, |clients| clients.change(client, |places| places.0.insert((at_ns, id), place)));
+    fn put(&mut self, id: PermitId, tenant: &T, client: &C, at_ns: u64, permit: P) {
+        self.permits.insert(id, (tenant.clone(), client.clone(), at_ns));
+        self.tenants.change(tenant, |clients| clients.change(client, |permits| permits.0.insert((at_ns, id), permit)));
     }
 
-    /// The place that a newcomer may have. What is noted of a place can only be too old: so the first whose note is right is
-    /// the one that is silent for longest, and each look brings one note up to date.
-    fn make_room(&mut self, tenant: &T, client: &C, claim: Claim, now_ns: u64) -> Option<P> {
+    /// Evicts a permit for a request. A recorded time can only be too old, so the first candidate whose time is current
+    /// has been idle longest. Each iteration refreshes one stale time.
+    fn evict(&mut self, tenant: &T, client: &C, claim: Claim, now_ns: u64) -> Option<P> {
         loop {
-            let (owner, place) = self.candidate(tenant, client, claim, now_ns)?;
-            let (noted_ns, id) = place;
+            let (owner, permit) = self.candidate(tenant, client, claim, now_ns)?;
+            let (noted_ns, id) = permit;
             let (of, by) = owner;
-            let occupant = self.leave(id)?;
-            let since_ns = occupant.silent_since_ns(now_ns);
+            let occupant = self.release(id)?;
+            let since_ns = occupant.idle_since_ns(now_ns);
             if since_ns <= noted_ns {
                 return Some(occupant);
             }
@@ -174,12 +174,13 @@ impl<T: Ord + Clone, C: Ord + Clone, P: Occupant> Shares<T, C, P> {
         }
     }
 
-    /// The place to look at next, with its holder. Those that are in use now are noted as such, and passed over.
-    fn candidate(&self, tenant: &T, client: &C, claim: Claim, now_ns: u64) -> Option<((T, C), (u64, PlaceId))> {
-        let silent = |places: &Client<P>| places.0.first_key_value().map(|(key, _)| *key).filter(|key| key.0 < now_ns);
+    /// Returns the next eviction candidate and its holder. Skips permits whose recorded time is `now_ns`: they are in
+    /// use.
+    fn candidate(&self, tenant: &T, client: &C, claim: Claim, now_ns: u64) -> Option<((T, C), (u64, PermitId))> {
+        let idle = |permits: &Client<P>| permits.0.first_key_value().map(|(key, _)| *key).filter(|key| key.0 < now_ns);
         let of_tenant = |of: &T, clients: &Ranking<C, Client<P>>, but: Option<&C>, count: usize| {
             let mut larger = clients.larger(but, count);
-            larger.find_map(|(by, places)| Some(((of.clone(), by.clone()), silent(places)?)))
+            larger.find_map(|(by, permits)| Some(((of.clone(), by.clone()), idle(permits)?)))
         };
         let of_others = |count: usize| {
             self.tenants.larger(Some(tenant), count).find_map(|(of, clients)| of_tenant(of, clients, None, 0))
@@ -193,7 +194,7 @@ impl<T: Ord + Clone, C: Ord + Clone, P: Occupant> Shares<T, C, P> {
         match claim {
             Claim::Share => fair(),
             Claim::Renewal => fair()
-                .or_else(|| Some(((tenant.clone(), client.clone()), silent(own?.holders.get(client)?)?)))
+                .or_else(|| Some(((tenant.clone(), client.clone()), idle(own?.holders.get(client)?)?)))
                 .or_else(|| of_tenant(tenant, own?, None, 0))
                 .or_else(|| of_others(0)),
             Claim::Operator => fair().or_else(|| of_others(0)),
@@ -213,7 +214,7 @@ mod tests {
     struct Guest(u32, Rc<Cell<u64>>, Rc<Cell<bool>>);
 
     impl Occupant for Guest {
-        fn silent_since_ns(&self, now_ns: u64) -> u64 {
+        fn idle_since_ns(&self, now_ns: u64) -> u64 {
             if self.2.get() { now_ns } else { self.1.get() }
         }
     }
@@ -224,115 +225,121 @@ mod tests {
 
     type Test = Shares<&'static str, u8, Guest>;
 
-    fn enter(shares: &mut Test, holder: (&'static str, u8), claim: Claim, name: u32, now: u64) -> Option<Option<u32>> {
-        let entered = shares.enter(&holder.0, &holder.1, claim, guest(name, now), now);
-        entered.ok().map(|(_, left)| left.map(|guest| guest.0))
+    fn acquire(
+        shares: &mut Test,
+        holder: (&'static str, u8),
+        claim: Claim,
+        name: u32,
+        now: u64,
+    ) -> Option<Option<u32>> {
+        let acquired = shares.acquire(&holder.0, &holder.1, claim, guest(name, now), now);
+        acquired.ok().map(|(_, evicted)| evicted.map(|guest| guest.0))
     }
 
     #[test]
-    fn largest_holder_gives_the_place_that_is_silent_for_longest() {
+    fn evicts_longest_idle_permit_of_largest_holder() {
         let mut shares = Test::new(4);
         let many: Vec<Guest> = (0..3).map(|name| guest(name, name.into())).collect();
         for (now, guest) in (0..).zip(&many) {
-            assert!(shares.enter(&"many", &1, Claim::Share, guest.clone(), now).is_ok());
+            assert!(shares.acquire(&"many", &1, Claim::Share, guest.clone(), now).is_ok());
         }
-        assert_eq!(enter(&mut shares, ("few", 1), Claim::Share, 3, 3), Some(None));
+        assert_eq!(acquire(&mut shares, ("few", 1), Claim::Share, 3, 3), Some(None));
         many[0].1.set(10);
         many[1].2.set(true);
-        let left = enter(&mut shares, ("few", 1), Claim::Share, 4, 20);
-        assert_eq!(left, Some(Some(2)), "not the one that was used since, nor the one that is in use");
-        assert_eq!(enter(&mut shares, ("few", 1), Claim::Share, 5, 21), None, "three and one would be no better");
-        assert_eq!(enter(&mut shares, ("new", 1), Claim::Share, 5, 22), Some(Some(3)), "of equal ones the oldest");
-        assert_eq!(enter(&mut shares, ("newer", 1), Claim::Share, 6, 23), Some(Some(0)));
-        assert_eq!(enter(&mut shares, ("newest", 1), Claim::Share, 7, 24), None, "everybody has one");
+        let evicted = acquire(&mut shares, ("few", 1), Claim::Share, 4, 20);
+        assert_eq!(evicted, Some(Some(2)), "not the one that was used since, nor the one that is in use");
+        assert_eq!(acquire(&mut shares, ("few", 1), Claim::Share, 5, 21), None, "three and one would be no better");
+        assert_eq!(acquire(&mut shares, ("new", 1), Claim::Share, 5, 22), Some(Some(3)), "of equal ones the oldest");
+        assert_eq!(acquire(&mut shares, ("newer", 1), Claim::Share, 6, 23), Some(Some(0)));
+        assert_eq!(acquire(&mut shares, ("newest", 1), Claim::Share, 7, 24), None, "every tenant has one");
         assert_eq!(shares.count(), 4);
     }
 
     #[test]
-    fn who_has_most_is_refused_or_renews_its_own() {
+    fn largest_holder_is_refused_or_renews() {
         let mut shares = Test::new(2);
         for name in 0..2 {
-            enter(&mut shares, ("many", 1), Claim::Share, name, name.into());
+            acquire(&mut shares, ("many", 1), Claim::Share, name, name.into());
         }
-        assert_eq!(enter(&mut shares, ("many", 1), Claim::Share, 2, 5), None);
-        assert_eq!(enter(&mut shares, ("many", 1), Claim::Operator, 2, 6), None, "there is nobody else");
-        assert_eq!(enter(&mut shares, ("many", 1), Claim::Renewal, 2, 7), Some(Some(0)));
-        assert_eq!(enter(&mut shares, ("one", 1), Claim::Share, 3, 8), Some(Some(1)));
-        assert_eq!(enter(&mut shares, ("third", 1), Claim::Share, 4, 9), None);
-        assert_eq!(enter(&mut shares, ("third", 1), Claim::Operator, 4, 10), Some(Some(2)));
+        assert_eq!(acquire(&mut shares, ("many", 1), Claim::Share, 2, 5), None);
+        assert_eq!(acquire(&mut shares, ("many", 1), Claim::Operator, 2, 6), None, "there is no other tenant");
+        assert_eq!(acquire(&mut shares, ("many", 1), Claim::Renewal, 2, 7), Some(Some(0)));
+        assert_eq!(acquire(&mut shares, ("one", 1), Claim::Share, 3, 8), Some(Some(1)));
+        assert_eq!(acquire(&mut shares, ("third", 1), Claim::Share, 4, 9), None);
+        assert_eq!(acquire(&mut shares, ("third", 1), Claim::Operator, 4, 10), Some(Some(2)));
     }
 
     #[test]
     fn clients_of_one_tenant_share_likewise() {
         let mut shares = Test::new(3);
         for name in 0..3 {
-            enter(&mut shares, ("team", 1), Claim::Share, name, name.into());
+            acquire(&mut shares, ("team", 1), Claim::Share, name, name.into());
         }
-        assert_eq!(enter(&mut shares, ("team", 2), Claim::Share, 3, 5), Some(Some(0)));
-        assert_eq!(enter(&mut shares, ("team", 2), Claim::Share, 4, 6), None);
+        assert_eq!(acquire(&mut shares, ("team", 2), Claim::Share, 3, 5), Some(Some(0)));
+        assert_eq!(acquire(&mut shares, ("team", 2), Claim::Share, 4, 6), None);
     }
 
     #[test]
-    fn places_in_use_are_nobody_elses() {
+    fn permits_in_use_are_never_evicted() {
         let mut shares = Test::new(1);
         let busy = guest(0, 0);
         busy.2.set(true);
-        let (id, _) = shares.enter(&"many", &1, Claim::Renewal, busy.clone(), 0).unwrap();
+        let (id, _) = shares.acquire(&"many", &1, Claim::Renewal, busy.clone(), 0).unwrap();
         for claim in [Claim::Share, Claim::Renewal, Claim::Operator] {
-            assert_eq!(enter(&mut shares, ("other", 1), claim, 1, 5), None);
+            assert_eq!(acquire(&mut shares, ("other", 1), claim, 1, 5), None);
         }
-        assert_eq!(shares.leave(id), Some(busy));
-        assert_eq!((shares.leave(id), shares.count()), (None, 0));
+        assert_eq!(shares.release(id), Some(busy));
+        assert_eq!((shares.release(id), shares.count()), (None, 0));
         assert!(shares.tenants.holders.is_empty() && shares.tenants.ranks.is_empty(), "nothing is left of a holder");
     }
 
     #[derive(Clone, Copy, Debug)]
     enum Step {
-        Enter(u8, u8, u8),
-        Leave(usize),
+        Acquire(u8, u8, u8),
+        Release(usize),
         Use(usize),
         Hold(usize, bool),
     }
 
     fn step() -> impl Strategy<Value = Step> {
         prop_oneof![
-            4 => (0..4u8, 0..3u8, 0..3u8).prop_map(|(tenant, client, claim)| Step::Enter(tenant, client, claim)),
-            1 => (0..64usize).prop_map(Step::Leave),
+            4 => (0..4u8, 0..3u8, 0..3u8).prop_map(|(tenant, client, claim)| Step::Acquire(tenant, client, claim)),
+            1 => (0..64usize).prop_map(Step::Release),
             2 => (0..64usize).prop_map(Step::Use),
-            1 => (0..64usize, any::<bool>()).prop_map(|(place, held)| Step::Hold(place, held)),
+            1 => (0..64usize, any::<bool>()).prop_map(|(permit, held)| Step::Hold(permit, held)),
         ]
     }
 
     proptest! {
         /// Against a plain list that is searched as a whole.
         #[test]
-        fn whoever_leaves_is_the_longest_silent_one_of_a_holder_that_has_enough(
-            places_max in 1..12usize,
+        fn eviction_matches_linear_search(
+            permits_max in 1..12usize,
             steps in prop::collection::vec(step(), 1..200),
         ) {
-            let mut shares: Shares<u8, u8, Guest> = Shares::new(places_max);
-            let mut list: Vec<(PlaceId, u8, u8, Guest)> = Vec::new();
+            let mut shares: Shares<u8, u8, Guest> = Shares::new(permits_max);
+            let mut list: Vec<(PermitId, u8, u8, Guest)> = Vec::new();
             for (now, step) in (1u64..).zip(steps) {
                 match step {
-                    Step::Enter(tenant, client, claim) => {
+                    Step::Acquire(tenant, client, claim) => {
                         let claim = [Claim::Share, Claim::Renewal, Claim::Operator][usize::from(claim)];
-                        let count = |of: u8| list.iter().filter(|place| place.1 == of).count();
+                        let count = |of: u8| list.iter().filter(|permit| permit.1 == of).count();
                         let own = count(tenant);
-                        let silent: Vec<_> = list.iter().filter(|place| !place.3.2.get()).collect();
+                        let idle: Vec<_> = list.iter().filter(|permit| !permit.3.2.get()).collect();
                         let newcomer = guest(u32::try_from(now).unwrap(), now);
-                        match shares.enter(&tenant, &client, claim, newcomer.clone(), now) {
+                        match shares.acquire(&tenant, &client, claim, newcomer.clone(), now) {
                             Ok((id, None)) => {
-                                prop_assert!(list.len() < places_max);
+                                prop_assert!(list.len() < permits_max);
                                 list.push((id, tenant, client, newcomer));
                             }
-                            Ok((id, Some(left))) => {
-                                prop_assert_eq!(list.len(), places_max);
-                                let at = list.iter().position(|place| place.3 == left).expect("it was there");
+                            Ok((id, Some(evicted))) => {
+                                prop_assert_eq!(list.len(), permits_max);
+                                let at = list.iter().position(|permit| permit.3 == evicted).expect("it was there");
                                 let (_, of, by, _) = list[at].clone();
-                                prop_assert!(!left.2.get(), "it was in use");
-                                let same = silent.iter().filter(|place| (place.1, place.2) == (of, by));
-                                prop_assert!(same.into_iter().all(|place| place.3.1.get() >= left.1.get()));
-                                if let Some(most) = silent.iter().map(|place| count(place.1)).max()
+                                prop_assert!(!evicted.2.get(), "it was in use");
+                                let same = idle.iter().filter(|permit| (permit.1, permit.2) == (of, by));
+                                prop_assert!(same.into_iter().all(|permit| permit.3.1.get() >= evicted.1.get()));
+                                if let Some(most) = idle.iter().map(|permit| count(permit.1)).max()
                                     && most > own + 1
                                 {
                                     prop_assert_eq!(count(of), most, "the largest gives");
@@ -344,20 +351,20 @@ mod tests {
                                 list.push((id, tenant, client, newcomer));
                             }
                             Err(_) => {
-                                prop_assert_eq!(list.len(), places_max);
-                                prop_assert!(claim != Claim::Renewal || silent.is_empty());
-                                prop_assert!(silent.iter().all(|place| place.1 == tenant || count(place.1) <= own + 1));
+                                prop_assert_eq!(list.len(), permits_max);
+                                prop_assert!(claim != Claim::Renewal || idle.is_empty());
+                                prop_assert!(idle.iter().all(|permit| permit.1 == tenant || count(permit.1) <= own + 1));
                             }
                         }
                     }
-                    Step::Leave(place) if place < list.len() => {
-                        let (id, _, _, guest) = list.remove(place);
-                        prop_assert_eq!(shares.leave(id), Some(guest));
+                    Step::Release(permit) if permit < list.len() => {
+                        let (id, _, _, guest) = list.remove(permit);
+                        prop_assert_eq!(shares.release(id), Some(guest));
                     }
-                    Step::Use(place) if place < list.len() => list[place].3.1.set(now),
-                    Step::Hold(place, held) if place < list.len() => {
-                        list[place].3.1.set(now);
-                        list[place].3.2.set(held);
+                    Step::Use(permit) if permit < list.len() => list[permit].3.1.set(now),
+                    Step::Hold(permit, held) if permit < list.len() => {
+                        list[permit].3.1.set(now);
+                        list[permit].3.2.set(held);
                     }
                     _ => {}
                 }

@@ -73,7 +73,7 @@ impl Merging {
     pub fn follow(&mut self, ctx: &Context, entry: &Arc<JobEntry>, new_bytes: u64) -> Result<(), ServiceError> {
         count_runs(ctx, entry);
         let memory = ctx.args.opener.ledger.memory();
-        let fits = entry.charge_as_it_is(memory).is_ok();
+        let fits = entry.charge_without_compacting(memory).is_ok();
         let mut recorded = entry.recorded();
         let (groups, disk) = (recorded.groups().map(|groups| &*groups), entry.results.disk());
         let can_compact = groups.is_some_and(|groups| groups.can_compact());

@@ -207,8 +207,8 @@ pub(super) fn submission(
     SchedulerEvent::JobRecovered { job, plan, done }
 }
 
-/// Whether rows before those that are recorded have no known place, since the job's table is to be read again.
-pub(super) fn lacks_places(entry: &JobEntry) -> bool {
+/// Returns true until the input is indexed again up to the recorded rows.
+pub(super) fn needs_reindex(entry: &JobEntry) -> bool {
     let recorded = entry.recorded().progress.ranges.last().map_or(0, |&(_, end_row)| end_row);
     entry.index.as_ref().is_some_and(|index| index.rows_known() < recorded)
 }

@@ -55,7 +55,7 @@ pub(crate) struct DispatcherState {
     serving: Serving,
     holding: Holding,
     merging: Merging,
-    /// Jobs of which nothing is leased yet, as [`serving::lacks_places`] says.
+    /// Jobs of which nothing is leased yet, as [`serving::needs_reindex`] says.
     unplaced: BTreeSet<JobId>,
     /// Jobs between the last row of a pass and what follows it; the scheduler does not have them.
     reducing: BTreeSet<JobId>,
@@ -757,7 +757,7 @@ impl DispatcherState {
         let was_behind = self.merging.is_behind(entry.id);
         self.merging.follow(&self.ctx, entry, new_bytes)?;
         if was_behind != self.merging.is_behind(entry.id) {
-            self.tell_terms(entry);
+            self.sync_priority_and_pause(entry);
         }
         Ok(())
     }
@@ -801,7 +801,7 @@ impl DispatcherState {
         for entry in self.ctx.args.jobs.active() {
             let (priority, is_paused) = self.terms(&entry);
             if entry.show_terms(priority, is_paused) {
-                self.tell_terms(&entry);
+                self.sync_priority_and_pause(&entry);
             }
         }
         self.serving.open_next(&self.ctx);
@@ -819,7 +819,7 @@ impl DispatcherState {
         self.unplaced.contains(&job) || self.merging.is_behind(job)
     }
 
-    fn tell_terms(&mut self, entry: &JobEntry) {
+    fn sync_priority_and_pause(&mut self, entry: &JobEntry) {
         let (priority, is_paused) = self.terms(entry);
         let is_paused = is_paused || self.is_kept_back(entry.id);
         self.step(SchedulerEvent::JobChanged { job: entry.id, priority, is_paused });
@@ -871,7 +871,7 @@ impl DispatcherState {
         let verified_permille = self.core.verified_permille(&entry.admitted.plan.group);
         let terms = self.terms(entry);
         entry.show_terms(terms.0, terms.1);
-        if serving::lacks_places(entry) {
+        if serving::needs_reindex(entry) {
             self.unplaced.insert(entry.id);
         }
         let terms = (terms.0, terms.1 || self.is_kept_back(entry.id));
@@ -891,10 +891,10 @@ impl DispatcherState {
                 }
                 self.step(SchedulerEvent::RowsKnown { job, rows, last });
                 if self.unplaced.contains(&job)
-                    && let Some(entry) = self.ctx.job(job).filter(|entry| last || !serving::lacks_places(entry))
+                    && let Some(entry) = self.ctx.job(job).filter(|entry| last || !serving::needs_reindex(entry))
                 {
                     self.unplaced.remove(&job);
-                    self.tell_terms(&entry);
+                    self.sync_priority_and_pause(&entry);
                 }
             }
             Err(error) => self.fail_job(job, error),

@@ -354,12 +354,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_knows_a_digest_has_no_right_to_it_and_who_sends_the_bytes_has_one_after_a_restart_too() {
+    async fn digest_alone_grants_no_access() {
         let folder = tempfile::tempdir().expect("folder");
         let [one, other] = ["one", "other"].map(|name| name.parse::<Namespace>().expect("a name"));
         let uploads = open(folder.path(), 100);
         let digest = uploads.receive(&one, chunks(&["1234"])).await.expect("received").digest;
         assert_eq!([&one, &other].map(|name| uploads.is_owned(&digest, name)), [true, false]);
+    }
+
+    #[tokio::test]
+    async fn uploader_keeps_access_after_restart() {
+        let folder = tempfile::tempdir().expect("folder");
+        let [one, other] = ["one", "other"].map(|name| name.parse::<Namespace>().expect("a name"));
+        let uploads = open(folder.path(), 100);
+        let digest = uploads.receive(&one, chunks(&["1234"])).await.expect("received").digest;
         assert_eq!(uploads.receive(&other, chunks(&["12", "34"])).await.expect("received").digest, digest);
         drop(uploads);
         let uploads = open(folder.path(), 100);

@@ -217,10 +217,10 @@ impl JobEntry {
         })
     }
 
-    /// Charges what it keeps in memory while it is served: merged partials, and the index of its table. Errors:
-    /// [`Code::JobMemory`]
+    /// Charges the memory of a served job: its merged partials and the index of its table. Spills or compacts groups if
+    /// they do not fit. Errors: [`Code::JobMemory`]
     pub fn charge_memory(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
-        self.charge_as_it_is(ledger).or_else(|error| {
+        self.charge_without_compacting(ledger).or_else(|error| {
             let mut recorded = self.recorded();
             let is_smaller = match (recorded.groups(), self.results.disk()) {
                 (Some(groups), Some(disk)) if groups.unspilled_bytes() > 0 => {
@@ -232,7 +232,7 @@ impl JobEntry {
                 _ => false,
             };
             drop(recorded);
-            if is_smaller { self.charge_as_it_is(ledger) } else { Err(error) }
+            if is_smaller { self.charge_without_compacting(ledger) } else { Err(error) }
         })
     }
 
@@ -241,8 +241,8 @@ impl JobEntry {
         self.recorded().reducers.as_ref().map_or(0, JobReducers::memory_bytes)
     }
 
-    /// As [`Self::charge_memory`] without compacting groups, which takes long.
-    pub fn charge_as_it_is(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
+    /// Like [`Self::charge_memory`], but never spills or compacts groups, which is slow.
+    pub fn charge_without_compacting(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
         let bytes = self.partial_bytes() + self.index.as_ref().map_or(0, |index| index.memory_bytes());
         let can_spill =
             self.results.is_on_disk() && self.recorded().groups().is_some_and(|all| all.unspilled_bytes() > 0);

@@ -1,6 +1,6 @@
 //! Opens a job: makes the entry with which it is served from its stored state.
 
-use crate::errors::{gone, no_uploads, repeated_sink, store_error, unknown_upload};
+use crate::errors::{no_uploads, repeated_sink, store_error, unknown_job, unknown_upload};
 use crate::input::dataset::{AdmittedParts, RowIndex};
 use crate::input::table_index::{TableIndex, TablePlace};
 use crate::input::uploads::Uploads;
@@ -75,7 +75,7 @@ impl JobOpener {
         admitted: Option<AdmittedJob>,
         on_taken: impl Fn(u64) + Send + Sync + 'static,
     ) -> Result<JobEntry, ServiceError> {
-        let record = self.store.job(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        let record = self.store.job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         let admitted = match admitted {
             Some(admitted) => admitted,
             None => self.admission.get().admit(&self.spec(job)?)?,
@@ -180,7 +180,7 @@ impl JobOpener {
     }
 
     pub fn spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
-        let json = self.store.spec(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        let json = self.store.spec(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         serde_json::from_slice(&json)
             .map_err(|cause| ServiceError::new(Code::BadSpec, format!("read the spec of job {job}: {cause}")))
     }

@@ -4,7 +4,7 @@
 //! Each shard has the rows that it had before, so that its digest must be the same. Of a job with reductions there are no
 //! shards any more: all of it is computed again, and its document compared.
 
-use crate::errors::{gone, store_error};
+use crate::errors::{store_error, unknown_job};
 use crate::jobs::opening::JobOpener;
 use crate::jobs::results::ResultLog;
 use bytes::Bytes;
@@ -66,7 +66,7 @@ impl Recheck {
     /// Reads what is recorded of the job, and its whole result; blocks.
     pub fn open(opener: &JobOpener, asked: RecheckRecord) -> Result<Self, ServiceError> {
         let RecheckRecord { job, permille: share, key } = asked;
-        let record = opener.store.job(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        let record = opener.store.job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         if record.state != JobState::Succeeded {
             return Err(ServiceError::new(Code::NotVerifiable, format!("job {job} is {}", record.state.name())));
         }
@@ -74,8 +74,8 @@ impl Recheck {
         static READING: Mutex<()> = Mutex::new(());
         let is_long = opener.ledger.document_bytes(job) > 0;
         let _alone = is_long.then(|| READING.lock().unwrap_or_else(PoisonError::into_inner));
-        let head = opener.store.result(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
-        let place = opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| gone(job))?;
+        let head = opener.store.result(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
+        let place = opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| unknown_job(job))?;
         let has_rows = matches!(head, ResultHead::Rows { .. });
         let (result, result_bytes) = ResultLog::ended(place, head).map_err(store_error)?.digest()?;
         let document = (!has_rows).then(|| *result.as_bytes());

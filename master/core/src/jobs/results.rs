@@ -5,7 +5,7 @@
 //! store with its shard's record, a larger one into a file, which is synced before the record; both stay readable until
 //! the job is forgotten. Room on the disk is taken before an output is fetched ([`ResultLog::room`]).
 
-use crate::errors::gone;
+use crate::errors::unknown_job;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quipu_api::service::{Code, ServiceError};
@@ -478,7 +478,9 @@ impl ResultLog {
     /// The error for an output that was not read. Its record goes with its job, and with the success of that.
     fn unreadable(&self, first_row: u64, what: String) -> ServiceError {
         match &self.storage {
-            Storage::Disk(place) if matches!(place.store.output(place.job, first_row), Ok(None)) => gone(place.job),
+            Storage::Disk(place) if matches!(place.store.output(place.job, first_row), Ok(None)) => {
+                unknown_job(place.job)
+            }
             _ => ServiceError::new(Code::SpoolRead, format!("read results from row {first_row} on: {what}")),
         }
     }

@@ -1,7 +1,7 @@
 //! Changes of many jobs in one request.
 
 use super::MasterService;
-use crate::errors::{gone, store_error};
+use crate::errors::{store_error, unknown_job};
 use crate::jobs::index::PausedBy;
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection, JobSelector};
 use quipu_api::service::{Code, JobQuery, JobState, ServiceError};
@@ -69,7 +69,7 @@ impl MasterService {
                 CommandOutcome::Done => Ok(true),
                 CommandOutcome::Ignored => Ok(false),
                 CommandOutcome::Ended => Err(ServiceError::new(Code::JobEnded, format!("job {job} has ended"))),
-                _ => Err(gone(job)),
+                _ => Err(unknown_job(job)),
             };
             (job, is_changed)
         };
@@ -116,7 +116,7 @@ impl MasterService {
                     let known = self.jobs.index(|index| Some((index.namespace_of(job)?, index.state(job)?)));
                     match known.filter(|(own, _)| named.namespace.as_ref().is_none_or(|wanted| wanted == own)) {
                         Some((_, state)) => found.extend(self.fits(&named, job, state).then_some(job)),
-                        None => answer.refuse(job, gone(job)),
+                        None => answer.refuse(job, unknown_job(job)),
                     }
                 }
                 JobSelector::Range(first, last) => {
@@ -231,7 +231,7 @@ impl MasterService {
                     CommandOutcome::NotEnded => {
                         service.view(job).and_then(|view| Err(super::not_ended(job, view.state)))
                     }
-                    _ => Err(gone(job)),
+                    _ => Err(unknown_job(job)),
                 };
                 (job, forgotten)
             };

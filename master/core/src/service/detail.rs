@@ -1,5 +1,5 @@
 use super::MasterService;
-use crate::errors::{gone, store_error};
+use crate::errors::{store_error, unknown_job};
 use crate::jobs::view::view_of;
 use quipu_api::detail::{
     AttemptList, ClusterView, FORMULAS_TOLD_MAX, FormulaForm, JobDetail, JobTally, NODES_TOLD_MAX, NodeAttempt,
@@ -43,7 +43,7 @@ impl MasterService {
             self.jobs.attempts.fill(job, &mut map, Some(&ranges));
             return Ok(map);
         }
-        let record = self.opener.store.job(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        let record = self.opener.store.job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         let rows = record.rows_total.unwrap_or(record.rows_done);
         let plan = self.spec(job).ok().and_then(|spec| self.admission().plan_of(&spec));
         let granule = plan.map_or(BLOCK_ROWS, |plan| plan.granule);

@@ -14,7 +14,7 @@ use crate::access::tokens::TokenTable;
 use crate::access::workers::JoinedWorkers;
 use crate::dispatcher::DispatcherHandle;
 use crate::dispatcher::spans::commit;
-use crate::errors::{gone, no_uploads, store_error};
+use crate::errors::{no_uploads, store_error, unknown_job};
 use crate::eval::{EvalEngine, Payer};
 use crate::jobs::admission::{Admission, AdmittedJob};
 use crate::jobs::entry::{JobEntry, JobTable};
@@ -110,7 +110,7 @@ impl MasterService {
         if let Some(entry) = self.jobs.get(job) {
             return Ok(entry.view());
         }
-        let record = self.store().job(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        let record = self.store().job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         let paused = self.jobs.index(|index| index.paused_by(job)).is_some();
         Ok(JobView { paused, ..view_of(job, &record) })
     }
@@ -124,7 +124,7 @@ impl MasterService {
 
     /// Memory for the spec of a job, until the charge is dropped.
     fn charge_spec(&self, job: JobId) -> Result<Charge, ServiceError> {
-        let record = self.store().job(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        let record = self.store().job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         self.charge_specs(Some(&record.fixed.namespace), record.fixed.spec_bytes)
     }
 
@@ -304,7 +304,7 @@ impl MasterService {
             .index(|index| index.namespace_of(job))
             .is_none_or(|own| namespace.is_some_and(|asked| *asked != own))
         {
-            return Err(gone(job));
+            return Err(unknown_job(job));
         }
         let (first, later) = self.jobs.index(|index| (index.first_try(job), index.waiters_after(job)));
         let (mut families, mut found) = (BTreeSet::from([first]), BTreeSet::new());
@@ -484,7 +484,7 @@ impl JobService for MasterService {
         if permille.is_some_and(|permille| !(1..=1_000).contains(&permille)) {
             return Err(ServiceError::new(Code::BadVerify, "permille is a number from 1 to 1000"));
         }
-        let record = self.store().job(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        let record = self.store().job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         if record.state != JobState::Succeeded {
             return refuse(format!("job {job} is {}; only what has succeeded can be verified", record.state.name()));
         }
@@ -804,7 +804,7 @@ impl MasterService {
         job: JobId,
         offset: u64,
     ) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
-        let record = self.store().job(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        let record = self.store().job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         let (namespace, bytes) = (Some(&record.fixed.namespace), self.opener.ledger.document_bytes(job));
         // A document is read whole. One that is larger than the budget is read alone.
         let budget = self.opener.ledger.memory().budget(HeldKind::Bodies, namespace);
@@ -813,14 +813,14 @@ impl MasterService {
             ServiceError::new(Code::BodyMemory, message).retry_after(1)
         })?;
         let Some(head) = self.store().result(job).map_err(store_error)? else {
-            let error = record.error.map_or_else(|| gone(job), Into::into);
+            let error = record.error.map_or_else(|| unknown_job(job), Into::into);
             return Ok(stream::iter([Err(error)]).boxed());
         };
         if let Some(blob) = self.opener.lost_outputs(job)?.first() {
             // Its files also go when it is forgotten meanwhile.
             return self.view(job).and(Err(blob.lost()));
         }
-        let disk = self.opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| gone(job))?;
+        let disk = self.opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| unknown_job(job))?;
         let read = |head| Arc::new(ResultLog::ended(disk, head).map_err(store_error)?).read_from(offset);
         match head {
             // Whoever sends it would charge a long piece a second time.

@@ -19,7 +19,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use quipu_api::service::Code;
-use quipu_master_core::access::places::PlaceUsage;
+use quipu_master_core::access::pool::PermitUsage;
 use quipu_net::link::MasterChannel;
 use std::convert::Infallible;
 use std::io;
@@ -77,7 +77,7 @@ pub(super) async fn serve_connection(
     stream: TcpStream,
     peer: IpAddr,
     is_overflow: bool,
-    usage: Arc<PlaceUsage>,
+    usage: Arc<PermitUsage>,
     context: ConnectionContext,
 ) {
     let evicted = usage.evicted().clone();
@@ -92,7 +92,7 @@ async fn serve_stream(
     stream: TcpStream,
     peer: IpAddr,
     is_overflow: bool,
-    usage: Arc<PlaceUsage>,
+    usage: Arc<PermitUsage>,
     context: ConnectionContext,
 ) {
     // Small answers should not wait for more data. An error means that the connection is gone, which the next read

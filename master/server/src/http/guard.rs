@@ -17,7 +17,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
 use quipu_api::service::Code;
 use quipu_master_core::access::audit::{AuditEntry, AuditedSelection};
-use quipu_master_core::access::places::{HeldPlace, PlaceUsage, client_of};
+use quipu_master_core::access::pool::{Permit, PermitUsage, client_of};
 use quipu_master_core::access::shares::Claim;
 use quipu_spec::access::{AccessRole, Caller};
 use std::collections::HashMap;
@@ -68,7 +68,7 @@ pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage)
                     RequestPermits::None => (answer.await, None),
                     // Only who has a token keeps a connection in use.
                     RequestPermits::InFlight { .. } => {
-                        let in_use = connection.usage.as_ref().map(PlaceUsage::begin);
+                        let in_use = connection.usage.as_ref().map(PermitUsage::begin);
                         (answer.await, in_use)
                     }
                 };
@@ -207,7 +207,7 @@ enum RequestPermits<'a> {
     /// A probe that is answered at once.
     None,
     /// One without a token, whose place the next one may take.
-    Stranger(HeldPlace<Option<IpAddr>, ()>),
+    Stranger(Permit<Option<IpAddr>, ()>),
     /// One among those in flight.
     InFlight { _total: tokio::sync::SemaphorePermit<'a>, _client: Option<ClientPermit<'a>> },
 }
@@ -253,7 +253,7 @@ fn admit<'a>(
 }
 
 fn stranger<'a>(api: &Api, connection: &Connection) -> Result<RequestPermits<'a>, Refusal> {
-    let place = api.strangers.enter(&connection.peer.map(client_of), &(), Claim::Renewal);
+    let place = api.strangers.acquire(&connection.peer.map(client_of), &(), Claim::Renewal);
     place.map(RequestPermits::Stranger).ok_or_else(crowded_out)
 }
 

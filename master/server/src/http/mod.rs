@@ -65,7 +65,7 @@ use pacing::{Logins, Pacing};
 use quipu_api::api::{IDEMPOTENCY_KEY_HEADER, TRACEPARENT_HEADER};
 use quipu_api::service::JobService;
 use quipu_master_core::access::audit::AuditLog;
-use quipu_master_core::access::places::SharedPlaces;
+use quipu_master_core::access::pool::PermitPool;
 use quipu_master_core::access::sessions::Sessions;
 use quipu_master_core::access::tokens::TokenTable;
 use quipu_master_core::eval::{EvalConfig, EvalEngine};
@@ -247,7 +247,7 @@ struct Api {
     operators_in_flight: Semaphore,
     clients: guard::Clients,
     /// Places of requests without a token, by address.
-    strangers: Arc<SharedPlaces<Option<IpAddr>, ()>>,
+    strangers: Arc<PermitPool<Option<IpAddr>, ()>>,
     logins: Logins,
     streams: Arc<StreamPlaces>,
     feed: Arc<ClusterFeed>,

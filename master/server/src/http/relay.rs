@@ -27,7 +27,7 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quipu_api::api::{APPLIED_HEADER, BATCH_PATH, JOBS_PATH, LEADER_HEADER};
 use quipu_api::service::Code;
-use quipu_master_core::access::places::{PlaceUsage, SharedPlaces, client_of};
+use quipu_master_core::access::pool::{PermitPool, PermitUsage, client_of};
 use quipu_master_core::access::shares::Claim;
 use quipu_master_core::errors::store_error;
 use quipu_master_core::leadership::{Lead, Leader, Leadership};
@@ -99,7 +99,7 @@ pub(super) struct Relay {
     connections: Mutex<Connections>,
     /// When a request first found no leader, and when the last one did, unless one has found a leader since.
     leaderless: std::sync::Mutex<Option<(Instant, Instant)>>,
-    places: Arc<SharedPlaces<Option<IpAddr>, ()>>,
+    places: Arc<PermitPool<Option<IpAddr>, ()>>,
     /// Whether this master serves clients over TLS, and so the others, too.
     is_secure: bool,
 }
@@ -235,7 +235,7 @@ fn no_leader(why: &str) -> Refusal {
 
 impl Relay {
     pub(super) fn new(peers: MasterPeers, passed_on_max: usize, is_secure: bool) -> Self {
-        let places = SharedPlaces::new(passed_on_max);
+        let places = PermitPool::new(passed_on_max);
         Self { peers, connections: Mutex::default(), leaderless: Default::default(), places, is_secure }
     }
 
@@ -305,7 +305,7 @@ impl Relay {
     }
 
     /// Ready when the answer of a leader has to end.
-    fn over(&self, lead: Lead, usage: Option<&Arc<PlaceUsage>>) -> BoxFuture<'static, &'static str> {
+    fn over(&self, lead: Lead, usage: Option<&Arc<PermitUsage>>) -> BoxFuture<'static, &'static str> {
         let (leadership, evicted) = (self.peers.leadership.clone(), usage.map(|usage| usage.evicted().clone()));
         async move {
             let evicted = async {
@@ -330,7 +330,7 @@ impl Relay {
             // The leader sees another version than the client's.
             streams::check_version(request.version())?;
         }
-        let Some(place) = self.places.enter(&connection.peer.map(client_of), &(), Claim::Share) else {
+        let Some(place) = self.places.acquire(&connection.peer.map(client_of), &(), Claim::Share) else {
             let message = "as many requests as may be are passed on to the leader (limits.passed_on_max)";
             return Err(Refusal::new(Code::TooManyRequests, message).retry_after_s(BUSY_RETRY_AFTER_S));
         };
@@ -497,7 +497,7 @@ struct LedBody<T> {
     body: Body,
     /// None after that.
     over: Option<BoxFuture<'static, &'static str>>,
-    usage: Option<Arc<PlaceUsage>>,
+    usage: Option<Arc<PermitUsage>>,
     _held: T,
 }
 

@@ -14,7 +14,7 @@ use crate::profile::Profiler;
 use crate::web::places::StreamPlaces;
 use governor::{Quota, RateLimiter};
 use quipu_api::service::JobService;
-use quipu_master_core::access::places::{HeldPlace, SharedPlaces, client_of};
+use quipu_master_core::access::pool::{Permit, PermitPool, client_of};
 use quipu_master_core::access::sessions::Sessions;
 use quipu_master_core::access::shares::Claim;
 use quipu_master_core::metrics::EvalCollector;
@@ -166,7 +166,7 @@ pub(super) fn state_of(
         memory: memory.unwrap_or_else(|| Arc::new(MemoryLedger::new([limits.body_memory_bytes_max, 0, 0]))),
         clients: Clients::default(),
         operators_in_flight: Semaphore::new(limits.operator_requests_max),
-        strangers: SharedPlaces::new(limits.anonymous_requests_max),
+        strangers: PermitPool::new(limits.anonymous_requests_max),
         logins: Logins::new(limits.logins_per_minute_max),
         streams,
         feed,
@@ -237,21 +237,21 @@ async fn accept(
 /// Places for connections, shared by address, and some beyond them for those that are only told to try again: all of the
 /// others have a request under way.
 struct ConnectionPlaces {
-    usual: Arc<SharedPlaces<IpAddr, ()>>,
-    overflow: Arc<SharedPlaces<IpAddr, ()>>,
+    usual: Arc<PermitPool<IpAddr, ()>>,
+    overflow: Arc<PermitPool<IpAddr, ()>>,
 }
 
 impl ConnectionPlaces {
     fn new(connections_max: usize) -> Self {
-        Self { usual: SharedPlaces::new(connections_max), overflow: SharedPlaces::new(OVERFLOW_MAX) }
+        Self { usual: PermitPool::new(connections_max), overflow: PermitPool::new(OVERFLOW_MAX) }
     }
 
     /// A place, and whether it is one beyond. Waits where every connection is in use.
-    async fn enter(&self, peer: IpAddr) -> (HeldPlace<IpAddr, ()>, bool) {
+    async fn enter(&self, peer: IpAddr) -> (Permit<IpAddr, ()>, bool) {
         let client = client_of(peer);
         loop {
             for (places, is_overflow) in [(&self.usual, false), (&self.overflow, true)] {
-                if let Some(place) = places.enter(&client, &(), Claim::Renewal) {
+                if let Some(place) = places.acquire(&client, &(), Claim::Renewal) {
                     return (place, is_overflow);
                 }
             }

@@ -13,7 +13,7 @@ use futures_util::future::{BoxFuture, FutureExt, pending, select};
 use futures_util::stream::BoxStream;
 use hyper::body::{Frame, SizeHint};
 use quipu_api::service::{Code, ServiceError};
-use quipu_master_core::access::places::{HeldPlace, InUse, PlaceUsage, SharedPlaces, client_of};
+use quipu_master_core::access::pool::{InUse, Permit, PermitPool, PermitUsage, client_of};
 use quipu_master_core::access::shares::Claim;
 use quipu_master_core::access::tokens::TokenTable;
 use quipu_spec::access::{AccessRole, Caller, Namespace};
@@ -45,7 +45,7 @@ pub(crate) struct Connection {
     /// Whether it came when all places were in use: it gets one answer, and is closed.
     pub(crate) is_overflow: bool,
     /// Its place.
-    pub(crate) usage: Option<Arc<PlaceUsage>>,
+    pub(crate) usage: Option<Arc<PermitUsage>>,
 }
 
 /// Bytes of an answer that is whole and needs nobody to wait for it: the system takes them at once.
@@ -117,7 +117,7 @@ impl Tenant {
     }
 }
 
-type TenantPlaces = Arc<SharedPlaces<Tenant, Option<IpAddr>>>;
+type TenantPlaces = Arc<PermitPool<Tenant, Option<IpAddr>>>;
 
 /// The places of every kind.
 pub(crate) struct StreamPlaces {
@@ -135,7 +135,7 @@ impl fmt::Debug for StreamPlaces {
 
 impl StreamPlaces {
     pub fn new(events: usize, results: usize, watchers: usize, token_table: Arc<TokenTable>) -> Self {
-        let [events, results, watchers] = [events, results, watchers].map(SharedPlaces::new);
+        let [events, results, watchers] = [events, results, watchers].map(PermitPool::new);
         Self { events, results, watchers, token_table }
     }
 
@@ -161,7 +161,7 @@ impl StreamPlaces {
         let (places, code, key) = self.of(kind);
         let rules_all = caller.role == AccessRole::Operate && caller.namespace.is_none();
         let claim = if rules_all { Claim::Operator } else { Claim::Share };
-        let Some(place) = places.enter(&Tenant::of(caller), &connection.peer.map(client_of), claim) else {
+        let Some(place) = places.acquire(&Tenant::of(caller), &connection.peer.map(client_of), claim) else {
             let message =
                 format!("as many streams are open as may be, and nobody has more than you ({key}); close one");
             return Err(Refusal::new(code, message).retry_after_s(BUSY_RETRY_AFTER_S));
@@ -191,7 +191,7 @@ fn token_ended() -> ServiceError {
 
 /// A stream's place, until it is dropped.
 pub(crate) struct StreamPlace {
-    place: HeldPlace<Tenant, Option<IpAddr>>,
+    place: Permit<Tenant, Option<IpAddr>>,
     code: Code,
     revoked: Option<(CancellationToken, Option<Duration>)>,
 }

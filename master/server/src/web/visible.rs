@@ -2,7 +2,7 @@
 
 use quipu_api::detail::NodeAttempt;
 use quipu_api::service::{JobService, JobView, ServiceError};
-use quipu_master_core::errors::gone;
+use quipu_master_core::errors::unknown_job;
 use quipu_spec::access::Caller;
 use quipu_spec::ids::{JobId, NodeId};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ pub(crate) async fn visible_job(
     job: JobId,
 ) -> Result<JobView, ServiceError> {
     let view = service.job(job).await?;
-    if caller.sees(&view.namespace) { Ok(view) } else { Err(gone(job)) }
+    if caller.sees(&view.namespace) { Ok(view) } else { Err(unknown_job(job)) }
 }
 
 /// The attempts on a node, without those of hidden jobs.

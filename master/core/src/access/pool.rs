@@ -1,7 +1,7 @@
 //! [`Shares`] with a clock and a lock. Places are taken and given back under the lock; that one is used is an atomic, so
 //! that a request costs no more.
 
-use super::shares::{Claim, Occupant, PlaceId, Shares};
+use super::shares::{Claim, Occupant, PermitId, Shares};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,8 +9,8 @@ use std::time::Instant;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// The client that an address belongs to: the address itself for IPv4, its network for IPv6, in which one machine has as
-/// many addresses as it likes.
+/// Returns the client that an address belongs to: the address itself for IPv4, and its /64 network for IPv6, where one
+/// machine can have any number of addresses.
 pub fn client_of(peer: IpAddr) -> IpAddr {
     match peer.to_canonical() {
         IpAddr::V6(address) if !address.is_loopback() => {
@@ -20,45 +20,45 @@ pub fn client_of(peer: IpAddr) -> IpAddr {
     }
 }
 
-/// When a place was used, and whether it has to be given up.
+/// When a permit was last used, and whether it has been evicted.
 #[derive(Debug)]
-pub struct PlaceUsage {
+pub struct PermitUsage {
     begun: Instant,
     used_at_ns: AtomicU64,
     in_use: AtomicUsize,
     evicted: CancellationToken,
 }
 
-impl PlaceUsage {
+impl PermitUsage {
     fn now_ns(&self) -> u64 {
         ns_since(self.begun)
     }
 
-    /// It was used just now.
+    /// Records a use at the current time.
     pub fn touch(&self) {
         self.used_at_ns.store(self.now_ns(), Ordering::Relaxed);
     }
 
-    /// It is in use until the guard is dropped.
+    /// Marks the permit as in use until the guard is dropped.
     pub fn begin(self: &Arc<Self>) -> InUse {
         self.in_use.fetch_add(1, Ordering::Relaxed);
         InUse(Arc::clone(self))
     }
 
-    /// Cancelled when another takes the place.
+    /// Returns a token that is cancelled when the permit is evicted.
     pub fn evicted(&self) -> &CancellationToken {
         &self.evicted
     }
 }
 
-impl Occupant for Arc<PlaceUsage> {
-    fn silent_since_ns(&self, now_ns: u64) -> u64 {
+impl Occupant for Arc<PermitUsage> {
+    fn idle_since_ns(&self, now_ns: u64) -> u64 {
         if self.in_use.load(Ordering::Relaxed) > 0 { now_ns } else { self.used_at_ns.load(Ordering::Relaxed) }
     }
 }
 
-/// Somebody uses a place.
-pub struct InUse(Arc<PlaceUsage>);
+/// Protects a permit from eviction until it is dropped.
+pub struct InUse(Arc<PermitUsage>);
 
 impl Drop for InUse {
     fn drop(&mut self) {
@@ -71,21 +71,21 @@ fn ns_since(begun: Instant) -> u64 {
     u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Places that end when they are told to.
-pub struct SharedPlaces<T, C> {
+/// A bounded pool of permits. Idle permits can be evicted.
+pub struct PermitPool<T, C> {
     begun: Instant,
-    shares: Mutex<Shares<T, C, Arc<PlaceUsage>>>,
-    /// Told when a place is free. One that falls silent tells nobody.
+    shares: Mutex<Shares<T, C, Arc<PermitUsage>>>,
+    /// Notified when a permit is released, but not when one becomes idle.
     freed: Notify,
 }
 
-impl<T: Ord + Clone, C: Ord + Clone> SharedPlaces<T, C> {
-    pub fn new(places_max: usize) -> Arc<Self> {
-        let shares = Mutex::new(Shares::new(places_max));
+impl<T: Ord + Clone, C: Ord + Clone> PermitPool<T, C> {
+    pub fn new(permits_max: usize) -> Arc<Self> {
+        let shares = Mutex::new(Shares::new(permits_max));
         Arc::new(Self { begun: Instant::now(), shares, freed: Notify::new() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shares<T, C, Arc<PlaceUsage>>> {
+    fn lock(&self) -> MutexGuard<'_, Shares<T, C, Arc<PermitUsage>>> {
         self.shares.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -93,45 +93,46 @@ impl<T: Ord + Clone, C: Ord + Clone> SharedPlaces<T, C> {
         self.lock().count()
     }
 
-    /// A place; whoever has to leave for it is told. None where nobody has to.
-    pub fn enter(self: &Arc<Self>, tenant: &T, client: &C, claim: Claim) -> Option<HeldPlace<T, C>> {
+    /// Acquires a permit and notifies the holder evicted for it, if any. Returns `None` if the pool is full and no
+    /// permit can be evicted.
+    pub fn acquire(self: &Arc<Self>, tenant: &T, client: &C, claim: Claim) -> Option<Permit<T, C>> {
         let now_ns = ns_since(self.begun);
-        let usage = Arc::new(PlaceUsage {
+        let usage = Arc::new(PermitUsage {
             begun: self.begun,
             used_at_ns: AtomicU64::new(now_ns),
             in_use: AtomicUsize::new(0),
             evicted: CancellationToken::new(),
         });
-        let (id, left) = self.lock().enter(tenant, client, claim, Arc::clone(&usage), now_ns).ok()?;
-        if let Some(left) = left {
-            left.evicted.cancel();
+        let (id, evicted) = self.lock().acquire(tenant, client, claim, Arc::clone(&usage), now_ns).ok()?;
+        if let Some(usage) = evicted {
+            usage.evicted.cancel();
         }
-        Some(HeldPlace { places: Arc::clone(self), id, usage })
+        Some(Permit { pool: Arc::clone(self), id, usage })
     }
 
-    /// Waits until a place was given back.
+    /// Waits until a permit is released.
     pub async fn freed(&self) {
         self.freed.notified().await;
     }
 }
 
-/// A place, until it is dropped.
-pub struct HeldPlace<T: Ord + Clone, C: Ord + Clone> {
-    places: Arc<SharedPlaces<T, C>>,
-    id: PlaceId,
-    usage: Arc<PlaceUsage>,
+/// A permit of a [`PermitPool`], released on drop.
+pub struct Permit<T: Ord + Clone, C: Ord + Clone> {
+    pool: Arc<PermitPool<T, C>>,
+    id: PermitId,
+    usage: Arc<PermitUsage>,
 }
 
-impl<T: Ord + Clone, C: Ord + Clone> HeldPlace<T, C> {
-    pub fn usage(&self) -> &Arc<PlaceUsage> {
+impl<T: Ord + Clone, C: Ord + Clone> Permit<T, C> {
+    pub fn usage(&self) -> &Arc<PermitUsage> {
         &self.usage
     }
 }
 
-impl<T: Ord + Clone, C: Ord + Clone> Drop for HeldPlace<T, C> {
+impl<T: Ord + Clone, C: Ord + Clone> Drop for Permit<T, C> {
     fn drop(&mut self) {
-        self.places.lock().leave(self.id);
-        self.places.freed.notify_one();
+        self.pool.lock().release(self.id);
+        self.pool.freed.notify_one();
     }
 }
 
@@ -150,17 +151,17 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_is_told_and_places_in_use_stay() {
-        let places = SharedPlaces::new(1);
-        let first = places.enter(&1, &(), Claim::Renewal).unwrap();
+    fn only_idle_permits_are_evicted() {
+        let pool = PermitPool::new(1);
+        let first = pool.acquire(&1, &(), Claim::Renewal).unwrap();
         let used = first.usage().begin();
-        assert!(places.enter(&2, &(), Claim::Renewal).is_none() && !first.usage().evicted().is_cancelled());
+        assert!(pool.acquire(&2, &(), Claim::Renewal).is_none() && !first.usage().evicted().is_cancelled());
         drop(used);
-        let second = places.enter(&2, &(), Claim::Renewal).unwrap();
+        let second = pool.acquire(&2, &(), Claim::Renewal).unwrap();
         assert!(first.usage().evicted().is_cancelled());
         drop(first);
-        assert_eq!(places.count(), 1, "what was given up already is not given back again");
+        assert_eq!(pool.count(), 1, "an evicted permit is not released twice");
         drop(second);
-        assert_eq!(places.count(), 0);
+        assert_eq!(pool.count(), 0);
     }
 }
