@@ -1,0 +1,226 @@
+//! Takes a completed shard through its steps: fetch the output, store it, let the scheduler decide, record it.
+
+use super::DispatcherState;
+use crate::dispatcher::recording::{Completed, CompletedOutput, RecordedShard};
+use crate::dispatcher::reducing;
+use crate::dispatcher::serving;
+use crate::dispatcher::transfers::{
+    OutputDestination, PullRequest, SHARD_OUTPUT_BYTES_MAX, StoredOutput, TransferError, TransferPeer, Transfers,
+};
+use crate::dispatcher::{Delivered, DispatcherMessage};
+use crate::jobs::attempts::Announced;
+use crate::jobs::recheck::Recheck;
+use bytes::Bytes;
+use quipu_api::detail::AttemptOutcome;
+use quipu_api::service::{Code, ServiceError};
+use quipu_calc::reduce::JobReducers;
+use quipu_master_store::StoreError;
+use quipu_master_store::command::CommandOutcome;
+use quipu_master_store::ledger::{RECORD_COPIES, StorageRoom};
+use quipu_master_store::record::OutputRecord;
+use quipu_net::wire::{Lease, Payload, WorkerCommand};
+use quipu_scheduler::{ResultDigest, SchedulerEvent};
+use quipu_spec::ids::WorkerId;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A pull renews its lease this many times in `lease_ttl_ms`.
+const RENEWALS_PER_LEASE: u64 = 10;
+
+impl DispatcherState {
+    pub(super) fn shard_completed(&mut self, completed: Completed) {
+        let Completed { worker, lease, busy_us, .. } = completed;
+        if !self.core.wants(&lease) {
+            let (failed_row, digest, rows_left) = (None, ResultDigest::default(), 0);
+            return self.step(SchedulerEvent::ShardCompleted { worker, lease, busy_us, failed_row, digest, rows_left });
+        }
+        if self.ctx.attempts().delivering(&lease, busy_us, completed.output.failed) == Announced::Again {
+            return;
+        }
+        if self.ctx.attempts().is_recording(None) && self.ctx.store().check_room().is_err() {
+            return self.recorder.hold_back(completed);
+        }
+        self.deliver(completed);
+    }
+
+    /// Stores a wanted output; it comes back as [`DispatcherMessage::Delivered`].
+    fn deliver(&mut self, completed: Completed) {
+        let Completed { worker, lease, busy_us, mut output } = completed;
+        let Some(entry) = self.ctx.job(lease.job) else { return };
+        if entry.recheck.as_ref().is_some_and(Recheck::compares_shards) {
+            // It is compared, and not kept.
+            let digest = match &output.payload {
+                Payload::Inline(bytes) => *blake3::hash(bytes).as_bytes(),
+                Payload::Ready { digest, .. } => *digest,
+            };
+            let record = OutputRecord::Inline(Bytes::copy_from_slice(&digest));
+            let stored = Ok(StoredOutput { rows: None, record });
+            return self.delivered(Delivered { worker, lease, busy_us, counts: output, stored });
+        }
+        let len = match &output.payload {
+            Payload::Inline(bytes) => bytes.len() as u64,
+            Payload::Ready { len, .. } => *len,
+        };
+        let is_shared_record = entry.admitted.reducers.is_some() && self.ctx.store().is_shared();
+        if len > if is_shared_record { reducing::SHARED_RECORD_BYTES_MAX } else { SHARD_OUTPUT_BYTES_MAX } {
+            let message = format!("a shard made {len} bytes of output");
+            return self.fail_job(lease.job, ServiceError::new(Code::OutputTooLarge, message));
+        }
+        // Whatever is recorded takes some of the disk; rows take it here, before they are fetched.
+        let (wanted, room) = match entry.admitted.reducers {
+            None => (len, entry.results.room(len)),
+            Some(_) => (RECORD_COPIES * len, entry.results.check_partial(len).map(|()| StorageRoom::default())),
+        };
+        let room = match room {
+            Ok(room) => room,
+            Err(error) => return self.hold_or_fail(lease.job, wanted, error),
+        };
+        let destination = match (&entry.admitted.reducers, output.errors.is_empty()) {
+            (None, _) => OutputDestination::Rows(Arc::clone(&entry.results), room),
+            (Some(_), false) if entry.admitted.plan.fail_fast => OutputDestination::Nowhere,
+            (Some(_), _) => OutputDestination::Partial,
+        };
+        let payload = std::mem::replace(&mut output.payload, Payload::Inline(Bytes::new()));
+        let delivered = move |stored| Delivered { worker, lease, busy_us, counts: output, stored };
+        match payload {
+            Payload::Inline(bytes) if !destination.blocks() => {
+                self.delivered(delivered(destination.store(bytes).map_err(TransferError::NotStored)));
+            }
+            Payload::Inline(bytes) => {
+                let dispatcher = self.ctx.myself.clone();
+                // A dispatcher that is gone is started again, and the worker offers the shard again.
+                let done =
+                    move |stored| drop(dispatcher.cast(DispatcherMessage::Delivered(Box::new(delivered(stored)))));
+                Transfers::store(destination, bytes, done);
+            }
+            Payload::Ready { len, digest } => {
+                let Some(peer) = self.peers.get(worker) else { return };
+                let renew_every = Duration::from_millis(self.core.lease_ttl_ms() / RENEWALS_PER_LEASE);
+                let from = TransferPeer { worker, link: Arc::clone(&peer.link), lease };
+                let namespace = entry.admitted.spec.queue.namespace.clone();
+                let memory = Arc::clone(self.ctx.args.opener.ledger.memory());
+                let request = PullRequest { from, namespace, len, digest, destination, renew_every, memory };
+                let (renewed, dispatcher) = (self.ctx.myself.clone(), self.ctx.myself.clone());
+                let renew = move || drop(renewed.cast(DispatcherMessage::PullProgressed(worker, lease)));
+                let done =
+                    move |stored| drop(dispatcher.cast(DispatcherMessage::Delivered(Box::new(delivered(stored)))));
+                self.transfers.pull(request, renew, done);
+            }
+        }
+    }
+
+    /// Renews the lease of an attempt whose large output is arriving.
+    pub fn pull_progressed(&mut self, worker: WorkerId, lease: Lease) {
+        let rows_done = self.ctx.attempts().rows_of(&lease);
+        self.step(SchedulerEvent::ShardProgressed { worker, lease, rows_done });
+    }
+
+    /// An output is stored: the scheduler decides whether it counts.
+    pub fn delivered(&mut self, delivered: Delivered) {
+        let Delivered { worker, lease, busy_us, counts, stored } = delivered;
+        let is_of_another_pass = |bytes: &[u8]| {
+            self.ctx.job(lease.job).is_some_and(|entry| entry.recorded().pass() != JobReducers::pass_of(bytes))
+        };
+        match stored {
+            // A worker has kept it over a restart of the master, which adopts shards by their rows.
+            Ok(StoredOutput { record: OutputRecord::Partial(bytes), .. }) if is_of_another_pass(&bytes) => {
+                self.attempt_ended(&lease, AttemptOutcome::Superseded, None);
+                self.peers.send(worker, WorkerCommand::AcknowledgeShard { lease });
+                self.step(SchedulerEvent::ShardRejected { worker, lease });
+            }
+            Ok(stored) => {
+                self.ctx.args.metrics.executed(&counts, busy_us);
+                let made_by = self.peers.hello(worker).map(|hello| hello.node_id.clone());
+                if let Some(node) = &made_by {
+                    self.ctx.args.nodes.completed(node, counts.rows, busy_us);
+                }
+                let failed_row = counts.errors.first().map(|error| error.row);
+                let is_compared = self.core.verifies(lease.job);
+                let digest = if is_compared { stored.digest(&counts) } else { ResultDigest::default() };
+                let rows_left = counts.rows_left;
+                let event = SchedulerEvent::ShardCompleted { worker, lease, busy_us, failed_row, digest, rows_left };
+                self.step_with(event, Some(CompletedOutput { counts, stored, made_by }));
+            }
+            Err(TransferError::Broken(reason)) => {
+                self.attempt_failed(worker, lease, format!("its output was not fetched: {reason}"));
+            }
+            Err(TransferError::NotStored(error)) if self.core.wants(&lease) => self.hold_or_fail(lease.job, 0, error),
+            Err(TransferError::NotStored(_)) => {
+                let (failed_row, digest, rows_left) = (None, ResultDigest::default(), 0);
+                self.step(SchedulerEvent::ShardCompleted { worker, lease, busy_us, failed_row, digest, rows_left });
+            }
+        }
+    }
+
+    /// A completion is durable: it counts, and its worker may drop it.
+    pub fn shard_recorded(&mut self, done: RecordedShard, outcome: Result<CommandOutcome, StoreError>) {
+        let (job, shard) = (done.completion.job, done.completion.shard);
+        let is_durable = outcome.as_ref().is_ok_and(|outcome| *outcome != CommandOutcome::Stale);
+        let became = if is_durable { AttemptOutcome::Completed } else { AttemptOutcome::Lost };
+        self.ctx.attempts().recorded(&done.lease, became);
+        match outcome {
+            Ok(CommandOutcome::Stale) => {
+                return tracing::error!(job_id = %job, shard_id = %shard, "another master leads; a completion is left to it");
+            }
+            Err(error) => {
+                return self.ctx.not_recorded(job, "completion", &error);
+            }
+            Ok(CommandOutcome::Done) => {
+                self.holding.progressed(job);
+                self.count_recorded(&done);
+            }
+            // The job has ended meanwhile.
+            Ok(_) => {}
+        }
+        for (worker, lease) in self.recorder.acknowledgements_after(&done) {
+            self.peers.send(worker, WorkerCommand::AcknowledgeShard { lease });
+        }
+        if !self.ctx.attempts().is_recording(Some(job))
+            && let Some(outcome) = self.endings.take_waiting(job)
+        {
+            self.end_job(job, outcome);
+        }
+        while self.ctx.store().check_room().is_ok()
+            && let Some(held_back) = self.recorder.next_held_back()
+        {
+            match self.core.wants(&held_back.lease) {
+                true => self.deliver(held_back),
+                false => self.shard_completed(held_back),
+            }
+        }
+    }
+
+    /// Adds a recorded completion to what the master keeps of the job in memory.
+    fn count_recorded(&mut self, RecordedShard { completion: done, stored, .. }: &RecordedShard) {
+        let Some(entry) = self.ctx.job(done.job) else { return };
+        let metrics = &self.ctx.args.metrics;
+        metrics.shards_completed.inc();
+        metrics.rows.inc_by(done.rows);
+        metrics.rows_failed.inc_by(done.failed);
+        let merged = entry.recorded().complete(done);
+        if let Err(error) = merged {
+            let error = match error.code() {
+                code @ (Code::TooManyGroups | Code::JobMemory) => ServiceError::new(code, error.to_string()),
+                _ => ServiceError::new(Code::BadPartial, format!("shard {}: {error}", done.shard)),
+            };
+            return self.fail_job(done.job, error);
+        }
+        let new_bytes = done.output.partial().map_or(0, |bytes| bytes.len() as u64);
+        if entry.admitted.reducers.is_some()
+            && let Err(error) = self.follow_partials(&entry, new_bytes)
+        {
+            return self.fail_job(done.job, error);
+        }
+        if let Some(stored) = stored {
+            entry.results.commit(done.first_row, done.rows, stored.clone());
+        }
+        if let Some(recheck) = &entry.recheck {
+            recheck.compare(done.first_row, done.rows, &done.output, done.made_by.as_ref());
+        }
+        entry.show_failed_rows();
+        self.show_progress(done.job);
+        if let Some(up_to_row) = serving::narrowed_window(&entry) {
+            self.step(SchedulerEvent::WindowMoved { job: done.job, up_to_row });
+        }
+    }
+}

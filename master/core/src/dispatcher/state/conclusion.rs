@@ -1,0 +1,140 @@
+//! Ends jobs: stops their attempts, records the end in the store, and only then publishes it.
+
+use super::DispatcherState;
+use crate::dispatcher::ending::{Ending, ProposedEnding, cancelled};
+use crate::dispatcher::reducing;
+use crate::jobs::entry::JobEntry;
+use quipu_api::service::ServiceError;
+use quipu_master_store::StoreError;
+use quipu_master_store::command::CommandOutcome;
+use quipu_master_store::ledger::RECORD_COPIES;
+use quipu_master_store::record::ResultHead;
+use quipu_master_store::sequencer::unix_ms;
+use quipu_scheduler::{JobOutcome, SchedulerEvent};
+use quipu_spec::ids::JobId;
+
+impl DispatcherState {
+    pub fn cancel(&mut self, job: JobId) {
+        // The job's end is being written. The cancellation is kept and applies only if the job is retried instead.
+        if self.serving.cancel(job) || self.endings.cancel(job) {
+            return;
+        }
+        if let Some(entry) = self.ctx.job(job) {
+            match self.holding.is_held(job) || self.reducing.contains(&job) {
+                true => self.propose_end(&entry, Ending::without_result(cancelled(job))),
+                false => self.step(SchedulerEvent::JobCancelled { job }),
+            }
+        } else if self.ctx.args.jobs.index(|index| index.state(job)).is_some_and(|state| !state.is_final()) {
+            self.end_unserved(job, cancelled(job));
+        }
+    }
+
+    /// The scheduler says that a job has ended.
+    pub(super) fn end_job(&mut self, job: JobId, outcome: JobOutcome) {
+        let Some(entry) = self.ctx.job(job) else { return };
+        if self.endings.is_proposed(job) || self.holding.is_held(job) {
+            return;
+        }
+        if self.ctx.attempts().is_recording(Some(job)) {
+            return self.endings.wait(job, outcome);
+        }
+        self.show_progress(job);
+        if matches!(outcome, JobOutcome::Succeeded)
+            && (self.merging.is_running(job) || reducing::end_pass(&self.ctx, &entry, &self.merging.permits))
+        {
+            self.reducing.insert(job);
+            return self.stop_attempts(job);
+        }
+        let ending = Ending::of(&entry, outcome, self.endings.last_failure(job), |worker| self.name_of(worker));
+        self.propose_end(&entry, ending);
+    }
+
+    /// Ends a job for a reason that the scheduler does not know.
+    pub(super) fn fail_job(&mut self, job: JobId, error: ServiceError) {
+        if let Some(entry) = self.ctx.job(job)
+            && !self.endings.is_proposed(job)
+        {
+            self.propose_end(&entry, Ending::without_result(error));
+        }
+        self.step(SchedulerEvent::JobCancelled { job });
+    }
+
+    pub(super) fn propose_end(&mut self, entry: &JobEntry, ending: Ending) {
+        let job = entry.id;
+        if let Some(ResultHead::Document(document)) = &ending.result
+            && let Err(error) = entry.results.charge_document(document.len() as u64)
+        {
+            // With its partials the job can wait for room, and make its result again.
+            let can_wait = entry.recorded().reducers.is_some();
+            if can_wait {
+                return self.hold_or_fail(job, RECORD_COPIES * document.len() as u64, error);
+            }
+            return self.fail_job(job, error);
+        }
+        if let Some(ResultHead::Pieces(_)) = &ending.result {
+            // They were counted when they were written, and the partials go.
+            self.ctx.args.opener.ledger.document_removed(job);
+        }
+        self.holding.forget(job);
+        self.release(job);
+        let commit = self.spans.conclude(job);
+        match &ending.error {
+            Some(error) if ending.may_be_tried_again(entry, &self.ctx) => {
+                self.endings.postpone(&self.ctx, commit, entry, error.clone());
+            }
+            _ => self.endings.conclude(&self.ctx, commit, job, ending),
+        }
+    }
+
+    pub(super) fn end_unserved(&mut self, job: JobId, error: ServiceError) {
+        if !self.serving.is_opening(job) && !self.endings.is_proposed(job) {
+            self.ctx.args.jobs.take_admitted(job);
+            let commit = self.spans.conclude(job);
+            self.endings.conclude(&self.ctx, commit, job, Ending::without_result(error));
+        }
+    }
+
+    /// Stops the attempts of a job, here and on the workers. Its cost does not depend on the number of other jobs.
+    fn release(&mut self, job: JobId) {
+        if let Some(index) = self.ctx.job(job).and_then(|entry| entry.index.clone()) {
+            index.stop();
+        }
+        self.unplaced.remove(&job);
+        self.reducing.remove(&job);
+        self.merging.forget(job);
+        self.stop_attempts(job);
+    }
+
+    pub(super) fn stop_attempts(&mut self, job: JobId) {
+        self.ctx.attempts().stop_job(job, unix_ms());
+        self.transfers.end_job(self.ctx.epoch, job);
+        self.peers.close_job(job);
+    }
+
+    /// The end is durable: now it may be published.
+    pub fn job_concluded(&mut self, job: JobId, outcome: Result<CommandOutcome, StoreError>) {
+        self.merging.recording.remove(&job);
+        let Some(ProposedEnding { ending, cancelled: is_cancelled }) = self.endings.take_proposed(job) else { return };
+        match outcome {
+            Ok(CommandOutcome::Done) => {}
+            Ok(CommandOutcome::Stale) => {
+                self.spans.forget(job);
+                return tracing::error!(job_id = %job, "another master leads; a job's end is left to it");
+            }
+            Ok(_) => {
+                self.spans.forget(job);
+                return self.ctx.args.jobs.stop_serving(job, true);
+            }
+            Err(cause) => {
+                self.spans.forget(job);
+                // The end of the job is not on disk, so no client may hear of it.
+                return self.ctx.not_recorded(job, "end of a job", &cause);
+            }
+        }
+        ending.publish(&self.ctx, &mut self.spans, job);
+        if is_cancelled && !ending.state.is_final() {
+            self.end_unserved(job, cancelled(job));
+        }
+        self.serving.open_next(&self.ctx);
+    }
+}

@@ -1,0 +1,150 @@
+//! Steps the scheduler and executes its effects.
+
+use super::DispatcherState;
+use crate::dispatcher::core::SchedulerStep;
+use crate::dispatcher::leasing::Leasing;
+use crate::dispatcher::recording::CompletedOutput;
+use crate::dispatcher::reducing;
+use quipu_api::detail::AttemptOutcome;
+use quipu_api::service::{JobState, NodeState};
+use quipu_master_store::record::OutputRecord;
+use quipu_master_store::sequencer::unix_ms;
+use quipu_net::wire::{Lease, WorkerCommand};
+use quipu_scheduler::{Effect, RowRange, SchedulerEvent};
+use quipu_spec::ids::WorkerId;
+
+impl DispatcherState {
+    /// Gives the scheduler an event, and carries out the effects.
+    pub fn step(&mut self, event: SchedulerEvent) {
+        self.step_with(event, None);
+    }
+
+    /// The same for a completion, whose output is recorded if the scheduler says so.
+    pub(super) fn step_with(&mut self, event: SchedulerEvent, output: Option<CompletedOutput>) {
+        if !self.core.enqueue(event, output) {
+            return;
+        }
+        while let Some(SchedulerStep { effects, mut output, cancelled_as, worker }) =
+            self.core.next_step(&self.ctx.args.metrics)
+        {
+            for effect in effects {
+                self.execute(effect, &mut output, cancelled_as);
+            }
+            if let Some(worker) = worker {
+                self.show_load(worker);
+            }
+        }
+    }
+
+    fn execute(&mut self, effect: Effect, output: &mut Option<CompletedOutput>, cancelled_as: AttemptOutcome) {
+        match effect {
+            Effect::RecordCompletion { job, shard, lease, first_row, rows } => {
+                let Some(output) = output.take() else {
+                    // The scheduler records what was just handed to it, so this is a broken invariant.
+                    panic!("completion of job {job} shard {shard} was recorded without its output");
+                };
+                self.transfers.end_input(&lease);
+                self.record(lease, RowRange { first_row, rows }, output);
+            }
+            Effect::AcknowledgeShard { worker, lease } => {
+                self.attempt_ended(&lease, AttemptOutcome::Superseded, None);
+                if self.ctx.attempts().is_recording(Some(lease.job)) {
+                    self.recorder.acknowledge_later(worker, lease);
+                } else {
+                    self.peers.send(worker, WorkerCommand::AcknowledgeShard { lease });
+                }
+            }
+            Effect::LeaseShard { worker, lease, first_row, rows, speculative } => {
+                self.lease(worker, lease, RowRange { first_row, rows }, speculative);
+            }
+            Effect::AdoptShard { worker, held, lease, first_row, rows } => {
+                self.leasing().adopt(worker, held, lease, RowRange { first_row, rows });
+            }
+            Effect::CancelAttempt { worker, lease } => {
+                self.attempt_ended(&lease, cancelled_as, None);
+                self.peers.send(worker, WorkerCommand::CancelAttempt { lease });
+            }
+            Effect::CloseWorker { worker } => {
+                tracing::warn!(node_id = self.name_of(worker), "worker does not answer, its connection is closed");
+                self.part(worker, NodeState::Lost);
+            }
+            Effect::ShowBreaker { worker, state, open_ms } => self.show_breaker(worker, state, open_ms),
+            Effect::ShowVerified { job, is_alone } => {
+                if let Some(entry) = self.ctx.job(job) {
+                    entry.update(|view| {
+                        view.shards.verified += 1;
+                        view.shards.verified_alone += u64::from(is_alone);
+                    });
+                }
+            }
+            Effect::EndJob { job, outcome } => self.end_job(job, outcome),
+            Effect::ArmTimer(at) => self.core.arm_timer(at, &self.ctx.myself),
+        }
+    }
+
+    fn record(&mut self, lease: Lease, rows: RowRange, mut output: CompletedOutput) {
+        let mut merged = Ok(());
+        if let OutputRecord::Partial(bytes) = &output.stored.record
+            && let Some(entry) = self.ctx.job(lease.job).filter(|entry| reducing::bypasses_store(&self.ctx, entry))
+        {
+            merged = entry.recorded().merge(bytes);
+            output.stored.record = OutputRecord::None;
+        }
+        if let Some(bytes) = output.stored.record.partial()
+            && let Some(entry) = self.ctx.job(lease.job)
+            && self.ctx.store().takes_as_run(bytes, entry.partial_bytes())
+        {
+            output.stored.record = OutputRecord::Run(bytes.clone());
+        }
+        self.recorder.propose(&self.ctx, lease, rows, output);
+        if let Err(error) = merged {
+            self.fail_job(lease.job, reducing::job_error(error));
+        }
+    }
+
+    fn lease(&mut self, worker: WorkerId, lease: Lease, range: RowRange, speculative: bool) {
+        let Some(entry) = self.ctx.job(lease.job) else { return };
+        if self.endings.is_proposed(lease.job) {
+            // The scheduler is about to be told, and cancels the lease.
+            return;
+        }
+        if let Err(error) = self.leasing().lease(&entry, worker, lease, range, speculative) {
+            return self.fail_job(lease.job, error);
+        }
+        self.show_load(worker);
+        // A job that continues after a restart, or that is retried, is not counted a second time.
+        let is_first =
+            entry.become_state(JobState::Running, None) && entry.retries == 0 && entry.view().shards.done == 0;
+        if is_first {
+            self.ctx.args.metrics.job_queue.observe_time(entry.accepted_at.elapsed());
+        }
+        self.show_progress(lease.job);
+    }
+
+    fn leasing(&mut self) -> Leasing<'_> {
+        Leasing { ctx: &self.ctx, peers: &mut self.peers, spans: &mut self.spans, transfers: &self.transfers }
+    }
+
+    /// An attempt died on a worker that lives: its shard runs again.
+    pub(super) fn attempt_failed(&mut self, worker: WorkerId, lease: Lease, reason: String) {
+        let Lease { job, shard, attempt, .. } = lease;
+        let is_first = self.core.wants(&lease) && self.endings.last_failure(job).is_none();
+        // One line for each job, whatever the number of its shards.
+        if is_first {
+            tracing::warn!(job_id = %job, shard_id = %shard, attempt = %attempt, node_id = self.name_of(worker), error = reason, "attempt died, the shard runs again; further ones of this job are told at debug");
+        } else {
+            tracing::debug!(job_id = %job, shard_id = %shard, attempt = %attempt, worker_id = %worker, error = reason, "attempt died");
+        }
+        self.attempt_ended(&lease, AttemptOutcome::Failed, Some(&reason));
+        if self.core.wants(&lease) {
+            self.endings.attempt_failed(job, reason);
+        }
+        self.step(SchedulerEvent::ShardFailed { worker, lease });
+    }
+
+    /// An attempt has ended, and its output is not known to be its shard's.
+    pub(super) fn attempt_ended(&mut self, lease: &Lease, outcome: AttemptOutcome, note: Option<&str>) {
+        self.ctx.attempts().ended(lease, outcome, unix_ms(), note);
+        self.transfers.end_input(lease);
+    }
+}

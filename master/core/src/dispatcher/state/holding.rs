@@ -1,0 +1,61 @@
+//! Holds jobs whose results do not fit on the disk.
+//!
+//! A held job has no attempts, so it takes no worker time from other jobs, and the output that did not fit is dropped.
+//! When there is space again, the job resumes from its recorded progress, as it would after a restart.
+
+use super::DispatcherState;
+use crate::dispatcher::ending::{Ending, deadline_passed};
+use quipu_api::service::{Code, ServiceError};
+use quipu_scheduler::SchedulerEvent;
+use quipu_spec::ids::JobId;
+use std::sync::atomic::Ordering;
+
+impl DispatcherState {
+    /// An output can't be stored: its job has to wait for room, or fails.
+    pub(super) fn hold_or_fail(&mut self, job: JobId, wanted: u64, error: ServiceError) {
+        if !matches!(error.known_code(), Some(Code::DiskFull | Code::TooFewCopies)) {
+            return self.fail_job(job, error);
+        }
+        if self.ctx.job(job).is_none() || self.endings.is_proposed(job) {
+            return;
+        }
+        if self.holding.hold(job, wanted, error.clone()) {
+            tracing::warn!(job_id = %job, bytes = wanted, error = error.message, "job is held until its results have room");
+            self.stop_attempts(job);
+            self.step(SchedulerEvent::JobCancelled { job });
+            if let Some(entry) = self.ctx.job(job) {
+                entry.is_held.store(true, Ordering::Relaxed);
+                entry.update(|view| (view.shards.queued, view.shards.leased) = (0, 0));
+            }
+        }
+        self.holding.watch(&self.ctx.myself);
+    }
+
+    /// Lets jobs go on that have room again, and ends those that have waited for too long.
+    pub fn look_for_room(&mut self) {
+        self.holding.looked();
+        self.ctx.store().free_room();
+        // Kept until all are through: room for one of them is not room for each.
+        let mut rooms = Vec::new();
+        for (job, waited, error) in self.holding.held() {
+            let Some(entry) = self.ctx.job(job) else {
+                self.holding.forget(job);
+                continue;
+            };
+            let deadline_ms = entry.admitted.spec.deadline_ms.filter(|ms| entry.age_ms() >= *ms);
+            if let Some(deadline_ms) = deadline_ms {
+                self.propose_end(&entry, Ending::without_result(deadline_passed(job, deadline_ms)));
+            } else if waited >= self.ctx.args.disk_wait {
+                let message =
+                    format!("{}; the job has waited for {} s (limits.disk_wait_ms)", error.message, waited.as_secs());
+                self.propose_end(
+                    &entry,
+                    Ending::without_result(ServiceError { message, retry_after_s: None, ..error }),
+                );
+            } else if !self.ctx.attempts().is_recording(Some(job)) && entry.results.rewind() {
+                rooms.extend(self.schedule(&entry));
+            }
+        }
+        self.holding.watch(&self.ctx.myself);
+    }
+}

@@ -1,0 +1,140 @@
+//! Brings opened jobs into the scheduler, and keeps their priority, pause and known rows up to date.
+
+use super::DispatcherState;
+use crate::dispatcher::ending::cancelled;
+use crate::dispatcher::serving;
+use crate::input::table_index::IndexProgress;
+use crate::jobs::entry::JobEntry;
+use crate::jobs::index::Index;
+use quipu_api::service::{Code, ServiceError};
+use quipu_master_store::ledger::StorageRoom;
+use quipu_scheduler::SchedulerEvent;
+use quipu_spec::ids::JobId;
+use quipu_spec::trace::trace_id_of;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+impl DispatcherState {
+    pub fn jobs_submitted(&mut self) {
+        self.serving.open_next(&self.ctx);
+        self.ctx.args.jobs.drop_admitted();
+        self.chores.watch_clock(&self.ctx);
+    }
+
+    /// Jobs were paused or resumed, or have other priorities.
+    pub fn jobs_changed(&mut self) {
+        for entry in self.ctx.args.jobs.active() {
+            let (priority, is_paused) = self.terms(&entry);
+            if entry.show_terms(priority, is_paused) {
+                self.sync_priority_and_pause(&entry);
+            }
+        }
+        self.serving.open_next(&self.ctx);
+    }
+
+    /// The priority of a job, and whether it is paused.
+    fn terms(&self, entry: &JobEntry) -> (i8, bool) {
+        let terms = |index: &mut Index| (index.priority(entry.id), index.paused_by(entry.id).is_some());
+        let (priority, is_paused) = self.ctx.args.jobs.index(terms);
+        (priority.unwrap_or(entry.admitted.plan.priority), is_paused)
+    }
+
+    /// Whether nothing of a job is leased now, although nobody has paused it.
+    fn is_kept_back(&self, job: JobId) -> bool {
+        self.unplaced.contains(&job) || self.merging.is_behind(job)
+    }
+
+    pub(super) fn sync_priority_and_pause(&mut self, entry: &JobEntry) {
+        let (priority, is_paused) = self.terms(entry);
+        let is_paused = is_paused || self.is_kept_back(entry.id);
+        self.step(SchedulerEvent::JobChanged { job: entry.id, priority, is_paused });
+    }
+
+    pub fn job_opened(&mut self, job: JobId, opened: Result<Arc<JobEntry>, ServiceError>) {
+        self.serve(job, opened);
+        self.serving.open_next(&self.ctx);
+    }
+
+    /// A job is open: it is scheduled.
+    pub(super) fn serve(&mut self, job: JobId, opened: Result<Arc<JobEntry>, ServiceError>) {
+        let is_cancelled = self.serving.opened(job);
+        let is_overdue = self.serving.note_room(job, opened.as_ref().err()) >= Some(self.ctx.args.disk_wait);
+        match opened {
+            _ if is_cancelled => self.end_unserved(job, cancelled(job)),
+            // Its end was on its way to the disk when its turn came, and may be there by now.
+            _ if self.endings.is_proposed(job) || self.ctx.args.jobs.is_over(job) => {}
+            Ok(entry) => {
+                let trace_id = trace_id_of(entry.traceparent.as_deref());
+                tracing::info!(job_id = %job, kind = entry.admitted.spec.kind.name(), trace_id, "job is served");
+                self.ctx.args.jobs.insert(Arc::clone(&entry));
+                self.spans.begin(&entry);
+                self.schedule(&entry);
+            }
+            Err(error) if serving::may_open_later(&error) && !is_overdue => self.ctx.args.jobs.stop_serving(job, false),
+            Err(error) => self.end_unserved(job, error),
+        }
+    }
+
+    /// Brings a job into the schedule, if its results have room. Gives the room, which is the job's once it has outputs.
+    pub(super) fn schedule(&mut self, entry: &Arc<JobEntry>) -> Option<StorageRoom> {
+        let wanted = serving::bytes_wanted(entry).max(self.holding.wanted(entry.id));
+        let room = entry.results.room(wanted);
+        if let Err(error) = &room
+            && error.known_code() == Some(Code::DiskFull)
+        {
+            self.hold_or_fail(entry.id, wanted, error.clone());
+            return None;
+        }
+        self.holding.resume(entry.id);
+        entry.is_held.store(false, Ordering::Relaxed);
+        // Its groups may have waited for room, or were read from the job log.
+        let has_groups = entry.recorded().groups().is_some();
+        if has_groups && let Err(error) = self.merging.follow(&self.ctx, entry, 0) {
+            self.fail_job(entry.id, error);
+            return None;
+        }
+        let verified_permille = self.core.verified_permille(&entry.admitted.plan.group);
+        let terms = self.terms(entry);
+        entry.show_terms(terms.0, terms.1);
+        if serving::needs_reindex(entry) {
+            self.unplaced.insert(entry.id);
+        }
+        let terms = (terms.0, terms.1 || self.is_kept_back(entry.id));
+        self.step(serving::submission(entry, self.core.now(), verified_permille, terms));
+        serving::index_rows(&self.ctx, entry);
+        // Over its quota it fails when it is known how much it takes.
+        room.ok()
+    }
+
+    pub fn rows_indexed(&mut self, job: JobId, found: Result<IndexProgress, ServiceError>) {
+        match found {
+            Ok(IndexProgress { rows, last }) => {
+                if let Some(entry) = self.ctx.job(job)
+                    && last
+                {
+                    entry.update(|view| view.rows_total = Some(rows));
+                }
+                self.step(SchedulerEvent::RowsKnown { job, rows, last });
+                if self.unplaced.contains(&job)
+                    && let Some(entry) = self.ctx.job(job).filter(|entry| last || !serving::needs_reindex(entry))
+                {
+                    self.unplaced.remove(&job);
+                    self.sync_priority_and_pause(&entry);
+                }
+            }
+            Err(error) => self.fail_job(job, error),
+        }
+    }
+
+    pub fn results_taken(&mut self, job: JobId, row: u64) {
+        if let Some(entry) = self.ctx.job(job) {
+            let up_to_row = serving::window(&entry, row);
+            self.step(SchedulerEvent::WindowMoved { job, up_to_row });
+        }
+    }
+
+    pub fn explain(&self, job: JobId) -> Vec<String> {
+        let held = self.holding.explain(job, self.ctx.args.disk_wait);
+        held.into_iter().chain(self.core.explain(job)).collect()
+    }
+}

@@ -1,0 +1,165 @@
+//! Handles each message and each scheduler effect by calling the dispatcher's parts in the right order.
+
+mod completions;
+mod conclusion;
+mod effects;
+mod holding;
+mod jobs;
+mod reductions;
+mod views;
+mod workers;
+
+use super::Context;
+use super::chores::{Chores, DueRead};
+use super::core::Core;
+use super::ending::{Ending, Endings, deadline_passed};
+use super::holding::Holding;
+use super::merging::Merging;
+use super::peers::Peers;
+use super::recording::Recorder;
+use super::reducing;
+use super::serving::{Found, Serving};
+use super::spans::JobSpans;
+use super::transfers::Transfers;
+use quipu_api::service::{Code, JobState, ServiceError};
+use quipu_master_store::StoreError;
+use quipu_master_store::sequencer::unix_ms;
+use quipu_spec::ids::JobId;
+use ractor::ActorProcessingErr;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a new dispatcher opens jobs before it takes messages of workers.
+const TAKE_OVER_MAX: Duration = Duration::from_secs(1);
+
+/// State of a [`super::Dispatcher`].
+pub(crate) struct DispatcherState {
+    ctx: Context,
+    core: Core,
+    peers: Peers,
+    transfers: Arc<Transfers>,
+    recorder: Recorder,
+    endings: Endings,
+    serving: Serving,
+    holding: Holding,
+    merging: Merging,
+    /// Jobs of which nothing is leased yet, as [`serving::needs_reindex`] says.
+    unplaced: BTreeSet<JobId>,
+    /// Jobs between the last row of a pass and what follows it; the scheduler does not have them.
+    reducing: BTreeSet<JobId>,
+    chores: Chores,
+    spans: JobSpans,
+}
+
+impl DispatcherState {
+    pub(super) fn new(ctx: Context, transfers: Arc<Transfers>) -> Self {
+        Self {
+            core: Core::new(ctx.epoch, &ctx.args.tunables.get()),
+            ctx,
+            peers: Peers::default(),
+            transfers,
+            recorder: Recorder::default(),
+            endings: Endings::default(),
+            serving: Serving::default(),
+            holding: Holding::default(),
+            merging: Merging::default(),
+            unplaced: BTreeSet::new(),
+            reducing: BTreeSet::new(),
+            chores: Chores::default(),
+            spans: JobSpans::default(),
+        }
+    }
+
+    /// Continues the jobs of the last dispatcher of this process, or of the last master.
+    pub(super) async fn take_over(&mut self) -> Result<(), ActorProcessingErr> {
+        let jobs = Arc::clone(&self.ctx.args.jobs);
+        jobs.attempts.lost_all(unix_ms());
+        self.ctx.args.nodes.unlink_all();
+        let served = jobs.active();
+        let ids: BTreeSet<JobId> = served.iter().map(|entry| entry.id).collect();
+        jobs.index(|index| index.keep_active(|job| ids.contains(&job)));
+        let opener = self.ctx.args.opener.clone();
+        let read = move || -> Result<Vec<_>, StoreError> {
+            served.into_iter().map(|entry| Ok((Found::read(&opener, &entry)?, entry))).collect()
+        };
+        for (found, entry) in tokio::task::spawn_blocking(read).await?? {
+            match found {
+                Found::Unfinished(mut recorded) => {
+                    if reducing::bypasses_store(&self.ctx, &entry) {
+                        recorded.reducers = entry.recorded().reducers.take();
+                    }
+                    *entry.recorded() = *recorded;
+                    entry.show_failed_rows();
+                    self.spans.begin(&entry);
+                    self.schedule(&entry);
+                }
+                Found::Ended(record, result) => {
+                    let error = record.error.map(Into::into);
+                    let ending = Ending { state: record.state, error, result, only_row: None };
+                    ending.publish(&self.ctx, &mut self.spans, entry.id);
+                }
+                Found::Gone => jobs.stop_serving(entry.id, false),
+            }
+        }
+        self.begin_chores();
+        // Workers offer what they hold of these jobs as soon as they are linked.
+        let begun = Instant::now();
+        while begun.elapsed() < TAKE_OVER_MAX
+            && let Some(open) = self.serving.next(&self.ctx)
+        {
+            let job = open.job();
+            let opened = open.opened().await;
+            self.serve(job, opened);
+        }
+        self.serving.open_next(&self.ctx);
+        Ok(())
+    }
+
+    pub(super) fn follow_tunables(&mut self) {
+        for event in self.core.follow_tunables(self.ctx.args.tunables.get()) {
+            self.step(event);
+        }
+    }
+
+    pub(super) fn begin_chores(&mut self) {
+        self.chores.begin(&self.ctx);
+    }
+
+    /// Ends overdue jobs, and continues the chores.
+    pub(super) fn due_read(&mut self, read: DueRead) {
+        for &(job, deadline_ms) in &read.overdue {
+            // A job that became active in the meantime has its deadline in the scheduler.
+            if !self.ctx.args.jobs.index(|index| index.is_active(job)) {
+                self.end_unserved(job, deadline_passed(job, deadline_ms));
+            }
+        }
+        self.chores.go_on(&self.ctx, read);
+    }
+
+    pub(super) fn chores_done(&mut self, forgotten: Vec<JobId>, more: bool) {
+        self.chores.done(&self.ctx, forgotten);
+        self.serving.open_next(&self.ctx);
+        match more {
+            true => self.chores.begin(&self.ctx),
+            false => self.chores.watch_clock(&self.ctx),
+        }
+    }
+
+    /// Closes every connection. A durable job continues with the next master; a client that waits for it here is told
+    /// that this master stops.
+    pub(super) fn stop(&mut self) {
+        self.peers.close_all();
+        for entry in self.ctx.args.jobs.active() {
+            if !self.ctx.store().is_durable() {
+                entry.become_state(JobState::Cancelled, Some(stopped()));
+            }
+            entry.results.finish_error(stopped());
+        }
+    }
+}
+
+fn stopped() -> ServiceError {
+    let message = "the master stopped before the job was done; a durable job goes on when it is started again";
+    ServiceError::new(Code::MasterStopped, message)
+}

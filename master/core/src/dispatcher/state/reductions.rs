@@ -1,0 +1,80 @@
+//! Handles the outcomes of compactions, checkpoints and reduction passes.
+
+use super::DispatcherState;
+use crate::dispatcher::ending::Ending;
+use crate::dispatcher::merging::{CheckpointEnd, Compaction};
+use crate::dispatcher::reducing::{self, PassEnd};
+use crate::jobs::entry::JobEntry;
+use quipu_api::service::ServiceError;
+use quipu_master_store::record::ResultHead;
+use quipu_scheduler::JobOutcome;
+use quipu_spec::ids::JobId;
+use std::sync::Arc;
+
+impl DispatcherState {
+    pub(super) fn follow_partials(&mut self, entry: &Arc<JobEntry>, new_bytes: u64) -> Result<(), ServiceError> {
+        let was_behind = self.merging.is_behind(entry.id);
+        self.merging.follow(&self.ctx, entry, new_bytes)?;
+        if was_behind != self.merging.is_behind(entry.id) {
+            self.sync_priority_and_pause(entry);
+        }
+        Ok(())
+    }
+
+    pub fn compacted(&mut self, job: JobId, compacted: Result<Box<Compaction>, ServiceError>) {
+        let is_awaited = self.merging.compacted(job);
+        let Some(entry) = self.ctx.job(job).filter(|_| is_awaited) else { return };
+        let adopted = compacted.and_then(|compaction| {
+            // A job whose rows are all done is about to have a result, or another pass.
+            if !self.reducing.contains(&job) {
+                self.merging.checkpoint(&self.ctx, &entry, &compaction);
+            }
+            entry.recorded().adopt(compaction.runs).map_err(reducing::job_error)
+        });
+        // Its last rows were done meanwhile.
+        let is_done = self.reducing.remove(&job);
+        if let Err(error) = adopted.and_then(|()| self.follow_partials(&entry, 0)) {
+            let wanted = entry.recorded().groups().map_or(0, |groups| groups.run_bytes() as u64);
+            return self.hold_or_fail(job, wanted, error);
+        }
+        if is_done {
+            self.end_job(job, JobOutcome::Succeeded);
+        }
+    }
+
+    pub fn checkpoint_ended(&mut self, job: JobId, end: &CheckpointEnd) {
+        self.merging.checkpoint_ended(&self.ctx, job, end);
+    }
+
+    pub fn pass_ended(&mut self, job: JobId, end: Result<PassEnd, ServiceError>) {
+        let is_awaited = self.reducing.remove(&job);
+        let Some(entry) = self.ctx.job(job).filter(|_| is_awaited) else { return };
+        match end {
+            Ok(PassEnd::Again(reducers, start)) => {
+                tracing::info!(job_id = %job, pass = u32::from(reducers.pass()) + 1, "rows are read again");
+                entry.recorded().begin_pass(*reducers, start);
+                self.schedule(&entry);
+            }
+            Ok(PassEnd::Result(result, permit)) => {
+                self.end_reduced(&entry, Ok(result));
+                self.merging.recording.extend(permit.filter(|_| self.endings.is_proposed(job)).map(|own| (job, own)));
+            }
+            Ok(PassEnd::Digest(digest)) => {
+                let Some(recheck) = &entry.recheck else { return };
+                self.end_reduced(&entry, recheck.finish(Some(digest)).map(ResultHead::Document));
+            }
+            Err(error) => {
+                // It begins again when there is more room than it has had.
+                let wanted = entry.results.drop_pieces() + reducing::PIECE_BYTES as u64;
+                self.hold_or_fail(job, wanted, error);
+            }
+        }
+    }
+
+    fn end_reduced(&mut self, entry: &JobEntry, result: Result<ResultHead, ServiceError>) {
+        self.propose_end(entry, Ending::of_result(entry, result));
+        if self.endings.is_proposed(entry.id) {
+            entry.recorded().reducers = None;
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Handles the connections and messages of workers.
+
+use super::DispatcherState;
+use crate::dispatcher::WorkerConnection;
+use crate::dispatcher::recording::Completed;
+use bytes::Bytes;
+use quipu_api::detail::AttemptOutcome;
+use quipu_api::service::{Code, CodeText, ErrorKind, NodeState, ServiceError};
+use quipu_master_store::sequencer::unix_ms;
+use quipu_net::wire::{Hello, WorkerCommand, WorkerEvent};
+use quipu_scheduler::{SchedulerEvent, WorkerFacts};
+use quipu_spec::ids::{NodeId, WorkerId};
+use std::sync::Arc;
+
+impl DispatcherState {
+    pub fn worker_connected(&mut self, worker: WorkerId, link: Arc<dyn WorkerConnection>) {
+        self.peers.connect(worker, link);
+    }
+
+    pub fn worker_said(&mut self, worker: WorkerId, event: WorkerEvent) {
+        if self.peers.hello(worker).is_none() && !matches!(event, WorkerEvent::Joined(_)) {
+            tracing::debug!(worker_id = %worker, "message before hello dropped");
+            return;
+        }
+        if let Some(foreign) = event.leases().iter().find(|lease| self.core.is_of_another_node(worker, lease)) {
+            // No worker that works does this. Its own shards run elsewhere, and the other node's go on.
+            tracing::warn!(
+                node_id = self.name_of(worker), job_id = %foreign.job, shard_id = %foreign.shard, attempt = %foreign.attempt,
+                "worker speaks of an attempt that another node was given, its connection is closed"
+            );
+            return self.part(worker, NodeState::Lost);
+        }
+        match event {
+            WorkerEvent::Joined(hello) => self.welcome(worker, hello),
+            WorkerEvent::ShardAccepted(lease) => {
+                if let Some(round_trip) = self.ctx.attempts().accepted(&lease) {
+                    self.ctx.args.metrics.round_trip.observe_time(round_trip);
+                }
+                self.step(SchedulerEvent::ShardAccepted { worker, lease });
+            }
+            WorkerEvent::ShardRejected { lease, reason } => {
+                tracing::debug!(job_id = %lease.job, shard_id = %lease.shard, worker_id = %worker, reason, "shard rejected");
+                self.attempt_ended(&lease, AttemptOutcome::Rejected, Some(&reason));
+                self.step(SchedulerEvent::ShardRejected { worker, lease });
+            }
+            WorkerEvent::ShardProgressed { lease, rows_done } => {
+                if self.ctx.attempts().progressed(&lease, rows_done) {
+                    self.show_progress(lease.job);
+                }
+                self.step(SchedulerEvent::ShardProgressed { worker, lease, rows_done });
+            }
+            WorkerEvent::ShardCompleted { lease, busy_us, output } => {
+                // The namespace of its job pays for this time: a worker can't claim more than it had.
+                let busy_us = busy_us.min(self.core.busy_us_max(&lease));
+                self.shard_completed(Completed { worker, lease, busy_us, output });
+            }
+            WorkerEvent::ShardFailed { lease, reason, code: Some(code) } => {
+                self.attempt_ended(&lease, AttemptOutcome::Failed, Some(&reason));
+                // The answer frees the credit; the job ends before its shard could run again.
+                if self.core.wants(&lease) {
+                    self.fail_job(lease.job, told_by_worker(code, reason));
+                }
+                self.step(SchedulerEvent::ShardRejected { worker, lease });
+            }
+            WorkerEvent::ShardFailed { lease, reason, code: None } => {
+                self.attempt_failed(worker, lease, reason);
+            }
+            WorkerEvent::HostReported(host) => {
+                if let Some(hello) = self.peers.hello(worker) {
+                    self.ctx.args.nodes.host(&hello.node_id, &host);
+                }
+                self.step(SchedulerEvent::HostReported { worker, host });
+            }
+            // The attempt has ended (live attempts get their input from `transfers`). An empty chunk tells the worker
+            // to stop.
+            WorkerEvent::InputWanted { lease, offset } => {
+                self.peers.send(worker, WorkerCommand::DeliverInput { lease, offset, bytes: Bytes::new() });
+            }
+            WorkerEvent::LookupWanted { lease, offset } => {
+                self.peers.send(worker, WorkerCommand::DeliverLookup { lease, offset, bytes: Bytes::new() });
+            }
+            // Goes to the transfers.
+            WorkerEvent::OutputDelivered { .. } => {}
+            WorkerEvent::DrainStarted { returned } => {
+                if let Some(peer) = self.peers.get_mut(worker) {
+                    peer.draining = true;
+                }
+                self.peers.send(worker, WorkerCommand::DrainWorker);
+                if let Some(hello) = self.peers.hello(worker) {
+                    tracing::info!(node_id = %hello.node_id, returned = returned.len(), "worker drains");
+                    self.ctx.args.nodes.draining(&hello.node_id);
+                }
+                for lease in &returned {
+                    self.attempt_ended(lease, AttemptOutcome::Returned, None);
+                }
+                self.step(SchedulerEvent::WorkerDraining { worker, returned });
+            }
+        }
+    }
+
+    /// Takes a worker into the schedule, or refuses it with both versions named.
+    fn welcome(&mut self, worker: WorkerId, hello: Hello) {
+        let ours = (quipu_net::PROTOCOL_VERSION, quipu_calc::NUMERICS_VERSION);
+        if (hello.protocol, hello.numerics) != ours {
+            let reason = format!(
+                "worker {} {} speaks protocol {} with numerics {}, this master {} speaks protocol {} with numerics {}; \
+                 run the same version on both",
+                hello.node_id,
+                hello.version,
+                hello.protocol,
+                hello.numerics,
+                env!("CARGO_PKG_VERSION"),
+                ours.0,
+                ours.1
+            );
+            tracing::error!(node_id = %hello.node_id, error = reason, "worker refused");
+            self.ctx.args.nodes.refused(&hello, &reason);
+            self.peers.send(worker, WorkerCommand::Refuse { reason });
+            return;
+        }
+        if self.is_taken(worker, &hello) {
+            return self.let_wait(worker, hello);
+        }
+        // The same node on an older connection: it has not noticed the loss yet, or its agent was restarted.
+        match self.peers.of_node(&hello.node_id) {
+            Some(older) if older != worker => self.worker_replaced(older),
+            Some(_) => self.lose_attempts(worker),
+            None => {}
+        }
+        if self.peers.get(worker).is_none() {
+            return;
+        }
+        // Somebody may have waited for the older connection to go, and has its turn now.
+        if self.is_taken(worker, &hello) {
+            return self.let_wait(worker, hello);
+        }
+        tracing::info!(
+            node_id = %hello.node_id, generation = hello.generation.0, slots = hello.slots, zone = hello.zone,
+            "worker joined"
+        );
+        self.peers.welcome(worker, hello.clone());
+        let (epoch, lease_ttl_ms, store) = (self.ctx.epoch, self.core.lease_ttl_ms(), self.ctx.store().id());
+        self.peers.send(worker, WorkerCommand::Welcome { epoch, lease_ttl_ms, store });
+        self.ctx.args.nodes.joined(&hello);
+        let mut held = if hello.store == Some(store) { hello.held } else { Vec::new() };
+        if !self.peers.get(worker).is_some_and(|peer| peer.link.holds_secret()) {
+            // Nobody can check its claims on shards of an older epoch, by which it could choose the shards that it gets.
+            held.retain(|held| held.lease.epoch == epoch);
+        }
+        let facts = WorkerFacts {
+            node: hello.node_id,
+            slots: hello.slots,
+            credits: hello.credits,
+            zone: hello.zone,
+            weight: hello.weight,
+        };
+        self.step(SchedulerEvent::WorkerJoined { worker, facts, held });
+    }
+
+    /// Whether another process is connected under this node's id.
+    fn is_taken(&self, worker: WorkerId, hello: &Hello) -> bool {
+        let first = self.peers.of_node(&hello.node_id).filter(|first| *first != worker);
+        first.and_then(|first| self.peers.hello(first)).is_some_and(|first| first.boot_id != hello.boot_id)
+    }
+
+    /// Two workers have one node id: the first keeps it as long as its connection lives, and then the second has its turn.
+    /// A worker whose machine was lost is back in time with that.
+    fn let_wait(&mut self, worker: WorkerId, hello: Hello) {
+        let reason = format!(
+            "another worker is connected as {}: give each worker a --node-id of its own, or none; this one is taken when \
+             that one has gone",
+            hello.node_id
+        );
+        tracing::warn!(node_id = %hello.node_id, boot_id = %hello.boot_id, "a second worker of this id waits until the first has gone");
+        self.ctx.args.nodes.contested(&hello.node_id);
+        self.peers.send(worker, WorkerCommand::Refuse { reason });
+        if let Some(peer) = self.peers.get_mut(worker) {
+            peer.waiting = Some(hello);
+        }
+    }
+
+    /// A worker lives and has a newer connection: it hands back what it had on this one, and no shard has killed it.
+    pub fn worker_replaced(&mut self, worker: WorkerId) {
+        self.hand_back(worker);
+        self.part(worker, NodeState::Known);
+    }
+
+    /// Returns a worker's shards to the queue, without counting their attempts as failed.
+    fn hand_back(&mut self, worker: WorkerId) {
+        let returned = self.ctx.attempts().held_by(worker);
+        for lease in &returned {
+            self.attempt_ended(lease, AttemptOutcome::Returned, None);
+        }
+        self.step(SchedulerEvent::WorkerDraining { worker, returned });
+    }
+
+    pub fn worker_disconnected(&mut self, worker: WorkerId) {
+        // A draining worker leaves without a message once it has nothing to do. Leases may have been on their way to it.
+        let has_drained =
+            self.peers.get(worker).is_some_and(|peer| peer.draining) && !self.ctx.attempts().is_busy(worker);
+        if has_drained {
+            self.hand_back(worker);
+        }
+        self.part(worker, if has_drained { NodeState::Left } else { NodeState::Lost });
+    }
+
+    /// It has gone as an operator has asked, and is no loss to be alarmed by.
+    pub fn worker_expelled(&mut self, worker: WorkerId) {
+        let node_id = self.peers.get(worker).and_then(|peer| Some(peer.hello.as_ref()?.node_id.clone()));
+        self.part(worker, NodeState::Left);
+        if let Some(node_id) = node_id {
+            self.ctx.args.nodes.revoked(&node_id);
+        }
+    }
+
+    /// Closes a connection, after which its node is in this state.
+    pub(super) fn part(&mut self, worker: WorkerId, next: NodeState) {
+        let Some(peer) = self.peers.disconnect(worker) else { return };
+        peer.link.close();
+        if let Some(Hello { node_id, .. }) = &peer.hello {
+            match next {
+                NodeState::Left if !peer.draining => tracing::info!(%node_id, "worker expelled, its shards run again"),
+                NodeState::Left => {
+                    tracing::info!(%node_id, "worker has drained and left");
+                    self.ctx.args.metrics.workers_left.inc();
+                }
+                NodeState::Lost => {
+                    tracing::warn!(%node_id, "worker lost, its shards run again");
+                    self.ctx.args.metrics.workers_lost.inc();
+                }
+                _ => tracing::info!(%node_id, "worker has a newer connection"),
+            }
+            self.ctx.args.nodes.unlinked(node_id, next);
+        }
+        self.lose_attempts(worker);
+        if let Some((next, hello)) = peer.hello.and_then(|hello| self.peers.take_waiting(&hello.node_id)) {
+            self.welcome(next, hello);
+        }
+    }
+
+    /// The attempts of a worker are lost, and its transfers end.
+    fn lose_attempts(&mut self, worker: WorkerId) {
+        self.ctx.attempts().lost(worker, unix_ms());
+        self.transfers.end_worker(worker);
+        self.step(SchedulerEvent::WorkerLost { worker });
+    }
+
+    pub fn drain(&mut self, node: &NodeId) -> Result<(), ServiceError> {
+        match self.peers.of_node(node) {
+            Some(worker) => {
+                self.peers.send(worker, WorkerCommand::DrainWorker);
+                Ok(())
+            }
+            None => {
+                let message = format!("no worker {node} is connected; `quipu node list` shows those that are");
+                Err(ServiceError::new(Code::UnknownNode, message))
+            }
+        }
+    }
+
+    /// The node of a worker, for people.
+    pub(super) fn name_of(&self, worker: WorkerId) -> String {
+        match self.peers.hello(worker) {
+            Some(hello) => hello.node_id.to_string(),
+            None => format!("of connection {worker}, which is closed"),
+        }
+    }
+}
+
+/// The error of a job as its worker reported it. A newer worker may send a code that is unknown here.
+fn told_by_worker(code: CodeText, message: String) -> ServiceError {
+    let kind = code.parse().map_or(ErrorKind::Internal, Code::kind);
+    ServiceError { kind, code, message, place: None, retry_after_s: None }
+}
