@@ -1,18 +1,16 @@
 //! The end of a job: its result is made, its end recorded, and only then published.
 
+use super::Context;
 use super::spans::JobSpans;
-use super::{Context, DispatcherMessage};
 use crate::jobs::entry::JobEntry;
 use quipu_api::service::{Code, ErrorKind, JobState, ServiceError};
 use quipu_master_store::command::{Command, Conclusion};
 use quipu_master_store::record::ResultHead;
 use quipu_master_store::sequencer::unix_ms;
-use quipu_node::telemetry::spans::TraceSpan;
 use quipu_scheduler::JobOutcome;
 use quipu_spec::block::RowError;
 use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::trace::trace_id_of;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Pause before a job is tried again after a failure that it did not cause; doubled with each try, and spread by half.
@@ -50,7 +48,7 @@ impl Ending {
     pub fn of(
         entry: &JobEntry,
         outcome: JobOutcome,
-        last_failure: Option<&String>,
+        last_failure: Option<&str>,
         node: impl Fn(WorkerId) -> String,
     ) -> Self {
         let job = entry.id;
@@ -145,91 +143,31 @@ impl Ending {
         };
         entry.retries_left > 0 && self.error.as_ref().is_some_and(passes) && ctx.store().is_durable()
     }
-}
 
-/// An end whose record is being written.
-pub(super) struct ProposedEnding {
-    pub ending: Ending,
-    /// Whether the job was cancelled in the meantime, which matters only if it is to be tried again.
-    pub cancelled: bool,
-}
-
-#[derive(Default)]
-pub(super) struct Endings {
-    /// Ends that wait for completions whose records are being written: the result is made of everything that is
-    /// recorded.
-    waiting: BTreeMap<JobId, JobOutcome>,
-    proposed: BTreeMap<JobId, ProposedEnding>,
-    /// Why the last attempt of a job failed, as its worker reported it.
-    failures: BTreeMap<JobId, String>,
-}
-
-impl Endings {
-    pub fn is_proposed(&self, job: JobId) -> bool {
-        self.proposed.contains_key(&job)
-    }
-
-    /// Keeps an end until the job's completions are recorded.
-    pub fn wait(&mut self, job: JobId, outcome: JobOutcome) {
-        self.waiting.insert(job, outcome);
-    }
-
-    pub fn take_waiting(&mut self, job: JobId) -> Option<JobOutcome> {
-        self.waiting.remove(&job)
-    }
-
-    pub fn attempt_failed(&mut self, job: JobId, reason: String) {
-        self.failures.insert(job, reason);
-    }
-
-    pub fn last_failure(&self, job: JobId) -> Option<&String> {
-        self.failures.get(&job)
-    }
-
-    /// Notes the cancellation of a job whose end is being written; false if there is none.
-    pub fn cancel(&mut self, job: JobId) -> bool {
-        self.proposed.get_mut(&job).map(|proposed| proposed.cancelled = true).is_some()
-    }
-
-    pub fn take_proposed(&mut self, job: JobId) -> Option<ProposedEnding> {
-        self.proposed.remove(&job)
-    }
-
-    /// Records a job's end.
-    pub fn conclude(&mut self, ctx: &Context, commit: TraceSpan, job: JobId, ending: Ending) {
+    /// Returns the command that records this end.
+    pub fn command(&self, ctx: &Context, job: JobId) -> Command {
         let verified = ctx.job(job).and_then(|entry| entry.verified());
-        let command = Command::Conclude(Box::new(Conclusion {
+        Command::Conclude(Box::new(Conclusion {
             job,
             epoch: ctx.epoch,
-            state: ending.state,
-            error: ending.error.clone().map(Into::into),
-            only_row: ending.only_row,
-            result: ending.result.clone(),
+            state: self.state,
+            error: self.error.clone().map(Into::into),
+            only_row: self.only_row,
+            result: self.result.clone(),
             verified,
-        }));
-        self.propose(ctx, commit, job, ending, command);
+        }))
     }
 
-    /// Records that a job is tried again; its completed shards stay completed.
-    pub fn postpone(&mut self, ctx: &Context, commit: TraceSpan, entry: &JobEntry, error: ServiceError) {
+    /// Returns the end of a try and the command that schedules the retry. Completed shards stay completed.
+    pub fn postponed(ctx: &Context, entry: &JobEntry, error: ServiceError) -> (Self, Command) {
         let job = entry.id;
         let pause = RETRY_BACKOFF.saturating_mul(1 << entry.retries.min(16)).min(RETRY_BACKOFF_MAX);
         let pause = pause.mul_f64(rand::random_range(0.5..1.5));
         tracing::warn!(job_id = %job, code = error.code.as_str(), error = error.message, pause_ms = pause.as_millis() as u64, "job is tried again");
         let not_before_ms = unix_ms().saturating_add(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
         let command = Command::Postpone { job, epoch: ctx.epoch, not_before_ms, error: error.clone().into() };
-        let ending = Ending { state: JobState::Scheduled, ..Ending::without_result(error) };
-        self.propose(ctx, commit, job, ending, command);
-    }
-
-    fn propose(&mut self, ctx: &Context, commit: TraceSpan, job: JobId, ending: Ending, command: Command) {
-        self.waiting.remove(&job);
-        self.failures.remove(&job);
-        self.proposed.insert(job, ProposedEnding { ending, cancelled: false });
-        ctx.propose(command, move |outcome| {
-            drop(commit);
-            DispatcherMessage::Concluded(job, outcome)
-        });
+        let ending = Self { state: JobState::Scheduled, ..Self::without_result(error) };
+        (ending, command)
     }
 }
 

@@ -9,7 +9,7 @@
 
 use super::{Context, DispatcherMessage};
 use crate::jobs::entry::JobEntry;
-use crate::permits::{NamespacePermit, NamespacePermits};
+use crate::permits::NamespacePermits;
 use quipu_api::service::ServiceError;
 use quipu_calc::budget::{ByteBudget, Charge};
 use quipu_calc::reduce::{CompactedRuns, RunStorage};
@@ -51,8 +51,6 @@ pub(crate) struct CheckpointEnd {
 pub(super) struct Merging {
     /// For compacting groups, and for making their results.
     pub permits: Arc<NamespacePermits>,
-    /// Those of large results whose records are being written.
-    pub recording: BTreeMap<JobId, NamespacePermit>,
     running: BTreeSet<JobId>,
     checkpoints: BTreeSet<JobId>,
     surplus: Arc<ByteBudget>,
@@ -61,9 +59,9 @@ pub(super) struct Merging {
 
 impl Default for Merging {
     fn default() -> Self {
-        let (permits, recording, running, checkpoints, behind) = Default::default();
+        let (permits, running, checkpoints, behind) = Default::default();
         let surplus = ByteBudget::new("limits.job_memory_bytes_max", SURPLUS_BYTES_MAX);
-        Self { permits, recording, running, checkpoints, surplus, behind }
+        Self { permits, running, checkpoints, surplus, behind }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Chooses which jobs are served: the store may have any number of them queued, and the scheduler gets a bounded
 //! number.
 
+use super::phase::JobPhases;
 use super::{Context, DispatcherMessage};
 use crate::jobs::admission::{AdmittedJob, SHARD_BYTES_TARGET};
 use crate::jobs::entry::{JobEntry, Recorded};
@@ -29,12 +30,10 @@ const LONG_ROWS_FACTOR: u64 = 4;
 /// Limit on the bytes of those shards if rows are long.
 const LONG_ROWS_BYTES_MAX: u64 = 128 * 1024 * 1024;
 
-/// Jobs that are being opened.
+/// Opens queued jobs when their turn comes.
 #[derive(Default)]
 pub(super) struct Serving {
-    /// Whether the job was cancelled in the meantime.
-    opening: BTreeMap<JobId, bool>,
-    /// Since when the disk has had no room for the groups of a job.
+    /// When opening a job first failed for lack of disk space. The job returns to the queue between tries.
     without_room: BTreeMap<JobId, Instant>,
 }
 
@@ -102,20 +101,20 @@ impl Serving {
     }
 
     /// The next job to serve, if there is room for it.
-    pub fn next(&mut self, ctx: &Context) -> Option<JobToOpen> {
-        if self.opening.len() >= OPENING_MAX {
+    pub fn next(&mut self, ctx: &Context, phases: &mut JobPhases) -> Option<JobToOpen> {
+        if phases.openings() >= OPENING_MAX {
             return None;
         }
         let job = ctx.args.jobs.activate_next(ctx.args.jobs_active_max)?;
-        self.opening.insert(job, false);
+        phases.begin_opening(job);
         let admitted = ctx.args.jobs.take_admitted(job).map(|admitted| *admitted);
         let (opener, dispatcher) = (ctx.args.opener.clone(), ctx.myself.clone());
         Some(JobToOpen { job, admitted, epoch: ctx.epoch, opener, dispatcher })
     }
 
     /// Opens jobs as long as there is room; each comes back as [`DispatcherMessage::Opened`].
-    pub fn open_next(&mut self, ctx: &Context) {
-        while let Some(open) = self.next(ctx) {
+    pub fn open_next(&mut self, ctx: &Context, phases: &mut JobPhases) {
+        while let Some(open) = self.next(ctx, phases) {
             let job = open.job;
             if ctx.store().is_durable() {
                 let dispatcher = ctx.myself.clone();
@@ -129,20 +128,6 @@ impl Serving {
                 ctx.tell(DispatcherMessage::Opened(job, open.run()));
             }
         }
-    }
-
-    pub fn is_opening(&self, job: JobId) -> bool {
-        self.opening.contains_key(&job)
-    }
-
-    /// Notes the cancellation of a job that is being opened; false if it is not.
-    pub fn cancel(&mut self, job: JobId) -> bool {
-        self.opening.get_mut(&job).map(|cancelled| *cancelled = true).is_some()
-    }
-
-    /// Opening has ended; returns whether the job was cancelled in the meantime.
-    pub fn opened(&mut self, job: JobId) -> bool {
-        self.opening.remove(&job).unwrap_or(false)
     }
 }
 

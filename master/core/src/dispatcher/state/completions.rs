@@ -22,7 +22,7 @@ use quipu_net::wire::{Lease, Payload, WorkerCommand};
 use quipu_scheduler::{ResultDigest, SchedulerEvent};
 use quipu_spec::ids::WorkerId;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A pull renews its lease this many times in `lease_ttl_ms`.
 const RENEWALS_PER_LEASE: u64 = 10;
@@ -166,7 +166,7 @@ impl DispatcherState {
                 return self.ctx.not_recorded(job, "completion", &error);
             }
             Ok(CommandOutcome::Done) => {
-                self.holding.progressed(job);
+                self.phases.shard_recorded(job, Instant::now());
                 self.count_recorded(&done);
             }
             // The job has ended meanwhile.
@@ -176,7 +176,7 @@ impl DispatcherState {
             self.peers.send(worker, WorkerCommand::AcknowledgeShard { lease });
         }
         if !self.ctx.attempts().is_recording(Some(job))
-            && let Some(outcome) = self.endings.take_waiting(job)
+            && let Some(outcome) = self.phases.end_awaiting_records(job)
         {
             self.end_job(job, outcome);
         }

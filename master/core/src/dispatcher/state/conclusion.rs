@@ -1,12 +1,14 @@
 //! Ends jobs: stops their attempts, records the end in the store, and only then publishes it.
 
 use super::DispatcherState;
-use crate::dispatcher::ending::{Ending, ProposedEnding, cancelled};
+use crate::dispatcher::DispatcherMessage;
+use crate::dispatcher::ending::{Ending, cancelled};
+use crate::dispatcher::phase::{Conclusion, JobPhase};
 use crate::dispatcher::reducing;
 use crate::jobs::entry::JobEntry;
 use quipu_api::service::ServiceError;
 use quipu_master_store::StoreError;
-use quipu_master_store::command::CommandOutcome;
+use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::ledger::RECORD_COPIES;
 use quipu_master_store::record::ResultHead;
 use quipu_master_store::sequencer::unix_ms;
@@ -15,14 +17,16 @@ use quipu_spec::ids::JobId;
 
 impl DispatcherState {
     pub fn cancel(&mut self, job: JobId) {
-        // The job's end is being written. The cancellation is kept and applies only if the job is retried instead.
-        if self.serving.cancel(job) || self.endings.cancel(job) {
+        if self.phases.defer_cancellation(job) {
             return;
         }
         if let Some(entry) = self.ctx.job(job) {
-            match self.holding.is_held(job) || self.reducing.contains(&job) {
-                true => self.propose_end(&entry, Ending::without_result(cancelled(job))),
-                false => self.step(SchedulerEvent::JobCancelled { job }),
+            match self.phases.get(job) {
+                // The scheduler does not have the job.
+                Some(JobPhase::Held(_) | JobPhase::Reducing) => {
+                    self.propose_end(&entry, Ending::without_result(cancelled(job)));
+                }
+                _ => self.step(SchedulerEvent::JobCancelled { job }),
             }
         } else if self.ctx.args.jobs.index(|index| index.state(job)).is_some_and(|state| !state.is_final()) {
             self.end_unserved(job, cancelled(job));
@@ -31,28 +35,28 @@ impl DispatcherState {
 
     /// The scheduler says that a job has ended.
     pub(super) fn end_job(&mut self, job: JobId, outcome: JobOutcome) {
-        let Some(entry) = self.ctx.job(job) else { return };
-        if self.endings.is_proposed(job) || self.holding.is_held(job) {
+        let Some(entry) = self.ctx.job(job) else { return self.phases.forget(job) };
+        if matches!(self.phases.get(job), Some(JobPhase::Concluding(_) | JobPhase::Held(_))) {
             return;
         }
         if self.ctx.attempts().is_recording(Some(job)) {
-            return self.endings.wait(job, outcome);
+            return self.phases.await_records(job, outcome);
         }
         self.show_progress(job);
         if matches!(outcome, JobOutcome::Succeeded)
             && (self.merging.is_running(job) || reducing::end_pass(&self.ctx, &entry, &self.merging.permits))
         {
-            self.reducing.insert(job);
+            self.phases.begin_reducing(job);
             return self.stop_attempts(job);
         }
-        let ending = Ending::of(&entry, outcome, self.endings.last_failure(job), |worker| self.name_of(worker));
+        let ending = Ending::of(&entry, outcome, self.phases.last_failure(job), |worker| self.name_of(worker));
         self.propose_end(&entry, ending);
     }
 
     /// Ends a job for a reason that the scheduler does not know.
     pub(super) fn fail_job(&mut self, job: JobId, error: ServiceError) {
         if let Some(entry) = self.ctx.job(job)
-            && !self.endings.is_proposed(job)
+            && !self.phases.is_concluding(job)
         {
             self.propose_end(&entry, Ending::without_result(error));
         }
@@ -75,23 +79,36 @@ impl DispatcherState {
             // They were counted when they were written, and the partials go.
             self.ctx.args.opener.ledger.document_removed(job);
         }
-        self.holding.forget(job);
         self.release(job);
-        let commit = self.spans.conclude(job);
         match &ending.error {
             Some(error) if ending.may_be_tried_again(entry, &self.ctx) => {
-                self.endings.postpone(&self.ctx, commit, entry, error.clone());
+                let (ending, command) = Ending::postponed(&self.ctx, entry, error.clone());
+                self.record_end(job, ending, command);
             }
-            _ => self.endings.conclude(&self.ctx, commit, job, ending),
+            _ => self.conclude(job, ending),
         }
     }
 
     pub(super) fn end_unserved(&mut self, job: JobId, error: ServiceError) {
-        if !self.serving.is_opening(job) && !self.endings.is_proposed(job) {
+        if !matches!(self.phases.get(job), Some(JobPhase::Opening(_) | JobPhase::Concluding(_))) {
             self.ctx.args.jobs.take_admitted(job);
-            let commit = self.spans.conclude(job);
-            self.endings.conclude(&self.ctx, commit, job, Ending::without_result(error));
+            self.conclude(job, Ending::without_result(error));
         }
+    }
+
+    fn conclude(&mut self, job: JobId, ending: Ending) {
+        let command = ending.command(&self.ctx, job);
+        self.record_end(job, ending, command);
+    }
+
+    /// Proposes the command that records `ending`. Its outcome returns as [`DispatcherMessage::Concluded`].
+    fn record_end(&mut self, job: JobId, ending: Ending, command: Command) {
+        let commit = self.spans.conclude(job);
+        self.phases.conclude(job, ending);
+        self.ctx.propose(command, move |outcome| {
+            drop(commit);
+            DispatcherMessage::Concluded(job, outcome)
+        });
     }
 
     /// Stops the attempts of a job, here and on the workers. Its cost does not depend on the number of other jobs.
@@ -99,8 +116,6 @@ impl DispatcherState {
         if let Some(index) = self.ctx.job(job).and_then(|entry| entry.index.clone()) {
             index.stop();
         }
-        self.unplaced.remove(&job);
-        self.reducing.remove(&job);
         self.merging.forget(job);
         self.stop_attempts(job);
     }
@@ -113,8 +128,8 @@ impl DispatcherState {
 
     /// The end is durable: now it may be published.
     pub fn job_concluded(&mut self, job: JobId, outcome: Result<CommandOutcome, StoreError>) {
-        self.merging.recording.remove(&job);
-        let Some(ProposedEnding { ending, cancelled: is_cancelled }) = self.endings.take_proposed(job) else { return };
+        let Some(Conclusion { ending, is_cancelled, permit, .. }) = self.phases.end_concluding(job) else { return };
+        drop(permit);
         match outcome {
             Ok(CommandOutcome::Done) => {}
             Ok(CommandOutcome::Stale) => {
@@ -135,6 +150,6 @@ impl DispatcherState {
         if is_cancelled && !ending.state.is_final() {
             self.end_unserved(job, cancelled(job));
         }
-        self.serving.open_next(&self.ctx);
+        self.open_next();
     }
 }

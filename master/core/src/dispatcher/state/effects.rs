@@ -104,7 +104,7 @@ impl DispatcherState {
 
     fn lease(&mut self, worker: WorkerId, lease: Lease, range: RowRange, speculative: bool) {
         let Some(entry) = self.ctx.job(lease.job) else { return };
-        if self.endings.is_proposed(lease.job) {
+        if self.phases.is_concluding(lease.job) {
             // The scheduler is about to be told, and cancels the lease.
             return;
         }
@@ -128,7 +128,7 @@ impl DispatcherState {
     /// An attempt died on a worker that lives: its shard runs again.
     pub(super) fn attempt_failed(&mut self, worker: WorkerId, lease: Lease, reason: String) {
         let Lease { job, shard, attempt, .. } = lease;
-        let is_first = self.core.wants(&lease) && self.endings.last_failure(job).is_none();
+        let is_first = self.core.wants(&lease) && self.phases.last_failure(job).is_none();
         // One line for each job, whatever the number of its shards.
         if is_first {
             tracing::warn!(job_id = %job, shard_id = %shard, attempt = %attempt, node_id = self.name_of(worker), error = reason, "attempt died, the shard runs again; further ones of this job are told at debug");
@@ -137,7 +137,7 @@ impl DispatcherState {
         }
         self.attempt_ended(&lease, AttemptOutcome::Failed, Some(&reason));
         if self.core.wants(&lease) {
-            self.endings.attempt_failed(job, reason);
+            self.phases.attempt_failed(job, reason);
         }
         self.step(SchedulerEvent::ShardFailed { worker, lease });
     }

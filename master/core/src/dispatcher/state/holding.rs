@@ -4,11 +4,16 @@
 //! When there is space again, the job resumes from its recorded progress, as it would after a restart.
 
 use super::DispatcherState;
+use crate::dispatcher::DispatcherMessage;
 use crate::dispatcher::ending::{Ending, deadline_passed};
 use quipu_api::service::{Code, ServiceError};
 use quipu_scheduler::SchedulerEvent;
 use quipu_spec::ids::JobId;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// How often free disk space is checked while a job is held.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl DispatcherState {
     /// An output can't be stored: its job has to wait for room, or fails.
@@ -16,10 +21,10 @@ impl DispatcherState {
         if !matches!(error.known_code(), Some(Code::DiskFull | Code::TooFewCopies)) {
             return self.fail_job(job, error);
         }
-        if self.ctx.job(job).is_none() || self.endings.is_proposed(job) {
+        if self.ctx.job(job).is_none() || self.phases.is_concluding(job) {
             return;
         }
-        if self.holding.hold(job, wanted, error.clone()) {
+        if self.phases.hold(job, wanted, error.clone(), Instant::now()) {
             tracing::warn!(job_id = %job, bytes = wanted, error = error.message, "job is held until its results have room");
             self.stop_attempts(job);
             self.step(SchedulerEvent::JobCancelled { job });
@@ -28,18 +33,20 @@ impl DispatcherState {
                 entry.update(|view| (view.shards.queued, view.shards.leased) = (0, 0));
             }
         }
-        self.holding.watch(&self.ctx.myself);
+        self.arm_disk_check();
     }
 
     /// Lets jobs go on that have room again, and ends those that have waited for too long.
     pub fn look_for_room(&mut self) {
-        self.holding.looked();
+        self.is_disk_check_armed = false;
         self.ctx.store().free_room();
         // Kept until all are through: room for one of them is not room for each.
         let mut rooms = Vec::new();
-        for (job, waited, error) in self.holding.held() {
+        let held: Vec<_> =
+            self.phases.all_held(Instant::now()).map(|(job, waited, error)| (job, waited, error.clone())).collect();
+        for (job, waited, error) in held {
             let Some(entry) = self.ctx.job(job) else {
-                self.holding.forget(job);
+                self.phases.forget(job);
                 continue;
             };
             let deadline_ms = entry.admitted.spec.deadline_ms.filter(|ms| entry.age_ms() >= *ms);
@@ -56,6 +63,25 @@ impl DispatcherState {
                 rooms.extend(self.schedule(&entry));
             }
         }
-        self.holding.watch(&self.ctx.myself);
+        self.arm_disk_check();
+    }
+
+    /// Schedules the next check of the disk if a job is held.
+    fn arm_disk_check(&mut self) {
+        if !self.is_disk_check_armed && self.phases.all_held(Instant::now()).next().is_some() {
+            self.is_disk_check_armed = true;
+            self.ctx.myself.send_after(DISK_CHECK_INTERVAL, || DispatcherMessage::LookForRoom);
+        }
+    }
+
+    /// Returns a message for the user if the job is held.
+    pub(super) fn explain_hold(&self, job: JobId) -> Option<String> {
+        let (waited, error) = self.phases.held(job, Instant::now())?;
+        Some(format!(
+            "held for {} s: {}; it goes on when there is room, and fails after {} s without (limits.disk_wait_ms)",
+            waited.as_secs(),
+            error.message,
+            self.ctx.args.disk_wait.as_secs()
+        ))
     }
 }

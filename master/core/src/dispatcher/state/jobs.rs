@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 
 impl DispatcherState {
     pub fn jobs_submitted(&mut self) {
-        self.serving.open_next(&self.ctx);
+        self.open_next();
         self.ctx.args.jobs.drop_admitted();
         self.chores.watch_clock(&self.ctx);
     }
@@ -29,7 +29,7 @@ impl DispatcherState {
                 self.sync_priority_and_pause(&entry);
             }
         }
-        self.serving.open_next(&self.ctx);
+        self.open_next();
     }
 
     /// The priority of a job, and whether it is paused.
@@ -41,7 +41,7 @@ impl DispatcherState {
 
     /// Whether nothing of a job is leased now, although nobody has paused it.
     fn is_kept_back(&self, job: JobId) -> bool {
-        self.unplaced.contains(&job) || self.merging.is_behind(job)
+        self.phases.is_reindexing(job) || self.merging.is_behind(job)
     }
 
     pub(super) fn sync_priority_and_pause(&mut self, entry: &JobEntry) {
@@ -50,23 +50,29 @@ impl DispatcherState {
         self.step(SchedulerEvent::JobChanged { job: entry.id, priority, is_paused });
     }
 
+    /// Opens queued jobs while there is capacity.
+    pub(super) fn open_next(&mut self) {
+        self.serving.open_next(&self.ctx, &mut self.phases);
+    }
+
     pub fn job_opened(&mut self, job: JobId, opened: Result<Arc<JobEntry>, ServiceError>) {
         self.serve(job, opened);
-        self.serving.open_next(&self.ctx);
+        self.open_next();
     }
 
     /// A job is open: it is scheduled.
     pub(super) fn serve(&mut self, job: JobId, opened: Result<Arc<JobEntry>, ServiceError>) {
-        let is_cancelled = self.serving.opened(job);
+        let is_cancelled = self.phases.end_opening(job);
         let is_overdue = self.serving.note_room(job, opened.as_ref().err()) >= Some(self.ctx.args.disk_wait);
         match opened {
             _ if is_cancelled => self.end_unserved(job, cancelled(job)),
             // Its end was on its way to the disk when its turn came, and may be there by now.
-            _ if self.endings.is_proposed(job) || self.ctx.args.jobs.is_over(job) => {}
+            _ if self.phases.is_concluding(job) || self.ctx.args.jobs.is_over(job) => {}
             Ok(entry) => {
                 let trace_id = trace_id_of(entry.traceparent.as_deref());
                 tracing::info!(job_id = %job, kind = entry.admitted.spec.kind.name(), trace_id, "job is served");
                 self.ctx.args.jobs.insert(Arc::clone(&entry));
+                self.phases.serve(job);
                 self.spans.begin(&entry);
                 self.schedule(&entry);
             }
@@ -77,7 +83,7 @@ impl DispatcherState {
 
     /// Brings a job into the schedule, if its results have room. Gives the room, which is the job's once it has outputs.
     pub(super) fn schedule(&mut self, entry: &Arc<JobEntry>) -> Option<StorageRoom> {
-        let wanted = serving::bytes_wanted(entry).max(self.holding.wanted(entry.id));
+        let wanted = serving::bytes_wanted(entry).max(self.phases.bytes_wanted(entry.id));
         let room = entry.results.room(wanted);
         if let Err(error) = &room
             && error.known_code() == Some(Code::DiskFull)
@@ -85,7 +91,7 @@ impl DispatcherState {
             self.hold_or_fail(entry.id, wanted, error.clone());
             return None;
         }
-        self.holding.resume(entry.id);
+        self.phases.resume(entry.id);
         entry.is_held.store(false, Ordering::Relaxed);
         // Its groups may have waited for room, or were read from the job log.
         let has_groups = entry.recorded().groups().is_some();
@@ -97,7 +103,7 @@ impl DispatcherState {
         let terms = self.terms(entry);
         entry.show_terms(terms.0, terms.1);
         if serving::needs_reindex(entry) {
-            self.unplaced.insert(entry.id);
+            self.phases.set_reindexing(entry.id, true);
         }
         let terms = (terms.0, terms.1 || self.is_kept_back(entry.id));
         self.step(serving::submission(entry, self.core.now(), verified_permille, terms));
@@ -115,10 +121,10 @@ impl DispatcherState {
                     entry.update(|view| view.rows_total = Some(rows));
                 }
                 self.step(SchedulerEvent::RowsKnown { job, rows, last });
-                if self.unplaced.contains(&job)
+                if self.phases.is_reindexing(job)
                     && let Some(entry) = self.ctx.job(job).filter(|entry| last || !serving::needs_reindex(entry))
                 {
-                    self.unplaced.remove(&job);
+                    self.phases.set_reindexing(job, false);
                     self.sync_priority_and_pause(&entry);
                 }
             }
@@ -134,7 +140,6 @@ impl DispatcherState {
     }
 
     pub fn explain(&self, job: JobId) -> Vec<String> {
-        let held = self.holding.explain(job, self.ctx.args.disk_wait);
-        held.into_iter().chain(self.core.explain(job)).collect()
+        self.explain_hold(job).into_iter().chain(self.core.explain(job)).collect()
     }
 }

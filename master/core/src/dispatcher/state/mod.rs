@@ -12,10 +12,10 @@ mod workers;
 use super::Context;
 use super::chores::{Chores, DueRead};
 use super::core::Core;
-use super::ending::{Ending, Endings, deadline_passed};
-use super::holding::Holding;
+use super::ending::{Ending, deadline_passed};
 use super::merging::Merging;
 use super::peers::Peers;
+use super::phase::JobPhases;
 use super::recording::Recorder;
 use super::reducing;
 use super::serving::{Found, Serving};
@@ -40,16 +40,13 @@ pub(crate) struct DispatcherState {
     peers: Peers,
     transfers: Arc<Transfers>,
     recorder: Recorder,
-    endings: Endings,
+    phases: JobPhases,
     serving: Serving,
-    holding: Holding,
     merging: Merging,
-    /// Jobs of which nothing is leased yet, as [`serving::needs_reindex`] says.
-    unplaced: BTreeSet<JobId>,
-    /// Jobs between the last row of a pass and what follows it; the scheduler does not have them.
-    reducing: BTreeSet<JobId>,
     chores: Chores,
     spans: JobSpans,
+    /// Whether a [`super::DispatcherMessage::LookForRoom`] is pending.
+    is_disk_check_armed: bool,
 }
 
 impl DispatcherState {
@@ -60,14 +57,12 @@ impl DispatcherState {
             peers: Peers::default(),
             transfers,
             recorder: Recorder::default(),
-            endings: Endings::default(),
+            phases: JobPhases::default(),
             serving: Serving::default(),
-            holding: Holding::default(),
             merging: Merging::default(),
-            unplaced: BTreeSet::new(),
-            reducing: BTreeSet::new(),
             chores: Chores::default(),
             spans: JobSpans::default(),
+            is_disk_check_armed: false,
         }
     }
 
@@ -91,6 +86,7 @@ impl DispatcherState {
                     }
                     *entry.recorded() = *recorded;
                     entry.show_failed_rows();
+                    self.phases.serve(entry.id);
                     self.spans.begin(&entry);
                     self.schedule(&entry);
                 }
@@ -106,13 +102,13 @@ impl DispatcherState {
         // Workers offer what they hold of these jobs as soon as they are linked.
         let begun = Instant::now();
         while begun.elapsed() < TAKE_OVER_MAX
-            && let Some(open) = self.serving.next(&self.ctx)
+            && let Some(open) = self.serving.next(&self.ctx, &mut self.phases)
         {
             let job = open.job();
             let opened = open.opened().await;
             self.serve(job, opened);
         }
-        self.serving.open_next(&self.ctx);
+        self.open_next();
         Ok(())
     }
 
@@ -139,7 +135,7 @@ impl DispatcherState {
 
     pub(super) fn chores_done(&mut self, forgotten: Vec<JobId>, more: bool) {
         self.chores.done(&self.ctx, forgotten);
-        self.serving.open_next(&self.ctx);
+        self.open_next();
         match more {
             true => self.chores.begin(&self.ctx),
             false => self.chores.watch_clock(&self.ctx),

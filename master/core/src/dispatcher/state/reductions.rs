@@ -3,6 +3,7 @@
 use super::DispatcherState;
 use crate::dispatcher::ending::Ending;
 use crate::dispatcher::merging::{CheckpointEnd, Compaction};
+use crate::dispatcher::phase::JobPhase;
 use crate::dispatcher::reducing::{self, PassEnd};
 use crate::jobs::entry::JobEntry;
 use quipu_api::service::ServiceError;
@@ -22,17 +23,19 @@ impl DispatcherState {
     }
 
     pub fn compacted(&mut self, job: JobId, compacted: Result<Box<Compaction>, ServiceError>) {
-        let is_awaited = self.merging.compacted(job);
-        let Some(entry) = self.ctx.job(job).filter(|_| is_awaited) else { return };
+        if !self.merging.compacted(job) {
+            return;
+        }
+        let Some(entry) = self.ctx.job(job) else { return self.phases.forget(job) };
         let adopted = compacted.and_then(|compaction| {
             // A job whose rows are all done is about to have a result, or another pass.
-            if !self.reducing.contains(&job) {
+            if !matches!(self.phases.get(job), Some(JobPhase::Reducing)) {
                 self.merging.checkpoint(&self.ctx, &entry, &compaction);
             }
             entry.recorded().adopt(compaction.runs).map_err(reducing::job_error)
         });
         // Its last rows were done meanwhile.
-        let is_done = self.reducing.remove(&job);
+        let is_done = self.phases.end_reducing(job);
         if let Err(error) = adopted.and_then(|()| self.follow_partials(&entry, 0)) {
             let wanted = entry.recorded().groups().map_or(0, |groups| groups.run_bytes() as u64);
             return self.hold_or_fail(job, wanted, error);
@@ -47,8 +50,10 @@ impl DispatcherState {
     }
 
     pub fn pass_ended(&mut self, job: JobId, end: Result<PassEnd, ServiceError>) {
-        let is_awaited = self.reducing.remove(&job);
-        let Some(entry) = self.ctx.job(job).filter(|_| is_awaited) else { return };
+        if !self.phases.end_reducing(job) {
+            return;
+        }
+        let Some(entry) = self.ctx.job(job) else { return self.phases.forget(job) };
         match end {
             Ok(PassEnd::Again(reducers, start)) => {
                 tracing::info!(job_id = %job, pass = u32::from(reducers.pass()) + 1, "rows are read again");
@@ -57,7 +62,9 @@ impl DispatcherState {
             }
             Ok(PassEnd::Result(result, permit)) => {
                 self.end_reduced(&entry, Ok(result));
-                self.merging.recording.extend(permit.filter(|_| self.endings.is_proposed(job)).map(|own| (job, own)));
+                if let Some(permit) = permit {
+                    self.phases.keep_permit(job, permit);
+                }
             }
             Ok(PassEnd::Digest(digest)) => {
                 let Some(recheck) = &entry.recheck else { return };
@@ -73,7 +80,7 @@ impl DispatcherState {
 
     fn end_reduced(&mut self, entry: &JobEntry, result: Result<ResultHead, ServiceError>) {
         self.propose_end(entry, Ending::of_result(entry, result));
-        if self.endings.is_proposed(entry.id) {
+        if self.phases.is_concluding(entry.id) {
             entry.recorded().reducers = None;
         }
     }

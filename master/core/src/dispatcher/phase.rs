@@ -1,0 +1,325 @@
+//! The phase of each job in the dispatcher: a state machine with no clock and no I/O.
+//!
+//! ```text
+//!  (queued) --begin_opening--> Opening --end_opening--> (queued)
+//!     |
+//!     | serve      +--await_records--> AwaitingRecords --end_awaiting_records--+
+//!     v            |                         | hold                            |
+//!  Running --------+                         v                                 |
+//!     ^            +-------hold-----------> Held ---------resume---------------+
+//!     |            |                         ^                                 |
+//!     |            |                         | hold                            |
+//!     |            +--begin_reducing----> Reducing -------end_reducing---------+
+//!     |                                                                        |
+//!     +------------------------------------------------------------------------+
+//!
+//!  any phase, or (queued) --conclude--> Concluding --end_concluding--> (ended, or queued for a retry)
+//! ```
+//! A job in parentheses has no phase: only the store and the job index know it. A transition that does not start from
+//! the job's phase does nothing, so the late outcome of a background task cannot revive a job.
+//!
+//! Three kinds of state are independent of the phase:
+//! - [`TrackedJob`] has the facts that span several phases of a served job.
+//! - Compactions and checkpoints run in the background in any phase; [`super::merging`] tracks them.
+//! - A queued job stays in the queue until its end is durable, so its turn can come while it is `Concluding`. That
+//!   opening is part of the [`Conclusion`].
+
+use super::ending::Ending;
+use crate::permits::NamespacePermit;
+use quipu_api::service::ServiceError;
+use quipu_scheduler::JobOutcome;
+use quipu_spec::ids::JobId;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// What the dispatcher is doing with a job.
+pub(super) enum JobPhase {
+    /// The job's entry is being built from its stored state.
+    Opening(Opening),
+    /// The scheduler has the job. A job also passes through this phase between two others, within one message.
+    Running,
+    /// The scheduler has ended the job, but records of its completions are still being written. The result must
+    /// include them.
+    AwaitingRecords(JobOutcome),
+    /// All rows of a pass are done. The job waits for its last compaction, or for the merge that yields its result or
+    /// its next pass.
+    Reducing,
+    /// The job's results cannot be stored, for this reason. It has no attempts.
+    Held(ServiceError),
+    /// The job's end, or its postponement for a retry, is being written to the store.
+    Concluding(Box<Conclusion>),
+}
+
+/// An opening that is in progress.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Opening {
+    /// Whether the job was cancelled after the opening began.
+    is_cancelled: bool,
+}
+
+/// An end whose record is being written.
+pub(super) struct Conclusion {
+    pub ending: Ending,
+    /// Whether the job was cancelled after the write began. This matters only if the job is to be retried.
+    pub is_cancelled: bool,
+    /// Held for a large result, so that such results do not pile up in front of the store.
+    pub permit: Option<NamespacePermit>,
+    opening: Option<Opening>,
+}
+
+/// A job's wait for disk space. It outlasts [`JobPhase::Held`] until a shard is recorded, so that a job that resumes and
+/// is held again without progress still times out.
+struct DiskWait {
+    since: Instant,
+    /// The size of the output that did not fit.
+    bytes: u64,
+}
+
+/// A job's phase, and the facts that last from [`JobPhases::serve`] to [`JobPhases::conclude`].
+struct TrackedJob {
+    phase: JobPhase,
+    /// Whether leases wait for the input to be indexed again; see [`super::serving::needs_reindex`].
+    is_reindexing: bool,
+    /// Why the last attempt failed, as its worker reported it.
+    last_failure: Option<String>,
+    disk_wait: Option<DiskWait>,
+}
+
+impl TrackedJob {
+    fn new(phase: JobPhase) -> Self {
+        Self { phase, is_reindexing: false, last_failure: None, disk_wait: None }
+    }
+
+    fn is_served(&self) -> bool {
+        !matches!(self.phase, JobPhase::Opening(_) | JobPhase::Concluding(_))
+    }
+
+    fn opening(&self) -> Option<Opening> {
+        match &self.phase {
+            JobPhase::Opening(opening) => Some(*opening),
+            JobPhase::Concluding(conclusion) => conclusion.opening,
+            _ => None,
+        }
+    }
+
+    /// Returns how long the job has waited and why, if it is held.
+    fn held(&self, now: Instant) -> Option<(Duration, &ServiceError)> {
+        let JobPhase::Held(error) = &self.phase else { return None };
+        let wait = self.disk_wait.as_ref()?;
+        Some((now.saturating_duration_since(wait.since), error))
+    }
+}
+
+/// The phases of all jobs that are being opened, served or concluded.
+#[derive(Default)]
+pub(super) struct JobPhases {
+    jobs: BTreeMap<JobId, TrackedJob>,
+    /// The number of jobs with an opening in progress. It is read for every job that leaves the queue.
+    openings: usize,
+}
+
+/// Queries.
+impl JobPhases {
+    pub fn get(&self, job: JobId) -> Option<&JobPhase> {
+        self.jobs.get(&job).map(|tracked| &tracked.phase)
+    }
+
+    pub fn openings(&self) -> usize {
+        self.openings
+    }
+
+    pub fn is_concluding(&self, job: JobId) -> bool {
+        matches!(self.get(job), Some(JobPhase::Concluding(_)))
+    }
+
+    pub fn is_reindexing(&self, job: JobId) -> bool {
+        self.jobs.get(&job).is_some_and(|tracked| tracked.is_reindexing)
+    }
+
+    pub fn last_failure(&self, job: JobId) -> Option<&str> {
+        self.jobs.get(&job)?.last_failure.as_deref()
+    }
+
+    /// Returns the bytes of disk space that a job is known to need, or 0.
+    pub fn bytes_wanted(&self, job: JobId) -> u64 {
+        let wait = self.jobs.get(&job).and_then(|tracked| tracked.disk_wait.as_ref());
+        wait.map_or(0, |wait| wait.bytes)
+    }
+
+    /// Returns how long a job has waited and why, if it is held.
+    pub fn held(&self, job: JobId, now: Instant) -> Option<(Duration, &ServiceError)> {
+        self.jobs.get(&job)?.held(now)
+    }
+
+    /// Returns the held jobs in the order of their ids, each with its wait so far and the reason.
+    pub fn all_held(&self, now: Instant) -> impl Iterator<Item = (JobId, Duration, &ServiceError)> {
+        self.jobs.iter().filter_map(move |(job, tracked)| {
+            let (waited, error) = tracked.held(now)?;
+            Some((*job, waited, error))
+        })
+    }
+}
+
+/// Transitions.
+impl JobPhases {
+    pub fn begin_opening(&mut self, job: JobId) {
+        match self.phase_mut(job) {
+            None => self.insert(job, JobPhase::Opening(Opening::default())),
+            Some(JobPhase::Concluding(conclusion)) if conclusion.opening.is_none() => {
+                conclusion.opening = Some(Opening::default());
+            }
+            Some(_) => return,
+        }
+        self.openings += 1;
+    }
+
+    /// Ends an opening. Returns true if the job was cancelled during it.
+    pub fn end_opening(&mut self, job: JobId) -> bool {
+        let Some(opening) = self.jobs.get(&job).and_then(TrackedJob::opening) else { return false };
+        if let Some(JobPhase::Concluding(conclusion)) = self.phase_mut(job) {
+            conclusion.opening = None;
+        } else {
+            self.jobs.remove(&job);
+        }
+        self.openings -= 1;
+        opening.is_cancelled
+    }
+
+    /// Starts to serve a job that was opened, or taken over from the previous dispatcher.
+    pub fn serve(&mut self, job: JobId) {
+        self.jobs.entry(job).or_insert_with(|| TrackedJob::new(JobPhase::Running));
+    }
+
+    pub fn await_records(&mut self, job: JobId, outcome: JobOutcome) {
+        if let Some(phase @ JobPhase::Running) = self.phase_mut(job) {
+            *phase = JobPhase::AwaitingRecords(outcome);
+        }
+    }
+
+    /// Returns the scheduler's outcome if the job was awaiting records.
+    pub fn end_awaiting_records(&mut self, job: JobId) -> Option<JobOutcome> {
+        let phase = self.phase_mut(job)?;
+        match std::mem::replace(phase, JobPhase::Running) {
+            JobPhase::AwaitingRecords(outcome) => Some(outcome),
+            other => {
+                *phase = other;
+                None
+            }
+        }
+    }
+
+    pub fn begin_reducing(&mut self, job: JobId) {
+        if let Some(phase @ JobPhase::Running) = self.phase_mut(job) {
+            *phase = JobPhase::Reducing;
+        }
+    }
+
+    /// Returns true if the job was reducing.
+    pub fn end_reducing(&mut self, job: JobId) -> bool {
+        let Some(phase @ JobPhase::Reducing) = self.phase_mut(job) else { return false };
+        *phase = JobPhase::Running;
+        true
+    }
+
+    /// Holds a served job until `bytes` fit on the disk. Returns true if it was not held before.
+    ///
+    /// An outcome that awaited records is dropped: the scheduler reaches it again after the job resumes.
+    pub fn hold(&mut self, job: JobId, bytes: u64, error: ServiceError, now: Instant) -> bool {
+        let Some(tracked) = self.served_mut(job) else { return false };
+        let since = tracked.disk_wait.as_ref().map_or(now, |wait| wait.since);
+        tracked.disk_wait = Some(DiskWait { since, bytes });
+        let previous = std::mem::replace(&mut tracked.phase, JobPhase::Held(error));
+        !matches!(previous, JobPhase::Held(_))
+    }
+
+    pub fn resume(&mut self, job: JobId) {
+        if let Some(phase @ JobPhase::Held(_)) = self.phase_mut(job) {
+            *phase = JobPhase::Running;
+        }
+    }
+
+    /// Marks a job's end as being written, and drops the facts of the served job.
+    pub fn conclude(&mut self, job: JobId, ending: Ending) {
+        let opening = self.jobs.get(&job).and_then(TrackedJob::opening);
+        let conclusion = Conclusion { ending, is_cancelled: false, permit: None, opening };
+        self.insert(job, JobPhase::Concluding(Box::new(conclusion)));
+    }
+
+    /// Returns the conclusion if the job was concluding. An opening in progress becomes the job's phase.
+    pub fn end_concluding(&mut self, job: JobId) -> Option<Conclusion> {
+        if !self.is_concluding(job) {
+            return None;
+        }
+        let JobPhase::Concluding(conclusion) = self.jobs.remove(&job)?.phase else { return None };
+        if let Some(opening) = conclusion.opening {
+            self.insert(job, JobPhase::Opening(opening));
+        }
+        Some(*conclusion)
+    }
+
+    /// Drops a served job whose entry has been removed.
+    pub fn forget(&mut self, job: JobId) {
+        if self.served_mut(job).is_some() {
+            self.jobs.remove(&job);
+        }
+    }
+
+    fn insert(&mut self, job: JobId, phase: JobPhase) {
+        self.jobs.insert(job, TrackedJob::new(phase));
+    }
+
+    fn phase_mut(&mut self, job: JobId) -> Option<&mut JobPhase> {
+        self.jobs.get_mut(&job).map(|tracked| &mut tracked.phase)
+    }
+
+    fn served_mut(&mut self, job: JobId) -> Option<&mut TrackedJob> {
+        self.jobs.get_mut(&job).filter(|tracked| tracked.is_served())
+    }
+}
+
+/// Updates that keep the phase.
+impl JobPhases {
+    /// Saves a cancellation until the job's opening or conclusion ends. Returns false if it has neither.
+    pub fn defer_cancellation(&mut self, job: JobId) -> bool {
+        match self.phase_mut(job) {
+            Some(JobPhase::Opening(opening)) => opening.is_cancelled = true,
+            Some(JobPhase::Concluding(conclusion)) => match &mut conclusion.opening {
+                Some(opening) => opening.is_cancelled = true,
+                None => conclusion.is_cancelled = true,
+            },
+            _ => return false,
+        }
+        true
+    }
+
+    /// Keeps a permit until the job's end is written. Releases it if the job is not concluding.
+    pub fn keep_permit(&mut self, job: JobId, permit: NamespacePermit) {
+        if let Some(JobPhase::Concluding(conclusion)) = self.phase_mut(job) {
+            conclusion.permit = Some(permit);
+        }
+    }
+
+    pub fn set_reindexing(&mut self, job: JobId, is_reindexing: bool) {
+        if let Some(tracked) = self.served_mut(job) {
+            tracked.is_reindexing = is_reindexing;
+        }
+    }
+
+    pub fn attempt_failed(&mut self, job: JobId, reason: String) {
+        if let Some(tracked) = self.served_mut(job) {
+            tracked.last_failure = Some(reason);
+        }
+    }
+
+    /// Restarts the wait for disk space of a held job, and ends that of a resumed job.
+    pub fn shard_recorded(&mut self, job: JobId, now: Instant) {
+        let Some(tracked) = self.served_mut(job) else { return };
+        match (&tracked.phase, &mut tracked.disk_wait) {
+            (JobPhase::Held(_), Some(wait)) => wait.since = now,
+            (_, wait) => *wait = None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

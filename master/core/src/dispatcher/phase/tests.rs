@@ -1,0 +1,201 @@
+//! Tests of the transitions between job phases.
+
+use super::{JobPhase, JobPhases};
+use crate::dispatcher::ending::{Ending, cancelled};
+use crate::permits::NamespacePermits;
+use futures_util::FutureExt;
+use quipu_api::service::{Code, ServiceError};
+use quipu_scheduler::JobOutcome;
+use quipu_spec::ids::JobId;
+use std::time::{Duration, Instant};
+
+const JOB: JobId = JobId(1);
+const SECOND: Duration = Duration::from_secs(1);
+/// A job without a phase, the six phases, and a conclusion with an opening in progress.
+const STATES: [&str; 8] =
+    ["none", "opening", "running", "awaiting", "reducing", "held", "concluding", "concluding+opening"];
+
+fn disk_full() -> ServiceError {
+    ServiceError::new(Code::DiskFull, "the disk is full")
+}
+
+fn conclude(phases: &mut JobPhases) {
+    phases.conclude(JOB, Ending::without_result(cancelled(JOB)));
+}
+
+fn state(phases: &JobPhases) -> &'static str {
+    match phases.get(JOB) {
+        None => "none",
+        Some(JobPhase::Opening(_)) => "opening",
+        Some(JobPhase::Running) => "running",
+        Some(JobPhase::AwaitingRecords(_)) => "awaiting",
+        Some(JobPhase::Reducing) => "reducing",
+        Some(JobPhase::Held(_)) => "held",
+        Some(JobPhase::Concluding(conclusion)) if conclusion.opening.is_some() => "concluding+opening",
+        Some(JobPhase::Concluding(_)) => "concluding",
+    }
+}
+
+fn in_state(name: &str) -> JobPhases {
+    let mut phases = JobPhases::default();
+    if name.starts_with("concluding") {
+        conclude(&mut phases);
+    }
+    match name {
+        "none" | "concluding" => {}
+        "opening" | "concluding+opening" => phases.begin_opening(JOB),
+        _ => phases.serve(JOB),
+    }
+    match name {
+        "awaiting" => phases.await_records(JOB, JobOutcome::DeadlinePassed),
+        "reducing" => phases.begin_reducing(JOB),
+        "held" => assert!(phases.hold(JOB, 1, disk_full(), Instant::now())),
+        _ => {}
+    }
+    assert_eq!(state(&phases), name);
+    phases
+}
+
+/// Applies `transition` in every state, and checks that it follows `edges` and changes no other state.
+#[track_caller]
+fn assert_edges<T>(transition: impl Fn(&mut JobPhases) -> T, edges: &[(&str, &str)]) {
+    for from in STATES {
+        let mut phases = in_state(from);
+        transition(&mut phases);
+        let expected = edges.iter().find(|edge| edge.0 == from).map_or(from, |edge| edge.1);
+        assert_eq!(state(&phases), expected, "from {from}");
+        assert_eq!(phases.openings(), usize::from(expected.ends_with("opening")), "from {from}");
+    }
+}
+
+/// Returns the states in which `call` returns true.
+fn true_in(call: impl Fn(&mut JobPhases) -> bool) -> Vec<&'static str> {
+    STATES.into_iter().filter(|name| call(&mut in_state(name))).collect()
+}
+
+#[test]
+fn opening_edges() {
+    assert_edges(|phases| phases.begin_opening(JOB), &[("none", "opening"), ("concluding", "concluding+opening")]);
+    assert_edges(|phases| phases.end_opening(JOB), &[("opening", "none"), ("concluding+opening", "concluding")]);
+}
+
+#[test]
+fn serving_edges() {
+    assert_edges(|phases| phases.serve(JOB), &[("none", "running")]);
+    let served = ["running", "awaiting", "reducing", "held"];
+    assert_edges(|phases| phases.forget(JOB), &served.map(|from| (from, "none")));
+}
+
+#[test]
+fn awaiting_edges() {
+    assert_edges(|phases| phases.await_records(JOB, JobOutcome::Succeeded), &[("running", "awaiting")]);
+    assert_edges(|phases| phases.end_awaiting_records(JOB), &[("awaiting", "running")]);
+    assert_eq!(true_in(|phases| phases.end_awaiting_records(JOB) == Some(JobOutcome::DeadlinePassed)), ["awaiting"]);
+}
+
+#[test]
+fn reducing_edges() {
+    assert_edges(|phases| phases.begin_reducing(JOB), &[("running", "reducing")]);
+    assert_edges(|phases| phases.end_reducing(JOB), &[("reducing", "running")]);
+    assert_eq!(true_in(|phases| phases.end_reducing(JOB)), ["reducing"]);
+}
+
+#[test]
+fn holding_edges() {
+    let hold = |phases: &mut JobPhases| phases.hold(JOB, 1, disk_full(), Instant::now());
+    let sources = ["running", "awaiting", "reducing"];
+    assert_edges(hold, &sources.map(|from| (from, "held")));
+    assert_eq!(true_in(hold), sources);
+    assert_edges(|phases| phases.resume(JOB), &[("held", "running")]);
+}
+
+#[test]
+fn concluding_edges() {
+    let edges = STATES.map(|from| (from, if from.ends_with("opening") { "concluding+opening" } else { "concluding" }));
+    assert_edges(conclude, &edges);
+    assert_edges(|phases| phases.end_concluding(JOB), &[("concluding", "none"), ("concluding+opening", "opening")]);
+}
+
+#[test]
+fn only_opening_and_concluding_defer_cancellation() {
+    assert_eq!(true_in(|phases| phases.defer_cancellation(JOB)), ["opening", "concluding", "concluding+opening"]);
+}
+
+#[test]
+fn opening_reports_cancellation() {
+    assert!(!in_state("opening").end_opening(JOB));
+    let mut phases = in_state("opening");
+    phases.defer_cancellation(JOB);
+    assert!(phases.end_opening(JOB));
+}
+
+#[test]
+fn conclusion_reports_cancellation() {
+    assert!(!in_state("concluding").end_concluding(JOB).expect("a conclusion").is_cancelled);
+    let mut phases = in_state("concluding");
+    phases.defer_cancellation(JOB);
+    assert!(phases.end_concluding(JOB).expect("a conclusion").is_cancelled);
+}
+
+#[test]
+fn cancelled_opening_outlasts_conclusion() {
+    let mut phases = in_state("concluding+opening");
+    phases.defer_cancellation(JOB);
+    assert!(!phases.end_concluding(JOB).expect("a conclusion").is_cancelled);
+    assert!(phases.end_opening(JOB));
+}
+
+#[test]
+fn disk_wait_continues_without_progress() {
+    let start = Instant::now();
+    let mut phases = in_state("running");
+    phases.hold(JOB, 10, disk_full(), start);
+    phases.resume(JOB);
+    assert_eq!(phases.all_held(start).count(), 0);
+    assert_eq!(phases.bytes_wanted(JOB), 10);
+    phases.hold(JOB, 20, disk_full(), start + SECOND);
+    assert_eq!(phases.held(JOB, start + 3 * SECOND).expect("held").0, 3 * SECOND);
+    assert_eq!(phases.bytes_wanted(JOB), 20);
+}
+
+#[test]
+fn progress_restarts_wait_of_held_job() {
+    let start = Instant::now();
+    let mut phases = in_state("running");
+    phases.hold(JOB, 10, disk_full(), start);
+    phases.shard_recorded(JOB, start + 2 * SECOND);
+    assert_eq!(phases.held(JOB, start + 3 * SECOND).expect("held").0, SECOND);
+}
+
+#[test]
+fn progress_ends_wait_of_resumed_job() {
+    let mut phases = in_state("held");
+    phases.resume(JOB);
+    phases.shard_recorded(JOB, Instant::now());
+    assert_eq!(phases.bytes_wanted(JOB), 0);
+}
+
+#[test]
+fn facts_last_until_conclusion() {
+    let mut phases = in_state("running");
+    phases.set_reindexing(JOB, true);
+    phases.attempt_failed(JOB, "killed".to_owned());
+    phases.hold(JOB, 10, disk_full(), Instant::now());
+    phases.resume(JOB);
+    assert!(phases.is_reindexing(JOB));
+    assert_eq!(phases.last_failure(JOB), Some("killed"));
+    conclude(&mut phases);
+    assert!(!phases.is_reindexing(JOB));
+    assert_eq!(phases.last_failure(JOB), None);
+    assert_eq!(phases.bytes_wanted(JOB), 0);
+}
+
+#[test]
+fn conclusion_holds_its_permit() {
+    let permits = NamespacePermits::default();
+    let mut phases = in_state("concluding");
+    phases.keep_permit(JOB, permits.take(None).now_or_never().expect("a free permit"));
+    assert!(permits.take(None).now_or_never().is_none());
+    phases.end_concluding(JOB);
+    assert!(permits.take(None).now_or_never().is_some());
+}
