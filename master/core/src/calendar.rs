@@ -1,7 +1,6 @@
-//! Times as people write them: cron patterns of recurring jobs, and the time of `--at`. No clock is read here: "now" is
-//! an argument.
+//! Parses the cron patterns of recurring jobs and the time given to `--at`. The current time is always an argument.
 //!
-//! Time zones are IANA's, from the system's database, or from the compiled one where the system has none. All times are
+//! Time zones come from the system's IANA database, or from the bundled one if the system has none. All times are
 //! milliseconds since the Unix epoch.
 
 use croner::errors::CronError;

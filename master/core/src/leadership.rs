@@ -1,7 +1,6 @@
-//! Which master leads, where several share one job log. The only master of a store always leads.
+//! Tracks which master leads when several share one job log. A single master always leads.
 //!
-//! The leader alone schedules, serves workers and does what is due by the clock; all others pass on to it what clients
-//! want.
+//! Only the leader schedules jobs, serves workers and runs time-driven work. Followers forward client requests to it.
 
 use quipu_spec::ids::NodeId;
 use std::net::SocketAddr;

@@ -1,5 +1,6 @@
-//! Functions that namespaces have for all their formulas. They are in the job log, and in memory for whoever admits
-//! formulas. A job's spec gets the definitions that it calls when it is admitted, and so keeps them whatever comes later.
+//! The user-defined functions that a namespace shares among its formulas. They are stored in the job log and cached in
+//! memory for admission. Admission copies the definitions that a job calls into its spec, so later changes do not
+//! affect the job.
 
 use crate::errors::store_error;
 use crate::permits::NamespacePermits;

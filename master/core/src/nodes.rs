@@ -1,6 +1,7 @@
-//! The nodes of the cluster as clients see them. Gossip says which nodes exist, links say which workers work.
+//! The nodes of the cluster as clients see them. Gossip reports which nodes exist, and connections show which workers
+//! are active.
 //!
-//! Nodes that have gone are listed for a while, in memory: a master that starts knows of none.
+//! Departed nodes stay listed for a while, in memory only: a restarted master does not know them.
 
 use crate::leadership::{Lead, Leadership};
 use crate::rivals::Rival;

@@ -1,5 +1,5 @@
-//! Permits for work that takes long and can't be interrupted. A namespace has one at a time, so that its work waits behind
-//! its own, and that of others does not.
+//! Permits for long work that cannot be interrupted. A namespace holds one permit at a time, so its backlog does not
+//! delay other namespaces.
 
 use quipu_api::service::{Code, ServiceError};
 use quipu_spec::access::Namespace;

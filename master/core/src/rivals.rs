@@ -1,8 +1,8 @@
-//! Masters of the same cluster that lead another store.
+//! Detects rivals: masters of the same cluster that lead a different store.
 //!
-//! Two such masters share the workers, and know nothing of each other's jobs. That comes of a command on the wrong
-//! machine, or of a network that was cut; so a master does not begin beside another one, and says so where it learns of
-//! it later. Masters that lead one store are no rivals.
+//! Rivals share the workers but know nothing of each other's jobs. The cause is a command run on the wrong machine, or
+//! a network partition. A master refuses to start next to a rival, and reports one that it discovers later. Masters
+//! that share a store are not rivals.
 
 use crate::leadership::Leadership;
 use crate::nodes::NodeTable;

@@ -1,4 +1,4 @@
-//! When a recurring job runs: a pure function of its pattern, of the runs that are decided already, and of the time.
+//! Decides when a recurring job runs, as a pure function of its pattern, the runs already decided and the current time.
 
 use crate::calendar::CronPattern;
 use quipu_api::service::{Code, ServiceError};

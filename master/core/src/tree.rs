@@ -4,7 +4,7 @@
 //! supervisor (one for one, 20 restarts in 10 s)
 //!  `- dispatcher           the scheduler's shell; restarts under a new epoch from the table of jobs
 //! ```
-//! Gossip, link and HTTP of a cluster's master are tasks of the node (see [`quipu_master::node`]), which end with it.
+//! Gossip, worker connections and HTTP are not actors. They are tasks that `quipu-master` starts and stops with the node.
 
 use crate::dispatcher::{DispatcherArgs, DispatcherHandle};
 use crate::leadership::{Lead, Leadership};

@@ -1,7 +1,7 @@
-//! The audit log: who changed what, and who was refused. One JSON object a line, in a file of its own beside the store.
+//! The audit log of changes and refused requests: one JSON object per line, in a file next to the store.
 //!
-//! Requests hand their entries to a thread that writes them, and wait for it only where the queue is full. An entry
-//! that can't be written (a full disk) is reported in the master's own log, and the request continues.
+//! Requests queue their entries for a writer thread, and block only if the queue is full. An entry that cannot be
+//! written (a full disk) is reported in the master's log, and the request continues.
 
 use file_rotate::compression::Compression;
 use file_rotate::suffix::AppendCount;

@@ -1,6 +1,5 @@
-//! Who may ask: tokens, the sessions of browsers, shares of what is scarce, and the log of who did what; and which workers
-//! belong to the cluster. How that is asked over HTTP is
-//! [`quipu_master_server::http`]'s.
+//! Access control: tokens, browser sessions, fair sharing of limited resources, the audit log, and the membership of
+//! workers. `quipu-master-server` applies it to HTTP requests.
 
 pub mod audit;
 pub mod pool;

@@ -1,5 +1,5 @@
-//! [`Shares`] with a clock and a lock. Places are taken and given back under the lock; that one is used is an atomic, so
-//! that a request costs no more.
+//! A thread-safe pool of permits: [`Shares`] with a clock and a lock. Acquiring and releasing take the lock. Marking a
+//! permit as used is an atomic operation, so that requests do not contend.
 
 use super::shares::{Claim, Occupant, PermitId, Shares};
 use std::net::{IpAddr, Ipv6Addr};

@@ -1,5 +1,5 @@
-//! A rate that can be overdrawn: who has used it up is refused, and what a request has cost is taken afterwards, when it
-//! is known.
+//! A rate limiter that allows debt. A request is refused once the budget is spent, and its cost is charged afterwards,
+//! when it is known.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

@@ -1,6 +1,5 @@
-//! Sessions of browsers. A session is what its cookie says, which only masters can seal and open, and any of them may; so
-//! it outlives a master. It represents the token that it was opened with, and ends with it. What the job log has of it is its
-//! end, where somebody has logged out.
+//! Browser sessions. A session is stored in its sealed cookie, which any master can open, so it survives the loss of a
+//! master. It stands for the token that opened it and ends with that token. The job log records only logouts.
 
 use quipu_master_store::command::{Command, Logout};
 use quipu_master_store::reads::Reads;

@@ -1,9 +1,9 @@
-//! Places that many share: connections, streams, sessions. When all are taken, a newcomer gets the permit that was idle
-//! for longest of the holder that has most, so that nobody who takes many keeps others out. Pure: time comes in as an
-//! argument, and what is to end goes out as a value.
+//! Fair sharing of a fixed number of permits, for connections, streams and sessions. When the pool is full, a request
+//! evicts the longest-idle permit of the largest holder, so one holder cannot lock out the others. The module is pure:
+//! time is an argument, and evictions are return values.
 //!
-//! Holders have two levels: a tenant (a token, a namespace), and a client of it (an address). The largest tenant gives, and
-//! of it the largest client.
+//! Holders have two levels: a tenant (a token or namespace) and its clients (addresses). Eviction picks the largest
+//! tenant, then that tenant's largest client.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -1,4 +1,4 @@
-//! Tokens: made by an operator, shown once, stored as a digest in the job log and in memory.
+//! API tokens. An operator creates a token and sees it once; the job log and the table in memory keep only its digest.
 
 use crate::access::rate::UnitRate;
 use crate::errors::store_error;

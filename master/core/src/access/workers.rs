@@ -1,5 +1,5 @@
-//! Workers without the cluster's secret: the tokens with which they join, who of them belongs to the cluster, and who does
-//! not any more. All of it stands in the store, which is asked at each join and each new link: these are rare.
+//! Membership of workers that lack the cluster secret: join tokens, admitted workers and revocations. Each join and
+//! each new connection reads this state from the store, since both are rare.
 
 use crate::errors::store_error;
 use async_trait::async_trait;

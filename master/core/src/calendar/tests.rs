@@ -1,4 +1,4 @@
-//! Patterns and times, across the days on which clocks are changed.
+//! Tests of cron patterns and times, including daylight saving transitions.
 
 use super::{CalendarError, CronPattern, parse_time, rfc3339};
 use proptest::prelude::{any, prop_assert, proptest};

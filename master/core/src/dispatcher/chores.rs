@@ -1,5 +1,5 @@
-//! Work that is due by the clock: scheduled jobs to release, jobs whose deadline passed while they waited, ended jobs to
-//! forget, runs of schedules. The store is read, and the jobs of schedules are compiled, on a thread that may block.
+//! Time-driven work: releases scheduled jobs, ends queued jobs whose deadline has passed, removes expired jobs and
+//! submits the runs of schedules. Reading the store and compiling the jobs of schedules happen on a blocking thread.
 
 use super::{Context, DispatcherArgs, DispatcherMessage};
 use crate::calendar::CronPattern;

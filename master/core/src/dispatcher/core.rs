@@ -1,5 +1,5 @@
-//! The scheduler with its clock, its timer, the tunables that it was last given, and a queue of events: an event that
-//! an effect causes is handled after all other effects of its step.
+//! Wraps the scheduler with its clock, its timer, its current tunables and an event queue. An event caused by an effect
+//! is handled after all other effects of the same step.
 
 use super::recording::CompletedOutput;
 use super::{DispatcherMessage, Tunables};

@@ -1,4 +1,4 @@
-//! The end of a job: its result is made, its end recorded, and only then published.
+//! The end of a job: builds its result or error and the command that records it, and publishes it once it is durable.
 
 use super::Context;
 use super::spans::JobSpans;

@@ -1,11 +1,12 @@
-//! Runs of groups are compacted on threads that may block, so that the jobs of others go on meanwhile.
+//! Compacts sorted runs of groups on blocking threads, so that other jobs continue meanwhile.
 //!
-//! Large runs are [spilled](crate::jobs::spill) to files, which are merged with each other only now and then.
-//! A job whose runs take more memory than its namespace may is *behind*: nothing more of it is leased until they are compacted, and
-//! only then is it known whether it fits. The partials of the shards that still run are kept as a surplus.
+//! Large runs are [spilled](crate::jobs::spill) to files, which are merged with each other only occasionally. A job
+//! whose runs exceed its namespace's memory limit is *behind*: none of its shards is leased until the runs are
+//! compacted, and only then is it known whether the job fits. The partials of shards that are still running are charged
+//! to a shared surplus budget.
 //!
-//! Where the store keeps more than twice what they come to, and sooner where room is short, the compacted groups are recorded as a
-//! [checkpoint](quipu_master_store::progress::StoredRuns).
+//! The compacted groups are recorded as a [checkpoint](quipu_master_store::progress::StoredRuns) when the stored
+//! partials are more than twice their size, or sooner if disk space is low.
 
 use super::{Context, DispatcherMessage};
 use crate::jobs::entry::JobEntry;

@@ -1,23 +1,22 @@
 //! The dispatcher: the actor around the scheduler.
 //!
-//! Owned by the master's supervisor. It converts messages to events, lets the scheduler take a step and carries out the
-//! effects in order: a record before its acknowledgement. When it dies it is started again under a new epoch and takes
-//! its jobs from the table, with the shards that are recorded; workers are welcomed again under that epoch. A master
-//! that is started again has an empty table, and serves what the store has queued.
+//! The master's supervisor owns it. It converts messages to events, steps the scheduler and executes the effects in
+//! order: a record is written before its acknowledgement. After a crash it restarts under a new epoch, recovers its
+//! jobs and their recorded shards from the job table, and welcomes the workers again. A restarted master has an empty
+//! table, and serves the jobs that are queued in the store.
 //!
 //! ```text
-//!   handle --+-- control --> actor: state --+-- core        scheduler, clock, queue of events
-//!            |                              |-- peers       who is connected, and knows of which job
-//!            |                              |-- recorder    completions on their way into the store
-//!            |                              |-- endings     jobs that are about to end
-//!            |                              |-- serving     jobs that are being opened
-//!            |                              |-- holding     jobs whose results have no room on the disk
-//!            |                              |-- merging     groups that are being compacted
-//!            |                              `-- chores      what is due by the clock
+//!   handle --+-- control --> actor: state --+-- core        scheduler, clock, event queue
+//!            |                              |-- phases      the phase of each job
+//!            |                              |-- peers       connected workers and the jobs announced to them
+//!            |                              |-- recorder    completions being written to the store
+//!            |                              |-- serving     opens queued jobs
+//!            |                              |-- merging     compacts groups in the background
+//!            |                              `-- chores      time-driven work
 //!            `-- bytes ----> transfers      inputs and outputs, which never wait for the actor
 //! ```
-//! Each part owns its fields and changes nothing else; [`state`] calls them. Everything that is known of an attempt is
-//! in one table, [`crate::jobs::attempts`].
+//! [`state`] owns these parts and calls them. [`phase`] has the diagram of a job's phases, and
+//! [`crate::jobs::attempts`] has all that is known of each attempt.
 
 mod chores;
 mod core;

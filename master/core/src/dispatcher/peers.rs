@@ -1,4 +1,4 @@
-//! The connected workers, and which jobs each of them was told of.
+//! The connected workers, and the jobs that have been announced to each.
 
 use super::WorkerConnection;
 use quipu_net::wire::{Hello, WorkerCommand};

@@ -1,5 +1,4 @@
-//! Completions whose records are being written. A worker is told to drop its output when the record is durable, and not
-//! before.
+//! Completions whose records are being written. A worker is told to drop its output only after the record is durable.
 
 use super::transfers::StoredOutput;
 use super::{Context, DispatcherMessage};

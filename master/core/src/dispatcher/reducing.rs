@@ -1,7 +1,7 @@
-//! What becomes of a job's merged partials when all its rows are done: its result, or a further pass over the rows.
+//! Turns a job's merged partials into its result, or into a further pass over the rows, once all rows are done.
 //!
-//! A further pass is the same job, scheduled anew. Nothing is recorded when it begins: its first partial makes the store forget
-//! the pass before, and a master that starts before that comes to the same pass again.
+//! A further pass schedules the same job again. Nothing is recorded when it begins: its first partial makes the store
+//! drop the previous pass, and a master that restarts before then derives the same pass again.
 
 use super::{Context, DispatcherMessage};
 use crate::jobs::entry::JobEntry;

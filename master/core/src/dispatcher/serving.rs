@@ -1,5 +1,5 @@
-//! Chooses which jobs are served: the store may have any number of them queued, and the scheduler gets a bounded
-//! number.
+//! Opens queued jobs and builds their submissions to the scheduler. The store may queue any number of jobs, but only a
+//! bounded number is served at a time.
 
 use super::phase::JobPhases;
 use super::{Context, DispatcherMessage};

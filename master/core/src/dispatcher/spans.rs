@@ -1,4 +1,4 @@
-//! Spans of jobs, of their leases and of their commits. Where no traces are exported, nothing is kept here.
+//! Trace spans of jobs, leases and commits. Nothing is kept if traces are not exported.
 
 use crate::jobs::entry::JobEntry;
 use quipu_api::service::JobView;

@@ -1,4 +1,4 @@
-//! A dispatcher whose workers are played by the tests.
+//! Tests of a real dispatcher with scripted workers.
 
 use super::{DispatcherArgs, DispatcherHandle, DispatcherMessage, WorkerConnection};
 use crate::eval::{EvalConfig, EvalEngine};

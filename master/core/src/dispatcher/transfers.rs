@@ -1,8 +1,9 @@
-//! Bytes between master and workers: tables that workers pull, and outputs that the master pulls and stores.
+//! Bulk transfers between master and workers: tables that workers pull, and outputs that the master pulls and stores.
 //!
-//! They do not go through the dispatcher's mailbox. [`super::DispatcherHandle`] brings requests and chunks here; the
-//! dispatcher says what may be read and what is wanted, and is told only of the end. Tables are read and outputs
-//! written on threads that may block; each pull is a task of its own, which ends when nothing refers to it any more.
+//! The bytes bypass the dispatcher's mailbox. [`super::DispatcherHandle`] routes requests and chunks here. The
+//! dispatcher decides what may be read and which outputs are wanted, and is notified when a transfer ends. Tables are
+//! read and outputs are written on blocking threads. Each pull is its own task, which ends when its last reference is
+//! dropped.
 
 use crate::jobs::results::{ResultLog, StoredRows};
 use bytes::{Bytes, BytesMut};

@@ -1,7 +1,6 @@
-//! Parsed formulas, and values where the request allows it, kept between requests. Both caches are limited in bytes.
+//! Caches of parsed formulas, and of values if the request allows it. Both are limited in bytes.
 //!
-//! Keys are digests, so that a long formula costs its bytes once, and nobody can construct two entries with the same
-//! key.
+//! Keys are cryptographic digests, so a long formula is stored once and a client cannot construct a collision.
 
 use super::Names;
 use quick_cache::Weighter;

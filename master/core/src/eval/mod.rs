@@ -1,18 +1,18 @@
-//! Evaluates formulas at once: without a job, the log, the scheduler or a worker.
+//! Synchronous evaluation: evaluates formulas without a job, the log, the scheduler or a worker.
 //!
 //! ```text
-//! request -> [EvalEngine::evaluate] -- cheap --> evaluated where it stands, on the caller's thread
+//! request -> [EvalEngine::evaluate] -- cheap --> evaluated inline, on the caller's thread
 //!                    |
-//!                    +------------- expensive -> fair queue (bounded, else 429) -> pool of own threads -> answer
+//!                    +------------- expensive -> fair queue (bounded, else 429) -> its own thread pool -> answer
 //!                                                     ^                                      |
 //!                                                     +---- not done within its slice -------+
 //! ```
-//! A job costs a write to the disk and a round trip to a worker: milliseconds, where most formulas take a microsecond. A
-//! formula that can't cost more than the hop to another thread is not worth the hop; what may cost more never holds up the
-//! threads that serve everybody else. [`cache`] keeps parsed formulas, and values for those who ask; [`pool`] has the
-//! threads, and [`queue`] the order in which they serve tokens. Every formula counts against its token's rate like a
-//! request, and so does the time that expensive ones take. Guards, limits and the bits of values are those of jobs: both
-//! go through [`quipu_calc::formula`].
+//! A job costs a disk write and a round trip to a worker, which take milliseconds; most formulas take a microsecond. A
+//! formula that cannot cost more than a switch of threads runs inline. Any other runs on the pool, so it never blocks
+//! the threads that serve requests. [`cache`] keeps parsed formulas and, on request, values. [`pool`] has the threads,
+//! and [`queue`] decides the order in which they serve tokens. Each formula counts against its token's rate limit like
+//! a request, as does the time of expensive ones. Guards and limits are those of jobs and values are bit-identical,
+//! since both use [`quipu_calc::formula`].
 
 mod cache;
 mod pool;

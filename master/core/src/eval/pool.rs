@@ -1,8 +1,7 @@
-//! Threads of the engine's own, and the fair queue before them.
+//! The evaluation engine's thread pool, fed by the fair queue.
 //!
-//! They are not those of the runtime: a formula that takes its 35 ms must not hold up what serves everybody else. Work is
-//! done in slices, between which it goes back into the queue, so that a request of many rows holds up nobody for longer
-//! than one of them.
+//! The threads are separate from the async runtime, so a formula that takes 35 ms does not delay other requests. Work
+//! runs in time slices and is requeued between them, so a request with many rows delays others by at most one slice.
 
 use super::queue::FairQueue;
 use crate::access::tokens::Token;

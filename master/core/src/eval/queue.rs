@@ -1,11 +1,9 @@
-//! The queue of requests by payer: the payer that has used the least time is served first.
+//! A fair queue of requests: the payer that has used the least time is served first.
 //!
-//! Pure: no clock and no thread. The pool says what each slice of work has cost. Time is counted on one scale for all
-//! payers, whose zero is the master's start. A payer that comes back after a pause does not bring along all the time
-//! that it did not use: it begins at most [`CREDIT`] before the one that is being served, and one that nobody knows
-//! beside it. So whoever asks for little now
-//! and then waits for what is under way and for nothing else, and two that always ask get equal shares, however many
-//! requests each of them sends.
+//! The queue is pure, with no clock or thread; the pool reports the cost of each slice. All payers share one virtual
+//! clock, which starts with the master. A payer that returns after a pause starts at most [`CREDIT`] behind the payer
+//! being served, and a new payer starts level with it. An occasional small request therefore waits only for work in
+//! progress, and two busy payers get equal shares however many requests each sends.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

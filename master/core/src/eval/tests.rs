@@ -1,3 +1,5 @@
+//! Tests of synchronous evaluation.
+
 use super::pool::PoolTask;
 use super::{EvalConfig, EvalEngine, Payer, failure_error};
 use crate::access::tokens::TokenTable;

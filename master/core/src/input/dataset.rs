@@ -1,4 +1,4 @@
-//! The rows of a job's table, be it one file or a dataset, and how the master opens the parts of one.
+//! The row index of a job's table, which is one file or a dataset, and the opening of a dataset's parts.
 
 use super::table_index::{IndexProgress, TableIndex, TablePlace, table_code};
 use quipu_api::service::ServiceError;

@@ -1,4 +1,4 @@
-//! Tables of jobs: uploads, and the index of where records begin.
+//! The input tables of jobs: uploads, and indexes of record offsets.
 
 pub mod dataset;
 pub mod table_index;

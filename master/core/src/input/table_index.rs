@@ -1,4 +1,5 @@
-//! The byte offsets of each block of a table's records: found once, in the background, while shards already run.
+//! The byte offset of each block of a table's records. The index is built once, in the background, while shards already
+//! run.
 
 use super::uploads::EarlyTable;
 use crate::errors::shared_file_error;

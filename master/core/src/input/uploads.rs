@@ -1,10 +1,11 @@
-//! Tables that clients have uploaded: files named by the digest of their bytes.
+//! Tables uploaded by clients, stored in files named by the digest of their contents.
 //!
-//! An upload belongs to the namespaces that have sent all of its bytes: to know its digest is no right to it. The bytes
-//! are stored once; beside them stands an empty file for each owner, `DIGEST.NAMESPACE`.
+//! An upload belongs to the namespaces that have sent all of its bytes; knowing the digest grants no access. The bytes
+//! are stored once, next to an empty file `DIGEST.NAMESPACE` for each owner.
 //!
-//! A sender that names the digest beforehand lets one job read the bytes while they come ([`ArrivingUpload`]). Until that
-//! job has read all of them it has a mark, `early-DIGEST-JOB`: a master that starts and finds it trusts none of the job's shards.
+//! If the client announces the digest, one job may read the bytes as they arrive ([`ArrivingUpload`]). The marker file
+//! `early-DIGEST-JOB` exists until that job has read all of them. A master that finds the marker at startup trusts none
+//! of the job's shards.
 
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};

@@ -1,7 +1,7 @@
-//! The table of attempts: each granted lease, by job, until its result is recorded or known not to count.
+//! The table of attempts: each granted lease, by job, until its result is recorded or discarded.
 //!
-//! Only the dispatcher writes it. Clients read it without going through the dispatcher, so it has a lock of its own. It
-//! is in memory: a restarted master grants new leases.
+//! Only the dispatcher writes the table. Clients read it directly, so it has its own lock. It is kept in memory: a
+//! restarted master grants new leases.
 
 use super::history::History;
 use quipu_api::detail::{AttemptList, AttemptOutcome, AttemptView, NodeAttempt, ShardMap};

@@ -1,6 +1,6 @@
-//! The table of jobs. It outlives the dispatcher, which takes its jobs from here after a restart, and clients read it
-//! without going through the dispatcher. A job that is not served has no entry here: the index has the few facts that
-//! are needed at any time, and the store has the rest.
+//! The job table. It outlives the dispatcher, which recovers its jobs from here after a restart, and clients read it
+//! directly. Only a served job has an entry. For other jobs, the index has the few facts that are always needed and the
+//! store has the rest.
 
 use crate::input::dataset::RowIndex;
 use crate::jobs::admission::{Admission, AdmittedJob};

@@ -1,4 +1,4 @@
-//! The history of a job's ended attempts, for people only: no decision depends on it, and its size is bounded.
+//! A bounded history of a job's ended attempts. It is for display only: no decision depends on it.
 
 use quipu_api::detail::{AttemptOutcome, AttemptView};
 use quipu_net::wire::Lease;

@@ -1,4 +1,4 @@
-//! The files of a job's lookups. Workers read them through the master as one run of bytes, in the order of their names.
+//! The lookup files of a job. Workers read them through the master as one byte stream, concatenated in name order.
 
 use crate::errors::{no_uploads, shared_file_error, unknown_upload};
 use crate::jobs::opening::JobOpener;

@@ -1,5 +1,5 @@
-//! Limits that jobs name (`--limit license=5`): how many jobs of a namespace that have the name are served at once. Of the
-//! jobs that have not ended, the newest one says how many.
+//! Named concurrency limits (`--limit license=5`): how many of a namespace's jobs with that limit name are served at a
+//! time. The newest unfinished job sets the number.
 
 use quipu_spec::ids::JobId;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! Opens a job: makes the entry with which it is served from its stored state.
+//! Opens a job: builds the entry that serves it from its stored state.
 
 use crate::errors::{no_uploads, repeated_sink, store_error, unknown_job, unknown_upload};
 use crate::input::dataset::{AdmittedParts, RowIndex};

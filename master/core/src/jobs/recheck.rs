@@ -1,8 +1,8 @@
-//! Rechecks: jobs that execute shards of another one again, which has succeeded, and compare the digests of their results
-//! with those that are recorded. What comes out is a signed statement.
+//! Rechecks: jobs that run shards of a succeeded job again and compare the digests of their results with the recorded
+//! ones. The result is a signed statement.
 //!
-//! Each shard has the rows that it had before, so that its digest must be the same. Of a job with reductions there are no
-//! shards any more: all of it is computed again, and its document compared.
+//! Each shard covers the same rows as before, so its digest must match. A job with reductions keeps no shards, so it is
+//! recomputed in full and its result document is compared.
 
 use crate::errors::{store_error, unknown_job};
 use crate::jobs::opening::JobOpener;

@@ -1,9 +1,9 @@
-//! Results of one job: the outputs of its shards, in row order.
+//! The results of one job: the outputs of its shards, in row order.
 //!
-//! There are two kinds of storage behind one interface. *In memory* (embedded): rows wait until the one reader has taken
-//! them, and the scheduler's window bounds how many wait. *On the disk* (cluster): an output of a few rows goes into the
-//! store with its shard's record, a larger one into a file, which is synced before the record; both stay readable until
-//! the job is forgotten. Room on the disk is taken before an output is fetched ([`ResultLog::room`]).
+//! One interface covers two kinds of storage. *In memory* (embedded), rows are buffered until the single reader takes
+//! them, and the scheduler's window bounds the buffer. *On disk* (cluster), a small output is stored with its shard's
+//! record, and a larger one in a file that is synced before the record. Both stay readable until the job is removed.
+//! Disk space is reserved before an output is fetched ([`ResultLog::room`]).
 
 use crate::errors::unknown_job;
 use bytes::Bytes;

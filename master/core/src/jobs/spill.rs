@@ -1,7 +1,7 @@
-//! Runs of groups that are too large for memory, in files beside the results.
+//! Spills sorted runs of groups that are too large for memory to files next to the results.
 //!
-//! The files have no names and are never synced: the job log has the same groups, and a master that starts writes them anew.
-//! While they are open they count like results, against the namespace's quota and the disk.
+//! The files are anonymous and never synced: the job log has the same groups, and a restarted master writes the files
+//! again. While open, they count against the namespace's quota and the disk, as results do.
 
 use crate::jobs::results::DiskResults;
 use quipu_api::service::{Code, ServiceError};

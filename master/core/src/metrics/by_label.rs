@@ -1,5 +1,5 @@
-//! One metric for each of a few label values that are known beforehand: counting needs no look-up, and values that have
-//! not occurred are exported as 0.
+//! One metric for each of a few label values known in advance. Counting needs no lookup, and values that have not
+//! occurred are exported as 0.
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::{MetricType, TypedMetric};

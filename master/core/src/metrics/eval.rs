@@ -1,4 +1,4 @@
-//! Metrics of formulas that are evaluated without a job.
+//! Metrics of synchronous evaluation.
 
 use super::collect::{counter, counters};
 use crate::eval::{EvalEngine, EvalStats};

@@ -1,4 +1,4 @@
-//! Metrics of recurring jobs: what became of their runs.
+//! Metrics of recurring jobs: the outcomes of their runs.
 
 use super::collect::{counters, gauges};
 use super::jobs::OTHERS;

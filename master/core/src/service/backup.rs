@@ -1,4 +1,4 @@
-//! The backup of a running master, as a stream.
+//! Streams a backup of a running master.
 
 use super::MasterService;
 use crate::errors::store_error;

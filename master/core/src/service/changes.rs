@@ -1,4 +1,4 @@
-//! Changes of many jobs in one request.
+//! Applies one change to many jobs in one request.
 
 use super::MasterService;
 use crate::errors::{store_error, unknown_job};

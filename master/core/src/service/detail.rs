@@ -1,3 +1,5 @@
+//! Builds the detailed views of jobs, attempts and the cluster.
+
 use super::MasterService;
 use crate::errors::{store_error, unknown_job};
 use crate::jobs::view::view_of;

@@ -1,4 +1,4 @@
-//! What the service needs of the masters that replicate its job log.
+//! The service's interface to the masters that replicate its job log.
 
 use async_trait::async_trait;
 use quipu_api::service::{MasterChange, MasterView, ServiceError};

@@ -1,5 +1,5 @@
-//! Recurring jobs: a schedule is a record in the store, and the commit that submits a run also advances the record. So
-//! no run is submitted twice, whatever crashes in between.
+//! Recurring jobs. A schedule is a record in the store, and the commit that submits a run also advances that record, so
+//! a crash cannot submit a run twice.
 
 use super::MasterService;
 use crate::calendar::CronPattern;

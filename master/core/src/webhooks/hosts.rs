@@ -1,4 +1,4 @@
-//! The hosts that an operator lets the master call, so that nobody reaches through it what only the master can reach.
+//! The allowlist of webhook hosts. It prevents server-side request forgery through the master.
 
 use quipu_api::service::{Code, ServiceError};
 use quipu_node::config::Network;

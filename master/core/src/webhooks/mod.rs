@@ -1,8 +1,8 @@
-//! Webhooks: calls a URL of the submitter's choice when a job has ended.
+//! Webhooks: calls a URL chosen by the submitter when a job ends.
 //!
-//! The store has a row for each job with such a URL, from its submission until the call was answered or given up, so that a
-//! master that is started again goes on. One task ([`Notifier::run`]) looks for jobs that have ended, and calls; [`Notices`]
-//! decides when. An operator allows the hosts ([`WebhookHosts`]).
+//! The store keeps a row for each such job from submission until the call succeeds or is abandoned, so delivery
+//! continues after a restart. One task ([`Notifier::run`]) finds ended jobs and makes the calls, and [`Notices`]
+//! decides when. An operator must allow the hosts ([`WebhookHosts`]).
 
 mod hosts;
 mod notices;

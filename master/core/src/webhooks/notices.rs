@@ -1,4 +1,4 @@
-//! Which jobs are told of, and when: pure, with time and chance from outside.
+//! Decides which webhooks are due. The module is pure: time and randomness are arguments.
 
 use quipu_spec::ids::JobId;
 use std::collections::BTreeSet;

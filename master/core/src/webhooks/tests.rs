@@ -1,4 +1,4 @@
-//! Calls that really arrive, of a job log in memory.
+//! Tests of webhook delivery to a real listener, with an in-memory job log.
 
 use super::*;
 use quipu_api::fake::{Fake, eval_spec};

@@ -43,12 +43,12 @@ impl DispatcherState {
         self.deliver(completed);
     }
 
-    /// Stores a wanted output; it comes back as [`DispatcherMessage::Delivered`].
+    /// Fetches and stores an output that the scheduler wants. The outcome returns as [`DispatcherMessage::Delivered`].
     fn deliver(&mut self, completed: Completed) {
         let Completed { worker, lease, busy_us, mut output } = completed;
         let Some(entry) = self.ctx.job(lease.job) else { return };
         if entry.recheck.as_ref().is_some_and(Recheck::compares_shards) {
-            // It is compared, and not kept.
+            // A recheck keeps only the digest.
             let digest = match &output.payload {
                 Payload::Inline(bytes) => *blake3::hash(bytes).as_bytes(),
                 Payload::Ready { digest, .. } => *digest,
@@ -66,7 +66,7 @@ impl DispatcherState {
             let message = format!("a shard made {len} bytes of output");
             return self.fail_job(lease.job, ServiceError::new(Code::OutputTooLarge, message));
         }
-        // Whatever is recorded takes some of the disk; rows take it here, before they are fetched.
+        // Every record needs disk space. Rows reserve theirs here, before they are fetched.
         let (wanted, room) = match entry.admitted.reducers {
             None => (len, entry.results.room(len)),
             Some(_) => (RECORD_COPIES * len, entry.results.check_partial(len).map(|()| StorageRoom::default())),
@@ -88,7 +88,7 @@ impl DispatcherState {
             }
             Payload::Inline(bytes) => {
                 let dispatcher = self.ctx.myself.clone();
-                // A dispatcher that is gone is started again, and the worker offers the shard again.
+                // If the dispatcher has stopped, the worker offers the shard to its successor.
                 let done =
                     move |stored| drop(dispatcher.cast(DispatcherMessage::Delivered(Box::new(delivered(stored)))));
                 Transfers::store(destination, bytes, done);
@@ -115,14 +115,14 @@ impl DispatcherState {
         self.step(SchedulerEvent::ShardProgressed { worker, lease, rows_done });
     }
 
-    /// An output is stored: the scheduler decides whether it counts.
+    /// Passes a stored output to the scheduler, which decides whether it counts, or handles the failed transfer.
     pub fn delivered(&mut self, delivered: Delivered) {
         let Delivered { worker, lease, busy_us, counts, stored } = delivered;
         let is_of_another_pass = |bytes: &[u8]| {
             self.ctx.job(lease.job).is_some_and(|entry| entry.recorded().pass() != JobReducers::pass_of(bytes))
         };
         match stored {
-            // A worker has kept it over a restart of the master, which adopts shards by their rows.
+            // The worker kept this partial across a restart of the master, which adopts shards by rows, not by pass.
             Ok(StoredOutput { record: OutputRecord::Partial(bytes), .. }) if is_of_another_pass(&bytes) => {
                 self.attempt_ended(&lease, AttemptOutcome::Superseded, None);
                 self.peers.send(worker, WorkerCommand::AcknowledgeShard { lease });
@@ -152,7 +152,7 @@ impl DispatcherState {
         }
     }
 
-    /// A completion is durable: it counts, and its worker may drop it.
+    /// Handles the store's decision on a completion. Once it is durable, it counts and its worker may drop the output.
     pub fn shard_recorded(&mut self, done: RecordedShard, outcome: Result<CommandOutcome, StoreError>) {
         let (job, shard) = (done.completion.job, done.completion.shard);
         let is_durable = outcome.as_ref().is_ok_and(|outcome| *outcome != CommandOutcome::Stale);
@@ -190,7 +190,7 @@ impl DispatcherState {
         }
     }
 
-    /// Adds a recorded completion to what the master keeps of the job in memory.
+    /// Adds a recorded completion to the job's state in memory.
     fn count_recorded(&mut self, RecordedShard { completion: done, stored, .. }: &RecordedShard) {
         let Some(entry) = self.ctx.job(done.job) else { return };
         let metrics = &self.ctx.args.metrics;

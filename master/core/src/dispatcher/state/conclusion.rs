@@ -33,7 +33,7 @@ impl DispatcherState {
         }
     }
 
-    /// The scheduler says that a job has ended.
+    /// Handles the outcome with which the scheduler has ended a job.
     pub(super) fn end_job(&mut self, job: JobId, outcome: JobOutcome) {
         let Some(entry) = self.ctx.job(job) else { return self.phases.forget(job) };
         if matches!(self.phases.get(job), Some(JobPhase::Concluding(_) | JobPhase::Held(_))) {
@@ -63,12 +63,13 @@ impl DispatcherState {
         self.step(SchedulerEvent::JobCancelled { job });
     }
 
+    /// Stops a served job and records its end or its retry.
     pub(super) fn propose_end(&mut self, entry: &JobEntry, ending: Ending) {
         let job = entry.id;
         if let Some(ResultHead::Document(document)) = &ending.result
             && let Err(error) = entry.results.charge_document(document.len() as u64)
         {
-            // With its partials the job can wait for room, and make its result again.
+            // A job that still has its partials can wait for disk space and build its result again.
             let can_wait = entry.recorded().reducers.is_some();
             if can_wait {
                 return self.hold_or_fail(job, RECORD_COPIES * document.len() as u64, error);
@@ -76,7 +77,7 @@ impl DispatcherState {
             return self.fail_job(job, error);
         }
         if let Some(ResultHead::Pieces(_)) = &ending.result {
-            // They were counted when they were written, and the partials go.
+            // The chunks were charged as they were written, and the partials are about to be deleted.
             self.ctx.args.opener.ledger.document_removed(job);
         }
         self.release(job);
@@ -89,6 +90,7 @@ impl DispatcherState {
         }
     }
 
+    /// Ends a queued or scheduled job.
     pub(super) fn end_unserved(&mut self, job: JobId, error: ServiceError) {
         if !matches!(self.phases.get(job), Some(JobPhase::Opening(_) | JobPhase::Concluding(_))) {
             self.ctx.args.jobs.take_admitted(job);
@@ -126,7 +128,7 @@ impl DispatcherState {
         self.peers.close_job(job);
     }
 
-    /// The end is durable: now it may be published.
+    /// Publishes a job's end once it is durable.
     pub fn job_concluded(&mut self, job: JobId, outcome: Result<CommandOutcome, StoreError>) {
         let Some(Conclusion { ending, is_cancelled, permit, .. }) = self.phases.end_concluding(job) else { return };
         drop(permit);
@@ -142,7 +144,7 @@ impl DispatcherState {
             }
             Err(cause) => {
                 self.spans.forget(job);
-                // The end of the job is not on disk, so no client may hear of it.
+                // The end of the job is not on disk, so it must not be published.
                 return self.ctx.not_recorded(job, "end of a job", &cause);
             }
         }

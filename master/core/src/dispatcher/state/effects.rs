@@ -14,12 +14,12 @@ use quipu_scheduler::{Effect, RowRange, SchedulerEvent};
 use quipu_spec::ids::WorkerId;
 
 impl DispatcherState {
-    /// Gives the scheduler an event, and carries out the effects.
+    /// Passes an event to the scheduler and executes the effects.
     pub fn step(&mut self, event: SchedulerEvent) {
         self.step_with(event, None);
     }
 
-    /// The same for a completion, whose output is recorded if the scheduler says so.
+    /// Like [`Self::step`], with the output to record if the scheduler accepts a completion.
     pub(super) fn step_with(&mut self, event: SchedulerEvent, output: Option<CompletedOutput>) {
         if !self.core.enqueue(event, output) {
             return;
@@ -125,11 +125,11 @@ impl DispatcherState {
         Leasing { ctx: &self.ctx, peers: &mut self.peers, spans: &mut self.spans, transfers: &self.transfers }
     }
 
-    /// An attempt died on a worker that lives: its shard runs again.
+    /// Handles an attempt that failed on a live worker. Its shard runs again.
     pub(super) fn attempt_failed(&mut self, worker: WorkerId, lease: Lease, reason: String) {
         let Lease { job, shard, attempt, .. } = lease;
         let is_first = self.core.wants(&lease) && self.phases.last_failure(job).is_none();
-        // One line for each job, whatever the number of its shards.
+        // Warn once per job, however many shards it has.
         if is_first {
             tracing::warn!(job_id = %job, shard_id = %shard, attempt = %attempt, node_id = self.name_of(worker), error = reason, "attempt died, the shard runs again; further ones of this job are told at debug");
         } else {
@@ -142,7 +142,7 @@ impl DispatcherState {
         self.step(SchedulerEvent::ShardFailed { worker, lease });
     }
 
-    /// An attempt has ended, and its output is not known to be its shard's.
+    /// Ends an attempt whose output has not been accepted.
     pub(super) fn attempt_ended(&mut self, lease: &Lease, outcome: AttemptOutcome, note: Option<&str>) {
         self.ctx.attempts().ended(lease, outcome, unix_ms(), note);
         self.transfers.end_input(lease);

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl DispatcherState {
-    /// An output can't be stored: its job has to wait for room, or fails.
+    /// Holds a job if its output of `wanted` bytes may be stored later, and fails it otherwise.
     pub(super) fn hold_or_fail(&mut self, job: JobId, wanted: u64, error: ServiceError) {
         if !matches!(error.known_code(), Some(Code::DiskFull | Code::TooFewCopies)) {
             return self.fail_job(job, error);
@@ -36,11 +36,11 @@ impl DispatcherState {
         self.arm_disk_check();
     }
 
-    /// Lets jobs go on that have room again, and ends those that have waited for too long.
+    /// Resumes held jobs whose results fit again, and ends those that have waited too long.
     pub fn look_for_room(&mut self) {
         self.is_disk_check_armed = false;
         self.ctx.store().free_room();
-        // Kept until all are through: room for one of them is not room for each.
+        // Keep the reservations until the loop ends, so that two jobs do not resume on the same free space.
         let mut rooms = Vec::new();
         let held: Vec<_> =
             self.phases.all_held(Instant::now()).map(|(job, waited, error)| (job, waited, error.clone())).collect();

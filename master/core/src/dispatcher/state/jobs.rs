@@ -21,10 +21,10 @@ impl DispatcherState {
         self.chores.watch_clock(&self.ctx);
     }
 
-    /// Jobs were paused or resumed, or have other priorities.
+    /// Applies changes of priority and pause to the served jobs.
     pub fn jobs_changed(&mut self) {
         for entry in self.ctx.args.jobs.active() {
-            let (priority, is_paused) = self.terms(&entry);
+            let (priority, is_paused) = self.priority_and_pause(&entry);
             if entry.show_terms(priority, is_paused) {
                 self.sync_priority_and_pause(&entry);
             }
@@ -32,21 +32,22 @@ impl DispatcherState {
         self.open_next();
     }
 
-    /// The priority of a job, and whether it is paused.
-    fn terms(&self, entry: &JobEntry) -> (i8, bool) {
+    /// Returns a job's priority, and whether a user has paused it.
+    fn priority_and_pause(&self, entry: &JobEntry) -> (i8, bool) {
         let terms = |index: &mut Index| (index.priority(entry.id), index.paused_by(entry.id).is_some());
         let (priority, is_paused) = self.ctx.args.jobs.index(terms);
         (priority.unwrap_or(entry.admitted.plan.priority), is_paused)
     }
 
-    /// Whether nothing of a job is leased now, although nobody has paused it.
-    fn is_kept_back(&self, job: JobId) -> bool {
+    /// Returns true if the job's leases wait for reindexing or for a compaction.
+    fn is_throttled(&self, job: JobId) -> bool {
         self.phases.is_reindexing(job) || self.merging.is_behind(job)
     }
 
+    /// Sends a job's priority and pause to the scheduler. A throttled job counts as paused.
     pub(super) fn sync_priority_and_pause(&mut self, entry: &JobEntry) {
-        let (priority, is_paused) = self.terms(entry);
-        let is_paused = is_paused || self.is_kept_back(entry.id);
+        let (priority, is_paused) = self.priority_and_pause(entry);
+        let is_paused = is_paused || self.is_throttled(entry.id);
         self.step(SchedulerEvent::JobChanged { job: entry.id, priority, is_paused });
     }
 
@@ -60,13 +61,13 @@ impl DispatcherState {
         self.open_next();
     }
 
-    /// A job is open: it is scheduled.
+    /// Handles the end of an opening: schedules the job, returns it to the queue, or ends it.
     pub(super) fn serve(&mut self, job: JobId, opened: Result<Arc<JobEntry>, ServiceError>) {
         let is_cancelled = self.phases.end_opening(job);
         let is_overdue = self.serving.note_room(job, opened.as_ref().err()) >= Some(self.ctx.args.disk_wait);
         match opened {
             _ if is_cancelled => self.end_unserved(job, cancelled(job)),
-            // Its end was on its way to the disk when its turn came, and may be there by now.
+            // The job's end was being written when its turn came, and may be durable by now.
             _ if self.phases.is_concluding(job) || self.ctx.args.jobs.is_over(job) => {}
             Ok(entry) => {
                 let trace_id = trace_id_of(entry.traceparent.as_deref());
@@ -81,7 +82,8 @@ impl DispatcherState {
         }
     }
 
-    /// Brings a job into the schedule, if its results have room. Gives the room, which is the job's once it has outputs.
+    /// Submits a job to the scheduler, or holds it if its results do not fit on the disk. Returns the reserved space,
+    /// which the caller keeps while it schedules other jobs.
     pub(super) fn schedule(&mut self, entry: &Arc<JobEntry>) -> Option<StorageRoom> {
         let wanted = serving::bytes_wanted(entry).max(self.phases.bytes_wanted(entry.id));
         let room = entry.results.room(wanted);
@@ -93,22 +95,22 @@ impl DispatcherState {
         }
         self.phases.resume(entry.id);
         entry.is_held.store(false, Ordering::Relaxed);
-        // Its groups may have waited for room, or were read from the job log.
+        // Its groups may have waited for disk space, or were just read from the job log.
         let has_groups = entry.recorded().groups().is_some();
         if has_groups && let Err(error) = self.merging.follow(&self.ctx, entry, 0) {
             self.fail_job(entry.id, error);
             return None;
         }
         let verified_permille = self.core.verified_permille(&entry.admitted.plan.group);
-        let terms = self.terms(entry);
+        let terms = self.priority_and_pause(entry);
         entry.show_terms(terms.0, terms.1);
         if serving::needs_reindex(entry) {
             self.phases.set_reindexing(entry.id, true);
         }
-        let terms = (terms.0, terms.1 || self.is_kept_back(entry.id));
+        let terms = (terms.0, terms.1 || self.is_throttled(entry.id));
         self.step(serving::submission(entry, self.core.now(), verified_permille, terms));
         serving::index_rows(&self.ctx, entry);
-        // Over its quota it fails when it is known how much it takes.
+        // A job over its quota fails later, when the size of its output is known.
         room.ok()
     }
 

@@ -1,4 +1,5 @@
-//! Handles each message and each scheduler effect by calling the dispatcher's parts in the right order.
+//! The dispatcher's state, its start and stop, and its periodic chores. Each submodule handles the messages of one
+//! subject by calling the dispatcher's parts. [`super::phase`] shows the phases through which they move a job.
 
 mod completions;
 mod conclusion;
@@ -30,7 +31,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a new dispatcher opens jobs before it takes messages of workers.
+/// How long a new dispatcher opens jobs before it handles messages from workers.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(1);
 
 /// State of a [`super::Dispatcher`].
@@ -66,7 +67,7 @@ impl DispatcherState {
         }
     }
 
-    /// Continues the jobs of the last dispatcher of this process, or of the last master.
+    /// Resumes the jobs of the previous dispatcher of this process, or of the previous master.
     pub(super) async fn take_over(&mut self) -> Result<(), ActorProcessingErr> {
         let jobs = Arc::clone(&self.ctx.args.jobs);
         jobs.attempts.lost_all(unix_ms());
@@ -99,7 +100,7 @@ impl DispatcherState {
             }
         }
         self.begin_chores();
-        // Workers offer what they hold of these jobs as soon as they are linked.
+        // Workers offer the outputs that they hold for these jobs as soon as they connect.
         let begun = Instant::now();
         while begun.elapsed() < TAKE_OVER_MAX
             && let Some(open) = self.serving.next(&self.ctx, &mut self.phases)
@@ -142,8 +143,8 @@ impl DispatcherState {
         }
     }
 
-    /// Closes every connection. A durable job continues with the next master; a client that waits for it here is told
-    /// that this master stops.
+    /// Closes every connection. A durable job continues under the next master; clients that wait for it here are told
+    /// that this master has stopped.
     pub(super) fn stop(&mut self) {
         self.peers.close_all();
         for entry in self.ctx.args.jobs.active() {

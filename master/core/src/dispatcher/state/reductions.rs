@@ -34,7 +34,7 @@ impl DispatcherState {
             }
             entry.recorded().adopt(compaction.runs).map_err(reducing::job_error)
         });
-        // Its last rows were done meanwhile.
+        // The job's last rows were completed during the compaction.
         let is_done = self.phases.end_reducing(job);
         if let Err(error) = adopted.and_then(|()| self.follow_partials(&entry, 0)) {
             let wanted = entry.recorded().groups().map_or(0, |groups| groups.run_bytes() as u64);
@@ -71,7 +71,7 @@ impl DispatcherState {
                 self.end_reduced(&entry, recheck.finish(Some(digest)).map(ResultHead::Document));
             }
             Err(error) => {
-                // It begins again when there is more room than it has had.
+                // Retry only when there is more disk space than this try has used.
                 let wanted = entry.results.drop_pieces() + reducing::PIECE_BYTES as u64;
                 self.hold_or_fail(job, wanted, error);
             }

@@ -23,7 +23,7 @@ impl DispatcherState {
             return;
         }
         if let Some(foreign) = event.leases().iter().find(|lease| self.core.is_of_another_node(worker, lease)) {
-            // No worker that works does this. Its own shards run elsewhere, and the other node's go on.
+            // A correct worker never does this. Its own shards run elsewhere, and the other node's continue.
             tracing::warn!(
                 node_id = self.name_of(worker), job_id = %foreign.job, shard_id = %foreign.shard, attempt = %foreign.attempt,
                 "worker speaks of an attempt that another node was given, its connection is closed"
@@ -50,7 +50,7 @@ impl DispatcherState {
                 self.step(SchedulerEvent::ShardProgressed { worker, lease, rows_done });
             }
             WorkerEvent::ShardCompleted { lease, busy_us, output } => {
-                // The namespace of its job pays for this time: a worker can't claim more than it had.
+                // The job's namespace is charged for this time, so cap it at the age of the lease.
                 let busy_us = busy_us.min(self.core.busy_us_max(&lease));
                 self.shard_completed(Completed { worker, lease, busy_us, output });
             }
@@ -79,7 +79,7 @@ impl DispatcherState {
             WorkerEvent::LookupWanted { lease, offset } => {
                 self.peers.send(worker, WorkerCommand::DeliverLookup { lease, offset, bytes: Bytes::new() });
             }
-            // Goes to the transfers.
+            // The handle routes this event to the transfers.
             WorkerEvent::OutputDelivered { .. } => {}
             WorkerEvent::DrainStarted { returned } => {
                 if let Some(peer) = self.peers.get_mut(worker) {
@@ -98,7 +98,7 @@ impl DispatcherState {
         }
     }
 
-    /// Takes a worker into the schedule, or refuses it with both versions named.
+    /// Adds a worker to the scheduler, or refuses it if its version or node id conflicts.
     fn welcome(&mut self, worker: WorkerId, hello: Hello) {
         let ours = (quipu_net::PROTOCOL_VERSION, quipu_calc::NUMERICS_VERSION);
         if (hello.protocol, hello.numerics) != ours {
@@ -130,7 +130,7 @@ impl DispatcherState {
         if self.peers.get(worker).is_none() {
             return;
         }
-        // Somebody may have waited for the older connection to go, and has its turn now.
+        // Closing the older connection may have admitted a worker that was waiting for this node id.
         if self.is_taken(worker, &hello) {
             return self.let_wait(worker, hello);
         }
@@ -144,7 +144,7 @@ impl DispatcherState {
         self.ctx.args.nodes.joined(&hello);
         let mut held = if hello.store == Some(store) { hello.held } else { Vec::new() };
         if !self.peers.get(worker).is_some_and(|peer| peer.link.holds_secret()) {
-            // Nobody can check its claims on shards of an older epoch, by which it could choose the shards that it gets.
+            // Claims on shards of an older epoch cannot be verified, and would let this worker choose its shards.
             held.retain(|held| held.lease.epoch == epoch);
         }
         let facts = WorkerFacts {
@@ -157,14 +157,14 @@ impl DispatcherState {
         self.step(SchedulerEvent::WorkerJoined { worker, facts, held });
     }
 
-    /// Whether another process is connected under this node's id.
+    /// Returns true if another process is connected under this node id.
     fn is_taken(&self, worker: WorkerId, hello: &Hello) -> bool {
         let first = self.peers.of_node(&hello.node_id).filter(|first| *first != worker);
         first.and_then(|first| self.peers.hello(first)).is_some_and(|first| first.boot_id != hello.boot_id)
     }
 
-    /// Two workers have one node id: the first keeps it as long as its connection lives, and then the second has its turn.
-    /// A worker whose machine was lost is back in time with that.
+    /// Parks the second of two workers with one node id until the first disconnects. This lets a worker whose machine
+    /// was lost rejoin once its old connection times out.
     fn let_wait(&mut self, worker: WorkerId, hello: Hello) {
         let reason = format!(
             "another worker is connected as {}: give each worker a --node-id of its own, or none; this one is taken when \
@@ -179,7 +179,7 @@ impl DispatcherState {
         }
     }
 
-    /// A worker lives and has a newer connection: it hands back what it had on this one, and no shard has killed it.
+    /// Closes the old connection of a worker that has reconnected. Its attempts do not count as failed.
     pub fn worker_replaced(&mut self, worker: WorkerId) {
         self.hand_back(worker);
         self.part(worker, NodeState::Known);
@@ -204,7 +204,7 @@ impl DispatcherState {
         self.part(worker, if has_drained { NodeState::Left } else { NodeState::Lost });
     }
 
-    /// It has gone as an operator has asked, and is no loss to be alarmed by.
+    /// Closes the connection of a worker that an operator revoked. It does not count as lost.
     pub fn worker_expelled(&mut self, worker: WorkerId) {
         let node_id = self.peers.get(worker).and_then(|peer| Some(peer.hello.as_ref()?.node_id.clone()));
         self.part(worker, NodeState::Left);
@@ -213,7 +213,7 @@ impl DispatcherState {
         }
     }
 
-    /// Closes a connection, after which its node is in this state.
+    /// Closes a connection and puts its node in the state `next`.
     pub(super) fn part(&mut self, worker: WorkerId, next: NodeState) {
         let Some(peer) = self.peers.disconnect(worker) else { return };
         peer.link.close();
@@ -238,7 +238,7 @@ impl DispatcherState {
         }
     }
 
-    /// The attempts of a worker are lost, and its transfers end.
+    /// Marks a worker's attempts as lost and ends its transfers.
     fn lose_attempts(&mut self, worker: WorkerId) {
         self.ctx.attempts().lost(worker, unix_ms());
         self.transfers.end_worker(worker);
@@ -258,7 +258,7 @@ impl DispatcherState {
         }
     }
 
-    /// The node of a worker, for people.
+    /// Returns a worker's node id, for messages.
     pub(super) fn name_of(&self, worker: WorkerId) -> String {
         match self.peers.hello(worker) {
             Some(hello) => hello.node_id.to_string(),
@@ -267,7 +267,7 @@ impl DispatcherState {
     }
 }
 
-/// The error of a job as its worker reported it. A newer worker may send a code that is unknown here.
+/// Converts a job error reported by a worker. A newer worker may send a code that is unknown here.
 fn told_by_worker(code: CodeText, message: String) -> ServiceError {
     let kind = code.parse().map_or(ErrorKind::Internal, Code::kind);
     ServiceError { kind, code, message, place: None, retry_after_s: None }
