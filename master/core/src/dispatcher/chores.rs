@@ -1,13 +1,14 @@
-//! Work that is due by the clock: scheduled jobs to release, jobs whose deadline passed while they waited, ended jobs to
-//! forget, runs of schedules. The store is read, and the jobs of schedules are compiled, on a thread that may block.
+//! Time-driven work: releases scheduled jobs, ends queued jobs whose deadline has passed, removes expired jobs and
+//! submits the runs of schedules. Reading the store and compiling the jobs of schedules happen on a blocking thread.
 
 use super::{Context, DispatcherArgs, DispatcherMessage};
 use crate::calendar::CronPattern;
+use crate::errors::store_error;
 use crate::input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};
 use crate::jobs::entry::ArrivingJobs;
 use crate::jobs::index::Opener;
-use crate::jobs::opening::{JobOrigin, store_error};
-use crate::metrics::schedules::ScheduleFigures;
+use crate::jobs::opening::JobOrigin;
+use crate::schedules::ScheduleFigures;
 use crate::schedules::{EarlierRuns, RunRules, ScheduleDecision, ScheduledUploads, SkipReason, decide, spec_of};
 use quipu_api::service::{ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;

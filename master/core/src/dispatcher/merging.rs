@@ -1,15 +1,16 @@
-//! Runs of groups are compacted on threads that may block, so that the jobs of others go on meanwhile.
+//! Compacts sorted runs of groups on blocking threads, so that other jobs continue meanwhile.
 //!
-//! Large runs are [spilled](crate::jobs::spill) to files, which are merged with each other only now and then.
-//! A job whose runs take more memory than its namespace may is *behind*: nothing more of it is leased until they are compacted, and
-//! only then is it known whether it fits. The partials of the shards that still run are kept as a surplus.
+//! Large runs are [spilled](crate::jobs::spill) to files, which are merged with each other only occasionally. A job
+//! whose runs exceed its namespace's memory limit is *behind*: none of its shards is leased until the runs are
+//! compacted, and only then is it known whether the job fits. The partials of shards that are still running are charged
+//! to a shared surplus budget.
 //!
-//! Where the store keeps more than twice what they come to, and sooner where room is short, the compacted groups are recorded as a
-//! [checkpoint](quipu_master_store::progress::StoredRuns).
+//! The compacted groups are recorded as a [checkpoint](quipu_master_store::progress::StoredRuns) when the stored
+//! partials are more than twice their size, or sooner if disk space is low.
 
 use super::{Context, DispatcherMessage};
 use crate::jobs::entry::JobEntry;
-use crate::permits::{NamespacePermit, NamespacePermits};
+use crate::permits::NamespacePermits;
 use quipu_api::service::ServiceError;
 use quipu_calc::budget::{ByteBudget, Charge};
 use quipu_calc::reduce::{CompactedRuns, RunStorage};
@@ -51,8 +52,6 @@ pub(crate) struct CheckpointEnd {
 pub(super) struct Merging {
     /// For compacting groups, and for making their results.
     pub permits: Arc<NamespacePermits>,
-    /// Those of large results whose records are being written.
-    pub recording: BTreeMap<JobId, NamespacePermit>,
     running: BTreeSet<JobId>,
     checkpoints: BTreeSet<JobId>,
     surplus: Arc<ByteBudget>,
@@ -61,9 +60,9 @@ pub(super) struct Merging {
 
 impl Default for Merging {
     fn default() -> Self {
-        let (permits, recording, running, checkpoints, behind) = Default::default();
+        let (permits, running, checkpoints, behind) = Default::default();
         let surplus = ByteBudget::new("limits.job_memory_bytes_max", SURPLUS_BYTES_MAX);
-        Self { permits, recording, running, checkpoints, surplus, behind }
+        Self { permits, running, checkpoints, surplus, behind }
     }
 }
 
@@ -73,7 +72,7 @@ impl Merging {
     pub fn follow(&mut self, ctx: &Context, entry: &Arc<JobEntry>, new_bytes: u64) -> Result<(), ServiceError> {
         count_runs(ctx, entry);
         let memory = ctx.args.opener.ledger.memory();
-        let fits = entry.charge_as_it_is(memory).is_ok();
+        let fits = entry.charge_without_compacting(memory).is_ok();
         let mut recorded = entry.recorded();
         let (groups, disk) = (recorded.groups().map(|groups| &*groups), entry.results.disk());
         let can_compact = groups.is_some_and(|groups| groups.can_compact());

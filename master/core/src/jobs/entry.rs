@@ -1,6 +1,6 @@
-//! The table of jobs. It outlives the dispatcher, which takes its jobs from here after a restart, and clients read it
-//! without going through the dispatcher. A job that is not served has no entry here: the index has the few facts that
-//! are needed at any time, and the store has the rest.
+//! The job table. It outlives the dispatcher, which recovers its jobs from here after a restart, and clients read it
+//! directly. Only a served job has an entry. For other jobs, the index has the few facts that are always needed and the
+//! store has the rest.
 
 use crate::input::dataset::RowIndex;
 use crate::jobs::admission::{Admission, AdmittedJob};
@@ -10,7 +10,7 @@ use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::Recheck;
 use crate::jobs::results::ResultLog;
 use crate::jobs::view::view_of;
-use crate::metrics::schedules::ScheduleFigures;
+use crate::schedules::ScheduleFigures;
 use quipu_api::service::{Code, JobState, JobView, ServiceError, ShardCounts};
 use quipu_calc::budget::Charge;
 use quipu_calc::reduce::{CompactedRuns, GroupReducers, JobReducers, ReduceError};
@@ -217,10 +217,10 @@ impl JobEntry {
         })
     }
 
-    /// Charges what it keeps in memory while it is served: merged partials, and the index of its table. Errors:
-    /// [`Code::JobMemory`]
+    /// Charges the memory of a served job: its merged partials and the index of its table. Spills or compacts groups if
+    /// they do not fit. Errors: [`Code::JobMemory`]
     pub fn charge_memory(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
-        self.charge_as_it_is(ledger).or_else(|error| {
+        self.charge_without_compacting(ledger).or_else(|error| {
             let mut recorded = self.recorded();
             let is_smaller = match (recorded.groups(), self.results.disk()) {
                 (Some(groups), Some(disk)) if groups.unspilled_bytes() > 0 => {
@@ -232,7 +232,7 @@ impl JobEntry {
                 _ => false,
             };
             drop(recorded);
-            if is_smaller { self.charge_as_it_is(ledger) } else { Err(error) }
+            if is_smaller { self.charge_without_compacting(ledger) } else { Err(error) }
         })
     }
 
@@ -241,8 +241,8 @@ impl JobEntry {
         self.recorded().reducers.as_ref().map_or(0, JobReducers::memory_bytes)
     }
 
-    /// As [`Self::charge_memory`] without compacting groups, which takes long.
-    pub fn charge_as_it_is(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
+    /// Like [`Self::charge_memory`], but never spills or compacts groups, which is slow.
+    pub fn charge_without_compacting(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
         let bytes = self.partial_bytes() + self.index.as_ref().map_or(0, |index| index.memory_bytes());
         let can_spill =
             self.results.is_on_disk() && self.recorded().groups().is_some_and(|all| all.unspilled_bytes() > 0);

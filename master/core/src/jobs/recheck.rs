@@ -1,10 +1,11 @@
-//! Rechecks: jobs that execute shards of another one again, which has succeeded, and compare the digests of their results
-//! with those that are recorded. What comes out is a signed statement.
+//! Rechecks: jobs that run shards of a succeeded job again and compare the digests of their results with the recorded
+//! ones. The result is a signed statement.
 //!
-//! Each shard has the rows that it had before, so that its digest must be the same. Of a job with reductions there are no
-//! shards any more: all of it is computed again, and its document compared.
+//! Each shard covers the same rows as before, so its digest must match. A job with reductions keeps no shards, so it is
+//! recomputed in full and its result document is compared.
 
-use crate::jobs::opening::{JobOpener, gone, store_error};
+use crate::errors::{store_error, unknown_job};
+use crate::jobs::opening::JobOpener;
 use crate::jobs::results::ResultLog;
 use bytes::Bytes;
 use quipu_api::service::{Code, JobState, ServiceError};
@@ -65,7 +66,7 @@ impl Recheck {
     /// Reads what is recorded of the job, and its whole result; blocks.
     pub fn open(opener: &JobOpener, asked: RecheckRecord) -> Result<Self, ServiceError> {
         let RecheckRecord { job, permille: share, key } = asked;
-        let record = opener.store.job(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
+        let record = opener.store.job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         if record.state != JobState::Succeeded {
             return Err(ServiceError::new(Code::NotVerifiable, format!("job {job} is {}", record.state.name())));
         }
@@ -73,8 +74,8 @@ impl Recheck {
         static READING: Mutex<()> = Mutex::new(());
         let is_long = opener.ledger.document_bytes(job) > 0;
         let _alone = is_long.then(|| READING.lock().unwrap_or_else(PoisonError::into_inner));
-        let head = opener.store.result(job).map_err(store_error)?.ok_or_else(|| gone(job))?;
-        let place = opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| gone(job))?;
+        let head = opener.store.result(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
+        let place = opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| unknown_job(job))?;
         let has_rows = matches!(head, ResultHead::Rows { .. });
         let (result, result_bytes) = ResultLog::ended(place, head).map_err(store_error)?.digest()?;
         let document = (!has_rows).then(|| *result.as_bytes());

@@ -1,11 +1,11 @@
-//! Results of one job: the outputs of its shards, in row order.
+//! The results of one job: the outputs of its shards, in row order.
 //!
-//! There are two kinds of storage behind one interface. *In memory* (embedded): rows wait until the one reader has taken
-//! them, and the scheduler's window bounds how many wait. *On the disk* (cluster): an output of a few rows goes into the
-//! store with its shard's record, a larger one into a file, which is synced before the record; both stay readable until
-//! the job is forgotten. Room on the disk is taken before an output is fetched ([`ResultLog::room`]).
+//! One interface covers two kinds of storage. *In memory* (embedded), rows are buffered until the single reader takes
+//! them, and the scheduler's window bounds the buffer. *On disk* (cluster), a small output is stored with its shard's
+//! record, and a larger one in a file that is synced before the record. Both stay readable until the job is removed.
+//! Disk space is reserved before an output is fetched ([`ResultLog::room`]).
 
-use crate::jobs::opening::gone;
+use crate::errors::unknown_job;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quipu_api::service::{Code, ServiceError};
@@ -478,7 +478,9 @@ impl ResultLog {
     /// The error for an output that was not read. Its record goes with its job, and with the success of that.
     fn unreadable(&self, first_row: u64, what: String) -> ServiceError {
         match &self.storage {
-            Storage::Disk(place) if matches!(place.store.output(place.job, first_row), Ok(None)) => gone(place.job),
+            Storage::Disk(place) if matches!(place.store.output(place.job, first_row), Ok(None)) => {
+                unknown_job(place.job)
+            }
             _ => ServiceError::new(Code::SpoolRead, format!("read results from row {first_row} on: {what}")),
         }
     }

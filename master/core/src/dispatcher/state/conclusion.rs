@@ -1,0 +1,157 @@
+//! Ends jobs: stops their attempts, records the end in the store, and only then publishes it.
+
+use super::DispatcherState;
+use crate::dispatcher::DispatcherMessage;
+use crate::dispatcher::ending::{Ending, cancelled};
+use crate::dispatcher::phase::{Conclusion, JobPhase};
+use crate::dispatcher::reducing;
+use crate::jobs::entry::JobEntry;
+use quipu_api::service::ServiceError;
+use quipu_master_store::StoreError;
+use quipu_master_store::command::{Command, CommandOutcome};
+use quipu_master_store::ledger::RECORD_COPIES;
+use quipu_master_store::record::ResultHead;
+use quipu_master_store::sequencer::unix_ms;
+use quipu_scheduler::{JobOutcome, SchedulerEvent};
+use quipu_spec::ids::JobId;
+
+impl DispatcherState {
+    pub fn cancel(&mut self, job: JobId) {
+        if self.phases.defer_cancellation(job) {
+            return;
+        }
+        if let Some(entry) = self.ctx.job(job) {
+            match self.phases.get(job) {
+                // The scheduler does not have the job.
+                Some(JobPhase::Held(_) | JobPhase::Reducing) => {
+                    self.propose_end(&entry, Ending::without_result(cancelled(job)));
+                }
+                _ => self.step(SchedulerEvent::JobCancelled { job }),
+            }
+        } else if self.ctx.args.jobs.index(|index| index.state(job)).is_some_and(|state| !state.is_final()) {
+            self.end_unserved(job, cancelled(job));
+        }
+    }
+
+    /// Handles the outcome with which the scheduler has ended a job.
+    pub(super) fn end_job(&mut self, job: JobId, outcome: JobOutcome) {
+        let Some(entry) = self.ctx.job(job) else { return self.phases.forget(job) };
+        if matches!(self.phases.get(job), Some(JobPhase::Concluding(_) | JobPhase::Held(_))) {
+            return;
+        }
+        if self.ctx.attempts().is_recording(Some(job)) {
+            return self.phases.await_records(job, outcome);
+        }
+        self.show_progress(job);
+        if matches!(outcome, JobOutcome::Succeeded)
+            && (self.merging.is_running(job) || reducing::end_pass(&self.ctx, &entry, &self.merging.permits))
+        {
+            self.phases.begin_reducing(job);
+            return self.stop_attempts(job);
+        }
+        let ending = Ending::of(&entry, outcome, self.phases.last_failure(job), |worker| self.name_of(worker));
+        self.propose_end(&entry, ending);
+    }
+
+    /// Ends a job for a reason that the scheduler does not know.
+    pub(super) fn fail_job(&mut self, job: JobId, error: ServiceError) {
+        if let Some(entry) = self.ctx.job(job)
+            && !self.phases.is_concluding(job)
+        {
+            self.propose_end(&entry, Ending::without_result(error));
+        }
+        self.step(SchedulerEvent::JobCancelled { job });
+    }
+
+    /// Stops a served job and records its end or its retry.
+    pub(super) fn propose_end(&mut self, entry: &JobEntry, ending: Ending) {
+        let job = entry.id;
+        if let Some(ResultHead::Document(document)) = &ending.result
+            && let Err(error) = entry.results.charge_document(document.len() as u64)
+        {
+            // A job that still has its partials can wait for disk space and build its result again.
+            let can_wait = entry.recorded().reducers.is_some();
+            if can_wait {
+                return self.hold_or_fail(job, RECORD_COPIES * document.len() as u64, error);
+            }
+            return self.fail_job(job, error);
+        }
+        if let Some(ResultHead::Pieces(_)) = &ending.result {
+            // The chunks were charged as they were written, and the partials are about to be deleted.
+            self.ctx.args.opener.ledger.document_removed(job);
+        }
+        self.release(job);
+        match &ending.error {
+            Some(error) if ending.may_be_tried_again(entry, &self.ctx) => {
+                let (ending, command) = Ending::postponed(&self.ctx, entry, error.clone());
+                self.record_end(job, ending, command);
+            }
+            _ => self.conclude(job, ending),
+        }
+    }
+
+    /// Ends a queued or scheduled job.
+    pub(super) fn end_unserved(&mut self, job: JobId, error: ServiceError) {
+        if !matches!(self.phases.get(job), Some(JobPhase::Opening(_) | JobPhase::Concluding(_))) {
+            self.ctx.args.jobs.take_admitted(job);
+            self.conclude(job, Ending::without_result(error));
+        }
+    }
+
+    fn conclude(&mut self, job: JobId, ending: Ending) {
+        let command = ending.command(&self.ctx, job);
+        self.record_end(job, ending, command);
+    }
+
+    /// Proposes the command that records `ending`. Its outcome returns as [`DispatcherMessage::Concluded`].
+    fn record_end(&mut self, job: JobId, ending: Ending, command: Command) {
+        let commit = self.spans.conclude(job);
+        self.phases.conclude(job, ending);
+        self.ctx.propose(command, move |outcome| {
+            drop(commit);
+            DispatcherMessage::Concluded(job, outcome)
+        });
+    }
+
+    /// Stops the attempts of a job, here and on the workers. Its cost does not depend on the number of other jobs.
+    fn release(&mut self, job: JobId) {
+        if let Some(index) = self.ctx.job(job).and_then(|entry| entry.index.clone()) {
+            index.stop();
+        }
+        self.merging.forget(job);
+        self.stop_attempts(job);
+    }
+
+    pub(super) fn stop_attempts(&mut self, job: JobId) {
+        self.ctx.attempts().stop_job(job, unix_ms());
+        self.transfers.end_job(self.ctx.epoch, job);
+        self.peers.close_job(job);
+    }
+
+    /// Publishes a job's end once it is durable.
+    pub fn job_concluded(&mut self, job: JobId, outcome: Result<CommandOutcome, StoreError>) {
+        let Some(Conclusion { ending, is_cancelled, permit, .. }) = self.phases.end_concluding(job) else { return };
+        drop(permit);
+        match outcome {
+            Ok(CommandOutcome::Done) => {}
+            Ok(CommandOutcome::Stale) => {
+                self.spans.forget(job);
+                return tracing::error!(job_id = %job, "another master leads; a job's end is left to it");
+            }
+            Ok(_) => {
+                self.spans.forget(job);
+                return self.ctx.args.jobs.stop_serving(job, true);
+            }
+            Err(cause) => {
+                self.spans.forget(job);
+                // The end of the job is not on disk, so it must not be published.
+                return self.ctx.not_recorded(job, "end of a job", &cause);
+            }
+        }
+        ending.publish(&self.ctx, &mut self.spans, job);
+        if is_cancelled && !ending.state.is_final() {
+            self.end_unserved(job, cancelled(job));
+        }
+        self.open_next();
+    }
+}

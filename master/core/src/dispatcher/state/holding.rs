@@ -1,0 +1,87 @@
+//! Holds jobs whose results do not fit on the disk.
+//!
+//! A held job has no attempts, so it takes no worker time from other jobs, and the output that did not fit is dropped.
+//! When there is space again, the job resumes from its recorded progress, as it would after a restart.
+
+use super::DispatcherState;
+use crate::dispatcher::DispatcherMessage;
+use crate::dispatcher::ending::{Ending, deadline_passed};
+use quipu_api::service::{Code, ServiceError};
+use quipu_scheduler::SchedulerEvent;
+use quipu_spec::ids::JobId;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// How often free disk space is checked while a job is held.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl DispatcherState {
+    /// Holds a job if its output of `wanted` bytes may be stored later, and fails it otherwise.
+    pub(super) fn hold_or_fail(&mut self, job: JobId, wanted: u64, error: ServiceError) {
+        if !matches!(error.known_code(), Some(Code::DiskFull | Code::TooFewCopies)) {
+            return self.fail_job(job, error);
+        }
+        if self.ctx.job(job).is_none() || self.phases.is_concluding(job) {
+            return;
+        }
+        if self.phases.hold(job, wanted, error.clone(), Instant::now()) {
+            tracing::warn!(job_id = %job, bytes = wanted, error = error.message, "job is held until its results have room");
+            self.stop_attempts(job);
+            self.step(SchedulerEvent::JobCancelled { job });
+            if let Some(entry) = self.ctx.job(job) {
+                entry.is_held.store(true, Ordering::Relaxed);
+                entry.update(|view| (view.shards.queued, view.shards.leased) = (0, 0));
+            }
+        }
+        self.arm_disk_check();
+    }
+
+    /// Resumes held jobs whose results fit again, and ends those that have waited too long.
+    pub fn look_for_room(&mut self) {
+        self.is_disk_check_armed = false;
+        self.ctx.store().free_room();
+        // Keep the reservations until the loop ends, so that two jobs do not resume on the same free space.
+        let mut rooms = Vec::new();
+        let held: Vec<_> =
+            self.phases.all_held(Instant::now()).map(|(job, waited, error)| (job, waited, error.clone())).collect();
+        for (job, waited, error) in held {
+            let Some(entry) = self.ctx.job(job) else {
+                self.phases.forget(job);
+                continue;
+            };
+            let deadline_ms = entry.admitted.spec.deadline_ms.filter(|ms| entry.age_ms() >= *ms);
+            if let Some(deadline_ms) = deadline_ms {
+                self.propose_end(&entry, Ending::without_result(deadline_passed(job, deadline_ms)));
+            } else if waited >= self.ctx.args.disk_wait {
+                let message =
+                    format!("{}; the job has waited for {} s (limits.disk_wait_ms)", error.message, waited.as_secs());
+                self.propose_end(
+                    &entry,
+                    Ending::without_result(ServiceError { message, retry_after_s: None, ..error }),
+                );
+            } else if !self.ctx.attempts().is_recording(Some(job)) && entry.results.rewind() {
+                rooms.extend(self.schedule(&entry));
+            }
+        }
+        self.arm_disk_check();
+    }
+
+    /// Schedules the next check of the disk if a job is held.
+    fn arm_disk_check(&mut self) {
+        if !self.is_disk_check_armed && self.phases.all_held(Instant::now()).next().is_some() {
+            self.is_disk_check_armed = true;
+            self.ctx.myself.send_after(DISK_CHECK_INTERVAL, || DispatcherMessage::LookForRoom);
+        }
+    }
+
+    /// Returns a message for the user if the job is held.
+    pub(super) fn explain_hold(&self, job: JobId) -> Option<String> {
+        let (waited, error) = self.phases.held(job, Instant::now())?;
+        Some(format!(
+            "held for {} s: {}; it goes on when there is room, and fails after {} s without (limits.disk_wait_ms)",
+            waited.as_secs(),
+            error.message,
+            self.ctx.args.disk_wait.as_secs()
+        ))
+    }
+}

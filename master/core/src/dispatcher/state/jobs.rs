@@ -1,0 +1,147 @@
+//! Brings opened jobs into the scheduler, and keeps their priority, pause and known rows up to date.
+
+use super::DispatcherState;
+use crate::dispatcher::ending::cancelled;
+use crate::dispatcher::serving;
+use crate::input::table_index::IndexProgress;
+use crate::jobs::entry::JobEntry;
+use crate::jobs::index::Index;
+use quipu_api::service::{Code, ServiceError};
+use quipu_master_store::ledger::StorageRoom;
+use quipu_scheduler::SchedulerEvent;
+use quipu_spec::ids::JobId;
+use quipu_spec::trace::trace_id_of;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+impl DispatcherState {
+    pub fn jobs_submitted(&mut self) {
+        self.open_next();
+        self.ctx.args.jobs.drop_admitted();
+        self.chores.watch_clock(&self.ctx);
+    }
+
+    /// Applies changes of priority and pause to the served jobs.
+    pub fn jobs_changed(&mut self) {
+        for entry in self.ctx.args.jobs.active() {
+            let (priority, is_paused) = self.priority_and_pause(&entry);
+            if entry.show_terms(priority, is_paused) {
+                self.sync_priority_and_pause(&entry);
+            }
+        }
+        self.open_next();
+    }
+
+    /// Returns a job's priority, and whether a user has paused it.
+    fn priority_and_pause(&self, entry: &JobEntry) -> (i8, bool) {
+        let terms = |index: &mut Index| (index.priority(entry.id), index.paused_by(entry.id).is_some());
+        let (priority, is_paused) = self.ctx.args.jobs.index(terms);
+        (priority.unwrap_or(entry.admitted.plan.priority), is_paused)
+    }
+
+    /// Returns true if the job's leases wait for reindexing or for a compaction.
+    fn is_throttled(&self, job: JobId) -> bool {
+        self.phases.is_reindexing(job) || self.merging.is_behind(job)
+    }
+
+    /// Sends a job's priority and pause to the scheduler. A throttled job counts as paused.
+    pub(super) fn sync_priority_and_pause(&mut self, entry: &JobEntry) {
+        let (priority, is_paused) = self.priority_and_pause(entry);
+        let is_paused = is_paused || self.is_throttled(entry.id);
+        self.step(SchedulerEvent::JobChanged { job: entry.id, priority, is_paused });
+    }
+
+    /// Opens queued jobs while there is capacity.
+    pub(super) fn open_next(&mut self) {
+        self.serving.open_next(&self.ctx, &mut self.phases);
+    }
+
+    pub fn job_opened(&mut self, job: JobId, opened: Result<Arc<JobEntry>, ServiceError>) {
+        self.serve(job, opened);
+        self.open_next();
+    }
+
+    /// Handles the end of an opening: schedules the job, returns it to the queue, or ends it.
+    pub(super) fn serve(&mut self, job: JobId, opened: Result<Arc<JobEntry>, ServiceError>) {
+        let is_cancelled = self.phases.end_opening(job);
+        let is_overdue = self.serving.note_room(job, opened.as_ref().err()) >= Some(self.ctx.args.disk_wait);
+        match opened {
+            _ if is_cancelled => self.end_unserved(job, cancelled(job)),
+            // The job's end was being written when its turn came, and may be durable by now.
+            _ if self.phases.is_concluding(job) || self.ctx.args.jobs.is_over(job) => {}
+            Ok(entry) => {
+                let trace_id = trace_id_of(entry.traceparent.as_deref());
+                tracing::info!(job_id = %job, kind = entry.admitted.spec.kind.name(), trace_id, "job is served");
+                self.ctx.args.jobs.insert(Arc::clone(&entry));
+                self.phases.serve(job);
+                self.spans.begin(&entry);
+                self.schedule(&entry);
+            }
+            Err(error) if serving::may_open_later(&error) && !is_overdue => self.ctx.args.jobs.stop_serving(job, false),
+            Err(error) => self.end_unserved(job, error),
+        }
+    }
+
+    /// Submits a job to the scheduler, or holds it if its results do not fit on the disk. Returns the reserved space,
+    /// which the caller keeps while it schedules other jobs.
+    pub(super) fn schedule(&mut self, entry: &Arc<JobEntry>) -> Option<StorageRoom> {
+        let wanted = serving::bytes_wanted(entry).max(self.phases.bytes_wanted(entry.id));
+        let room = entry.results.room(wanted);
+        if let Err(error) = &room
+            && error.known_code() == Some(Code::DiskFull)
+        {
+            self.hold_or_fail(entry.id, wanted, error.clone());
+            return None;
+        }
+        self.phases.resume(entry.id);
+        entry.is_held.store(false, Ordering::Relaxed);
+        // Its groups may have waited for disk space, or were just read from the job log.
+        let has_groups = entry.recorded().groups().is_some();
+        if has_groups && let Err(error) = self.merging.follow(&self.ctx, entry, 0) {
+            self.fail_job(entry.id, error);
+            return None;
+        }
+        let verified_permille = self.core.verified_permille(&entry.admitted.plan.group);
+        let terms = self.priority_and_pause(entry);
+        entry.show_terms(terms.0, terms.1);
+        if serving::needs_reindex(entry) {
+            self.phases.set_reindexing(entry.id, true);
+        }
+        let terms = (terms.0, terms.1 || self.is_throttled(entry.id));
+        self.step(serving::submission(entry, self.core.now(), verified_permille, terms));
+        serving::index_rows(&self.ctx, entry);
+        // A job over its quota fails later, when the size of its output is known.
+        room.ok()
+    }
+
+    pub fn rows_indexed(&mut self, job: JobId, found: Result<IndexProgress, ServiceError>) {
+        match found {
+            Ok(IndexProgress { rows, last }) => {
+                if let Some(entry) = self.ctx.job(job)
+                    && last
+                {
+                    entry.update(|view| view.rows_total = Some(rows));
+                }
+                self.step(SchedulerEvent::RowsKnown { job, rows, last });
+                if self.phases.is_reindexing(job)
+                    && let Some(entry) = self.ctx.job(job).filter(|entry| last || !serving::needs_reindex(entry))
+                {
+                    self.phases.set_reindexing(job, false);
+                    self.sync_priority_and_pause(&entry);
+                }
+            }
+            Err(error) => self.fail_job(job, error),
+        }
+    }
+
+    pub fn results_taken(&mut self, job: JobId, row: u64) {
+        if let Some(entry) = self.ctx.job(job) {
+            let up_to_row = serving::window(&entry, row);
+            self.step(SchedulerEvent::WindowMoved { job, up_to_row });
+        }
+    }
+
+    pub fn explain(&self, job: JobId) -> Vec<String> {
+        self.explain_hold(job).into_iter().chain(self.core.explain(job)).collect()
+    }
+}
