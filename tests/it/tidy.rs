@@ -351,7 +351,7 @@ fn pure_modules_name_no_clock_and_no_unordered_map() {
     // What Cargo can't say, since these are parts of crates that do more.
     let pure = [
         "master/scheduler/src/",
-        "master/store/src/apply.rs",
+        "master/store/src/apply/",
         "master/store/src/record.rs",
         "master/store/src/command.rs",
         "master/core/src/jobs/index.rs",
