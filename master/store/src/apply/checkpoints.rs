@@ -1,0 +1,52 @@
+//! The command that records a checkpoint of merged groups, piece by piece. See
+//! [`StoredRuns`](crate::progress::StoredRuns).
+
+use super::Applier;
+use crate::StoreError;
+use crate::command::{CheckpointPiece, CommandOutcome};
+use crate::progress::{Checkpoint, FIRST_PIECE, StoredRuns};
+use crate::record::{OutputRecord, Progress, ShardRecord, Table, encode, job_key, last_number, pair_key};
+use quipu_calc::reduce::JobReducers;
+use quipu_spec::ids::{JobId, ShardId};
+
+/// Ignores a piece that is out of its turn, or of a checkpoint that is behind the present one.
+pub(super) fn add_piece(applier: &mut Applier<'_>, piece: CheckpointPiece) -> Result<CommandOutcome, StoreError> {
+    let CheckpointPiece { job, epoch, ranges, number, is_last, partial } = piece;
+    if let Err(refused) = applier.of_leader(job, epoch)? {
+        return Ok(refused);
+    }
+    let mut progress: Progress = applier.read(Table::Progress, &job_key(job))?.unwrap_or_default();
+    let covered = Progress { ranges, ..Progress::default() };
+    let (rows, is_of_pass) = (covered.rows(), JobReducers::pass_of(&partial) == progress.pass());
+    let Some(StoredRuns { present, coming }) =
+        progress.runs.as_mut().filter(|runs| is_of_pass && rows > runs.present.rows)
+    else {
+        return Ok(CommandOutcome::Ignored);
+    };
+    if number == 0 {
+        remove_pieces(applier, job, std::mem::replace(coming, Checkpoint::without_pieces(rows, present.pieces.end)));
+    } else if (rows, number) != (coming.rows, coming.pieces.end - coming.pieces.start) {
+        return Ok(CommandOutcome::Ignored);
+    }
+    let record = ShardRecord { shard: ShardId(0), rows: 0, output: OutputRecord::Run(partial), made_by: None };
+    applier.draft.put(Table::Shards, &pair_key(job, coming.pieces.end), encode(&record));
+    coming.pieces.end += 1;
+    if is_last {
+        let whole = std::mem::replace(coming, Checkpoint::without_pieces(0, coming.pieces.end));
+        remove_pieces(applier, job, std::mem::replace(present, whole));
+        for shard in applier.draft.keys(Table::Shards, &pair_key(job, 0), &pair_key(job, FIRST_PIECE))? {
+            if covered.overlaps(last_number(&shard), last_number(&shard) + 1) {
+                applier.draft.remove(Table::Shards, &shard);
+                progress.unmerged = progress.unmerged.saturating_sub(1);
+            }
+        }
+        // What was merged before the first run is in every checkpoint.
+        progress.partial = progress.partial.as_deref().and_then(JobReducers::start_of_pass);
+    }
+    applier.draft.put(Table::Progress, &job_key(job), encode(&progress));
+    Ok(CommandOutcome::Done)
+}
+
+fn remove_pieces(applier: &mut Applier<'_>, job: JobId, of: Checkpoint) {
+    of.pieces.for_each(|piece| applier.draft.remove(Table::Shards, &pair_key(job, piece)));
+}

@@ -1,0 +1,66 @@
+//! Dependencies between jobs: queues or fails the dependents of a job that has ended.
+
+use super::Applier;
+use crate::StoreError;
+use crate::command::CommandOutcome;
+use crate::record::{ErrorRecord, JobRecord, Table, job_key, last_number, pair_key};
+use quipu_api::service::{Code, JobState, ServiceError};
+use quipu_spec::ids::JobId;
+use quipu_spec::job::DependencyEnd;
+
+/// Finds the jobs for whose end others still wait: the last leader died before it had settled them.
+pub(super) fn find_unsettled(applier: &mut Applier<'_>) -> Result<(), StoreError> {
+    let mut last = None;
+    for key in applier.draft.pairs(Table::Waits, &[], &[0xff; 17])?.keys() {
+        let job = JobId(last_number(&key[..key.len().min(8)]));
+        if last.replace(job) != Some(job) && applier.job(job)?.is_none_or(|record| record.state.is_final()) {
+            applier.to_settle.push(job);
+        }
+    }
+    Ok(())
+}
+
+/// Jobs that waited for the ended one continue, or fail with it.
+pub(super) fn settle(applier: &mut Applier<'_>, ended: JobId, succeeded: bool) -> Result<(), StoreError> {
+    let waiting = applier.draft.pairs(Table::Waits, &pair_key(ended, 0), &job_key(JobId(ended.0 + 1)))?;
+    for key in waiting.keys() {
+        applier.draft.remove(Table::Waits, key);
+        let waiter = JobId(last_number(key));
+        let Some(mut record) = applier.job(waiter)?.filter(|record| !record.state.is_final()) else { continue };
+        let wants_success =
+            record.fixed.after.iter().any(|other| other.job == ended && other.on == DependencyEnd::Success);
+        if wants_success && !succeeded {
+            record.state = JobState::Failed;
+            record.error = Some(dependency_failed(ended));
+            record.ended_at_ms = Some(applier.now_ms());
+            applier.to_settle.push(waiter);
+        } else if record.state == JobState::Waiting && !waits(applier, &record)? {
+            record.state = JobState::Queued;
+        } else {
+            continue;
+        }
+        applier.put_job(waiter, record);
+    }
+    Ok(())
+}
+
+pub(super) fn waits(applier: &Applier<'_>, record: &JobRecord) -> Result<bool, StoreError> {
+    for dependency in &record.fixed.after {
+        // A dependency without a record was removed after its end, so it counts as ended.
+        if applier.job(dependency.job)?.is_some_and(|other| !other.state.is_final()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Settles a job that ended in an earlier entry. A job that was forgotten since counts as succeeded.
+pub(super) fn settle_ended(applier: &mut Applier<'_>, job: JobId) -> Result<CommandOutcome, StoreError> {
+    let succeeded = applier.job(job)?.is_none_or(|record| record.state == JobState::Succeeded);
+    settle(applier, job, succeeded)?;
+    Ok(CommandOutcome::Done)
+}
+
+pub(super) fn dependency_failed(job: JobId) -> ErrorRecord {
+    ServiceError::new(Code::DependencyFailed, format!("job {job}, which this one waited for, did not succeed")).into()
+}

@@ -1,0 +1,39 @@
+//! Looks up the idempotency keys of jobs and schedules.
+
+use super::Applier;
+use crate::StoreError;
+use crate::command::CommandOutcome;
+use crate::keys::{KeyOwner, ScopedKey};
+use crate::record::{KeyRecord, Table};
+use quipu_spec::ids::{JobId, ScheduleId};
+use quipu_spec::job::ScheduleSpec;
+
+/// The outcome for a key that was used before.
+pub(super) fn known(applier: &Applier<'_>, key: &str, digest: [u8; 32]) -> Result<Option<CommandOutcome>, StoreError> {
+    let known: Option<KeyRecord> = match applier.read(Table::Keys, key.as_bytes())? {
+        Some(known) => Some(known),
+        None => known_from_earlier(applier, key)?,
+    };
+    Ok(known.map(|known| match known.digest == digest {
+        true => CommandOutcome::Known(known.id),
+        false => CommandOutcome::KeyReused(known.id),
+    }))
+}
+
+/// The same for a key of an earlier version, whose text did not say to whom it belongs: the owner's record does.
+fn known_from_earlier(applier: &Applier<'_>, key: &str) -> Result<Option<KeyRecord>, StoreError> {
+    let Some(scoped) = ScopedKey::parse(key) else { return Ok(None) };
+    let earlier = scoped.earlier_text();
+    let Some(known) = applier.read::<KeyRecord>(Table::Keys, earlier.as_bytes())? else { return Ok(None) };
+    let is_its_own = match scoped.owner {
+        KeyOwner::Job => applier.job(JobId(known.id))?.is_some_and(|job| {
+            job.fixed.idempotency_key.as_ref() == Some(&earlier) && job.fixed.namespace.as_str() == scoped.namespace
+        }),
+        KeyOwner::Schedule => applier.schedule(ScheduleId(known.id))?.is_some_and(|schedule| {
+            schedule.idempotency_key.as_ref() == Some(&earlier)
+                && serde_json::from_slice::<ScheduleSpec>(&schedule.spec)
+                    .is_ok_and(|spec| spec.job.queue.namespace.as_str() == scoped.namespace)
+        }),
+    };
+    Ok(Some(known).filter(|_| is_its_own))
+}

@@ -1,0 +1,140 @@
+//! Commands on shards: record a completion, merge small partials, and take back lost outputs.
+
+use super::Applier;
+use crate::StoreError;
+use crate::command::{CommandOutcome, Completion};
+use crate::progress::merge_partial;
+use crate::record::{
+    OutputBlob, OutputRecord, PlaceRecord, Progress, ShardRecord, Table, decode, encode, job_key, pair_key,
+};
+use quipu_calc::reduce::JobReducers;
+use quipu_spec::ids::{Epoch, JobId};
+
+/// Shards of a job with reductions whose partials are kept unmerged: merging each at once would rewrite the whole set
+/// each time.
+const UNMERGED_MAX: u32 = 64;
+/// Larger ones are merged at once: all that are unmerged are in memory when they are merged.
+pub const UNMERGED_BYTES_MAX: usize = 256 << 10;
+/// Partials of groups grow as they are merged, so that large ones wait until they take about so many bytes together. There
+/// are such only in a store in memory, and while a master does not know [`StoredRuns`].
+const UNMERGED_GROUP_BYTES_MAX: usize = 64 << 20;
+
+pub(super) fn complete(applier: &mut Applier<'_>, done: Completion) -> Result<CommandOutcome, StoreError> {
+    if let Err(refused) = applier.of_leader(done.job, done.epoch)? {
+        return Ok(refused);
+    }
+    let key = job_key(done.job);
+    let mut progress: Progress = applier.read(Table::Progress, &key)?.unwrap_or_default();
+    let partial: &[u8] = done.output.partial().map_or(&[], |bytes| bytes);
+    let begins_pass = JobReducers::pass_of(partial) > progress.pass();
+    if begins_pass && done.rows > 0 {
+        remove_shards(applier, done.job)?;
+        progress.begin_pass();
+    }
+    if !progress.complete(&done) {
+        return Ok(CommandOutcome::Ignored);
+    }
+    if begins_pass && progress.runs.is_some() {
+        progress.partial = JobReducers::start_of_pass(partial);
+    }
+    let is_large = match JobReducers::has_groups(partial) {
+        true => partial.len().saturating_mul(progress.unmerged as usize) > UNMERGED_GROUP_BYTES_MAX,
+        false => partial.len() > UNMERGED_BYTES_MAX,
+    };
+    if !matches!(done.output, OutputRecord::None) {
+        let record = ShardRecord { shard: done.shard, rows: done.rows, output: done.output, made_by: done.made_by };
+        put_output(applier, done.job, done.first_row, &record, done.place);
+    }
+    // The merged partial tells which pass it is.
+    if progress.runs.is_none() && (progress.unmerged >= UNMERGED_MAX || is_large || begins_pass) {
+        merge_partials(applier, done.job, &mut progress)?;
+    }
+    applier.draft.put(Table::Progress, &key, encode(&progress));
+    Ok(CommandOutcome::Done)
+}
+
+pub(super) fn put_output(
+    applier: &mut Applier<'_>,
+    job: JobId,
+    first_row: u64,
+    record: &ShardRecord,
+    place: Option<PlaceRecord>,
+) {
+    applier.changes.outputs.extend(OutputBlob::of(job, first_row, &record.output));
+    let shard = pair_key(job, first_row);
+    match place {
+        Some(place) => applier.draft.put(Table::Places, &shard, encode(&place)),
+        // The output is a blob, and a shard that was lost may have begun at the same row.
+        None if matches!(record.output, OutputRecord::Filed { .. }) => applier.draft.remove(Table::Places, &shard),
+        None => {}
+    }
+    applier.draft.put(Table::Shards, &shard, encode(record));
+}
+
+pub(super) fn run_again(
+    applier: &mut Applier<'_>,
+    job: JobId,
+    epoch: Epoch,
+    shards: &[u64],
+) -> Result<CommandOutcome, StoreError> {
+    if let Err(refused) = applier.of_leader(job, epoch)? {
+        return Ok(refused);
+    }
+    let key = job_key(job);
+    let mut progress: Progress = applier.read(Table::Progress, &key)?.unwrap_or_default();
+    if progress.failed > 0 {
+        // Nobody has recorded which shards the failed rows were in.
+        remove_shards(applier, job)?;
+        progress = Progress { next_shard: progress.next_shard, ..Progress::default() };
+    }
+    for first_row in shards {
+        let shard = pair_key(job, *first_row);
+        let Some(record) = applier.read::<ShardRecord>(Table::Shards, &shard)? else { continue };
+        progress.take_back(*first_row, first_row.saturating_add(record.rows));
+        applier.draft.remove(Table::Shards, &shard);
+        applier.draft.remove(Table::Places, &shard);
+    }
+    applier.draft.put(Table::Progress, &key, encode(&progress));
+    Ok(CommandOutcome::Done)
+}
+
+fn merge_partials(applier: &mut Applier<'_>, job: JobId, progress: &mut Progress) -> Result<(), StoreError> {
+    let mut shards = shards(applier, job)?;
+    shards.retain(|(_, record)| matches!(record.output, OutputRecord::Partial(_)));
+    let unmerged = shards.iter().filter_map(|(_, record)| match &record.output {
+        OutputRecord::Partial(bytes) => Some(bytes),
+        _ => None,
+    });
+    let mut merged = None;
+    // What a worker has sent must not stop the store. The dispatcher meets the same error, and fails the job.
+    if progress.partial.iter().chain(unmerged).try_for_each(|bytes| merge_partial(&mut merged, bytes)).is_err() {
+        return Ok(());
+    }
+    shards.iter().for_each(|(key, _)| applier.draft.remove(Table::Shards, key));
+    progress.partial = merged.map(|merged| merged.to_bytes().into());
+    progress.unmerged = 0;
+    // The progress is written anew with each shard, so many groups stay in the record of a shard.
+    if let Some((key, record)) = shards.pop()
+        && let Some(bytes) =
+            progress.partial.take_if(|bytes| JobReducers::has_groups(bytes) && bytes.len() > UNMERGED_BYTES_MAX)
+    {
+        progress.partial = JobReducers::start_of_pass(&bytes);
+        applier.draft.put(Table::Shards, &key, encode(&ShardRecord { output: OutputRecord::Partial(bytes), ..record }));
+        progress.unmerged = 1;
+    }
+    Ok(())
+}
+
+fn shards(applier: &Applier<'_>, job: JobId) -> Result<Vec<(Vec<u8>, ShardRecord)>, StoreError> {
+    let pairs = applier.draft.pairs(Table::Shards, &pair_key(job, 0), &job_key(JobId(job.0 + 1)))?;
+    pairs.into_iter().map(|(key, bytes)| Ok((key, decode(Table::Shards, &bytes)?))).collect()
+}
+
+pub(super) fn remove_shards(applier: &mut Applier<'_>, job: JobId) -> Result<(), StoreError> {
+    for table in [Table::Shards, Table::Places] {
+        for shard in applier.draft.keys(table, &pair_key(job, 0), &job_key(JobId(job.0 + 1)))? {
+            applier.draft.remove(table, &shard);
+        }
+    }
+    Ok(())
+}
