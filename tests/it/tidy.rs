@@ -353,6 +353,7 @@ fn pure_modules_name_no_clock_and_no_unordered_map() {
         "master/scheduler/src/",
         "master/store/src/apply/",
         "master/store/src/record.rs",
+        "master/store/src/shard_key.rs",
         "master/store/src/command.rs",
         "master/core/src/jobs/index.rs",
         "master/core/src/calendar.rs",

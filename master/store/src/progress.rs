@@ -6,6 +6,7 @@ use super::command::Completion;
 use super::record::OutputRecord;
 #[cfg(doc)]
 use super::record::Table;
+use super::shard_key::{PieceId, ShardKey};
 use bytes::Bytes;
 use quipu_calc::reduce::{JobReducers, ReduceError};
 use quipu_spec::block::ERRORS_KEPT_MAX;
@@ -33,9 +34,6 @@ pub struct Progress {
     pub runs: Option<StoredRuns>,
 }
 
-/// In [`Table::Shards`], pieces of checkpoints have these numbers in the place of a first row.
-pub const FIRST_PIECE: u64 = 1 << 63;
-
 /// The state of a job whose partials the store does not merge, since everybody's commands would wait for that.
 ///
 /// Its dispatcher merges them on another thread, and now and then records what it has as a *checkpoint*, in pieces between
@@ -52,19 +50,26 @@ pub struct StoredRuns {
 pub struct Checkpoint {
     /// Rows are only added in a pass, so that two with as many rows are the same.
     pub rows: u64,
-    pub pieces: Range<u64>,
+    pub pieces: Range<PieceId>,
 }
 
 impl Checkpoint {
-    pub fn without_pieces(rows: u64, first_piece: u64) -> Self {
+    pub fn without_pieces(rows: u64, first_piece: PieceId) -> Self {
         Self { rows, pieces: first_piece..first_piece }
+    }
+
+    pub fn piece_count(&self) -> u64 {
+        self.pieces.end.0 - self.pieces.start.0
     }
 }
 
 impl Progress {
-    /// Whether the record of [`Table::Shards`] at this place is part of what is done.
-    pub fn counts(&self, first_row: u64) -> bool {
-        first_row < FIRST_PIECE || self.runs.as_ref().is_some_and(|runs| runs.present.pieces.contains(&first_row))
+    /// Returns true if the record of [`Table::Shards`] at this position is a shard, or a piece of the present checkpoint.
+    pub fn counts(&self, position: u64) -> bool {
+        match ShardKey::at(position) {
+            ShardKey::Shard { .. } => true,
+            ShardKey::Piece(piece) => self.runs.as_ref().is_some_and(|runs| runs.present.pieces.contains(&piece)),
+        }
     }
 
     /// How many passes over the rows came before this one.
@@ -97,7 +102,7 @@ impl Progress {
         self.errors.truncate(ERRORS_KEPT_MAX);
         self.unmerged += u32::from(done.output.partial().is_some());
         if self.runs.is_none() && matches!(done.output, OutputRecord::Run(_)) {
-            let none = Checkpoint::without_pieces(0, FIRST_PIECE);
+            let none = Checkpoint::without_pieces(0, PieceId::FIRST);
             self.runs = Some(StoredRuns { present: none.clone(), coming: none });
         }
         true

@@ -5,6 +5,7 @@ use super::record::{
     PAUSED_QUEUE_KEY, PlaceRecord, Progress, ResultHead, ScheduleRecord, SessionId, ShardRecord, Table, TokenRecord,
     decode, job_key, last_number, pair_key,
 };
+use super::shard_key::ShardKey;
 use super::{Opened, Store, StoreError};
 use crate::kv::Kv;
 use bytes::Bytes;
@@ -58,7 +59,8 @@ pub trait Reads {
             Ok(true)
         })?;
         for (job, bytes) in &mut lengths {
-            self.kv().scan(Table::Shards, &pair_key(*job, 0), &job_key(JobId(job.0 + 1)), &mut |_, value| {
+            let (from, to) = ShardKey::bounds(*job);
+            self.kv().scan(Table::Shards, &from, &to, &mut |_, value| {
                 *bytes += value.len() as u64;
                 Ok(true)
             })?;
@@ -67,13 +69,14 @@ pub trait Reads {
     }
 
     fn output(&self, job: JobId, first_row: u64) -> Result<Option<OutputRecord>, StoreError> {
-        let record: Option<ShardRecord> = read(self.kv(), Table::Shards, &pair_key(job, first_row))?;
+        let record: Option<ShardRecord> = read(self.kv(), Table::Shards, &ShardKey::Shard { first_row }.encode(job))?;
         Ok(record.map(|record| record.output))
     }
 
     /// Calls `each` with a job's recorded shards and their first rows, in row order, until it returns false.
+    /// The pieces of its checkpoints follow; [`ShardKey::at`] tells them apart.
     fn shards(&self, job: JobId, each: &mut dyn FnMut(u64, ShardRecord) -> bool) -> Result<(), StoreError> {
-        let (from, to) = (pair_key(job, 0), job_key(JobId(job.0 + 1)));
+        let (from, to) = ShardKey::bounds(job);
         self.kv().scan(Table::Shards, &from, &to, &mut |key, value| {
             Ok(each(last_number(key), decode(Table::Shards, value)?))
         })

@@ -28,7 +28,7 @@ pub enum Table {
     Keys,
     /// [`Progress`] by job, from its first completed shard to its end.
     Progress,
-    /// [`ShardRecord`] by job and first row.
+    /// [`ShardRecord`] by job and [`ShardKey`](crate::shard_key::ShardKey).
     Shards,
     /// [`ResultHead`] by job.
     Results,

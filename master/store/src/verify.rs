@@ -9,6 +9,7 @@ use super::record::{
     FunctionRecord, JobRecord, JoinTokenRecord, JoinedRecord, KeyRecord, META_KEY, Progress, ResultHead,
     ScheduleRecord, ShardRecord, Table, TokenRecord, decode, encode, last_number,
 };
+use super::shard_key::ShardKey;
 use super::{Layout, Opened, StoreError};
 use bytes::Bytes;
 use quipu_api::service::JobState;
@@ -217,9 +218,11 @@ fn check_job(
         shards.push((first_row, shard));
         true
     })?;
-    let pieces = shards.split_off(shards.partition_point(|(first_row, _)| *first_row < super::progress::FIRST_PIECE));
-    let wanted = progress.runs.iter().flat_map(|runs| runs.present.pieces.start..runs.coming.pieces.end);
-    if !pieces.iter().map(|(number, _)| *number).eq(wanted) {
+    let pieces = shards
+        .split_off(shards.partition_point(|(position, _)| matches!(ShardKey::at(*position), ShardKey::Shard { .. })));
+    let wanted =
+        progress.runs.iter().flat_map(|runs| ShardKey::pieces(runs.present.pieces.start..runs.coming.pieces.end));
+    if !pieces.iter().map(|(position, _)| ShardKey::at(*position)).eq(wanted) {
         report.problem(format!("job {job}: the pieces of its groups are not those that should be there"));
     }
     let results = Layout::new(data_dir).results();

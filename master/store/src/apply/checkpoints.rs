@@ -4,8 +4,9 @@
 use super::Applier;
 use crate::StoreError;
 use crate::command::{CheckpointPiece, CommandOutcome};
-use crate::progress::{Checkpoint, FIRST_PIECE, StoredRuns};
-use crate::record::{OutputRecord, Progress, ShardRecord, Table, encode, job_key, last_number, pair_key};
+use crate::progress::{Checkpoint, StoredRuns};
+use crate::record::{OutputRecord, Progress, ShardRecord, Table, encode, job_key};
+use crate::shard_key::ShardKey;
 use quipu_calc::reduce::JobReducers;
 use quipu_spec::ids::{JobId, ShardId};
 
@@ -25,17 +26,20 @@ pub(super) fn add_piece(applier: &mut Applier<'_>, piece: CheckpointPiece) -> Re
     };
     if number == 0 {
         remove_pieces(applier, job, std::mem::replace(coming, Checkpoint::without_pieces(rows, present.pieces.end)));
-    } else if (rows, number) != (coming.rows, coming.pieces.end - coming.pieces.start) {
+    } else if (rows, number) != (coming.rows, coming.piece_count()) {
         return Ok(CommandOutcome::Ignored);
     }
     let record = ShardRecord { shard: ShardId(0), rows: 0, output: OutputRecord::Run(partial), made_by: None };
-    applier.draft.put(Table::Shards, &pair_key(job, coming.pieces.end), encode(&record));
-    coming.pieces.end += 1;
+    applier.draft.put(Table::Shards, &ShardKey::Piece(coming.pieces.end).encode(job), encode(&record));
+    coming.pieces.end = coming.pieces.end.next();
     if is_last {
         let whole = std::mem::replace(coming, Checkpoint::without_pieces(0, coming.pieces.end));
         remove_pieces(applier, job, std::mem::replace(present, whole));
-        for shard in applier.draft.keys(Table::Shards, &pair_key(job, 0), &pair_key(job, FIRST_PIECE))? {
-            if covered.overlaps(last_number(&shard), last_number(&shard) + 1) {
+        let (from, to) = ShardKey::shard_bounds(job);
+        for shard in applier.draft.keys(Table::Shards, &from, &to)? {
+            if let ShardKey::Shard { first_row } = ShardKey::decode(&shard)
+                && covered.overlaps(first_row, first_row + 1)
+            {
                 applier.draft.remove(Table::Shards, &shard);
                 progress.unmerged = progress.unmerged.saturating_sub(1);
             }
@@ -47,6 +51,8 @@ pub(super) fn add_piece(applier: &mut Applier<'_>, piece: CheckpointPiece) -> Re
     Ok(CommandOutcome::Done)
 }
 
-fn remove_pieces(applier: &mut Applier<'_>, job: JobId, of: Checkpoint) {
-    of.pieces.for_each(|piece| applier.draft.remove(Table::Shards, &pair_key(job, piece)));
+fn remove_pieces(applier: &mut Applier<'_>, job: JobId, checkpoint: Checkpoint) {
+    for key in ShardKey::pieces(checkpoint.pieces) {
+        applier.draft.remove(Table::Shards, &key.encode(job));
+    }
 }

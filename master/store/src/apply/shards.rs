@@ -4,9 +4,8 @@ use super::Applier;
 use crate::StoreError;
 use crate::command::{CommandOutcome, Completion};
 use crate::progress::merge_partial;
-use crate::record::{
-    OutputBlob, OutputRecord, PlaceRecord, Progress, ShardRecord, Table, decode, encode, job_key, pair_key,
-};
+use crate::record::{OutputBlob, OutputRecord, PlaceRecord, Progress, ShardRecord, Table, decode, encode, job_key};
+use crate::shard_key::ShardKey;
 use quipu_calc::reduce::JobReducers;
 use quipu_spec::ids::{Epoch, JobId};
 
@@ -61,7 +60,7 @@ pub(super) fn put_output(
     place: Option<PlaceRecord>,
 ) {
     applier.changes.outputs.extend(OutputBlob::of(job, first_row, &record.output));
-    let shard = pair_key(job, first_row);
+    let shard = ShardKey::Shard { first_row }.encode(job);
     match place {
         Some(place) => applier.draft.put(Table::Places, &shard, encode(&place)),
         // The output is a blob, and a shard that was lost may have begun at the same row.
@@ -87,10 +86,10 @@ pub(super) fn run_again(
         remove_shards(applier, job)?;
         progress = Progress { next_shard: progress.next_shard, ..Progress::default() };
     }
-    for first_row in shards {
-        let shard = pair_key(job, *first_row);
+    for &first_row in shards {
+        let shard = ShardKey::Shard { first_row }.encode(job);
         let Some(record) = applier.read::<ShardRecord>(Table::Shards, &shard)? else { continue };
-        progress.take_back(*first_row, first_row.saturating_add(record.rows));
+        progress.take_back(first_row, first_row.saturating_add(record.rows));
         applier.draft.remove(Table::Shards, &shard);
         applier.draft.remove(Table::Places, &shard);
     }
@@ -126,13 +125,15 @@ fn merge_partials(applier: &mut Applier<'_>, job: JobId, progress: &mut Progress
 }
 
 fn shards(applier: &Applier<'_>, job: JobId) -> Result<Vec<(Vec<u8>, ShardRecord)>, StoreError> {
-    let pairs = applier.draft.pairs(Table::Shards, &pair_key(job, 0), &job_key(JobId(job.0 + 1)))?;
+    let (from, to) = ShardKey::bounds(job);
+    let pairs = applier.draft.pairs(Table::Shards, &from, &to)?;
     pairs.into_iter().map(|(key, bytes)| Ok((key, decode(Table::Shards, &bytes)?))).collect()
 }
 
 pub(super) fn remove_shards(applier: &mut Applier<'_>, job: JobId) -> Result<(), StoreError> {
+    let (from, to) = ShardKey::bounds(job);
     for table in [Table::Shards, Table::Places] {
-        for shard in applier.draft.keys(table, &pair_key(job, 0), &job_key(JobId(job.0 + 1)))? {
+        for shard in applier.draft.keys(table, &from, &to)? {
             applier.draft.remove(table, &shard);
         }
     }

@@ -10,6 +10,7 @@ use crate::record::{
     NoticeRecord, PlaceRecord, Progress, RecheckRecord, ResultPiece, RunEnd, RunHistory, ScheduleRecord, SessionId,
     ShardRecord, Table, TokenRecord, VerifiedRecord, decode, encode,
 };
+use crate::shard_key::PieceId;
 use quipu_api::service::{Code, ErrorKind, ScheduleChange};
 use quipu_spec::access::AccessRole;
 use quipu_spec::block::RowError;
@@ -141,7 +142,10 @@ fn records_have_the_bytes_that_stores_have_on_their_disks() {
             runs: None,
         },
     );
-    let (present, coming) = (Checkpoint { rows: 300, pieces: 1..3 }, Checkpoint { rows: 301, pieces: 3..4 });
+    let (present, coming) = (
+        Checkpoint { rows: 300, pieces: PieceId(1)..PieceId(3) },
+        Checkpoint { rows: 301, pieces: PieceId(3)..PieceId(4) },
+    );
     golden.check("progress-runs", Progress { runs: Some(StoredRuns { present, coming }), ..Progress::default() });
     let outputs = [
         OutputRecord::None,

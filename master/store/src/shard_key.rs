@@ -1,0 +1,89 @@
+//! The keys of the `Shards` table, which holds both the shards of a job and the pieces of its checkpoints.
+//!
+//! A key is the job's id and a *position*, each as eight big-endian bytes. Positions below 2^63 are the first rows of
+//! shards; the others are pieces. A scan of one job therefore yields its shards in row order, and then its pieces.
+
+use super::record::{job_key, last_number, pair_key};
+use quipu_spec::ids::JobId;
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+
+/// Identifies a piece among all checkpoints of one job. It is stored as its position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct PieceId(pub(crate) u64);
+
+impl PieceId {
+    /// The first piece of a job's first checkpoint.
+    pub const FIRST: Self = Self(1 << 63);
+
+    pub fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+}
+
+/// Names one record of a job in the `Shards` table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ShardKey {
+    /// The output of the shard that starts at this row.
+    Shard { first_row: u64 },
+    /// A piece of a checkpoint.
+    Piece(PieceId),
+}
+
+impl ShardKey {
+    /// Returns the key at a position, such as those that [`Reads::shards`](crate::reads::Reads::shards) yields.
+    pub fn at(position: u64) -> Self {
+        if position < PieceId::FIRST.0 { Self::Shard { first_row: position } } else { Self::Piece(PieceId(position)) }
+    }
+
+    /// Returns the keys of a range of pieces, in order.
+    pub fn pieces(range: Range<PieceId>) -> impl Iterator<Item = Self> {
+        (range.start.0..range.end.0).map(|position| Self::Piece(PieceId(position)))
+    }
+
+    pub fn decode(key: &[u8]) -> Self {
+        Self::at(last_number(key))
+    }
+
+    pub fn encode(self, job: JobId) -> [u8; 16] {
+        match self {
+            Self::Shard { first_row } => pair_key(job, first_row),
+            Self::Piece(piece) => pair_key(job, piece.0),
+        }
+    }
+
+    /// Returns the start and the exclusive end of a scan over all shards and pieces of a job.
+    pub fn bounds(job: JobId) -> ([u8; 16], [u8; 8]) {
+        (pair_key(job, 0), job_key(JobId(job.0 + 1)))
+    }
+
+    /// Returns the start and the exclusive end of a scan over the shards of a job, without its pieces.
+    pub fn shard_bounds(job: JobId) -> ([u8; 16], [u8; 16]) {
+        (pair_key(job, 0), pair_key(job, PieceId::FIRST.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shard_is_stored_by_first_row() {
+        let key = ShardKey::Shard { first_row: 0x0102 }.encode(JobId(7));
+        assert_eq!(key, [0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 1, 2]);
+    }
+
+    #[test]
+    fn piece_is_stored_with_top_bit() {
+        let key = ShardKey::Piece(PieceId::FIRST.next()).encode(JobId(7));
+        assert_eq!(key, [0, 0, 0, 0, 0, 0, 0, 7, 0x80, 0, 0, 0, 0, 0, 0, 1]);
+    }
+
+    #[test]
+    fn keys_at_the_boundary_round_trip() {
+        for key in [ShardKey::Shard { first_row: (1 << 63) - 1 }, ShardKey::Piece(PieceId::FIRST)] {
+            assert_eq!(ShardKey::decode(&key.encode(JobId(7))), key);
+        }
+    }
+}
