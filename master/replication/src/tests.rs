@@ -163,9 +163,9 @@ async fn late_acts_of_a_deposed_leader_are_refused() {
     first.log.members.transfer("master-2").await.expect("handed over");
     let refused = replicas.send(second.log.me.member, &head, &range).await.expect_err("too late").to_string();
     assert!(refused.contains("is over"), "{refused}");
-    assert!(first.store.confirm_lead().await.is_err_and(|error| error.is_of_leadership()));
+    assert!(first.store.confirm_lead().await.is_err_and(|error| error.is_leadership_change()));
     let late = first.store.decide(vec![submit(new_job(None))]).await;
-    assert!(late.is_err_and(|error| error.is_of_leadership()));
+    assert!(late.is_err_and(|error| error.is_leadership_change()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

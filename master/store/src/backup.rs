@@ -155,7 +155,7 @@ fn write_archive(view: &dyn View, folder: &Path, out: impl Write) -> io::Result<
 
 fn each_record(view: &dyn View, mut each: impl FnMut(Table, &[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
     // A store that is made of a backup is a new one, so that nobody has promised anything there.
-    for table in Table::ALL.into_iter().filter(|table| !table.is_of_log()) {
+    for table in Table::ALL.into_iter().filter(|table| !table.is_raft_log()) {
         let mut outcome = Ok(());
         let scanned = view.scan(table, &[], &[0xff; 300], &mut |key, value| {
             outcome = each(table, key, value);

@@ -121,18 +121,18 @@ impl DiskKv {
         self.keyspaces().of(table).clone()
     }
 
-    fn trouble(&self, doing: &'static str) -> impl Fn(fjall::Error) -> StoreError {
-        trouble(&self.folder, doing)
+    fn error_mapper(&self, doing: &'static str) -> impl Fn(fjall::Error) -> StoreError {
+        error_mapper(&self.folder, doing)
     }
 
     /// Bytes on the disk, journals included.
     pub fn disk_bytes(&self) -> Result<u64, StoreError> {
-        self.database.disk_space().map_err(self.trouble("measure the store"))
+        self.database.disk_space().map_err(self.error_mapper("measure the store"))
     }
 
     /// Bytes of the journals on the disk, which a start replays.
     pub fn journal_bytes(&self) -> Result<u64, StoreError> {
-        self.database.journal_disk_space().map_err(self.trouble("measure the store's journals"))
+        self.database.journal_disk_space().map_err(self.error_mapper("measure the store's journals"))
     }
 
     /// Rewrites the tables in order and drops overwritten values.
@@ -141,7 +141,7 @@ impl DiskKv {
             keyspace
                 .rotate_memtable_and_wait()
                 .and_then(|()| keyspace.major_compact())
-                .map_err(self.trouble("compact the store"))?;
+                .map_err(self.error_mapper("compact the store"))?;
         }
         Ok(())
     }
@@ -149,12 +149,12 @@ impl DiskKv {
 
 impl Kv for DiskKv {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let value = self.keyspace(table).get(key).map_err(self.trouble("read the store"))?;
+        let value = self.keyspace(table).get(key).map_err(self.error_mapper("read the store"))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError> {
-        scan(self.keyspace(table).range(from..to), each, self.trouble("read the store"))
+        scan(self.keyspace(table).range(from..to), each, self.error_mapper("read the store"))
     }
 
     fn commit(&self, writes: Writes) -> Result<(), StoreError> {
@@ -168,7 +168,7 @@ impl LogKv for DiskKv {
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        self.database.persist(durability()).map_err(self.trouble("write to the store"))
+        self.database.persist(durability()).map_err(self.error_mapper("write to the store"))
     }
 
     fn view(&self) -> Arc<dyn View> {
@@ -184,19 +184,19 @@ impl LogKv for DiskKv {
         self: Arc<Self>,
         next: &mut dyn FnMut() -> Result<Option<Frame>, StoreError>,
     ) -> Result<Box<dyn Received>, StoreError> {
-        let trouble = self.trouble("write a received state");
+        let map_error = self.error_mapper("write a received state");
         let generation = self.last_generation.fetch_add(1, Ordering::Relaxed) + 1;
-        let keyspaces = Keyspaces::open(&self.database, generation).map_err(&trouble)?;
+        let keyspaces = Keyspaces::open(&self.database, generation).map_err(&map_error)?;
         let received = Box::new(DiskState { kv: Arc::clone(&self), keyspaces });
         let (mut order, mut pending) = (FrameOrder::default(), next()?);
         while let Some((table, ..)) = pending {
-            let mut ingestion = received.keyspaces.of(table).start_ingestion().map_err(&trouble)?;
+            let mut ingestion = received.keyspaces.of(table).start_ingestion().map_err(&map_error)?;
             while let Some((_, key, value)) = pending.take_if(|(found, ..)| *found == table) {
                 order.check(table, &key)?;
-                ingestion.write(key, value).map_err(&trouble)?;
+                ingestion.write(key, value).map_err(&map_error)?;
                 pending = next()?;
             }
-            ingestion.finish().map_err(&trouble)?;
+            ingestion.finish().map_err(&map_error)?;
         }
         sync_names(&self.folder)?;
         Ok(received)
@@ -219,7 +219,7 @@ impl Received for DiskState {
         self.keyspaces = Keyspaces::new(self.keyspaces.generation, self.keyspaces.of_tables.clone());
         self.keyspaces.add(&mut batch, writes);
         batch.insert(self.keyspaces.of(Table::Member), GENERATION_KEY, self.keyspaces.generation.to_be_bytes());
-        batch.commit().map_err(kv.trouble("install a received state"))?;
+        batch.commit().map_err(kv.error_mapper("install a received state"))?;
         std::mem::swap(&mut *present, &mut self.keyspaces);
         Ok(())
     }
@@ -240,7 +240,7 @@ impl DiskKv {
         let mut batch = self.database.batch().durability(durability);
         let keyspaces = self.keyspaces();
         keyspaces.add(&mut batch, writes);
-        batch.commit().map_err(self.trouble("write to the store"))?;
+        batch.commit().map_err(self.error_mapper("write to the store"))?;
         drop(keyspaces);
         self.collect_garbage(false);
         Ok(())
@@ -278,13 +278,13 @@ struct DiskView {
 impl View for DiskView {
     fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError> {
         let range = self.snapshot.range(self.keyspaces.of(table), from..to);
-        scan(range, each, trouble(&self.folder, "read the store"))
+        scan(range, each, error_mapper(&self.folder, "read the store"))
     }
 }
 
-fn scan(range: fjall::Iter, each: Each<'_>, trouble: impl Fn(fjall::Error) -> StoreError) -> Result<(), StoreError> {
+fn scan(range: fjall::Iter, each: Each<'_>, map_error: impl Fn(fjall::Error) -> StoreError) -> Result<(), StoreError> {
     for guard in range {
-        let (key, value) = guard.into_inner().map_err(&trouble)?;
+        let (key, value) = guard.into_inner().map_err(&map_error)?;
         if !each(&key, &value)? {
             break;
         }
@@ -316,7 +316,7 @@ fn sync_names(folder: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn trouble(folder: &Path, doing: &'static str) -> impl Fn(fjall::Error) -> StoreError {
+fn error_mapper(folder: &Path, doing: &'static str) -> impl Fn(fjall::Error) -> StoreError {
     let folder = folder.to_owned();
     move |error| match error {
         // An error that does not come from the system means damaged data.

@@ -10,7 +10,7 @@ pub enum StoreError {
         path.display()
     )]
     Locked { path: PathBuf },
-    /// Others can get at it, and that can't be changed.
+    /// Other users can access the directory, and its permissions cannot be changed.
     #[error("the data folder {}: {problem}", path.display())]
     Open { path: PathBuf, problem: String },
     #[error(
@@ -29,7 +29,7 @@ pub enum StoreError {
         path.display()
     )]
     Truncated { path: PathBuf, found: u64, acknowledged: u64 },
-    /// Votes or entries are missing that other masters count on.
+    /// Votes or entries that other masters rely on are missing.
     #[error(
         "the store in {} has lost what this master has promised the others: it has {found} promises, and {promised} were \
          given. Its journal was cut, or files are missing. It must not vote any more: give it an empty data folder, and let \
@@ -39,14 +39,14 @@ pub enum StoreError {
     Forgotten { path: PathBuf, found: u64, promised: u64 },
     #[error("read the state that another master sent: {0}")]
     Snapshot(String),
-    /// The others would have another state.
+    /// Starting alone would diverge from the other replicas.
     #[error(
         "the store in {} belongs to a job log that several masters share; start this master with --peers ADDR, or \
          `quipu up` with --masters N, so that it takes part again; to go on alone, `quipu master remove` the others first",
         path.display()
     )]
     Shared { path: PathBuf },
-    /// Another master could not apply it.
+    /// A master of an older version could not apply the command.
     #[error(
         "this needs feature level {needed} of the job log, and a master has only {agreed}; upgrade all masters first \
          (`quipu master list` has their versions)"
@@ -75,7 +75,7 @@ pub enum StoreError {
     Corrupt { table: &'static str, problem: String },
     #[error("{doing} ({}): {problem}", path.display())]
     Io { doing: &'static str, path: PathBuf, problem: String },
-    /// An earlier write failed: whether it is on the disk is not known, so nothing more is written.
+    /// An earlier write failed. It may or may not be on disk, so the store accepts no more writes.
     #[error("the store has stopped after {0}; make room or mend the disk, then start the master again")]
     Stopped(String),
     /// Too many bytes wait to be written.
@@ -84,8 +84,8 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Whether it only says that another master leads, or is about to.
-    pub fn is_of_leadership(&self) -> bool {
+    /// Returns true if the error only means that another master leads, or is about to.
+    pub fn is_leadership_change(&self) -> bool {
         matches!(self, Self::NotLeader { .. } | Self::Undecided)
     }
 

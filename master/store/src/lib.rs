@@ -359,8 +359,8 @@ impl Store {
     /// Whether clients may propose more; the master's own commands are limited by credits and need not ask. Fails with
     /// [`StoreError::Busy`], or with the reason why the store has stopped.
     pub fn check_room(&self) -> Result<(), StoreError> {
-        if let Some(trouble) = self.sequencer.trouble() {
-            return Err(trouble);
+        if let Some(failure) = self.sequencer.failure() {
+            return Err(failure);
         }
         match self.sequencer.waiting_bytes() {
             bytes if bytes > WAITING_BYTES_MAX => Err(StoreError::Busy { bytes }),
@@ -385,7 +385,7 @@ impl Store {
     }
 
     /// Why the store has stopped, if it has.
-    pub fn trouble(&self) -> Option<StoreError> {
-        self.sequencer.trouble()
+    pub fn failure(&self) -> Option<StoreError> {
+        self.sequencer.failure()
     }
 }

@@ -34,21 +34,21 @@ pub struct Progress {
     pub runs: Option<StoredRuns>,
 }
 
-/// The state of a job whose partials the store does not merge, since everybody's commands would wait for that.
+/// The state of a job whose partials are too large to merge in the store, where every other command would wait.
 ///
-/// Its dispatcher merges them on another thread, and now and then records what it has as a *checkpoint*, in pieces between
-/// which other commands have their turn. With its last piece a checkpoint takes the place of the one before, and of the
-/// partials of its rows; until then it does not count.
+/// The dispatcher merges them on another thread, and periodically records the result as a *checkpoint*, in pieces that
+/// interleave with other commands. With its last piece a checkpoint replaces the previous one and the partials of its
+/// rows; until then it is ignored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoredRuns {
     pub present: Checkpoint,
-    /// The one whose pieces are coming, behind those of the present one.
+    /// The incomplete checkpoint. Its pieces directly follow those of `present`.
     pub coming: Checkpoint,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Checkpoint {
-    /// Rows are only added in a pass, so that two with as many rows are the same.
+    /// Rows are only added during a pass, so two checkpoints with the same count are equal.
     pub rows: u64,
     pub pieces: Range<PieceId>,
 }

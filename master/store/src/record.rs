@@ -13,7 +13,7 @@ use quipu_spec::job::{Dependency, ResultFormat};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
 
-/// Version of the records' form. A store with another one is refused when it is opened.
+/// Version of the record format. Opening a store with another version fails.
 pub const FORMAT_VERSION: u8 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,7 +44,7 @@ pub enum Table {
     JoinedWorkers,
     /// An empty value by the name of a paused namespace, or under [`PAUSED_QUEUE_KEY`].
     Pauses,
-    /// [`NoticeRecord`] by job, until its end was told.
+    /// [`NoticeRecord`] by job, until its webhook was delivered.
     Notices,
     /// [`LogoutRecord`] by [`SessionId::key`].
     Logouts,
@@ -52,20 +52,20 @@ pub enum Table {
     Places,
     /// [`FunctionRecord`] by [`FunctionRecord::key`].
     Functions,
-    /// Entries of a log that several masters share, by index.
+    /// Entries of the replicated log, by index.
     Log,
-    /// This master's promises to the others; its keys are those of `store::raft::log`.
+    /// This master's Raft state, such as its vote. The replication crate defines the keys.
     Member,
 }
 
 impl Table {
-    /// Whether it is of this machine. All others are the same at every master.
+    /// Returns true if the table is local to this master. All other tables are identical on every master.
     pub fn is_own(self) -> bool {
-        self == Self::Places || self.is_of_log()
+        self == Self::Places || self.is_raft_log()
     }
 
-    /// Whether it belongs to a log that is shared, and not to the state that follows from it.
-    pub fn is_of_log(self) -> bool {
+    /// Returns true if the table belongs to the Raft log, and not to the state machine.
+    pub fn is_raft_log(self) -> bool {
         matches!(self, Self::Log | Self::Member)
     }
 }
@@ -122,7 +122,7 @@ pub struct Meta {
     pub id: uuid::Uuid,
     /// Number of the last command that was applied.
     pub last_applied: u64,
-    /// Number of the command with which the leading master began.
+    /// Number of the current leader's first command.
     pub epoch: u64,
     pub last_job: u64,
     pub last_schedule: u64,
@@ -139,14 +139,14 @@ pub struct JobRecord {
     #[serde(with = "form::StateForm")]
     pub state: JobState,
     pub fixed: JobFacts,
-    /// Unix time before which it does not run; moved when it is tried again.
+    /// Unix time before which it does not run; moved by each retry.
     pub not_before_ms: Option<u64>,
-    /// Times that it was tried again.
+    /// Retries so far.
     pub retries: u32,
-    /// Why it failed, or why it is tried again.
+    /// Why it failed, or why it is retried.
     pub error: Option<ErrorRecord>,
     pub ended_at_ms: Option<u64>,
-    /// Rows in all, once known.
+    /// Total rows, once known.
     pub rows_total: Option<u64>,
     /// Completed rows, set at its end like the following counts.
     pub rows_done: u64,
@@ -154,24 +154,24 @@ pub struct JobRecord {
     #[serde(with = "form::row_errors")]
     pub row_errors: Vec<RowError>,
     pub shards_done: u64,
-    /// Whether nothing of it is leased until it is resumed. Older records end here.
+    /// A paused job gets no leases. Older records end here.
     #[serde(deserialize_with = "form::default_at_end")]
     pub paused: bool,
     #[serde(deserialize_with = "form::default_at_end")]
     pub verified: Option<VerifiedRecord>,
-    /// How many jobs that have the same name here are served at once; fixed when it is submitted.
+    /// Concurrency limits by name, shared with other jobs that use the name. Fixed at submission.
     #[serde(deserialize_with = "form::default_at_end")]
     pub limits: BTreeMap<String, u32>,
-    /// Against whom its namespace counts while no operator has named it: a token, or 0 for the cluster itself.
+    /// The token that is charged for opening its namespace, unless an operator configured that; 0 is the cluster token.
     #[serde(deserialize_with = "form::default_at_end")]
     pub opened_by: Option<u64>,
-    /// The token that it was submitted with; none for the cluster's own, and for a schedule.
+    /// The token that submitted it; `None` for the cluster token and for a schedule.
     #[serde(deserialize_with = "form::default_at_end")]
     pub owner: Option<TokenId>,
 }
 
 impl JobRecord {
-    /// Set where this job executes shards of another one again.
+    /// Set if this job verifies another job by running its shards again.
     pub fn recheck(&self) -> Option<RecheckRecord> {
         self.verified.and_then(|verified| verified.recheck)
     }
@@ -180,22 +180,22 @@ impl JobRecord {
 /// How much of a job was verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerifiedRecord {
-    /// Its shards that were executed twice with the same result: the most that were so at once.
+    /// Shards that ran twice with the same result: the largest count of any one verification.
     pub shards: u64,
-    /// Those of them that the same worker has made twice.
+    /// How many of those ran twice on the same worker.
     pub alone: u64,
-    /// Set where this job executes shards of another one again.
+    /// Set if this job verifies another job by running its shards again.
     pub recheck: Option<RecheckRecord>,
 }
 
 /// Which shards are executed again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecheckRecord {
-    /// Whose.
+    /// The job being verified.
     pub job: JobId,
-    /// How many of a thousand; none for all of a small job and some of a large one.
+    /// Shards per thousand. `None` selects all shards of a small job, and a sample of a large one.
     pub permille: Option<u32>,
-    /// Chooses them.
+    /// Seed that selects the shards to run again.
     pub key: u64,
 }
 
@@ -219,15 +219,15 @@ pub struct JobFacts {
     pub priority: i8,
     #[serde(with = "form::dependencies")]
     pub after: Vec<Dependency>,
-    /// Times that it may be tried again.
+    /// Retries allowed.
     pub retries_max: u32,
     /// How long it is kept after its end.
     pub retention_ms: Option<u64>,
     pub idempotency_key: Option<String>,
     pub spec_bytes: u64,
-    /// Rows in all, where that is known from the start.
+    /// Total rows, where that is known from the start.
     pub rows_total: Option<u64>,
-    /// Digests of the uploads that it reads, with a space between two.
+    /// Digests of the uploads that it reads, separated by spaces.
     pub upload: Option<String>,
     /// The job whose spec it repeats.
     pub retry_of: Option<JobId>,
@@ -236,7 +236,7 @@ pub struct JobFacts {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NoticeRecord {
-    /// Where to tell that the job has ended.
+    /// The webhook to call when the job ends.
     pub url: String,
 }
 
@@ -252,7 +252,7 @@ pub struct ShardRecord {
     pub shard: ShardId,
     pub rows: u64,
     pub output: OutputRecord,
-    /// The node that made it. Older records end here.
+    /// The node that computed it. Older records end here.
     #[serde(deserialize_with = "form::default_at_end")]
     pub made_by: Option<NodeId>,
 }
@@ -275,7 +275,7 @@ pub enum OutputRecord {
         len: u64,
         digest: [u8; 32],
     },
-    /// A partial with so many groups that the store does not merge it: see [`StoredRuns`](super::progress::StoredRuns).
+    /// A partial with too many groups to merge in the store: see [`StoredRuns`](super::progress::StoredRuns).
     Run(Bytes),
 }
 
@@ -296,7 +296,7 @@ pub struct OutputBlob {
 }
 
 impl OutputBlob {
-    /// None where the record itself has the output.
+    /// Returns `None` if the output is stored in the record itself.
     pub fn of(job: JobId, first_row: u64, output: &OutputRecord) -> Option<Self> {
         match *output {
             OutputRecord::Spooled { len, digest, .. } | OutputRecord::Filed { len, digest } => {
@@ -307,10 +307,10 @@ impl OutputBlob {
     }
 }
 
-/// Where this master has an output.
+/// The location of an output on this master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlaceRecord {
-    /// In the job's file of results.
+    /// Byte offset in the job's result file.
     pub offset: u64,
 }
 
@@ -350,8 +350,8 @@ pub struct ScheduleRecord {
     /// Runs skipped.
     pub missed: u64,
     pub idempotency_key: Option<String>,
-    /// The last run that was refused, by the time at which it was due, until a later one is submitted. Records that were
-    /// written before there was this end here.
+    /// The last run that was refused, by the time at which it was due, until a later one is submitted. Older records
+    /// end before it.
     #[serde(deserialize_with = "form::default_at_end")]
     pub refused: Option<(u64, ErrorRecord)>,
     /// Older records end before it, too.
@@ -383,7 +383,7 @@ pub struct RunHistory {
     pub cancelled: u64,
     /// Runs that could not be submitted.
     pub refused: u64,
-    /// Runs left out because an earlier one had not ended.
+    /// Runs skipped because an earlier one had not ended.
     pub overlapped: u64,
     /// Failed and refused runs since the last success.
     pub failures_in_a_row: u64,
@@ -417,22 +417,22 @@ impl RunHistory {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TokenRecord {
-    /// For people, and for the audit log.
+    /// Shown in lists and in the audit log.
     pub name: String,
     #[serde(with = "form::RoleForm")]
     pub role: AccessRole,
     pub namespace: Option<Namespace>,
     /// BLAKE3 of its text, which has 256 random bits: a salt or a slow hash would add no security.
     pub digest: [u8; 32],
-    /// Unix time at which it was made.
+    /// Unix time of its creation.
     pub created_at_ms: u64,
     /// Unix time at which it expires.
     pub expires_at_ms: Option<u64>,
-    /// Its own limit of requests a second, if it has one.
+    /// Its own limit of requests per second, if any.
     pub requests_per_s: Option<u32>,
 }
 
-/// A function that a namespace has for all its formulas.
+/// A user-defined function that all formulas of a namespace may call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FunctionRecord {
     pub namespace: Namespace,
@@ -440,11 +440,11 @@ pub struct FunctionRecord {
     /// Counts its definitions.
     pub version: u64,
     pub definition: String,
-    /// For people.
+    /// A free-text description.
     pub note: String,
-    /// The name of the token that this version came with.
+    /// The name of the token that added this version.
     pub added_by: String,
-    /// Unix time at which it came.
+    /// Unix time at which this version was added.
     pub added_at_ms: u64,
 }
 
@@ -458,14 +458,14 @@ impl FunctionRecord {
 /// A session of a browser.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionId {
-    /// The token that it was opened with; `None` for the cluster's own.
+    /// The token that it was opened with; `None` for the cluster token.
     pub token: Option<TokenId>,
     /// Drawn at random.
     pub number: [u8; 16],
 }
 
 impl SessionId {
-    /// Sessions of one token are beside each other. No token has the number 0.
+    /// Sessions of one token have adjacent keys. No token has the number 0.
     pub fn key(self) -> [u8; 24] {
         let mut key = [0; 24];
         key[..8].copy_from_slice(&self.token.map_or(0, |token| token.0).to_be_bytes());
@@ -481,10 +481,10 @@ impl SessionId {
     }
 }
 
-/// The end of a session whose cookie would still be good.
+/// A logged-out session whose cookie has not expired yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogoutRecord {
-    /// Unix time from which on no cookie of it is.
+    /// Unix time at which its last cookie expires.
     pub ends_at_ms: u64,
 }
 
@@ -497,22 +497,22 @@ pub struct JoinTokenRecord {
     pub zone: String,
     /// Workers that may still join with it.
     pub uses_left: u32,
-    /// Unix time at which it was made.
+    /// Unix time of its creation.
     pub created_at_ms: u64,
     /// Unix time at which it expires.
     pub expires_at_ms: u64,
 }
 
-/// A worker without the secret. While its record is there, it belongs to the cluster.
+/// A worker that used a join token. It is a member of the cluster while this record exists.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JoinedRecord {
-    /// Number of the command by which it joined: a certificate of an earlier joining under the same id is another's.
+    /// Number of the command by which it joined. Certificates of an earlier join under the same id are invalid.
     pub number: u64,
     pub token: TokenId,
     pub zone: String,
     /// BLAKE3 of the request that it joined with.
     pub request: [u8; 32],
-    /// Unix time at which its last certificate ends, and its place is free.
+    /// Unix time at which its last certificate expires, and it stops counting against the limit of workers.
     pub expires_at_ms: u64,
 }
 

@@ -35,7 +35,7 @@ pub trait Sequencer: Send + Sync {
     /// Bytes of commands that are not decided yet.
     fn waiting_bytes(&self) -> usize;
     /// Why the sequencer has stopped, if it has.
-    fn trouble(&self) -> Option<StoreError>;
+    fn failure(&self) -> Option<StoreError>;
     /// As [`Store::confirm_lead`](super::Store::confirm_lead). The only master always leads.
     fn confirm_lead(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async { Ok(()) })
@@ -109,7 +109,7 @@ impl Sequencer for Immediate {
         0
     }
 
-    fn trouble(&self) -> Option<StoreError> {
+    fn failure(&self) -> Option<StoreError> {
         None
     }
 }
@@ -132,7 +132,7 @@ struct Queue {
     /// Bytes of the proposals, and of those that are being committed.
     bytes: usize,
     closed: bool,
-    trouble: Option<StoreError>,
+    failure: Option<StoreError>,
 }
 
 impl CommitQueue {
@@ -165,10 +165,10 @@ impl Sequencer for GroupCommit {
     fn propose(&self, commands: Vec<Command>, decided: Decided) {
         let bytes = commands.iter().map(bytes_of).sum();
         let mut queue = self.shared.lock();
-        if let Some(trouble) = &queue.trouble {
-            let trouble = trouble.clone();
+        if let Some(failure) = &queue.failure {
+            let failure = failure.clone();
             drop(queue);
-            return decided(Err(trouble));
+            return decided(Err(failure));
         }
         queue.bytes += bytes;
         queue.proposals.push_back((commands, bytes, decided));
@@ -180,8 +180,8 @@ impl Sequencer for GroupCommit {
         self.shared.lock().bytes
     }
 
-    fn trouble(&self) -> Option<StoreError> {
-        self.shared.lock().trouble.clone()
+    fn failure(&self) -> Option<StoreError> {
+        self.shared.lock().failure.clone()
     }
 }
 
@@ -207,7 +207,7 @@ fn run(shared: &CommitQueue, mut state: State) {
                 tracing::error!(error = %error, "the store has failed; nothing more is accepted");
                 let stopped = StoreError::Stopped(error.to_string());
                 let mut queue = shared.lock();
-                queue.trouble = Some(stopped.clone());
+                queue.failure = Some(stopped.clone());
                 queue.bytes = 0;
                 let rest = std::mem::take(&mut queue.proposals);
                 drop(queue);

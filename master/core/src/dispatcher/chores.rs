@@ -214,7 +214,7 @@ impl Chores {
             Box::new(move |decided| {
                 // The jobs count themselves now.
                 drop(arriving);
-                if decided.as_ref().is_err_and(StoreError::is_of_leadership) {
+                if decided.as_ref().is_err_and(StoreError::is_leadership_change) {
                     // The next dispatcher finds what is due; this one would wait for these chores for ever.
                     dispatcher.kill();
                 }

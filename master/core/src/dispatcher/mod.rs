@@ -139,7 +139,7 @@ impl Context {
     /// After an error of the store. If another master leads, or is about to, this dispatcher may not know what is done: it
     /// ends, and whoever leads next begins with what is recorded. So it does where an older master has joined just now.
     fn not_recorded(&self, job: JobId, what: &str, error: &StoreError) {
-        if error.is_of_leadership() || matches!(error, StoreError::OlderMaster { .. }) {
+        if error.is_leadership_change() || matches!(error, StoreError::OlderMaster { .. }) {
             tracing::info!(job_id = %job, %error, "{what} is left to the next leader");
             self.myself.kill();
         } else {

@@ -867,8 +867,8 @@ impl Sequencer for RefusesOnce {
         self.sequencer.waiting_bytes()
     }
 
-    fn trouble(&self) -> Option<StoreError> {
-        self.sequencer.trouble()
+    fn failure(&self) -> Option<StoreError> {
+        self.sequencer.failure()
     }
 }
 

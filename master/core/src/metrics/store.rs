@@ -37,7 +37,7 @@ impl Collector for StoreCollector {
             "Bytes of commands that are not decided yet",
             store.waiting_bytes() as f64,
         )?;
-        let stopped = i64::from(store.trouble().is_some());
+        let stopped = i64::from(store.failure().is_some());
         gauge(encoder, "quipu_store_stopped", "1 where the job log has failed and accepts nothing more", stopped)?;
         if let Some(disk) = store.disk_use() {
             let bytes = |bytes: u64| bytes as f64;

@@ -178,7 +178,7 @@ impl MasterService {
         if open.is_empty() {
             return Ok(0);
         }
-        if let Some(trouble) = self.store().trouble() {
+        if let Some(trouble) = self.store().failure() {
             // Their ends could not be recorded.
             return Err(store_error(trouble));
         }
@@ -196,7 +196,7 @@ impl MasterService {
             }
             () = tokio::time::sleep(ENDED_WITHIN) => {
                 let message = "the jobs were told to end, and the disk has not taken it yet; see `quipu job list`";
-                return Err(self.store().trouble().map_or_else(|| ServiceError::new(Code::StoreBusy, message), store_error));
+                return Err(self.store().failure().map_or_else(|| ServiceError::new(Code::StoreBusy, message), store_error));
             }
         }
         let is_cancelled = |job: &&JobId| self.jobs.index(|index| index.state(**job)) == Some(JobState::Cancelled);

@@ -410,7 +410,7 @@ fn undecided() -> ServiceError {
 impl JobService for MasterService {
     fn ready(&self) -> Result<(), ServiceError> {
         self.opener.ledger.disk().check()?;
-        if let Some(trouble) = self.store().trouble() {
+        if let Some(trouble) = self.store().failure() {
             return Err(store_error(trouble));
         }
         if !self.nodes.rivals().is_empty() && !self.nodes.has_worker() {

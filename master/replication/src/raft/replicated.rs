@@ -156,7 +156,7 @@ impl Sequencer for Replicated {
     }
 
     /// A master whose log has failed ends, and the others go on: its clients are to ask again, and not to give up.
-    fn trouble(&self) -> Option<StoreError> {
+    fn failure(&self) -> Option<StoreError> {
         None
     }
 }

@@ -54,10 +54,10 @@ pub fn worker_that_keeps_failing_is_in_quarantine(ledger: &Ledger, core: &Schedu
 
 /// No node is in quarantine with fewer failures than the limit.
 pub fn quarantine_has_a_reason(ledger: &Ledger, core: &Scheduler) -> bool {
-    let troubles = |node| ledger.nodes.get(node).map_or(0, |seen| seen.troubles);
+    let incidents = |node| ledger.nodes.get(node).map_or(0, |seen| seen.incidents);
     newest(ledger)
         .iter()
-        .all(|(node, id)| is_closed(core, *id) || troubles(*node) >= u64::from(ledger.breaker_failures_min))
+        .all(|(node, id)| is_closed(core, *id) || incidents(*node) >= u64::from(ledger.breaker_failures_min))
 }
 
 /// Of the present workers, not all are in quarantine.

@@ -32,7 +32,7 @@ pub struct SeenNode {
     /// Its attempts that failed, of shards that others have done since it last completed anything.
     pub failures: u64,
     /// Everything since then that might count against it.
-    pub troubles: u64,
+    pub incidents: u64,
 }
 
 /// The leases that a group of jobs got.
@@ -236,8 +236,8 @@ impl Ledger {
         }
     }
 
-    fn trouble(&mut self, node: &NodeId) {
-        self.nodes.entry(node.clone()).or_default().troubles += 1;
+    fn count_incident(&mut self, node: &NodeId) {
+        self.nodes.entry(node.clone()).or_default().incidents += 1;
     }
 
     fn node_of(&self, worker: WorkerId) -> Option<NodeId> {
@@ -257,7 +257,7 @@ impl Ledger {
 
     fn lose(&mut self, worker: WorkerId) {
         let Some(SeenWorker { held, facts, .. }) = self.workers.remove(&worker) else { return };
-        self.trouble(&facts.node);
+        self.count_incident(&facts.node);
         for lease in held {
             if self.live.remove(&lease) {
                 self.die(lease);
@@ -387,7 +387,7 @@ impl Ledger {
         let failures = self.jobs.get_mut(&lease.job).and_then(|job| job.failures.remove(&lease.shard));
         for node in failures.into_iter().flatten().filter(|node| Some(node) != done_on.as_ref()) {
             let seen = self.nodes.entry(node).or_default();
-            seen.troubles += 1;
+            seen.incidents += 1;
             seen.failures += 1;
         }
     }
@@ -475,7 +475,7 @@ impl Ledger {
                     self.cancelled.push(*lease);
                     let (node, accepted) = (seen.node.clone(), seen.accepted);
                     if wanted {
-                        self.trouble(&node);
+                        self.count_incident(&node);
                     }
                     if wanted && accepted {
                         self.die(*lease);

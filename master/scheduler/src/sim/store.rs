@@ -55,7 +55,7 @@ pub struct Store {
     jobs: BTreeMap<JobId, DurableJob>,
     pending: VecDeque<Record>,
     committed: u64,
-    law: Law,
+    machine: StateMachine,
 }
 
 impl Store {
@@ -95,9 +95,9 @@ impl Store {
         let lost = self.pending.len();
         self.pending.clear();
         for (job, durable) in self.jobs.iter().filter(|(_, durable)| durable.outcome.is_none()) {
-            self.law.check(*job, durable);
+            self.machine.check(*job, durable);
         }
-        self.law.lead();
+        self.machine.lead();
         lost
     }
 
@@ -106,7 +106,7 @@ impl Store {
     }
 
     fn apply(&mut self, record: &Record) {
-        self.law.follow(record);
+        self.machine.follow(record);
         match record {
             Record::Submitted { job, plan } => {
                 let new = DurableJob { plan: plan.clone(), ranges: BTreeMap::new(), failed_row: None, outcome: None };
@@ -134,16 +134,16 @@ impl Store {
     }
 }
 
-/// The law of the real store, over tables in memory.
+/// The real store's state machine, over in-memory tables.
 #[derive(Default)]
-struct Law {
+struct StateMachine {
     tables: MemoryKv,
     meta: Meta,
     /// The store numbers jobs itself, and submits that were lost come again in another order.
     ids: BTreeMap<JobId, JobId>,
 }
 
-impl Law {
+impl StateMachine {
     fn decide(&mut self, command: Command) -> CommandOutcome {
         let entry = LogEntry { now_ms: 0, commands: vec![command] };
         let applied = apply(entry, &self.tables, self.meta).expect("tables in memory can be read");

@@ -10,17 +10,19 @@ use crate::shard_key::ShardKey;
 use quipu_calc::reduce::JobReducers;
 use quipu_spec::ids::{JobId, ShardId};
 
-/// Ignores a piece that is out of its turn, or of a checkpoint that is behind the present one.
+/// Records the next piece of a checkpoint. Ignores a piece that is out of order, or that covers no more rows than the
+/// present checkpoint.
 pub(super) fn add_piece(applier: &mut Applier<'_>, piece: CheckpointPiece) -> Result<CommandOutcome, StoreError> {
     let CheckpointPiece { job, epoch, ranges, number, is_last, partial } = piece;
-    if let Err(refused) = applier.of_leader(job, epoch)? {
+    if let Err(refused) = applier.open_job(job, epoch)? {
         return Ok(refused);
     }
     let mut progress: Progress = applier.read(Table::Progress, &job_key(job))?.unwrap_or_default();
     let covered = Progress { ranges, ..Progress::default() };
-    let (rows, is_of_pass) = (covered.rows(), JobReducers::pass_of(&partial) == progress.pass());
+    let rows = covered.rows();
+    let is_current_pass = JobReducers::pass_of(&partial) == progress.pass();
     let Some(StoredRuns { present, coming }) =
-        progress.runs.as_mut().filter(|runs| is_of_pass && rows > runs.present.rows)
+        progress.runs.as_mut().filter(|runs| is_current_pass && rows > runs.present.rows)
     else {
         return Ok(CommandOutcome::Ignored);
     };
@@ -44,7 +46,7 @@ pub(super) fn add_piece(applier: &mut Applier<'_>, piece: CheckpointPiece) -> Re
                 progress.unmerged = progress.unmerged.saturating_sub(1);
             }
         }
-        // What was merged before the first run is in every checkpoint.
+        // Every checkpoint includes the partials that were merged before the first sorted run.
         progress.partial = progress.partial.as_deref().and_then(JobReducers::start_of_pass);
     }
     applier.draft.put(Table::Progress, &job_key(job), encode(&progress));

@@ -8,7 +8,7 @@ use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_spec::ids::JobId;
 use quipu_spec::job::DependencyEnd;
 
-/// Finds the jobs for whose end others still wait: the last leader died before it had settled them.
+/// Finds ended jobs that still have dependents waiting, because the previous leader died before settling them.
 pub(super) fn find_unsettled(applier: &mut Applier<'_>) -> Result<(), StoreError> {
     let mut last = None;
     for key in applier.draft.pairs(Table::Waits, &[], &[0xff; 17])?.keys() {
@@ -20,7 +20,7 @@ pub(super) fn find_unsettled(applier: &mut Applier<'_>) -> Result<(), StoreError
     Ok(())
 }
 
-/// Jobs that waited for the ended one continue, or fail with it.
+/// Queues the dependents of `ended` that wait for nothing else, and fails those that needed a success it did not have.
 pub(super) fn settle(applier: &mut Applier<'_>, ended: JobId, succeeded: bool) -> Result<(), StoreError> {
     let waiting = applier.draft.pairs(Table::Waits, &pair_key(ended, 0), &job_key(JobId(ended.0 + 1)))?;
     for key in waiting.keys() {
@@ -34,7 +34,7 @@ pub(super) fn settle(applier: &mut Applier<'_>, ended: JobId, succeeded: bool) -
             record.error = Some(dependency_failed(ended));
             record.ended_at_ms = Some(applier.now_ms());
             applier.to_settle.push(waiter);
-        } else if record.state == JobState::Waiting && !waits(applier, &record)? {
+        } else if record.state == JobState::Waiting && !is_waiting(applier, &record)? {
             record.state = JobState::Queued;
         } else {
             continue;
@@ -44,7 +44,8 @@ pub(super) fn settle(applier: &mut Applier<'_>, ended: JobId, succeeded: bool) -
     Ok(())
 }
 
-pub(super) fn waits(applier: &Applier<'_>, record: &JobRecord) -> Result<bool, StoreError> {
+/// Returns true while one of the dependencies of this job has not ended.
+pub(super) fn is_waiting(applier: &Applier<'_>, record: &JobRecord) -> Result<bool, StoreError> {
     for dependency in &record.fixed.after {
         // A dependency without a record was removed after its end, so it counts as ended.
         if applier.job(dependency.job)?.is_some_and(|other| !other.state.is_final()) {

@@ -13,7 +13,8 @@ pub(super) fn add_function(
 ) -> Result<CommandOutcome, StoreError> {
     let key = FunctionRecord::key(&record.namespace, &record.name);
     let before: Option<FunctionRecord> = applier.read(Table::Functions, &key)?;
-    (record.version, record.added_at_ms) = (before.map_or(0, |before| before.version) + 1, applier.now_ms());
+    record.version = before.map_or(0, |before| before.version) + 1;
+    record.added_at_ms = applier.now_ms();
     applier.draft.put(Table::Functions, &key, encode(&record));
     applier.changes.functions.push((record.namespace.clone(), record.name.clone(), Some(record)));
     Ok(CommandOutcome::Done)

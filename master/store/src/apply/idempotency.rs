@@ -8,11 +8,15 @@ use crate::record::{KeyRecord, Table};
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::ScheduleSpec;
 
-/// The outcome for a key that was used before.
-pub(super) fn known(applier: &Applier<'_>, key: &str, digest: [u8; 32]) -> Result<Option<CommandOutcome>, StoreError> {
+/// Returns the outcome to repeat if `key` was used before. `digest` tells whether that was for the same spec.
+pub(super) fn earlier_outcome(
+    applier: &Applier<'_>,
+    key: &str,
+    digest: [u8; 32],
+) -> Result<Option<CommandOutcome>, StoreError> {
     let known: Option<KeyRecord> = match applier.read(Table::Keys, key.as_bytes())? {
         Some(known) => Some(known),
-        None => known_from_earlier(applier, key)?,
+        None => find_legacy_key(applier, key)?,
     };
     Ok(known.map(|known| match known.digest == digest {
         true => CommandOutcome::Known(known.id),
@@ -20,12 +24,12 @@ pub(super) fn known(applier: &Applier<'_>, key: &str, digest: [u8; 32]) -> Resul
     }))
 }
 
-/// The same for a key of an earlier version, whose text did not say to whom it belongs: the owner's record does.
-fn known_from_earlier(applier: &Applier<'_>, key: &str) -> Result<Option<KeyRecord>, StoreError> {
+/// Looks `key` up in its legacy format. That format does not identify the namespace, so the owner's record is checked.
+fn find_legacy_key(applier: &Applier<'_>, key: &str) -> Result<Option<KeyRecord>, StoreError> {
     let Some(scoped) = ScopedKey::parse(key) else { return Ok(None) };
     let earlier = scoped.earlier_text();
     let Some(known) = applier.read::<KeyRecord>(Table::Keys, earlier.as_bytes())? else { return Ok(None) };
-    let is_its_own = match scoped.owner {
+    let is_same_owner = match scoped.owner {
         KeyOwner::Job => applier.job(JobId(known.id))?.is_some_and(|job| {
             job.fixed.idempotency_key.as_ref() == Some(&earlier) && job.fixed.namespace.as_str() == scoped.namespace
         }),
@@ -35,5 +39,5 @@ fn known_from_earlier(applier: &Applier<'_>, key: &str) -> Result<Option<KeyReco
                     .is_ok_and(|spec| spec.job.queue.namespace.as_str() == scoped.namespace)
         }),
     };
-    Ok(Some(known).filter(|_| is_its_own))
+    Ok(is_same_owner.then_some(known))
 }

@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 
 pub(super) fn submit(applier: &mut Applier<'_>, new: NewJob) -> Result<CommandOutcome, StoreError> {
     if let Some(key) = &new.facts.idempotency_key
-        && let Some(outcome) = idempotency::known(applier, key, new.digest)?
+        && let Some(outcome) = idempotency::earlier_outcome(applier, key, new.digest)?
     {
         return Ok(outcome);
     }
@@ -52,7 +52,9 @@ pub(super) fn submit(applier: &mut Applier<'_>, new: NewJob) -> Result<CommandOu
             broken = Some(dependency.job);
         }
     }
-    if let Some(failed) = broken.filter(|_| new.facts.retry_of.is_some()) {
+    if let Some(failed) = broken
+        && new.facts.retry_of.is_some()
+    {
         return Ok(CommandOutcome::Hopeless(failed));
     }
     applier.meta.last_job = job.0;
@@ -98,7 +100,7 @@ pub(super) fn submit(applier: &mut Applier<'_>, new: NewJob) -> Result<CommandOu
 }
 
 pub(super) fn conclude(applier: &mut Applier<'_>, end: Conclusion) -> Result<CommandOutcome, StoreError> {
-    let mut record = match applier.of_leader(end.job, end.epoch)? {
+    let mut record = match applier.open_job(end.job, end.epoch)? {
         Ok(record) => record,
         Err(refused) => return Ok(refused),
     };
@@ -134,7 +136,7 @@ pub(super) fn conclude(applier: &mut Applier<'_>, end: Conclusion) -> Result<Com
     if let Some(verified) = end.verified {
         let count = |record: &mut JobRecord| {
             let counts = record.verified.get_or_insert_default();
-            // The same shards may have been verified before, so that the sum of both would be too high.
+            // The same shards may have been verified before, so keep the larger count and do not add.
             if (counts.shards, Reverse(counts.alone)) < (verified.shards, Reverse(verified.alone)) {
                 (counts.shards, counts.alone) = (verified.shards, verified.alone);
             }
@@ -164,7 +166,7 @@ pub(super) fn postpone(
     not_before_ms: u64,
     error: ErrorRecord,
 ) -> Result<CommandOutcome, StoreError> {
-    let mut record = match applier.of_leader(job, epoch)? {
+    let mut record = match applier.open_job(job, epoch)? {
         Ok(record) => record,
         Err(refused) => return Ok(refused),
     };
@@ -181,7 +183,7 @@ pub(super) fn release(applier: &mut Applier<'_>, job: JobId) -> Result<CommandOu
     if record.state != JobState::Scheduled || record.not_before_ms.is_some_and(|at_ms| at_ms > applier.now_ms()) {
         return Ok(CommandOutcome::Ignored);
     }
-    record.state = if dependencies::waits(applier, &record)? { JobState::Waiting } else { JobState::Queued };
+    record.state = if dependencies::is_waiting(applier, &record)? { JobState::Waiting } else { JobState::Queued };
     applier.put_job(job, record);
     Ok(CommandOutcome::Done)
 }
@@ -233,9 +235,10 @@ pub(super) fn pause_queue(
     paused: bool,
 ) -> Result<CommandOutcome, StoreError> {
     let key = namespace.as_ref().map_or(PAUSED_QUEUE_KEY, |namespace| namespace.as_str().as_bytes());
-    match paused {
-        true => applier.draft.put(Table::Pauses, key, Bytes::new()),
-        false => applier.draft.remove(Table::Pauses, key),
+    if paused {
+        applier.draft.put(Table::Pauses, key, Bytes::new());
+    } else {
+        applier.draft.remove(Table::Pauses, key);
     }
     Ok(CommandOutcome::Done)
 }

@@ -1,5 +1,7 @@
-//! The effects of entries on the store. State and entry alone decide, so that every replay of the same entries gives the
+//! Applies log entries to the store. The result depends only on the state and the entry, so every replay reaches the
 //! same state: no clock, no randomness, no unordered maps.
+//!
+//! One match here routes each command to the module of its family. The commands move a job through these states:
 //!
 //! ```text
 //!   Submit ----> scheduled --Release--> waiting --Conclude of others--> queued --Conclude--> succeeded, failed, cancelled
@@ -29,8 +31,8 @@ use quipu_spec::access::Namespace;
 use quipu_spec::ids::{Epoch, JobId, NodeId, ScheduleId, TokenId};
 use serde::de::DeserializeOwned;
 
-/// A clock that is further behind the log is believed: the one before it was wrong, and what has ended in a far future would
-/// never be forgotten.
+/// A clock that is further behind the log than this is trusted, and the earlier one taken to be wrong. Otherwise jobs
+/// that ended far in the future would never expire.
 const BEHIND_MAX_MS: u64 = 3_600_000;
 
 /// The effects of an entry.
@@ -38,13 +40,12 @@ const BEHIND_MAX_MS: u64 = 3_600_000;
 pub struct Applied {
     /// In the order of its commands.
     pub outcomes: Vec<CommandOutcome>,
-    /// To be committed at once.
+    /// Must be committed atomically.
     pub writes: Writes,
-    /// The new head, which is among them.
+    /// The new head of the store, which `writes` includes.
     pub meta: Meta,
     pub changes: Changes,
-    /// Jobs that have ended, while others still wait for them. These are settled by an entry of its own, because a chain of
-    /// jobs may be long.
+    /// Ended jobs whose dependents still wait. A separate entry settles them, because a chain of jobs may be long.
     pub to_settle: Vec<JobId>,
 }
 
@@ -54,19 +55,19 @@ pub struct Changes {
     /// Jobs with their new records; `None` for removed ones.
     pub jobs: Vec<(JobId, Option<JobRecord>)>,
     pub schedules: bool,
-    /// Tokens of clients, like the jobs.
+    /// Client tokens with their new records; `None` for revoked ones.
     pub tokens: Vec<(TokenId, Option<TokenRecord>)>,
-    /// Functions of namespaces, like the jobs.
+    /// Functions with their new records; `None` for removed ones.
     pub functions: Vec<(Namespace, String, Option<FunctionRecord>)>,
-    /// Workers that belong to the cluster no more.
+    /// Workers whose membership was revoked.
     pub expelled: Vec<NodeId>,
-    /// Outputs in files that were recorded.
+    /// Newly recorded outputs that are stored in files.
     pub outputs: Vec<OutputBlob>,
-    /// Whether another master's state has taken the place of this one.
+    /// Whether a snapshot from another master replaced the whole state.
     pub is_whole_state: bool,
 }
 
-/// Applies the next entry to the state in `kv`, whose head is `meta`. Fails where the state can't be read, or breaks an
+/// Applies the next entry to the state in `kv`, whose head is `meta`. Fails if the state cannot be read, or breaks an
 /// invariant of the store.
 pub fn apply(entry: LogEntry, kv: &dyn Kv, meta: Meta) -> Result<Applied, StoreError> {
     let mut applier = Applier {
@@ -81,11 +82,13 @@ pub fn apply(entry: LogEntry, kv: &dyn Kv, meta: Meta) -> Result<Applied, StoreE
     Ok(Applied { outcomes, writes: draft.into_writes(), meta, changes, to_settle })
 }
 
-/// The time of the next entry. The clocks of masters differ, and people set them; the log's time waits for one that is behind.
+/// Returns the time of the next entry. Clocks differ between masters and can be set back; the log's time then stands
+/// still until the clock catches up.
 fn next_ms(last_ms: u64, now_ms: u64) -> u64 {
     if last_ms.saturating_sub(now_ms) > BEHIND_MAX_MS { now_ms } else { now_ms.max(last_ms) }
 }
 
+/// The uncommitted state while one entry is applied.
 struct Applier<'a> {
     draft: Draft<'a>,
     meta: Meta,
@@ -138,12 +141,12 @@ impl Applier<'_> {
         }
     }
 
-    /// Unix time of all that the entry does.
+    /// Returns the Unix time of the entry.
     fn now_ms(&self) -> u64 {
         self.meta.last_ms
     }
 
-    /// Removes the records of a table whose time is over.
+    /// Removes the expired records of a table.
     fn drop_expired<T: DeserializeOwned>(
         &mut self,
         table: Table,
@@ -170,8 +173,9 @@ impl Applier<'_> {
         self.changes.jobs.push((job, Some(record)));
     }
 
-    /// The record of a job that has not ended, if `epoch` leads.
-    fn of_leader(&self, job: JobId, epoch: Epoch) -> Result<Result<JobRecord, CommandOutcome>, StoreError> {
+    /// Returns the record of an unfinished job. The inner error is the outcome to report if `epoch` is stale, or the
+    /// job is unknown or has ended.
+    fn open_job(&self, job: JobId, epoch: Epoch) -> Result<Result<JobRecord, CommandOutcome>, StoreError> {
         Ok(match self.job(job)? {
             _ if epoch.0 != self.meta.epoch => Err(CommandOutcome::Stale),
             None => Err(CommandOutcome::Unknown),

@@ -14,7 +14,7 @@ pub(super) fn add_schedule(
     key: Option<(String, [u8; 32])>,
 ) -> Result<CommandOutcome, StoreError> {
     if let Some((key, digest)) = &key
-        && let Some(outcome) = idempotency::known(applier, key, *digest)?
+        && let Some(outcome) = idempotency::earlier_outcome(applier, key, *digest)?
     {
         return Ok(outcome);
     }

@@ -9,17 +9,16 @@ use crate::shard_key::ShardKey;
 use quipu_calc::reduce::JobReducers;
 use quipu_spec::ids::{Epoch, JobId};
 
-/// Shards of a job with reductions whose partials are kept unmerged: merging each at once would rewrite the whole set
-/// each time.
+/// Partials of one job that may wait unmerged. Merging each on arrival would rewrite the merged state every time.
 const UNMERGED_MAX: u32 = 64;
-/// Larger ones are merged at once: all that are unmerged are in memory when they are merged.
+/// A larger partial is merged immediately, because a merge holds all unmerged partials in memory.
 pub const UNMERGED_BYTES_MAX: usize = 256 << 10;
-/// Partials of groups grow as they are merged, so that large ones wait until they take about so many bytes together. There
-/// are such only in a store in memory, and while a master does not know [`StoredRuns`].
+/// Grouped partials grow when merged, so large ones wait until they total about this many bytes. They occur only in an
+/// in-memory store, or while a master does not support [`StoredRuns`](crate::progress::StoredRuns).
 const UNMERGED_GROUP_BYTES_MAX: usize = 64 << 20;
 
 pub(super) fn complete(applier: &mut Applier<'_>, done: Completion) -> Result<CommandOutcome, StoreError> {
-    if let Err(refused) = applier.of_leader(done.job, done.epoch)? {
+    if let Err(refused) = applier.open_job(done.job, done.epoch)? {
         return Ok(refused);
     }
     let key = job_key(done.job);
@@ -76,13 +75,13 @@ pub(super) fn run_again(
     epoch: Epoch,
     shards: &[u64],
 ) -> Result<CommandOutcome, StoreError> {
-    if let Err(refused) = applier.of_leader(job, epoch)? {
+    if let Err(refused) = applier.open_job(job, epoch)? {
         return Ok(refused);
     }
     let key = job_key(job);
     let mut progress: Progress = applier.read(Table::Progress, &key)?.unwrap_or_default();
     if progress.failed > 0 {
-        // Nobody has recorded which shards the failed rows were in.
+        // Failed rows are not recorded per shard, so every shard runs again.
         remove_shards(applier, job)?;
         progress = Progress { next_shard: progress.next_shard, ..Progress::default() };
     }
@@ -105,14 +104,16 @@ fn merge_partials(applier: &mut Applier<'_>, job: JobId, progress: &mut Progress
         _ => None,
     });
     let mut merged = None;
-    // What a worker has sent must not stop the store. The dispatcher meets the same error, and fails the job.
+    // A bad partial from a worker must not stop the store. The dispatcher gets the same error, and fails the job.
     if progress.partial.iter().chain(unmerged).try_for_each(|bytes| merge_partial(&mut merged, bytes)).is_err() {
         return Ok(());
     }
-    shards.iter().for_each(|(key, _)| applier.draft.remove(Table::Shards, key));
+    for (key, _) in &shards {
+        applier.draft.remove(Table::Shards, key);
+    }
     progress.partial = merged.map(|merged| merged.to_bytes().into());
     progress.unmerged = 0;
-    // The progress is written anew with each shard, so many groups stay in the record of a shard.
+    // The progress record is rewritten for every shard, so a large grouped partial stays in a shard's record.
     if let Some((key, record)) = shards.pop()
         && let Some(bytes) =
             progress.partial.take_if(|bytes| JobReducers::has_groups(bytes) && bytes.len() > UNMERGED_BYTES_MAX)

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quipu_spec::ids::TokenId;
 use std::collections::BTreeMap;
 
-/// The sessions of a token that have ended; of the cluster's own for 0.
+/// Returns the logged-out sessions of a token. Token 0 is the cluster token.
 fn logouts(applier: &Applier<'_>, token: u64) -> Result<BTreeMap<Vec<u8>, Bytes>, StoreError> {
     let from = token.to_be_bytes();
     applier.draft.pairs(Table::Logouts, &from, &[&from[..], &[0xff; 17]].concat())

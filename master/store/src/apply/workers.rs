@@ -6,7 +6,7 @@ use crate::command::{CommandOutcome, JoinCommand};
 use crate::record::{JoinTokenRecord, JoinedRecord, Table, encode};
 use quipu_spec::ids::{NodeId, TokenId};
 
-/// Adds a join token, and drops those that are worth nothing any more.
+/// Adds a join token, and drops the expired ones.
 pub(super) fn add_join_token(
     applier: &mut Applier<'_>,
     record: &JoinTokenRecord,
@@ -29,17 +29,17 @@ pub(super) fn join(applier: &mut Applier<'_>, join: JoinCommand) -> Result<Comma
     let token_key = token.0.to_be_bytes();
     let known = applier.read::<JoinTokenRecord>(Table::JoinTokens, &token_key)?;
     let now_ms = applier.now_ms();
-    let is_good = |token: &JoinTokenRecord| token.uses_left > 0 && token.expires_at_ms > now_ms;
-    let Some(mut right) = known.filter(is_good) else { return Ok(CommandOutcome::Unknown) };
+    let is_valid = |token: &JoinTokenRecord| token.uses_left > 0 && token.expires_at_ms > now_ms;
+    let Some(mut join_token) = known.filter(is_valid) else { return Ok(CommandOutcome::Unknown) };
     if joined(applier, &node_id)?.is_some() {
         return Ok(CommandOutcome::NodeTaken);
     }
     if applier.draft.pairs(Table::JoinedWorkers, &[], &[0xff])?.len() >= workers_max as usize {
         return Ok(CommandOutcome::TooManyWorkers);
     }
-    right.uses_left -= 1;
-    applier.draft.put(Table::JoinTokens, &token_key, encode(&right));
-    let (number, zone) = (applier.meta.last_applied, right.zone);
+    join_token.uses_left -= 1;
+    applier.draft.put(Table::JoinTokens, &token_key, encode(&join_token));
+    let (number, zone) = (applier.meta.last_applied, join_token.zone);
     let record = JoinedRecord { number, token, zone: zone.clone(), request, expires_at_ms };
     applier.draft.put(Table::JoinedWorkers, node_id.as_str().as_bytes(), encode(&record));
     Ok(CommandOutcome::Joined { number, zone })

@@ -70,7 +70,7 @@ fn a_cut_journal_is_noticed() {
 }
 
 #[test]
-fn a_torn_tail_that_was_never_acknowledged_is_no_trouble() {
+fn unacknowledged_torn_tail_is_tolerated() {
     let folder = filled(5);
     let path = journal(folder.path());
     let mut bytes = fs::read(&path).expect("read");
