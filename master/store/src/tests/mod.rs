@@ -1,10 +1,10 @@
 //! Tests of the store: its law, its files, its crashes.
 
 mod backup;
+mod commands;
 pub mod crash;
 mod golden;
-mod law;
-mod trouble;
+mod recovery;
 
 use super::testing::{
     complete, conclude, cut_journal, decide, job_facts, job_record, journal, lead, new_job, open, start, submit,
