@@ -7,7 +7,6 @@
 use super::attempts::Attempt;
 use super::breaker::{Breaker, Circuit};
 use super::context::{SchedulerContext, TimerKey};
-use super::placement::stride;
 use super::rate::Rate;
 use super::table::{CountedTable, visit};
 use super::types::{Effect, Millis, SchedulerConfig, WorkerFacts};
@@ -19,6 +18,13 @@ use std::collections::{BTreeMap, BTreeSet};
 const NODES_GONE_MAX: usize = 4_096;
 /// Load at which every slot has something to do.
 const LOAD_FULL_PERMILLE: u64 = 1_000;
+/// Virtual time of one lease at weight 1; the largest weight still moves it by many steps.
+const STRIDE: u64 = 1 << 20;
+
+/// How far a lease moves the virtual time of a worker of this weight.
+pub(super) fn stride(weight: u32) -> u64 {
+    STRIDE / u64::from(weight.max(1))
+}
 
 /// A node's name as a number: equal for equal names, on every master. Workers may choose their names, and none must find
 /// one with the number of another: hence the first half of a BLAKE3 digest.

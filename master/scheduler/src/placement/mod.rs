@@ -18,8 +18,6 @@ use quipu_spec::ids::{AttemptId, WorkerId};
 use quipu_spec::scheduling::PlacementPolicy;
 use std::collections::BTreeMap;
 
-pub(super) use weighted::stride;
-
 /// A worker with room, with the facts that the policies use.
 #[derive(Clone, Copy, Debug)]
 struct Candidate<'a> {

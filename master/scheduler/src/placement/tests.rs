@@ -1,6 +1,7 @@
 //! Each policy as a function of its candidates.
 
-use super::{Candidate, consistent_hash, least_loaded, round_robin, stride, weighted, zone_spread};
+use super::{Candidate, consistent_hash, least_loaded, round_robin, weighted, zone_spread};
+use crate::workers::stride;
 use quipu_spec::ids::{AttemptId, WorkerId};
 use std::collections::{BTreeMap, BTreeSet};
 
