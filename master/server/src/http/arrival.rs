@@ -1,8 +1,7 @@
 //! How fast a body comes. A client that sends a little now and then could else hold what it has sent for as long as it
 //! likes.
 
-use super::body::body_broken;
-use crate::web::refusal::Refusal;
+use crate::web::refusal::{Refusal, body_broken};
 use axum::body::BodyDataStream;
 use bytes::Bytes;
 use futures_util::StreamExt;

@@ -3,8 +3,8 @@
 //! Everything inside knows only paths from the root. Here the path is taken off requests, and put before what leads back:
 //! links, redirects, cookies. So it does not matter whether a proxy strips it, and requests without it are served too.
 
-use super::endpoints::Endpoints;
 use super::relay::PassedOn;
+use super::routing::Endpoints;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::uri::PathAndQuery;
@@ -147,7 +147,8 @@ pub(super) async fn serve_under(State(base): State<Arc<BasePath>>, mut request: 
 
 #[cfg(test)]
 mod tests {
-    use super::super::endpoints::{Endpoints, all};
+    use super::super::endpoints::all;
+    use super::super::routing::Endpoints;
     use super::{BasePath, Text};
 
     fn base() -> BasePath {

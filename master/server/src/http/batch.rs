@@ -1,7 +1,7 @@
 //! Submits many jobs in one request: one on each line, and one commit for all of them.
 
 use super::body::{LinesBody, parse_apart, parse_json_line};
-use super::{ApiState, HttpState, callers, jobs};
+use super::{ApiState, HttpState, callers, tags};
 use crate::web::endpoint::{Access, Endpoint, string, text};
 use crate::web::headers::single;
 use crate::web::refusal::Refusal;
@@ -32,7 +32,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     let gives = "A line each, in their order: `{\"job\": 17}` or `{\"error\": ..}`.";
     vec![
         Endpoint::post(BATCH_PATH, Access::SUBMIT, submit)
-            .entry("submit_jobs", jobs::TAG, "Submit many jobs")
+            .entry("submit_jobs", tags::JOBS, "Submit many jobs")
             .text(takes)
             .takes_content(NDJSON_MEDIA_TYPE, batch, "One `{\"spec\": ..}` a line.", Required::True)
             .gives_content(202, gives, [(NDJSON_MEDIA_TYPE, text())]),

@@ -1,9 +1,8 @@
 //! Reads bodies within their limits, and parses JSON in them.
 
 use super::arrival::Arrival;
-use super::endpoints::Declared;
 use super::memory::{budget, grow, no_memory, parsed_bytes};
-use super::{Api, HttpState};
+use super::{Api, Declared, HttpState};
 use crate::web::endpoint::{BodyLimit, JSON};
 use crate::web::headers::single;
 use crate::web::refusal::Refusal;
@@ -103,10 +102,6 @@ pub(super) async fn read_within(
         whole.extend_from_slice(&piece);
     }
     Ok((whole.freeze(), memory))
-}
-
-pub(super) fn body_broken(error: &axum::Error) -> Refusal {
-    Refusal::new(Code::BodyBroken, format!("the body broke off: {error}"))
 }
 
 /// Parses a text of this length where others do not wait for it.

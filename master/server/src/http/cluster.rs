@@ -1,13 +1,12 @@
 //! Endpoints for the cluster and the master itself: nodes, drain, version, probes.
 
 use super::detail::parse_node;
-use super::extract::PathId;
-use super::jobs::{ListQuery, bad_query};
+use super::extract::{ListQuery, PathId};
 use super::relay::{NO_LEADER, Relay};
-use super::{Api, ApiState, HttpState};
+use super::{Api, ApiState, HttpState, tags};
 use crate::web::endpoint::{Access, Endpoint, binary, text};
 use crate::web::headers::BUSY_RETRY_AFTER_S;
-use crate::web::refusal::Refusal;
+use crate::web::refusal::{Refusal, bad_query};
 use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
@@ -27,79 +26,77 @@ use utoipa::PartialSchema as _;
 use utoipa::openapi::schema::Type;
 use utoipa::openapi::{ArrayBuilder, ObjectBuilder};
 
-pub(super) const TAG: &str = "Cluster";
 /// Generators of clients know no `application/x-tar`.
 const TAR: &str = "application/octet-stream";
-const QUEUE_TAG: &str = super::jobs::TAG;
 const PAUSED: &str = "The namespace; without one it is all of them.";
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
-    let probes = "Probes";
+    let probes = tags::PROBES;
     let states = NodeState::ALL.map(NodeState::name).to_vec();
     let states = ObjectBuilder::new().schema_type(Type::String).enum_values(Some(states));
     vec![
         Endpoint::get(NODES_PATH, Access::READ, nodes)
-            .entry("list_nodes", TAG, "List nodes")
+            .entry("list_nodes", tags::CLUSTER, "List nodes")
             .text("Those that have left or were lost are listed for a while, too (`limits.nodes_gone_ms`).")
             .query("state", "Only nodes in one of these states.", ArrayBuilder::new().items(states.build()).build())
             .stale()
             .gives::<NodeList>(200, "The nodes, by id."),
         // Draining a node affects all namespaces, so a caller that is limited to one namespace may not do it.
         Endpoint::post("/v1/nodes/{node}:drain", Access::OPERATE, drain)
-            .entry("drain_node", TAG, "Drain a worker")
+            .entry("drain_node", tags::CLUSTER, "Drain a worker")
             .text("It finishes what it has, and leaves.")
             .id("node", "The worker's id.", NodeId::schema())
             .gives_content(204, "It drains.", [])
             .refuses(&[404]),
         Endpoint::post("/v1/nodes/{node}:forget", Access::OPERATE, forget)
-            .entry("forget_node", TAG, "Forget a node that has left or was lost")
+            .entry("forget_node", tags::CLUSTER, "Forget a node that has left or was lost")
             .id("node", "The node's id.", NodeId::schema())
             .gives_content(204, "It is not listed any more.", [])
             .refuses(&[404, 409]),
         Endpoint::post("/v1/nodes/{node}:revoke", Access::OPERATE, revoke)
-            .entry("revoke_node", TAG, "Expel a worker")
+            .entry("revoke_node", tags::CLUSTER, "Expel a worker")
             .text("One that has joined with a token: its certificate is worth nothing from now on, and its shards run elsewhere.")
             .id("node", "The worker's id.", NodeId::schema())
             .gives_content(204, "It is out.", [])
             .refuses(&[404]),
         Endpoint::post("/v1/nodes/{node}", Access::OPERATE, no_action).refusal(),
         Endpoint::get(MASTERS_PATH, Access::READ, masters)
-            .entry("list_masters", TAG, "List the masters that share the job log")
+            .entry("list_masters", tags::CLUSTER, "List the masters that share the job log")
             .stale()
             .gives::<MasterList>(200, "The masters; none where one has the log for itself."),
         Endpoint::post(BACKUP_PATH, Access::OPERATE, backup)
-            .entry("backup", TAG, "Make a backup")
+            .entry("backup", tags::CLUSTER, "Make a backup")
             .text("Jobs, results, uploads, schedules, functions and tokens as of one moment, while the cluster goes on.")
             .gives_content(200, "What `quipu store import` takes.", [(TAR, binary())])
             .refuses(&[409]),
         Endpoint::post("/v1/masters/{master}:add", Access::OPERATE, add_master)
-            .entry("add_master", TAG, "Give a vote to a master that stands by")
+            .entry("add_master", tags::CLUSTER, "Give a vote to a master that stands by")
             .id("master", "The master's node.", NodeId::schema())
             .gives_content(204, "It has caught up, and votes.", [])
             .refuses(&[404, 409]),
         Endpoint::post("/v1/masters/{master}:remove", Access::OPERATE, remove_master)
-            .entry("remove_master", TAG, "Take a master out of those that share the job log")
+            .entry("remove_master", tags::CLUSTER, "Take a master out of those that share the job log")
             .text("Dead or alive; its data folder is of no more use to the others.")
             .id("master", "The master's node.", NodeId::schema())
             .gives_content(204, "It is out.", [])
             .refuses(&[404, 409]),
         Endpoint::post("/v1/masters/{master}:lead", Access::OPERATE, let_lead)
-            .entry("let_master_lead", TAG, "Let another master lead")
+            .entry("let_master_lead", tags::CLUSTER, "Let another master lead")
             .id("master", "The master's node.", NodeId::schema())
             .gives_content(204, "It was asked to.", [])
             .refuses(&[404, 409]),
         Endpoint::post(&format!("{QUEUE_PATH}:pause"), Access::OPERATE, pause)
-            .entry("pause_queue", QUEUE_TAG, "Pause the queue, or a namespace")
+            .entry("pause_queue", tags::JOBS, "Pause the queue, or a namespace")
             .text("What runs finishes its shards; nothing more is leased. Jobs can be submitted meanwhile.")
             .query("namespace", PAUSED, Namespace::schema())
             .gives_content(204, "It is paused.", []),
         Endpoint::post(&format!("{QUEUE_PATH}:resume"), Access::OPERATE, resume)
-            .entry("resume_queue", QUEUE_TAG, "Resume the queue, or a namespace")
+            .entry("resume_queue", tags::JOBS, "Resume the queue, or a namespace")
             .query("namespace", PAUSED, Namespace::schema())
             .gives_content(204, "It goes on.", []),
         Endpoint::get(VERSION_PATH, Access::READ, version)
             .anywhere()
-            .entry("version", TAG, "Say what the master runs")
+            .entry("version", tags::CLUSTER, "Say what the master runs")
             .gives::<VersionView>(200, "Versions of the product, its protocol and its numerics."),
         Endpoint::get(HEALTH_PATH, Access::Probe, health)
             .anywhere()

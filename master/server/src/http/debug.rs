@@ -1,13 +1,13 @@
 //! `/debug`: requires the role `operate`, because the answers reveal much about the master and are expensive.
 
-use super::jobs::{ListQuery, bad_query};
-use super::{ApiState, HttpState};
+use super::extract::ListQuery;
+use super::{ApiState, HttpState, tags};
 use crate::profile::{
     FREQUENCY_HZ_DEFAULT, FREQUENCY_HZ_MAX, HeapReport, PROFILE_SECONDS_DEFAULT, PROFILE_SECONDS_MAX, ProfileError,
     ThreadReport,
 };
 use crate::web::endpoint::{Access, Endpoint, binary, integer_to};
-use crate::web::refusal::Refusal;
+use crate::web::refusal::{Refusal, bad_query};
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::header;
@@ -19,24 +19,22 @@ use std::time::Duration;
 /// The name of the file in which a browser saves a CPU profile.
 const DISPOSITION: &str = "attachment; filename=\"quipu-cpu.pb.gz\"";
 
-pub(super) const TAG: &str = "Insight";
-
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     vec![
         Endpoint::get(CPU_PROFILE_PATH, Access::OPERATE, cpu_profile)
             .anywhere()
-            .entry("cpu_profile", TAG, "Take a CPU profile")
+            .entry("cpu_profile", tags::INSIGHT, "Take a CPU profile")
             .text("Takes as long as it is asked to; one at a time.")
             .query("seconds", "How long.", integer_to(PROFILE_SECONDS_MAX))
             .query("frequency", "Samples a second.", integer_to(FREQUENCY_HZ_MAX.into()))
             .gives_content(200, "A profile in the form of pprof.", [("application/octet-stream", binary())]),
         Endpoint::get(HEAP_PATH, Access::OPERATE, heap)
             .anywhere()
-            .entry("heap", TAG, "Say what the memory is taken by")
+            .entry("heap", tags::INSIGHT, "Say what the memory is taken by")
             .gives::<HeapReport>(200, "Memory of the process, in bytes."),
         Endpoint::get(THREADS_PATH, Access::OPERATE, threads)
             .anywhere()
-            .entry("threads", TAG, "List the threads")
+            .entry("threads", tags::INSIGHT, "List the threads")
             .gives::<ThreadReport>(200, "The process's threads."),
     ]
 }

@@ -1,8 +1,7 @@
 //! Endpoints for the details of one job and of one node.
 
 use super::extract::{PathId, VisibleJob};
-use super::jobs::{JOB_ID, TAG};
-use super::{ApiState, HttpState};
+use super::{ApiState, HttpState, tags};
 use crate::web::endpoint::{Access, Endpoint};
 use crate::web::refusal::Refusal;
 use crate::web::visible::visible_attempts;
@@ -17,25 +16,25 @@ use utoipa::PartialSchema as _;
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     vec![
         Endpoint::get("/v1/jobs/{job}/detail", Access::READ, detail)
-            .entry("job_detail", TAG, "Show what a job was asked for")
+            .entry("job_detail", tags::JOBS, "Show what a job was asked for")
             .text("Its spec, but of an `eval` the first hundred formulas, and the typed form of its formula.")
-            .number("job", JOB_ID)
+            .number("job", tags::JOB_ID)
             .gives::<JobDetail>(200, "What was asked for, and how it is evaluated.")
             .refuses(&[404]),
         Endpoint::get("/v1/jobs/{job}/shards", Access::READ, shards)
-            .entry("job_shards", TAG, "Show how far each part of a job is")
+            .entry("job_shards", tags::JOBS, "Show how far each part of a job is")
             .text("The job's rows in at most 320 equal parts, whose rows are counted by the state of their shards.")
-            .number("job", JOB_ID)
+            .number("job", tags::JOB_ID)
             .gives::<ShardMap>(200, "The parts, in row order.")
             .refuses(&[404]),
         Endpoint::get("/v1/jobs/{job}/attempts", Access::READ, attempts)
-            .entry("job_attempts", TAG, "List a job's attempts")
+            .entry("job_attempts", tags::JOBS, "List a job's attempts")
             .text("All that run, and the last that have ended since the master was started: where, when, how.")
-            .number("job", JOB_ID)
+            .number("job", tags::JOB_ID)
             .gives::<AttemptList>(200, "The attempts, by start.")
             .refuses(&[404]),
         Endpoint::get("/v1/nodes/{node}/attempts", Access::READ, node_attempts)
-            .entry("node_attempts", super::cluster::TAG, "List a node's last attempts")
+            .entry("node_attempts", tags::CLUSTER, "List a node's last attempts")
             .id("node", "The node's id.", NodeId::schema())
             .gives::<NodeAttemptList>(200, "The attempts, latest start first."),
     ]

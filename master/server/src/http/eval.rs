@@ -1,7 +1,7 @@
 //! Endpoints that evaluate or check formulas at once.
 
 use super::body::JsonBody;
-use super::{ApiState, HttpState, callers};
+use super::{ApiState, HttpState, callers, tags};
 use crate::web::endpoint::{Access, BodyLimit, Endpoint, JSON};
 use crate::web::refusal::Refusal;
 use axum::extract::State;
@@ -22,7 +22,7 @@ const OUTCOME_BYTES: usize = 48;
 
 /// Neither changes anything, so the audit log leaves them out.
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
-    let tag = "Evaluate at once";
+    let tag = tags::EVALUATE;
     let evaluated = "One formula gives its value, or a problem with its place. Rows of columns and several formulas give a \
                      list, in which they fail one by one. Nothing is stored: the values are those of an `eval` job, bit \
                      for bit.";

@@ -1,7 +1,6 @@
 //! The stream of the cluster's events.
 
-use super::cluster::TAG;
-use super::{ApiState, HttpState};
+use super::{ApiState, HttpState, tags};
 use crate::web::endpoint::{Access, Endpoint, text};
 use crate::web::events::{event_stream, snapshots};
 use crate::web::places::{Connection, StreamKind, stopped};
@@ -19,10 +18,10 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
                    more watch, the rarer they are; of an idle cluster there are comments only.";
     vec![
         Endpoint::get(CLUSTER_PATH, Access::READ, cluster)
-            .entry("show_cluster", TAG, "Show the cluster")
+            .entry("show_cluster", tags::CLUSTER, "Show the cluster")
             .gives::<ClusterView>(200, "Its nodes and the jobs that run, at this moment."),
         Endpoint::get(EVENTS_PATH, Access::READ, events)
-            .entry("watch_cluster", TAG, "Watch the cluster")
+            .entry("watch_cluster", tags::CLUSTER, "Watch the cluster")
             .text(watched)
             .gives_content(200, "The cluster, again and again.", [("text/event-stream", text())]),
     ]

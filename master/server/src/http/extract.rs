@@ -1,17 +1,20 @@
 //! Extractors for paths and headers.
 
-use super::HttpState;
-use super::endpoints::Declared;
+use super::{Declared, HttpState};
 use crate::web::headers::single;
 use crate::web::refusal::Refusal;
 use crate::web::visible::visible_job;
-use axum::extract::{FromRequestParts, Path};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{FromRequestParts, Path, Query};
 use axum::http::HeaderName;
 use axum::http::request::Parts;
 use quipu_api::api::{IDEMPOTENCY_KEY_HEADER, check_idempotency_key};
 use quipu_api::service::{Code, JobView};
 use quipu_spec::access::Caller;
 use quipu_spec::ids::JobId;
+
+/// The members of a query in their order; some may occur more than once.
+pub(super) type ListQuery = Result<Query<Vec<(String, String)>>, QueryRejection>;
 
 /// The path's last id, without the name of an action.
 pub(super) struct PathId(pub(super) String);

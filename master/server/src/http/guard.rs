@@ -1,15 +1,15 @@
 //! Decides which requests are admitted: Host, Origin, token and role, and the number of requests at a time. Changes and
 //! refusals are audited.
 
-use super::endpoints::{Lookup, no_such_route, not_allowed};
 use super::relay::{PassedOn, may_be_newer};
+use super::routing::Lookup;
 use super::{Api, NextStage, callers, sessions};
 use crate::ui::login;
 use crate::web::endpoint::Access;
 use crate::web::forwarded::look_behind;
-use crate::web::headers::{BUSY_RETRY_AFTER_S, IMMUTABLE, STREAMED, single};
+use crate::web::headers::{BUSY_RETRY_AFTER_S, IMMUTABLE, STREAMED, accepts_html, request_host, single};
 use crate::web::places::{Connection, in_use_until_sent};
-use crate::web::refusal::{Refusal, hide_paths};
+use crate::web::refusal::{Refusal, hide_paths, no_such_route, not_allowed};
 use axum::extract::{MatchedPath, Request};
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -145,11 +145,6 @@ fn refuse(refusal: Refusal, wants_page: bool) -> Response {
 /// Whether access was denied.
 fn is_denial(response: &Response) -> bool {
     matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
-}
-
-pub(super) fn accepts_html(headers: &HeaderMap) -> bool {
-    let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    accepted.flat_map(|text| text.split(',')).any(|range| range.trim().starts_with("text/html"))
 }
 
 /// Whether a request goes into the audit log: one that may have changed something, or was denied. Denials are limited
@@ -310,21 +305,6 @@ fn take_shared(api: &Api, peer: Option<IpAddr>) -> Result<RequestPermits<'_>, Re
         )
         .retry_after_s(BUSY_RETRY_AFTER_S)),
     }
-}
-
-/// The host that the client means: that of an absolute request line, else the only `Host` header.
-pub(super) fn request_host(request: &Request) -> Result<Authority, Refusal> {
-    let bad = |message: &str| Refusal::new(Code::BadHost, message);
-    let header = single(request.headers(), &header::HOST)?;
-    let named = match (request.uri().authority(), header) {
-        (Some(authority), _) => authority.clone(),
-        (None, Some(text)) => text.parse::<Authority>().map_err(|_| bad("the Host header is not a host and a port"))?,
-        (None, None) => return Err(bad("there is no Host header")),
-    };
-    if named.as_str().contains('@') {
-        return Err(bad("the host has a user name in it"));
-    }
-    Ok(named)
 }
 
 /// Whether a client may call the master by this host. A page of another site that makes its own name resolve to this

@@ -1,13 +1,12 @@
 //! Endpoints for jobs: submit, list, show, cancel, retry, explain, remove.
 
 use super::body::JsonBody;
-use super::endpoints::not_allowed;
-use super::extract::{IdempotencyKey, PathId, VisibleJob};
+use super::extract::{IdempotencyKey, ListQuery, PathId, VisibleJob};
 use super::memory::{budget, no_memory};
-use super::{ApiState, HttpState, callers};
+use super::{ApiState, HttpState, callers, tags};
 use crate::web::endpoint::{Access, BodyLimit, Endpoint, integer, integer_to, string};
 use crate::web::headers::single;
-use crate::web::refusal::Refusal;
+use crate::web::refusal::{Refusal, bad_query, not_allowed};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
@@ -30,9 +29,7 @@ use utoipa::PartialSchema as _;
 use utoipa::openapi::schema::{Schema, Type};
 use utoipa::openapi::{ArrayBuilder, ObjectBuilder};
 
-pub(super) const TAG: &str = "Jobs";
 pub(super) const JOB_PATH: &str = "/v1/jobs/{job}";
-pub(super) const JOB_ID: &str = "The job's id.";
 /// Memory of a job in a list, with long labels and failed rows.
 const VIEW_BYTES: u64 = 8 << 10;
 /// Methods of a single job or schedule.
@@ -45,7 +42,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     let label = ObjectBuilder::new().schema_type(Type::String).pattern(Some("^[^=]+=.*$"));
     vec![
         Endpoint::post(JOBS_PATH, Access::SUBMIT, submit)
-            .entry("submit_job", TAG, "Submit a job")
+            .entry("submit_job", tags::JOBS, "Submit a job")
             .text("Answers once the job is durable.")
             .idempotent()
             .traced()
@@ -53,7 +50,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .makes::<JobView>(202, "The job, which waits for its turn.")
             .refuses(&[404]),
         Endpoint::get(JOBS_PATH, Access::READ, list)
-            .entry("list_jobs", TAG, "List jobs")
+            .entry("list_jobs", tags::JOBS, "List jobs")
             .text("A page at a time: `next` of one is `after` of the next.")
             .query("after", "Only jobs after this one, in the order of the answer.", integer())
             .query("limit", "Jobs of a page.", integer_to(PAGE_JOBS_MAX as u64))
@@ -76,7 +73,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .gives::<JobPage>(200, "A page of jobs.")
             .refuses(&[404]),
         Endpoint::get(COUNT_PATH, Access::READ, count)
-            .entry("count_jobs", TAG, "Count jobs")
+            .entry("count_jobs", tags::JOBS, "Count jobs")
             .text("By state and namespace.")
             .query("namespace", "Only jobs of this namespace.", Namespace::schema())
             .stale()
@@ -87,43 +84,43 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
         of_selected(JobChange::Pause, "Pause many jobs").text("What runs finishes its shards; nothing more is leased."),
         of_selected(JobChange::Resume, "Resume many jobs"),
         Endpoint::post("/v1/jobs:set", Access::SUBMIT, set_selected)
-            .entry("set_jobs", TAG, "Give many jobs another priority")
+            .entry("set_jobs", tags::JOBS, "Give many jobs another priority")
             .query("priority", PRIORITY, priority())
             .selects(),
         Endpoint::get(JOB_PATH, Access::READ, show)
-            .entry("show_job", TAG, "Show a job")
-            .number("job", JOB_ID)
+            .entry("show_job", tags::JOBS, "Show a job")
+            .number("job", tags::JOB_ID)
             .stale()
             .gives::<JobView>(200, "The job as it is.")
             .refuses(&[404]),
         Endpoint::delete(JOB_PATH, Access::SUBMIT, forget)
-            .entry("forget_job", TAG, "Forget an ended job and its results")
-            .number("job", JOB_ID)
+            .entry("forget_job", tags::JOBS, "Forget an ended job and its results")
+            .number("job", tags::JOB_ID)
             .gives_content(204, "It is forgotten.", [])
             .refuses(&[404, 409]),
         Endpoint::post("/v1/jobs/{job}:cancel", Access::SUBMIT, cancel)
-            .entry("cancel_job", TAG, "Cancel a job")
+            .entry("cancel_job", tags::JOBS, "Cancel a job")
             .text("No error where it has ended.")
-            .number("job", JOB_ID)
+            .number("job", tags::JOB_ID)
             .gives::<JobView>(202, "The job as it is now.")
             .refuses(&[404]),
         of_one(JobChange::Pause, "Pause a job").text("What runs finishes its shards; nothing more is leased."),
         of_one(JobChange::Resume, "Resume a job"),
         Endpoint::post("/v1/jobs/{job}:set", Access::SUBMIT, set)
-            .entry("set_job", TAG, "Give a job another priority")
-            .number("job", JOB_ID)
+            .entry("set_job", tags::JOBS, "Give a job another priority")
+            .number("job", tags::JOB_ID)
             .query("priority", PRIORITY, priority())
             .gives::<JobView>(200, "The job as it is now.")
             .refuses(&[404, 409, 422]),
         Endpoint::post("/v1/jobs/{job}:retry", Access::SUBMIT, retry)
-            .entry("retry_job", TAG, "Submit the job of an ended one again")
+            .entry("retry_job", tags::JOBS, "Submit the job of an ended one again")
             .text("It waits for the last tries of what that one waited for.")
             .number("job", "The ended job's id.")
             .idempotent()
             .makes::<JobView>(202, "The new job.")
             .refuses(&[404, 413, 422]),
         Endpoint::post("/v1/jobs/{job}:verify", Access::SUBMIT, verify)
-            .entry("verify_job", TAG, "Execute shards of a job that has succeeded again")
+            .entry("verify_job", tags::JOBS, "Execute shards of a job that has succeeded again")
             .text("As a new job, whose result is a `SignedStatement`: how much was verified, and which rows differ.")
             .number("job", "The job's id.")
             .query(
@@ -136,8 +133,8 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .refuses(&[404, 409]),
         Endpoint::post(JOB_PATH, Access::SUBMIT, no_action).refusal(),
         Endpoint::get("/v1/jobs/{job}/explain", Access::READ, explain)
-            .entry("explain_job", TAG, "Say why a job stands where it stands")
-            .number("job", JOB_ID)
+            .entry("explain_job", tags::JOBS, "Say why a job stands where it stands")
+            .number("job", tags::JOB_ID)
             .gives::<Explanation>(200, "Lines for people.")
             .refuses(&[404]),
     ]
@@ -167,9 +164,6 @@ pub(super) fn location(path: &str, id: u64) -> Result<HeaderValue, Refusal> {
     HeaderValue::try_from(format!("{path}/{id}"))
         .map_err(|error| Refusal::new(Code::BadLocation, format!("name the place of {id}: {error}")))
 }
-
-/// The members of a query in their order; some may occur more than once.
-pub(super) type ListQuery = Result<Query<Vec<(String, String)>>, QueryRejection>;
 
 async fn list(
     State(api): ApiState,
@@ -268,10 +262,6 @@ fn parse_query(members: &[(String, String)]) -> Result<JobQuery, Refusal> {
     Ok(query)
 }
 
-pub(super) fn bad_query(message: String) -> Refusal {
-    Refusal::new(Code::BadQuery, message)
-}
-
 async fn show(VisibleJob(view): VisibleJob) -> Json<JobView> {
     Json(view)
 }
@@ -287,7 +277,7 @@ fn of_selected(change: JobChange, summary: &str) -> Endpoint<HttpState> {
         change_selected(api, caller, selection, change)
     };
     Endpoint::post(&format!("{JOBS_PATH}:{}", change.name()), Access::SUBMIT, handler)
-        .entry(&format!("{}_jobs", change.name()), TAG, summary)
+        .entry(&format!("{}_jobs", change.name()), tags::JOBS, summary)
         .selects()
 }
 
@@ -295,8 +285,8 @@ fn of_selected(change: JobChange, summary: &str) -> Endpoint<HttpState> {
 fn of_one(change: JobChange, summary: &str) -> Endpoint<HttpState> {
     let handler = move |api: ApiState, job: VisibleJob| change_one(api, job, change);
     Endpoint::post(&format!("{JOB_PATH}:{}", change.name()), Access::SUBMIT, handler)
-        .entry(&format!("{}_job", change.name()), TAG, summary)
-        .number("job", JOB_ID)
+        .entry(&format!("{}_job", change.name()), tags::JOBS, summary)
+        .number("job", tags::JOB_ID)
         .gives::<JobView>(200, "The job as it is now.")
         .refuses(&[404, 409])
 }

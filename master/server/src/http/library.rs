@@ -1,7 +1,7 @@
 //! Endpoints for the functions of namespaces: add, list, show, remove.
 
 use super::body::JsonBody;
-use super::{ApiState, HttpState, callers};
+use super::{ApiState, HttpState, callers, tags};
 use crate::web::endpoint::{Access, Endpoint, string};
 use crate::web::refusal::Refusal;
 use axum::extract::rejection::{PathRejection, QueryRejection};
@@ -17,7 +17,7 @@ use serde_json::json;
 use utoipa::PartialSchema;
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
-    let (tag, path, name) = ("Functions", "/v1/library/{function}", "The function's name.");
+    let (tag, path, name) = (tags::FUNCTIONS, "/v1/library/{function}", "The function's name.");
     let (scope, schema) = ("Whose function; by default the token's namespace, or `default`.", Namespace::schema);
     vec![
         Endpoint::get(LIBRARY_PATH, Access::READ, list)

@@ -1,6 +1,6 @@
 //! `GET /metrics`, and the count of every request.
 
-use super::{Api, ApiState, HttpState, NextStage};
+use super::{Api, ApiState, HttpState, NextStage, tags};
 use crate::metrics::{Exposition, UNMATCHED_ROUTE};
 use crate::web::endpoint::{Access, Endpoint, text};
 use crate::web::refusal::Refusal;
@@ -18,7 +18,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     vec![
         Endpoint::get(METRICS_PATH, Access::READ, scrape)
             .anywhere()
-            .entry("metrics", super::debug::TAG, "Read the master's figures")
+            .entry("metrics", tags::INSIGHT, "Read the master's figures")
             .text("OpenMetrics, or the older text of Prometheus for those who do not take that.")
             .gives_content(200, "The figures.", [("application/openmetrics-text", text()), ("text/plain", text())]),
     ]

@@ -31,12 +31,14 @@ mod metrics;
 mod openapi;
 mod pacing;
 mod relay;
+mod routing;
 mod schedules;
 mod server;
 mod sessions;
 mod stall;
 mod streams;
 mod strict_lines;
+mod tags;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tokens;
@@ -51,6 +53,7 @@ use crate::feed::ClusterFeed;
 use crate::metrics::Metrics;
 use crate::profile::Profiler;
 use crate::ui::Ui;
+use crate::web::endpoint::Endpoint;
 use crate::web::places::StreamPlaces;
 use axum::Router;
 use axum::extract::{FromRef, Request, State};
@@ -59,7 +62,6 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use base_path::BasePath;
 use bytes::Bytes;
-use endpoints::Endpoints;
 use governor::DefaultDirectRateLimiter;
 use pacing::{Logins, Pacing};
 use quipu_api::api::{IDEMPOTENCY_KEY_HEADER, TRACEPARENT_HEADER};
@@ -75,6 +77,7 @@ use quipu_net::trust::SessionKeys;
 use quipu_node::config::{LimitsConfig, Network};
 use quipu_node::live::Live;
 use relay::Relay;
+use routing::Endpoints;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -272,6 +275,9 @@ impl Api {
 }
 
 type ApiState = State<Arc<Api>>;
+
+/// An endpoint of this server. The guard adds it to the extensions of a request that it admits.
+type Declared = Arc<Endpoint<HttpState>>;
 
 /// The state of the router: handlers of the API take one part, pages of the dashboard the other.
 #[derive(Clone)]

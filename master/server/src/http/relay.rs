@@ -5,14 +5,11 @@
 //! tokens. Masters prove to each other that they hold the cluster's secret ([`MasterChannel`]), and so the leader believes
 //! this one who asks.
 
-use super::endpoints::Declared;
-use super::guard::{accepts_html, request_host};
-use super::jobs::bad_query;
-use super::{ApiState, streams};
+use super::{ApiState, Declared, streams};
 use crate::ui;
-use crate::web::headers::BUSY_RETRY_AFTER_S;
+use crate::web::headers::{BUSY_RETRY_AFTER_S, accepts_html, request_host};
 use crate::web::places::Connection;
-use crate::web::refusal::Refusal;
+use crate::web::refusal::{Refusal, bad_query};
 use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::uri::{PathAndQuery, Scheme};

@@ -1,12 +1,11 @@
 //! Endpoints for recurring jobs: add, list, show, pause, resume, remove.
 
 use super::body::JsonBody;
-use super::endpoints::not_allowed;
 use super::extract::{IdempotencyKey, PathId, number};
 use super::jobs::{accepted, location};
-use super::{Api, ApiState, HttpState, callers};
+use super::{Api, ApiState, HttpState, callers, tags};
 use crate::web::endpoint::{Access, Endpoint};
-use crate::web::refusal::Refusal;
+use crate::web::refusal::{Refusal, not_allowed};
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -20,7 +19,7 @@ use quipu_spec::job::ScheduleSpec;
 use serde_json::json;
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
-    let (tag, path, id) = ("Schedules", "/v1/schedules/{schedule}", "The schedule's id.");
+    let (tag, path, id) = (tags::SCHEDULES, "/v1/schedules/{schedule}", "The schedule's id.");
     let example = json!({ "cron": "0 6 * * 1", "job": { "kind": { "eval": { "formulas": ["1 + 1"] } } } });
     vec![
         Endpoint::get(SCHEDULES_PATH, Access::READ, list)

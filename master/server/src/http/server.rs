@@ -3,10 +3,11 @@
 use super::base_path::BasePath;
 use super::compress::CompressingRouter;
 use super::connection::{ConnectionContext, serve_connection};
-use super::endpoints::{self, Endpoints};
+use super::endpoints;
 use super::guard::Clients;
 use super::pacing::{Logins, Pacing};
 use super::relay::Relay;
+use super::routing::Endpoints;
 use super::{Api, HttpConfig, HttpState, router};
 use crate::feed::ClusterFeed;
 use crate::metrics::StreamsCollector;

@@ -4,8 +4,7 @@ use super::body::{read_within, require_media_type};
 use super::callers::{SESSION_COOKIE, cookie, holder_of};
 use super::memory::budget;
 use super::pacing::LoginKey;
-use super::tokens::TAG;
-use super::{Api, ApiState, HttpState};
+use super::{Api, ApiState, HttpState, tags};
 use crate::ui::login;
 use crate::web::endpoint::{Access, BodyLimit, Endpoint, string, text};
 use crate::web::places::Connection;
@@ -38,16 +37,16 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     vec![
         Endpoint::get(LOGIN_PATH, Access::Anonymous, form)
             .anywhere()
-            .entry("login_page", TAG, "The page that asks a person for a token")
+            .entry("login_page", tags::ACCESS, "The page that asks a person for a token")
             .gives_content(200, "A page.", [("text/html", text())]),
         Endpoint::post(LOGIN_PATH, Access::Anonymous, log_in)
             .limited(BodyLimit::Bytes(FORM_BYTES_MAX))
-            .entry("log_in", TAG, "Open a browser's session")
+            .entry("log_in", tags::ACCESS, "Open a browser's session")
             .takes_content(FORM, fields, "", Required::True)
             .gives_content(303, "The session is open; its cookie comes with this.", [])
             .gives_content(401, "The token is a wrong one.", [("text/html", text())]),
         Endpoint::post(LOGOUT_PATH, Access::READ, log_out)
-            .entry("log_out", TAG, "End a browser's session")
+            .entry("log_out", tags::ACCESS, "End a browser's session")
             .gives_content(303, "It is closed.", []),
     ]
 }

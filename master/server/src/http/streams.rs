@@ -2,15 +2,14 @@
 
 use super::arrival::Arrival;
 use super::body::content_length;
-use super::extract::VisibleJob;
-use super::jobs::{JOB_ID, ListQuery, TAG, bad_query};
-use super::{Api, ApiState, HttpState, callers, memory};
+use super::extract::{ListQuery, VisibleJob};
+use super::{Api, ApiState, HttpState, callers, memory, tags};
 use crate::feed;
 use crate::web::endpoint::{Access, BodyLimit, Endpoint, binary, integer, string, text};
 use crate::web::events::{event_stream, streamed};
 use crate::web::headers::{accepts, single};
 use crate::web::places::{Connection, StreamKind, StreamPlace, stopped, stopping};
-use crate::web::refusal::Refusal;
+use crate::web::refusal::{Refusal, bad_query};
 use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderName, StatusCode, Version, header};
@@ -60,17 +59,17 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     ];
     vec![
         Endpoint::get("/v1/jobs/{job}/events", Access::READ, events)
-            .entry("watch_job", TAG, "Watch a job")
+            .entry("watch_job", tags::JOBS, "Watch a job")
             .text(watched)
-            .number("job", JOB_ID)
+            .number("job", tags::JOB_ID)
             .header("Last-Event-ID", "The id of the last event that was seen.", string())
             .gives_content(200, "The job, again and again.", [("text/event-stream", event())])
             .gives_content(204, "`Last-Event-ID` was the last event.", [])
             .refuses(&[404]),
         Endpoint::get(RESULTS_PATH, Access::READ, results)
-            .entry("job_results", TAG, "Read a job's results")
+            .entry("job_results", tags::JOBS, "Read a job's results")
             .text(read)
-            .number("job", JOB_ID)
+            .number("job", tags::JOB_ID)
             .query("offset", "Bytes that the client has already; the stream begins after them.", integer())
             .gives_content(
                 200,
@@ -80,7 +79,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .refuses(&[404, 406, 409, 422, 505]),
         Endpoint::put(UPLOADS_PATH, Access::SUBMIT, upload)
             .limited(BodyLimit::Upload)
-            .entry("upload", TAG, "Upload a table")
+            .entry("upload", tags::JOBS, "Upload a table")
             .text("Its digest names it in the spec of a `map` job of the same namespace.")
             .query("namespace", "Whose jobs may read it.", Namespace::schema())
             .query(

@@ -3,7 +3,7 @@
 use super::body::JsonBody;
 use super::extract::{PathId, number};
 use super::jobs::location;
-use super::{ApiState, HttpState};
+use super::{ApiState, HttpState, tags};
 use crate::web::endpoint::{Access, Endpoint};
 use crate::web::refusal::Refusal;
 use axum::Json;
@@ -16,27 +16,25 @@ use quipu_spec::access::{IssuedJoinToken, IssuedToken, NewJoinToken, NewToken};
 use quipu_spec::ids::TokenId;
 use serde_json::json;
 
-pub(super) const TAG: &str = "Access";
-
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     vec![
         Endpoint::get(TOKENS_PATH, Access::OPERATE, list)
-            .entry("list_tokens", TAG, "List tokens")
+            .entry("list_tokens", tags::ACCESS, "List tokens")
             .gives::<TokenList>(200, "Every token, by id; their texts are not kept."),
         Endpoint::post(TOKENS_PATH, Access::OPERATE, add)
-            .entry("make_token", TAG, "Make a token")
+            .entry("make_token", tags::ACCESS, "Make a token")
             .takes_json::<NewToken>(json!({ "name": "reports", "role": "submit" }))
             .makes::<IssuedToken>(201, "The token, with its text, which is shown this once."),
         Endpoint::get(JOIN_TOKENS_PATH, Access::OPERATE, list_for_workers)
-            .entry("list_join_tokens", TAG, "List the tokens with which workers may still join")
+            .entry("list_join_tokens", tags::ACCESS, "List the tokens with which workers may still join")
             .gives::<JoinTokenList>(200, "Those that are neither used up nor expired, by id."),
         Endpoint::post(JOIN_TOKENS_PATH, Access::OPERATE, add_for_workers)
-            .entry("make_join_token", TAG, "Make a token with which workers join")
+            .entry("make_join_token", tags::ACCESS, "Make a token with which workers join")
             .text("They need no secret of the cluster then. It is revoked like any other token.")
             .takes_json::<NewJoinToken>(json!({ "uses": 1, "expires_in_ms": 3_600_000 }))
             .makes::<IssuedJoinToken>(201, "The token, with its text, which is shown this once."),
         Endpoint::delete("/v1/tokens/{token}", Access::OPERATE, revoke)
-            .entry("revoke_token", TAG, "Revoke a token")
+            .entry("revoke_token", tags::ACCESS, "Revoke a token")
             .number("token", "The token's id.")
             .gives_content(204, "It is worth nothing from now on.", [])
             .refuses(&[404]),

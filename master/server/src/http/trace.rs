@@ -1,8 +1,7 @@
 //! Server spans: each admitted request has one, where traces are exported. Refused requests have none, so that a flood
 //! of them does not displace others.
 
-use super::NextStage;
-use super::endpoints::Declared;
+use super::{Declared, NextStage};
 use crate::web::endpoint::Access;
 use crate::web::places::Connection;
 use axum::body::{Body, HttpBody};

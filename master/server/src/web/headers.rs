@@ -1,6 +1,8 @@
 //! Headers of requests and answers.
 
 use super::refusal::Refusal;
+use axum::extract::Request;
+use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use quipu_api::service::Code;
 
@@ -65,6 +67,26 @@ fn is_refused(range: &str) -> bool {
         name.trim().eq_ignore_ascii_case("q").then(|| value.trim().parse::<f32>().ok())?
     });
     weight == Some(0.0)
+}
+
+pub(crate) fn accepts_html(headers: &HeaderMap) -> bool {
+    let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    accepted.flat_map(|text| text.split(',')).any(|range| range.trim().starts_with("text/html"))
+}
+
+/// The host that the client means: that of an absolute request line, else the only `Host` header.
+pub(crate) fn request_host(request: &Request) -> Result<Authority, Refusal> {
+    let bad = |message: &str| Refusal::new(Code::BadHost, message);
+    let header = single(request.headers(), &header::HOST)?;
+    let named = match (request.uri().authority(), header) {
+        (Some(authority), _) => authority.clone(),
+        (None, Some(text)) => text.parse::<Authority>().map_err(|_| bad("the Host header is not a host and a port"))?,
+        (None, None) => return Err(bad("there is no Host header")),
+    };
+    if named.as_str().contains('@') {
+        return Err(bad("the host has a user name in it"));
+    }
+    Ok(named)
 }
 
 #[cfg(test)]

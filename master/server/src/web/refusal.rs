@@ -101,6 +101,28 @@ fn without(text: &str, data_dir: &str) -> String {
 #[derive(Clone, Debug)]
 pub(crate) struct Refused(pub(crate) ServiceError);
 
+pub(crate) fn no_such_route(path: &str) -> Refusal {
+    Refusal::new(Code::NoSuchRoute, format!("there is nothing at {path:?}"))
+}
+
+/// 405, with the allowed methods.
+pub(crate) fn not_allowed(allow: &str, message: String) -> Response {
+    let refusal = Refusal::new(Code::MethodNotAllowed, message);
+    let mut response = refusal.into_response();
+    if let Ok(allow) = HeaderValue::try_from(allow) {
+        response.headers_mut().insert(header::ALLOW, allow);
+    }
+    response
+}
+
+pub(crate) fn bad_query(message: String) -> Refusal {
+    Refusal::new(Code::BadQuery, message)
+}
+
+pub(crate) fn body_broken(error: &axum::Error) -> Refusal {
+    Refusal::new(Code::BodyBroken, format!("the body broke off: {error}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::without;

@@ -5,6 +5,7 @@
 
 mod convert;
 mod health;
+mod memory;
 mod quipu;
 
 /// Messages, servers and clients, as generated from `proto/quipu/v1/quipu.proto`.
@@ -17,7 +18,6 @@ pub mod proto {
 }
 
 use super::arrival::Arrival;
-use super::memory::charge_call;
 use super::{Api, HttpState, NextStage};
 use crate::web::endpoint::{Access, BodyLimit, Endpoint};
 use crate::web::refusal::{Refusal, Refused};
@@ -31,6 +31,7 @@ use bytes::Bytes;
 use convert::{status_of, status_of_http};
 use health::Probes;
 use hyper::body::{Frame, SizeHint};
+use memory::charge_call;
 use proto::quipu_server::QuipuServer;
 use quipu::Calls;
 use quipu_api::service::Code;
@@ -44,7 +45,7 @@ use tonic_health::pb::health_server::HealthServer;
 
 /// The only call whose client may be silent for as long as it likes: it takes a permit for streams, and none for
 /// requests.
-pub(super) const EVALUATE_PATH: &str = "/quipu.v1.Quipu/Evaluate";
+const EVALUATE_PATH: &str = "/quipu.v1.Quipu/Evaluate";
 /// The one call that needs no token.
 const CHECK_HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
 /// Bytes of a message that asks for health: it has the name of a service.

@@ -1,12 +1,13 @@
 //! The calls of the service `quipu.v1.Quipu`. All decisions are the job service's, as for HTTP.
 
 use super::super::body::{parse_apart, parse_json};
-use super::super::memory::{CallMemory, no_memory};
+use super::super::memory::no_memory;
 use super::super::streams::{changes, results_interrupted};
 use super::super::{Api, callers, workbooks};
 use super::convert::{
     check_request, check_response, eval_request, eval_response, evaluated, evaluation, job, status_of,
 };
+use super::memory::CallMemory;
 use super::proto::quipu_server::Quipu;
 use super::proto::{
     CancelRequest, CheckRequest, CheckResponse, EvalRequest, EvalResponse, EvaluateRequest, EvaluateResponse, Formulas,

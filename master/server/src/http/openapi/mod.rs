@@ -4,17 +4,12 @@ mod generators;
 #[cfg(test)]
 mod tests;
 
-use super::{ApiState, HttpState, endpoints};
-use crate::web::endpoint::{Access, Endpoint, JSON};
-use axum::extract::State;
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
-use quipu_api::api::DOCUMENT_PATH;
-use serde_json::{Value, json};
+use super::{HttpState, tags};
+use crate::web::endpoint::Endpoint;
+use serde_json::Value;
 use utoipa::openapi::security::{ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::openapi::tag::TagBuilder;
-use utoipa::openapi::{ComponentsBuilder, ContentBuilder, InfoBuilder, LicenseBuilder, OpenApi, OpenApiBuilder, Paths};
+use utoipa::openapi::{ComponentsBuilder, InfoBuilder, LicenseBuilder, OpenApi, OpenApiBuilder, Paths};
 
 const TITLE: &str = "Quipu";
 const DESCRIPTION: &str = "\
@@ -24,50 +19,18 @@ Every request but those of `/healthz`, `/readyz` and `/login` needs a token: `Au
 new` or `quipu secret token` print it, or the cookie of a browser that has logged in. Errors are problem+json (RFC 9457) \
 with a stable `code` and, where a formula is wrong, its place. 429 comes with `Retry-After`.";
 
-const TAGS: [(&str, &str); 9] = [
-    ("Evaluate at once", "Formulas that are answered without a job."),
-    ("Jobs", "Work over many rows: submitted, watched, read, cancelled."),
-    ("Schedules", "Jobs that recur."),
-    ("Functions", "What the formulas of a namespace may call beside the built-in functions."),
-    ("Cluster", "Nodes and versions."),
-    ("Access", "Tokens and sessions."),
-    ("Insight", "Figures and profiles of the master."),
-    ("Probes", "For whoever looks after the process."),
-    ("Documentation", "This document."),
-];
-
-pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
-    vec![
-        Endpoint::get(DOCUMENT_PATH, Access::READ, document)
-            .anywhere()
-            .entry("document", "Documentation", "This document")
-            .gives_content(200, "OpenAPI 3.1.", [(JSON, ContentBuilder::new().build())]),
-    ]
-}
-
-async fn document(State(api): ApiState) -> Response {
-    let document = api.document.get_or_init(|| {
-        let mut document = document_json();
-        if let Some(base) = &api.base {
-            document["servers"] = json!([{ "url": base.as_str() }]);
-        }
-        Bytes::from(document.to_string())
-    });
-    ([(header::CONTENT_TYPE, JSON)], document.clone()).into_response()
-}
-
-fn document_json() -> Value {
+pub(super) fn document_json(endpoints: Vec<Endpoint<HttpState>>) -> Value {
     // A test makes sure that the document can be serialised.
-    let mut document = serde_json::to_value(build()).unwrap_or_default();
+    let mut document = serde_json::to_value(build(endpoints)).unwrap_or_default();
     plain_descriptions(&mut document);
     generators::adapt(&mut document);
     document
 }
 
-fn build() -> OpenApi {
+fn build(endpoints: Vec<Endpoint<HttpState>>) -> OpenApi {
     let mut paths = Paths::new();
     let mut schemas = Vec::new();
-    for endpoint in endpoints::all() {
+    for endpoint in endpoints {
         let method = endpoint.document_method();
         let Some(mut entry) = endpoint.entry else { continue };
         schemas.append(&mut entry.schemas);
@@ -89,7 +52,7 @@ fn build() -> OpenApi {
         .description(Some(DESCRIPTION))
         .license(Some(LicenseBuilder::new().name("MIT OR Apache-2.0").identifier(Some("MIT OR Apache-2.0")).build()))
         .build();
-    let tags = TAGS.iter().map(|(name, text)| TagBuilder::new().name(*name).description(Some(*text)).build());
+    let tags = tags::ALL.iter().map(|(name, text)| TagBuilder::new().name(*name).description(Some(*text)).build());
     OpenApiBuilder::new().info(info).paths(paths).components(Some(components)).tags(Some(tags)).build()
 }
 

@@ -1,4 +1,5 @@
 use super::{document_json, without_links};
+use crate::http::endpoints;
 use serde_json::{Value, json};
 
 #[test]
@@ -16,7 +17,7 @@ fn links_to_the_source_become_code() {
 /// Each object of a union has a name, no tuple is closed by `items: false`, and no format is one that OpenAPI has not.
 #[test]
 fn generators_know_every_shape() {
-    let document = document_json();
+    let document = document_json(endpoints::all());
     let schemas = document["components"]["schemas"].as_object().unwrap();
     fn walk(value: &Value, visit: &mut impl FnMut(&Value)) {
         visit(value);

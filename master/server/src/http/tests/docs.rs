@@ -1,6 +1,7 @@
 //! The API's document, its page, and whether both tell the truth.
 
-use super::super::endpoints::{self, Endpoints};
+use super::super::endpoints;
+use super::super::routing::Endpoints;
 use super::fake::eval_spec;
 use super::raw::request;
 use super::start;
