@@ -1,7 +1,7 @@
 //! Chooses which answers are compressed for clients that accept it: text, but never events, which must not wait in a
 //! compressor. Where many read at once, the others get theirs as it is, so that compression leaves time for all else.
 
-use crate::web::places::HeldBody;
+use crate::web::limiter::HeldBody;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;

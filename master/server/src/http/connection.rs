@@ -9,7 +9,7 @@ use super::stall::StallTimeout;
 use super::strict_lines::StrictLines;
 use super::{ProtocolLimits, relay};
 use crate::metrics::Metrics;
-use crate::web::places::Connection;
+use crate::web::limiter::Connection;
 use crate::web::refusal::Refusal;
 use axum::body::Body;
 use axum::http::{Request, Response, Version};

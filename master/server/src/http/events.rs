@@ -3,7 +3,7 @@
 use super::{ApiState, HttpState, tags};
 use crate::web::endpoint::{Access, Endpoint, text};
 use crate::web::events::{event_stream, snapshots};
-use crate::web::places::{Connection, StreamKind, stopped};
+use crate::web::limiter::{Connection, StreamKind, stopped};
 use crate::web::refusal::Refusal;
 use axum::Json;
 use axum::extract::{Extension, State};

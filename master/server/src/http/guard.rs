@@ -8,7 +8,7 @@ use crate::ui::login;
 use crate::web::endpoint::Access;
 use crate::web::forwarded::look_behind;
 use crate::web::headers::{BUSY_RETRY_AFTER_S, IMMUTABLE, STREAMED, accepts_html, request_host, single};
-use crate::web::places::{Connection, in_use_until_sent};
+use crate::web::limiter::{Connection, in_use_until_sent};
 use crate::web::refusal::{Refusal, hide_paths, no_such_route, not_allowed};
 use axum::extract::{MatchedPath, Request};
 use axum::http::uri::Authority;

@@ -3,7 +3,7 @@
 
 use super::{Api, NextStage};
 use crate::web::headers::BUSY_RETRY_AFTER_S;
-use crate::web::places::{HeldBody, SMALL_ANSWER_BYTES};
+use crate::web::limiter::{HeldBody, SMALL_ANSWER_BYTES};
 use crate::web::refusal::Refusal;
 use axum::body::HttpBody;
 use axum::extract::Request;

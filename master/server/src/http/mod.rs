@@ -54,7 +54,7 @@ use crate::metrics::Metrics;
 use crate::profile::Profiler;
 use crate::ui::Ui;
 use crate::web::endpoint::Endpoint;
-use crate::web::places::StreamPlaces;
+use crate::web::limiter::StreamPlaces;
 use axum::Router;
 use axum::extract::{FromRef, Request, State};
 use axum::http::{HeaderName, HeaderValue, Method, header};

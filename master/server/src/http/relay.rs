@@ -8,7 +8,7 @@
 use super::{ApiState, Declared, streams};
 use crate::ui;
 use crate::web::headers::{BUSY_RETRY_AFTER_S, accepts_html, request_host};
-use crate::web::places::Connection;
+use crate::web::limiter::Connection;
 use crate::web::refusal::{Refusal, bad_query};
 use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};

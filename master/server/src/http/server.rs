@@ -12,7 +12,7 @@ use super::{Api, HttpConfig, HttpState, router};
 use crate::feed::ClusterFeed;
 use crate::metrics::StreamsCollector;
 use crate::profile::Profiler;
-use crate::web::places::StreamPlaces;
+use crate::web::limiter::StreamPlaces;
 use governor::{Quota, RateLimiter};
 use quipu_api::service::JobService;
 use quipu_master_core::access::places::{HeldPlace, SharedPlaces, client_of};

@@ -7,7 +7,7 @@ use super::pacing::LoginKey;
 use super::{Api, ApiState, HttpState, tags};
 use crate::ui::login;
 use crate::web::endpoint::{Access, BodyLimit, Endpoint, string, text};
-use crate::web::places::Connection;
+use crate::web::limiter::Connection;
 use crate::web::refusal::Refusal;
 use axum::body::Body;
 use axum::extract::{Extension, State};

@@ -8,7 +8,7 @@ use crate::feed;
 use crate::web::endpoint::{Access, BodyLimit, Endpoint, binary, integer, string, text};
 use crate::web::events::{event_stream, streamed};
 use crate::web::headers::{accepts, single};
-use crate::web::places::{Connection, StreamKind, StreamPlace, stopped, stopping};
+use crate::web::limiter::{Connection, StreamKind, StreamPlace, stopped, stopping};
 use crate::web::refusal::{Refusal, bad_query};
 use axum::body::Body;
 use axum::extract::{Query, State};

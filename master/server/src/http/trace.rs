@@ -3,7 +3,7 @@
 
 use super::{Declared, NextStage};
 use crate::web::endpoint::Access;
-use crate::web::places::Connection;
+use crate::web::limiter::Connection;
 use axum::body::{Body, HttpBody};
 use axum::extract::{MatchedPath, Request};
 use axum::http::{HeaderMap, HeaderValue, Version, header};

@@ -1,6 +1,6 @@
 //! Metrics of the HTTP API: requests by route, method and status, their latency, and what is open.
 
-use crate::web::places::{StreamKind, StreamPlaces};
+use crate::web::limiter::{StreamKind, StreamPlaces};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::encoding::EncodeLabel;

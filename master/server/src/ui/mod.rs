@@ -32,8 +32,8 @@ mod workbook;
 
 use crate::feed::ClusterFeed;
 use crate::web::endpoint::{Access, Endpoint};
+use crate::web::limiter::StreamPlaces;
 use crate::web::pages::PageSources;
-use crate::web::places::StreamPlaces;
 use axum::extract::{Extension, FromRef, State};
 use axum::http::HeaderMap;
 use axum::response::Response;

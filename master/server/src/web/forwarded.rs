@@ -5,7 +5,7 @@
 //! who wrote an entry is trusted; what stands before it may be anybody's invention, even a quote that never
 //! ends.
 
-use super::places::Connection;
+use super::limiter::Connection;
 use super::refusal::Refusal;
 use axum::http::HeaderMap;
 use axum::http::uri::Authority;

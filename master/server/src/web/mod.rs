@@ -5,7 +5,7 @@ pub(crate) mod endpoint;
 pub(crate) mod events;
 pub(crate) mod forwarded;
 pub(crate) mod headers;
+pub(crate) mod limiter;
 pub(crate) mod pages;
-pub(crate) mod places;
 pub(crate) mod refusal;
 pub(crate) mod visible;

@@ -5,7 +5,7 @@ use super::super::cluster::readiness;
 use super::convert::status_of;
 use super::proto::quipu_server;
 use super::quipu::stream_place;
-use crate::web::places::{StreamKind, stopped};
+use crate::web::limiter::{StreamKind, stopped};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use std::sync::Arc;
 use std::time::Duration;

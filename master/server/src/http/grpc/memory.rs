@@ -4,7 +4,7 @@ use super::super::memory::{budget, grow, no_memory, parsed_bytes};
 use super::super::{ApiState, Declared};
 use super::EVALUATE_PATH;
 use crate::web::endpoint::BodyLimit;
-use crate::web::places::HeldBody;
+use crate::web::limiter::HeldBody;
 use crate::web::refusal::Refusal;
 use axum::body::Body;
 use axum::extract::{Request, State};

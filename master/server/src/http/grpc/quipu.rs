@@ -15,7 +15,7 @@ use super::proto::{
     submit_request,
 };
 use super::{CallDeadline, deadline_passed};
-use crate::web::places::{StreamKind, StreamPlace, stopping};
+use crate::web::limiter::{StreamKind, StreamPlace, stopping};
 use crate::web::refusal::Refusal;
 use crate::web::visible::visible_job;
 use futures_util::future::{Either, FutureExt, pending};
