@@ -38,8 +38,8 @@ async fn events(
     Extension(caller): Extension<Caller>,
     Extension(connection): Extension<Connection>,
 ) -> Result<Response, Refusal> {
-    let place = api.streams.enter(StreamKind::Watch, &caller, &connection)?;
+    let permit = api.streams.enter(StreamKind::Watch, &caller, &connection)?;
     let events = snapshots(api.feed.watch(caller.namespace)).map(|snapshot| Ok(snapshot.json()));
-    let events = place.hold(events.boxed(), stopped(&api.stop), |error| error);
+    let events = permit.hold(events.boxed(), stopped(&api.stop), |error| error);
     Ok(event_stream(events, api.protocol.keep_alive_interval))
 }

@@ -6,7 +6,7 @@ use super::routing::Lookup;
 use super::{Api, NextStage, callers, sessions};
 use crate::ui::login;
 use crate::web::endpoint::Access;
-use crate::web::forwarded::look_behind;
+use crate::web::forwarded::resolve_client_address;
 use crate::web::headers::{BUSY_RETRY_AFTER_S, IMMUTABLE, STREAMED, accepts_html, request_host, single};
 use crate::web::limiter::{Connection, in_use_until_sent};
 use crate::web::refusal::{Refusal, hide_paths, no_such_route, not_allowed};
@@ -34,7 +34,7 @@ pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage)
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let path = uri.path();
     let mut connection = request.extensions().get::<Connection>().cloned().unwrap_or_default();
-    let client = look_behind(&api.trusted_proxies, &mut connection, request.headers());
+    let client = resolve_client_address(&api.trusted_proxies, &mut connection, request.headers());
     request.extensions_mut().insert(connection.clone());
     let session = callers::cookie(request.headers()).map(ToOwned::to_owned);
     let wants_page = method == Method::GET && accepts_html(request.headers());

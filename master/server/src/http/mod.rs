@@ -54,7 +54,7 @@ use crate::metrics::Metrics;
 use crate::profile::Profiler;
 use crate::ui::Ui;
 use crate::web::endpoint::Endpoint;
-use crate::web::limiter::StreamPlaces;
+use crate::web::limiter::StreamLimiter;
 use axum::Router;
 use axum::extract::{FromRef, Request, State};
 use axum::http::{HeaderName, HeaderValue, Method, header};
@@ -252,7 +252,7 @@ struct Api {
     /// Places of requests without a token, by address.
     strangers: Arc<SharedPlaces<Option<IpAddr>, ()>>,
     logins: Logins,
-    streams: Arc<StreamPlaces>,
+    streams: Arc<StreamLimiter>,
     feed: Arc<ClusterFeed>,
     /// Cancelled when the server is to stop.
     stop: CancellationToken,

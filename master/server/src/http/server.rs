@@ -12,7 +12,7 @@ use super::{Api, HttpConfig, HttpState, router};
 use crate::feed::ClusterFeed;
 use crate::metrics::StreamsCollector;
 use crate::profile::Profiler;
-use crate::web::limiter::StreamPlaces;
+use crate::web::limiter::StreamLimiter;
 use governor::{Quota, RateLimiter};
 use quipu_api::service::JobService;
 use quipu_master_core::access::places::{HeldPlace, SharedPlaces, client_of};
@@ -126,7 +126,7 @@ pub(super) fn state_of(
         memory,
     } = config;
     let feed = ClusterFeed::new(Arc::clone(&service), stop.clone());
-    let streams = Arc::new(StreamPlaces::new(
+    let streams = Arc::new(StreamLimiter::new(
         limits.event_streams_max,
         limits.result_streams_max,
         limits.watchers_max,

@@ -8,7 +8,7 @@ use crate::feed;
 use crate::web::endpoint::{Access, BodyLimit, Endpoint, binary, integer, string, text};
 use crate::web::events::{event_stream, streamed};
 use crate::web::headers::{accepts, single};
-use crate::web::limiter::{Connection, StreamKind, StreamPlace, stopped, stopping};
+use crate::web::limiter::{Connection, StreamKind, StreamPermit, stopped, stopping};
 use crate::web::refusal::{Refusal, bad_query};
 use axum::body::Body;
 use axum::extract::{Query, State};
@@ -121,8 +121,8 @@ async fn events(
     if last.ends_with(FINAL_EVENT_SUFFIX) {
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
-    let place = api.streams.enter(StreamKind::Events, &caller, &connection)?;
-    let views = changes(&api, job, place).await?;
+    let permit = api.streams.enter(StreamKind::Events, &caller, &connection)?;
+    let views = changes(&api, job, permit).await?;
     let (mut seen, open) = (last.parse::<u64>().unwrap_or(0), api.metrics.http.event_stream());
     let events = views.map(move |view| {
         let (view, _open) = (view?, &open);
@@ -138,7 +138,7 @@ async fn events(
 pub(super) async fn changes(
     api: &Api,
     job: JobId,
-    place: StreamPlace,
+    permit: StreamPermit,
 ) -> Result<BoxStream<'static, Result<JobView, ServiceError>>, ServiceError> {
     let views = stream::unfold(Some(api.service.watch(job).await?), move |views| async move {
         let mut views = views?;
@@ -153,7 +153,7 @@ pub(super) async fn changes(
             }
         })
     });
-    Ok(place.hold(views.boxed(), stopped(&api.stop), |error| error).boxed())
+    Ok(permit.hold(views.boxed(), stopped(&api.stop), |error| error).boxed())
 }
 
 /// Ready when the master stops before the job has ended, and there will be no more results. Those of an ended job are
@@ -192,11 +192,11 @@ async fn results(
         let refusal = Refusal::new(Code::NotAcceptable, message);
         return Err(refusal);
     }
-    let place = api.streams.enter(StreamKind::Results, &caller, &connection)?;
+    let permit = api.streams.enter(StreamKind::Results, &caller, &connection)?;
     let (open, budget) = (api.metrics.http.result_stream(), memory::budget(&api, Some(&caller)));
     let rows = api.service.results_from(job, offset).await?;
     let rows = rows.map(move |piece| piece.and_then(|piece| memory::charge_piece(&budget, piece))).boxed();
-    let mut rows = place.hold(rows, results_interrupted(&api, job), |error| error).fuse();
+    let mut rows = permit.hold(rows, results_interrupted(&api, job), |error| error).fuse();
     // Wait a moment for the first piece, so that a job that fails at once gets a problem document and not a broken
     // stream.
     let patience = if view.state.is_final() { FIRST_PIECE_TIMEOUT } else { api.protocol.small_job_patience };

@@ -8,7 +8,7 @@ use crate::feed;
 use crate::web::endpoint::{Access, Endpoint, text};
 use crate::web::events::event_stream;
 use crate::web::limiter::Connection;
-use crate::web::limiter::{StreamKind, StreamPlace, stopped};
+use crate::web::limiter::{StreamKind, StreamPermit as StreamPlace, stopped};
 use crate::web::refusal::Refusal;
 use axum::extract::State;
 use axum::response::Response;

@@ -1,6 +1,6 @@
 //! Metrics of the HTTP API: requests by route, method and status, their latency, and what is open.
 
-use crate::web::limiter::{StreamKind, StreamPlaces};
+use crate::web::limiter::{StreamKind, StreamLimiter};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::encoding::EncodeLabel;
@@ -133,7 +133,7 @@ impl HttpMetrics {
 
 /// How many of the server's permits for streams are taken.
 #[derive(Debug)]
-pub struct StreamsCollector(pub(crate) Arc<StreamPlaces>);
+pub struct StreamsCollector(pub(crate) Arc<StreamLimiter>);
 
 impl Collector for StreamsCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {

@@ -3,7 +3,7 @@
 use super::{Ui, UiState, Who, job, jobs, node, overview};
 use crate::feed::{JobRate, event};
 use crate::web::events::{event_stream, snapshots};
-use crate::web::limiter::{StreamKind, StreamPlace, stopped};
+use crate::web::limiter::{StreamKind, StreamPermit as StreamPlace, stopped};
 use crate::web::refusal::Refusal;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Extension, FromRef, FromRequestParts, Path, Query, State};

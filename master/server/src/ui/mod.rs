@@ -32,7 +32,7 @@ mod workbook;
 
 use crate::feed::ClusterFeed;
 use crate::web::endpoint::{Access, Endpoint};
-use crate::web::limiter::StreamPlaces;
+use crate::web::limiter::StreamLimiter as StreamPlaces;
 use crate::web::pages::PageSources;
 use axum::extract::{Extension, FromRef, State};
 use axum::http::HeaderMap;

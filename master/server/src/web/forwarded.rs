@@ -26,18 +26,18 @@ struct Hop {
     host: Option<String>,
 }
 
-/// Puts the client behind trusted proxies, or behind another master, in the place of the one that has connected. Others'
-/// headers mean nothing.
-pub(crate) fn look_behind(
+/// Replaces the peer of `connection` with the client behind trusted proxies, or behind a relaying master. Headers from
+/// untrusted peers are ignored.
+pub(crate) fn resolve_client_address(
     trusted: &[Network],
     connection: &mut Connection,
     headers: &HeaderMap,
 ) -> Result<(), Refusal> {
     if connection.is_master {
-        // It has looked behind its own proxies, and names whom it has found.
+        // The relaying master has already resolved its own proxies, and names the client.
         let Some(hop) = hops(headers)?.into_iter().next() else { return Ok(()) };
         let client = hop.client.or(connection.peer);
-        return stand_for(connection, client, hop);
+        return set_client(connection, client, hop);
     }
     let is_trusted = |address: IpAddr| trusted.iter().any(|network| network.contains(address));
     let Some(mut client) = connection.peer.filter(|peer| is_trusted(*peer)) else { return Ok(()) };
@@ -54,10 +54,10 @@ pub(crate) fn look_behind(
         }
     }
     let Some(hop) = outermost else { return Ok(()) };
-    stand_for(connection, Some(client), hop)
+    set_client(connection, Some(client), hop)
 }
 
-fn stand_for(connection: &mut Connection, client: Option<IpAddr>, hop: Hop) -> Result<(), Refusal> {
+fn set_client(connection: &mut Connection, client: Option<IpAddr>, hop: Hop) -> Result<(), Refusal> {
     connection.peer = client;
     connection.is_secure = hop.scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
     connection.outer_host = match hop.host.map(|host| host.parse::<Authority>()) {
@@ -71,18 +71,18 @@ fn bad(message: String) -> Refusal {
     Refusal::new(Code::BadHeader, message)
 }
 
-/// The reports of the proxies, the nearest first.
+/// Returns the reports of the proxies, nearest first.
 fn hops(headers: &HeaderMap) -> Result<Vec<Hop>, Refusal> {
     let [standard, clients, schemes, hosts] =
         [FORWARDED, FORWARDED_FOR, FORWARDED_PROTO, FORWARDED_HOST].map(|name| list(headers, name));
     if standard.is_empty() {
-        // Many proxies replace scheme and host where they add the address: the lists end together.
-        let of = |list: &[String], at: usize| list.get(at).or(list.last()).cloned();
+        // Many proxies replace scheme and host but append the address, so the lists are aligned at their ends.
+        let element = |list: &[String], at: usize| list.get(at).or(list.last()).cloned();
         let count = clients.len().max(usize::from(!schemes.is_empty() || !hosts.is_empty()));
         let hop = |at: usize| Hop {
             client: clients.get(at).and_then(|client| address(client)),
-            scheme: of(&schemes, at),
-            host: of(&hosts, at),
+            scheme: element(&schemes, at),
+            host: element(&hosts, at),
         };
         return Ok((0..count).map(hop).collect());
     }
@@ -95,13 +95,13 @@ fn hops(headers: &HeaderMap) -> Result<Vec<Hop>, Refusal> {
     Ok(standard.iter().map(|element| hop(element)).collect())
 }
 
-/// The elements of a list that may stand in several headers, the last one first.
+/// Returns the elements of a list that may span several headers, last first.
 fn list(headers: &HeaderMap, name: &str) -> Vec<String> {
     let values = headers.get_all(name).iter().rev().map(|value| String::from_utf8_lossy(value.as_bytes()));
     values.flat_map(|text| split(&text, ',').map(|element| element.trim().to_owned()).collect::<Vec<_>>()).collect()
 }
 
-/// The parts of a text, the last one first. Separators in quotes part nothing.
+/// Splits a text, last part first. Separators inside quotes are ignored.
 fn split(text: &str, separator: char) -> impl Iterator<Item = &str> {
     let mut is_quoted = false;
     text.rsplit(move |c: char| {
@@ -110,7 +110,7 @@ fn split(text: &str, separator: char) -> impl Iterator<Item = &str> {
     })
 }
 
-/// An element of `Forwarded`, such as `for="[2001:db8::1]:4711";proto=https;host=quipu.example`.
+/// Parses an element of `Forwarded`, such as `for="[2001:db8::1]:4711";proto=https;host=quipu.example`.
 fn hop(element: &str) -> Hop {
     let mut hop = Hop::default();
     for (name, value) in split(element, ';').filter_map(|pair| pair.split_once('=')) {
@@ -125,7 +125,7 @@ fn hop(element: &str) -> Hop {
     hop
 }
 
-/// An address, with or without a port. Proxies may also hide it (`unknown`, `_gate`).
+/// Parses an address, with or without a port. Returns `None` if the proxy hides it (`unknown`, `_gate`).
 fn address(text: &str) -> Option<IpAddr> {
     let bare = text.trim_start_matches('[').trim_end_matches(']');
     let address = bare.parse().or_else(|_| text.parse::<SocketAddr>().map(|address| address.ip()));
@@ -145,7 +145,8 @@ mod tests {
             map.append(*name, HeaderValue::from_bytes(value.as_bytes()).unwrap());
         }
         let mut connection = Connection { peer: Some(peer.parse().unwrap()), ..Connection::default() };
-        look_behind(&trusted, &mut connection, &map).unwrap_or_else(|refusal| panic!("{}", refusal.into_error()));
+        resolve_client_address(&trusted, &mut connection, &map)
+            .unwrap_or_else(|refusal| panic!("{}", refusal.into_error()));
         let host = connection.outer_host.map(|host| host.to_string());
         (connection.peer.unwrap().to_string(), connection.is_secure, host)
     }
@@ -196,8 +197,8 @@ mod tests {
         headers.insert(FORWARDED, HeaderValue::from_static("for=203.0.113.7"));
         headers.insert(FORWARDED_FOR, HeaderValue::from_static("192.0.2.1"));
         let mut connection = Connection { peer: Some([10, 0, 0, 1].into()), ..Connection::default() };
-        let refused = look_behind(&["10.0.0.1".parse().unwrap()], &mut connection, &headers).unwrap_err();
+        let refused = resolve_client_address(&["10.0.0.1".parse().unwrap()], &mut connection, &headers).unwrap_err();
         assert!(refused.into_error().message.contains("have the proxy remove"));
-        assert!(look_behind(&[], &mut connection, &headers).is_ok());
+        assert!(resolve_client_address(&[], &mut connection, &headers).is_ok());
     }
 }

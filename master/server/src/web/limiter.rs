@@ -26,32 +26,32 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Answers of a stream that is never at rest, between two looks at whether it may go on.
-const ANSWERS_PER_LOOK: u32 = 64;
+/// A busy stream checks for cancellation after this many items.
+const CANCEL_CHECK_INTERVAL: u32 = 64;
 
-/// Information on the connection, as an extension of each of its requests.
+/// Describes a connection. Each of its requests carries this as an extension.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Connection {
-    /// The address on which it came in.
+    /// The local address that accepted it.
     pub(crate) local: Option<IpAddr>,
-    /// The address from which it comes: the client's, also behind trusted proxies.
+    /// The client's address, resolved through trusted proxies.
     pub(crate) peer: Option<IpAddr>,
     /// Whether the client speaks TLS with a trusted proxy.
     pub(crate) is_secure: bool,
-    /// The host that the client has named to it.
+    /// The host that the client named to that proxy.
     pub(crate) outer_host: Option<Authority>,
-    /// Whether another master has made it, which asks for its own clients.
+    /// Whether another master opened it, to relay requests of its clients.
     pub(crate) is_master: bool,
-    /// Whether it came when all places were in use: it gets one answer, and is closed.
+    /// Whether it arrived when no permit was free. It gets one response, and is closed.
     pub(crate) is_overflow: bool,
-    /// Its place.
+    /// Tracks the use of its permit.
     pub(crate) usage: Option<Arc<PlaceUsage>>,
 }
 
-/// Bytes of an answer that is whole and needs nobody to wait for it: the system takes them at once.
+/// A complete response of at most this size fits the socket's buffer, so sending it never waits for the client.
 pub(crate) const SMALL_ANSWER_BYTES: u64 = 64 << 10;
 
-/// An answer's body with something that lasts until it is sent.
+/// A response body that keeps a guard alive until the body is sent.
 pub(crate) struct HeldBody<T> {
     body: Body,
     _held: T,
@@ -63,7 +63,7 @@ impl<T: Send + Unpin + 'static> HeldBody<T> {
     }
 }
 
-/// Keeps a connection in use for as long as it takes to send this answer.
+/// Marks the connection as in use until this response is sent.
 pub(crate) fn in_use_until_sent(response: Response, in_use: Option<InUse>) -> Response {
     let is_small = response.body().size_hint().exact().is_some_and(|bytes| bytes <= SMALL_ANSWER_BYTES);
     match in_use {
@@ -94,21 +94,21 @@ pub(crate) enum StreamKind {
     Events,
     /// Results of a job, or of formulas.
     Results,
-    /// The cluster as it changes.
+    /// Changes of the cluster state.
     Watch,
 }
 
-/// Whose streams share one part of the places.
+/// The unit of fairness: the streams of one tenant count against one share of the permits.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Tenant {
     Namespace(Namespace),
     Token(TokenId),
-    /// Holders of the cluster's own token.
+    /// Holders of the cluster token.
     Cluster,
 }
 
 impl Tenant {
-    fn of(caller: &Caller) -> Self {
+    fn from_caller(caller: &Caller) -> Self {
         match (&caller.namespace, caller.token) {
             (Some(namespace), _) => Self::Namespace(namespace.clone()),
             (None, Some(token)) => Self::Token(token),
@@ -117,33 +117,34 @@ impl Tenant {
     }
 }
 
-type TenantPlaces = Arc<SharedPlaces<Tenant, Option<IpAddr>>>;
+type TenantPermits = Arc<SharedPlaces<Tenant, Option<IpAddr>>>;
 
-/// The places of every kind.
-pub(crate) struct StreamPlaces {
-    events: TenantPlaces,
-    results: TenantPlaces,
-    watchers: TenantPlaces,
+/// Limits open streams per kind and tenant.
+pub(crate) struct StreamLimiter {
+    events: TenantPermits,
+    results: TenantPermits,
+    watchers: TenantPermits,
     token_table: Arc<TokenTable>,
 }
 
-impl fmt::Debug for StreamPlaces {
+impl fmt::Debug for StreamLimiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("StreamPlaces").finish_non_exhaustive()
+        f.debug_struct("StreamLimiter").finish_non_exhaustive()
     }
 }
 
-impl StreamPlaces {
+impl StreamLimiter {
     pub fn new(events: usize, results: usize, watchers: usize, token_table: Arc<TokenTable>) -> Self {
         let [events, results, watchers] = [events, results, watchers].map(SharedPlaces::new);
         Self { events, results, watchers, token_table }
     }
 
     pub fn count(&self, kind: StreamKind) -> usize {
-        self.of(kind).0.count()
+        self.pool(kind).0.count()
     }
 
-    fn of(&self, kind: StreamKind) -> (&TenantPlaces, Code, &'static str) {
+    /// Returns the permits of a kind, with the error code and the configuration key of its limit.
+    fn pool(&self, kind: StreamKind) -> (&TenantPermits, Code, &'static str) {
         match kind {
             StreamKind::Events => (&self.events, Code::TooManyStreams, "limits.event_streams_max"),
             StreamKind::Results => (&self.results, Code::TooManyStreams, "limits.result_streams_max"),
@@ -151,32 +152,32 @@ impl StreamPlaces {
         }
     }
 
-    /// A place for a stream of this caller.
+    /// Acquires a permit for a stream. Fails if none is free and no other tenant holds more than this caller.
     pub(crate) fn enter(
         &self,
         kind: StreamKind,
         caller: &Caller,
         connection: &Connection,
-    ) -> Result<StreamPlace, Refusal> {
-        let (places, code, key) = self.of(kind);
-        let rules_all = caller.role == AccessRole::Operate && caller.namespace.is_none();
-        let claim = if rules_all { Claim::Operator } else { Claim::Share };
-        let Some(place) = places.enter(&Tenant::of(caller), &connection.peer.map(client_of), claim) else {
+    ) -> Result<StreamPermit, Refusal> {
+        let (permits, code, key) = self.pool(kind);
+        let is_cluster_operator = caller.role == AccessRole::Operate && caller.namespace.is_none();
+        let claim = if is_cluster_operator { Claim::Operator } else { Claim::Share };
+        let Some(slot) = permits.enter(&Tenant::from_caller(caller), &connection.peer.map(client_of), claim) else {
             let message =
                 format!("as many streams are open as may be, and nobody has more than you ({key}); close one");
             return Err(Refusal::new(code, message).retry_after_s(BUSY_RETRY_AFTER_S));
         };
         let mut revoked = None;
         if let Some(id) = caller.token {
-            // Revoked since the request was let in.
+            // The token may have been revoked since the request was admitted.
             let Some(token) = self.token_table.get(id) else { return Err(Refusal::from(token_ended())) };
             revoked = Some((token.revoked().clone(), token.expires_in()));
         }
-        Ok(StreamPlace { place, code, revoked })
+        Ok(StreamPermit { slot, code, revoked })
     }
 }
 
-/// Ready when the master stops: of a stream that goes on for as long as its subject does.
+/// Resolves when the master stops. It interrupts streams that would otherwise stay open indefinitely.
 pub(crate) fn stopped(stop: &CancellationToken) -> BoxFuture<'static, ServiceError> {
     stop.clone().cancelled_owned().map(|()| stopping()).boxed()
 }
@@ -189,17 +190,18 @@ fn token_ended() -> ServiceError {
     ServiceError::new(Code::WrongToken, "the token of this stream is no longer good")
 }
 
-/// A stream's place, until it is dropped.
-pub(crate) struct StreamPlace {
-    place: HeldPlace<Tenant, Option<IpAddr>>,
+/// The right to keep one stream open. Dropping it releases the permit.
+pub(crate) struct StreamPermit {
+    slot: HeldPlace<Tenant, Option<IpAddr>>,
     code: Code,
     revoked: Option<(CancellationToken, Option<Duration>)>,
 }
 
-impl StreamPlace {
-    /// Ready when the stream has to end, with the reason.
-    fn over(&self) -> BoxFuture<'static, ServiceError> {
-        let (evicted, code) = (self.place.usage().evicted().clone(), self.code);
+impl StreamPermit {
+    /// Resolves with the reason when the permit is evicted, or its token is revoked or expires.
+    fn cancelled(&self) -> BoxFuture<'static, ServiceError> {
+        let evicted = self.slot.usage().evicted().clone();
+        let code = self.code;
         let (revoked, expires_in) = self.revoked.clone().unwrap_or_default();
         async move {
             let expired = expires_in.map_or_else(|| pending().boxed(), |left| tokio::time::sleep(left).boxed());
@@ -215,26 +217,27 @@ impl StreamPlace {
         .boxed()
     }
 
-    /// Answers that end with an error when the stream has to, or when it is `interrupted`: what ends without one is
-    /// whole.
+    /// Ties this permit to a stream. The stream ends with an error if the permit is cancelled or `interrupted` resolves,
+    /// so a stream that ends without an error is complete.
     pub(crate) fn hold<T, E>(
         self,
         answers: BoxStream<'static, Result<T, E>>,
         interrupted: BoxFuture<'static, ServiceError>,
         refuse: impl Fn(ServiceError) -> E + Send + 'static,
     ) -> Held<T, E> {
-        let over = select(self.over(), interrupted).map(move |over| refuse(over.factor_first().0)).boxed();
-        Held { answers, over: Some(over), place: self, given: 0 }
+        let cancelled =
+            select(self.cancelled(), interrupted).map(move |cancelled| refuse(cancelled.factor_first().0)).boxed();
+        Held { answers, cancelled: Some(cancelled), permit: self, yielded: 0 }
     }
 }
 
-/// Answers with their place.
+/// A stream with its permit.
 pub(crate) struct Held<T, E> {
     answers: BoxStream<'static, Result<T, E>>,
-    /// None after the end.
-    over: Option<BoxFuture<'static, E>>,
-    place: StreamPlace,
-    given: u32,
+    /// `None` once the stream was cancelled.
+    cancelled: Option<BoxFuture<'static, E>>,
+    permit: StreamPermit,
+    yielded: u32,
 }
 
 impl<T, E> Stream for Held<T, E> {
@@ -242,21 +245,21 @@ impl<T, E> Stream for Held<T, E> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let me = &mut *self;
-        let Some(over) = &mut me.over else { return Poll::Ready(None) };
-        let mut is_over = |cx: &mut Context<'_>| over.as_mut().poll(cx);
-        if me.given.is_multiple_of(ANSWERS_PER_LOOK)
-            && let Poll::Ready(error) = is_over(cx)
+        let Some(cancelled) = &mut me.cancelled else { return Poll::Ready(None) };
+        let mut poll_cancelled = |cx: &mut Context<'_>| cancelled.as_mut().poll(cx);
+        if me.yielded.is_multiple_of(CANCEL_CHECK_INTERVAL)
+            && let Poll::Ready(error) = poll_cancelled(cx)
         {
-            me.over = None;
+            me.cancelled = None;
             return Poll::Ready(Some(Err(error)));
         }
         if let Poll::Ready(answer) = me.answers.as_mut().poll_next(cx) {
-            me.given = me.given.wrapping_add(1);
-            me.place.place.usage().touch();
+            me.yielded = me.yielded.wrapping_add(1);
+            me.permit.slot.usage().touch();
             return Poll::Ready(answer);
         }
-        if let Poll::Ready(error) = is_over(cx) {
-            me.over = None;
+        if let Poll::Ready(error) = poll_cancelled(cx) {
+            me.cancelled = None;
             return Poll::Ready(Some(Err(error)));
         }
         Poll::Pending

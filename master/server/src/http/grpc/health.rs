@@ -4,7 +4,7 @@ use super::super::Api;
 use super::super::cluster::readiness;
 use super::convert::status_of;
 use super::proto::quipu_server;
-use super::quipu::stream_place;
+use super::quipu::stream_permit;
 use crate::web::limiter::{StreamKind, stopped};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use std::sync::Arc;
@@ -55,13 +55,13 @@ impl Health for Probes {
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let known = is_known(&request.get_ref().service);
-        let place = stream_place(&self.api, StreamKind::Watch, request.extensions())?;
+        let permit = stream_permit(&self.api, StreamKind::Watch, request.extensions())?;
         let watching = HealthWatch { api: Arc::clone(&self.api), known, told: None };
         let states = stream::unfold(watching, |mut watching| async {
             let status = watching.next().await;
             Some((Ok(HealthCheckResponse { status: status.into() }), watching))
         });
-        let states = place.hold(states.boxed(), stopped(&self.api.stop), |error| status_of(&error));
+        let states = permit.hold(states.boxed(), stopped(&self.api.stop), |error| status_of(&error));
         Ok(Response::new(states.boxed()))
     }
 }

@@ -15,7 +15,7 @@ use super::proto::{
     submit_request,
 };
 use super::{CallDeadline, deadline_passed};
-use crate::web::limiter::{StreamKind, StreamPlace, stopping};
+use crate::web::limiter::{StreamKind, StreamPermit, stopping};
 use crate::web::refusal::Refusal;
 use crate::web::visible::visible_job;
 use futures_util::future::{Either, FutureExt, pending};
@@ -95,8 +95,8 @@ impl Quipu for Calls {
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         self.view(request.get_ref().id, request.extensions()).await?;
-        let place = stream_place(&self.api, StreamKind::Events, request.extensions())?;
-        let views = changes(&self.api, JobId(request.get_ref().id), place).await.map_err(|error| status_of(&error))?;
+        let permit = stream_permit(&self.api, StreamKind::Events, request.extensions())?;
+        let views = changes(&self.api, JobId(request.get_ref().id), permit).await.map_err(|error| status_of(&error))?;
         let views = views.map(|view| job(view.map_err(|error| status_of(&error))?));
         Ok(timely(views, request.extensions()))
     }
@@ -106,9 +106,9 @@ impl Quipu for Calls {
     async fn results(&self, request: Request<ResultsRequest>) -> Result<Response<Self::ResultsStream>, Status> {
         let ResultsRequest { id, offset } = *request.get_ref();
         self.view(id, request.extensions()).await?;
-        let place = stream_place(&self.api, StreamKind::Results, request.extensions())?;
+        let permit = stream_permit(&self.api, StreamKind::Results, request.extensions())?;
         let pieces = self.api.service.results_from(JobId(id), offset).await.map_err(|error| status_of(&error))?;
-        let pieces = place.hold(pieces, results_interrupted(&self.api, JobId(id)), |error| error);
+        let pieces = permit.hold(pieces, results_interrupted(&self.api, JobId(id)), |error| error);
         let chunks = pieces.map(|piece| match piece {
             Ok(data) => Ok(ResultChunk { data }),
             Err(error) => Err(status_of(&error)),
@@ -151,9 +151,9 @@ impl Quipu for Calls {
         let (_, extensions, WorkbookCall { request_json, idempotency_key }) = request.into_parts();
         let key = Some(idempotency_key).filter(|key| !key.is_empty());
         key.as_deref().map(check_idempotency_key).transpose().map_err(|error| status_of(&error))?;
-        let (caller, place) = (caller(&extensions)?, stream_place(&self.api, StreamKind::Results, &extensions)?);
+        let (caller, permit) = (caller(&extensions)?, stream_permit(&self.api, StreamKind::Results, &extensions)?);
         let events =
-            workbooks::run(&self.api, caller, workbook(request_json).await?, key, place).await.map_err(refused)?;
+            workbooks::run(&self.api, caller, workbook(request_json).await?, key, permit).await.map_err(refused)?;
         let answers = events.map(|event| event.map(|json| WorkbookAnswer { json }).map_err(|error| status_of(&error)));
         Ok(timely(answers, &extensions))
     }
@@ -166,7 +166,7 @@ impl Quipu for Calls {
         &self,
         request: Request<Streaming<EvaluateRequest>>,
     ) -> Result<Response<Self::EvaluateStream>, Status> {
-        let place = stream_place(&self.api, StreamKind::Results, request.extensions())?;
+        let permit = stream_permit(&self.api, StreamKind::Results, request.extensions())?;
         let (_, extensions, requests) = request.into_parts();
         let api = Arc::clone(&self.api);
         let caller = Arc::new(caller(&extensions)?);
@@ -209,7 +209,7 @@ impl Quipu for Calls {
             .buffer_unordered(self.api.protocol.evaluations_in_flight_max);
         let cut = stream::once(async move { (!is_whole.load(Ordering::Relaxed)).then(|| Err(status_of(&stopping()))) });
         let answers = answers.chain(cut.filter_map(std::future::ready)).boxed();
-        Ok(timely(place.hold(answers, pending().boxed(), |error| status_of(&error)), &extensions))
+        Ok(timely(permit.hold(answers, pending().boxed(), |error| status_of(&error)), &extensions))
     }
 }
 
@@ -254,8 +254,8 @@ fn memory(extensions: &Extensions) -> Result<CallMemory, Status> {
     extensions.get().cloned().ok_or_else(|| Status::internal("the call has no memory"))
 }
 
-/// A place for a stream of the call's caller.
-pub(super) fn stream_place(api: &Api, kind: StreamKind, extensions: &Extensions) -> Result<StreamPlace, Status> {
+/// A permit for a stream of the call's caller.
+pub(super) fn stream_permit(api: &Api, kind: StreamKind, extensions: &Extensions) -> Result<StreamPermit, Status> {
     let connection = extensions.get().cloned().unwrap_or_default();
     api.streams.enter(kind, &caller(extensions)?, &connection).map_err(refused)
 }
