@@ -1,4 +1,4 @@
-//! Where the masters of the log are, as gossip says it.
+//! The addresses of the other masters, as learned from gossip.
 
 use crate::raft::MemberId;
 use openraft::BasicNode;

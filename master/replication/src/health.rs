@@ -1,4 +1,4 @@
-//! How each master is. Every master asks every other one, so that each can tell, also while none leads.
+//! The health of each master. Every master polls every other, so each can report it even without a leader.
 
 use crate::raft::MemberId;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Who leads, for everything that goes by it: what the log says, joined with what gossip knows of the others.
+//! Publishes the current leader, by combining Raft's view with what gossip knows about the other masters.
 
 use super::directory::Directory;
 use super::members::Members;

@@ -1,15 +1,18 @@
-//! Masters that share a job log: how they reach each other, who belongs to them, and who leads.
+//! Replication of the job log: transport between masters, membership and leadership.
 //!
 //! ```text
-//!   openraft (store/raft) --> LogNetwork == HTTP/2 over mutual TLS ==> LogPort --> openraft of another master
+//!   openraft (mod raft) ----> LogNetwork == HTTP/2 over mutual TLS ==> LogPort --> openraft of another master
 //!      | metrics                  | addresses                             ^ joining, removal, transfer
 //!      v                          v                                       |
 //!   lead: dispatcher, links,  Directory <-- gossip                    a master that wants to take part
 //!   HTTP, webhooks, gossip
 //! ```
-//! openraft decides who leads and who belongs to the log; [`members`] asks it to change that. Everything that only a leader
-//! does goes by [`Leadership`], which [`lead`] keeps up to date. Outputs and uploads are not in the log: [`replicas`] copies
-//! them, and [`repair`] sees to it that every master has them. [`health`] has how each master is.
+//!
+//! openraft decides leadership and membership; [`members`] asks it for changes. Everything that only a leader does
+//! follows [`Leadership`], which [`lead`] keeps up to date. Outputs and uploads are not in the log: [`replicas`] copies
+//! them, and [`repair`] ensures that every master has them. [`health`] tracks the health of each master.
+//!
+//! The meaning of commands belongs in `quipu-master-store`, not here.
 
 pub mod directory;
 pub mod health;

@@ -1,5 +1,5 @@
-//! Who belongs to the log. A new master first follows it, and votes once it has caught up; nobody is ever removed but on
-//! request, however long it is silent.
+//! Raft membership. A new master starts as a learner, and becomes a voter once it has caught up. A master is removed
+//! only on request, however long it is unreachable.
 
 use super::directory::{Directory, entry, read_entry};
 use super::health::{self, HealthTable, MasterHealth};

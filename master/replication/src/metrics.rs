@@ -1,4 +1,4 @@
-//! Metrics of the masters that share a job log, as this one sees them.
+//! Metrics of the replicated log's members, as this master sees them.
 
 use crate::members::Members;
 use prometheus_client::collector::Collector;

@@ -1,5 +1,5 @@
-//! The sending side of the log: messages to another master as requests over HTTP/2. States travel over connections of their
-//! own, so that votes and entries never wait for them.
+//! The client side of replication: sends Raft messages as HTTP/2 requests. Snapshots use separate connections, so that
+//! votes and entries never wait for them.
 
 use super::directory::{Directory, read_entry};
 use crate::raft::snapshot::{Outgoing, SnapshotData};

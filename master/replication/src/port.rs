@@ -1,5 +1,5 @@
-//! The answering side of the log: serves other masters on a port, a thread and a runtime of its own, so that a heartbeat waits
-//! for no client's work.
+//! The server side of replication. It has its own port, thread and runtime, so that a heartbeat never waits for client
+//! work.
 
 use super::members::{Candidate, Members};
 use super::network::{LogCall, MESSAGE_BYTES_MAX, WINDOW_BYTES};

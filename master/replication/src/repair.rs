@@ -1,7 +1,8 @@
-//! Keeps the blobs of a master equal to what its log names: fetches what is missing or damaged, and removes the rest.
+//! Keeps a master's blobs in step with its log: fetches missing or damaged ones, and removes unreferenced ones.
 //!
-//! The entry that forgets a job, or ends it without a result, is the tombstone of its outputs. Numbers of jobs are never given
-//! twice, so a master that lags can tell a job that has gone from one that it has not heard of, and keeps the blobs of that.
+//! The entry that forgets a job, or ends it without a result, is the tombstone of its outputs. Job ids are never
+//! reused, so a lagging master can tell a deleted job from one that it has not seen yet, and keeps the blobs of the
+//! latter.
 
 use super::replicas::{ASKED_MAX, Replicas};
 use quipu_master_core::input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};

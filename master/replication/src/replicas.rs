@@ -1,7 +1,7 @@
-//! Copies of outputs and uploads at the other masters.
+//! Replicates outputs and uploads to the other masters.
 //!
-//! The leader has a blob synced by most voters before anything in the log names it, so every majority has a copy. The others
-//! get theirs a moment later, or by [`repair`](super::repair). A master that needs a blob before that fetches it.
+//! A quorum syncs a blob before the log refers to it, so every majority holds a copy. The remaining masters receive it
+//! shortly afterwards, or through [`repair`](super::repair). A master that needs a blob earlier fetches it.
 
 use super::network::{LogCall, LogNetwork, headed_body, read_body};
 use super::port::{Arriving, read_head};

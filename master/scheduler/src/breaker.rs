@@ -1,15 +1,16 @@
-//! Circuit breaking: a node whose attempts keep failing gets no work for a while, and is then tried with one shard.
+//! Circuit breaking: a node whose attempts keep failing gets no work for a while, and is then probed with one shard.
 //!
 //! ```text
-//!            failures in a row                      its time is over, or everybody is open
+//!            failures in a row                      timeout, or all breakers are open
 //!   closed ---------------------> open ----------------------------------------> half-open: one probe at a time
 //!     ^                              ^------------ a failure: twice as long -------'     |
 //!     '------------------------------------------------------------ a completion ---------'
 //! ```
 //!
-//! Failures of a node are: an attempt that it reports as failed, once another node has done the shard, since the fault may be
-//! the job's; a connection that is lost with live leases, and a silence that lets a lease expire, which count once each,
-//! however many leases there were. Any completion resets the count. A node on trial is judged by what it was leased since.
+//! Three things count as a node's failure. A failed attempt counts once another node has completed the shard, because
+//! the job may be at fault. A connection lost with live leases, and a silence that lets a lease expire, count once
+//! each, however many leases there were. Any completion resets the count. A half-open node is judged only by its newer
+//! leases.
 
 use super::types::{Millis, SchedulerConfig};
 use quipu_spec::ids::AttemptId;

@@ -1,16 +1,15 @@
-//! Groups of jobs: whose turn it is, and how many rows each may have.
+//! Fair sharing and rate limits for groups of jobs.
 //!
-//! **Turns.** Groups share the executors' time by their weights, whatever jobs they have (start-time fair queueing). A
-//! group's pass is the time that its attempts have taken, divided by its weight, and the group with the lowest pass is
-//! served next. An attempt is charged what its shard is expected to take when it is leased, more if it runs for longer,
-//! and what it took in the end. A group that comes back from a pause begins where the others are: what it did not use is
-//! gone. One that is ahead of them stays known until they have caught up, even without a job, so that a debt does not end
-//! with a job.
+//! **Fair sharing.** Groups share executor time by weight, whatever their jobs (start-time fair queueing). A group's
+//! pass is the time of its attempts divided by its weight, and the group with the lowest pass is served next. An
+//! attempt is charged its expected time when it is leased, more if it overruns, and its actual time at the end. A group
+//! that was idle resumes at the pass of the others, so it cannot save up unused time. A group that is ahead is
+//! remembered, even without jobs, until the others catch up, so its debt outlives its jobs.
 //!
-//! **Rates.** A group may have a token bucket, in thousandths of rows and on the core's own clock. A lease takes its rows
-//! out of it and may put it into debt. While it is in debt the group's jobs wait, and nobody else does. So in any stretch
-//! of time, a group gets no more rows than its rate allows for it, one bucket and one shard. What was leased before a
-//! restart of the master is not counted.
+//! **Rate limits.** A group may have a token bucket, in thousandths of rows and on the core's clock. A lease takes its
+//! rows from the bucket, which may go into debt; then only that group's jobs wait. In any interval, a group therefore
+//! gets at most the rows that its rate allows, plus one bucket and one shard. Leases from before a restart of the
+//! master are not counted.
 
 use super::context::{SchedulerContext, TimerKey};
 use super::jobs::{Leasable, ReadyKey};

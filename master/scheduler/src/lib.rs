@@ -12,8 +12,8 @@
 //! ```text
 //!   leased --> completed                    the first completion of a shard wins, whatever became of the attempt
 //!      |-----> rejected, handed back        the shard waits again
-//!      |-----> failed                       the shard pauses and then waits again, one death older
-//!      |-----> worker lost                  the shard waits again, one death older
+//!      |-----> failed                       the shard backs off and then waits again; one more death is counted
+//!      |-----> worker lost                  the shard waits again; one more death is counted
 //!      +-----> ended (expired, or another attempt won, or the job ended)
 //!                 the worker is told and its credit stays taken until it reports: a paused worker is not
 //!                 oversubscribed. It is asked again each lease time, and one that never answers is closed.

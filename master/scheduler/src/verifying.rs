@@ -1,12 +1,12 @@
-//! Shards that are executed twice: a result counts once two nodes have made the same.
+//! Verification by redundant execution: a result is accepted once two nodes have produced the same digest.
 //!
 //! ```text
 //!   first result --> kept as its digest --> same digest again -----> recorded
 //!                                      '--> another digest: both workers are quarantined, the job is held
-//!                                              '--> third result, or nobody who could make one --> the job ends
+//!                                              '--> third result, or no node left to produce one --> the job ends
 //! ```
 //!
-//! A single node makes both results itself, which shows broken memory but no lie.
+//! A single node produces both results itself, which detects faulty memory but not a dishonest worker.
 
 use super::Scheduler;
 use super::jobs::ShardResult;

@@ -1,8 +1,9 @@
-//! Workers and their nodes: which of them may get work, and how much. The rules against unfit workers never leave work
-//! waiting:
+//! Workers and their nodes: which are eligible for work, and their capacity. The rules that exclude unhealthy workers
+//! never leave work waiting:
 //!
-//! - A worker under pressure gets nothing only as long as another is fit: present, its breaker closed, under no pressure.
-//! - Where every present worker is in quarantine, the one that has been there longest is tried at once.
+//! - A worker under pressure gets nothing only while another is healthy: present, with a closed breaker and no
+//! pressure.
+//! - If every present worker is quarantined, the one that was quarantined first is probed immediately.
 
 use super::attempts::Attempt;
 use super::breaker::{Breaker, Circuit};

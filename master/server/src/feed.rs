@@ -1,8 +1,8 @@
-//! The feed of the cluster's state for everybody who watches it.
+//! Broadcasts snapshots of the cluster state to watchers.
 //!
-//! While anybody watches, one task takes snapshots, at most two a second, and all watchers get the same bytes: a watcher
-//! costs one write for each change. With more watchers there are fewer snapshots, which limits the writes. The task has
-//! no supervisor: if it ends early, the next watcher starts it again.
+//! While there are watchers, one task takes at most two snapshots a second, and all watchers get the same bytes, so a
+//! watcher costs one write per change. The rate drops as watchers are added, which bounds the writes. The task has no
+//! supervisor: if it ends early, the next watcher restarts it.
 
 use bytes::Bytes;
 use quipu_api::detail::{ClusterView, JobTally, RUNNING_TOLD_MAX, RunningJob, StorageView};

@@ -1,9 +1,9 @@
 //! Backups: exports a store with its results and uploads as one tar file, and imports it.
 //!
-//! `manifest.json` first, then `records` (frames of table, key and value), then the files of `results` and `uploads`, and
-//! `digests.json` last: the BLAKE3 of each of them. An import is made in a folder of its own and checked against the
-//! digests before it becomes the store of the data folder. It gets a new id, so that leases of the original are not
-//! valid for it.
+//! The archive holds `manifest.json`, then `records` (frames of table, key and value), then the files of `results` and
+//! `uploads`, and last `digests.json` with the BLAKE3 digest of each. An import is unpacked into a separate directory
+//! and checked against the digests before it becomes the store. It gets a new id, so leases of the original are invalid
+//! for it.
 
 use super::blobs;
 use super::disk::FolderLock;

@@ -1,7 +1,7 @@
-//! Blobs: outputs and uploads, which are too large for the job log. The log names them by their digests.
+//! Blobs: outputs and uploads, which are too large for the job log. The log refers to them by digest.
 //!
-//! A master that has its log for itself appends outputs to one file a job, `results/JOB`. Where several share the log, each
-//! output is a file `results/JOB.blobs/DIGEST`, under the same name at every master. [`locate`] finds both.
+//! A single master appends outputs to one file per job, `results/JOB`. With a replicated log, each output is a file
+//! `results/JOB.blobs/DIGEST`, with the same name on every master. [`locate`] finds both.
 
 use super::files::sync_folder;
 use super::reads::Reads;

@@ -1,11 +1,12 @@
-//! The room on the disk under the data folder. It is asked for before bytes are written, and the less there is, the fewer
-//! may have any:
+//! Watches the free space under the data directory. Writers ask before they write, and as space shrinks, fewer kinds of
+//! writes are allowed:
 //!
 //! ```text
 //!   free  |--- results and uploads ---|--- new jobs ---|--- ends, cancellations, what is forgotten ---|
 //!                    limits.disk_free_min_bytes      half of it                                       0
 //! ```
-//! So who fills the disk with results is held there, while the job log goes on.
+//!
+//! A job that fills the disk with results is therefore held back while the job log keeps working.
 
 use quipu_api::service::{Code, ServiceError};
 use std::path::PathBuf;

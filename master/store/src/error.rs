@@ -1,4 +1,4 @@
-//! The store's errors, in words for an operator.
+//! The store's errors, with messages for an operator.
 
 use super::record::Table;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Durable files, and the mark of how many commands were acknowledged.
+//! Durable file operations, and the high-water mark of acknowledged commands.
 
 use super::StoreError;
 use std::fs::{self, File};

@@ -1,5 +1,4 @@
-//! Records one after the other, as backups and snapshots have them: the number of the table, the lengths of key and value,
-//! key and value.
+//! The framing of records in backups and snapshots: table number, key length, value length, key, value.
 
 use super::record::Table;
 use std::io::{self, Read, Write};

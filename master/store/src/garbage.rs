@@ -1,7 +1,7 @@
-//! Wins back the room of large values that were removed: partials of groups, and results of reductions.
+//! Reclaims the space of large deleted values: grouped partials, and results of reductions.
 //!
-//! fjall drops them when it compacts their level, which it may not do for gigabytes to come. Until then one tenant's jobs that are
-//! long forgotten would take the disk from everybody.
+//! fjall drops them only when it compacts their level, which may take gigabytes of further writes. Until then, one
+//! tenant's deleted jobs would occupy disk space that all tenants share.
 
 use crate::disk_space::DiskWatch;
 use fjall::Keyspace;

@@ -1,4 +1,4 @@
-//! The stored form of idempotency keys.
+//! The stored format of idempotency keys.
 
 use bytes::Bytes;
 use serde::Serialize;

@@ -1,5 +1,5 @@
-//! The ledger of what is stored for each namespace, so that none takes the place of all others. Bytes are charged before
-//! they are taken: the quota of the namespace first, then the room on the disk.
+//! Accounts stored bytes per namespace, so that no namespace can crowd out the others. Bytes are charged before they
+//! are written: first against the namespace's quota, then against the free disk space.
 
 use crate::disk_space::{DiskPromise, DiskWatch};
 use crate::memory::MemoryLedger;

@@ -1,11 +1,13 @@
-//! The job log: the accepted jobs and their progress, durably.
+//! The job log: durable storage of accepted jobs and their progress.
 //!
 //! ```text
 //!   Store::propose --> Sequencer: entry with its time --> apply (pure) --> one atomic, synced commit --> observer, then
 //!                                                                           state + number of the last command       the caller
 //! ```
-//! [`apply`] has the effects of commands, [`record`] the form on the disk, [`kv`] the tables, [`sequencer`] the order
-//! of commands. A store in memory obeys the same rules; it serves embedded clusters, and lasts as long as the process.
+//!
+//! [`apply`] defines the effects of commands, [`record`] the stored format, [`kv`] the tables, and [`sequencer`] the
+//! order of commands. An in-memory store follows the same rules; it serves embedded clusters, and lasts as long as the
+//! process. Replication and scheduling belong in other crates.
 
 pub mod apply;
 pub mod backup;

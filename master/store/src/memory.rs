@@ -1,12 +1,12 @@
-//! The ledger of memory that clients and workers can make a master take, by namespace and in all.
+//! Accounts the memory that clients and workers can make a master allocate, per namespace and in total.
 //!
-//! | kind | memory | where there is none |
+//! | kind | memory | when it is exhausted |
 //! |---|---|---|
-//! | bodies | requests, and answers until they are sent | the request is refused (429) |
-//! | outputs | results of shards between their worker and the disk | the next one waits for its turn |
-//! | jobs | merged partials and indexes of tables of jobs that are served | the job fails |
+//! | bodies | requests, and responses until they are sent | the request is refused (429) |
+//! | outputs | results of shards between their worker and the disk | the next output waits |
+//! | jobs | merged partials and table indexes of active jobs | the job fails |
 //!
-//! Bytes are charged before they are taken. Caches have sizes of their own, and streams of results hold one piece each.
+//! Bytes are charged before they are allocated. Caches have their own limits, and each result stream holds one chunk.
 
 use bytes::Bytes;
 use quipu_calc::budget::{ByteBudget, Charge, OverBudget};

@@ -1,6 +1,6 @@
-//! The stored records. The form on the disk is the store's own: types that clients see, too, have theirs in [`form`],
-//! so that a change of such a type does not compile here until its stored form is decided. Ids are stored as numbers
-//! and namespaces as names. Each record begins with the version of its form; `tests/golden.txt` has the bytes.
+//! The stored records. Their format belongs to the store: types that clients also see have a separate stored form in
+//! [`form`], so a change to such a type does not compile here until its stored form is decided. Ids are stored as
+//! numbers and namespaces as names. Each record starts with its format version; `tests/golden.txt` pins the bytes.
 
 use super::StoreError;
 pub use super::progress::Progress;

@@ -1,5 +1,5 @@
-//! Orders commands and makes them durable. With one master a thread does that; a replicated log can take its place
-//! without a change to the commands.
+//! Orders commands and makes them durable. On a single master a thread does that; a replicated log can replace it
+//! without any change to the commands.
 
 use super::StoreError;
 use super::apply::{Applied, Changes, apply};

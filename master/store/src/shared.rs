@@ -1,4 +1,4 @@
-//! What a replicated log needs of a store, and what a store knows of such a log.
+//! The interface between a store and a replicated log.
 
 use super::disk::DiskKv;
 use super::kv::Kv;

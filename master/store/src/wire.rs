@@ -1,5 +1,5 @@
-//! The form of entries outside of a process: that in which masters send and keep them. A version comes first, then the level
-//! of features that the entry needs, its time, and each command with its length, so that members can be added at its end.
+//! The encoding in which masters send and store log entries: a version, the feature level that the entry needs, its
+//! time, and then each command with its length, so that fields can be appended to a command.
 
 use super::StoreError;
 use super::command::{Command, LogEntry};

@@ -1,4 +1,4 @@
-//! The entries on this machine's disk, and what this master has promised the others.
+//! Raft log storage: the entries and the vote on this master's disk.
 
 use super::{Entry, LogId, LogTypes, MemberId, Types, Vote};
 use bytes::Bytes;

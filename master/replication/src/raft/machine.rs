@@ -1,4 +1,4 @@
-//! What follows from the log: the tables, which every master keeps for itself.
+//! The Raft state machine: the store's tables, which every master maintains locally.
 
 use super::log::{put, read};
 use super::snapshot::{Outgoing, SnapshotData, receive};

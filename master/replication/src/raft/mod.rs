@@ -1,17 +1,17 @@
-//! A job log that several masters share. openraft orders its entries and decides who leads; every master applies the same
-//! entries to its own tables, by the same [`apply`](quipu_master_store::apply).
+//! The job log, replicated with Raft. openraft orders the entries and elects the leader; every master applies the same
+//! entries to its own tables with [`apply`](quipu_master_store::apply).
 //!
 //! ```text
-//!   Store::propose --> Replicated (leader): entry with its time --> log of every master, synced by most of them
+//!   Store::propose --> Replicated (leader): entry with its time --> log of every master, synced by a quorum
 //!                                                                     |
 //!                 caller <-- outcomes <-- observer <-- tables <-- apply, in the log's order, at every master
 //! ```
-//! [`log`] has the entries and what a master has promised the others, [`machine`] what follows from them, [`snapshot`] the
-//! state as a stream for masters that have fallen behind, [`replicated`] the side of those who propose. Log and state are in
-//! one database: a power cut never leaves a state without its entries. The network between masters is whoever's who starts
-//! this.
 //!
-//! A log begins at one master, with the state that it has ([`LogMember::found`]). All others begin with a snapshot.
+//! [`log`] stores entries and votes, [`machine`] is the state machine, [`snapshot`] streams the state to masters that
+//! lag, and [`replicated`] proposes commands. Log and state share one database, so a power failure never leaves a state
+//! without its entries. The caller supplies the network.
+//!
+//! A log starts on one master, with that master's state ([`LogMember::found`]). All others start from a snapshot.
 
 pub mod log;
 pub mod machine;

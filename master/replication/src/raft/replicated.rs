@@ -1,4 +1,4 @@
-//! The side of those who propose: puts commands into entries, and tells what has become of them.
+//! Proposes commands: packs them into entries, and reports their outcomes.
 
 use super::log::LogStore;
 use super::machine::Machine;

@@ -1,6 +1,8 @@
-//! A state as a stream of bytes, for masters that have fallen behind: pieces of the records' frames, each with its length, and
-//! at the end the BLAKE3 of them all. It is read from a view of the tables while it is sent, so that it needs no file, and is
-//! written to tables of its own while it comes: a connection that breaks leaves everything as it was.
+//! Snapshots for masters that lag: length-prefixed chunks of record frames, followed by the BLAKE3 digest of all of
+//! them.
+//!
+//! The sender streams from a view of its tables, and needs no file. The receiver writes to separate tables, so a broken
+//! connection leaves its state unchanged.
 
 use quipu_master_store::StoreError;
 use quipu_master_store::frames::{read_frame, write_frame};

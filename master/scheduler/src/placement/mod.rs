@@ -1,7 +1,7 @@
-//! Which of the workers with room gets a shard. Each policy is a pure function of the candidates, in a file of its own.
+//! Chooses the worker for a shard. Each policy is a pure function of the candidates, in a file of its own.
 //!
-//! Candidates are the workers that may get work, least loaded first, but for those that the job's group avoids. Every policy
-//! chooses one of them: work never waits beside a worker that could have it.
+//! The candidates are the eligible workers with free capacity, least loaded first, except those that the job's group
+//! avoids. Every policy chooses one of them, so a shard never waits while a candidate exists.
 
 mod consistent_hash;
 mod least_loaded;

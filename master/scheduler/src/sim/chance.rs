@@ -1,4 +1,4 @@
-//! The one source of chance of a simulation, and the count of what chance brought about.
+//! The simulation's only source of randomness, and counts of the situations that it produced.
 
 use std::fmt;
 use std::ops::Range;

@@ -1,6 +1,6 @@
-//! What holds in every history, one function each. [`ON_EFFECT`] is asked before an effect is carried out,
-//! [`AFTER_STEP`] once a step is over, [`SAMPLED`] after some. Most look only at the [`Ledger`]; a few hold the core's
-//! sets against its state.
+//! The invariants of every history, one function each. [`ON_EFFECT`] is checked before an effect is executed,
+//! [`AFTER_STEP`] after each step, and [`SAMPLED`] after some steps. Most read only the [`Ledger`]; a few compare the
+//! core's indexes with its state.
 
 use super::fairness::{
     group_stays_within_its_rate, quarantine_has_a_reason, somebody_may_always_work, worker_in_quarantine_gets_nothing,

@@ -1,4 +1,4 @@
-//! How well the cluster did, to compare one scheduler with another over the same seeds. Nothing here is asserted.
+//! Measures of scheduling quality, for comparing two schedulers on the same seeds. Nothing here is asserted.
 
 use crate::{AttemptCounts, Effect, Millis};
 use std::fmt::{self, Write};

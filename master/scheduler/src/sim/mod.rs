@@ -1,8 +1,8 @@
-//! A cluster as a function: one thread, a virtual clock, one seed.
+//! Deterministic simulation of a cluster: one thread, a virtual clock, one seed.
 //!
-//! Phase 1 has faults and tests safety: every step of the core is held against [`invariants`]. Phase 2 has none and
-//! tests liveness: every job ends within a bounded time, and a job submitted then ends as it should. `QUIPU_SIM_SEEDS`
-//! sets the number of seeds, `QUIPU_SIM_FIRST` the first of them, `QUIPU_SIM_SEED` replays one.
+//! Phase 1 injects faults and tests safety: [`invariants`] are checked at every step of the core. Phase 2 has no faults
+//! and tests liveness: every job ends within a bounded time, and a job submitted then has the expected outcome.
+//! `QUIPU_SIM_SEEDS` sets the number of seeds, `QUIPU_SIM_FIRST` the first of them, and `QUIPU_SIM_SEED` replays one.
 
 mod chance;
 mod fairness;

@@ -1,4 +1,4 @@
-//! The jobs of a simulation, and what must come of them.
+//! The jobs of a simulation, and their expected outcomes.
 
 use super::chance::Chance;
 use super::process::Fate;

@@ -1,4 +1,4 @@
-//! What workers bring from before a restart of the master.
+//! Adoption of attempts that workers still hold after a restart of the master.
 
 use super::{EPOCH, Fixture, JOB, Sent, cancelled, done, leases, outcome, plan};
 use crate::{Effect, JobOutcome, JobPlan, SchedulerEvent};

@@ -1,4 +1,4 @@
-//! What a step costs, in entries looked at: it must not grow with jobs that the step is not about.
+//! The cost of a step, in entries visited, must not grow with unrelated jobs.
 
 use super::{Fixture, leases, plan};
 use crate::table::visits;

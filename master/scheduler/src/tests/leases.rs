@@ -1,4 +1,4 @@
-//! Who gets which lease, and what ends it.
+//! Granting and ending leases.
 
 use super::{EPOCH, Fixture, JOB, armed, cancelled, leases, outcome, plan};
 use crate::{Effect, JobPlan, SchedulerEvent, WorkerFacts};

@@ -1,4 +1,4 @@
-//! Facts about the core, one behaviour each. What holds in every history is in [`super::sim`].
+//! Unit tests of the core, one behaviour each. [`super::sim`] checks the invariants of every history.
 
 mod adopting;
 mod breaking;

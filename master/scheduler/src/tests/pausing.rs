@@ -1,4 +1,4 @@
-//! The pause of a shard whose attempt failed.
+//! The backoff of a shard whose attempt failed.
 
 use super::{Fixture, JOB, armed, leases, plan};
 use crate::jobs::ShardState;

@@ -1,4 +1,4 @@
-//! Pressure of hosts, and what the policies make of it.
+//! Host pressure, and how the placement policies react to it.
 
 use super::{Fixture, JOB, leases, plan};
 use crate::{JobPlan, SchedulerEvent};

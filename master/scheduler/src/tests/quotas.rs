@@ -1,4 +1,4 @@
-//! Rates of groups.
+//! Rate limits of groups.
 
 use super::{Fixture, JOB, armed, leases, plan};
 use crate::{GroupTerms, JobPlan, Millis, SchedulerEvent};

@@ -1,5 +1,4 @@
-//! How fast a body comes. A client that sends a little now and then could else hold what it has sent for as long as it
-//! likes.
+//! Enforces a minimum rate for request bodies. Otherwise a client that trickles bytes could hold memory indefinitely.
 
 use crate::web::refusal::{Refusal, body_broken};
 use axum::body::BodyDataStream;

@@ -1,7 +1,7 @@
-//! A master whose pages and endpoints stand under a path, such as `https://example.com/quipu/`.
+//! Serves pages and endpoints under a path prefix, such as `https://example.com/quipu/`.
 //!
-//! Everything inside knows only paths from the root. Here the path is taken off requests, and put before what leads back:
-//! links, redirects, cookies. So it does not matter whether a proxy strips it, and requests without it are served too.
+//! The rest of the server knows only paths from the root. This module strips the prefix from requests, and adds it to
+//! links, redirects and cookies. Requests without the prefix are served too, so a proxy may strip it or keep it.
 
 use super::relay::PassedOn;
 use super::routing::Endpoints;

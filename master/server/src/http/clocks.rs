@@ -1,6 +1,6 @@
-//! Watches the time of a connection and its requests. One connection of HTTP/2 carries many requests, and a client can
-//! hold each of these without sending a byte: so idle connections and answers that the client does not read are found
-//! here. HTTP/1.1 has timeouts of its own for both, once the first bytes have shown the protocol.
+//! Timeouts of a connection and its requests. An HTTP/2 client can hold many requests open without sending a byte, so
+//! this module detects idle connections and unread responses. HTTP/1.1 has its own timeouts for both, once the first
+//! bytes have identified the protocol.
 
 use super::ProtocolLimits;
 use axum::body::{Body, HttpBody};

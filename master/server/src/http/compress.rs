@@ -1,5 +1,5 @@
-//! Chooses which answers are compressed for clients that accept it: text, but never events, which must not wait in a
-//! compressor. Where many read at once, the others get theirs as it is, so that compression leaves time for all else.
+//! Chooses which responses are compressed: text, but never events, which must not wait in a compressor. The number of
+//! concurrent compressions is limited to leave CPU time for other work; further responses are sent uncompressed.
 
 use crate::web::limiter::HeldBody;
 use axum::Router;

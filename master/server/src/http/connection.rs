@@ -1,7 +1,7 @@
-//! One connection, from its handshake to its end: HTTP/1.1, or HTTP/2 where the client begins with that.
+//! Serves one connection, from handshake to close: HTTP/1.1, or HTTP/2 if the client starts with it.
 //!
-//! What HTTP/2 can be bent to (streams reset as soon as they are opened, heads without end, windows that are never opened,
-//! pings) is bounded by hyper's settings below; what it can be made to hold without a byte on the socket by [`Clocks`].
+//! hyper's settings below bound the abuses of HTTP/2: rapid resets, endless headers, closed windows and ping floods.
+//! [`Clocks`] bounds what a silent client can hold.
 
 use super::clocks::{Clocked, Clocks, Liveness};
 use super::compress::CompressingRouter;

@@ -1,4 +1,4 @@
-//! `/debug`: requires the role `operate`, because the answers reveal much about the master and are expensive.
+//! `/debug`: requires the role `operate`, because the responses are expensive and reveal much about the master.
 
 use super::extract::ListQuery;
 use super::{ApiState, HttpState, tags};

@@ -1,4 +1,4 @@
-//! Endpoints that evaluate or check formulas at once.
+//! Endpoints that evaluate or check formulas synchronously.
 
 use super::body::JsonBody;
 use super::{ApiState, HttpState, callers, tags};

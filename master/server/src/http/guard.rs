@@ -1,5 +1,5 @@
-//! Decides which requests are admitted: Host, Origin, token and role, and the number of requests at a time. Changes and
-//! refusals are audited.
+//! Admits or refuses each request by its Host, Origin, token and role, and by the number of concurrent requests.
+//! Changes and refusals are audited.
 
 use super::relay::{PassedOn, may_be_newer};
 use super::routing::Lookup;

@@ -1,5 +1,5 @@
-//! Charges the memory of requests and of their answers to the namespace of who asks: bodies before they are read, answers
-//! until they are sent, so that who asks and does not read is refused in time.
+//! Charges the memory of requests and responses to the caller's namespace: request bodies before they are read, and
+//! responses until they are sent. A client that never reads its responses is therefore refused in time.
 
 use super::{Api, NextStage};
 use crate::web::headers::BUSY_RETRY_AFTER_S;

@@ -1,11 +1,11 @@
-//! The HTTP API of a master, over HTTP/1.1 and HTTP/2, with TLS on every address but loopback; and the same calls as
+//! The HTTP API of a master, over HTTP/1.1 and HTTP/2, with TLS on every address except loopback; and the same calls as
 //! gRPC ([`grpc`]).
 //!
-//! [`serve`] binds and accepts; [`connection`] serves one connection; [`guard`] decides which requests are admitted, by
-//! their endpoint's declaration ([`endpoints`]) and their caller ([`callers`]). Each module of handlers declares its
-//! endpoints beside them; [`openapi`] describes them. A master that does not lead passes requests on ([`relay`]). The
-//! [`JobService`] makes all decisions about jobs; this module only checks whose they are. A handler that panics ends
-//! its own request and nothing else.
+//! [`serve`] binds and accepts, and [`connection`] serves one connection. [`routing`] finds a request's endpoint, and
+//! [`guard`] admits the request by that endpoint's declaration and by its caller ([`callers`]). Each module of handlers
+//! declares its own endpoints; [`endpoints`] lists them, and [`openapi`] describes them. A follower relays requests to
+//! the leader ([`relay`]). The [`JobService`] makes all decisions about jobs; this module only checks ownership. A
+//! panic in a handler ends only its own request.
 
 mod arrival;
 mod base_path;

@@ -1,5 +1,5 @@
-//! How fast logins and refusals are answered. Some come at once; those beyond wait, so that who floods the master with requests that
-//! come to nothing gets one answer a second and connection, and the machine's time goes to others.
+//! Throttles logins and refusals. A burst is answered immediately, and further responses are delayed. A flood of
+//! failing requests then gets one response per second and connection, which leaves CPU time for other clients.
 
 use crate::web::refusal::{Refusal, Refused};
 use axum::http::StatusCode;

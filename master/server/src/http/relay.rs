@@ -1,9 +1,9 @@
-//! Any master answers. One that does not lead passes on to the leader what only that one knows or may change, and hands its
-//! answer back piece by piece. It never redirects: clients leave their token out when they go to another host.
+//! Lets any master serve any request. A follower relays to the leader what only the leader knows or may change, and
+//! streams the response back. It never redirects, because clients drop their token when they change hosts.
 //!
-//! This master's guard has admitted the request, within its own limits, and the leader's guard decides again, by the latest
-//! tokens. Masters prove to each other that they hold the cluster's secret ([`MasterChannel`]), and so the leader believes
-//! this one who asks.
+//! The follower's guard has admitted the request within its own limits; the leader's guard checks it again, against the
+//! latest tokens. Masters authenticate each other with the cluster secret ([`MasterChannel`]), so the leader trusts the
+//! client address that the follower reports.
 
 use super::{ApiState, Declared, streams};
 use crate::ui;

@@ -1,4 +1,5 @@
-//! The socket of a connection: gives up on clients that do not read, and closes so that the last answer arrives.
+//! Wraps a connection's socket: times out clients that do not read, and closes gracefully so that the last response
+//! arrives.
 
 use std::io;
 use std::pin::Pin;

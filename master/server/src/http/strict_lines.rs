@@ -1,5 +1,5 @@
-//! Heads of HTTP/1.1 whose lines end in a line feed alone. A proxy before us may read them in another way than our parser,
-//! which takes them: so the parser is made to refuse them.
+//! Rejects HTTP/1.1 request heads whose lines end in a bare line feed. The parser would accept them, but a proxy in
+//! front of the master may read them differently.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Endpoints for tokens: make, list, revoke. The text of a token is only in the answer that made it.
+//! Endpoints for tokens: create, list, revoke. A token's text appears only in the response that creates it.
 
 use super::body::JsonBody;
 use super::extract::{PathId, number};

@@ -1,4 +1,4 @@
-//! The users of this process's memory.
+//! Heap profiles of this process.
 
 use procfs::ProcResult;
 use procfs::process::{MMapPath, Process};

@@ -1,5 +1,5 @@
-//! The parts of `profile.proto`, pprof's form of a profile, that are needed here; declared by hand, which needs no
-//! protobuf compiler.
+//! The subset of `profile.proto`, pprof's format, that is needed here. It is declared by hand, so it needs no protobuf
+//! compiler.
 
 use pprof::{Frames, Symbol};
 use std::collections::HashMap;

@@ -1,6 +1,6 @@
-//! Diagnoses a running master: the use of its processors, its memory and its threads.
+//! Profiles a running master: CPU, memory and threads.
 //!
-//! All of it runs only on request, and only one CPU profile is made at a time.
+//! Everything here runs only on request, and only one CPU profile is taken at a time.
 
 mod heap;
 mod message;

@@ -1,4 +1,4 @@
-//! Answers that come piece by piece: server-sent events, for the API and the dashboard, and results.
+//! Streaming responses: server-sent events for the API and the dashboard, and results.
 
 use super::headers::{BUFFERING, STREAMED};
 use crate::feed::Snapshot;

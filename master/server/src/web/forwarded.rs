@@ -1,9 +1,7 @@
-//! Who stands behind a proxy: what `Forwarded` (RFC 7239) and `X-Forwarded-*` say, as far as the
-//! proxies that write them are trusted.
+//! Resolves the client behind trusted proxies, from `Forwarded` (RFC 7239) and `X-Forwarded-*`.
 //!
-//! Each proxy adds whom it was asked by at the end of the list. So the list is read from its end, for as long as the one
-//! who wrote an entry is trusted; what stands before it may be anybody's invention, even a quote that never
-//! ends.
+//! Each proxy appends its own client to the list. The list is therefore read from its end, for as long as the writer of
+//! an entry is trusted. Earlier entries may be forged, and may even contain an unterminated quote.
 
 use super::limiter::Connection;
 use super::refusal::Refusal;

@@ -1,4 +1,4 @@
-//! Headers of requests and answers.
+//! Headers of requests and responses.
 
 use super::refusal::Refusal;
 use axum::extract::Request;

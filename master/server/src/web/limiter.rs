@@ -1,6 +1,8 @@
-//! Places for what stays open: events of jobs, results, and the cluster as it changes. Each kind has its own, so that
-//! results can be read while everybody watches; each is shared by token or namespace, and then by address. A stream ends
-//! with the token that it was opened with, and when a smaller holder needs its place.
+//! Limits long-lived streams: job events, results, and cluster changes.
+//!
+//! Each kind has its own permits, so watchers cannot starve readers of results. Permits are shared fairly by token or
+//! namespace, and then by address. A stream ends when its token is revoked or expires, or when it is evicted for a
+//! tenant that holds fewer permits.
 
 use super::headers::BUSY_RETRY_AFTER_S;
 use super::refusal::Refusal;

@@ -1,4 +1,4 @@
-//! What the dashboard shows beside the state of the cluster.
+//! The dashboard's sources besides the cluster state.
 
 use quipu_master_core::input::uploads::Uploads;
 use quipu_node::config::Shown;

@@ -1,4 +1,4 @@
-//! Filters answers by namespace: jobs of other namespaces look as if they did not exist.
+//! Filters responses by namespace: jobs of other namespaces appear not to exist.
 
 use quipu_api::detail::NodeAttempt;
 use quipu_api::service::{JobService, JobView, ServiceError};

@@ -1,4 +1,4 @@
-//! Backups and the look over a store: what is whole passes, each kind of damage is told, and a restore is all or nothing.
+//! Backup and verification: an intact store passes, each kind of damage is reported, and a restore is atomic.
 
 use super::*;
 use crate::backup::{export, import};

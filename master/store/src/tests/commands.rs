@@ -1,4 +1,4 @@
-//! What commands do.
+//! The effects of commands.
 
 use super::*;
 use crate::apply::apply;

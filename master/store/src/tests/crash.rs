@@ -1,5 +1,5 @@
-//! The process dies at a chosen point of a chosen commit, again and again, on one data folder. What it had said of
-//! itself by then is held against what the next one finds.
+//! Repeatedly kills a process at a chosen point of a chosen commit, on one data directory. What the process had
+//! reported by then is compared with what the next one recovers.
 
 use super::*;
 use crate::reads::Reads;

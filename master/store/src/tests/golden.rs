@@ -1,6 +1,6 @@
-//! The bytes of every record, as stores have them on their disks: `golden.txt` has one record a line, its name and its
-//! bytes in hex. A line that changes is a new form of that record, which needs a new [`FORMAT_VERSION`] and a way to
-//! read the old one, unless it only goes on with a member that older bytes may lack.
+//! Pins the stored bytes of every record: `golden.txt` has one record per line, with its name and its bytes in hex. A
+//! changed line is a new format, which needs a new [`FORMAT_VERSION`] and a reader for the old one, unless it only
+//! appends a field that older records may lack.
 
 use super::*;
 use crate::command::{CheckpointPiece, JoinCommand, LeftOut, LogEntry, Logout, NewJob, VerifiedCounts};

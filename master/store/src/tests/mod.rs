@@ -1,4 +1,4 @@
-//! Tests of the store: its law, its files, its crashes.
+//! Tests of the store: commands, stored format, backups and crash recovery.
 
 mod backup;
 mod commands;

@@ -1,4 +1,4 @@
-//! Data folders in trouble: each is refused in words that say what to do, and nothing is lost by that.
+//! Opening locked or damaged data directories: each refusal says what to do, and loses no data.
 
 use super::*;
 use crate::reads::Reads;

@@ -1,5 +1,5 @@
-//! Tests of the shared log: openraft's own suite on real tables, three masters in one process, and thousands of simulated
-//! clusters under faults.
+//! Tests of the replicated log: openraft's own suite on real tables, three masters in one process, and thousands of
+//! simulated clusters under faults.
 
 mod masters;
 mod network;

@@ -1,4 +1,5 @@
-//! Messages between masters in one process; in a simulation they are late, lost, or cut off in one direction or both.
+//! An in-process network between masters. A simulation delays and drops messages, and partitions one or both
+//! directions.
 
 use super::Chance;
 use crate::raft::machine::Machine;

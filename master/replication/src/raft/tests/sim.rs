@@ -1,8 +1,10 @@
-//! Masters in one thread, on a virtual clock: their logs, their tables and the law are the real ones, disks and network are
-//! models that fail. A seed has crashes that lose what was not synced, cuts of one direction or both, slow disks, snapshots
-//! that break off, and masters that come and go. Afterwards everything must be there that was acknowledged, once, and the same
-//! at every master. `QUIPU_SIM_SEEDS`, `QUIPU_SIM_FIRST` and `QUIPU_SIM_SEED` are those of the scheduler's simulator, which has
-//! more seeds: one here takes as long as some hundred of them.
+//! Simulates masters on one thread with a virtual clock. Logs, tables and the state machine are real; disks and the
+//! network are models that fail.
+//!
+//! A seed injects crashes that lose unsynced writes, one-way and two-way partitions, slow disks, interrupted snapshots
+//! and membership changes. Afterwards every acknowledged command must be present exactly once, and all masters must
+//! agree. `QUIPU_SIM_SEEDS`, `QUIPU_SIM_FIRST` and `QUIPU_SIM_SEED` work as in the scheduler's simulator, which runs
+//! more seeds: one here takes as long as several hundred there.
 
 mod clients;
 mod disk;

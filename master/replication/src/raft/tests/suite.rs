@@ -1,4 +1,4 @@
-//! What openraft asks of a log and of what follows from it, on the tables of a data folder.
+//! Runs openraft's storage test suite on the tables of a data directory.
 
 use crate::raft::Types;
 use crate::raft::log::{LogStore, SyncThread};

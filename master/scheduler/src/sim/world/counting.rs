@@ -1,4 +1,4 @@
-//! What went on in a simulation, for people and so that nothing is missing.
+//! Counts the situations that a simulation reached, to report them and to check coverage.
 
 use super::World;
 use crate::sim::chance::Counted;

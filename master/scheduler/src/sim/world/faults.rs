@@ -1,4 +1,4 @@
-//! The faults that come at a time of their own.
+//! Faults that are injected at scheduled times.
 
 use super::{Act, World};
 use crate::sim::chance::{Chance, Counted};

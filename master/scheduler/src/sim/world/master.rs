@@ -1,4 +1,4 @@
-//! The master: the core and its shell, which makes durable what must be before it is acknowledged.
+//! The simulated master: the core, and a shell that commits records before it acknowledges them.
 
 use super::{Act, STEPS_MAX, World};
 use crate::sim::chance::Counted;

@@ -1,4 +1,4 @@
-//! The world around the core: a master that can crash, a store that takes its time, a network that can fail, processes,
+//! The environment of the core: a master that can crash, a slow store, an unreliable network, worker processes,
 //! clients, and a clock.
 
 mod clients;

@@ -1,4 +1,4 @@
-//! A cluster that several tenants share, and what one of them gets of it.
+//! Simulates several tenants on one cluster, and measures the share of each.
 
 use super::{Act, World};
 use crate::sim::workload;

@@ -1,4 +1,4 @@
-//! What worker processes do on their own and at the master's commands.
+//! The behaviour of simulated workers, spontaneous and in response to commands.
 
 use super::{Act, PERIODS_UNANSWERED_MAX, PROGRESS_MS, World};
 use crate::sim::chance::Counted;

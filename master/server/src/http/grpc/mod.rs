@@ -1,7 +1,8 @@
 //! gRPC beside HTTP: on the same port, behind the same guard.
 //!
 //! [`router`] has the services; [`translate`] wraps the guard, turns problem+json into the status of a call, and
-//! enforces a call's deadline. [`quipu`] answers the calls, [`health`] the probes, [`convert`] converts the messages.
+//! enforces a call's deadline. [`quipu`] answers the calls, [`health`] the probes, [`convert`] converts the messages,
+//! and [`memory`] charges them.
 
 mod convert;
 mod health;

@@ -1,4 +1,4 @@
-//! The calls of the service `quipu.v1.Quipu`. All decisions are the job service's, as for HTTP.
+//! The calls of the service `quipu.v1.Quipu`. As for HTTP, the job service makes all decisions.
 
 use super::super::body::{parse_apart, parse_json};
 use super::super::memory::no_memory;

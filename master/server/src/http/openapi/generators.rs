@@ -1,5 +1,5 @@
-//! Adapts the document to generators of clients. They want a name for each object of a union, do not know `items:
-//! false`, and read integer formats that OpenAPI does not have as any number.
+//! Adapts the document to client generators. They need a name for each object of a union, do not support `items:
+//! false`, and read integer formats that OpenAPI does not define as arbitrary numbers.
 
 use serde_json::{Map, Value, json};
 

@@ -1,4 +1,4 @@
-//! The OpenAPI document of the API, made from the request and answer types and from the endpoints' declarations.
+//! Builds the OpenAPI document from the endpoints' declarations and their request and response types.
 
 mod generators;
 #[cfg(test)]

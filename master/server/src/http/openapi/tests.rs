@@ -1,3 +1,5 @@
+//! Tests of the OpenAPI document's descriptions and schemas.
+
 use super::{document_json, without_links};
 use crate::http::endpoints;
 use serde_json::{Value, json};

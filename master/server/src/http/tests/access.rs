@@ -1,4 +1,4 @@
-//! Who may do what: roles, namespaces, rates, sessions, and what the audit log has of it.
+//! Authorization: roles, namespaces, rate limits, sessions, and the audit log.
 
 use super::docs::concrete;
 use super::fake::{Fake, eval_spec};

@@ -1,4 +1,4 @@
-//! Batches: lines in, lines out, and what does not get in.
+//! Batch submission: request lines, response lines, and refusals.
 
 use super::raw::{Answer, DEADLINE, exchange, read_answer, request};
 use super::{Server, start};

@@ -1,4 +1,4 @@
-//! Compressed answers, and what must not be.
+//! Which responses are compressed.
 
 use super::fake::eval_spec;
 use super::raw::{DEADLINE, request};

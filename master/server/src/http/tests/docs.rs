@@ -1,4 +1,4 @@
-//! The API's document, its page, and whether both tell the truth.
+//! The OpenAPI document and its page match the server's behaviour.
 
 use super::super::endpoints;
 use super::super::routing::Endpoints;

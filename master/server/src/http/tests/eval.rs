@@ -1,4 +1,4 @@
-//! Formulas that are answered at once.
+//! Synchronous evaluation.
 
 use super::{Answer, Server, start};
 use quipu_api::eval::FunctionList;

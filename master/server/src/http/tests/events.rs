@@ -1,4 +1,4 @@
-//! The cluster as it is told to all who watch, and the details of jobs and nodes.
+//! The stream of cluster events, and the details of jobs and nodes.
 
 use super::fake::{error, eval_spec};
 use super::raw::{read_until, request};

@@ -1,4 +1,4 @@
-//! Calls, by a client that is generated from the same definitions.
+//! gRPC calls, through a client that is generated from the same definitions.
 
 use super::fake::{error, eval_spec};
 use super::proxy::{SITE, proxy};

@@ -1,4 +1,4 @@
-//! HTTP/2: as it should be, and frames that no well-behaved client sends.
+//! HTTP/2: normal use, and frames that no well-behaved client sends.
 
 use super::fake::eval_spec;
 use super::raw::{DEADLINE, TOKEN, wait_until};

@@ -1,4 +1,4 @@
-//! What a client may cost: sizes, times, numbers.
+//! Limits on a client: sizes, timeouts and counts.
 
 use super::fake::eval_spec;
 use super::raw::{DEADLINE, exchange, parse, read_answer, request, wait_until};

@@ -1,4 +1,4 @@
-//! Every whole number of every request's schema against what is taken: its ends are, what lies beyond is refused.
+//! Every integer in every request schema: its bounds are accepted, and values beyond them are refused.
 
 use super::raw::{DEADLINE, TOKEN, exchange, request};
 use crate::http::{HttpConfig, serve};

@@ -1,4 +1,4 @@
-//! Behind a reverse proxy: a real nginx, without which its tests say that they were skipped.
+//! Serving behind a real nginx. Without nginx, these tests report that they were skipped.
 
 #![allow(clippy::print_stderr, reason = "says what was skipped")]
 

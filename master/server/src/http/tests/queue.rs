@@ -1,4 +1,4 @@
-//! What is asked and done about jobs that wait, recur and have ended; and whether the master takes any.
+//! Endpoints for waiting, recurring and ended jobs, and the readiness probe.
 
 use super::fake::{error, eval_spec};
 use super::raw::{request, wait_until};

@@ -1,4 +1,4 @@
-//! HTTP as bytes on a socket: what a well-behaved client can't send or see.
+//! Raw HTTP on a socket, for what a well-behaved client cannot send or see.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Masters that share a job log: one leads, and the others pass on to it.
+//! Followers relay requests to the leader.
 
 use super::fake::eval_spec;
 use super::raw::{Answer, DEADLINE, TOKEN, parse, read_answer, read_until, request, wait_until};

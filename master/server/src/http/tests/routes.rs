@@ -1,4 +1,4 @@
-//! Routes, statuses, errors, and who gets in.
+//! Routes, statuses, errors, and authentication.
 
 use super::fake::{error, eval_spec};
 use super::raw::{DEADLINE, TOKEN, exchange, wait_until};

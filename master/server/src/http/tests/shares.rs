@@ -1,4 +1,4 @@
-//! Who takes more than others leave them their part: connections, streams, requests without a token.
+//! Fair shares of connections, streams and unauthenticated requests.
 
 use super::access::record;
 use super::fake::eval_spec;

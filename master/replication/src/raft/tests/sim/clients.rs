@@ -1,4 +1,4 @@
-//! Who uses the simulated masters, and what they were told.
+//! The clients of the simulated masters, and the responses that they received.
 
 use super::super::Chance;
 use super::super::network::Rafts;

@@ -1,4 +1,4 @@
-//! A disk: tables over one journal. A power cut leaves what was synced, and some of what was written later.
+//! A simulated disk: tables over one journal. A power failure keeps what was synced, and some of the later writes.
 
 use super::super::Chance;
 use super::{SimTypes, pause};
