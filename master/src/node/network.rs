@@ -13,7 +13,7 @@ use quipu_master_replication::SharedLog;
 use quipu_master_server::http::{self, HttpConfig};
 use quipu_master_store::Store;
 use quipu_net::link::{LinkConfig, MasterLink, MasterStatus, WorkerRegistry};
-use quipu_net::membership::{Gossip, GossipConfig, GossipHandle};
+use quipu_net::membership::{Gossip, GossipConfig, GossipHandle, Membership};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
