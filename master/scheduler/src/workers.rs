@@ -2,7 +2,7 @@
 //! never leave work waiting:
 //!
 //! - A worker under pressure gets nothing only while another is healthy: present, with a closed breaker and no
-//! pressure.
+//!   pressure.
 //! - If every present worker is quarantined, the one that was quarantined first is probed immediately.
 
 use super::attempts::Attempt;
