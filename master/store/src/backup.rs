@@ -1,9 +1,9 @@
 //! Backups: exports a store with its results and uploads as one tar file, and imports it.
 //!
-//! `manifest.json` first, then `records` (frames of table, key and value), then the files of `results` and `uploads`, and
-//! `digests.json` last: the BLAKE3 of each of them. An import is made in a folder of its own and checked against the
-//! digests before it becomes the store of the data folder. It gets a new id, so that leases of the original are not
-//! valid for it.
+//! The archive holds `manifest.json`, then `records` (frames of table, key and value), then the files of `results` and
+//! `uploads`, and last `digests.json` with the BLAKE3 digest of each. An import is unpacked into a separate directory
+//! and checked against the digests before it becomes the store. It gets a new id, so leases of the original are invalid
+//! for it.
 
 use super::blobs;
 use super::disk::FolderLock;
@@ -155,7 +155,7 @@ fn write_archive(view: &dyn View, folder: &Path, out: impl Write) -> io::Result<
 
 fn each_record(view: &dyn View, mut each: impl FnMut(Table, &[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
     // A store that is made of a backup is a new one, so that nobody has promised anything there.
-    for table in Table::ALL.into_iter().filter(|table| !table.is_of_log()) {
+    for table in Table::ALL.into_iter().filter(|table| !table.is_raft_log()) {
         let mut outcome = Ok(());
         let scanned = view.scan(table, &[], &[0xff; 300], &mut |key, value| {
             outcome = each(table, key, value);

@@ -1,11 +1,13 @@
-//! The job log: the accepted jobs and their progress, durably.
+//! The job log: durable storage of accepted jobs and their progress.
 //!
 //! ```text
 //!   Store::propose --> Sequencer: entry with its time --> apply (pure) --> one atomic, synced commit --> observer, then
 //!                                                                           state + number of the last command       the caller
 //! ```
-//! [`apply`] has the effects of commands, [`record`] the form on the disk, [`kv`] the tables, [`sequencer`] the order
-//! of commands. A store in memory obeys the same rules; it serves embedded clusters, and lasts as long as the process.
+//!
+//! [`apply`] defines the effects of commands, [`record`] the stored format, [`kv`] the tables, and [`sequencer`] the
+//! order of commands. An in-memory store follows the same rules; it serves embedded clusters, and lasts as long as the
+//! process. Replication and scheduling belong in other crates.
 
 pub mod apply;
 pub mod backup;
@@ -27,6 +29,7 @@ pub mod progress;
 pub mod reads;
 pub mod record;
 pub mod sequencer;
+pub mod shard_key;
 pub mod shared;
 #[doc(hidden)]
 pub mod testing;
@@ -358,8 +361,8 @@ impl Store {
     /// Whether clients may propose more; the master's own commands are limited by credits and need not ask. Fails with
     /// [`StoreError::Busy`], or with the reason why the store has stopped.
     pub fn check_room(&self) -> Result<(), StoreError> {
-        if let Some(trouble) = self.sequencer.trouble() {
-            return Err(trouble);
+        if let Some(failure) = self.sequencer.failure() {
+            return Err(failure);
         }
         match self.sequencer.waiting_bytes() {
             bytes if bytes > WAITING_BYTES_MAX => Err(StoreError::Busy { bytes }),
@@ -384,7 +387,7 @@ impl Store {
     }
 
     /// Why the store has stopped, if it has.
-    pub fn trouble(&self) -> Option<StoreError> {
-        self.sequencer.trouble()
+    pub fn failure(&self) -> Option<StoreError> {
+        self.sequencer.failure()
     }
 }

@@ -1,4 +1,4 @@
-//! The side of those who propose: puts commands into entries, and tells what has become of them.
+//! Proposes commands: packs them into entries, and reports their outcomes.
 
 use super::log::LogStore;
 use super::machine::Machine;
@@ -156,7 +156,7 @@ impl Sequencer for Replicated {
     }
 
     /// A master whose log has failed ends, and the others go on: its clients are to ask again, and not to give up.
-    fn trouble(&self) -> Option<StoreError> {
+    fn failure(&self) -> Option<StoreError> {
         None
     }
 }

@@ -1,10 +1,9 @@
 //! The stream of the cluster's events.
 
-use super::cluster::TAG;
-use super::{ApiState, HttpState};
+use super::{ApiState, HttpState, tags};
 use crate::web::endpoint::{Access, Endpoint, text};
 use crate::web::events::{event_stream, snapshots};
-use crate::web::places::{Connection, StreamKind, stopped};
+use crate::web::limiter::{Connection, StreamKind, stopped};
 use crate::web::refusal::Refusal;
 use axum::Json;
 use axum::extract::{Extension, State};
@@ -19,10 +18,10 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
                    more watch, the rarer they are; of an idle cluster there are comments only.";
     vec![
         Endpoint::get(CLUSTER_PATH, Access::READ, cluster)
-            .entry("show_cluster", TAG, "Show the cluster")
+            .entry("show_cluster", tags::CLUSTER, "Show the cluster")
             .gives::<ClusterView>(200, "Its nodes and the jobs that run, at this moment."),
         Endpoint::get(EVENTS_PATH, Access::READ, events)
-            .entry("watch_cluster", TAG, "Watch the cluster")
+            .entry("watch_cluster", tags::CLUSTER, "Watch the cluster")
             .text(watched)
             .gives_content(200, "The cluster, again and again.", [("text/event-stream", text())]),
     ]
@@ -39,8 +38,8 @@ async fn events(
     Extension(caller): Extension<Caller>,
     Extension(connection): Extension<Connection>,
 ) -> Result<Response, Refusal> {
-    let place = api.streams.enter(StreamKind::Watch, &caller, &connection)?;
+    let permit = api.streams.enter(StreamKind::Watch, &caller, &connection)?;
     let events = snapshots(api.feed.watch(caller.namespace)).map(|snapshot| Ok(snapshot.json()));
-    let events = place.hold(events.boxed(), stopped(&api.stop), |error| error);
+    let events = permit.hold(events.boxed(), stopped(&api.stop), |error| error);
     Ok(event_stream(events, api.protocol.keep_alive_interval))
 }

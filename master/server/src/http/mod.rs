@@ -1,11 +1,11 @@
-//! The HTTP API of a master, over HTTP/1.1 and HTTP/2, with TLS on every address but loopback; and the same calls as
+//! The HTTP API of a master, over HTTP/1.1 and HTTP/2, with TLS on every address except loopback; and the same calls as
 //! gRPC ([`grpc`]).
 //!
-//! [`serve`] binds and accepts; [`connection`] serves one connection; [`guard`] decides which requests are admitted, by
-//! their endpoint's declaration ([`endpoints`]) and their caller ([`callers`]). Each module of handlers declares its
-//! endpoints beside them; [`openapi`] describes them. A master that does not lead passes requests on ([`relay`]). The
-//! [`JobService`] makes all decisions about jobs; this module only checks whose they are. A handler that panics ends
-//! its own request and nothing else.
+//! [`serve`] binds and accepts, and [`connection`] serves one connection. [`routing`] finds a request's endpoint, and
+//! [`guard`] admits the request by that endpoint's declaration and by its caller ([`callers`]). Each module of handlers
+//! declares its own endpoints; [`endpoints`] lists them, and [`openapi`] describes them. A follower relays requests to
+//! the leader ([`relay`]). The [`JobService`] makes all decisions about jobs; this module only checks ownership. A
+//! panic in a handler ends only its own request.
 
 mod arrival;
 mod base_path;
@@ -31,12 +31,14 @@ mod metrics;
 mod openapi;
 mod pacing;
 mod relay;
+mod routing;
 mod schedules;
 mod server;
 mod sessions;
 mod stall;
 mod streams;
 mod strict_lines;
+mod tags;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tokens;
@@ -51,7 +53,8 @@ use crate::feed::ClusterFeed;
 use crate::metrics::Metrics;
 use crate::profile::Profiler;
 use crate::ui::Ui;
-use crate::web::places::StreamPlaces;
+use crate::web::endpoint::Endpoint;
+use crate::web::limiter::StreamLimiter;
 use axum::Router;
 use axum::extract::{FromRef, Request, State};
 use axum::http::{HeaderName, HeaderValue, Method, header};
@@ -59,7 +62,6 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use base_path::BasePath;
 use bytes::Bytes;
-use endpoints::Endpoints;
 use governor::DefaultDirectRateLimiter;
 use pacing::{Logins, Pacing};
 use quipu_api::api::{IDEMPOTENCY_KEY_HEADER, TRACEPARENT_HEADER};
@@ -75,6 +77,7 @@ use quipu_net::trust::SessionKeys;
 use quipu_node::config::{LimitsConfig, Network};
 use quipu_node::live::Live;
 use relay::Relay;
+use routing::Endpoints;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -249,7 +252,7 @@ struct Api {
     /// Places of requests without a token, by address.
     strangers: Arc<PermitPool<Option<IpAddr>, ()>>,
     logins: Logins,
-    streams: Arc<StreamPlaces>,
+    streams: Arc<StreamLimiter>,
     feed: Arc<ClusterFeed>,
     /// Cancelled when the server is to stop.
     stop: CancellationToken,
@@ -272,6 +275,9 @@ impl Api {
 }
 
 type ApiState = State<Arc<Api>>;
+
+/// An endpoint of this server. The guard adds it to the extensions of a request that it admits.
+type Declared = Arc<Endpoint<HttpState>>;
 
 /// The state of the router: handlers of the API take one part, pages of the dashboard the other.
 #[derive(Clone)]

@@ -3,15 +3,16 @@
 use super::base_path::BasePath;
 use super::compress::CompressingRouter;
 use super::connection::{ConnectionContext, serve_connection};
-use super::endpoints::{self, Endpoints};
+use super::endpoints;
 use super::guard::Clients;
 use super::pacing::{Logins, Pacing};
 use super::relay::Relay;
+use super::routing::Endpoints;
 use super::{Api, HttpConfig, HttpState, router};
 use crate::feed::ClusterFeed;
 use crate::metrics::StreamsCollector;
 use crate::profile::Profiler;
-use crate::web::places::StreamPlaces;
+use crate::web::limiter::StreamLimiter;
 use governor::{Quota, RateLimiter};
 use quipu_api::service::JobService;
 use quipu_master_core::access::pool::{Permit, PermitPool, client_of};
@@ -125,7 +126,7 @@ pub(super) fn state_of(
         memory,
     } = config;
     let feed = ClusterFeed::new(Arc::clone(&service), stop.clone());
-    let streams = Arc::new(StreamPlaces::new(
+    let streams = Arc::new(StreamLimiter::new(
         limits.event_streams_max,
         limits.result_streams_max,
         limits.watchers_max,

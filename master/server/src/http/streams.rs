@@ -2,15 +2,14 @@
 
 use super::arrival::Arrival;
 use super::body::content_length;
-use super::extract::VisibleJob;
-use super::jobs::{JOB_ID, ListQuery, TAG, bad_query};
-use super::{Api, ApiState, HttpState, callers, memory};
+use super::extract::{ListQuery, VisibleJob};
+use super::{Api, ApiState, HttpState, callers, memory, tags};
 use crate::feed;
 use crate::web::endpoint::{Access, BodyLimit, Endpoint, binary, integer, string, text};
 use crate::web::events::{event_stream, streamed};
 use crate::web::headers::{accepts, single};
-use crate::web::places::{Connection, StreamKind, StreamPlace, stopped, stopping};
-use crate::web::refusal::Refusal;
+use crate::web::limiter::{Connection, StreamKind, StreamPermit, stopped, stopping};
+use crate::web::refusal::{Refusal, bad_query};
 use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderName, StatusCode, Version, header};
@@ -60,17 +59,17 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     ];
     vec![
         Endpoint::get("/v1/jobs/{job}/events", Access::READ, events)
-            .entry("watch_job", TAG, "Watch a job")
+            .entry("watch_job", tags::JOBS, "Watch a job")
             .text(watched)
-            .number("job", JOB_ID)
+            .number("job", tags::JOB_ID)
             .header("Last-Event-ID", "The id of the last event that was seen.", string())
             .gives_content(200, "The job, again and again.", [("text/event-stream", event())])
             .gives_content(204, "`Last-Event-ID` was the last event.", [])
             .refuses(&[404]),
         Endpoint::get(RESULTS_PATH, Access::READ, results)
-            .entry("job_results", TAG, "Read a job's results")
+            .entry("job_results", tags::JOBS, "Read a job's results")
             .text(read)
-            .number("job", JOB_ID)
+            .number("job", tags::JOB_ID)
             .query("offset", "Bytes that the client has already; the stream begins after them.", integer())
             .gives_content(
                 200,
@@ -80,7 +79,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .refuses(&[404, 406, 409, 422, 505]),
         Endpoint::put(UPLOADS_PATH, Access::SUBMIT, upload)
             .limited(BodyLimit::Upload)
-            .entry("upload", TAG, "Upload a table")
+            .entry("upload", tags::JOBS, "Upload a table")
             .text("Its digest names it in the spec of a `map` job of the same namespace.")
             .query("namespace", "Whose jobs may read it.", Namespace::schema())
             .query(
@@ -122,8 +121,8 @@ async fn events(
     if last.ends_with(FINAL_EVENT_SUFFIX) {
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
-    let place = api.streams.enter(StreamKind::Events, &caller, &connection)?;
-    let views = changes(&api, job, place).await?;
+    let permit = api.streams.enter(StreamKind::Events, &caller, &connection)?;
+    let views = changes(&api, job, permit).await?;
     let (mut seen, open) = (last.parse::<u64>().unwrap_or(0), api.metrics.http.event_stream());
     let events = views.map(move |view| {
         let (view, _open) = (view?, &open);
@@ -139,7 +138,7 @@ async fn events(
 pub(super) async fn changes(
     api: &Api,
     job: JobId,
-    place: StreamPlace,
+    permit: StreamPermit,
 ) -> Result<BoxStream<'static, Result<JobView, ServiceError>>, ServiceError> {
     let views = stream::unfold(Some(api.service.watch(job).await?), move |views| async move {
         let mut views = views?;
@@ -154,7 +153,7 @@ pub(super) async fn changes(
             }
         })
     });
-    Ok(place.hold(views.boxed(), stopped(&api.stop), |error| error).boxed())
+    Ok(permit.hold(views.boxed(), stopped(&api.stop), |error| error).boxed())
 }
 
 /// Ready when the master stops before the job has ended, and there will be no more results. Those of an ended job are
@@ -193,11 +192,11 @@ async fn results(
         let refusal = Refusal::new(Code::NotAcceptable, message);
         return Err(refusal);
     }
-    let place = api.streams.enter(StreamKind::Results, &caller, &connection)?;
+    let permit = api.streams.enter(StreamKind::Results, &caller, &connection)?;
     let (open, budget) = (api.metrics.http.result_stream(), memory::budget(&api, Some(&caller)));
     let rows = api.service.results_from(job, offset).await?;
     let rows = rows.map(move |piece| piece.and_then(|piece| memory::charge_piece(&budget, piece))).boxed();
-    let mut rows = place.hold(rows, results_interrupted(&api, job), |error| error).fuse();
+    let mut rows = permit.hold(rows, results_interrupted(&api, job), |error| error).fuse();
     // Wait a moment for the first piece, so that a job that fails at once gets a problem document and not a broken
     // stream.
     let patience = if view.state.is_final() { FIRST_PIECE_TIMEOUT } else { api.protocol.small_job_patience };

@@ -1,6 +1,6 @@
-//! The bytes of every record, as stores have them on their disks: `golden.txt` has one record a line, its name and its
-//! bytes in hex. A line that changes is a new form of that record, which needs a new [`FORMAT_VERSION`] and a way to
-//! read the old one, unless it only goes on with a member that older bytes may lack.
+//! Pins the stored bytes of every record: `golden.txt` has one record per line, with its name and its bytes in hex. A
+//! changed line is a new format, which needs a new [`FORMAT_VERSION`] and a reader for the old one, unless it only
+//! appends a field that older records may lack.
 
 use super::*;
 use crate::command::{CheckpointPiece, JoinCommand, LeftOut, LogEntry, Logout, NewJob, VerifiedCounts};
@@ -10,6 +10,7 @@ use crate::record::{
     NoticeRecord, PlaceRecord, Progress, RecheckRecord, ResultPiece, RunEnd, RunHistory, ScheduleRecord, SessionId,
     ShardRecord, Table, TokenRecord, VerifiedRecord, decode, encode,
 };
+use crate::shard_key::PieceId;
 use quipu_api::service::{Code, ErrorKind, ScheduleChange};
 use quipu_spec::access::AccessRole;
 use quipu_spec::block::RowError;
@@ -141,7 +142,10 @@ fn records_have_the_bytes_that_stores_have_on_their_disks() {
             runs: None,
         },
     );
-    let (present, coming) = (Checkpoint { rows: 300, pieces: 1..3 }, Checkpoint { rows: 301, pieces: 3..4 });
+    let (present, coming) = (
+        Checkpoint { rows: 300, pieces: PieceId(1)..PieceId(3) },
+        Checkpoint { rows: 301, pieces: PieceId(3)..PieceId(4) },
+    );
     golden.check("progress-runs", Progress { runs: Some(StoredRuns { present, coming }), ..Progress::default() });
     let outputs = [
         OutputRecord::None,

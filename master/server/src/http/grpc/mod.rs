@@ -1,10 +1,12 @@
 //! gRPC beside HTTP: on the same port, behind the same guard.
 //!
 //! [`router`] has the services; [`translate`] wraps the guard, turns problem+json into the status of a call, and
-//! enforces a call's deadline. [`quipu`] answers the calls, [`health`] the probes, [`convert`] converts the messages.
+//! enforces a call's deadline. [`quipu`] answers the calls, [`health`] the probes, [`convert`] converts the messages,
+//! and [`memory`] charges them.
 
 mod convert;
 mod health;
+mod memory;
 mod quipu;
 
 /// Messages, servers and clients, as generated from `proto/quipu/v1/quipu.proto`.
@@ -17,7 +19,6 @@ pub mod proto {
 }
 
 use super::arrival::Arrival;
-use super::memory::charge_call;
 use super::{Api, HttpState, NextStage};
 use crate::web::endpoint::{Access, BodyLimit, Endpoint};
 use crate::web::refusal::{Refusal, Refused};
@@ -31,6 +32,7 @@ use bytes::Bytes;
 use convert::{status_of, status_of_http};
 use health::Probes;
 use hyper::body::{Frame, SizeHint};
+use memory::charge_call;
 use proto::quipu_server::QuipuServer;
 use quipu::Calls;
 use quipu_api::service::Code;
@@ -44,7 +46,7 @@ use tonic_health::pb::health_server::HealthServer;
 
 /// The only call whose client may be silent for as long as it likes: it takes a permit for streams, and none for
 /// requests.
-pub(super) const EVALUATE_PATH: &str = "/quipu.v1.Quipu/Evaluate";
+const EVALUATE_PATH: &str = "/quipu.v1.Quipu/Evaluate";
 /// The one call that needs no token.
 const CHECK_HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
 /// Bytes of a message that asks for health: it has the name of a service.

@@ -1,10 +1,11 @@
-//! Who may do what: roles, namespaces, rates, sessions, and what the audit log has of it.
+//! Authorization: roles, namespaces, rate limits, sessions, and the audit log.
 
 use super::docs::concrete;
 use super::fake::{Fake, eval_spec};
 use super::raw::{Answer, DEADLINE, TOKEN};
 use super::{Server, start};
-use crate::http::endpoints::{self, Endpoints};
+use crate::http::endpoints;
+use crate::http::routing::Endpoints;
 use crate::http::server::state_of;
 use crate::http::{HttpConfig, guarded};
 use crate::web::endpoint::{Access, BodyLimit};
