@@ -7,22 +7,18 @@
 //! Of texts it has what compares a column with constants. Other formulas (with other strings, tuples as values, or a
 //! type that depends on data and is not just int or float) are [`Untyped`], with the reason.
 
-mod calls;
 mod cost;
-mod dates;
-mod decimals;
 mod fold;
 mod join;
 mod lower;
-mod mixed;
 #[cfg(test)]
 mod tests;
-mod texts;
+mod text_test;
 
 pub use fold::{apply_binary, apply_unary};
 pub use join::{Join, JoinSource};
 pub use lower::Untyped;
-pub use texts::TextTest;
+pub use text_test::TextTest;
 
 pub use quipu_kernel::calendar::{DateFunction, DatePair, Precision};
 use quipu_kernel::calendar::{date_text, timestamp_text};

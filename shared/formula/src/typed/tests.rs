@@ -69,7 +69,7 @@ fn harmless_operands_are_harmless() {
     let operators = [B::AddInt, B::SubInt, B::MulInt, B::DivInt, B::RemInt, B::ShiftLeft, B::ShiftRight];
     for operation in operators.into_iter().chain(whole) {
         for a in [i64::MIN, -1, 0, 1, i64::MAX] {
-            let b = lower::harmless(operation);
+            let b = lower::guards::harmless(operation);
             assert!(apply_binary(operation, a.cast_unsigned(), b).is_some(), "{operation:?} {a} {b}");
         }
     }

@@ -1,7 +1,7 @@
 //! Calls of expensive functions in the typed form; `engine::calls` computes them.
 
-use super::lower::{Lowered, Lowerer, untyped};
-use super::{BinaryOperation, ExpensiveFunction, Operation, Register, RegisterType};
+use super::{Lowered, Lowerer, untyped};
+use crate::typed::{BinaryOperation, ExpensiveFunction, Operation, Register, RegisterType};
 use quipu_spec::job::ColumnType;
 
 impl Lowerer<'_> {

@@ -1,9 +1,9 @@
 //! Functions of dates and timestamps in the typed form; `formula::dates` defines them for single values.
 
-use super::lower::{Lowered, Lowerer, Term, untyped};
-use super::{BinaryOperation, Register, RegisterType, UnaryOperation};
+use super::{Lowered, Lowerer, Term, untyped};
 use crate::functions::FunctionInfo;
 use crate::tree::unwrapped;
+use crate::typed::{BinaryOperation, Register, RegisterType, UnaryOperation};
 use evalexpr::{Node, Operator, Value};
 use quipu_kernel::calendar;
 use quipu_kernel::calendar::{DateFunction, DatePair, DateUnit, Precision, Zone};

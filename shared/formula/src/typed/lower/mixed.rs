@@ -3,8 +3,8 @@
 //! While a formula is lowered, such a number is a `Select` between an int and a float. No finished form has one: what reads it
 //! is lowered once for each of the two, as if it stood in both branches of an `if`.
 
-use super::lower::{Lowered, Lowerer, untyped};
-use super::{Comparison, Operation, Register, RegisterType};
+use super::{Lowered, Lowerer, untyped};
+use crate::typed::{Comparison, Operation, Register, RegisterType};
 
 /// Operands of one operation that are such numbers: each doubles the cases.
 const MIXED_OPERANDS_MAX: usize = 4;

@@ -1,8 +1,8 @@
 //! Operators and functions of decimals in the typed form; `formula::decimals` defines them for single values.
 
-use super::lower::{Lowered, Lowerer, untyped};
-use super::{BinaryOperation, Comparison, Operation, Register, RegisterType, UnaryOperation};
+use super::{Lowered, Lowerer, untyped};
 use crate::functions::FunctionInfo;
+use crate::typed::{BinaryOperation, Comparison, Operation, Register, RegisterType, UnaryOperation};
 use evalexpr::Operator;
 use quipu_kernel::decimal;
 use quipu_kernel::decimal::{DecimalFunction, DecimalPair, Rounding};

@@ -1,0 +1,200 @@
+//! Builds the list of instructions: constant folding, common subexpression elimination, and removal of dead code.
+
+use super::guards::harmless;
+use super::{Lowered, Lowerer, untyped};
+use crate::typed::fold::{apply_binary, apply_unary};
+use crate::typed::{
+    BinaryOperation, INSTRUCTIONS_MAX, Input, Instruction, Operation, ReadColumn, Register, RegisterType, TypedFormula,
+    UnaryOperation,
+};
+use quipu_spec::decimal::Decimal;
+use quipu_spec::job::Scalar;
+
+impl Lowerer<'_> {
+    /// Only what is used, gives the result or, where failures count, can fail.
+    pub(super) fn finish(&self, result: Register, fails: bool, nulls: Option<Box<TypedFormula>>) -> TypedFormula {
+        let count = self.instructions.len();
+        let mut used = vec![false; count];
+        let cases = self.cases(result);
+        let results = cases.map_or(vec![result], |[is_int, int, float]| vec![float, int, is_int]);
+        results.iter().for_each(|result| used[*result as usize] = true);
+        for index in (0..count).rev() {
+            let operation = self.instructions[index].operation;
+            used[index] |= fails && operation.can_fail();
+            if used[index] {
+                debug_assert!(self.cases(index as Register).is_none(), "an operand is an int or a float by row");
+                let (operands, n) = operation.operands();
+                for operand in &operands[..n] {
+                    used[*operand as usize] = true;
+                }
+            }
+        }
+        let mut renamed = vec![0; count];
+        let mut inputs = Vec::new();
+        let mut instructions = Vec::new();
+        for (index, mut instruction) in self.instructions.iter().copied().enumerate().filter(|(index, _)| used[*index])
+        {
+            let to = |register: Register| renamed[register as usize];
+            instruction.operation = match instruction.operation {
+                Operation::Input(input) => {
+                    inputs.push(self.inputs[input as usize]);
+                    Operation::Input(inputs.len() as u32 - 1)
+                }
+                Operation::Constant(bits) => Operation::Constant(bits),
+                Operation::Unary(operation, a) => Operation::Unary(operation, to(a)),
+                Operation::Binary(operation, a, b) => Operation::Binary(operation, to(a), to(b)),
+                Operation::Select(a, b, c) => Operation::Select(to(a), to(b), to(c)),
+            };
+            renamed[index] = instructions.len() as Register;
+            instructions.push(instruction);
+        }
+        let names = self.formula.names();
+        let read = |name: &String| {
+            let column = self.variables.iter().position(|(known, _)| known == name)?;
+            Some(ReadColumn { column, is_strict: names.strict.contains(name) && self.binding(name).is_none() })
+        };
+        let reads = names.inputs.iter().filter_map(read).collect();
+        let makes_nulls = self.makes_nulls;
+        let (decimals, tests) = (self.decimals.clone(), self.tests.clone());
+        let places = self.most_places(result);
+        let results = results.iter().map(|result| renamed[*result as usize]).collect();
+        let (calls, defers, is_mixed) = (self.calls, self.defers, cases.is_some());
+        TypedFormula {
+            inputs,
+            instructions,
+            decimals,
+            tests,
+            results,
+            places,
+            reads,
+            nulls,
+            makes_nulls,
+            calls,
+            defers,
+            is_mixed,
+        }
+    }
+
+    pub(super) fn emit(&mut self, operation: Operation, ty: RegisterType) -> Lowered<Register> {
+        let instruction = Instruction { operation, ty };
+        if let Some(register) = self.known.get(&instruction) {
+            return Ok(*register);
+        }
+        if self.instructions.len() >= INSTRUCTIONS_MAX {
+            return untyped(format!("it has more than {INSTRUCTIONS_MAX} operations"));
+        }
+        let register = self.instructions.len() as Register;
+        self.instructions.push(instruction);
+        self.known.insert(instruction, register);
+        Ok(register)
+    }
+
+    pub(super) fn constant(&mut self, bits: u64, ty: RegisterType) -> Lowered<Register> {
+        self.emit(Operation::Constant(bits), ty)
+    }
+
+    pub(super) fn unary(&mut self, operation: UnaryOperation, a: Register, ty: RegisterType) -> Lowered<Register> {
+        if let Some(bits) = self.bits(a).and_then(|a| apply_unary(operation, a)) {
+            return self.constant(bits, ty);
+        }
+        let Some(guard) = self.guard_of(Operation::Unary(operation, a), ty)? else {
+            return self.emit(Operation::Unary(operation, a), ty);
+        };
+        let harmless = self.constant(0, self.ty(a))?;
+        match self.select(guard, a, harmless)? {
+            a if a == harmless => self.constant(0, ty),
+            a => self.emit(Operation::Unary(operation, a), ty),
+        }
+    }
+
+    pub(super) fn binary(
+        &mut self,
+        operation: BinaryOperation,
+        a: Register,
+        b: Register,
+        ty: RegisterType,
+    ) -> Lowered<Register> {
+        if let Some(bits) = self.folded(operation, a, b) {
+            return self.constant(bits, ty);
+        }
+        let Some(guard) = self.guard_of(Operation::Binary(operation, a, b), ty)? else {
+            return self.emit(Operation::Binary(operation, a, b), ty);
+        };
+        let harmless = self.constant(harmless(operation), self.ty(b))?;
+        let b = self.select(guard, b, harmless)?;
+        match self.folded(operation, a, b) {
+            Some(bits) => self.constant(bits, ty),
+            None => self.emit(Operation::Binary(operation, a, b), ty),
+        }
+    }
+
+    fn folded(&self, operation: BinaryOperation, a: Register, b: Register) -> Option<u64> {
+        apply_binary(operation, self.bits(a)?, self.bits(b)?)
+    }
+
+    pub(super) fn input(&mut self, input: Input) -> Lowered<Register> {
+        let index = self.inputs.iter().position(|known| *known == input).unwrap_or_else(|| {
+            self.inputs.push(input);
+            self.inputs.len() - 1
+        });
+        self.emit(Operation::Input(index as u32), input.ty)
+    }
+
+    pub(super) fn either(&mut self, a: Register, b: Register) -> Lowered<Register> {
+        match (self.bits(a), self.bits(b)) {
+            (Some(1), _) | (_, Some(0)) => Ok(a),
+            (_, Some(1)) | (Some(_), _) => Ok(b),
+            _ => self.binary(BinaryOperation::Or, a, b, RegisterType::Boolean),
+        }
+    }
+
+    pub(super) fn both(&mut self, a: Register, b: Register) -> Lowered<Register> {
+        match (self.bits(a), self.bits(b)) {
+            (Some(0), _) | (_, Some(1)) => Ok(a),
+            (_, Some(0)) | (Some(_), _) => Ok(b),
+            _ => self.binary(BinaryOperation::And, a, b, RegisterType::Boolean),
+        }
+    }
+
+    pub(super) fn not(&mut self, a: Register) -> Lowered<Register> {
+        self.unary(UnaryOperation::Not, a, RegisterType::Boolean)
+    }
+
+    pub(super) fn bits(&self, register: Register) -> Option<u64> {
+        match self.instructions[register as usize].operation {
+            Operation::Constant(bits) => Some(bits),
+            _ => None,
+        }
+    }
+
+    pub(super) fn ty(&self, register: Register) -> RegisterType {
+        self.instructions[register as usize].ty
+    }
+
+    pub(super) fn float(&mut self, register: Register, what: &str) -> Lowered<Register> {
+        match self.ty(register) {
+            RegisterType::Float => Ok(register),
+            RegisterType::Int => self.unary(UnaryOperation::IntToFloat, register, RegisterType::Float),
+            RegisterType::Decimal => self.decimal_to_float(register),
+            other => untyped(format!("{what} of a {} fails in every row", other.name())),
+        }
+    }
+
+    pub(super) fn all(&self, registers: &[Register], ty: RegisterType, what: &str) -> Lowered<()> {
+        match registers.iter().find(|register| self.ty(**register) != ty) {
+            None => Ok(()),
+            Some(other) => {
+                untyped(format!("{what} takes {}s: with {}s it fails in every row", ty.name(), self.ty(*other).name()))
+            }
+        }
+    }
+}
+
+/// The first two decimals, which stand for operands that can't fail, and those that are bound.
+pub(super) fn decimals_of(bindings: &[(String, Scalar)]) -> Vec<Decimal> {
+    let bound = bindings.iter().filter_map(|(_, value)| match value {
+        Scalar::Decimal(decimal) => Some(*decimal),
+        _ => None,
+    });
+    [Decimal::ZERO, Decimal::ONE].into_iter().chain(bound).collect()
+}

@@ -1,0 +1,146 @@
+//! Lowers `if`, `&&`, `||` and `try`. Both branches are computed under guards, and a `Select` merges their values and
+//! their assignments.
+
+use super::variables::BranchAssignments;
+use super::{Lowered, Lowerer, Term, untyped};
+use crate::typed::{BinaryOperation, Operation, Register, RegisterType};
+use evalexpr::{Node, Operator};
+use std::collections::{BTreeMap, BTreeSet};
+
+impl Lowerer<'_> {
+    /// `if` of three arguments.
+    pub(super) fn choice(&mut self, [condition, yes, no]: [&Node; 3]) -> Lowered<Term> {
+        let condition = self.value(condition)?;
+        self.all(&[condition.register], RegisterType::Boolean, "if")?;
+        let otherwise = self.not(condition.register)?;
+        let (yes, assigned) = self.branch_of(condition, condition.register, yes)?;
+        let (no, assigned_otherwise) = self.branch_of(condition, otherwise, no)?;
+        self.join(condition, &assigned, &assigned_otherwise)?;
+        let (yes, no) = self.alike("if", yes, no)?;
+        let chosen = self.choose(condition.register, yes, no)?;
+        Ok(Term { null: self.any_null(&[condition, chosen])?, ..chosen })
+    }
+
+    /// `&&` and `||`, whose right side is evaluated where the left one does not decide.
+    pub(super) fn logic(&mut self, operator: &Operator, a: Term, right: &Node) -> Lowered<Term> {
+        let (sign, operation) =
+            if *operator == Operator::And { ("&&", BinaryOperation::And) } else { ("||", BinaryOperation::Or) };
+        self.all(&[a.register], RegisterType::Boolean, sign)?;
+        let undecided = if *operator == Operator::And { a.register } else { self.not(a.register)? };
+        let (b, assigned) = self.branch_of(a, undecided, right)?;
+        self.join(Term { register: undecided, ..a }, &assigned, &BTreeMap::new())?;
+        let Some(b) = b else { return untyped(format!("{sign} has null on its right")) };
+        self.all(&[b.register], RegisterType::Boolean, sign)?;
+        let null_of_b = b.null.map(|null| self.both(undecided, null)).transpose()?;
+        let null = self.any_null(&[a, Term { null: null_of_b, ..b }])?;
+        Ok(Term { register: self.binary(operation, a.register, b.register, RegisterType::Boolean)?, null })
+    }
+
+    /// `try`: what the first value assigns counts where it does not fail.
+    pub(super) fn attempt(&mut self, [value, otherwise]: [&Node; 2]) -> Lowered<Term> {
+        let always = self.constant(1, RegisterType::Boolean)?;
+        let never = self.constant(0, RegisterType::Boolean)?;
+        let outer = self.caught.replace(never);
+        let (value, assigned) = self.branch(always, value)?;
+        let mut fails = std::mem::replace(&mut self.caught, outer).unwrap_or(never);
+        if self.defers && fails == never {
+            // A false that is not folded: evalexpr may still take the other value, whose type counts.
+            fails = self.emit(Operation::Binary(BinaryOperation::And, never, never), RegisterType::Boolean)?;
+        }
+        let works = self.not(fails)?;
+        self.join(Term { register: works, null: None }, &assigned, &BTreeMap::new())?;
+        let (otherwise, assigned) = self.branch(fails, otherwise)?;
+        self.join(Term { register: fails, null: None }, &assigned, &BTreeMap::new())?;
+        let (value, otherwise) = self.alike("try", value, otherwise)?;
+        self.choose(fails, otherwise, value)
+    }
+
+    /// A branch that is taken where `when` holds, if the condition is not null.
+    fn branch_of(
+        &mut self,
+        condition: Term,
+        when: Register,
+        node: &Node,
+    ) -> Lowered<(Option<Term>, BranchAssignments)> {
+        let when = match condition.null {
+            None => when,
+            Some(null) => {
+                let there = self.not(null)?;
+                self.both(there, when)?
+            }
+        };
+        self.branch(when, node)
+    }
+
+    /// Lowers what is evaluated only where `when` holds; gives no term for `null`.
+    pub(super) fn branch(&mut self, when: Register, node: &Node) -> Lowered<(Option<Term>, BranchAssignments)> {
+        let outer = self.guard;
+        self.guard = Some(self.within(when)?);
+        let before = self.undo.len();
+        self.branches += 1;
+        let value = self.optional(node)?;
+        self.branches -= 1;
+        self.guard = outer;
+        let mut assignments = BranchAssignments::new();
+        for (name, before) in self.undo.split_off(before).into_iter().rev() {
+            let last = match before {
+                Some(before) => self.assigned.insert(name.clone(), before),
+                None => self.assigned.remove(&name),
+            };
+            assignments.entry(name).or_insert(last.flatten());
+        }
+        Ok((value, assignments))
+    }
+
+    /// Makes what two branches assigned depend on which of them was taken.
+    pub(super) fn join(&mut self, condition: Term, yes: &BranchAssignments, no: &BranchAssignments) -> Lowered<()> {
+        let names: BTreeSet<&String> = yes.keys().chain(no.keys()).collect();
+        for name in names {
+            if !(yes.contains_key(name) && no.contains_key(name)) && self.type_of(name)?.is_none() {
+                // Only the branch can read it.
+                self.assign(name, None);
+                continue;
+            }
+            if condition.null.is_some() {
+                return untyped("it assigns a variable in a branch whose condition may be null");
+            }
+            let mut after = |assignments: &BranchAssignments| match assignments.get(name) {
+                Some(assigned) => Ok(*assigned),
+                None if self.type_of(name)?.is_some() => self.read(name).map(Some),
+                None => Ok(None),
+            };
+            let (yes, no) = (after(yes)?, after(no)?);
+            let assigned = match (yes, no) {
+                (Some(yes), Some(no)) if self.ty(yes.register) == self.ty(no.register) => {
+                    Some(self.choose(condition.register, yes, no)?)
+                }
+                _ => None,
+            };
+            self.assign(name, assigned);
+        }
+        Ok(())
+    }
+
+    /// One of two terms of the same type.
+    fn choose(&mut self, condition: Register, yes: Term, no: Term) -> Lowered<Term> {
+        let null = if yes.null.is_some() || no.null.is_some() {
+            let never = self.constant(0, RegisterType::Boolean)?;
+            Some(self.select(condition, yes.null.unwrap_or(never), no.null.unwrap_or(never))?)
+        } else {
+            None
+        };
+        Ok(Term { register: self.select(condition, yes.register, no.register)?, null })
+    }
+
+    /// Two values of one type, of which one may be `null`, whose type is the other's.
+    pub(super) fn alike(&mut self, name: &str, a: Option<Term>, b: Option<Term>) -> Lowered<(Term, Term)> {
+        let (a, b) = match (a, b) {
+            (Some(a), Some(b)) => (a, b),
+            (Some(a), None) => (a, self.null(self.ty(a.register))?),
+            (None, Some(b)) => (self.null(self.ty(b.register))?, b),
+            (None, None) => return untyped(format!("{name} is null in every row")),
+        };
+        self.check_alike(name, a.register, b.register)?;
+        Ok((a, b))
+    }
+}

@@ -1,0 +1,138 @@
+//! Guards: how an operation that can fail is lowered inside a branch or `try`.
+//!
+//! The intermediate representation has no jumps, so every instruction runs for every row. In rows where an operation must
+//! not fail, a `Select` replaces one of its operands with a harmless value. No tier needs to know about branches or `try`.
+
+use super::{Lowered, Lowerer};
+use crate::typed::{BinaryOperation, Comparison, Instruction, Operation, Register, RegisterType, UnaryOperation};
+use quipu_kernel::math::IntFunction;
+
+impl Lowerer<'_> {
+    /// The condition under which an operation counts, if it can fail and is in a branch or within `try`. Where the branch
+    /// is not taken, and where the failure is caught, it gets an operand with which it can't fail: no tier needs to know of
+    /// either.
+    pub(super) fn guard_of(&mut self, operation: Operation, ty: RegisterType) -> Lowered<Option<Register>> {
+        let is_harmless = match operation {
+            Operation::Binary(BinaryOperation::DivInt | BinaryOperation::RemInt, _, by) => {
+                self.bits(by).is_some_and(|by| !matches!(by.cast_signed(), 0 | -1))
+            }
+            Operation::Binary(BinaryOperation::ShiftLeft | BinaryOperation::ShiftRight, _, by) => {
+                self.bits(by).is_some_and(|by| by < 64)
+            }
+            _ => !operation.can_fail(),
+        };
+        // The same operation outside of the branch fails there anyway.
+        if is_harmless || self.known.contains_key(&Instruction { operation, ty }) {
+            return Ok(None);
+        }
+        let Some(caught) = self.caught.take() else { return Ok(self.guard) };
+        // What finds out whether it fails can't fail itself.
+        let guard = self.guard.take();
+        let fails = self.fails(operation)?;
+        self.guard = guard;
+        let Some(mut fails) = fails else {
+            (self.caught, self.defers) = (Some(caught), true);
+            return Ok(guard);
+        };
+        if let Some(guard) = guard {
+            fails = self.both(guard, fails)?;
+        }
+        self.caught = Some(self.either(caught, fails)?);
+        let works = self.not(fails)?;
+        self.within(works).map(Some)
+    }
+
+    /// Whether an operation that can fail does; none where only computing it shows that.
+    fn fails(&mut self, operation: Operation) -> Lowered<Option<Register>> {
+        use BinaryOperation as B;
+        use RegisterType::{Boolean, Float, Int};
+        let int = |this: &mut Self, value: i64| this.constant(value.cast_unsigned(), Int);
+        let (least, greatest, zero) = (int(self, i64::MIN)?, int(self, i64::MAX)?, int(self, 0)?);
+        let fails = match operation {
+            Operation::Unary(UnaryOperation::NegateInt | UnaryOperation::AbsInt, a) => {
+                self.comparison(Comparison::Equal, a, least)
+            }
+            Operation::Unary(UnaryOperation::Factorial, a) => {
+                let last = int(self, 20)?;
+                self.is_outside(a, zero, last)
+            }
+            Operation::Unary(UnaryOperation::FloatToInt, a) => {
+                let beyond = -(i64::MIN as f64);
+                let (low, high) = (self.constant((-beyond).to_bits(), Float)?, self.constant(beyond.to_bits(), Float)?);
+                let is_high = self.binary(B::CompareFloat(Comparison::GreaterEqual), a, low, Boolean)?;
+                let is_low = self.binary(B::CompareFloat(Comparison::Less), a, high, Boolean)?;
+                let fits = self.both(is_high, is_low)?;
+                self.not(fits)
+            }
+            Operation::Binary(B::ShiftLeft | B::ShiftRight, _, b) => {
+                let last = int(self, 63)?;
+                self.is_outside(b, zero, last)
+            }
+            Operation::Binary(B::DivInt | B::RemInt, a, b) => {
+                let minus_one = int(self, -1)?;
+                let (is_minus, is_least) =
+                    (self.comparison(Comparison::Equal, b, minus_one)?, self.comparison(Comparison::Equal, a, least)?);
+                let (overflows, by_zero) =
+                    (self.both(is_minus, is_least)?, self.comparison(Comparison::Equal, b, zero)?);
+                self.either(overflows, by_zero)
+            }
+            // The bounds of `a` are computed from those of the result, on the side where that can't overflow.
+            Operation::Binary(sum @ (B::AddInt | B::SubInt), a, b) => {
+                let (below, above) = (self.binary(B::MinInt, b, zero, Int)?, self.binary(B::MaxInt, b, zero, Int)?);
+                let (inverse, for_least, for_greatest) =
+                    if sum == B::AddInt { (B::SubInt, below, above) } else { (B::AddInt, above, below) };
+                let low = self.binary(inverse, least, for_least, Int)?;
+                let high = self.binary(inverse, greatest, for_greatest, Int)?;
+                self.is_outside(a, low, high)
+            }
+            Operation::Binary(B::MulInt, a, b) => {
+                let (one, minus_one) = (int(self, 1)?, int(self, -1)?);
+                let (is_minus, is_least) =
+                    (self.comparison(Comparison::Equal, b, minus_one)?, self.comparison(Comparison::Equal, a, least)?);
+                let overflows = self.both(is_minus, is_least)?;
+                // No quotient by 0 or -1 is needed.
+                let is_other = self.is_outside(b, minus_one, zero)?;
+                let by = self.select(is_other, b, one)?;
+                let (of_least, of_greatest) =
+                    (self.binary(B::DivInt, least, by, Int)?, self.binary(B::DivInt, greatest, by, Int)?);
+                let low = self.binary(B::MinInt, of_least, of_greatest, Int)?;
+                let high = self.binary(B::MaxInt, of_least, of_greatest, Int)?;
+                let is_outside = self.is_outside(a, low, high)?;
+                self.either(overflows, is_outside)
+            }
+            _ => return Ok(None),
+        };
+        fails.map(Some)
+    }
+
+    /// Makes the rows fail where a condition holds, by a shift that is too far.
+    pub(super) fn fail_where(&mut self, condition: Register) -> Lowered<()> {
+        let (zero, far) = (self.constant(0, RegisterType::Int)?, self.constant(64, RegisterType::Int)?);
+        let by = self.select(condition, far, zero)?;
+        self.binary(BinaryOperation::ShiftLeft, zero, by, RegisterType::Int).map(drop)
+    }
+
+    /// Whether an int is below `low` or above `high`.
+    pub(super) fn is_outside(&mut self, a: Register, low: Register, high: Register) -> Lowered<Register> {
+        let (is_below, is_above) =
+            (self.comparison(Comparison::Less, a, low)?, self.comparison(Comparison::Greater, a, high)?);
+        self.either(is_below, is_above)
+    }
+
+    /// The condition under which a part counts that is evaluated only where `when` holds.
+    pub(super) fn within(&mut self, when: Register) -> Lowered<Register> {
+        match self.guard {
+            None => Ok(when),
+            Some(outer) => self.both(outer, when),
+        }
+    }
+}
+
+/// A second operand with which an operation of ints can't fail, whatever the first one is.
+pub(in crate::typed) fn harmless(operation: BinaryOperation) -> u64 {
+    let is_one = matches!(
+        operation,
+        BinaryOperation::DivInt | BinaryOperation::RemInt | BinaryOperation::Whole(IntFunction::Gcd)
+    );
+    is_one.into()
+}

@@ -1,0 +1,235 @@
+//! From evalexpr's tree to the typed form.
+
+mod builder;
+mod calls;
+mod control;
+mod dates;
+mod decimals;
+mod functions;
+pub(super) mod guards;
+mod mixed;
+mod nulls;
+mod numbers;
+mod operators;
+mod tables;
+mod texts;
+mod variables;
+
+use self::builder::decimals_of;
+use self::variables::{Assigned, assigned_operator};
+use crate::parse::Formula;
+use crate::stack::with_levels;
+use crate::tree::{Form, Places, form, is_null};
+use crate::typed::text_test::TextTest;
+use crate::typed::{Input, Instruction, Register, RegisterType, TypedFormula, UnaryOperation};
+use evalexpr::{Node, Operator, Value};
+use quipu_kernel::decimal::DecimalFunction;
+use quipu_spec::decimal::Decimal;
+use quipu_spec::job::{ColumnType, Scalar};
+use std::collections::HashMap;
+
+/// Why a formula has no typed form, and where.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}{}", .character.map(|at| format!(" at character {at}")).unwrap_or_default())]
+pub struct Untyped {
+    /// For people.
+    pub reason: String,
+    /// The character of the formula, from 1, where that is known.
+    pub character: Option<usize>,
+}
+
+type Lowered<T> = Result<T, Untyped>;
+
+fn untyped<T>(reason: impl Into<String>) -> Lowered<T> {
+    Err(Untyped { reason: reason.into(), character: None })
+}
+
+impl TypedFormula {
+    /// Makes the typed form for columns of these names and types and for `bindings`, which are
+    /// the values for nulls of columns that have the same name.
+    ///
+    /// # Errors
+    /// The formula does not consist of numbers and booleans whose types are known before a row is seen.
+    pub fn new(
+        formula: &Formula,
+        variables: &[(String, ColumnType)],
+        bindings: &[(String, Scalar)],
+    ) -> Result<Self, Untyped> {
+        let mut lowerer = Lowerer {
+            formula,
+            variables,
+            bindings,
+            places: Places::new(formula.tokens()),
+            inputs: Vec::new(),
+            instructions: Vec::new(),
+            decimals: decimals_of(bindings),
+            tests: Vec::new(),
+            known: HashMap::new(),
+            assigned: HashMap::new(),
+            guard: None,
+            caught: None,
+            branches: 0,
+            undo: Vec::new(),
+            makes_nulls: false,
+            calls: 0,
+            defers: false,
+        };
+        let tree = formula.tree();
+        let result = with_levels(tree.depth(), || lowerer.value(tree.root()))?;
+        let nulls = result.null.map(|null| Box::new(lowerer.finish(null, false, None)));
+        Ok(lowerer.finish(result.register, true, nulls))
+    }
+}
+
+struct Lowerer<'a> {
+    formula: &'a Formula,
+    variables: &'a [(String, ColumnType)],
+    bindings: &'a [(String, Scalar)],
+    places: Places<'a>,
+    inputs: Vec<Input>,
+    instructions: Vec<Instruction>,
+    /// Constants that are decimals.
+    decimals: Vec<Decimal>,
+    tests: Vec<TextTest>,
+    known: HashMap<Instruction, Register>,
+    assigned: HashMap<String, Assigned>,
+    /// Where operations are in a branch, whether it is taken: elsewhere they can't fail.
+    guard: Option<Register>,
+    /// Within `try`: whether an operation has failed so far.
+    caught: Option<Register>,
+    /// How many branches are open.
+    branches: usize,
+    /// The values of variables before each assignment within branches.
+    undo: Vec<(String, Option<Assigned>)>,
+    /// Whether a row can be null although its inputs are not.
+    makes_nulls: bool,
+    calls: u64,
+    defers: bool,
+}
+
+/// A value, which is arbitrary in rows where it is null.
+#[derive(Clone, Copy, PartialEq)]
+struct Term {
+    register: Register,
+    /// Whether it is null; none where it never is, unless the whole row is.
+    null: Option<Register>,
+}
+
+impl Lowerer<'_> {
+    /// The place of the last token taken, for reasons.
+    fn placed<T>(&self, token: Option<usize>, result: Lowered<T>) -> Lowered<T> {
+        result.map_err(|mut untyped| {
+            if untyped.character.is_none()
+                && let Some(token) = token.and_then(|token| self.formula.tokens().get(token))
+            {
+                let before = self.formula.text().get(..token.start).unwrap_or_default();
+                untyped.character = Some(before.chars().count() + 1);
+            }
+            untyped
+        })
+    }
+
+    /// The value of a node; none for `null`, which has no type.
+    fn optional(&mut self, node: &Node) -> Lowered<Option<Term>> {
+        match (node.operator(), node.children()) {
+            (Operator::RootNode, [only]) => self.optional(only),
+            (operator, _) if is_null(operator) => Ok(None),
+            _ => self.value(node).map(Some),
+        }
+    }
+
+    fn value(&mut self, node: &Node) -> Lowered<Term> {
+        let children = node.children();
+        let literal = |register: Lowered<Register>| Ok(Term { register: register?, null: None });
+        match (node.operator(), children) {
+            (Operator::RootNode, [only]) => self.value(only),
+            (Operator::RootNode, _) => untyped("its value is empty"),
+            (Operator::Const { value }, _) => match value {
+                Value::Int(int) => literal(self.constant(*int as u64, RegisterType::Int)),
+                Value::Float(float) => literal(self.constant(float.to_bits(), RegisterType::Float)),
+                Value::Boolean(boolean) => literal(self.constant((*boolean).into(), RegisterType::Boolean)),
+                Value::String(_) => untyped("it has a string"),
+                Value::Tuple(_) | Value::Empty => untyped("it has a tuple"),
+            },
+            (operator, _) if is_null(operator) => untyped("it computes with null"),
+            (Operator::VariableIdentifierRead { identifier }, _) => {
+                let token = self.places.take(node.operator());
+                let read = self.read(identifier);
+                self.placed(token, read)
+            }
+            (Operator::Chain, [first @ .., last]) => {
+                for statement in first {
+                    self.statement(statement)?;
+                }
+                self.value(last)
+            }
+            (Operator::Tuple, _) => untyped("its value is a tuple"),
+            (Operator::FunctionIdentifier { identifier }, [argument]) => {
+                let token = self.places.take(node.operator());
+                let called = match form(node) {
+                    Some(Form::If(parts)) => self.choice(parts),
+                    Some(Form::IsNull(value)) => self.is_null(value),
+                    Some(Form::Coalesce(values)) => self.coalesce(values),
+                    Some(Form::NullIf(parts)) => self.null_if(parts),
+                    Some(Form::Try(parts)) => self.attempt(parts),
+                    None => self.call(identifier, argument),
+                };
+                self.placed(token, called)
+            }
+            (operator @ (Operator::And | Operator::Or), [left, right]) => {
+                let a = self.value(left)?;
+                let token = self.places.take(operator);
+                let lowered = self.logic(operator, a, right);
+                self.placed(token, lowered)
+            }
+            (Operator::Neg, [operand]) => {
+                let token = self.places.take(node.operator());
+                let a = self.value(operand)?;
+                let negated = self.strictly(&[a], |this, registers| match this.ty(registers[0]) {
+                    RegisterType::Int => this.unary(UnaryOperation::NegateInt, registers[0], RegisterType::Int),
+                    RegisterType::Float => this.unary(UnaryOperation::NegateFloat, registers[0], RegisterType::Float),
+                    RegisterType::Decimal => this.of_decimal(DecimalFunction::Negate, registers[0]),
+                    other => untyped(format!("the negative of a {} fails in every row", other.name())),
+                });
+                self.placed(token, negated)
+            }
+            (Operator::Not, [operand]) => {
+                let token = self.places.take(node.operator());
+                let a = self.value(operand)?;
+                let inverted = self.strictly(&[a], |this, registers| {
+                    this.all(registers, RegisterType::Boolean, "!")?;
+                    this.not(registers[0])
+                });
+                self.placed(token, inverted)
+            }
+            (operator, [left, right]) if assigned_operator(operator).is_none() => {
+                if let Some(compared) = self.text_comparison(operator, [left, right]) {
+                    return compared;
+                }
+                let (operands, token) = self.operands(operator, [left, right])?;
+                let result =
+                    self.strictly(&operands, |this, registers| this.operator(operator, registers[0], registers[1]));
+                self.placed(token, result)
+            }
+            _ => untyped("an assignment has no value"),
+        }
+    }
+
+    /// Part of a chain whose value is dropped; only operations that can fail are kept.
+    fn statement(&mut self, node: &Node) -> Lowered<()> {
+        match (node.operator(), node.children()) {
+            (Operator::RootNode, [only]) => self.statement(only),
+            (Operator::RootNode, []) => Ok(()),
+            (operator, [target, right]) if assigned_operator(operator).is_some() => {
+                let Operator::VariableIdentifierWrite { identifier } = target.operator() else {
+                    return untyped("it assigns to something other than a name");
+                };
+                self.places.take(target.operator());
+                let token = self.places.take(operator);
+                let assigned = self.assignment(operator, identifier, right);
+                self.placed(token, assigned)
+            }
+            _ => self.value(node).map(|_| ()),
+        }
+    }
+}

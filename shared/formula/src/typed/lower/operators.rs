@@ -1,0 +1,104 @@
+//! Lowers arithmetic, logical and comparison operators, once their operands are in registers.
+
+use super::{Lowered, Lowerer, untyped};
+use crate::typed::{BinaryOperation, Comparison, Register, RegisterType};
+use evalexpr::Operator;
+use quipu_kernel::math;
+use quipu_kernel::math::Function2;
+use std::cmp::Ordering;
+
+impl Lowerer<'_> {
+    pub(super) fn operator(&mut self, operator: &Operator, a: Register, b: Register) -> Lowered<Register> {
+        use BinaryOperation as B;
+        if let Some(days) = self.days(operator, a, b) {
+            return days;
+        }
+        if let Some(decimal) = self.decimal_operator(operator, a, b) {
+            return decimal;
+        }
+        match operator {
+            Operator::Add => self.arithmetic("+", B::AddInt, B::AddFloat, a, b),
+            Operator::Sub => self.arithmetic("-", B::SubInt, B::SubFloat, a, b),
+            Operator::Mul => self.arithmetic("*", B::MulInt, B::MulFloat, a, b),
+            Operator::Div => self.arithmetic("/", B::DivInt, B::DivFloat, a, b),
+            Operator::Mod => self.arithmetic("%", B::RemInt, B::Math(Function2::Rem), a, b),
+            Operator::Exp => self.pair(Function2::Pow, "^", a, b),
+            Operator::And | Operator::Or => {
+                let (operation, sign) = if *operator == Operator::And { (B::And, "&&") } else { (B::Or, "||") };
+                self.all(&[a, b], RegisterType::Boolean, sign)?;
+                self.binary(operation, a, b, RegisterType::Boolean)
+            }
+            _ => match crate::typed::comparison_of(operator) {
+                Some(comparison) => self.comparison(comparison, a, b),
+                None => untyped("it has an operator that is not for numbers"),
+            },
+        }
+    }
+
+    fn arithmetic(
+        &mut self,
+        sign: &str,
+        ints: BinaryOperation,
+        floats: BinaryOperation,
+        a: Register,
+        b: Register,
+    ) -> Lowered<Register> {
+        if self.ty(a) == RegisterType::Int && self.ty(b) == RegisterType::Int {
+            return self.binary(ints, a, b, RegisterType::Int);
+        }
+        let (a, b) = (self.float(a, sign)?, self.float(b, sign)?);
+        self.binary(floats, a, b, RegisterType::Float)
+    }
+
+    pub(super) fn pair(&mut self, function: Function2, name: &str, a: Register, b: Register) -> Lowered<Register> {
+        let (a, b) = (self.float(a, name)?, self.float(b, name)?);
+        self.binary(BinaryOperation::Math(function), a, b, RegisterType::Float)
+    }
+
+    pub(super) fn comparison(&mut self, comparison: Comparison, a: Register, b: Register) -> Lowered<Register> {
+        use RegisterType::{Boolean, Date, Float, Int, Timestamp};
+        if let Some(compared) = self.decimal_comparison(comparison, a, b) {
+            return compared;
+        }
+        let is_equality = matches!(comparison, Comparison::Equal | Comparison::NotEqual);
+        let operation = match (self.ty(a), self.ty(b)) {
+            (Int, Int) | (Date, Date) | (Timestamp, Timestamp) => BinaryOperation::CompareInt(comparison),
+            (Float, Float) => BinaryOperation::CompareFloat(comparison),
+            (Int, Float) => return self.mixed(comparison, a, b),
+            (Float, Int) => return self.mixed(comparison.exchanged(), b, a),
+            (Boolean, Boolean) if comparison == Comparison::Equal => BinaryOperation::EqualBoolean,
+            (Boolean, Boolean) if is_equality => BinaryOperation::NotEqualBoolean,
+            // Values of different types are never equal.
+            _ if is_equality => return self.constant((comparison == Comparison::NotEqual).into(), Boolean),
+            (a, b) => return untyped(format!("a comparison of {} with {} fails in every row", a.name(), b.name())),
+        };
+        self.binary(operation, a, b, Boolean)
+    }
+
+    /// Compares an int with a float. With a constant that is one comparison of the other operand's type.
+    fn mixed(&mut self, comparison: Comparison, int: Register, float: Register) -> Lowered<Register> {
+        use RegisterType::{Boolean, Float, Int};
+        if let Some(constant) = self.bits(int).map(u64::cast_signed)
+            && math::order(constant, constant as f64).is_some_and(Ordering::is_eq)
+        {
+            let constant = self.constant((constant as f64).to_bits(), Float)?;
+            return self.binary(BinaryOperation::CompareFloat(comparison.exchanged()), float, constant, Boolean);
+        }
+        let Some(constant) = self.bits(float).map(f64::from_bits) else {
+            return self.binary(BinaryOperation::CompareMixed(comparison), int, float, Boolean);
+        };
+        // The first whole number on the side where the comparison changes; no int is equal to another float.
+        let bound = match comparison {
+            Comparison::Less | Comparison::GreaterEqual => constant.ceil(),
+            Comparison::LessEqual | Comparison::Greater => constant.floor(),
+            Comparison::Equal | Comparison::NotEqual if constant.fract() == 0.0 => constant,
+            Comparison::Equal | Comparison::NotEqual => f64::NAN,
+        };
+        let order = [i64::MIN, i64::MAX].map(|end| math::order(end, bound));
+        if order[0] == order[1] {
+            return self.constant(comparison.holds(order[0]).into(), Boolean);
+        }
+        let bound = self.constant((bound as i64).cast_unsigned(), Int)?;
+        self.binary(BinaryOperation::CompareInt(comparison), int, bound, Boolean)
+    }
+}

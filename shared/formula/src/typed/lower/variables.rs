@@ -1,0 +1,160 @@
+//! Lowers reads of columns, bindings and constants, and assignments to local variables.
+
+use super::{Lowered, Lowerer, Term, untyped};
+use crate::definitions::plain_name;
+use crate::functions;
+use crate::typed::{Input, RegisterType};
+use evalexpr::{Node, Operator};
+use quipu_spec::job::Scalar;
+use std::collections::BTreeMap;
+
+/// An assigned variable's value; `None` where its type, or whether it holds anything, depends on the row.
+pub(super) type Assigned = Option<Term>;
+
+/// The last assignments of a branch.
+pub(super) type BranchAssignments = BTreeMap<String, Assigned>;
+
+impl Lowerer<'_> {
+    pub(super) fn read(&mut self, name: &str) -> Lowered<Term> {
+        if let Some(assigned) = self.assigned.get(name) {
+            return held(name, *assigned);
+        }
+        if let Some(column) = self.variables.iter().position(|(known, _)| known == name) {
+            let Some(ty) = RegisterType::of_column(self.variables[column].1) else {
+                return untyped(format!("the column {name} is text"));
+            };
+            let register = self.input(Input { column, ty, nulls: false, test: None })?;
+            let Some(value) = self.binding(name) else {
+                return Ok(Term { register, null: self.nulls_of(column)? });
+            };
+            let (bits, bound) = self.bound(value)?;
+            if bound != ty {
+                return untyped(format!("nulls of {name} are {} where its values are {}", bound.name(), ty.name()));
+            }
+            let is_null = self.input(Input { column, ty: RegisterType::Boolean, nulls: true, test: None })?;
+            let value = self.constant(bits, ty)?;
+            return Ok(Term { register: self.select(is_null, value, register)?, null: None });
+        }
+        match self.binding(name) {
+            Some(value) => {
+                let (bits, ty) = self.bound(value)?;
+                Ok(Term { register: self.constant(bits, ty)?, null: None })
+            }
+            None => match functions::constant(name) {
+                Some(constant) => {
+                    Ok(Term { register: self.constant(constant.to_bits(), RegisterType::Float)?, null: None })
+                }
+                None => untyped("it reads an unknown variable"),
+            },
+        }
+    }
+
+    pub(super) fn assignment(&mut self, operator: &Operator, name: &str, right: &Node) -> Lowered<()> {
+        let right = self.value(right)?;
+        let value = match assigned_operator(operator).flatten() {
+            None => right,
+            Some(applied) => {
+                let current = self.read(name)?;
+                self.strictly(&[current, right], |this, registers| this.operator(&applied, registers[0], registers[1]))?
+            }
+        };
+        let held = self.assigned.get(name).copied().flatten();
+        if self.type_of(name)?.is_some() && held.iter().chain([&value]).any(|term| self.cases(term.register).is_some())
+        {
+            return untyped(format!("whether {} keeps its type depends on the row", plain_name(name)));
+        }
+        if let Some(current) = self.type_of(name)?
+            && current != self.ty(value.register)
+        {
+            return untyped(format!(
+                "a variable that holds {} is assigned {}, which fails in every row",
+                current.name(),
+                self.ty(value.register).name()
+            ));
+        }
+        self.assign(name, Some(value));
+        Ok(())
+    }
+
+    pub(super) fn assign(&mut self, name: &str, value: Assigned) {
+        let before = self.assigned.insert(name.to_owned(), value);
+        if self.branches > 0 {
+            self.undo.push((name.to_owned(), before));
+        }
+    }
+
+    /// The type that a variable holds, if it holds anything.
+    pub(super) fn type_of(&self, name: &str) -> Lowered<Option<RegisterType>> {
+        if let Some(assigned) = self.assigned.get(name) {
+            return held(name, *assigned).map(|held| Some(self.ty(held.register)));
+        }
+        if let Some((_, ty)) = self.variables.iter().find(|(known, _)| known == name) {
+            return match RegisterType::of_column(*ty) {
+                Some(ty) => Ok(Some(ty)),
+                None => untyped("it reads text"),
+            };
+        }
+        match self.binding(name) {
+            Some(value) => self.bound(value).map(|(_, ty)| Some(ty)),
+            // Assigned first, the name of a constant is a variable like any other.
+            None if functions::constant(name).is_some() && self.formula.variables().iter().any(|read| read == name) => {
+                Ok(Some(RegisterType::Float))
+            }
+            None => Ok(None),
+        }
+    }
+
+    fn bound(&self, value: &Scalar) -> Lowered<(u64, RegisterType)> {
+        match value {
+            Scalar::Int(int) => Ok((*int as u64, RegisterType::Int)),
+            Scalar::Float(float) => Ok((float.to_bits(), RegisterType::Float)),
+            Scalar::Boolean(boolean) => Ok(((*boolean).into(), RegisterType::Boolean)),
+            Scalar::Date(days) => Ok((*days as u64, RegisterType::Date)),
+            Scalar::Timestamp(microseconds) => Ok((*microseconds as u64, RegisterType::Timestamp)),
+            Scalar::Decimal(decimal) => {
+                let place = self.decimals.iter().position(|known| known == decimal).unwrap_or_default();
+                Ok((place as u64, RegisterType::Decimal))
+            }
+            Scalar::String(_) => untyped("it reads text"),
+            Scalar::Tuple(_) | Scalar::Empty => untyped("it reads a tuple"),
+        }
+    }
+
+    /// The value that is bound to a name: for a column it stands in place of nulls.
+    pub(super) fn binding(&self, name: &str) -> Option<&Scalar> {
+        self.bindings.iter().rfind(|(known, _)| known == name).map(|(_, value)| value)
+    }
+
+    pub(super) fn is_assigned(&self, name: &str) -> bool {
+        self.assigned.contains_key(name)
+    }
+
+    /// Whether a name stands for a bound value alone.
+    pub(super) fn is_bound(&self, name: &str) -> bool {
+        !self.assigned.contains_key(name) && !self.variables.iter().any(|(known, _)| known == name)
+    }
+}
+
+/// The value of a variable.
+fn held(name: &str, assigned: Assigned) -> Lowered<Term> {
+    match assigned {
+        Some(held) => Ok(held),
+        None => untyped(format!("what {} holds depends on the row", plain_name(name))),
+    }
+}
+
+/// For an operator that assigns: the operator that it applies first, if any.
+pub(super) fn assigned_operator(operator: &Operator) -> Option<Option<Operator>> {
+    Some(match operator {
+        Operator::Assign => None,
+        Operator::AddAssign => Some(Operator::Add),
+        Operator::SubAssign => Some(Operator::Sub),
+        Operator::MulAssign => Some(Operator::Mul),
+        Operator::DivAssign => Some(Operator::Div),
+        Operator::ModAssign => Some(Operator::Mod),
+        Operator::ExpAssign => Some(Operator::Exp),
+        Operator::AndAssign => Some(Operator::And),
+        Operator::OrAssign => Some(Operator::Or),
+        _ => return None,
+    })
+}
