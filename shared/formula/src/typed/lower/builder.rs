@@ -1,25 +1,83 @@
 //! Builds the list of instructions: constant folding, common subexpression elimination, and removal of dead code.
 
 use super::guards::harmless;
-use super::{Lowered, Lowerer, untyped};
+use super::{Effects, Lowered, Lowerer, untyped};
 use crate::typed::fold::{apply_binary, apply_unary};
+use crate::typed::text_test::TextTest;
 use crate::typed::{
     BinaryOperation, INSTRUCTIONS_MAX, Input, Instruction, Operation, ReadColumn, Register, RegisterType, TypedFormula,
     UnaryOperation,
 };
-use quipu_spec::decimal::Decimal;
-use quipu_spec::job::Scalar;
+use quipu_kernel::decimal::{DecimalFunction, DecimalPair};
+use quipu_spec::decimal::{DIGITS_MAX, Decimal};
+use quipu_spec::job::{ColumnType, Scalar};
+use std::collections::HashMap;
+
+/// The instructions emitted so far, and the tables that they index.
+pub(super) struct Builder {
+    inputs: Vec<Input>,
+    instructions: Vec<Instruction>,
+    /// The register of each instruction, so that equal instructions share one.
+    known: HashMap<Instruction, Register>,
+    /// Decimal constants, which do not fit in the 64 bits of an instruction.
+    decimals: Vec<Decimal>,
+    tests: Vec<TextTest>,
+}
+
+impl Builder {
+    /// Creates a builder that holds the decimals among `bindings`. Decimals 0 and 1 come first, so that the bits of a
+    /// harmless operand mean the same for every type.
+    pub(super) fn new(bindings: &[(String, Scalar)]) -> Self {
+        let bound = bindings.iter().filter_map(|(_, value)| match value {
+            Scalar::Decimal(decimal) => Some(*decimal),
+            _ => None,
+        });
+        let decimals = [Decimal::ZERO, Decimal::ONE].into_iter().chain(bound).collect();
+        Self { inputs: Vec::new(), instructions: Vec::new(), known: HashMap::new(), decimals, tests: Vec::new() }
+    }
+
+    /// Returns the operation that defines a register.
+    pub(super) fn operation(&self, register: Register) -> Operation {
+        self.instructions[register as usize].operation
+    }
+
+    /// Returns true if an equal instruction has been emitted.
+    pub(super) fn contains(&self, instruction: Instruction) -> bool {
+        self.known.contains_key(&instruction)
+    }
+
+    pub(super) fn decimals(&self) -> &[Decimal] {
+        &self.decimals
+    }
+
+    /// Returns the index of a decimal constant, adding it if it is new.
+    pub(super) fn intern_decimal(&mut self, value: Decimal) -> usize {
+        intern(&mut self.decimals, value)
+    }
+
+    /// Returns the index of a text predicate, adding it if it is new.
+    pub(super) fn intern_test(&mut self, test: TextTest) -> usize {
+        intern(&mut self.tests, test)
+    }
+}
+
+fn intern<T: PartialEq>(table: &mut Vec<T>, value: T) -> usize {
+    table.iter().position(|known| *known == value).unwrap_or_else(|| {
+        table.push(value);
+        table.len() - 1
+    })
+}
 
 impl Lowerer<'_> {
     /// Only what is used, gives the result or, where failures count, can fail.
     pub(super) fn finish(&self, result: Register, fails: bool, nulls: Option<Box<TypedFormula>>) -> TypedFormula {
-        let count = self.instructions.len();
+        let count = self.builder.instructions.len();
         let mut used = vec![false; count];
         let cases = self.cases(result);
         let results = cases.map_or(vec![result], |[is_int, int, float]| vec![float, int, is_int]);
         results.iter().for_each(|result| used[*result as usize] = true);
         for index in (0..count).rev() {
-            let operation = self.instructions[index].operation;
+            let operation = self.builder.instructions[index].operation;
             used[index] |= fails && operation.can_fail();
             if used[index] {
                 debug_assert!(self.cases(index as Register).is_none(), "an operand is an int or a float by row");
@@ -32,12 +90,13 @@ impl Lowerer<'_> {
         let mut renamed = vec![0; count];
         let mut inputs = Vec::new();
         let mut instructions = Vec::new();
-        for (index, mut instruction) in self.instructions.iter().copied().enumerate().filter(|(index, _)| used[*index])
+        for (index, mut instruction) in
+            self.builder.instructions.iter().copied().enumerate().filter(|(index, _)| used[*index])
         {
             let to = |register: Register| renamed[register as usize];
             instruction.operation = match instruction.operation {
                 Operation::Input(input) => {
-                    inputs.push(self.inputs[input as usize]);
+                    inputs.push(self.builder.inputs[input as usize]);
                     Operation::Input(inputs.len() as u32 - 1)
                 }
                 Operation::Constant(bits) => Operation::Constant(bits),
@@ -54,11 +113,11 @@ impl Lowerer<'_> {
             Some(ReadColumn { column, is_strict: names.strict.contains(name) && self.binding(name).is_none() })
         };
         let reads = names.inputs.iter().filter_map(read).collect();
-        let makes_nulls = self.makes_nulls;
-        let (decimals, tests) = (self.decimals.clone(), self.tests.clone());
+        let Effects { makes_nulls, calls, defers } = self.effects;
+        let (decimals, tests) = (self.builder.decimals.clone(), self.builder.tests.clone());
         let places = self.most_places(result);
         let results = results.iter().map(|result| renamed[*result as usize]).collect();
-        let (calls, defers, is_mixed) = (self.calls, self.defers, cases.is_some());
+        let is_mixed = cases.is_some();
         TypedFormula {
             inputs,
             instructions,
@@ -75,17 +134,51 @@ impl Lowerer<'_> {
         }
     }
 
+    /// The most decimal places that the value of a register can have; none where that depends on the row, and for other
+    /// types.
+    fn most_places(&self, register: Register) -> Option<u8> {
+        let mut all: Vec<Option<u8>> = Vec::with_capacity(self.builder.instructions.len());
+        for instruction in &self.builder.instructions {
+            let at = |register: Register| all[register as usize];
+            let most = |a: Register, b: Register| at(a).zip(at(b)).map(|(a, b)| a.max(b));
+            let places = match instruction.operation {
+                _ if instruction.ty != RegisterType::Decimal => None,
+                Operation::Input(input) => match self.variables[self.builder.inputs[input as usize].column].1 {
+                    ColumnType::Decimal(places) => places,
+                    _ => None,
+                },
+                Operation::Constant(place) => Some(self.builder.decimals[place as usize].scale()),
+                Operation::Unary(UnaryOperation::IntToDecimal, _) => Some(0),
+                Operation::Unary(UnaryOperation::Decimal(DecimalFunction::Round(places, _)), _) => {
+                    Some(places.max(0).unsigned_abs())
+                }
+                Operation::Unary(UnaryOperation::Decimal(_), a) => at(a),
+                Operation::Binary(BinaryOperation::Decimal(DecimalPair::Multiply), a, b) => {
+                    at(a).zip(at(b)).map(|(a, b)| a + b).filter(|places| *places <= DIGITS_MAX)
+                }
+                Operation::Binary(BinaryOperation::Decimal(DecimalPair::Divide(places, _)), ..) => Some(places),
+                Operation::Binary(_, a, b) | Operation::Select(_, a, b) => most(a, b),
+                Operation::Unary(..) => None,
+            };
+            all.push(places);
+            if all.len() > register as usize {
+                return places;
+            }
+        }
+        None
+    }
+
     pub(super) fn emit(&mut self, operation: Operation, ty: RegisterType) -> Lowered<Register> {
         let instruction = Instruction { operation, ty };
-        if let Some(register) = self.known.get(&instruction) {
+        if let Some(register) = self.builder.known.get(&instruction) {
             return Ok(*register);
         }
-        if self.instructions.len() >= INSTRUCTIONS_MAX {
+        if self.builder.instructions.len() >= INSTRUCTIONS_MAX {
             return untyped(format!("it has more than {INSTRUCTIONS_MAX} operations"));
         }
-        let register = self.instructions.len() as Register;
-        self.instructions.push(instruction);
-        self.known.insert(instruction, register);
+        let register = self.builder.instructions.len() as Register;
+        self.builder.instructions.push(instruction);
+        self.builder.known.insert(instruction, register);
         Ok(register)
     }
 
@@ -133,10 +226,7 @@ impl Lowerer<'_> {
     }
 
     pub(super) fn input(&mut self, input: Input) -> Lowered<Register> {
-        let index = self.inputs.iter().position(|known| *known == input).unwrap_or_else(|| {
-            self.inputs.push(input);
-            self.inputs.len() - 1
-        });
+        let index = intern(&mut self.builder.inputs, input);
         self.emit(Operation::Input(index as u32), input.ty)
     }
 
@@ -161,14 +251,14 @@ impl Lowerer<'_> {
     }
 
     pub(super) fn bits(&self, register: Register) -> Option<u64> {
-        match self.instructions[register as usize].operation {
+        match self.builder.operation(register) {
             Operation::Constant(bits) => Some(bits),
             _ => None,
         }
     }
 
     pub(super) fn ty(&self, register: Register) -> RegisterType {
-        self.instructions[register as usize].ty
+        self.builder.instructions[register as usize].ty
     }
 
     pub(super) fn float(&mut self, register: Register, what: &str) -> Lowered<Register> {
@@ -188,13 +278,4 @@ impl Lowerer<'_> {
             }
         }
     }
-}
-
-/// The first two decimals, which stand for operands that can't fail, and those that are bound.
-pub(super) fn decimals_of(bindings: &[(String, Scalar)]) -> Vec<Decimal> {
-    let bound = bindings.iter().filter_map(|(_, value)| match value {
-        Scalar::Decimal(decimal) => Some(*decimal),
-        _ => None,
-    });
-    [Decimal::ZERO, Decimal::ONE].into_iter().chain(bound).collect()
 }

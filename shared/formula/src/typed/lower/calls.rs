@@ -20,10 +20,14 @@ impl Lowerer<'_> {
             }
         };
         let result = RegisterType::of_column(result)?;
-        (self.calls, self.defers) = (self.calls + 1, true);
+        self.effects.calls += 1;
+        self.effects.defers = true;
         Some(self.argument_list(name, parameters, arguments).and_then(|list| {
             let always = self.constant(1, RegisterType::Boolean)?;
-            self.emit(Operation::Binary(BinaryOperation::Call(function), list, self.guard.unwrap_or(always)), result)
+            self.emit(
+                Operation::Binary(BinaryOperation::Call(function), list, self.guards.active.unwrap_or(always)),
+                result,
+            )
         }))
     }
 

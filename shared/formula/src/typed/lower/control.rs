@@ -40,10 +40,10 @@ impl Lowerer<'_> {
     pub(super) fn attempt(&mut self, [value, otherwise]: [&Node; 2]) -> Lowered<Term> {
         let always = self.constant(1, RegisterType::Boolean)?;
         let never = self.constant(0, RegisterType::Boolean)?;
-        let outer = self.caught.replace(never);
+        let outer = self.guards.caught.replace(never);
         let (value, assigned) = self.branch(always, value)?;
-        let mut fails = std::mem::replace(&mut self.caught, outer).unwrap_or(never);
-        if self.defers && fails == never {
+        let mut fails = std::mem::replace(&mut self.guards.caught, outer).unwrap_or(never);
+        if self.effects.defers && fails == never {
             // A false that is not folded: evalexpr may still take the other value, whose type counts.
             fails = self.emit(Operation::Binary(BinaryOperation::And, never, never), RegisterType::Boolean)?;
         }
@@ -74,21 +74,12 @@ impl Lowerer<'_> {
 
     /// Lowers what is evaluated only where `when` holds; gives no term for `null`.
     pub(super) fn branch(&mut self, when: Register, node: &Node) -> Lowered<(Option<Term>, BranchAssignments)> {
-        let outer = self.guard;
-        self.guard = Some(self.within(when)?);
-        let before = self.undo.len();
-        self.branches += 1;
+        let outer = self.guards.active;
+        self.guards.active = Some(self.within(when)?);
+        let checkpoint = self.locals.begin_branch();
         let value = self.optional(node)?;
-        self.branches -= 1;
-        self.guard = outer;
-        let mut assignments = BranchAssignments::new();
-        for (name, before) in self.undo.split_off(before).into_iter().rev() {
-            let last = match before {
-                Some(before) => self.assigned.insert(name.clone(), before),
-                None => self.assigned.remove(&name),
-            };
-            assignments.entry(name).or_insert(last.flatten());
-        }
+        let assignments = self.locals.end_branch(checkpoint);
+        self.guards.active = outer;
         Ok((value, assignments))
     }
 
@@ -98,7 +89,7 @@ impl Lowerer<'_> {
         for name in names {
             if !(yes.contains_key(name) && no.contains_key(name)) && self.type_of(name)?.is_none() {
                 // Only the branch can read it.
-                self.assign(name, None);
+                self.locals.assign(name, None);
                 continue;
             }
             if condition.null.is_some() {
@@ -116,7 +107,7 @@ impl Lowerer<'_> {
                 }
                 _ => None,
             };
-            self.assign(name, assigned);
+            self.locals.assign(name, assigned);
         }
         Ok(())
     }

@@ -154,7 +154,7 @@ impl Lowerer<'_> {
         let mut date = [one; 3];
         date[..parts.len()].copy_from_slice(parts);
         // In a branch that is not taken, all parts are 1: for some years no month is harmless.
-        let guard = self.guard.take();
+        let guard = self.guards.active.take();
         if let Some(guard) = guard {
             for part in &mut date {
                 *part = self.select(guard, *part, one)?;
@@ -164,7 +164,7 @@ impl Lowerer<'_> {
         let pair = |function| BinaryOperation::Date(Precision::Day, function);
         let first = self.binary(pair(DatePair::FirstOfMonth), year, month, RegisterType::Date)?;
         let date = self.binary(pair(DatePair::DayOfMonth), first, day, RegisterType::Date)?;
-        self.guard = guard;
+        self.guards.active = guard;
         Ok(date)
     }
 

@@ -2,12 +2,11 @@
 
 use super::{Lowered, Lowerer, untyped};
 use crate::functions::FunctionInfo;
-use crate::typed::{BinaryOperation, Comparison, Operation, Register, RegisterType, UnaryOperation};
+use crate::typed::{BinaryOperation, Comparison, Register, RegisterType, UnaryOperation};
 use evalexpr::Operator;
 use quipu_kernel::decimal;
 use quipu_kernel::decimal::{DecimalFunction, DecimalPair, Rounding};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
-use quipu_spec::job::ColumnType;
 
 impl Lowerer<'_> {
     pub(super) fn is_decimal(&self, register: Register) -> bool {
@@ -16,16 +15,13 @@ impl Lowerer<'_> {
 
     /// A constant, whose bits are its place in the list of them.
     pub(super) fn decimal(&mut self, value: Decimal) -> Lowered<Register> {
-        let place = self.decimals.iter().position(|known| *known == value).unwrap_or_else(|| {
-            self.decimals.push(value);
-            self.decimals.len() - 1
-        });
+        let place = self.builder.intern_decimal(value);
         self.constant(place as u64, RegisterType::Decimal)
     }
 
     /// The decimal that a register always holds.
     fn known(&self, register: Register) -> Option<Decimal> {
-        self.bits(register).filter(|_| self.is_decimal(register)).map(|place| self.decimals[place as usize])
+        self.bits(register).filter(|_| self.is_decimal(register)).map(|place| self.builder.decimals()[place as usize])
     }
 
     /// A number beside a decimal, as one.
@@ -218,47 +214,13 @@ impl Lowerer<'_> {
     fn quotient(&mut self, pair: DecimalPair, a: Register, b: Register) -> Lowered<Register> {
         let (mut a, mut b) = (self.beside(a, "divide")?, self.beside(b, "divide")?);
         // In a branch that is not taken, 0 is divided by 1: no divisor is harmless for all numbers.
-        let guard = self.guard.take();
+        let guard = self.guards.active.take();
         if let Some(guard) = guard {
             let (zero, one) = (self.decimal(Decimal::ZERO)?, self.decimal(Decimal::ONE)?);
             (a, b) = (self.select(guard, a, zero)?, self.select(guard, b, one)?);
         }
         let quotient = self.of_decimals(pair, a, b, "divide");
-        self.guard = guard;
+        self.guards.active = guard;
         quotient
-    }
-
-    /// The most decimal places that the value of a register can have; none where that depends on the row, and for other
-    /// types.
-    pub(super) fn most_places(&self, register: Register) -> Option<u8> {
-        let mut all: Vec<Option<u8>> = Vec::with_capacity(self.instructions.len());
-        for instruction in &self.instructions {
-            let at = |register: Register| all[register as usize];
-            let most = |a: Register, b: Register| at(a).zip(at(b)).map(|(a, b)| a.max(b));
-            let places = match instruction.operation {
-                _ if instruction.ty != RegisterType::Decimal => None,
-                Operation::Input(input) => match self.variables[self.inputs[input as usize].column].1 {
-                    ColumnType::Decimal(places) => places,
-                    _ => None,
-                },
-                Operation::Constant(place) => Some(self.decimals[place as usize].scale()),
-                Operation::Unary(UnaryOperation::IntToDecimal, _) => Some(0),
-                Operation::Unary(UnaryOperation::Decimal(DecimalFunction::Round(places, _)), _) => {
-                    Some(places.max(0).unsigned_abs())
-                }
-                Operation::Unary(UnaryOperation::Decimal(_), a) => at(a),
-                Operation::Binary(BinaryOperation::Decimal(DecimalPair::Multiply), a, b) => {
-                    at(a).zip(at(b)).map(|(a, b)| a + b).filter(|places| *places <= DIGITS_MAX)
-                }
-                Operation::Binary(BinaryOperation::Decimal(DecimalPair::Divide(places, _)), ..) => Some(places),
-                Operation::Binary(_, a, b) | Operation::Select(_, a, b) => most(a, b),
-                Operation::Unary(..) => None,
-            };
-            all.push(places);
-            if all.len() > register as usize {
-                return places;
-            }
-        }
-        None
     }
 }

@@ -7,6 +7,15 @@ use super::{Lowered, Lowerer};
 use crate::typed::{BinaryOperation, Comparison, Instruction, Operation, Register, RegisterType, UnaryOperation};
 use quipu_kernel::math::IntFunction;
 
+/// The conditions that apply to the operation being lowered.
+#[derive(Default)]
+pub(super) struct Guards {
+    /// True in the rows that evaluate the operation; in other rows it must not fail. `None` means every row.
+    pub(super) active: Option<Register>,
+    /// Inside `try`: true in the rows where an operation has failed so far.
+    pub(super) caught: Option<Register>,
+}
+
 impl Lowerer<'_> {
     /// The condition under which an operation counts, if it can fail and is in a branch or within `try`. Where the branch
     /// is not taken, and where the failure is caught, it gets an operand with which it can't fail: no tier needs to know of
@@ -22,22 +31,23 @@ impl Lowerer<'_> {
             _ => !operation.can_fail(),
         };
         // The same operation outside of the branch fails there anyway.
-        if is_harmless || self.known.contains_key(&Instruction { operation, ty }) {
+        if is_harmless || self.builder.contains(Instruction { operation, ty }) {
             return Ok(None);
         }
-        let Some(caught) = self.caught.take() else { return Ok(self.guard) };
+        let Some(caught) = self.guards.caught.take() else { return Ok(self.guards.active) };
         // What finds out whether it fails can't fail itself.
-        let guard = self.guard.take();
+        let guard = self.guards.active.take();
         let fails = self.fails(operation)?;
-        self.guard = guard;
+        self.guards.active = guard;
         let Some(mut fails) = fails else {
-            (self.caught, self.defers) = (Some(caught), true);
+            self.guards.caught = Some(caught);
+            self.effects.defers = true;
             return Ok(guard);
         };
         if let Some(guard) = guard {
             fails = self.both(guard, fails)?;
         }
-        self.caught = Some(self.either(caught, fails)?);
+        self.guards.caught = Some(self.either(caught, fails)?);
         let works = self.not(fails)?;
         self.within(works).map(Some)
     }
@@ -121,7 +131,7 @@ impl Lowerer<'_> {
 
     /// The condition under which a part counts that is evaluated only where `when` holds.
     pub(super) fn within(&mut self, when: Register) -> Lowered<Register> {
-        match self.guard {
+        match self.guards.active {
             None => Ok(when),
             Some(outer) => self.both(outer, when),
         }

@@ -17,7 +17,7 @@ pub(super) type Lowering<'f, 'a> = &'f dyn Fn(&mut Lowerer<'a>, &[Register]) -> 
 impl<'a> Lowerer<'a> {
     /// Of such a number: whether it is the int, the int and the float.
     pub(super) fn cases(&self, register: Register) -> Option<[Register; 3]> {
-        match self.instructions[register as usize].operation {
+        match self.builder.operation(register) {
             Operation::Select(is_int, int, float) if self.ty(int) != self.ty(float) => Some([is_int, int, float]),
             _ => None,
         }
@@ -69,13 +69,13 @@ impl<'a> Lowerer<'a> {
         if mixed.count() >= MIXED_OPERANDS_MAX || operands.len() > OPERANDS_MAX {
             return untyped("too many of its arguments are ints in some rows and floats in others");
         }
-        let (outer, is_float) = (self.guard, self.not(is_int)?);
+        let (outer, is_float) = (self.guards.active, self.not(is_int)?);
         let mut case = |when: Register, value: Register| {
-            self.guard = Some(self.within(when)?);
+            self.guards.active = Some(self.within(when)?);
             let operands: Vec<Register> =
                 operands.iter().map(|other| if *other == first { value } else { *other }).collect();
             let lowered = self.by_cases(&operands, operation);
-            self.guard = outer;
+            self.guards.active = outer;
             lowered
         };
         let (of_int, of_float) = (case(is_int, int)?, case(is_float, float)?);

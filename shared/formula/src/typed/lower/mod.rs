@@ -15,18 +15,16 @@ mod tables;
 mod texts;
 mod variables;
 
-use self::builder::decimals_of;
-use self::variables::{Assigned, assigned_operator};
+use self::builder::Builder;
+use self::guards::Guards;
+use self::variables::{Locals, assigned_operator};
 use crate::parse::Formula;
 use crate::stack::with_levels;
 use crate::tree::{Form, Places, form, is_null};
-use crate::typed::text_test::TextTest;
-use crate::typed::{Input, Instruction, Register, RegisterType, TypedFormula, UnaryOperation};
+use crate::typed::{Register, RegisterType, TypedFormula, UnaryOperation};
 use evalexpr::{Node, Operator, Value};
 use quipu_kernel::decimal::DecimalFunction;
-use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, Scalar};
-use std::collections::HashMap;
 
 /// Why a formula has no typed form, and where.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,19 +58,10 @@ impl TypedFormula {
             variables,
             bindings,
             places: Places::new(formula.tokens()),
-            inputs: Vec::new(),
-            instructions: Vec::new(),
-            decimals: decimals_of(bindings),
-            tests: Vec::new(),
-            known: HashMap::new(),
-            assigned: HashMap::new(),
-            guard: None,
-            caught: None,
-            branches: 0,
-            undo: Vec::new(),
-            makes_nulls: false,
-            calls: 0,
-            defers: false,
+            builder: Builder::new(bindings),
+            guards: Guards::default(),
+            locals: Locals::default(),
+            effects: Effects::default(),
         };
         let tree = formula.tree();
         let result = with_levels(tree.depth(), || lowerer.value(tree.root()))?;
@@ -81,29 +70,29 @@ impl TypedFormula {
     }
 }
 
+/// The state of lowering one formula.
 struct Lowerer<'a> {
     formula: &'a Formula,
+    /// The names and types of the columns.
     variables: &'a [(String, ColumnType)],
+    /// Constants by name. One that has the name of a column replaces that column's nulls.
     bindings: &'a [(String, Scalar)],
+    /// Finds the token of each node. Nodes must be visited in source order.
     places: Places<'a>,
-    inputs: Vec<Input>,
-    instructions: Vec<Instruction>,
-    /// Constants that are decimals.
-    decimals: Vec<Decimal>,
-    tests: Vec<TextTest>,
-    known: HashMap<Instruction, Register>,
-    assigned: HashMap<String, Assigned>,
-    /// Where operations are in a branch, whether it is taken: elsewhere they can't fail.
-    guard: Option<Register>,
-    /// Within `try`: whether an operation has failed so far.
-    caught: Option<Register>,
-    /// How many branches are open.
-    branches: usize,
-    /// The values of variables before each assignment within branches.
-    undo: Vec<(String, Option<Assigned>)>,
-    /// Whether a row can be null although its inputs are not.
+    builder: Builder,
+    guards: Guards,
+    locals: Locals,
+    effects: Effects,
+}
+
+/// Properties of the whole formula that are collected during lowering.
+#[derive(Default)]
+struct Effects {
+    /// See [`TypedFormula::makes_nulls`].
     makes_nulls: bool,
+    /// See [`TypedFormula::calls`].
     calls: u64,
+    /// See [`TypedFormula::defers`].
     defers: bool,
 }
 

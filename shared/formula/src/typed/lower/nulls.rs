@@ -13,14 +13,14 @@ impl Lowerer<'_> {
         operation: impl Fn(&mut Self, &[Register]) -> Lowered<Register>,
     ) -> Lowered<Term> {
         let null = self.any_null(operands)?;
-        let outer = self.guard;
+        let outer = self.guards.active;
         if let Some(null) = null {
             let there = self.not(null)?;
-            self.guard = Some(self.within(there)?);
+            self.guards.active = Some(self.within(there)?);
         }
         let registers: Vec<Register> = operands.iter().map(|operand| operand.register).collect();
         let register = self.by_cases(&registers, &operation)?;
-        self.guard = outer;
+        self.guards.active = outer;
         Ok(Term { register, null })
     }
 
@@ -38,7 +38,7 @@ impl Lowerer<'_> {
 
     /// The value of a type that is null in every row.
     pub(super) fn null(&mut self, ty: RegisterType) -> Lowered<Term> {
-        self.makes_nulls = true;
+        self.effects.makes_nulls = true;
         Ok(Term { register: self.constant(0, ty)?, null: Some(self.constant(1, RegisterType::Boolean)?) })
     }
 
@@ -53,7 +53,7 @@ impl Lowerer<'_> {
     pub(super) fn is_null(&mut self, node: &Node) -> Lowered<Term> {
         // Of a column no value is needed, so that it may be text.
         let column = match node.operator() {
-            Operator::VariableIdentifierRead { identifier } if !self.assigned.contains_key(identifier) => {
+            Operator::VariableIdentifierRead { identifier } if !self.locals.contains(identifier) => {
                 self.variables.iter().position(|(known, _)| known == identifier)
             }
             _ => None,
@@ -98,7 +98,7 @@ impl Lowerer<'_> {
     pub(super) fn null_if(&mut self, [value, other]: [&Node; 2]) -> Lowered<Term> {
         let value = self.value(value)?;
         let other = self.compared_with(value, other)?;
-        self.makes_nulls = true;
+        self.effects.makes_nulls = true;
         let mut is_equal = self.by_cases(&[value.register, other.register], &|this, both| {
             this.comparison(Comparison::Equal, both[0], both[1])
         })?;

@@ -12,7 +12,7 @@ impl Lowerer<'_> {
     fn text_column(&self, node: &Node) -> Option<usize> {
         let Operator::VariableIdentifierRead { identifier } = unwrapped(node).operator() else { return None };
         let place = || self.variables.iter().position(|(known, _)| known == identifier);
-        place().filter(|column| !self.is_assigned(identifier) && self.variables[*column].1 == ColumnType::String)
+        place().filter(|column| !self.locals.contains(identifier) && self.variables[*column].1 == ColumnType::String)
     }
 
     /// The answers to a test, one a row.
@@ -24,10 +24,7 @@ impl Lowerer<'_> {
             Some(Scalar::String(text)) => Some(test.holds(text)),
             Some(_) => return untyped(format!("nulls of {name} are no text")),
         };
-        let place = self.tests.iter().position(|known| *known == test).unwrap_or_else(|| {
-            self.tests.push(test);
-            self.tests.len() - 1
-        });
+        let place = self.builder.intern_test(test);
         let input = Input { column, ty: RegisterType::Boolean, nulls: false, test: Some(place) };
         let register = self.input(input)?;
         let Some(of_nulls) = of_nulls else { return Ok(Term { register, null: self.nulls_of(column)? }) };

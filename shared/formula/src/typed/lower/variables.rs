@@ -6,7 +6,7 @@ use crate::functions;
 use crate::typed::{Input, RegisterType};
 use evalexpr::{Node, Operator};
 use quipu_spec::job::Scalar;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 /// An assigned variable's value; `None` where its type, or whether it holds anything, depends on the row.
 pub(super) type Assigned = Option<Term>;
@@ -14,10 +14,58 @@ pub(super) type Assigned = Option<Term>;
 /// The last assignments of a branch.
 pub(super) type BranchAssignments = BTreeMap<String, Assigned>;
 
+/// The variables that the formula has assigned, with an undo log to roll back a branch.
+#[derive(Default)]
+pub(super) struct Locals {
+    assigned: HashMap<String, Assigned>,
+    open_branches: usize,
+    /// The previous value of the variable for each assignment in an open branch, oldest first.
+    undo: Vec<(String, Option<Assigned>)>,
+}
+
+/// The length of the undo log at the start of a branch.
+pub(super) struct Checkpoint(usize);
+
+impl Locals {
+    pub(super) fn get(&self, name: &str) -> Option<Assigned> {
+        self.assigned.get(name).copied()
+    }
+
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.assigned.contains_key(name)
+    }
+
+    pub(super) fn assign(&mut self, name: &str, value: Assigned) {
+        let before = self.assigned.insert(name.to_owned(), value);
+        if self.open_branches > 0 {
+            self.undo.push((name.to_owned(), before));
+        }
+    }
+
+    pub(super) fn begin_branch(&mut self) -> Checkpoint {
+        self.open_branches += 1;
+        Checkpoint(self.undo.len())
+    }
+
+    /// Rolls back the assignments since `checkpoint`. Returns the last value that the branch gave each variable.
+    pub(super) fn end_branch(&mut self, checkpoint: Checkpoint) -> BranchAssignments {
+        self.open_branches -= 1;
+        let mut assignments = BranchAssignments::new();
+        for (name, before) in self.undo.split_off(checkpoint.0).into_iter().rev() {
+            let last = match before {
+                Some(before) => self.assigned.insert(name.clone(), before),
+                None => self.assigned.remove(&name),
+            };
+            assignments.entry(name).or_insert(last.flatten());
+        }
+        assignments
+    }
+}
+
 impl Lowerer<'_> {
     pub(super) fn read(&mut self, name: &str) -> Lowered<Term> {
-        if let Some(assigned) = self.assigned.get(name) {
-            return held(name, *assigned);
+        if let Some(assigned) = self.locals.get(name) {
+            return held(name, assigned);
         }
         if let Some(column) = self.variables.iter().position(|(known, _)| known == name) {
             let Some(ty) = RegisterType::of_column(self.variables[column].1) else {
@@ -58,7 +106,7 @@ impl Lowerer<'_> {
                 self.strictly(&[current, right], |this, registers| this.operator(&applied, registers[0], registers[1]))?
             }
         };
-        let held = self.assigned.get(name).copied().flatten();
+        let held = self.locals.get(name).flatten();
         if self.type_of(name)?.is_some() && held.iter().chain([&value]).any(|term| self.cases(term.register).is_some())
         {
             return untyped(format!("whether {} keeps its type depends on the row", plain_name(name)));
@@ -72,21 +120,14 @@ impl Lowerer<'_> {
                 self.ty(value.register).name()
             ));
         }
-        self.assign(name, Some(value));
+        self.locals.assign(name, Some(value));
         Ok(())
-    }
-
-    pub(super) fn assign(&mut self, name: &str, value: Assigned) {
-        let before = self.assigned.insert(name.to_owned(), value);
-        if self.branches > 0 {
-            self.undo.push((name.to_owned(), before));
-        }
     }
 
     /// The type that a variable holds, if it holds anything.
     pub(super) fn type_of(&self, name: &str) -> Lowered<Option<RegisterType>> {
-        if let Some(assigned) = self.assigned.get(name) {
-            return held(name, *assigned).map(|held| Some(self.ty(held.register)));
+        if let Some(assigned) = self.locals.get(name) {
+            return held(name, assigned).map(|held| Some(self.ty(held.register)));
         }
         if let Some((_, ty)) = self.variables.iter().find(|(known, _)| known == name) {
             return match RegisterType::of_column(*ty) {
@@ -112,7 +153,7 @@ impl Lowerer<'_> {
             Scalar::Date(days) => Ok((*days as u64, RegisterType::Date)),
             Scalar::Timestamp(microseconds) => Ok((*microseconds as u64, RegisterType::Timestamp)),
             Scalar::Decimal(decimal) => {
-                let place = self.decimals.iter().position(|known| known == decimal).unwrap_or_default();
+                let place = self.builder.decimals().iter().position(|known| known == decimal).unwrap_or_default();
                 Ok((place as u64, RegisterType::Decimal))
             }
             Scalar::String(_) => untyped("it reads text"),
@@ -125,13 +166,9 @@ impl Lowerer<'_> {
         self.bindings.iter().rfind(|(known, _)| known == name).map(|(_, value)| value)
     }
 
-    pub(super) fn is_assigned(&self, name: &str) -> bool {
-        self.assigned.contains_key(name)
-    }
-
     /// Whether a name stands for a bound value alone.
     pub(super) fn is_bound(&self, name: &str) -> bool {
-        !self.assigned.contains_key(name) && !self.variables.iter().any(|(known, _)| known == name)
+        !self.locals.contains(name) && !self.variables.iter().any(|(known, _)| known == name)
     }
 }
 
