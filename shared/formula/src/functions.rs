@@ -3,6 +3,7 @@
 use super::calls;
 use super::dates;
 use super::error::ErrorCode;
+use super::lowering::{Lowering, SpecialForm};
 use super::meter::{Meter, ValueFailure};
 use super::numbers;
 use super::table::FUNCTIONS;
@@ -10,6 +11,7 @@ use super::value::Value;
 use quipu_kernel::calendar::DateField;
 use quipu_kernel::math::{DistributionFunction, Function1, Function2};
 use quipu_spec::job::ColumnType;
+use std::sync::LazyLock;
 
 /// How many arguments a function takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +53,8 @@ pub struct FunctionInfo {
     pub(super) from_scalars: bool,
     /// Whether tuples that stand in a call are arguments, as pairs are, and no values.
     pub(super) takes_tables: bool,
+    /// How it is lowered to the intermediate representation.
+    pub(super) lowering: Lowering,
     body: FunctionBody,
 }
 
@@ -75,6 +79,7 @@ pub(super) const NULL_IN_NULL_OUT: &str = "the row is null";
 pub(super) const fn function(
     name: &'static str,
     signature: &'static str,
+    lowering: Lowering,
     body: FunctionBody,
     summary: &'static str,
     example: (&'static str, &'static str),
@@ -111,6 +116,7 @@ pub(super) const fn function(
             && !ends_with(bytes, b"-> tuple")
             && !matches!(body, FunctionBody::Distribution(_)),
         takes_tables: false,
+        lowering,
         body,
     }
 }
@@ -193,16 +199,22 @@ pub(super) fn find(name: &str) -> Option<&'static FunctionInfo> {
     index_of(name).map(|index| &FUNCTIONS[index])
 }
 
+/// Returns the special form that has this name, if any.
+pub(super) fn special_form(name: &str) -> Option<SpecialForm> {
+    // The parser calls this for every token, so it does not search the whole table.
+    static FORMS: LazyLock<Vec<(&str, SpecialForm)>> = LazyLock::new(|| {
+        let forms = FUNCTIONS.iter().filter_map(|info| match info.lowering {
+            Lowering::Special(form) => Some((info.name, form)),
+            _ => None,
+        });
+        forms.collect()
+    });
+    FORMS.iter().find(|(known, _)| *known == name).map(|(_, form)| *form)
+}
+
 fn index_of(name: &str) -> Option<usize> {
     let is_short = |info: &FunctionInfo| info.name.split_once("::").is_some_and(|(_, short)| short == name);
     FUNCTIONS.iter().position(|info| info.name == name).or_else(|| FUNCTIONS.iter().position(is_short))
-}
-
-/// A function that [`quipu_kernel::math`] defines.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum MathFunction {
-    One(Function1),
-    Two(Function2),
 }
 
 impl Arguments {
@@ -230,15 +242,6 @@ impl Arguments {
 }
 
 impl FunctionInfo {
-    /// The definition in [`quipu_kernel::math`] that it stands for.
-    pub(super) fn math_function(&self) -> Option<MathFunction> {
-        match self.body {
-            FunctionBody::Math(function) => Some(MathFunction::One(function)),
-            FunctionBody::MathPair(function) => Some(MathFunction::Two(function)),
-            _ => None,
-        }
-    }
-
     /// Units of the last place within which its result is of the exact one, where it is not exact or rounded once.
     pub(super) fn within_ulps(&self) -> Option<f64> {
         match self.body {
@@ -277,14 +280,6 @@ impl FunctionInfo {
     pub(super) fn distribution_function(&self) -> Option<DistributionFunction> {
         match self.body {
             FunctionBody::Distribution(function) => Some(function),
-            _ => None,
-        }
-    }
-
-    /// The part of a date that it gives.
-    pub(super) fn date_field(&self) -> Option<DateField> {
-        match self.body {
-            FunctionBody::DateField(field) => Some(field),
             _ => None,
         }
     }

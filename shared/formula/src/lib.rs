@@ -26,6 +26,7 @@ mod json;
 mod layout;
 mod limits;
 mod literal;
+mod lowering;
 mod meter;
 mod modules;
 mod numbers;

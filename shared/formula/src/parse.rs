@@ -5,6 +5,7 @@ use super::definitions::{Definitions, is_of_call};
 use super::error::{ErrorCode, FormulaError, echo};
 use super::functions::{self, FunctionInfo};
 use super::grammar;
+use super::lowering::SpecialForm;
 use super::program::{Part, Program};
 use super::scan::{self, FormulaToken, Kind};
 use super::stack::with_levels;
@@ -247,7 +248,12 @@ impl Names {
         }
         let mut names = Self::default();
         // What a variable holds may be asked for later.
-        let asks = tokens.iter().any(|token| matches!(token.name.as_str(), "is_null" | "coalesce" | "try"));
+        let asks = tokens.iter().any(|token| {
+            matches!(
+                functions::special_form(&token.name),
+                Some(SpecialForm::IsNull | SpecialForm::Coalesce | SpecialForm::Try)
+            )
+        });
         let mut nullable_depth = 0_usize;
         let mut flow = NullFlow::default();
         // Variables that are assigned in every row by now, and where in them each branch begins.

@@ -11,15 +11,17 @@ use super::error::ErrorCode::{
 use super::functions::{FunctionBody, FunctionInfo, function};
 use super::json;
 use super::layout;
+use super::lowering::{Lowering, SpecialForm};
 use super::numbers;
 use super::patterns;
 use super::tables;
 use super::text;
 use quipu_kernel::calendar::DateField;
+use quipu_kernel::decimal::Rounding;
 use quipu_kernel::math::DistributionFamily::{Beta, Binomial, Gamma, Poisson, Student};
 use quipu_kernel::math::DistributionFunction;
 use quipu_kernel::math::DistributionFunction::{Cdf, Quantile};
-use quipu_kernel::math::{Function1, Function2};
+use quipu_kernel::math::{Function1, Function2, IntFunction};
 use std::ops::{BitAnd, BitOr, BitXor, Not};
 
 const fn math(
@@ -28,7 +30,7 @@ const fn math(
     summary: &'static str,
     example: (&'static str, &'static str),
 ) -> FunctionInfo {
-    function(name, "x: number -> float", FunctionBody::Math(body), summary, example)
+    function(name, "x: number -> float", Lowering::Math(body), FunctionBody::Math(body), summary, example)
 }
 
 const fn distribution(
@@ -38,7 +40,8 @@ const fn distribution(
     summary: &'static str,
     example: (&'static str, &'static str),
 ) -> FunctionInfo {
-    function(name, signature, FunctionBody::Distribution(body), summary, example).fails(&[ArgumentOutOfRange])
+    function(name, signature, Lowering::Distribution(body), FunctionBody::Distribution(body), summary, example)
+        .fails(&[ArgumentOutOfRange])
 }
 
 const OF_DATES: &str = "d: date or timestamp, zone: string = \"UTC\" -> int";
@@ -51,7 +54,8 @@ const fn part(
     summary: &'static str,
     example: (&'static str, &'static str),
 ) -> FunctionInfo {
-    function(name, signature, FunctionBody::DateField(field), summary, example).fails(&[ArgumentOutOfRange])
+    function(name, signature, Lowering::DateField(field), FunctionBody::DateField(field), summary, example)
+        .fails(&[ArgumentOutOfRange])
 }
 
 /// Every function, in the order of the documentation.
@@ -59,6 +63,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "min",
         "a: number, b: number, .. -> number",
+        Lowering::Min,
         FunctionBody::General(calls::min),
         "the least argument, of its type",
         ("min(3, 1.5)", "1.5"),
@@ -66,6 +71,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "max",
         "a: number, b: number, .. -> number",
+        Lowering::Max,
         FunctionBody::General(calls::max),
         "the greatest argument, of its type",
         ("max(3, 1.5)", "3"),
@@ -73,6 +79,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "clamp",
         "x: number, low: number, high: number -> number",
+        Lowering::Clamp,
         FunctionBody::General(numbers::clamp),
         "`min(max(x, low), high)`",
         ("clamp(7, 0, 5)", "5"),
@@ -80,6 +87,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "sum",
         "a: number, .. -> number",
+        Lowering::Sum,
         FunctionBody::General(numbers::sum),
         "the sum of the arguments, or of one tuple's elements, as by `+`",
         ("sum(1, 2, 0.5)", "3.5"),
@@ -88,6 +96,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "mean",
         "a: number, .. -> float",
+        Lowering::Mean,
         FunctionBody::General(numbers::mean),
         "their sum as floats, divided by their number",
         ("mean(1, 2, 6)", "3.0"),
@@ -95,6 +104,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "median",
         "a: number, .. -> float",
+        Lowering::Median,
         FunctionBody::General(numbers::median),
         "the middle one, or the mean of the middle two",
         ("median(9, 1, 5, 2)", "3.5"),
@@ -102,6 +112,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "floor",
         "x: number -> float or decimal",
+        Lowering::Floor,
         FunctionBody::General(decimals::floor),
         "the greatest whole number not above",
         ("floor(-2.5)", "-3.0"),
@@ -109,6 +120,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "ceil",
         "x: number -> float or decimal",
+        Lowering::Ceil,
         FunctionBody::General(decimals::ceil),
         "the least whole number not below",
         ("ceil(2.1)", "3.0"),
@@ -116,6 +128,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "trunc",
         "x: number or date or timestamp, unit: string = none, zone: string = \"UTC\" -> float or decimal or date or timestamp",
+        Lowering::Trunc,
         FunctionBody::General(dates::trunc),
         "the whole number towards 0; of a date, where its `week`, `month` or other unit begins",
         ("trunc(-2.7)", "-2.0"),
@@ -124,6 +137,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "round",
         "x: number, places: int = 0 -> float or decimal",
+        Lowering::Round,
         FunctionBody::General(numbers::round),
         "the nearest number with so many decimal places; halves away from 0",
         ("round(2.675, 2)", "2.68"),
@@ -132,6 +146,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "round_even",
         "x: number, places: int = 0 -> float or decimal",
+        Lowering::RoundEven,
         FunctionBody::General(numbers::round_even),
         "the same with halves to the even digit",
         ("round_even(2.5)", "2.0"),
@@ -140,6 +155,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "sign",
         "x: number -> number",
+        Lowering::Sign,
         FunctionBody::General(numbers::sign),
         "-1, 0 or 1, of the argument's type",
         ("sign(-2.5)", "-1.0"),
@@ -147,6 +163,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "mod",
         "a: number, b: number -> number",
+        Lowering::Mod,
         FunctionBody::General(numbers::modulo),
         "the remainder with the sign of `b`",
         ("mod(-7, 3)", "2"),
@@ -155,6 +172,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "floor_div",
         "a: number, b: number -> number",
+        Lowering::FloorDiv,
         FunctionBody::General(numbers::floor_div),
         "the greatest whole number not above `a / b`",
         ("floor_div(-7, 2)", "-4"),
@@ -163,6 +181,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "gcd",
         "a: int, b: int -> int",
+        Lowering::IntPair(IntFunction::Gcd),
         FunctionBody::General(numbers::gcd),
         "the greatest common divisor",
         ("gcd(12, 18)", "6"),
@@ -171,6 +190,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "lcm",
         "a: int, b: int -> int",
+        Lowering::IntPair(IntFunction::Lcm),
         FunctionBody::General(numbers::lcm),
         "the least common multiple",
         ("lcm(4, 6)", "12"),
@@ -179,6 +199,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "factorial",
         "n: int -> int",
+        Lowering::Factorial,
         FunctionBody::General(numbers::factorial),
         "the product of all ints from 1 to `n`, which is 0 to 20",
         ("factorial(5)", "120"),
@@ -187,6 +208,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "binomial",
         "n: int, k: int -> int",
+        Lowering::IntPair(IntFunction::Binomial),
         FunctionBody::General(numbers::binomial),
         "how many sets of `k` there are of `n`",
         ("binomial(49, 6)", "13983816"),
@@ -195,6 +217,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "int",
         "x: any -> int",
+        Lowering::ToInt,
         FunctionBody::General(conversions::int),
         "a float cut towards 0, 0 or 1 of a boolean, or the int that a text says",
         ("int(\"42\")", "42"),
@@ -203,6 +226,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "float",
         "x: any -> float",
+        Lowering::ToFloat,
         FunctionBody::General(conversions::float),
         "the number as a float, 0.0 or 1.0 of a boolean, or the number that a text says",
         ("float(\"1.5e3\")", "1500.0"),
@@ -211,6 +235,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "bool",
         "x: any -> boolean",
+        Lowering::ToBool,
         FunctionBody::General(conversions::boolean),
         "whether a number is not 0; of text, `true` or `false`, `yes` or `no`, `on` or `off`, `1` or `0`",
         ("bool(\"Yes\")", "true"),
@@ -219,6 +244,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "str",
         "x: any -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::string_from),
         "the value as text, as `str::from`",
         ("str(1.5) + \" m\"", "\"1.5 m\""),
@@ -228,6 +254,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "number",
         "text: string, language: string = \"en\" -> float",
+        Lowering::ToNumber,
         FunctionBody::General(conversions::parse_number),
         "the number that a text says as people of a language write it, with groups, currency or percent",
         ("number(\"1.234,50 €\", \"de\")", "1234.5"),
@@ -236,6 +263,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "dec",
         "x: number or string -> decimal",
+        Lowering::ToDecimal,
         FunctionBody::General(decimals::dec),
         "the decimal that a text says, with all its places, or that a number is written as",
         ("dec(\"0.10\") * 3", "dec(\"0.30\")"),
@@ -244,6 +272,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "divide",
         "a: number, b: number, places: int -> decimal",
+        Lowering::Divide(Rounding::HalfUp),
         FunctionBody::General(decimals::divide_up),
         "`a / b` as a decimal with so many places; halves away from 0",
         ("divide(dec(\"10.00\"), 3, 2)", "dec(\"3.33\")"),
@@ -252,6 +281,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "divide_even",
         "a: number, b: number, places: int -> decimal",
+        Lowering::Divide(Rounding::HalfEven),
         FunctionBody::General(decimals::divide_even),
         "the same with halves to the even digit",
         ("divide_even(1, 8, 2)", "dec(\"0.12\")"),
@@ -260,6 +290,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "if",
         "condition: boolean, yes: any, no: any -> any",
+        Lowering::Special(SpecialForm::If),
         FunctionBody::General(calls::choose),
         "the second argument if the first is true, else the third",
         ("if(2 > 1, \"more\", \"less\")", "\"more\""),
@@ -268,6 +299,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "is_null",
         "x: any -> boolean",
+        Lowering::Special(SpecialForm::IsNull),
         FunctionBody::General(calls::is_null),
         "whether it is null",
         ("is_null(null)", "true"),
@@ -276,6 +308,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "coalesce",
         "a: any, b: any, .. -> any",
+        Lowering::Special(SpecialForm::Coalesce),
         FunctionBody::General(calls::unpacked),
         "the first argument that is not null",
         ("coalesce(null, 2)", "2"),
@@ -284,6 +317,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "nullif",
         "a: any, b: any -> any",
+        Lowering::Special(SpecialForm::NullIf),
         FunctionBody::General(calls::unpacked),
         "`a`, or null if both are equal",
         ("nullif(3, -1)", "3"),
@@ -292,6 +326,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "date",
         "x: string or date or timestamp or int, month_or_zone: int or string = 1, day: int = 1 -> date",
+        Lowering::Date,
         FunctionBody::General(dates::date),
         "the date that a text says, that of a timestamp (in UTC or a time zone), or that of a year, month and day",
         ("date(2024, 2, 28) + 1", "date(\"2024-02-29\")"),
@@ -300,6 +335,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "timestamp",
         "x: string or date or timestamp, zone: string = \"UTC\" -> timestamp",
+        Lowering::Timestamp,
         FunctionBody::General(dates::timestamp),
         "the moment that a text says, which is of the time zone if it has no offset, or where a date begins there",
         ("timestamp(\"2024-02-29T10:00\", \"Europe/Berlin\")", "timestamp(\"2024-02-29T09:00:00Z\")"),
@@ -318,6 +354,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "date_add",
         "d: date or timestamp, count: int, unit: string, zone: string = \"UTC\" -> date or timestamp",
+        Lowering::DateAdd,
         FunctionBody::General(dates::date_add),
         "so many units later, `day`, `week`, `month`, `quarter`, `year`, of timestamps also smaller ones; the last day of \
          a month that has no such day",
@@ -327,6 +364,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "date_diff",
         "from: date or timestamp, to: date or timestamp, unit: string, zone: string = \"UTC\" -> int",
+        Lowering::DateDiff,
         FunctionBody::General(dates::date_diff),
         "the whole units from one to the other: as many as `date_add` can add without going beyond it",
         ("date_diff(date(\"2000-02-29\"), date(\"2024-02-28\"), \"year\")", "23"),
@@ -335,6 +373,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "date_format",
         "d: date or timestamp, pattern: string, zone: string = \"UTC\" -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(dates::date_format),
         "as text by a pattern of strftime",
         ("date_format(date(\"2024-02-29\"), \"%-d %B %Y\")", "\"29 February 2024\""),
@@ -344,6 +383,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "date_parse",
         "text: string, pattern: string -> date",
+        Lowering::TreeOnly,
         FunctionBody::General(dates::date_parse),
         "the date that a text says by a pattern of strptime",
         ("date_parse(\"29.02.2024\", \"%d.%m.%Y\")", "date(\"2024-02-29\")"),
@@ -353,6 +393,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "timestamp_parse",
         "text: string, pattern: string, zone: string = \"UTC\" -> timestamp",
+        Lowering::TreeOnly,
         FunctionBody::General(dates::timestamp_parse),
         "the moment that a text says by a pattern, of the time zone if it has no offset",
         ("timestamp_parse(\"29.02.24 14:05\", \"%d.%m.%y %H:%M\")", "timestamp(\"2024-02-29T14:05:00Z\")"),
@@ -362,6 +403,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "try",
         "x: any, otherwise: any -> any",
+        Lowering::Special(SpecialForm::Try),
         FunctionBody::General(calls::unpacked),
         "the first argument, or the second where the first fails, as for a division by 0 or a text that can't be read",
         ("try(int(\"n/a\"), -1)", "-1"),
@@ -370,16 +412,25 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "math::abs",
         "x: number -> number",
+        Lowering::Abs,
         FunctionBody::General(calls::abs),
         "the absolute value, of the argument's type",
         ("abs(-3)", "3"),
     )
     .fails(&[IntOverflow]),
-    function("math::sqrt", "x: number -> float", FunctionBody::Float(f64::sqrt), "the square root", ("sqrt(9)", "3.0")),
+    function(
+        "math::sqrt",
+        "x: number -> float",
+        Lowering::Sqrt,
+        FunctionBody::Float(f64::sqrt),
+        "the square root",
+        ("sqrt(9)", "3.0"),
+    ),
     math("math::cbrt", Function1::Cbrt, "the cube root", ("cbrt(27)", "3.0")),
     function(
         "math::hypot",
         "x: number, y: number -> float",
+        Lowering::MathPair(Function2::Hypot),
         FunctionBody::MathPair(Function2::Hypot),
         "the square root of the sum of both squares",
         ("hypot(3, 4)", "5.0"),
@@ -387,6 +438,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "math::pow",
         "x: number, y: number -> float",
+        Lowering::MathPair(Function2::Pow),
         FunctionBody::MathPair(Function2::Pow),
         "`x ^ y`",
         ("pow(2, 10)", "1024.0"),
@@ -399,6 +451,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "math::log",
         "x: number, base: number -> float",
+        Lowering::MathPair(Function2::Log),
         FunctionBody::MathPair(Function2::Log),
         "the logarithm to a base",
         ("log(8, 2)", "3.0"),
@@ -414,6 +467,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "math::atan2",
         "y: number, x: number -> float",
+        Lowering::MathPair(Function2::Atan2),
         FunctionBody::MathPair(Function2::Atan2),
         "the angle of the point (x, y) in radians",
         ("degrees(atan2(1, 0))", "90.0"),
@@ -451,6 +505,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "math::is_nan",
         "x: number -> boolean",
+        Lowering::IsNan,
         FunctionBody::Test(f64::is_nan),
         "whether it is NaN",
         ("is_nan(0.0 / 0)", "true"),
@@ -458,6 +513,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "math::is_finite",
         "x: number -> boolean",
+        Lowering::IsFinite,
         FunctionBody::Test(f64::is_finite),
         "whether it is neither infinite nor NaN",
         ("is_finite(1.0 / 0)", "false"),
@@ -465,6 +521,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "math::is_infinite",
         "x: number -> boolean",
+        Lowering::IsInfinite,
         FunctionBody::Test(f64::is_infinite),
         "whether it is infinite",
         ("is_infinite(1.0 / 0)", "true"),
@@ -472,6 +529,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "math::is_normal",
         "x: number -> boolean",
+        Lowering::IsNormal,
         FunctionBody::Test(f64::is_normal),
         "whether it is neither 0, subnormal, infinite nor NaN",
         ("is_normal(1)", "true"),
@@ -479,22 +537,39 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "bitand",
         "a: int, b: int -> int",
+        Lowering::BitAnd,
         FunctionBody::IntPair(BitAnd::bitand),
         "bitwise and",
         ("bitand(6, 5)", "4"),
     ),
-    function("bitor", "a: int, b: int -> int", FunctionBody::IntPair(BitOr::bitor), "bitwise or", ("bitor(6, 5)", "7")),
+    function(
+        "bitor",
+        "a: int, b: int -> int",
+        Lowering::BitOr,
+        FunctionBody::IntPair(BitOr::bitor),
+        "bitwise or",
+        ("bitor(6, 5)", "7"),
+    ),
     function(
         "bitxor",
         "a: int, b: int -> int",
+        Lowering::BitXor,
         FunctionBody::IntPair(BitXor::bitxor),
         "bitwise exclusive or",
         ("bitxor(6, 5)", "3"),
     ),
-    function("bitnot", "a: int -> int", FunctionBody::Int(Not::not), "bitwise complement", ("bitnot(0)", "-1")),
+    function(
+        "bitnot",
+        "a: int -> int",
+        Lowering::BitNot,
+        FunctionBody::Int(Not::not),
+        "bitwise complement",
+        ("bitnot(0)", "-1"),
+    ),
     function(
         "shl",
         "a: int, bits: int -> int",
+        Lowering::ShiftLeft,
         FunctionBody::General(calls::shl),
         "shifted left by 0 to 63 bits",
         ("shl(1, 4)", "16"),
@@ -503,6 +578,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "shr",
         "a: int, bits: int -> int",
+        Lowering::ShiftRight,
         FunctionBody::General(calls::shr),
         "shifted right by 0 to 63 bits, keeping the sign",
         ("shr(-16, 2)", "-4"),
@@ -511,6 +587,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "len",
         "x: string or tuple -> int",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::len),
         "the bytes of a string, the elements of a tuple",
         ("len(\"é\")", "2"),
@@ -520,6 +597,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "typeof",
         "x: any -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::type_of),
         "the name of its type: int, float, boolean, string, date, timestamp, decimal, tuple, empty",
         ("typeof(1.5)", "\"float\""),
@@ -529,6 +607,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "contains",
         "elements: tuple, x: any -> boolean",
+        Lowering::Contains,
         FunctionBody::General(calls::contains),
         "whether the tuple has an element equal to `x`",
         ("contains((1, 2, 3), 2)", "true"),
@@ -538,6 +617,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "lookup",
         "x: any, entry: tuple, .., otherwise: any -> any",
+        Lowering::Lookup,
         FunctionBody::General(tables::lookup),
         "the value of the first entry `(key, value)` whose key is equal to `x`, else the last argument",
         ("lookup(\"NL\", (\"DE\", 19), (\"NL\", 21), 0)", "21"),
@@ -546,6 +626,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "step",
         "x: any, before: any, entry: tuple, .. -> any",
+        Lowering::Step,
         FunctionBody::General(tables::step),
         "the value of the last entry `(from, value)` that begins at `x` or below, else the second argument",
         ("step(30000, 0.0, (12000, 0.2), (40000, 0.4))", "0.2"),
@@ -554,6 +635,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "interpolate",
         "x: number, point: tuple, point: tuple, .. -> float",
+        Lowering::Interpolate,
         FunctionBody::General(tables::interpolate),
         "the value at `x` of the line through the points `(x, y)`, from left to right; level beyond both ends",
         ("interpolate(2.5, (0, 0), (2, 10), (4, 30))", "15.0"),
@@ -563,6 +645,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "polynomial",
         "x: number, c0: number, .. -> float",
+        Lowering::Polynomial,
         FunctionBody::General(tables::polynomial),
         "`c0 + c1 * x + c2 * x ^ 2 + ..`, by Horner's rule",
         ("polynomial(2, 1, 0, 3)", "13.0"),
@@ -570,6 +653,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "contains_any",
         "elements: tuple, others: tuple -> boolean",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::contains_any),
         "whether the tuple has an element of the second tuple",
         ("contains_any((1, 2), (2, 5))", "true"),
@@ -578,6 +662,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::from",
         "x: any -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::string_from),
         "the value as text",
         ("str::from(1.5)", "\"1.5\""),
@@ -587,6 +672,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::to_lowercase",
         "text: string -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::to_lowercase),
         "in lower case",
         ("str::to_lowercase(\"Ab\")", "\"ab\""),
@@ -595,6 +681,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::to_uppercase",
         "text: string -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::to_uppercase),
         "in upper case",
         ("str::to_uppercase(\"Ab\")", "\"AB\""),
@@ -603,6 +690,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::trim",
         "text: string -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::trim),
         "without white space at its ends",
         ("str::trim(\" a b \")", "\"a b\""),
@@ -611,6 +699,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::substring",
         "text: string, from: int, to: int = len(text) -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::substring),
         "the bytes from one index up to another",
         ("str::substring(\"abcd\", 1, 3)", "\"bc\""),
@@ -620,6 +709,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::char_len",
         "text: string -> int",
+        Lowering::TreeOnly,
         FunctionBody::General(text::char_len),
         "the number of its characters; `len` counts bytes",
         ("str::char_len(\"é\")", "1"),
@@ -628,6 +718,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::starts_with",
         "text: string, part: string -> boolean",
+        Lowering::StartsWith,
         FunctionBody::General(text::starts_with),
         "whether it begins with a part",
         ("starts_with(\"abc\", \"ab\")", "true"),
@@ -636,6 +727,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::ends_with",
         "text: string, part: string -> boolean",
+        Lowering::EndsWith,
         FunctionBody::General(text::ends_with),
         "whether it ends with a part",
         ("ends_with(\"a.csv\", \".csv\")", "true"),
@@ -644,6 +736,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::find",
         "text: string, part: string -> int",
+        Lowering::TreeOnly,
         FunctionBody::General(text::find),
         "the byte where a part begins first, as `str::substring` counts, or -1",
         ("str::find(\"abcabc\", \"ca\")", "2"),
@@ -652,6 +745,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::replace",
         "text: string, from: string, to: string -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::replace),
         "every `from` replaced",
         ("replace(\"a-b-c\", \"-\", \"+\")", "\"a+b+c\""),
@@ -660,6 +754,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::split",
         "text: string, separator: string -> tuple",
+        Lowering::TreeOnly,
         FunctionBody::General(text::split),
         "the parts between separators",
         ("split(\"a,b\", \",\")", "(\"a\", \"b\")"),
@@ -669,6 +764,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::part",
         "text: string, separator: string, number: int -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::part),
         "one of them, counted from 1, or from -1 backwards; empty where there is none",
         ("part(\"a/b/c\", \"/\", -1)", "\"c\""),
@@ -678,6 +774,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::left",
         "text: string, count: int -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::left),
         "its first characters",
         ("left(\"héllo\", 2)", "\"hé\""),
@@ -687,6 +784,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::right",
         "text: string, count: int -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::right),
         "its last characters",
         ("right(\"hello\", 2)", "\"lo\""),
@@ -696,6 +794,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::pad_left",
         "text: string, width: int, fill: string = \" \" -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::pad_left),
         "filled before it up to a width in characters",
         ("pad_left(\"7\", 3, \"0\")", "\"007\""),
@@ -705,6 +804,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::pad_right",
         "text: string, width: int, fill: string = \" \" -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::pad_right),
         "filled after it up to a width in characters",
         ("pad_right(\"ab\", 4, \".\")", "\"ab..\""),
@@ -714,6 +814,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::repeat",
         "text: string, count: int -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::repeat),
         "so many copies of it",
         ("repeat(\"ab\", 3)", "\"ababab\""),
@@ -723,6 +824,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::reverse",
         "text: string -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::reverse),
         "its characters from the last to the first",
         ("reverse(\"abc\")", "\"cba\""),
@@ -731,6 +833,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::char",
         "code: int -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::character),
         "the character with a code of Unicode",
         ("char(65)", "\"A\""),
@@ -740,6 +843,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::code",
         "text: string -> int",
+        Lowering::TreeOnly,
         FunctionBody::General(text::code),
         "the code of its first character",
         ("code(\"A\")", "65"),
@@ -749,6 +853,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::levenshtein",
         "a: string, b: string -> int",
+        Lowering::TreeOnly,
         FunctionBody::General(text::levenshtein),
         "how many characters must be changed, added or left out to make one of the other",
         ("levenshtein(\"kitten\", \"sitting\")", "3"),
@@ -757,6 +862,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "like",
         "text: string, pattern: string -> boolean",
+        Lowering::TreeOnly,
         FunctionBody::General(text::like),
         "whether it fits a pattern in which `%` is any text and `_` one character, as in SQL",
         ("like(\"invoice 17\", \"%17\")", "true"),
@@ -765,6 +871,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::regex_matches",
         "text: string, pattern: string -> boolean",
+        Lowering::TreeOnly,
         FunctionBody::General(patterns::regex_matches),
         "whether a regular expression matches somewhere",
         ("regex_matches(\"ab12\", \"[0-9]+$\")", "true"),
@@ -774,6 +881,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::regex_extract",
         "text: string, pattern: string, group: int = 0 -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(patterns::regex_extract),
         "what it matches first, or a group of it; empty where it does not",
         ("regex_extract(\"id=17;\", \"id=([0-9]+)\", 1)", "\"17\""),
@@ -783,6 +891,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::regex_replace",
         "text: string, pattern: string, to: string -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(patterns::regex_replace),
         "every match replaced; `$1` is its first group",
         ("regex_replace(\"a1b22\", \"[0-9]+\", \"#\")", "\"a#b#\""),
@@ -792,6 +901,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "format",
         "pattern: string, value: any, .. -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(layout::format),
         "the pattern with values for its `{}`, laid out as `{:>9,.2}` says: side, width, groups of thousands, decimal places",
         ("format(\"{}: {:,.2} ({:.1%})\", \"sum\", 1234.5, 0.125)", "\"sum: 1,234.50 (12.5%)\""),
@@ -801,6 +911,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "json",
         "text: string, path: string -> any",
+        Lowering::TreeOnly,
         FunctionBody::General(json::json),
         "the value at a path of a text that is JSON; an array is a tuple",
         ("json(\"{\\\"a\\\": [{\\\"b\\\": 7}]}\", \"a[0].b\")", "7"),
@@ -811,6 +922,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "hash",
         "x: any -> int",
+        Lowering::TreeOnly,
         FunctionBody::General(text::hash),
         "the first 8 bytes, lowest first, of the BLAKE3 hash of the value as text",
         ("(hash(1) == hash(\"1\"))", "true"),

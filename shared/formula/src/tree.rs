@@ -1,5 +1,7 @@
 //! evalexpr's tree, owned so that dropping it never recurses, and facts about it.
 
+use super::functions::special_form;
+use super::lowering::SpecialForm;
 use super::scan::{FormulaToken, Kind};
 use evalexpr::{Node, Operator};
 use std::{mem, slice};
@@ -137,12 +139,12 @@ pub(super) fn form(node: &Node) -> Option<Form<'_>> {
         Operator::RootNode => &[],
         _ => slice::from_ref(argument),
     };
-    match (identifier.as_str(), arguments) {
-        ("if", [condition, yes, no]) => Some(Form::If([condition, yes, no])),
-        ("is_null", [value]) => Some(Form::IsNull(value)),
-        ("coalesce", [_, _, ..]) => Some(Form::Coalesce(arguments)),
-        ("nullif", [value, other]) => Some(Form::NullIf([value, other])),
-        ("try", [value, otherwise]) => Some(Form::Try([value, otherwise])),
+    match (special_form(identifier)?, arguments) {
+        (SpecialForm::If, [condition, yes, no]) => Some(Form::If([condition, yes, no])),
+        (SpecialForm::IsNull, [value]) => Some(Form::IsNull(value)),
+        (SpecialForm::Coalesce, [_, _, ..]) => Some(Form::Coalesce(arguments)),
+        (SpecialForm::NullIf, [value, other]) => Some(Form::NullIf([value, other])),
+        (SpecialForm::Try, [value, otherwise]) => Some(Form::Try([value, otherwise])),
         _ => None,
     }
 }

@@ -8,6 +8,7 @@ use super::decimals;
 use super::definitions::plain_name;
 use super::error::{ErrorCode, FormulaError, echo};
 use super::functions;
+use super::lowering::Lowering;
 use super::meter::ValueFailure;
 use super::parse::{Formula, target};
 use super::scan;
@@ -557,9 +558,9 @@ impl<'a> Findings<'a> {
         // Of a table of pairs: the place of the value for what it lacks, and the types of all its values.
         let (mut otherwise, mut found) = (None, Types::ANY);
         if argument.operator() == &Operator::Tuple {
-            otherwise = match info.map(|info| info.name) {
-                Some("step") => Some(1),
-                Some("lookup") => argument.children().len().checked_sub(1),
+            otherwise = match info.map(|info| info.lowering) {
+                Some(Lowering::Step) => Some(1),
+                Some(Lowering::Lookup) => argument.children().len().checked_sub(1),
                 _ => None,
             };
             found = Types::NONE;

@@ -2,11 +2,12 @@
 
 use super::{Lowered, Lowerer, Term, untyped};
 use crate::functions::FunctionInfo;
+use crate::lowering::Lowering;
 use crate::tree::unwrapped;
 use crate::typed::{BinaryOperation, Register, RegisterType, UnaryOperation};
 use evalexpr::{Node, Operator, Value};
 use quipu_kernel::calendar;
-use quipu_kernel::calendar::{DateFunction, DatePair, DateUnit, Precision, Zone};
+use quipu_kernel::calendar::{DateField, DateFunction, DatePair, DateUnit, Precision, Zone};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
 
@@ -38,18 +39,17 @@ impl Lowerer<'_> {
             [name] => Zone::named(name).map(Some),
             _ => None,
         };
-        let call = match (info.name, others.len(), texts.as_slice()) {
-            ("date", 0, [text]) => Call::Constant(calendar::parse_date(text.as_bytes())?, RegisterType::Date),
-            ("dec", 0, [text]) => Call::Decimal(Decimal::parse(text.trim().as_bytes())?),
-            ("timestamp", 0, [text, rest @ ..]) => {
+        let call = match (info.lowering, others.len(), texts.as_slice()) {
+            (Lowering::Date, 0, [text]) => Call::Constant(calendar::parse_date(text.as_bytes())?, RegisterType::Date),
+            (Lowering::ToDecimal, 0, [text]) => Call::Decimal(Decimal::parse(text.trim().as_bytes())?),
+            (Lowering::Timestamp, 0, [text, rest @ ..]) => {
                 let moment = calendar::parse_timestamp_in(text.as_bytes(), zone(rest)?)?;
                 Call::Constant(moment, RegisterType::Timestamp)
             }
-            ("date_add" | "date_diff", 2, [unit, rest @ ..]) | ("trunc", 1, [unit, rest @ ..]) => {
-                Call::OfUnit(DateUnit::named(unit)?, zone(rest)?)
-            }
-            ("date" | "timestamp", 1, [name]) => Call::Convert(Zone::named(name)?),
-            (_, 1, [name]) if info.date_field().is_some() => Call::Field(Zone::named(name)?),
+            (Lowering::DateAdd | Lowering::DateDiff, 2, [unit, rest @ ..])
+            | (Lowering::Trunc, 1, [unit, rest @ ..]) => Call::OfUnit(DateUnit::named(unit)?, zone(rest)?),
+            (Lowering::Date | Lowering::Timestamp, 1, [name]) => Call::Convert(Zone::named(name)?),
+            (Lowering::DateField(field), 1, [name]) => Call::Field(field, Zone::named(name)?),
             _ => return None,
         };
         let arguments: Lowered<Vec<Term>> = others.iter().map(|node| self.value(node)).collect();
@@ -64,11 +64,11 @@ impl Lowerer<'_> {
         match (call, arguments) {
             (Call::Constant(value, ty), _) => self.constant(value.cast_unsigned(), *ty),
             (Call::Decimal(value), _) => self.decimal(*value),
-            (Call::Field(zone), [a]) => {
+            (Call::Field(field, zone), [a]) => {
                 let precision = self.precision(*a, Some(*zone), info.name)?;
-                self.date_field(info, precision, *a)
+                self.date_field(*field, info.name, precision, *a)
             }
-            (Call::Convert(zone), [a]) if info.name == "timestamp" => {
+            (Call::Convert(zone), [a]) if info.lowering == Lowering::Timestamp => {
                 self.all(&[*a], RegisterType::Date, info.name)?;
                 let begin = UnaryOperation::Date(Precision::Day, DateFunction::BeginIn(*zone));
                 self.unary(begin, *a, RegisterType::Timestamp)
@@ -82,7 +82,7 @@ impl Lowerer<'_> {
                 if !unit.is_of(precision) {
                     return untyped(format!("{} with a unit that dates don't have fails in every row", info.name));
                 }
-                self.of_unit(info.name, precision, *unit, *first, rest.first().copied())
+                self.of_unit(info, precision, *unit, *first, rest.first().copied())
             }
             _ => untyped(format!("{} has the wrong number of arguments", info.name)),
         }
@@ -90,7 +90,7 @@ impl Lowerer<'_> {
 
     fn of_unit(
         &mut self,
-        name: &str,
+        info: &FunctionInfo,
         precision: Precision,
         unit: DateUnit,
         first: Register,
@@ -99,12 +99,12 @@ impl Lowerer<'_> {
         let ty = self.ty(first);
         match second {
             None => self.unary(UnaryOperation::Date(precision, DateFunction::Truncate(unit)), first, ty),
-            Some(count) if name == "date_add" => {
-                self.all(&[count], RegisterType::Int, name)?;
+            Some(count) if info.lowering == Lowering::DateAdd => {
+                self.all(&[count], RegisterType::Int, info.name)?;
                 self.binary(BinaryOperation::Date(precision, DatePair::Add(unit)), first, count, ty)
             }
             Some(to) => {
-                self.all(&[to], ty, name)?;
+                self.all(&[to], ty, info.name)?;
                 self.binary(BinaryOperation::Date(precision, DatePair::Difference(unit)), first, to, RegisterType::Int)
             }
         }
@@ -119,32 +119,39 @@ impl Lowerer<'_> {
         }
     }
 
-    fn date_field(&mut self, info: &FunctionInfo, precision: Precision, a: Register) -> Lowered<Register> {
-        match info.date_field().filter(|field| field.is_of(precision)) {
-            Some(field) => {
-                self.unary(UnaryOperation::Date(precision, DateFunction::Field(field)), a, RegisterType::Int)
+    fn date_field(&mut self, field: DateField, name: &str, precision: Precision, a: Register) -> Lowered<Register> {
+        if !field.is_of(precision) {
+            return untyped(format!("{name} of a date fails in every row"));
+        }
+        self.unary(UnaryOperation::Date(precision, DateFunction::Field(field)), a, RegisterType::Int)
+    }
+
+    /// Lowers a field of a date, or of a timestamp in UTC.
+    pub(super) fn utc_field(&mut self, field: DateField, name: &str, a: Register) -> Lowered<Register> {
+        let precision = self.precision(a, None, name)?;
+        self.date_field(field, name, precision, a)
+    }
+
+    /// Lowers `date` without a time zone.
+    pub(super) fn date_from(&mut self, arguments: &[Register]) -> Lowered<Register> {
+        use RegisterType::{Date, Timestamp};
+        match arguments {
+            [a] if self.ty(*a) == Date => Ok(*a),
+            [a] if self.ty(*a) == Timestamp => {
+                self.unary(UnaryOperation::Date(Precision::Microsecond, DateFunction::Convert), *a, Date)
             }
-            None => untyped(format!("{} of a date fails in every row", info.name)),
+            _ => self.date(arguments),
         }
     }
 
-    /// A function of dates and timestamps without units and time zones; `None` if it is another one.
-    pub(super) fn date_function(&mut self, info: &FunctionInfo, arguments: &[Register]) -> Option<Lowered<Register>> {
+    /// Lowers `timestamp` without a time zone.
+    pub(super) fn timestamp_from(&mut self, name: &str, a: Register) -> Lowered<Register> {
         use RegisterType::{Date, Timestamp};
-        Some(match (info.name, arguments) {
-            (name @ ("date" | "timestamp"), [a]) if self.ty(*a).name() == name => Ok(*a),
-            ("date", [a]) if self.ty(*a) == Timestamp => {
-                self.unary(UnaryOperation::Date(Precision::Microsecond, DateFunction::Convert), *a, Date)
-            }
-            ("date", [_] | [_, _] | [_, _, _]) => self.date(arguments),
-            ("timestamp", [a]) => self
-                .all(&[*a], Date, info.name)
-                .and_then(|()| self.unary(UnaryOperation::Date(Precision::Day, DateFunction::Convert), *a, Timestamp)),
-            (name, [a]) if info.date_field().is_some() => {
-                self.precision(*a, None, name).and_then(|precision| self.date_field(info, precision, *a))
-            }
-            _ => return None,
-        })
+        if self.ty(a) == Timestamp {
+            return Ok(a);
+        }
+        self.all(&[a], Date, name)?;
+        self.unary(UnaryOperation::Date(Precision::Day, DateFunction::Convert), a, Timestamp)
     }
 
     /// The date of a year, a month and a day, of which the last ones may be left out.
@@ -245,7 +252,7 @@ enum Call {
     Constant(i64, RegisterType),
     Decimal(Decimal),
     /// A part of a timestamp in a time zone.
-    Field(Zone),
+    Field(DateField, Zone),
     Convert(Zone),
     OfUnit(DateUnit, Option<Zone>),
 }

@@ -1,7 +1,7 @@
 //! Operators and functions of decimals in the typed form; `formula::decimals` defines them for single values.
 
 use super::{Lowered, Lowerer, untyped};
-use crate::functions::FunctionInfo;
+use crate::lowering::Lowering;
 use crate::typed::{BinaryOperation, Comparison, Register, RegisterType, UnaryOperation};
 use evalexpr::Operator;
 use quipu_kernel::decimal;
@@ -25,7 +25,7 @@ impl Lowerer<'_> {
     }
 
     /// A number beside a decimal, as one.
-    fn beside(&mut self, register: Register, what: &str) -> Lowered<Register> {
+    pub(super) fn beside(&mut self, register: Register, what: &str) -> Lowered<Register> {
         let bits = self.bits(register);
         match self.ty(register) {
             RegisterType::Decimal => Ok(register),
@@ -118,38 +118,39 @@ impl Lowerer<'_> {
     /// A function of decimals; `None` if it is another one, or takes decimals for floats.
     pub(super) fn decimal_function(
         &mut self,
-        info: &FunctionInfo,
+        lowering: Lowering,
+        name: &str,
         arguments: &[Register],
     ) -> Option<Lowered<Register>> {
         use RegisterType::{Boolean, Int};
-        let any = arguments.iter().any(|argument| self.is_decimal(*argument));
+        if !arguments.iter().any(|argument| self.is_decimal(*argument)) {
+            return None;
+        }
         let whole = |rounding| DecimalFunction::Round(0, rounding);
-        Some(match (info.name, arguments) {
-            ("dec", [a]) => self.beside(*a, "dec"),
-            ("divide", [a, b, places]) => self.divide(Rounding::HalfUp, *a, *b, *places),
-            ("divide_even", [a, b, places]) => self.divide(Rounding::HalfEven, *a, *b, *places),
-            _ if !any => return None,
-            ("floor", [a]) => self.of_decimal(whole(Rounding::Floor), *a),
-            ("ceil", [a]) => self.of_decimal(whole(Rounding::Ceil), *a),
-            ("trunc", [a]) => self.of_decimal(whole(Rounding::Down), *a),
-            ("round", [a, places @ ..]) if self.is_decimal(*a) => self.round_decimal(Rounding::HalfUp, *a, places),
-            ("round_even", [a, places @ ..]) if self.is_decimal(*a) => {
+        Some(match (lowering, arguments) {
+            (Lowering::Floor, [a]) => self.of_decimal(whole(Rounding::Floor), *a),
+            (Lowering::Ceil, [a]) => self.of_decimal(whole(Rounding::Ceil), *a),
+            (Lowering::Trunc, [a]) => self.of_decimal(whole(Rounding::Down), *a),
+            (Lowering::Round, [a, places @ ..]) if self.is_decimal(*a) => {
+                self.round_decimal(Rounding::HalfUp, *a, places)
+            }
+            (Lowering::RoundEven, [a, places @ ..]) if self.is_decimal(*a) => {
                 self.round_decimal(Rounding::HalfEven, *a, places)
             }
-            ("math::abs", [a]) => self.of_decimal(DecimalFunction::Abs, *a),
-            ("min", [first, rest @ ..]) => self.fold_decimals(DecimalPair::Min, *first, rest, "min"),
-            ("max", [first, rest @ ..]) => self.fold_decimals(DecimalPair::Max, *first, rest, "max"),
-            ("sign", [a]) => self.decimal_sign(*a).and_then(|sign| self.beside(sign, "sign")),
-            ("floor_div", [a, b]) => self.quotient(DecimalPair::Divide(0, Rounding::Floor), *a, *b),
-            ("mod", [a, b]) => self.decimal_modulo(*a, *b),
-            ("int", [a]) => self.unary(UnaryOperation::DecimalToInt, *a, Int),
-            ("bool", [a]) => {
+            (Lowering::Abs, [a]) => self.of_decimal(DecimalFunction::Abs, *a),
+            (Lowering::Min, [first, rest @ ..]) => self.fold_decimals(DecimalPair::Min, *first, rest, "min"),
+            (Lowering::Max, [first, rest @ ..]) => self.fold_decimals(DecimalPair::Max, *first, rest, "max"),
+            (Lowering::Sign, [a]) => self.decimal_sign(*a).and_then(|sign| self.beside(sign, "sign")),
+            (Lowering::FloorDiv, [a, b]) => self.quotient(DecimalPair::Divide(0, Rounding::Floor), *a, *b),
+            (Lowering::Mod, [a, b]) => self.decimal_modulo(*a, *b),
+            (Lowering::ToInt, [a]) => self.unary(UnaryOperation::DecimalToInt, *a, Int),
+            (Lowering::ToBool, [a]) => {
                 let zero = self.decimal(Decimal::ZERO);
                 zero.and_then(|zero| {
                     self.binary(BinaryOperation::CompareDecimal(Comparison::NotEqual), *a, zero, Boolean)
                 })
             }
-            ("number", _) => untyped(format!("{} of decimals", info.name)),
+            (Lowering::ToNumber, _) => untyped(format!("{name} of decimals")),
             _ => return None,
         })
     }
@@ -184,7 +185,13 @@ impl Lowerer<'_> {
         self.of_decimal(DecimalFunction::Round(places, rounding), a)
     }
 
-    fn divide(&mut self, rounding: Rounding, a: Register, b: Register, places: Register) -> Lowered<Register> {
+    pub(super) fn divide(
+        &mut self,
+        rounding: Rounding,
+        a: Register,
+        b: Register,
+        places: Register,
+    ) -> Lowered<Register> {
         let places = self.places(places, 0)?;
         self.quotient(DecimalPair::Divide(places.unsigned_abs(), rounding), a, b)
     }

@@ -1,11 +1,14 @@
-//! Lowers function calls.
+//! Lowers function calls, by the [`Lowering`] in the function's table entry.
+//!
+//! Strings and tuples have no registers, so calls with such arguments are recognised on the tree first. All other calls
+//! reach [`Lowerer::builtin`] with their arguments in registers.
 
 use super::{Lowered, Lowerer, Term, untyped};
-use crate::functions;
+use crate::lowering::Lowering;
 use crate::tree::unwrapped;
 use crate::typed::{BinaryOperation, Register, RegisterType, UnaryOperation};
 use evalexpr::{Node, Operator};
-use quipu_kernel::math::{Function2, IntFunction};
+use quipu_kernel::math::Function2;
 
 impl Lowerer<'_> {
     pub(super) fn call(&mut self, name: &str, argument: &Node) -> Lowered<Term> {
@@ -18,7 +21,7 @@ impl Lowerer<'_> {
             return called;
         }
         if let Some(info) = self.formula.function(name).filter(|info| info.takes_tables) {
-            return self.call_with_tables(info.name, nodes);
+            return self.call_with_tables(info, nodes);
         }
         let mut arguments = Vec::with_capacity(nodes.len());
         for node in nodes {
@@ -27,135 +30,123 @@ impl Lowerer<'_> {
         self.strictly(&arguments, |this, registers| this.function(name, registers))
     }
 
-    pub(super) fn function(&mut self, name: &str, arguments: &[Register]) -> Lowered<Register> {
-        use BinaryOperation as B;
-        use RegisterType::{Boolean, Float, Int};
-        use UnaryOperation as U;
+    /// Lowers a call whose arguments are in registers. `name` is the name as written in the formula.
+    fn function(&mut self, name: &str, arguments: &[Register]) -> Lowered<Register> {
         if let Some(called) = self.expensive_call(name, arguments) {
             return called;
         }
-        let info = self.formula.function(name);
-        let name = info.map_or(name, |info| info.name);
-        if info.is_some_and(|info| !info.arguments.takes(arguments.len())) {
-            return untyped(format!("{name} has the wrong number of arguments"));
+        let Some(info) = self.formula.function(name) else { return unsupported(name) };
+        if !info.arguments.takes(arguments.len()) {
+            return untyped(format!("{} has the wrong number of arguments", info.name));
         }
-        if let Some(function) = info.and_then(functions::FunctionInfo::math_function) {
-            return match (function, arguments) {
-                (functions::MathFunction::One(function), [a]) => {
-                    let a = self.float(*a, name)?;
-                    self.unary(U::Math(function), a, Float)
-                }
-                (functions::MathFunction::Two(function), [a, b]) => self.pair(function, name, *a, *b),
-                _ => untyped(format!("{name} has the wrong number of arguments")),
-            };
-        }
-        if let Some(called) = info.and_then(|info| self.date_function(info, arguments)) {
+        self.builtin(info.lowering, info.name, arguments)
+    }
+
+    /// Lowers a built-in function with a number of arguments that its signature allows. `name` is only for messages.
+    ///
+    /// The match names every lowering, so that a new one does not compile until it is handled here.
+    pub(super) fn builtin(&mut self, lowering: Lowering, name: &str, arguments: &[Register]) -> Lowered<Register> {
+        use BinaryOperation as B;
+        use Lowering as L;
+        use RegisterType::{Boolean, Float, Int};
+        use UnaryOperation as U;
+        if let Some(called) = self.decimal_function(lowering, name, arguments) {
             return called;
         }
-        if let Some(called) = info.and_then(|info| self.decimal_function(info, arguments)) {
-            return called;
-        }
-        let exact = |operation, ty| Some((operation, ty));
-        let of_float = match name {
-            "floor" => exact(U::Floor, Float),
-            "ceil" => exact(U::Ceil, Float),
-            "round" => exact(U::Round, Float),
-            "trunc" => exact(U::Trunc, Float),
-            "math::sqrt" => exact(U::Sqrt, Float),
-            "math::is_nan" => exact(U::IsNan, Boolean),
-            "math::is_finite" => exact(U::IsFinite, Boolean),
-            "math::is_infinite" => exact(U::IsInfinite, Boolean),
-            "math::is_normal" => exact(U::IsNormal, Boolean),
-            _ => None,
-        };
-        let of_ints = match name {
-            "bitand" => Some(B::BitAnd),
-            "bitor" => Some(B::BitOr),
-            "bitxor" => Some(B::BitXor),
-            "shl" => Some(B::ShiftLeft),
-            "shr" => Some(B::ShiftRight),
-            "gcd" => Some(B::Whole(IntFunction::Gcd)),
-            "lcm" => Some(B::Whole(IntFunction::Lcm)),
-            "binomial" => Some(B::Whole(IntFunction::Binomial)),
-            _ => None,
-        };
-        match (name, arguments) {
-            (_, [a]) if of_float.is_some() => {
-                let (operation, ty) = of_float.unwrap_or((U::Sqrt, Float));
-                let a = self.float(*a, name)?;
-                self.unary(operation, a, ty)
-            }
-            (_, [a, b]) if of_ints.is_some() => {
-                self.all(&[*a, *b], Int, name)?;
-                self.binary(of_ints.unwrap_or(B::BitAnd), *a, *b, Int)
-            }
-            ("bitnot", [a]) => {
-                self.all(&[*a], Int, name)?;
-                self.unary(U::BitNot, *a, Int)
-            }
-            ("factorial", [a]) => {
-                self.all(&[*a], Int, name)?;
-                self.unary(U::Factorial, *a, Int)
-            }
-            ("int" | "float" | "bool" | "number", [a]) => self.convert(name, *a),
-            ("round_even", [a]) => {
-                let places = self.constant(0, Int)?;
-                self.round(Function2::RoundEven, name, *a, places)
-            }
-            ("round", [a, places]) => self.round(Function2::RoundTo, name, *a, *places),
-            ("round_even", [a, places]) => self.round(Function2::RoundEven, name, *a, *places),
-            ("sign", [a]) => self.sign(*a),
-            ("clamp", [a, low, high]) => {
-                let raised = self.function("max", &[*a, *low])?;
-                self.by_cases(&[raised, *high], &|this, both| this.function("min", both))
-            }
-            ("mod", [a, b]) => self.modulo(*a, *b),
-            ("floor_div", [a, b]) => self.floor_div(*a, *b),
-            ("sum", [first, rest @ ..]) => {
-                arguments.iter().try_for_each(|argument| self.number(*argument, name))?;
-                rest.iter().try_fold(*first, |sum, next| self.operator(&Operator::Add, sum, *next))
-            }
-            ("mean", [first, rest @ ..]) => {
-                let first = self.float(*first, name)?;
-                let sum = rest.iter().try_fold(first, |sum, next| {
-                    let next = self.float(*next, name)?;
-                    self.binary(B::AddFloat, sum, next, Float)
-                })?;
-                let count = self.constant((arguments.len() as f64).to_bits(), Float)?;
-                self.binary(B::DivFloat, sum, count, Float)
-            }
-            ("median", [_, ..]) => self.median(arguments),
-            ("polynomial", [x, coefficients @ .., last]) => {
-                let x = self.float(*x, name)?;
-                let last = self.float(*last, name)?;
-                coefficients.iter().rev().try_fold(last, |sum, coefficient| {
-                    let coefficient = self.float(*coefficient, name)?;
-                    let product = self.binary(B::MulFloat, sum, x, Float)?;
-                    self.binary(B::AddFloat, product, coefficient, Float)
-                })
-            }
-            ("math::abs", [a]) => match self.ty(*a) {
-                Int => self.unary(U::AbsInt, *a, Int),
-                Float => self.unary(U::AbsFloat, *a, Float),
-                other => untyped(format!("math::abs of a {} fails in every row", other.name())),
+        match lowering {
+            L::Math(function) => self.float_unary(U::Math(function), Float, name, arguments),
+            L::Floor => self.float_unary(U::Floor, Float, name, arguments),
+            L::Ceil => self.float_unary(U::Ceil, Float, name, arguments),
+            L::Trunc => self.float_unary(U::Trunc, Float, name, arguments),
+            L::Sqrt => self.float_unary(U::Sqrt, Float, name, arguments),
+            L::IsNan => self.float_unary(U::IsNan, Boolean, name, arguments),
+            L::IsFinite => self.float_unary(U::IsFinite, Boolean, name, arguments),
+            L::IsInfinite => self.float_unary(U::IsInfinite, Boolean, name, arguments),
+            L::IsNormal => self.float_unary(U::IsNormal, Boolean, name, arguments),
+            L::BitNot => self.int_unary(U::BitNot, name, arguments),
+            L::Factorial => self.int_unary(U::Factorial, name, arguments),
+            L::BitAnd => self.int_binary(B::BitAnd, name, arguments),
+            L::BitOr => self.int_binary(B::BitOr, name, arguments),
+            L::BitXor => self.int_binary(B::BitXor, name, arguments),
+            L::ShiftLeft => self.int_binary(B::ShiftLeft, name, arguments),
+            L::ShiftRight => self.int_binary(B::ShiftRight, name, arguments),
+            L::IntPair(function) => self.int_binary(B::Whole(function), name, arguments),
+            L::MathPair(function) => exactly(name, arguments).and_then(|[a, b]| self.pair(function, name, a, b)),
+            L::Round => match *arguments {
+                [a, places] => self.round(Function2::RoundTo, name, a, places),
+                _ => self.float_unary(U::Round, Float, name, arguments),
             },
-            ("min" | "max", [first, _, ..]) => {
-                let ty = self.ty(*first);
-                if ty == Boolean || arguments.iter().any(|argument| self.ty(*argument) == Boolean) {
-                    return untyped(format!("{name} of a boolean fails in every row"));
+            L::RoundEven => match *arguments {
+                [a] => {
+                    let places = self.constant(0, Int)?;
+                    self.round(Function2::RoundEven, name, a, places)
                 }
-                if arguments.iter().any(|argument| self.ty(*argument) != ty) {
-                    return self.mixed_extreme(name, arguments);
-                }
-                let operation = match (name, ty) {
-                    ("min", Float) => B::MinFloat,
-                    ("min", _) => B::MinInt,
-                    (_, Float) => B::MaxFloat,
-                    _ => B::MaxInt,
-                };
-                arguments[1..].iter().try_fold(*first, |best, next| self.binary(operation, best, *next, ty))
+                [a, places] => self.round(Function2::RoundEven, name, a, places),
+                _ => unsupported(name),
+            },
+            L::Abs => exactly(name, arguments).and_then(|[a]| self.abs(a)),
+            L::Sign => exactly(name, arguments).and_then(|[a]| self.sign(a)),
+            L::Mod => exactly(name, arguments).and_then(|[a, b]| self.modulo(a, b)),
+            L::FloorDiv => exactly(name, arguments).and_then(|[a, b]| self.floor_div(a, b)),
+            L::Clamp => exactly(name, arguments).and_then(|[a, low, high]| self.clamp(a, low, high)),
+            L::Min | L::Max => self.extreme(lowering, name, arguments),
+            L::Sum => self.sum(name, arguments[0], &arguments[1..]),
+            L::Mean => self.mean(name, arguments[0], &arguments[1..]),
+            L::Median => self.median(arguments),
+            L::Polynomial => match arguments {
+                [x, coefficients @ .., last] => self.polynomial(name, *x, coefficients, *last),
+                _ => unsupported(name),
+            },
+            L::ToInt | L::ToFloat | L::ToBool | L::ToNumber => {
+                exactly(name, arguments).and_then(|[a]| self.convert(lowering, name, a))
             }
-            _ => untyped(format!("{name} is not computed by the engine")),
+            L::ToDecimal => exactly(name, arguments).and_then(|[a]| self.beside(a, name)),
+            L::Divide(rounding) => {
+                exactly(name, arguments).and_then(|[a, b, places]| self.divide(rounding, a, b, places))
+            }
+            L::Date => self.date_from(arguments),
+            L::Timestamp => exactly(name, arguments).and_then(|[a]| self.timestamp_from(name, a)),
+            L::DateField(field) => exactly(name, arguments).and_then(|[a]| self.utc_field(field, name, a)),
+            // These need constant strings or inline tables, and `call` has found none.
+            L::DateAdd | L::DateDiff | L::StartsWith | L::EndsWith => unsupported(name),
+            L::Contains | L::Lookup | L::Step | L::Interpolate => unsupported(name),
+            // `value` lowers special forms, and `expensive_call` lowers distributions.
+            L::Special(_) | L::Distribution(_) => unsupported(name),
+            L::TreeOnly => unsupported(name),
         }
     }
+
+    /// Lowers one instruction of type `ty` on one number, which is converted to a float.
+    fn float_unary(
+        &mut self,
+        operation: UnaryOperation,
+        ty: RegisterType,
+        name: &str,
+        arguments: &[Register],
+    ) -> Lowered<Register> {
+        let [a] = exactly(name, arguments)?;
+        let a = self.float(a, name)?;
+        self.unary(operation, a, ty)
+    }
+
+    fn int_unary(&mut self, operation: UnaryOperation, name: &str, arguments: &[Register]) -> Lowered<Register> {
+        let [a] = exactly(name, arguments)?;
+        self.all(&[a], RegisterType::Int, name)?;
+        self.unary(operation, a, RegisterType::Int)
+    }
+
+    fn int_binary(&mut self, operation: BinaryOperation, name: &str, arguments: &[Register]) -> Lowered<Register> {
+        let [a, b] = exactly(name, arguments)?;
+        self.all(&[a, b], RegisterType::Int, name)?;
+        self.binary(operation, a, b, RegisterType::Int)
+    }
+}
+
+/// Returns the arguments if there are `N`. A call with further, optional arguments is not lowered.
+fn exactly<const N: usize>(name: &str, arguments: &[Register]) -> Lowered<[Register; N]> {
+    arguments.try_into().or_else(|_| unsupported(name))
+}
+
+fn unsupported<T>(name: &str) -> Lowered<T> {
+    untyped(format!("{name} is not computed by the engine"))
 }

@@ -4,6 +4,7 @@
 //! is lowered once for each of the two, as if it stood in both branches of an `if`.
 
 use super::{Lowered, Lowerer, untyped};
+use crate::lowering::Lowering;
 use crate::typed::{Comparison, Operation, Register, RegisterType};
 
 /// Operands of one operation that are such numbers: each doubles the cases.
@@ -12,7 +13,7 @@ const MIXED_OPERANDS_MAX: usize = 4;
 const OPERANDS_MAX: usize = 64;
 
 /// Lowers an operation of some operands.
-pub(super) type Lowering<'f, 'a> = &'f dyn Fn(&mut Lowerer<'a>, &[Register]) -> Lowered<Register>;
+pub(super) type LowerOperation<'f, 'a> = &'f dyn Fn(&mut Lowerer<'a>, &[Register]) -> Lowered<Register>;
 
 impl<'a> Lowerer<'a> {
     /// Of such a number: whether it is the int, the int and the float.
@@ -63,7 +64,7 @@ impl<'a> Lowerer<'a> {
     }
 
     /// Lowers an operation for each type that its operands can have.
-    pub(super) fn by_cases(&mut self, operands: &[Register], operation: Lowering<'_, 'a>) -> Lowered<Register> {
+    pub(super) fn by_cases(&mut self, operands: &[Register], operation: LowerOperation<'_, 'a>) -> Lowered<Register> {
         let mut mixed = operands.iter().filter_map(|operand| Some((*operand, self.cases(*operand)?)));
         let Some((first, [is_int, int, float])) = mixed.next() else { return operation(self, operands) };
         if mixed.count() >= MIXED_OPERANDS_MAX || operands.len() > OPERANDS_MAX {
@@ -84,13 +85,18 @@ impl<'a> Lowerer<'a> {
     }
 
     /// `min` or `max` of ints and floats: the best float wins a tie with the best int, and a NaN loses.
-    pub(super) fn mixed_extreme(&mut self, name: &str, arguments: &[Register]) -> Lowered<Register> {
+    pub(super) fn mixed_extreme(
+        &mut self,
+        lowering: Lowering,
+        name: &str,
+        arguments: &[Register],
+    ) -> Lowered<Register> {
         let (ints, floats): (Vec<_>, Vec<_>) =
             arguments.iter().partition(|number| self.ty(**number) == RegisterType::Int);
         self.all(&floats, RegisterType::Float, name)?;
-        let mut best = |all: &[Register]| if let [only] = all { Ok(*only) } else { self.function(name, all) };
+        let mut best = |all: &[Register]| if let [only] = all { Ok(*only) } else { self.builtin(lowering, name, all) };
         let (int, float) = (best(&ints)?, best(&floats)?);
-        let loses = if name == "min" { Comparison::GreaterEqual } else { Comparison::LessEqual };
+        let loses = if lowering == Lowering::Min { Comparison::GreaterEqual } else { Comparison::LessEqual };
         let is_float = self.comparison(loses, int, float)?;
         let is_int = self.not(is_float)?;
         self.select(is_int, int, float)

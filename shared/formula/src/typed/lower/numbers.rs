@@ -2,33 +2,39 @@
 //! [`crate::conversions`] evaluate them for single values.
 
 use super::{Lowered, Lowerer, untyped};
+use crate::lowering::Lowering;
 use crate::typed::{BinaryOperation, Comparison, Register, RegisterType, UnaryOperation};
+use evalexpr::Operator;
 use quipu_kernel::math::{Function2, PLACES_MAX};
 
 impl Lowerer<'_> {
-    pub(super) fn number(&self, register: Register, what: &str) -> Lowered<()> {
+    fn number(&self, register: Register, what: &str) -> Lowered<()> {
         match self.ty(register) {
             RegisterType::Int | RegisterType::Float | RegisterType::Decimal => Ok(()),
             other => untyped(format!("{what} of a {} fails in every row", other.name())),
         }
     }
 
-    pub(super) fn convert(&mut self, name: &str, a: Register) -> Lowered<Register> {
+    pub(super) fn convert(&mut self, lowering: Lowering, name: &str, a: Register) -> Lowered<Register> {
         use RegisterType::{Boolean, Float, Int};
         let zero = self.constant(0, self.ty(a))?;
-        match (name, self.ty(a)) {
-            ("int", Int) | ("float" | "number", Float) | ("bool", Boolean) => Ok(a),
-            ("int", Float) => self.unary(UnaryOperation::FloatToInt, a, Int),
-            ("int", Boolean) => {
+        match (lowering, self.ty(a)) {
+            (Lowering::ToInt, Int) | (Lowering::ToFloat | Lowering::ToNumber, Float) | (Lowering::ToBool, Boolean) => {
+                Ok(a)
+            }
+            (Lowering::ToInt, Float) => self.unary(UnaryOperation::FloatToInt, a, Int),
+            (Lowering::ToInt, Boolean) => {
                 let (one, zero) = (self.constant(1, Int)?, self.constant(0, Int)?);
                 self.select(a, one, zero)
             }
-            ("float", Boolean) => {
+            (Lowering::ToFloat, Boolean) => {
                 let (one, zero) = (self.constant(1.0_f64.to_bits(), Float)?, self.constant(0, Float)?);
                 self.select(a, one, zero)
             }
-            ("bool", Int) => self.binary(BinaryOperation::CompareInt(Comparison::NotEqual), a, zero, Boolean),
-            ("bool", Float) => self.binary(BinaryOperation::CompareFloat(Comparison::NotEqual), a, zero, Boolean),
+            (Lowering::ToBool, Int) => self.binary(BinaryOperation::CompareInt(Comparison::NotEqual), a, zero, Boolean),
+            (Lowering::ToBool, Float) => {
+                self.binary(BinaryOperation::CompareFloat(Comparison::NotEqual), a, zero, Boolean)
+            }
             _ => self.float(a, name),
         }
     }
@@ -132,5 +138,74 @@ impl Lowerer<'_> {
         };
         let nan = self.constant(f64::NAN.to_bits(), Float)?;
         self.select(any_nan, nan, middle)
+    }
+
+    pub(super) fn abs(&mut self, a: Register) -> Lowered<Register> {
+        use RegisterType::{Float, Int};
+        match self.ty(a) {
+            Int => self.unary(UnaryOperation::AbsInt, a, Int),
+            Float => self.unary(UnaryOperation::AbsFloat, a, Float),
+            other => untyped(format!("math::abs of a {} fails in every row", other.name())),
+        }
+    }
+
+    /// Lowers `min` or `max` of two or more arguments.
+    pub(super) fn extreme(&mut self, lowering: Lowering, name: &str, arguments: &[Register]) -> Lowered<Register> {
+        use BinaryOperation as B;
+        use RegisterType::{Boolean, Float};
+        let ty = self.ty(arguments[0]);
+        if arguments.iter().any(|argument| self.ty(*argument) == Boolean) {
+            return untyped(format!("{name} of a boolean fails in every row"));
+        }
+        if arguments.iter().any(|argument| self.ty(*argument) != ty) {
+            return self.mixed_extreme(lowering, name, arguments);
+        }
+        let operation = match (lowering, ty) {
+            (Lowering::Min, Float) => B::MinFloat,
+            (Lowering::Min, _) => B::MinInt,
+            (_, Float) => B::MaxFloat,
+            _ => B::MaxInt,
+        };
+        arguments[1..].iter().try_fold(arguments[0], |best, next| self.binary(operation, best, *next, ty))
+    }
+
+    pub(super) fn clamp(&mut self, a: Register, low: Register, high: Register) -> Lowered<Register> {
+        let raised = self.builtin(Lowering::Max, "max", &[a, low])?;
+        self.by_cases(&[raised, high], &|this, both| this.builtin(Lowering::Min, "min", both))
+    }
+
+    pub(super) fn sum(&mut self, name: &str, first: Register, rest: &[Register]) -> Lowered<Register> {
+        self.number(first, name)?;
+        rest.iter().try_for_each(|argument| self.number(*argument, name))?;
+        rest.iter().try_fold(first, |sum, next| self.operator(&Operator::Add, sum, *next))
+    }
+
+    pub(super) fn mean(&mut self, name: &str, first: Register, rest: &[Register]) -> Lowered<Register> {
+        use RegisterType::Float;
+        let first = self.float(first, name)?;
+        let sum = rest.iter().try_fold(first, |sum, next| {
+            let next = self.float(*next, name)?;
+            self.binary(BinaryOperation::AddFloat, sum, next, Float)
+        })?;
+        let count = self.constant(((rest.len() + 1) as f64).to_bits(), Float)?;
+        self.binary(BinaryOperation::DivFloat, sum, count, Float)
+    }
+
+    /// Lowers a polynomial by Horner's rule. `last` is the coefficient of the highest power.
+    pub(super) fn polynomial(
+        &mut self,
+        name: &str,
+        x: Register,
+        coefficients: &[Register],
+        last: Register,
+    ) -> Lowered<Register> {
+        use RegisterType::Float;
+        let x = self.float(x, name)?;
+        let last = self.float(last, name)?;
+        coefficients.iter().rev().try_fold(last, |sum, coefficient| {
+            let coefficient = self.float(*coefficient, name)?;
+            let product = self.binary(BinaryOperation::MulFloat, sum, x, Float)?;
+            self.binary(BinaryOperation::AddFloat, product, coefficient, Float)
+        })
     }
 }

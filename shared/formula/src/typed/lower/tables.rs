@@ -1,12 +1,15 @@
 //! Lowers the functions that take inline tables. [`crate::tables`] evaluates them for single values.
 
 use super::{Lowered, Lowerer, Term, untyped};
+use crate::functions::FunctionInfo;
+use crate::lowering::Lowering;
 use crate::tree::unwrapped;
 use crate::typed::{BinaryOperation, Comparison, Register, RegisterType, UnaryOperation};
 use evalexpr::{Node, Operator};
 
 impl Lowerer<'_> {
-    pub(super) fn call_with_tables(&mut self, name: &str, nodes: &[Node]) -> Lowered<Term> {
+    pub(super) fn call_with_tables(&mut self, info: &FunctionInfo, nodes: &[Node]) -> Lowered<Term> {
+        let name = info.name;
         let mut terms = Vec::new();
         // For each argument the number of its elements; none for a value.
         let mut widths = Vec::with_capacity(nodes.len());
@@ -21,8 +24,8 @@ impl Lowerer<'_> {
         self.strictly(&terms, |this, registers| {
             let is_pairs =
                 |widths: &[Option<usize>], min| widths.len() >= min && widths.iter().all(|width| *width == Some(2));
-            match (name, &widths[..], registers) {
-                ("contains", [Some(_), None], [elements @ .., x]) => {
+            match (info.lowering, &widths[..], registers) {
+                (Lowering::Contains, [Some(_), None], [elements @ .., x]) => {
                     let mut found = this.constant(0, RegisterType::Boolean)?;
                     for element in elements {
                         let is_equal = this.comparison(Comparison::Equal, *element, *x)?;
@@ -30,13 +33,13 @@ impl Lowerer<'_> {
                     }
                     Ok(found)
                 }
-                ("lookup", [None, pairs @ .., None], [x, entries @ .., otherwise]) if is_pairs(pairs, 1) => {
+                (Lowering::Lookup, [None, pairs @ .., None], [x, entries @ .., otherwise]) if is_pairs(pairs, 1) => {
                     this.pick(name, *x, Comparison::Equal, entries.as_chunks().0.iter().rev(), *otherwise)
                 }
-                ("step", [None, None, pairs @ ..], [x, before, entries @ ..]) if is_pairs(pairs, 1) => {
+                (Lowering::Step, [None, None, pairs @ ..], [x, before, entries @ ..]) if is_pairs(pairs, 1) => {
                     this.pick(name, *x, Comparison::LessEqual, entries.as_chunks().0.iter(), *before)
                 }
-                ("interpolate", [None, pairs @ ..], [x, points @ ..]) if is_pairs(pairs, 2) => {
+                (Lowering::Interpolate, [None, pairs @ ..], [x, points @ ..]) if is_pairs(pairs, 2) => {
                     this.interpolate(*x, points.as_chunks().0)
                 }
                 _ => untyped(format!("{name} has an argument that is no table, or the wrong number of them")),

@@ -1,6 +1,7 @@
 //! Text columns in the typed form, which has no texts: what compares one with constants is an input of booleans.
 
 use super::{Lowered, Lowerer, Term, untyped};
+use crate::lowering::Lowering;
 use crate::tree::unwrapped;
 use crate::typed::text_test::TextTest;
 use crate::typed::{Comparison, Input, RegisterType};
@@ -55,21 +56,21 @@ impl Lowerer<'_> {
     /// A call that asks something of a text column; `None` for others.
     pub(super) fn text_call(&mut self, name: &str, nodes: &[Node]) -> Option<Lowered<Term>> {
         let info = self.formula.function(name)?;
-        match (info.name, nodes) {
-            ("str::starts_with" | "str::ends_with", [text, part]) => {
+        match (info.lowering, nodes) {
+            (Lowering::StartsWith | Lowering::EndsWith, [text, part]) => {
                 let (column, part) = (self.text_column(text)?, self.text(part)?);
                 nodes.iter().for_each(|node| self.skip(node));
-                let is_start = info.name == "str::starts_with";
+                let is_start = info.lowering == Lowering::StartsWith;
                 Some(self.test(column, if is_start { TextTest::StartsWith(part) } else { TextTest::EndsWith(part) }))
             }
-            ("contains", [elements, text]) => {
+            (Lowering::Contains, [elements, text]) => {
                 let elements = Some(unwrapped(elements)).filter(|node| *node.operator() == Operator::Tuple)?.children();
                 let column = self.text_column(text)?;
                 let texts = elements.iter().map(|element| self.text(element)).collect::<Option<Vec<_>>>()?;
                 elements.iter().chain([text]).for_each(|node| self.skip(node));
                 Some(self.test(column, TextTest::IsOneOf(texts)))
             }
-            ("lookup", [text, entries @ .., otherwise]) if !entries.is_empty() => {
+            (Lowering::Lookup, [text, entries @ .., otherwise]) if !entries.is_empty() => {
                 let column = self.text_column(text)?;
                 let mut pairs = Vec::with_capacity(entries.len());
                 for entry in entries.iter().map(unwrapped) {

@@ -1,0 +1,95 @@
+//! How each built-in function is lowered to the intermediate representation.
+//!
+//! Every entry of [`crate::table`] names a [`Lowering`], and `typed::lower::functions` matches it exhaustively. The enums
+//! are plain data, so the table does not depend on [`crate::typed`].
+
+use quipu_kernel::calendar::DateField;
+use quipu_kernel::decimal::Rounding;
+use quipu_kernel::math::{DistributionFunction, Function1, Function2, IntFunction};
+
+/// The instructions that compute a built-in function. They must give bit-identical results to the function's body, and
+/// fail in the same rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lowering {
+    /// The function has no instructions, so a formula that calls it is evaluated on the tree, row by row.
+    TreeOnly,
+    /// A special form, which decides itself which arguments are evaluated and how nulls propagate.
+    Special(SpecialForm),
+    /// A kernel of one float.
+    Math(Function1),
+    /// A kernel of two floats.
+    MathPair(Function2),
+    /// A kernel of two ints.
+    IntPair(IntFunction),
+    /// A call that consumes fuel.
+    Distribution(DistributionFunction),
+    /// A field of a date or timestamp.
+    DateField(DateField),
+    /// Decimal division to a given scale.
+    Divide(Rounding),
+
+    // Numbers.
+    Min,
+    Max,
+    Clamp,
+    Sum,
+    Mean,
+    Median,
+    Polynomial,
+    Floor,
+    Ceil,
+    Trunc,
+    Round,
+    RoundEven,
+    Sign,
+    Mod,
+    FloorDiv,
+    Factorial,
+    Abs,
+    Sqrt,
+    IsNan,
+    IsFinite,
+    IsInfinite,
+    IsNormal,
+
+    // Bitwise operations.
+    BitAnd,
+    BitOr,
+    BitXor,
+    BitNot,
+    ShiftLeft,
+    ShiftRight,
+
+    // Conversions.
+    ToInt,
+    ToFloat,
+    ToBool,
+    ToNumber,
+    ToDecimal,
+
+    // Dates and timestamps.
+    Date,
+    Timestamp,
+    DateAdd,
+    DateDiff,
+
+    // Inline tables.
+    Contains,
+    Lookup,
+    Step,
+    Interpolate,
+
+    // Predicates on a text column.
+    StartsWith,
+    EndsWith,
+}
+
+/// The kind of a [`crate::tree::Form`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SpecialForm {
+    If,
+    IsNull,
+    Coalesce,
+    NullIf,
+    Try,
+}
