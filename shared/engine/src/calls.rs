@@ -1,7 +1,7 @@
-//! Calls of expensive functions over a chunk of rows.
+//! Runs calls of WebAssembly and distribution functions over a chunk of rows.
 //!
-//! Each call of a formula gets an equal share of a row's fuel. A row that gets by with that has enough on every tier; any other
-//! is marked, and evalexpr decides it with all its fuel.
+//! Each call in a formula gets an equal share of the row's fuel. A row that stays within these shares has enough fuel
+//! on every tier. Any other row is marked, and evalexpr evaluates it with the full budget.
 
 use super::lanes::Lanes;
 use quipu_formula::CustomFunction;

@@ -1,6 +1,7 @@
-//! The vectorised interpreter: a typed formula, one operation at a time over a chunk of rows that stays in cache.
+//! The vectorised interpreter: runs the intermediate representation one operation at a time, over chunks that fit in
+//! cache.
 //!
-//! Made in a few microseconds, so it pays from a handful of rows on; the loops are in [`super::lanes`].
+//! Setup takes a few microseconds, so it pays off from a handful of rows. The loops are in [`super::lanes`].
 
 use super::lanes::{self, Lanes, RowChecks};
 use super::wide::WideRegisters;

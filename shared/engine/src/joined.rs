@@ -1,4 +1,4 @@
-//! Several formulas at once, where no row fails.
+//! Evaluates several formulas in one pass, for blocks in which no row fails.
 
 use super::wide::ResultSlots;
 use super::{Engine, booleans, fits, floats, ints, lanes};

@@ -1,7 +1,7 @@
-//! The loops of the interpreter: one operation over a chunk of rows, for each vector width of the machine.
+//! The interpreter's loops: one operation over a chunk of rows, compiled for each SIMD width.
 //!
-//! Values are 64 bits for each row; booleans are 0 and 1. Every loop gives the results that
-//! `quipu_formula::typed::apply_unary` and `apply_binary` define, whatever its width.
+//! A value takes 64 bits per row; booleans are 0 and 1. At every width, the results are those of
+//! `quipu_formula::typed::apply_unary` and `apply_binary`.
 
 use multiversion::multiversion;
 use quipu_formula::typed::{BinaryOperation, Comparison, UnaryOperation};

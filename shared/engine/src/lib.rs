@@ -1,12 +1,16 @@
-//! The engine: evaluates a formula over blocks, the fastest way that gives evalexpr's answers.
+//! Evaluates formulas over blocks of rows, and generates the rows of sweeps and samples ([`source`]). The language
+//! itself belongs in `quipu-formula`.
 //!
-//! Three tiers with one behaviour. **evalexpr** is the tree of that crate's parser, evaluated row by row by an
-//! [`Evaluator`]: it takes what the typed form does not ([`Plan::typed`]) and blocks of a few rows. The **interpreter**
-//! ([`interpreter`]) runs the typed form over chunks of rows, with loops for the machine's vector width. **Machine code**
-//! (the feature `jit`) takes over once a process has seen enough rows of a formula. The tiers below evalexpr only learn
-//! which rows fail: those are run again on evalexpr for its exact error.
+//! Three tiers give identical results:
 //!
-//! A [`Plan`] is made once a process and formula and is shared; an [`Engine`] belongs to one executor.
+//! - **evalexpr**: an [`Evaluator`] walks the parsed tree row by row. It handles formulas that have no intermediate
+//!   representation ([`Plan::typed`]), and very small blocks.
+//! - The **interpreter** ([`interpreter`]) runs the intermediate representation over chunks of rows, with SIMD loops.
+//! - The **JIT** (feature `jit`) takes over once a process has evaluated enough rows of a formula.
+//!
+//! The interpreter and the JIT only detect which rows fail. Those rows run again on evalexpr for the exact error.
+//!
+//! A [`Plan`] is built once per process and formula, and is shared. An [`Engine`] belongs to one executor.
 
 #![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]

@@ -1,4 +1,4 @@
-//! Results that are ints in some rows and floats in others, in the column that evalexpr makes of them.
+//! Builds the same column as evalexpr for a result that is an int in some rows and a float in others.
 
 use quipu_spec::block::{Column, RowState, Values};
 use quipu_spec::job::Scalar;

@@ -1,4 +1,4 @@
-//! How a formula of a job is evaluated in this process: made once, shared by executors.
+//! The evaluation plan of a formula: built once per process and shared by its executors.
 
 use super::FEW_ROWS;
 use super::calls::CallContext;

@@ -1,6 +1,6 @@
-//! Proves from the bounds of a block's integers that no row of it can fail.
+//! Range analysis: proves from the bounds of a block's integer columns that no row can fail.
 //!
-//! Most data is far from the ends of i64: then the checks of a whole block cost one pass over its integer columns.
+//! Most data is far from the limits of i64, so one pass over the integer columns replaces the checks of a whole block.
 
 use quipu_formula::typed::{BinaryOperation as B, Operation, RegisterType, TypedFormula, UnaryOperation as U};
 use quipu_kernel::math::{IntFunction, factorial};

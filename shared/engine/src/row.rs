@@ -1,7 +1,6 @@
-//! One row at a time: the typed form, interpreted by the definitions of its operations.
+//! A scalar interpreter of the intermediate representation, for low-latency evaluation of a single row.
 //!
-//! For callers that have one row and want its value now. Nothing is allocated; the values, and which rows fail, are
-//! those of the other tiers.
+//! It does not allocate. Its values and failing rows are the same as on the other tiers.
 
 use quipu_formula::ValueRef;
 use quipu_formula::typed::{Operation, ReadColumn, Register, RegisterType, TypedFormula, apply_binary, apply_unary};

@@ -1,4 +1,4 @@
-//! Every tier against evalexpr's evaluator, on columns seeded with edges.
+//! Compares every tier with the tree-walking evaluator, on columns that include edge cases.
 
 use super::{Engine, Plan};
 use quipu_formula::{Evaluator, Formula, FormulaLimits};

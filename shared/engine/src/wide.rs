@@ -1,8 +1,8 @@
-//! The interpreter of typed formulas that have decimals, for which registers of 64 bits are too narrow, or calls of
-//! expensive functions, which have any number of operands.
+//! The interpreter for formulas with decimals, which do not fit in 64-bit registers, or with calls that take any number
+//! of operands.
 //!
-//! As [`super::interpreter`] it runs one operation at a time over a chunk of rows, and what is no decimal runs on the same
-//! loops. Such formulas are not compiled.
+//! Like [`super::interpreter`], it runs one operation at a time over a chunk of rows, and it uses the same loops for
+//! other types. The JIT does not compile these formulas.
 
 use super::calls::CallContext;
 use super::interpreter::{REGISTERS_MAX, RegisterProgram, Registers};

@@ -1,6 +1,7 @@
-//! Definitions of the functions that are more than a formula on floats or ints.
+//! Bodies of the built-in functions that are not a plain operation on floats or ints.
 //!
-//! Each takes evalexpr's argument and copies nothing that it has not paid for. Types are checked in evalexpr's order.
+//! Each takes evalexpr's argument, and charges the row's budget before it copies a value. Types are checked in the same
+//! order as in evalexpr.
 
 use super::dates;
 use super::decimals;

@@ -1,4 +1,4 @@
-//! Checks what a formula names against what it may name.
+//! Name resolution: checks the variables and functions of a formula against the symbol table and its policy.
 
 use super::custom::CustomFunction;
 use super::error::{ErrorCode, FormulaError, echo};

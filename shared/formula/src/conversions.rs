@@ -1,4 +1,4 @@
-//! Conversions between types. Text that does not say a value is an error that shows the text.
+//! Type conversions. A string that cannot be parsed gives an error that quotes it.
 
 use super::calls::{Outcome, string, wrong_count, wrong_type};
 use super::error::{ErrorCode, echo};

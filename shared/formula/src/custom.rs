@@ -1,4 +1,4 @@
-//! Functions of the caller's own, and values as callers hand them in.
+//! User-defined functions that a library caller registers, and the borrowed values that callers pass in.
 
 use super::calls;
 use super::error::{ErrorCode, echo};

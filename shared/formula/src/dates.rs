@@ -1,4 +1,5 @@
-//! Functions of dates and timestamps; [`quipu_kernel::calendar`] defines them. `typed::dates` makes the same of columns.
+//! Date and timestamp functions for single values, built on [`quipu_kernel::calendar`]. `typed::lower::dates` lowers
+//! them.
 
 use super::calls::{Outcome, arguments, exactly, int, string, wrong_count, wrong_type};
 use super::conversions::unreadable;

@@ -1,4 +1,5 @@
-//! Operators and functions of decimals; [`quipu_kernel::decimal`] defines them. `typed::decimals` makes the same of columns.
+//! Decimal operators and functions for single values, built on [`quipu_kernel::decimal`]. `typed::lower::decimals`
+//! lowers them.
 
 use super::calls::{Outcome, describe, exactly, int, wrong_count, wrong_type};
 use super::conversions::unreadable;

@@ -1,8 +1,8 @@
-//! Functions of one's own that are defined by formulas: `bmi(kg, m) = kg / (m * m)`.
+//! User-defined functions that are written as formulas: `bmi(kg, m) = kg / (m * m)`.
 //!
-//! Their calls are written out before the parser sees a formula: no tier knows of them, and every limit holds for the
-//! formula as it is then. Arguments are evaluated once, before the function's formula: each becomes a variable of its call,
-//! which no text can name. An argument that is a name or a number stands in the function's formula itself.
+//! Calls are inlined before parsing, so no tier knows about them and every limit applies to the expanded formula. Each
+//! argument is evaluated once, before the body, into a variable that source text cannot name. An argument that is a
+//! name or a number is substituted directly.
 
 use super::check::{nearest, unknown_function};
 use super::custom::{self, CustomFunction};

@@ -1,4 +1,4 @@
-//! Errors of formulas, for people and for programs.
+//! Formula errors, each with a stable code and a message.
 
 pub use quipu_spec::error::Code as ErrorCode;
 use serde::{Deserialize, Serialize};

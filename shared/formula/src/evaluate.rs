@@ -1,7 +1,7 @@
-//! Evaluates a formula row by row: once, one row of values, or over blocks of rows.
+//! The tree-walking evaluator, for a single evaluation, one row, or blocks of rows.
 //!
-//! Every formula can be evaluated here. The faster tiers of [`quipu_engine`] take numbers and booleans only, and come
-//! back here for the exact error of a row that fails.
+//! It can evaluate every formula. The faster tiers of [`quipu_engine`] run only the intermediate representation, and
+//! fall back to this evaluator for the exact error of a row that fails.
 
 use super::custom::ValueRef;
 use super::error::{ErrorCode, FormulaError};

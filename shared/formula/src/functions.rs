@@ -1,4 +1,4 @@
-//! Functions of the language: what the table of them consists of, and how they are found and called.
+//! The entry type of the table of built-in functions, with lookup by name and dispatch to a function's body.
 
 use super::calls;
 use super::dates;

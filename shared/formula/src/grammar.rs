@@ -1,6 +1,7 @@
-//! Checks the order of a formula's tokens, so that errors have a place and the parser is given nothing that hurts it.
+//! Validates the token sequence of a formula, so that errors have a position and the parser gets only input that is
+//! safe for it.
 //!
-//! Iterative, linear in the tokens. Accepted formulas are then parsed by evalexpr, which may still refuse them.
+//! The check is iterative and takes linear time. evalexpr then parses the formula, and may still reject it.
 
 use super::error::{ErrorCode, FormulaError, echo};
 use super::help::for_sign;

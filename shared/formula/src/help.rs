@@ -1,4 +1,4 @@
-//! What users are told of functions: the entry of each, and what stands here for the names and signs of other systems.
+//! Help for built-in functions, and suggestions for the function names and operators of other languages.
 
 use super::functions::FunctionInfo;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
-//! Formulas that hurt evalexpr 11.3.1 without a guard, at the size at which they do.
+//! Pathological formulas, each large enough to break an unguarded evalexpr 11.3.1.
 //!
-//! For tests and benches: each must give a value or a clear error, soon.
+//! Tests and benchmarks check that each quickly gives a value or a clear error.
 
 /// Name and formula of every known case.
 pub fn cases() -> Vec<(&'static str, String)> {

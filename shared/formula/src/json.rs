@@ -1,4 +1,4 @@
-//! Values within JSON that a text has.
+//! The `json` function, which extracts a value from a JSON string by its path.
 
 use super::calls::{Outcome, exactly, string};
 use super::conversions::unreadable;

@@ -1,4 +1,4 @@
-//! `format`: values within a text, as `format("{}: {:>9,.2}", name, total)`.
+//! The `format` function, as in `format("{}: {:>9,.2}", name, total)`.
 
 use super::calls::{Outcome, string, string_from, wrong_count};
 use super::decimals::text_with_places;

@@ -1,10 +1,15 @@
-//! Formulas: evalexpr behind guards.
+//! The formula language: parser, type checker, built-in functions, tree-walking evaluator and intermediate
+//! representation. Vectorised and JIT evaluation belong in `quipu-engine`.
 //!
-//! The language is evalexpr 11.3.1 and [`evalexpr::build_operator_tree`] is the only parser. Around it stand, in reading
-//! order: [`limits`], an iterative scan of the text ([`scan`], [`grammar`]), functions of one's own ([`definitions`],
-//! [`modules`]), the parsed and validated tree ([`Formula`]), static checks against a symbol table ([`check`],
-//! [`types`]), the functions ([`functions`], [`table`]) and [`operators`], the tree that rows are evaluated on
-//! ([`program`]) within a budget ([`row`]), the [`Evaluator`], and the [`typed`] form that engines compile.
+//! The language is that of evalexpr 11.3.1, and [`evalexpr::build_operator_tree`] is the only parser. In reading order:
+//!
+//! - [`limits`], [`scan`] and [`grammar`] reject unsafe input before the parser sees it.
+//! - [`definitions`] and [`modules`] provide user-defined functions.
+//! - [`Formula`] is the parsed and validated tree; [`check`] and [`types`] check it against a symbol table.
+//! - [`table`] defines each built-in function, with the types of [`functions`] and [`lowering`]; [`operators`] defines
+//!   the operators.
+//! - The [`Evaluator`] runs a [`program`] one [`row`] at a time, within a budget.
+//! - [`typed`] is the intermediate representation that the engine interprets or compiles.
 
 #![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]

@@ -1,4 +1,4 @@
-//! How much a formula may ask for.
+//! Resource limits of a formula.
 
 use super::error::{ErrorCode, FormulaError};
 use quipu_spec::evaluation::FormulaLimits;

@@ -1,4 +1,4 @@
-//! Literals: what `-v name=value` and lists of values take.
+//! Parses the literals of `-v name=value` and of value lists.
 
 use super::error::{ErrorCode, FormulaError, echo};
 use super::evaluate::{Evaluator, into_scalar};

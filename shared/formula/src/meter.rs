@@ -1,4 +1,4 @@
-//! The budget of a row, and the size of its values.
+//! Meters the budget of a row and the size of its values.
 
 use super::error::ErrorCode;
 use super::value::Value;

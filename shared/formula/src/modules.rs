@@ -1,5 +1,8 @@
-//! Functions of one's own in WebAssembly, as definitions: `collatz(int) -> int = wasm AGFzbQ..`, with the module in base64.
-//! What a person writes names its file instead, `collatz(int) -> int = "steps.wasm"`, and who reads that puts the module there.
+//! Definitions of user-defined functions in WebAssembly: `collatz(int) -> int = wasm AGFzbQ..`, with the module in
+//! base64.
+//!
+//! A user writes a file name instead, `collatz(int) -> int = "steps.wasm"`; the code that reads the definition embeds
+//! the file.
 
 use super::custom::CustomFunction;
 use super::definitions::defined_name;

@@ -1,4 +1,4 @@
-//! Functions of numbers that are more than one operation. `typed::lower` makes the same of columns.
+//! Numeric functions that take several operations, for single values. `typed::lower::numbers` lowers them.
 
 use super::calls::{self, Outcome, exactly, int, number, wrong_count, wrong_type};
 use super::decimals;

@@ -1,4 +1,4 @@
-//! A parsed formula: the text, its tokens, evalexpr's tree, and what it names.
+//! A parsed formula: its text, its tokens, evalexpr's tree, and the names that it uses.
 
 use super::custom::CustomFunction;
 use super::definitions::{Definitions, is_of_call};

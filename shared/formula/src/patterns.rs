@@ -1,7 +1,7 @@
-//! Regular expressions: crate `regex`, whose time grows with the text and the pattern, but never faster.
+//! Regular expression functions. They use the `regex` crate, whose time is linear in both the text and the pattern.
 //!
-//! A pattern is compiled once a thread and kept for as long as few others come between. What a call pays does not depend
-//! on that: every worker must refuse the same rows.
+//! Each thread caches the patterns that it compiled recently. The fuel of a call does not depend on that cache, because
+//! every worker must reject the same rows.
 
 use super::calls::{Outcome, exactly, int, string, wrong_count};
 use super::error::echo;

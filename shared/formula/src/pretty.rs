@@ -1,4 +1,4 @@
-//! A formula's text in its usual layout: one blank where one belongs, and lines that are not too long.
+//! Formats a formula with canonical spacing and a limited line length.
 
 use super::parse::Formula;
 use super::scan::{FormulaToken, Kind};

@@ -1,5 +1,5 @@
-//! The tree that rows are evaluated on, made from evalexpr's: variables are slots, functions and operators their
-//! definitions, and branches are parts of their own, because evalexpr would evaluate all of them.
+//! The executable tree, built from evalexpr's. Variables are resolved to slots, and functions and operators to their
+//! bodies. Branches are separate nodes, because evalexpr would evaluate all of them.
 
 use super::functions::FunctionInfo;
 use super::operators::{self, BinaryBody};

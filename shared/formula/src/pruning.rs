@@ -1,4 +1,4 @@
-//! What a condition says of rows of which only some values are known, such as those of a partition.
+//! Evaluates a filter when only some columns are known, such as the keys of a partition, to prune rows.
 
 use super::scan::Kind;
 use super::tree::unwrapped;

@@ -1,6 +1,6 @@
-//! The evaluation of one row: variables in slots, the meter, and the walk over a program.
+//! Evaluates one row: walks a program with variable slots and a meter.
 //!
-//! Null is no value but the lack of one: what is computed from it is null too, except by the functions that ask for it.
+//! Null is the absence of a value. It propagates through every operation except the functions that handle nulls.
 
 use super::calls::describe;
 use super::custom::CustomFunction;

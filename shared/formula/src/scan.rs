@@ -1,6 +1,6 @@
-//! An iterative pass over a formula's text that finds the same tokens as evalexpr, with their places.
+//! An iterative scanner that finds the same tokens as evalexpr, with their spans.
 //!
-//! It does not replace evalexpr's tokeniser: it runs before it, to refuse dangerous input and to know positions.
+//! It runs before evalexpr's tokeniser, to reject unsafe input and to record positions, and does not replace it.
 
 use super::error::{ErrorCode, FormulaError, echo};
 use super::tree::NULL;

@@ -1,4 +1,4 @@
-//! The one table of functions: how they are called, what they give, and what their help says.
+//! The table of built-in functions. An entry gives a function's signature, lowering, body and help.
 
 use super::calls;
 use super::conversions;

@@ -1,7 +1,7 @@
-//! Functions of tables that stand in a formula: `lookup(size, ("S", 1), ("M", 2), 0)`, and of sets.
+//! Functions of inline tables and sets: `lookup(size, ("S", 1), ("M", 2), 0)`.
 //!
-//! Their tuples are arguments, not values: none is made, and numbers in them cost no fuel. `typed::lower` has the same
-//! definitions for whole blocks.
+//! Their tuples are argument lists, not values: no tuple is built, and the numbers in them cost no fuel.
+//! `typed::lower::tables` lowers them.
 
 use super::calls::{Outcome, arguments, describe, number, wrong_count, wrong_type};
 use super::error::ErrorCode;

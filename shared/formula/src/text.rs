@@ -1,4 +1,4 @@
-//! Functions of text. Each pays for what it may cost before it begins, and refuses a result that is too large to make.
+//! String functions. Each charges its worst-case fuel before it starts, and rejects a result that would be too large.
 
 use super::calls::{Outcome, exactly, int, string, string_from, wrong_count};
 use super::functions::FunctionInfo;

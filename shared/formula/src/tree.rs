@@ -1,4 +1,4 @@
-//! evalexpr's tree, owned so that dropping it never recurses, and facts about it.
+//! An owner of evalexpr's tree whose drop does not recurse, with traversals and the recognition of special forms.
 
 use super::functions::special_form;
 use super::lowering::SpecialForm;

@@ -1,5 +1,5 @@
-//! What types the parts of a formula can have, found without a row: errors that no row can escape, whichever branches it
-//! takes, and notes on what surprises.
+//! Static type inference. It reports type errors that occur whichever branches a row takes, and notes on likely
+//! mistakes.
 
 use super::check::Symbols;
 use super::custom::CustomFunction;

@@ -1,4 +1,4 @@
-//! Values while a formula is evaluated: evalexpr's, and dates, timestamps and decimals, which it does not have.
+//! Runtime values: those of evalexpr, plus dates, timestamps and decimals.
 
 use quipu_kernel::calendar;
 use quipu_spec::decimal::Decimal;

@@ -1,4 +1,4 @@
-//! Compiles segments into memory that is writable first and executable then, never both, and calls them.
+//! Compiles segments into memory that is first writable and then executable, never both, and calls them.
 
 use super::emit::{self, Shape};
 use super::plan::{CodePlan, CodeStep};

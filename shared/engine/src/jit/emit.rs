@@ -1,4 +1,4 @@
-//! The function of one segment: a loop over passes of a few rows.
+//! Emits the function of one segment: a loop that handles a few rows per iteration.
 
 use super::Checks;
 use super::lanes::Body;

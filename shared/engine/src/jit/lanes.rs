@@ -1,13 +1,13 @@
-//! Values of a vector's rows while code is built: as one vector, or one by one.
+//! The two forms of a value during code generation: one vector, or one scalar per lane.
 //!
-//! | type | vector | one by one |
+//! | type | vector | scalars |
 //! |---|---|---|
 //! | float | `F64X2` | never |
 //! | int | `I64X2` | `I64` twice |
-//! | boolean | `I64X2`, all bits of true ones set | `I8` twice, 0 or 1 |
+//! | boolean | `I64X2`, all bits set for true | `I8` twice, 0 or 1 |
 //!
-//! A value is converted from one form to the other where an operation needs that, once. Columns and constants have
-//! either form at no cost. In memory a boolean is 0 or 1 as an input or result, and all bits in a slot.
+//! A value is converted at most once, when an operation needs the other form. Columns and constants are available in
+//! either form at no cost. In memory, a boolean is 0 or 1 in an input or result, and a full mask in a slot.
 
 use super::emit::{Shape, VALUE_BYTES, VECTOR_ROWS};
 use cranelift_codegen::ir::{InstBuilder, MemFlagsData, StackSlot, Type, Value, condcodes::FloatCC, types};

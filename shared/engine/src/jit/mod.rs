@@ -1,12 +1,12 @@
-//! The Cranelift tier: a typed formula as machine code, for long runs.
+//! The JIT tier: compiles the intermediate representation with Cranelift, for long runs.
 //!
-//! The code works on two rows at a time in 128-bit vectors, several times in each pass of its loop; what has no vector
-//! form (the product of two ints) runs on the two rows one after the other. Rows that do not fill a whole pass run once
-//! more in padded buffers, so that there is no second version of the code whose bits could differ. Functions without an
-//! exact definition in IEEE 754 are block kernels of [`quipu_kernel::math`]: the code is split at their calls ([`plan`]), they are
-//! called from here, and machine code calls nothing at all.
+//! The code handles two rows per 128-bit vector, and several vectors per loop iteration. An operation without a vector
+//! instruction, such as integer multiplication, runs on each lane in turn. Rows that do not fill an iteration run in
+//! padded buffers, so there is no scalar version of the code whose results could differ. Functions that IEEE 754 does
+//! not define exactly are block kernels of [`quipu_kernel::math`]. The code is split at their calls ([`plan`]) and this
+//! module calls them, so generated code makes no calls.
 //!
-//! Values are bit-equal to [`quipu_formula::typed::apply_unary`] and `apply_binary`. Nothing is contracted or
+//! Results are bit-identical to [`quipu_formula::typed::apply_unary`] and `apply_binary`. Nothing is contracted or
 //! reordered: each instruction becomes the same IEEE 754 operations on every machine.
 
 mod code;

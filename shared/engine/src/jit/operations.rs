@@ -1,4 +1,4 @@
-//! Each operation of the typed form as instructions, bit for bit as `apply_unary` and `apply_binary` define it.
+//! Translates each operation to Cranelift instructions, bit-identical to `apply_unary` and `apply_binary`.
 
 use super::lanes::{Body, LaneRows};
 use cranelift_codegen::ir::{InstBuilder, Value, condcodes::FloatCC, condcodes::IntCC, types};

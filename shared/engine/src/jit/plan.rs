@@ -1,9 +1,9 @@
-//! Splits a typed formula at its calls of block kernels.
+//! Splits the intermediate representation at its calls of block kernels.
 //!
-//! A kernel takes a chunk of rows at once, so a formula with kernels becomes segments of machine code with kernels
-//! between them: kernels of level 1 need nothing but segment 0, those of level 2 need kernels of level 1, and so on.
-//! A value that a later step reads goes through a slot, a buffer of one chunk. Operations are placed as late as their
-//! readers allow, so that less has to be kept.
+//! A kernel processes a whole chunk, so a formula becomes compiled segments with kernels between them. Kernels of level
+//! 1 depend only on segment 0, those of level 2 on kernels of level 1, and so on. A value that a later step reads is
+//! stored in a slot, a buffer of one chunk. Operations are scheduled as late as possible, so that fewer values are
+//! stored.
 
 use quipu_formula::typed::{BinaryOperation, Operation, Register, TypedFormula, UnaryOperation};
 use quipu_kernel::math::{Function1, Function2};

@@ -1,8 +1,8 @@
-//! Draws that depend on each other: `x,y=0.7`.
+//! Correlated draws, `x,y=0.7`, by a Gaussian copula.
 //!
-//! Behind each correlated variable stands a standard normal one, and these have the correlations that are asked for: they
-//! are sums of independent ones, by Cholesky's factor of the matrix of correlations. A draw has the same probability
-//! below it as its normal variable.
+//! Each correlated variable has a latent standard normal variable. These get the requested correlations by combining
+//! independent normals with the Cholesky factor of the correlation matrix. A draw has the same cumulative probability
+//! as its latent variable.
 
 use super::error::SourceError;
 use super::spread::Spread;

@@ -1,4 +1,4 @@
-//! Draws whose parameters are formulas: each is a formula of a draw with fixed parameters.
+//! Draws whose parameters are formulas. Each is rewritten as a formula over a draw with fixed parameters.
 
 use super::text::literal;
 use quipu_formula::{Formula, FormulaLimits};

@@ -1,8 +1,8 @@
-//! Rows that are computed: sweeps and samples.
+//! Generated rows: sweeps and samples.
 //!
-//! Nothing is materialised: any range of rows follows from the axes, or from seed, names and row numbers, alone. Axes
-//! and draws are read by [`parse_axis`] and [`parse_draw`]; [`SweepSource`] and [`SampleSource`] check what they are
-//! given all the same, since specs also come as JSON.
+//! Nothing is materialised: any range of rows is computed from the axes, or from the seed, the names and the row
+//! numbers. [`parse_axis`] and [`parse_draw`] parse the text forms. [`SweepSource`] and [`SampleSource`] validate their
+//! input again, because specs also arrive as JSON.
 
 mod axis;
 mod correlation;

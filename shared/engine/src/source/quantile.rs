@@ -1,6 +1,6 @@
-//! Quantile functions: the value of a distribution that has a given probability below it.
+//! Quantile functions (inverse cumulative distribution functions).
 //!
-//! A probability is given by its shorter side, as a [`Tail`], so that values near either end keep their digits.
+//! A probability is given as its smaller [`Tail`], which keeps precision near both 0 and 1.
 
 use quipu_kernel::math::odds::LogOdds;
 use quipu_kernel::math::{Function1, normal};

@@ -1,16 +1,16 @@
 //! Samples: random draws.
 //!
-//! Draw i of a variable is a pure function of the seed, the variable's name and i. It is made from one 64-bit word
-//! ([`Spread`]), and is the greater the greater that word is:
+//! Draw i of a variable is a pure function of the seed, the variable's name and i. It is a monotonic function of one
+//! 64-bit word ([`Spread`]):
 //! - `uniform(a,b)`: a + (b - a) * u with the upper 53 bits as u in [0, 1); what rounds up to b becomes the float
 //!   below b.
 //! - `normal(mean,sd)`: mean + sd * z, where z is the normal quantile of (k + 1/2) / 2^52 with the upper 52 bits as k.
 //! - `exponential(rate)`: -ln(u) / rate with 1 - k / 2^53 as u in (0, 1].
 //! - `bernoulli(p)`: 1 - (k + 1) / 2^53 < p.
-//! - `integer(lo,hi)` and `choice`: the high half of word * n (128 bits), where n is how many there are; the few words
+//! - `integer(lo,hi)` and `choice`: the high half of word * n (128 bits), where n is the number of values; the few words
 //!   that would make some values likelier than others are replaced by those of the draw's next attempts (Lemire 2019),
 //!   so there is no bias at all.
-//! - all others: the value with that probability below it, (k + 1/2) / 2^52 as for `normal` ([`Quantile`]).
+//! - all others: the quantile of (k + 1/2) / 2^52, as for `normal` ([`Quantile`]).
 
 use super::correlation::{Mixture, words_of_scores};
 use super::draw::{bounds, check};

@@ -1,8 +1,7 @@
-//! How draws fill the range of their probabilities: at random, as a Latin hypercube, or by Sobol's sequence.
+//! Sampling methods: pseudo-random, Latin hypercube, or Sobol sequence.
 //!
-//! A draw is made from one word of 64 bits, its probability as a fraction of 2^64, and is the greater the greater the
-//! word is. So whatever gives words that are spread well gives draws that are spread well, of any distribution. Each
-//! word follows from its row's number alone.
+//! A draw is a monotonic function of one 64-bit word, read as a probability in units of 2^-64. Evenly spread words
+//! therefore give evenly spread draws of any distribution. Each word is computed from its row number, without state.
 
 use super::ROWS_MAX;
 use super::philox::Stream;

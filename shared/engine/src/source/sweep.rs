@@ -1,4 +1,4 @@
-//! Sweeps: the cartesian product of axes, the last of them fastest.
+//! Sweeps: the Cartesian product of axes, in which the last axis varies fastest.
 
 use super::axis::{Points, PointsKind};
 use super::error::SourceError;

@@ -1,4 +1,5 @@
-//! Our math against evalexpr's: bit-equal where IEEE 754 defines the result, near elsewhere, the same at the edges.
+//! Compares arithmetic with evalexpr's: bit-identical where IEEE 754 defines the result, close elsewhere, and equal in
+//! edge cases.
 
 use super::eval_with;
 use super::reference::{evalexpr_says, ulps};

@@ -1,4 +1,4 @@
-//! `try`: what it catches, and what becomes of assignments.
+//! Tests of `try`: which errors it catches, and which assignments take effect.
 
 use super::{code, eval_with};
 use crate::ErrorCode;

@@ -1,4 +1,4 @@
-//! Only what a row needs is evaluated: the other value of `if`, and the right side of `&&` and `||`, can't fail it.
+//! Short-circuit evaluation: a branch of `if`, `&&` or `||` that a row does not take cannot fail it.
 
 use super::{code, eval, eval_with};
 use crate::{ErrorCode, Formula, FormulaLimits, Symbols};

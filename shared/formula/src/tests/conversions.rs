@@ -1,4 +1,4 @@
-//! Conversions: what is read, what is refused, and that errors show the text.
+//! Tests of conversions: accepted and rejected input, and errors that quote it.
 
 use super::{code, eval};
 use crate::ErrorCode;

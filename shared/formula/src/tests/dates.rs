@@ -1,4 +1,4 @@
-//! Dates, timestamps and time zones: what formulas say of them, and what is refused.
+//! Tests of dates, timestamps and time zones: results and errors.
 
 use super::{code, eval, eval_with};
 use crate::{ErrorCode, Formula, FormulaLimits, Symbols};

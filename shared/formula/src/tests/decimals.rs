@@ -1,4 +1,4 @@
-//! Decimals: what formulas say of them, and what is refused.
+//! Tests of decimals: results and errors.
 
 use super::{code, eval, eval_with};
 use crate::{ErrorCode, Formula, FormulaLimits, Symbols, become_type};

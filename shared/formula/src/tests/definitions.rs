@@ -1,4 +1,4 @@
-//! Functions of one's own: what they give, what they see, and how they are refused.
+//! Tests of user-defined functions: results, scoping and errors.
 
 use crate::{Definitions, ErrorCode, Evaluator, Formula, FormulaError, FormulaLimits, Symbols, split_definitions};
 use quipu_spec::job::{FunctionSet, Scalar, SymbolPolicy};

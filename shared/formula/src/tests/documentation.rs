@@ -1,4 +1,4 @@
-//! What docs/FORMULAS.md says is so.
+//! Checks docs/FORMULAS.md against the implementation.
 
 use super::{eval, eval_with};
 use crate::functions::{NULL_IN_NULL_OUT, find};

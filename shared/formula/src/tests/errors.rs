@@ -1,4 +1,4 @@
-//! Errors: their codes, places and words.
+//! Tests of errors: codes, positions and messages.
 
 use super::{eval, eval_with};
 use crate::{ErrorCode, Formula, FormulaError, FormulaLimits, Symbols};

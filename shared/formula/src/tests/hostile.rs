@@ -1,4 +1,4 @@
-//! Every formula that is known to hurt evalexpr gives a clear error or a bounded value, soon.
+//! Every known pathological formula quickly gives a clear error or a bounded value.
 
 use super::{code, eval, eval_with};
 use crate::{Arguments, ErrorCode, Evaluator, FUNCTIONS, Formula, FormulaError, FormulaLimits, hostile};

@@ -1,4 +1,4 @@
-//! The language is evalexpr's: its documentation's examples, its own tests' examples, and what surprises in it.
+//! Compatibility with evalexpr: the examples of its documentation and tests, and its quirks.
 
 use super::reference::assert_same;
 use super::{code, eval};

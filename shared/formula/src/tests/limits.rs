@@ -1,4 +1,4 @@
-//! Each limit, at its bound and one past it; and what no limit may prevent: dropping.
+//! Tests each limit at its bound and one past it, and that a formula can always be dropped.
 
 use crate::typed::TypedFormula;
 use crate::{ErrorCode, Evaluator, Formula, FormulaError, FormulaLimits, Symbols};

@@ -1,4 +1,4 @@
-//! Tests of the module as a whole, one file a promise.
+//! Tests of the crate as a whole, with one file per subject.
 
 mod arithmetic;
 mod attempts;

@@ -1,4 +1,4 @@
-//! Nulls: what is computed from one is null, and three functions and a literal say otherwise.
+//! Tests of null propagation, the functions that handle nulls, and the literal `null`.
 
 use super::{code, eval, eval_with};
 use crate::{ErrorCode, Evaluator, Formula, FormulaLimits, Symbols};

@@ -1,4 +1,4 @@
-//! Random formulas and random bytes: they end, do not panic, and mean what evalexpr takes them to mean.
+//! Fuzz tests: random formulas and bytes terminate, do not panic, and agree with evalexpr.
 
 use super::eval_with;
 use super::reference::{evalexpr_says, has_branches, same};

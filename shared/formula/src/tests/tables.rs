@@ -1,4 +1,4 @@
-//! Tables that stand in a formula, sets and polynomials.
+//! Tests of inline tables, sets and polynomials.
 
 use super::{code, eval, eval_with};
 use crate::{ErrorCode, Evaluator, Formula, FormulaLimits};

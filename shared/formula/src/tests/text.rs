@@ -1,4 +1,4 @@
-//! Functions of text: values at their edges, and what bounds them.
+//! Tests of string functions: edge cases and limits.
 
 use super::{code, eval, eval_with};
 use crate::ErrorCode;

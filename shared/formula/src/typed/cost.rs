@@ -1,4 +1,4 @@
-//! An estimate of a typed formula's cost for a row: enough to choose a tier, to size shards and to tell users.
+//! Estimates the cost of a formula per row, to choose a tier, to size shards and to inform users.
 
 use super::{BinaryOperation, ExpensiveFunction, Operation, TypedFormula, UnaryOperation};
 use crate::parse::Formula;

@@ -1,4 +1,4 @@
-//! Every operation for one value: the definition that all tiers keep to, and the folding of constants.
+//! Scalar semantics of each operation: the reference for all tiers, also used for constant folding.
 
 use super::{BinaryOperation, UnaryOperation};
 use quipu_kernel::math;

@@ -1,4 +1,4 @@
-//! Several typed formulas as one, which computes what they share once.
+//! Merges the intermediate representations of several formulas, so that common subexpressions are computed once.
 
 use super::{Input, Instruction, Operation, Register, TypedFormula};
 use std::collections::HashMap;

@@ -1,11 +1,12 @@
-//! The typed form of a formula: static single assignment over ints, floats, booleans, dates, timestamps and
-//! decimals.
+//! The intermediate representation (IR) of a formula: static single assignment over ints, floats, booleans, dates,
+//! timestamps and decimals.
 //!
-//! Made from evalexpr's tree once the types of the columns are known ([`TypedFormula::new`]). Every register has one
-//! type; equal operations share one; constants are bound. Nothing is rewritten that could change a bit, and no operation
-//! that can fail is removed: a row fails in this form exactly where it fails in evalexpr, which then gives its error.
-//! Of texts it has what compares a column with constants. Other formulas (with other strings, tuples as values, or a
-//! type that depends on data and is not just int or float) are [`Untyped`], with the reason.
+//! [`TypedFormula::new`] lowers evalexpr's tree once the column types are known. Every register has one type, equal
+//! operations share a register, and bindings become constants. No rewrite changes a bit of the result, and no operation
+//! that can fail is removed: a row that fails in evalexpr fails in the IR, and evalexpr then gives its error.
+//!
+//! Strings are supported only in comparisons of a column with constants. A formula with other strings, with tuples as
+//! values, or with a type that depends on the row (other than int or float) is [`Untyped`], with the reason.
 
 mod cost;
 mod fold;

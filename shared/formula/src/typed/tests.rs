@@ -1,4 +1,4 @@
-//! What the typed form takes, shares and keeps.
+//! Tests of lowering: which formulas it accepts, and which instructions it shares and keeps.
 
 use super::{TypedFormula, Untyped};
 use crate::{Formula, FormulaLimits};

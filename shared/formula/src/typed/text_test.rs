@@ -3,21 +3,21 @@
 
 use super::Comparison;
 
-/// A test of the texts of a column.
+/// A predicate on a text column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TextTest {
-    /// Whether it compares so with another text, by its bytes.
+    /// Bytewise comparison with a constant.
     Compare(Comparison, String),
-    /// Whether it begins with another text.
+    /// Prefix match.
     StartsWith(String),
-    /// Whether it ends with another text.
+    /// Suffix match.
     EndsWith(String),
-    /// Whether it is one of some texts.
+    /// Membership in a list of constants.
     IsOneOf(Vec<String>),
 }
 
 impl TextTest {
-    /// The answer for one text.
+    /// Returns true if `text` satisfies the predicate.
     #[inline]
     pub fn holds(&self, text: &str) -> bool {
         match self {
@@ -29,7 +29,7 @@ impl TextTest {
         }
     }
 
-    /// Bytes of the texts that it has.
+    /// Returns the total length of its constants in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Compare(_, text) | Self::StartsWith(text) | Self::EndsWith(text) => text.len(),

@@ -1,8 +1,9 @@
-//! Rewrites a module so that one call of it computes a batch of rows, each as if it were the first.
+//! Instruments a module so that one call computes a batch of rows, each from the module's initial state.
 //!
-//! The module gets a second memory, which its own instructions can't name: counters, an undo log and the columns. Its functions
-//! get instructions that count fuel and the depth of calls, and that write to the log what a store overwrites. The export
-//! [`BATCH`] loops over rows, and plays the log back after each. A full log means that the instance can't be reset.
+//! The module gets a second memory that its own instructions cannot address, for counters, an undo log and the columns.
+//! Its functions get instructions that count fuel and call depth, and that log the bytes that a store overwrites. The
+//! export [`BATCH`] loops over the rows and rolls the log back after each. If the log overflows, the instance cannot be
+//! reset.
 
 use super::survey::{FunctionSurvey, ModuleSurvey};
 use quipu_spec::job::ColumnType;

@@ -1,11 +1,11 @@
-//! Functions in WebAssembly, for what formulas can't say.
+//! User-defined functions in WebAssembly, for computations that formulas cannot express.
 //!
-//! A module is a core module without imports, start function, threads and relaxed vectors. [`survey`] checks it against the
-//! limits, [`instrument`] gives it a loop over columns, and [`runtime`] compiles and runs that with wasmtime.
+//! A module must be a core module without imports, a start function, threads or relaxed SIMD. [`survey`] validates it
+//! against the limits, [`instrument`] adds a loop over columns, and [`runtime`] compiles and runs it with wasmtime.
 //!
-//! **A call depends on its arguments alone**: what it has written to memory or globals is undone before the next row, so that
-//! neither the order of rows nor their cut into shards can change a value. NaNs are canonical in every operation. Fuel and the
-//! depth of calls are counted by instructions that are added to the module, so that neither depends on a compiler or a machine.
+//! **A call depends only on its arguments.** Writes to memory and globals are undone before the next row, so neither
+//! row order nor sharding can change a value. Every operation canonicalises NaNs. Injected instructions count fuel and
+//! call depth, so neither depends on the compiler or the machine.
 
 mod instrument;
 mod runtime;

@@ -1,7 +1,7 @@
-//! Compiles instrumented modules with wasmtime, once a process, and keeps instances of them for each thread.
+//! Compiles instrumented modules with wasmtime, once per process, and caches instances per thread.
 //!
-//! Each module is compiled on a thread of its own, so that who waits for it can still be cancelled, and nobody waits for the
-//! modules of another owner. One more thread advances wasmtime's epoch, at which running code looks whether its run is over.
+//! Each module is compiled on its own thread, so a waiting caller can be cancelled and never waits for another owner's
+//! modules. One more thread advances wasmtime's epoch, at which running code checks whether it must stop.
 
 use super::CallFailure;
 use super::instrument::{BATCH, DEPTH, DEPTH_MAX, FUEL, LOG_BYTES, LOGGED, ROW, SCRATCH};

@@ -1,4 +1,4 @@
-//! Reads a module and refuses what it may not have, in a time that grows with its size alone.
+//! Validates a module and rejects forbidden features, in a time that depends only on its size.
 
 use quipu_spec::job::ColumnType;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Instrumented modules on wasmtime against the modules as they were given, on wasmi with a new instance for each row.
+//! Differential tests: instrumented modules on wasmtime against the originals on wasmi, with a fresh instance per row.
 
 use super::runtime::CompilerPermit;
 use super::{CallFailure, WasmFunction, instrument, survey};

@@ -1,4 +1,4 @@
-//! Values and formulas drawn from a seed.
+//! Seeded generators of values and formulas.
 
 use quipu_formula::typed::RegisterType;
 

@@ -1,4 +1,4 @@
-//! Memory of machine code: never writable and executable, freed, and refused without harm.
+//! Tests of JIT memory: it is never both writable and executable, it is freed, and a refused allocation is harmless.
 
 use super::{Checks, Compiled, Scratch, typed};
 use crate::jit::JitError;

@@ -1,4 +1,4 @@
-//! Machine code against the definitions of the operations, row by row.
+//! Compares JIT code with the scalar semantics of the operations, row by row.
 
 mod generator;
 mod memory;

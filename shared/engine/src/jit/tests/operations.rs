@@ -1,4 +1,4 @@
-//! Each operation on its own and in both forms, at every row count.
+//! Tests each operation alone, in vector and scalar form, at every row count.
 
 use super::generator::Generator;
 use super::{ROW_COUNTS, both, compare, compare_all, typed};

@@ -1,4 +1,4 @@
-//! Where formulas are split.
+//! Tests of how formulas are split into segments.
 
 use super::typed;
 use crate::jit::plan::{Call, CodePlan, CodeStep, Operand};

@@ -1,4 +1,4 @@
-//! Axes, draws, and the rows that come of them.
+//! Tests of axes, draws and the rows that they generate.
 
 mod statistics;
 

@@ -1,4 +1,4 @@
-//! Draws against their distributions, for fixed seeds, and against the bits that were published with this version.
+//! Tests seeded draws against their distributions, and against the exact values of the published version.
 
 use super::{rows, sample};
 use crate::source::{RowSource, parse_correlation};

@@ -69,7 +69,8 @@ fn intern<T: PartialEq>(table: &mut Vec<T>, value: T) -> usize {
 }
 
 impl Lowerer<'_> {
-    /// Only what is used, gives the result or, where failures count, can fail.
+    /// Returns the formula that computes `result`, without dead code. If `fails` is true, instructions that can fail
+    /// are kept even when their value is unused.
     pub(super) fn finish(&self, result: Register, fails: bool, nulls: Option<Box<TypedFormula>>) -> TypedFormula {
         let count = self.builder.instructions.len();
         let mut used = vec![false; count];
@@ -134,8 +135,8 @@ impl Lowerer<'_> {
         }
     }
 
-    /// The most decimal places that the value of a register can have; none where that depends on the row, and for other
-    /// types.
+    /// Returns the largest scale of a decimal register, or `None` if it depends on the row or the register is no
+    /// decimal.
     fn most_places(&self, register: Register) -> Option<u8> {
         let mut all: Vec<Option<u8>> = Vec::with_capacity(self.builder.instructions.len());
         for instruction in &self.builder.instructions {
@@ -168,6 +169,7 @@ impl Lowerer<'_> {
         None
     }
 
+    /// Returns the register of an instruction, appending it if it is new. Neither folds constants nor applies guards.
     pub(super) fn emit(&mut self, operation: Operation, ty: RegisterType) -> Lowered<Register> {
         let instruction = Instruction { operation, ty };
         if let Some(register) = self.builder.known.get(&instruction) {
@@ -186,6 +188,7 @@ impl Lowerer<'_> {
         self.emit(Operation::Constant(bits), ty)
     }
 
+    /// Emits a unary operation: folded if its operand is constant, and guarded if it can fail.
     pub(super) fn unary(&mut self, operation: UnaryOperation, a: Register, ty: RegisterType) -> Lowered<Register> {
         if let Some(bits) = self.bits(a).and_then(|a| apply_unary(operation, a)) {
             return self.constant(bits, ty);
@@ -200,6 +203,7 @@ impl Lowerer<'_> {
         }
     }
 
+    /// Emits a binary operation: folded if its operands are constant, and guarded if it can fail.
     pub(super) fn binary(
         &mut self,
         operation: BinaryOperation,
@@ -250,6 +254,7 @@ impl Lowerer<'_> {
         self.unary(UnaryOperation::Not, a, RegisterType::Boolean)
     }
 
+    /// Returns the bits of a register that holds a constant.
     pub(super) fn bits(&self, register: Register) -> Option<u64> {
         match self.builder.operation(register) {
             Operation::Constant(bits) => Some(bits),
@@ -261,6 +266,7 @@ impl Lowerer<'_> {
         self.builder.instructions[register as usize].ty
     }
 
+    /// Converts a number to a float. `what` names the operation in the error.
     pub(super) fn float(&mut self, register: Register, what: &str) -> Lowered<Register> {
         match self.ty(register) {
             RegisterType::Float => Ok(register),
@@ -270,6 +276,7 @@ impl Lowerer<'_> {
         }
     }
 
+    /// Checks that all registers have type `ty`. `what` names the operation in the error.
     pub(super) fn all(&self, registers: &[Register], ty: RegisterType, what: &str) -> Lowered<()> {
         match registers.iter().find(|register| self.ty(**register) != ty) {
             None => Ok(()),

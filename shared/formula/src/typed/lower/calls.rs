@@ -1,11 +1,11 @@
-//! Calls of expensive functions in the typed form; `engine::calls` computes them.
+//! Lowers calls of WebAssembly and distribution functions, which consume fuel. `quipu_engine::calls` runs them.
 
 use super::{Lowered, Lowerer, untyped};
 use crate::typed::{BinaryOperation, ExpensiveFunction, Operation, Register, RegisterType};
 use quipu_spec::job::ColumnType;
 
 impl Lowerer<'_> {
-    /// A call of a function of a module or of a distribution; `None` for others.
+    /// Lowers a call of a WebAssembly or distribution function. Returns `None` for other functions.
     pub(super) fn expensive_call(&mut self, name: &str, arguments: &[Register]) -> Option<Lowered<Register>> {
         let formula = self.formula;
         let (function, (parameters, result)) = match formula.function(name) {

@@ -8,7 +8,7 @@ use evalexpr::{Node, Operator};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Lowerer<'_> {
-    /// `if` of three arguments.
+    /// Lowers `if`.
     pub(super) fn choice(&mut self, [condition, yes, no]: [&Node; 3]) -> Lowered<Term> {
         let condition = self.value(condition)?;
         self.all(&[condition.register], RegisterType::Boolean, "if")?;
@@ -21,7 +21,7 @@ impl Lowerer<'_> {
         Ok(Term { null: self.any_null(&[condition, chosen])?, ..chosen })
     }
 
-    /// `&&` and `||`, whose right side is evaluated where the left one does not decide.
+    /// Lowers `&&` and `||`, which short-circuit.
     pub(super) fn logic(&mut self, operator: &Operator, a: Term, right: &Node) -> Lowered<Term> {
         let (sign, operation) =
             if *operator == Operator::And { ("&&", BinaryOperation::And) } else { ("||", BinaryOperation::Or) };
@@ -36,7 +36,7 @@ impl Lowerer<'_> {
         Ok(Term { register: self.binary(operation, a.register, b.register, RegisterType::Boolean)?, null })
     }
 
-    /// `try`: what the first value assigns counts where it does not fail.
+    /// Lowers `try`. Assignments in the first argument take effect only in rows where it succeeds.
     pub(super) fn attempt(&mut self, [value, otherwise]: [&Node; 2]) -> Lowered<Term> {
         let always = self.constant(1, RegisterType::Boolean)?;
         let never = self.constant(0, RegisterType::Boolean)?;
@@ -55,7 +55,7 @@ impl Lowerer<'_> {
         self.choose(fails, otherwise, value)
     }
 
-    /// A branch that is taken where `when` holds, if the condition is not null.
+    /// Lowers a branch that is taken where `when` holds and `condition` is not null.
     fn branch_of(
         &mut self,
         condition: Term,
@@ -72,7 +72,8 @@ impl Lowerer<'_> {
         self.branch(when, node)
     }
 
-    /// Lowers what is evaluated only where `when` holds; gives no term for `null`.
+    /// Lowers `node` under the guard `when` and rolls back its assignments. Returns its value (`None` for the literal
+    /// `null`) and those assignments.
     pub(super) fn branch(&mut self, when: Register, node: &Node) -> Lowered<(Option<Term>, BranchAssignments)> {
         let outer = self.guards.active;
         self.guards.active = Some(self.within(when)?);
@@ -83,7 +84,7 @@ impl Lowerer<'_> {
         Ok((value, assignments))
     }
 
-    /// Makes what two branches assigned depend on which of them was taken.
+    /// Merges the assignments of two branches by `condition`.
     pub(super) fn join(&mut self, condition: Term, yes: &BranchAssignments, no: &BranchAssignments) -> Lowered<()> {
         let names: BTreeSet<&String> = yes.keys().chain(no.keys()).collect();
         for name in names {
@@ -112,7 +113,7 @@ impl Lowerer<'_> {
         Ok(())
     }
 
-    /// One of two terms of the same type.
+    /// Selects between two terms, including their null flags.
     fn choose(&mut self, condition: Register, yes: Term, no: Term) -> Lowered<Term> {
         let null = if yes.null.is_some() || no.null.is_some() {
             let never = self.constant(0, RegisterType::Boolean)?;
@@ -123,7 +124,7 @@ impl Lowerer<'_> {
         Ok(Term { register: self.select(condition, yes.register, no.register)?, null })
     }
 
-    /// Two values of one type, of which one may be `null`, whose type is the other's.
+    /// Unifies the types of two values. The literal `null` takes the type of the other value.
     pub(super) fn alike(&mut self, name: &str, a: Option<Term>, b: Option<Term>) -> Lowered<(Term, Term)> {
         let (a, b) = match (a, b) {
             (Some(a), Some(b)) => (a, b),

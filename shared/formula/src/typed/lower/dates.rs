@@ -1,4 +1,4 @@
-//! Functions of dates and timestamps in the typed form; `formula::dates` defines them for single values.
+//! Lowers date and timestamp functions and operators. [`crate::dates`] evaluates them for single values.
 
 use super::{Lowered, Lowerer, Term, untyped};
 use crate::functions::FunctionInfo;
@@ -12,8 +12,8 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
 
 impl Lowerer<'_> {
-    /// The text that a node says: a literal, or a variable that is bound to one. The typed form has no texts, but units,
-    /// time zones and dates can be said by them.
+    /// Returns the constant string that a node evaluates to: a literal or a binding. Units, time zones and dates are
+    /// given this way.
     pub(super) fn text(&self, node: &Node) -> Option<String> {
         match unwrapped(node).operator() {
             Operator::Const { value: Value::String(text) } => Some(text.clone()),
@@ -27,7 +27,7 @@ impl Lowerer<'_> {
         }
     }
 
-    /// A call whose last arguments are texts; `None` where those are nothing that the typed form knows.
+    /// Lowers a call whose last arguments are constant strings. Returns `None` if the call has no such lowering.
     pub(super) fn call_with_texts(&mut self, name: &str, nodes: &[Node]) -> Option<Lowered<Term>> {
         let mut texts: Vec<String> = nodes.iter().rev().map_while(|node| self.text(node)).collect();
         texts.reverse();
@@ -110,7 +110,7 @@ impl Lowerer<'_> {
         }
     }
 
-    /// How a date or timestamp is seen.
+    /// Returns the precision and time zone in which to interpret a date or timestamp.
     fn precision(&self, register: Register, zone: Option<Zone>, what: &str) -> Lowered<Precision> {
         match (self.ty(register), zone) {
             (RegisterType::Date, None) => Ok(Precision::Day),
@@ -154,7 +154,7 @@ impl Lowerer<'_> {
         self.unary(UnaryOperation::Date(Precision::Day, DateFunction::Convert), a, Timestamp)
     }
 
-    /// The date of a year, a month and a day, of which the last ones may be left out.
+    /// Builds a date from a year, a month and a day. The month and day default to 1.
     fn date(&mut self, parts: &[Register]) -> Lowered<Register> {
         self.all(parts, RegisterType::Int, "date")?;
         let one = self.constant(1, RegisterType::Int)?;
@@ -175,7 +175,7 @@ impl Lowerer<'_> {
         Ok(date)
     }
 
-    /// A sum or difference with a date; `None` if there is none.
+    /// Lowers a sum or difference that involves a date. Returns `None` for other operands.
     pub(super) fn days(&mut self, operator: &Operator, a: Register, b: Register) -> Option<Lowered<Register>> {
         use RegisterType::{Date, Int};
         let pair = |function| BinaryOperation::Date(Precision::Day, function);
@@ -192,7 +192,8 @@ impl Lowerer<'_> {
         })
     }
 
-    /// The operands of an operator, and its token. A text that is compared with a date or timestamp is read as one.
+    /// Lowers the operands of an operator and returns them with its token. A constant string that is compared with a
+    /// date or timestamp is parsed as one.
     pub(super) fn operands(
         &mut self,
         operator: &Operator,
@@ -215,7 +216,7 @@ impl Lowerer<'_> {
         Ok((operands, token))
     }
 
-    /// What is compared with a value; a text is read as a date or timestamp like that.
+    /// Lowers the operand that `value` is compared with. A constant string is parsed as a date or timestamp.
     pub(super) fn compared_with(&mut self, value: Term, other: &Node) -> Lowered<Term> {
         let text = self.text(other);
         match self.unless_text(other, text.is_some())? {
@@ -232,7 +233,7 @@ impl Lowerer<'_> {
         Ok(None)
     }
 
-    /// A text as a date or timestamp, whichever the other operand is.
+    /// Parses a string as a date or timestamp, whichever `other` is.
     fn like(&mut self, other: Term, text: &str) -> Lowered<Term> {
         let ty = self.ty(other.register);
         let found = match ty {
@@ -247,11 +248,11 @@ impl Lowerer<'_> {
     }
 }
 
-/// The operation of a call with texts.
+/// A call whose constant strings have been parsed.
 enum Call {
     Constant(i64, RegisterType),
     Decimal(Decimal),
-    /// A part of a timestamp in a time zone.
+    /// A field of a timestamp in a time zone.
     Field(DateField, Zone),
     Convert(Zone),
     OfUnit(DateUnit, Option<Zone>),

@@ -1,4 +1,4 @@
-//! Operators and functions of decimals in the typed form; `formula::decimals` defines them for single values.
+//! Lowers decimal functions and operators. [`crate::decimals`] evaluates them for single values.
 
 use super::{Lowered, Lowerer, untyped};
 use crate::lowering::Lowering;
@@ -13,18 +13,18 @@ impl Lowerer<'_> {
         self.ty(register) == RegisterType::Decimal
     }
 
-    /// A constant, whose bits are its place in the list of them.
+    /// Emits a decimal constant. Its bits are its index in the table of decimals.
     pub(super) fn decimal(&mut self, value: Decimal) -> Lowered<Register> {
         let place = self.builder.intern_decimal(value);
         self.constant(place as u64, RegisterType::Decimal)
     }
 
-    /// The decimal that a register always holds.
+    /// Returns the value of a register that holds a decimal constant.
     fn known(&self, register: Register) -> Option<Decimal> {
         self.bits(register).filter(|_| self.is_decimal(register)).map(|place| self.builder.decimals()[place as usize])
     }
 
-    /// A number beside a decimal, as one.
+    /// Converts a number to a decimal.
     pub(super) fn beside(&mut self, register: Register, what: &str) -> Lowered<Register> {
         let bits = self.bits(register);
         match self.ty(register) {
@@ -41,7 +41,7 @@ impl Lowerer<'_> {
         }
     }
 
-    /// A decimal as a float.
+    /// Converts a decimal to the nearest float.
     pub(super) fn decimal_to_float(&mut self, register: Register) -> Lowered<Register> {
         match self.known(register) {
             Some(value) => self.constant(decimal::to_float(value).to_bits(), RegisterType::Float),
@@ -64,7 +64,7 @@ impl Lowerer<'_> {
         }
     }
 
-    /// An operator of numbers of which one is a decimal; `None` for others.
+    /// Lowers an arithmetic operator with a decimal operand. Returns `None` for other operators and operands.
     pub(super) fn decimal_operator(
         &mut self,
         operator: &Operator,
@@ -84,7 +84,7 @@ impl Lowerer<'_> {
         })
     }
 
-    /// A comparison of numbers of which one is a decimal; `None` for others.
+    /// Lowers a comparison of a decimal with a number. Returns `None` for other operands.
     pub(super) fn decimal_comparison(
         &mut self,
         comparison: Comparison,
@@ -94,7 +94,7 @@ impl Lowerer<'_> {
         use RegisterType::{Decimal, Float, Int};
         match (self.ty(a), self.ty(b)) {
             (Decimal, Decimal | Int) | (Int, Decimal) => {}
-            // A float that is no decimal has an order beside them all the same.
+            // Converting a float can fail where comparing it does not, so only a convertible constant is lowered.
             (Float, Decimal) | (Decimal, Float) => {
                 let float = self.bits(if self.is_decimal(a) { b } else { a }).map(f64::from_bits);
                 if float.and_then(decimal::of_float).is_none() {
@@ -115,7 +115,8 @@ impl Lowerer<'_> {
         }))
     }
 
-    /// A function of decimals; `None` if it is another one, or takes decimals for floats.
+    /// Lowers a function that has a decimal argument. Returns `None` if there is none, or if the function needs no
+    /// special case for decimals.
     pub(super) fn decimal_function(
         &mut self,
         lowering: Lowering,
@@ -166,7 +167,7 @@ impl Lowerer<'_> {
         rest.iter().try_fold(first, |best, next| self.of_decimals(pair, best, *next, what))
     }
 
-    /// The places that a call says, which must not depend on the row.
+    /// Returns the scale that a call asks for, which must be a constant.
     fn places(&self, places: Register, least: i64) -> Lowered<i8> {
         self.all(&[places], RegisterType::Int, "the number of decimal places")?;
         match self.bits(places).map(u64::cast_signed) {
@@ -196,7 +197,7 @@ impl Lowerer<'_> {
         self.quotient(DecimalPair::Divide(places.unsigned_abs(), rounding), a, b)
     }
 
-    /// As an int.
+    /// Lowers the sign of a decimal, as an int.
     fn decimal_sign(&mut self, a: Register) -> Lowered<Register> {
         let zero = self.constant(0, RegisterType::Int)?;
         [(Comparison::Less, -1_i64), (Comparison::Greater, 1)].into_iter().try_fold(zero, |sign, (side, unit)| {
@@ -217,7 +218,7 @@ impl Lowerer<'_> {
         self.of_decimals(DecimalPair::Add, rest, more, "mod")
     }
 
-    /// A quotient or a remainder.
+    /// Lowers a quotient or remainder of decimals.
     fn quotient(&mut self, pair: DecimalPair, a: Register, b: Register) -> Lowered<Register> {
         let (mut a, mut b) = (self.beside(a, "divide")?, self.beside(b, "divide")?);
         // In a branch that is not taken, 0 is divided by 1: no divisor is harmless for all numbers.

@@ -17,9 +17,8 @@ pub(super) struct Guards {
 }
 
 impl Lowerer<'_> {
-    /// The condition under which an operation counts, if it can fail and is in a branch or within `try`. Where the branch
-    /// is not taken, and where the failure is caught, it gets an operand with which it can't fail: no tier needs to know of
-    /// either.
+    /// Returns the condition under which an operation gets its real operand, or `None` if it needs no guard. Inside
+    /// `try`, also records the rows in which it would fail.
     pub(super) fn guard_of(&mut self, operation: Operation, ty: RegisterType) -> Lowered<Option<Register>> {
         let is_harmless = match operation {
             Operation::Binary(BinaryOperation::DivInt | BinaryOperation::RemInt, _, by) => {
@@ -30,12 +29,12 @@ impl Lowerer<'_> {
             }
             _ => !operation.can_fail(),
         };
-        // The same operation outside of the branch fails there anyway.
+        // If the same operation was emitted unguarded, the row fails there already.
         if is_harmless || self.builder.contains(Instruction { operation, ty }) {
             return Ok(None);
         }
         let Some(caught) = self.guards.caught.take() else { return Ok(self.guards.active) };
-        // What finds out whether it fails can't fail itself.
+        // The instructions that predict the failure cannot fail, so they need no guard.
         let guard = self.guards.active.take();
         let fails = self.fails(operation)?;
         self.guards.active = guard;
@@ -52,7 +51,7 @@ impl Lowerer<'_> {
         self.within(works).map(Some)
     }
 
-    /// Whether an operation that can fail does; none where only computing it shows that.
+    /// Returns a register that is true where the operation would fail, or `None` if only running it can tell.
     fn fails(&mut self, operation: Operation) -> Lowered<Option<Register>> {
         use BinaryOperation as B;
         use RegisterType::{Boolean, Float, Int};
@@ -115,21 +114,21 @@ impl Lowerer<'_> {
         fails.map(Some)
     }
 
-    /// Makes the rows fail where a condition holds, by a shift that is too far.
+    /// Makes the rows fail in which `condition` holds, by emitting a shift that is out of range there.
     pub(super) fn fail_where(&mut self, condition: Register) -> Lowered<()> {
         let (zero, far) = (self.constant(0, RegisterType::Int)?, self.constant(64, RegisterType::Int)?);
         let by = self.select(condition, far, zero)?;
         self.binary(BinaryOperation::ShiftLeft, zero, by, RegisterType::Int).map(drop)
     }
 
-    /// Whether an int is below `low` or above `high`.
+    /// Returns a register that is true where the int `a` is below `low` or above `high`.
     pub(super) fn is_outside(&mut self, a: Register, low: Register, high: Register) -> Lowered<Register> {
         let (is_below, is_above) =
             (self.comparison(Comparison::Less, a, low)?, self.comparison(Comparison::Greater, a, high)?);
         self.either(is_below, is_above)
     }
 
-    /// The condition under which a part counts that is evaluated only where `when` holds.
+    /// Returns the conjunction of the active guard and `when`.
     pub(super) fn within(&mut self, when: Register) -> Lowered<Register> {
         match self.guards.active {
             None => Ok(when),
@@ -138,7 +137,7 @@ impl Lowerer<'_> {
     }
 }
 
-/// A second operand with which an operation of ints can't fail, whatever the first one is.
+/// Returns a right operand with which an integer operation cannot fail for any left operand.
 pub(in crate::typed) fn harmless(operation: BinaryOperation) -> u64 {
     let is_one = matches!(
         operation,

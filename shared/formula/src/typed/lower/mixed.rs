@@ -1,22 +1,22 @@
-//! Numbers that are an int in some rows and a float in others, as `max(x, 0)` and `coalesce(price, 0)` of floats are.
+//! Mixed numbers: an int in some rows and a float in others, such as `max(x, 0)` for a float column `x`.
 //!
-//! While a formula is lowered, such a number is a `Select` between an int and a float. No finished form has one: what reads it
-//! is lowered once for each of the two, as if it stood in both branches of an `if`.
+//! During lowering, a mixed number is a `Select` between an int and a float. The finished representation has no such
+//! instruction: each consumer is lowered once per type, as if it stood in both branches of an `if`.
 
 use super::{Lowered, Lowerer, untyped};
 use crate::lowering::Lowering;
 use crate::typed::{Comparison, Operation, Register, RegisterType};
 
-/// Operands of one operation that are such numbers: each doubles the cases.
+/// Maximum number of mixed operands of one operation. Each doubles the number of cases.
 const MIXED_OPERANDS_MAX: usize = 4;
-/// All its operands, where there is one.
+/// Maximum number of operands of an operation that has a mixed operand.
 const OPERANDS_MAX: usize = 64;
 
-/// Lowers an operation of some operands.
+/// Lowers an operation for operands that each have one type.
 pub(super) type LowerOperation<'f, 'a> = &'f dyn Fn(&mut Lowerer<'a>, &[Register]) -> Lowered<Register>;
 
 impl<'a> Lowerer<'a> {
-    /// Of such a number: whether it is the int, the int and the float.
+    /// For a mixed number, returns its registers: whether it is the int, the int, and the float.
     pub(super) fn cases(&self, register: Register) -> Option<[Register; 3]> {
         match self.builder.operation(register) {
             Operation::Select(is_int, int, float) if self.ty(int) != self.ty(float) => Some([is_int, int, float]),
@@ -24,7 +24,7 @@ impl<'a> Lowerer<'a> {
         }
     }
 
-    /// Refuses values between which [`Self::select`] can't choose.
+    /// Checks that [`Self::select`] can choose between two values.
     pub(super) fn check_alike(&self, name: &str, a: Register, b: Register) -> Lowered<()> {
         use RegisterType::{Float, Int};
         match (self.ty(a), self.ty(b)) {
@@ -55,7 +55,7 @@ impl<'a> Lowerer<'a> {
         }
     }
 
-    /// The cases of any number, without the one that it never is.
+    /// Returns the cases of any number, with `None` for a type that it never has.
     fn parts(&mut self, number: Register) -> Lowered<[Option<Register>; 3]> {
         let is_int = self.ty(number) == RegisterType::Int;
         let always = self.constant(is_int.into(), RegisterType::Boolean)?;

@@ -1,4 +1,11 @@
-//! From evalexpr's tree to the typed form.
+//! Lowers evalexpr's tree to the intermediate representation.
+//!
+//! This module walks the tree and hands each node to the module of its subject:
+//!
+//! - [`builder`] emits instructions, and [`guards`] keeps them from failing in rows that do not evaluate them.
+//! - [`control`], [`nulls`] and [`variables`] lower branches, `try`, null propagation and assignments.
+//! - [`operators`] lowers operators, and [`mixed`] handles numbers that are an int or a float depending on the row.
+//! - [`functions`] dispatches calls to [`numbers`], [`dates`], [`decimals`], [`tables`], [`texts`] and [`calls`].
 
 mod builder;
 mod calls;
@@ -26,13 +33,13 @@ use evalexpr::{Node, Operator, Value};
 use quipu_kernel::decimal::DecimalFunction;
 use quipu_spec::job::{ColumnType, Scalar};
 
-/// Why a formula has no typed form, and where.
+/// The reason why a formula cannot be lowered, and its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}{}", .character.map(|at| format!(" at character {at}")).unwrap_or_default())]
 pub struct Untyped {
-    /// For people.
+    /// A message for the user.
     pub reason: String,
-    /// The character of the formula, from 1, where that is known.
+    /// The 1-based character position in the formula, if known.
     pub character: Option<usize>,
 }
 
@@ -43,11 +50,11 @@ fn untyped<T>(reason: impl Into<String>) -> Lowered<T> {
 }
 
 impl TypedFormula {
-    /// Makes the typed form for columns of these names and types and for `bindings`, which are
-    /// the values for nulls of columns that have the same name.
+    /// Lowers a formula for the columns `variables` and the constants `bindings`. A binding that has the name of a
+    /// column replaces that column's nulls.
     ///
     /// # Errors
-    /// The formula does not consist of numbers and booleans whose types are known before a row is seen.
+    /// The formula has a value that no register can hold, or whose type is not known statically.
     pub fn new(
         formula: &Formula,
         variables: &[(String, ColumnType)],
@@ -96,16 +103,16 @@ struct Effects {
     defers: bool,
 }
 
-/// A value, which is arbitrary in rows where it is null.
+/// A value and its null flag. The value is arbitrary in rows where it is null.
 #[derive(Clone, Copy, PartialEq)]
 struct Term {
     register: Register,
-    /// Whether it is null; none where it never is, unless the whole row is.
+    /// True where the value is null. `None` if it is null only when the whole row is.
     null: Option<Register>,
 }
 
 impl Lowerer<'_> {
-    /// The place of the last token taken, for reasons.
+    /// Adds the position of `token` to an error that has none.
     fn placed<T>(&self, token: Option<usize>, result: Lowered<T>) -> Lowered<T> {
         result.map_err(|mut untyped| {
             if untyped.character.is_none()
@@ -118,7 +125,7 @@ impl Lowerer<'_> {
         })
     }
 
-    /// The value of a node; none for `null`, which has no type.
+    /// Lowers a node. Returns `None` for the literal `null`, which has no type.
     fn optional(&mut self, node: &Node) -> Lowered<Option<Term>> {
         match (node.operator(), node.children()) {
             (Operator::RootNode, [only]) => self.optional(only),
@@ -127,6 +134,7 @@ impl Lowerer<'_> {
         }
     }
 
+    /// Lowers a node that must have a typed value.
     fn value(&mut self, node: &Node) -> Lowered<Term> {
         let children = node.children();
         let literal = |register: Lowered<Register>| Ok(Term { register: register?, null: None });
@@ -204,7 +212,7 @@ impl Lowerer<'_> {
         }
     }
 
-    /// Part of a chain whose value is dropped; only operations that can fail are kept.
+    /// Lowers a statement of a chain. Its value is dropped, so only assignments and operations that can fail remain.
     fn statement(&mut self, node: &Node) -> Lowered<()> {
         match (node.operator(), node.children()) {
             (Operator::RootNode, [only]) => self.statement(only),

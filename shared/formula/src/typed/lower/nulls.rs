@@ -6,7 +6,7 @@ use evalexpr::{Node, Operator};
 use std::collections::BTreeMap;
 
 impl Lowerer<'_> {
-    /// Lowers an operation whose value is null where an operand is: there it can't fail.
+    /// Lowers an operation that is null if any operand is null. It cannot fail in those rows.
     pub(super) fn strictly(
         &mut self,
         operands: &[Term],
@@ -24,7 +24,7 @@ impl Lowerer<'_> {
         Ok(Term { register, null })
     }
 
-    /// Whether one of the terms is null.
+    /// Returns a register that is true where any term is null, or `None` if no term can be null.
     pub(super) fn any_null(&mut self, terms: &[Term]) -> Lowered<Option<Register>> {
         let mut any = None;
         for null in terms.iter().filter_map(|term| term.null) {
@@ -36,13 +36,13 @@ impl Lowerer<'_> {
         Ok(any)
     }
 
-    /// The value of a type that is null in every row.
+    /// Returns a term of type `ty` that is null in every row.
     pub(super) fn null(&mut self, ty: RegisterType) -> Lowered<Term> {
         self.effects.makes_nulls = true;
         Ok(Term { register: self.constant(0, ty)?, null: Some(self.constant(1, RegisterType::Boolean)?) })
     }
 
-    /// Whether a column is null, where that does not make the whole row null.
+    /// Returns the null flag of a column, or `None` if its nulls make the whole row null or are replaced by a binding.
     pub(super) fn nulls_of(&mut self, column: usize) -> Lowered<Option<Register>> {
         let name = &self.variables[column].0;
         let is_strict = self.formula.names().strict.contains(name) || self.binding(name).is_some();
@@ -51,7 +51,7 @@ impl Lowerer<'_> {
     }
 
     pub(super) fn is_null(&mut self, node: &Node) -> Lowered<Term> {
-        // Of a column no value is needed, so that it may be text.
+        // Only the column's null flag is read, so this also works for text columns.
         let column = match node.operator() {
             Operator::VariableIdentifierRead { identifier } if !self.locals.contains(identifier) => {
                 self.variables.iter().position(|(known, _)| known == identifier)

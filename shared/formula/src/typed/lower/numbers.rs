@@ -78,7 +78,8 @@ impl Lowerer<'_> {
         Ok(sign)
     }
 
-    /// For ints: the remainder, and `when` it has another sign than the divisor, the value that goes with that, else 0.
+    /// Returns the truncated remainder of two ints, and a correction: `when` if the remainder is non-zero and differs
+    /// in sign from the divisor, else 0.
     fn remainder(&mut self, a: Register, b: Register, when: Register) -> Lowered<(Register, Register)> {
         use RegisterType::{Boolean, Int};
         let zero = self.constant(0, Int)?;
@@ -109,7 +110,7 @@ impl Lowerer<'_> {
         self.binary(BinaryOperation::SubInt, quotient, less, RegisterType::Int)
     }
 
-    /// Sorts the values by comparing and exchanging neighbours.
+    /// Lowers the median with a sorting network.
     pub(super) fn median(&mut self, arguments: &[Register]) -> Lowered<Register> {
         use RegisterType::{Boolean, Float};
         let mut sorted = Vec::with_capacity(arguments.len());

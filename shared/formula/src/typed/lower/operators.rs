@@ -75,7 +75,7 @@ impl Lowerer<'_> {
         self.binary(operation, a, b, Boolean)
     }
 
-    /// Compares an int with a float. With a constant that is one comparison of the other operand's type.
+    /// Compares an int with a float exactly. If either is constant, this is one comparison in the type of the other.
     fn mixed(&mut self, comparison: Comparison, int: Register, float: Register) -> Lowered<Register> {
         use RegisterType::{Boolean, Float, Int};
         if let Some(constant) = self.bits(int).map(u64::cast_signed)

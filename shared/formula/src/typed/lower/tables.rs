@@ -11,7 +11,7 @@ impl Lowerer<'_> {
     pub(super) fn call_with_tables(&mut self, info: &FunctionInfo, nodes: &[Node]) -> Lowered<Term> {
         let name = info.name;
         let mut terms = Vec::new();
-        // For each argument the number of its elements; none for a value.
+        // The length of each tuple argument; `None` for a scalar.
         let mut widths = Vec::with_capacity(nodes.len());
         for node in nodes.iter().map(unwrapped) {
             let is_tuple = *node.operator() == Operator::Tuple;
@@ -47,7 +47,7 @@ impl Lowerer<'_> {
         })
     }
 
-    /// The value of the last entry whose key compares so with `x`, else `found`.
+    /// Selects the value of the last entry whose key satisfies `comparison` with `x`, or `found` if there is none.
     fn pick<'e>(
         &mut self,
         name: &str,

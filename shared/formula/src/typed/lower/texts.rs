@@ -1,4 +1,4 @@
-//! Text columns in the typed form, which has no texts: what compares one with constants is an input of booleans.
+//! Lowers comparisons of a text column with constant strings. Each becomes a boolean input with a [`TextTest`].
 
 use super::{Lowered, Lowerer, Term, untyped};
 use crate::lowering::Lowering;
@@ -9,17 +9,17 @@ use evalexpr::{Node, Operator};
 use quipu_spec::job::{ColumnType, Scalar};
 
 impl Lowerer<'_> {
-    /// The text column that a node reads.
+    /// Returns the index of the text column that a node reads.
     fn text_column(&self, node: &Node) -> Option<usize> {
         let Operator::VariableIdentifierRead { identifier } = unwrapped(node).operator() else { return None };
         let place = || self.variables.iter().position(|(known, _)| known == identifier);
         place().filter(|column| !self.locals.contains(identifier) && self.variables[*column].1 == ColumnType::String)
     }
 
-    /// The answers to a test, one a row.
+    /// Lowers a predicate on a text column as a boolean input.
     fn test(&mut self, column: usize, test: TextTest) -> Lowered<Term> {
         let name = &self.variables[column].0;
-        // For its nulls there may be another text.
+        // A binding may replace the column's nulls.
         let of_nulls = match self.binding(name) {
             None => None,
             Some(Scalar::String(text)) => Some(test.holds(text)),
@@ -34,7 +34,7 @@ impl Lowerer<'_> {
         Ok(Term { register: self.select(is_null, of_nulls, register)?, null: None })
     }
 
-    /// A comparison of a text column with a text; `None` for others.
+    /// Lowers a comparison of a text column with a constant string. Returns `None` for other operands.
     pub(super) fn text_comparison(&mut self, operator: &Operator, [left, right]: [&Node; 2]) -> Option<Lowered<Term>> {
         let comparison = crate::typed::comparison_of(operator)?;
         let (column, test) = match (self.text_column(left), self.text_column(right)) {
@@ -48,12 +48,12 @@ impl Lowerer<'_> {
         Some(self.test(column, test))
     }
 
-    /// Goes past a name or a text whose value is not lowered.
+    /// Consumes the token of a node that is not lowered.
     fn skip(&mut self, node: &Node) {
         self.places.take(unwrapped(node).operator());
     }
 
-    /// A call that asks something of a text column; `None` for others.
+    /// Lowers a function that tests a text column against constant strings. Returns `None` for other calls.
     pub(super) fn text_call(&mut self, name: &str, nodes: &[Node]) -> Option<Lowered<Term>> {
         let info = self.formula.function(name)?;
         match (info.lowering, nodes) {
@@ -85,7 +85,7 @@ impl Lowerer<'_> {
     }
 
     fn text_lookup(&mut self, column: usize, pairs: &[(&Node, String, &Node)], otherwise: &Node) -> Lowered<Term> {
-        // The answers, and behind them the values.
+        // The operands are the results of the predicates, followed by the values.
         let (mut answers, mut values) = (Vec::with_capacity(pairs.len()), Vec::with_capacity(pairs.len() + 1));
         for (key, text, value) in pairs {
             self.skip(key);

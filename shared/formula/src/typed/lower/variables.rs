@@ -8,10 +8,10 @@ use evalexpr::{Node, Operator};
 use quipu_spec::job::Scalar;
 use std::collections::{BTreeMap, HashMap};
 
-/// An assigned variable's value; `None` where its type, or whether it holds anything, depends on the row.
+/// The value of an assigned variable; `None` if its type, or whether it is assigned at all, depends on the row.
 pub(super) type Assigned = Option<Term>;
 
-/// The last assignments of a branch.
+/// The last value that a branch assigned to each variable.
 pub(super) type BranchAssignments = BTreeMap<String, Assigned>;
 
 /// The variables that the formula has assigned, with an undo log to roll back a branch.
@@ -124,7 +124,7 @@ impl Lowerer<'_> {
         Ok(())
     }
 
-    /// The type that a variable holds, if it holds anything.
+    /// Returns the type of a variable, or `None` if it is undefined.
     pub(super) fn type_of(&self, name: &str) -> Lowered<Option<RegisterType>> {
         if let Some(assigned) = self.locals.get(name) {
             return held(name, assigned).map(|held| Some(self.ty(held.register)));
@@ -161,18 +161,18 @@ impl Lowerer<'_> {
         }
     }
 
-    /// The value that is bound to a name: for a column it stands in place of nulls.
+    /// Returns the constant bound to a name. For a column, it replaces nulls.
     pub(super) fn binding(&self, name: &str) -> Option<&Scalar> {
         self.bindings.iter().rfind(|(known, _)| known == name).map(|(_, value)| value)
     }
 
-    /// Whether a name stands for a bound value alone.
+    /// Returns true if a name is neither a local variable nor a column, so that it can only refer to a binding.
     pub(super) fn is_bound(&self, name: &str) -> bool {
         !self.locals.contains(name) && !self.variables.iter().any(|(known, _)| known == name)
     }
 }
 
-/// The value of a variable.
+/// Returns the value of a local variable, or an error if its type depends on the row.
 fn held(name: &str, assigned: Assigned) -> Lowered<Term> {
     match assigned {
         Some(held) => Ok(held),
@@ -180,7 +180,8 @@ fn held(name: &str, assigned: Assigned) -> Lowered<Term> {
     }
 }
 
-/// For an operator that assigns: the operator that it applies first, if any.
+/// Returns `None` if `operator` is no assignment, `Some(None)` for `=`, and the underlying operator for a compound
+/// assignment.
 pub(super) fn assigned_operator(operator: &Operator) -> Option<Option<Operator>> {
     Some(match operator {
         Operator::Assign => None,
