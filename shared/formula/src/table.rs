@@ -1,4 +1,4 @@
-//! The one table of functions: how they are called, what they give, and what their help says.
+//! The table of built-in functions. An entry gives a function's signature, lowering, body and help.
 
 use super::calls;
 use super::conversions;
@@ -11,15 +11,17 @@ use super::error::ErrorCode::{
 use super::functions::{FunctionBody, FunctionInfo, function};
 use super::json;
 use super::layout;
+use super::lowering::{Lowering, SpecialForm};
 use super::numbers;
 use super::patterns;
 use super::tables;
 use super::text;
 use quipu_kernel::calendar::DateField;
+use quipu_kernel::decimal::Rounding;
 use quipu_kernel::math::DistributionFamily::{Beta, Binomial, Gamma, Poisson, Student};
 use quipu_kernel::math::DistributionFunction;
 use quipu_kernel::math::DistributionFunction::{Cdf, Quantile};
-use quipu_kernel::math::{Function1, Function2};
+use quipu_kernel::math::{Function1, Function2, IntFunction};
 use std::ops::{BitAnd, BitOr, BitXor, Not};
 
 const fn math(
@@ -28,7 +30,7 @@ const fn math(
     summary: &'static str,
     example: (&'static str, &'static str),
 ) -> FunctionInfo {
-    function(name, "x: number -> float", FunctionBody::Math(body), summary, example)
+    function(name, "x: number -> float", Lowering::Math(body), FunctionBody::Math(body), summary, example)
 }
 
 const fn distribution(
@@ -38,7 +40,8 @@ const fn distribution(
     summary: &'static str,
     example: (&'static str, &'static str),
 ) -> FunctionInfo {
-    function(name, signature, FunctionBody::Distribution(body), summary, example).fails(&[ArgumentOutOfRange])
+    function(name, signature, Lowering::Distribution(body), FunctionBody::Distribution(body), summary, example)
+        .fails(&[ArgumentOutOfRange])
 }
 
 const OF_DATES: &str = "d: date or timestamp, zone: string = \"UTC\" -> int";
@@ -51,7 +54,8 @@ const fn part(
     summary: &'static str,
     example: (&'static str, &'static str),
 ) -> FunctionInfo {
-    function(name, signature, FunctionBody::DateField(field), summary, example).fails(&[ArgumentOutOfRange])
+    function(name, signature, Lowering::DateField(field), FunctionBody::DateField(field), summary, example)
+        .fails(&[ArgumentOutOfRange])
 }
 
 /// Every function, in the order of the documentation.
@@ -59,6 +63,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "min",
         "a: number, b: number, .. -> number",
+        Lowering::Min,
         FunctionBody::General(calls::min),
         "the smallest argument",
         ("min(3, 1.5)", "1.5"),
@@ -66,6 +71,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "max",
         "a: number, b: number, .. -> number",
+        Lowering::Max,
         FunctionBody::General(calls::max),
         "the largest argument",
         ("max(3, 1.5)", "3"),
@@ -73,6 +79,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "clamp",
         "x: number, low: number, high: number -> number",
+        Lowering::Clamp,
         FunctionBody::General(numbers::clamp),
         "`min(max(x, low), high)`",
         ("clamp(7, 0, 5)", "5"),
@@ -80,6 +87,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "sum",
         "a: number, .. -> number",
+        Lowering::Sum,
         FunctionBody::General(numbers::sum),
         "the sum of the arguments, or of one tuple's elements",
         ("sum(1, 2, 0.5)", "3.5"),
@@ -88,6 +96,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "mean",
         "a: number, .. -> float",
+        Lowering::Mean,
         FunctionBody::General(numbers::mean),
         "the arithmetic mean of the arguments",
         ("mean(1, 2, 6)", "3.0"),
@@ -95,6 +104,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "median",
         "a: number, .. -> float",
+        Lowering::Median,
         FunctionBody::General(numbers::median),
         "the median of the arguments",
         ("median(9, 1, 5, 2)", "3.5"),
@@ -102,6 +112,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "floor",
         "x: number -> float or decimal",
+        Lowering::Floor,
         FunctionBody::General(decimals::floor),
         "rounds down",
         ("floor(-2.5)", "-3.0"),
@@ -109,6 +120,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "ceil",
         "x: number -> float or decimal",
+        Lowering::Ceil,
         FunctionBody::General(decimals::ceil),
         "rounds up",
         ("ceil(2.1)", "3.0"),
@@ -116,6 +128,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "trunc",
         "x: number or date or timestamp, unit: string = none, zone: string = \"UTC\" -> float or decimal or date or timestamp",
+        Lowering::Trunc,
         FunctionBody::General(dates::trunc),
         "rounds towards zero; truncates a date or timestamp to a unit such as `month`",
         ("trunc(-2.7)", "-2.0"),
@@ -124,6 +137,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "round",
         "x: number, places: int = 0 -> float or decimal",
+        Lowering::Round,
         FunctionBody::General(numbers::round),
         "rounds to decimal places, half away from zero",
         ("round(2.675, 2)", "2.68"),
@@ -132,6 +146,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "round_even",
         "x: number, places: int = 0 -> float or decimal",
+        Lowering::RoundEven,
         FunctionBody::General(numbers::round_even),
         "rounds to decimal places, half to even",
         ("round_even(2.5)", "2.0"),
@@ -140,6 +155,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "sign",
         "x: number -> number",
+        Lowering::Sign,
         FunctionBody::General(numbers::sign),
         "-1, 0 or 1, in the argument's type",
         ("sign(-2.5)", "-1.0"),
@@ -147,6 +163,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "mod",
         "a: number, b: number -> number",
+        Lowering::Mod,
         FunctionBody::General(numbers::modulo),
         "the remainder with the sign of `b`",
         ("mod(-7, 3)", "2"),
@@ -155,6 +172,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "floor_div",
         "a: number, b: number -> number",
+        Lowering::FloorDiv,
         FunctionBody::General(numbers::floor_div),
         "`a / b`, rounded down",
         ("floor_div(-7, 2)", "-4"),
@@ -163,6 +181,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "gcd",
         "a: int, b: int -> int",
+        Lowering::IntPair(IntFunction::Gcd),
         FunctionBody::General(numbers::gcd),
         "the greatest common divisor",
         ("gcd(12, 18)", "6"),
@@ -171,6 +190,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "lcm",
         "a: int, b: int -> int",
+        Lowering::IntPair(IntFunction::Lcm),
         FunctionBody::General(numbers::lcm),
         "the least common multiple",
         ("lcm(4, 6)", "12"),
@@ -179,6 +199,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "factorial",
         "n: int -> int",
+        Lowering::Factorial,
         FunctionBody::General(numbers::factorial),
         "the factorial of `n`, from 0 to 20",
         ("factorial(5)", "120"),
@@ -187,6 +208,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "binomial",
         "n: int, k: int -> int",
+        Lowering::IntPair(IntFunction::Binomial),
         FunctionBody::General(numbers::binomial),
         "the binomial coefficient, `n` choose `k`",
         ("binomial(49, 6)", "13983816"),
@@ -195,6 +217,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "int",
         "x: any -> int",
+        Lowering::ToInt,
         FunctionBody::General(conversions::int),
         "converts to an int, truncating towards zero",
         ("int(\"42\")", "42"),
@@ -203,6 +226,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "float",
         "x: any -> float",
+        Lowering::ToFloat,
         FunctionBody::General(conversions::float),
         "converts to a float",
         ("float(\"1.5e3\")", "1500.0"),
@@ -211,6 +235,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "bool",
         "x: any -> boolean",
+        Lowering::ToBool,
         FunctionBody::General(conversions::boolean),
         "converts a number, or parses `true`/`false`, `yes`/`no`, `on`/`off` or `1`/`0`",
         ("bool(\"Yes\")", "true"),
@@ -219,6 +244,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "str",
         "x: any -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::string_from),
         "converts to a string",
         ("str(1.5) + \" m\"", "\"1.5 m\""),
@@ -228,6 +254,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "number",
         "text: string, language: string = \"en\" -> float",
+        Lowering::ToNumber,
         FunctionBody::General(conversions::parse_number),
         "parses a localised number, with separators, currency or percent sign",
         ("number(\"1.234,50 €\", \"de\")", "1234.5"),
@@ -236,6 +263,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "dec",
         "x: number or string -> decimal",
+        Lowering::ToDecimal,
         FunctionBody::General(decimals::dec),
         "converts to a decimal, keeping all decimal places",
         ("dec(\"0.10\") * 3", "dec(\"0.30\")"),
@@ -244,6 +272,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "divide",
         "a: number, b: number, places: int -> decimal",
+        Lowering::Divide(Rounding::HalfUp),
         FunctionBody::General(decimals::divide_up),
         "decimal division, rounding half away from zero",
         ("divide(dec(\"10.00\"), 3, 2)", "dec(\"3.33\")"),
@@ -252,6 +281,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "divide_even",
         "a: number, b: number, places: int -> decimal",
+        Lowering::Divide(Rounding::HalfEven),
         FunctionBody::General(decimals::divide_even),
         "decimal division, rounding half to even",
         ("divide_even(1, 8, 2)", "dec(\"0.12\")"),
@@ -260,6 +290,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "if",
         "condition: boolean, yes: any, no: any -> any",
+        Lowering::Special(SpecialForm::If),
         FunctionBody::General(calls::choose),
         "`yes` if the condition is true, otherwise `no`",
         ("if(2 > 1, \"more\", \"less\")", "\"more\""),
@@ -268,6 +299,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "is_null",
         "x: any -> boolean",
+        Lowering::Special(SpecialForm::IsNull),
         FunctionBody::General(calls::is_null),
         "whether `x` is null",
         ("is_null(null)", "true"),
@@ -276,6 +308,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "coalesce",
         "a: any, b: any, .. -> any",
+        Lowering::Special(SpecialForm::Coalesce),
         FunctionBody::General(calls::unpacked),
         "the first non-null argument",
         ("coalesce(null, 2)", "2"),
@@ -284,6 +317,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "nullif",
         "a: any, b: any -> any",
+        Lowering::Special(SpecialForm::NullIf),
         FunctionBody::General(calls::unpacked),
         "null if `a == b`, otherwise `a`",
         ("nullif(3, -1)", "3"),
@@ -292,6 +326,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "date",
         "x: string or date or timestamp or int, month_or_zone: int or string = 1, day: int = 1 -> date",
+        Lowering::Date,
         FunctionBody::General(dates::date),
         "a date from an ISO string, a timestamp, or a year, month and day",
         ("date(2024, 2, 28) + 1", "date(\"2024-02-29\")"),
@@ -300,6 +335,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "timestamp",
         "x: string or date or timestamp, zone: string = \"UTC\" -> timestamp",
+        Lowering::Timestamp,
         FunctionBody::General(dates::timestamp),
         "a timestamp from an ISO string or a date; `zone` applies if there is no offset",
         ("timestamp(\"2024-02-29T10:00\", \"Europe/Berlin\")", "timestamp(\"2024-02-29T09:00:00Z\")"),
@@ -318,6 +354,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "date_add",
         "d: date or timestamp, count: int, unit: string, zone: string = \"UTC\" -> date or timestamp",
+        Lowering::DateAdd,
         FunctionBody::General(dates::date_add),
         "adds `count` units, such as `day` or `month`, clamping to the end of the month",
         ("date_add(date(\"2024-01-31\"), 1, \"month\")", "date(\"2024-02-29\")"),
@@ -326,6 +363,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "date_diff",
         "from: date or timestamp, to: date or timestamp, unit: string, zone: string = \"UTC\" -> int",
+        Lowering::DateDiff,
         FunctionBody::General(dates::date_diff),
         "the number of complete units between two dates or timestamps",
         ("date_diff(date(\"2000-02-29\"), date(\"2024-02-28\"), \"year\")", "23"),
@@ -334,6 +372,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "date_format",
         "d: date or timestamp, pattern: string, zone: string = \"UTC\" -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(dates::date_format),
         "formats with a strftime pattern",
         ("date_format(date(\"2024-02-29\"), \"%-d %B %Y\")", "\"29 February 2024\""),
@@ -343,6 +382,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "date_parse",
         "text: string, pattern: string -> date",
+        Lowering::TreeOnly,
         FunctionBody::General(dates::date_parse),
         "parses a date with a strptime pattern",
         ("date_parse(\"29.02.2024\", \"%d.%m.%Y\")", "date(\"2024-02-29\")"),
@@ -352,6 +392,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "timestamp_parse",
         "text: string, pattern: string, zone: string = \"UTC\" -> timestamp",
+        Lowering::TreeOnly,
         FunctionBody::General(dates::timestamp_parse),
         "parses a timestamp with a strptime pattern; `zone` applies if there is no offset",
         ("timestamp_parse(\"29.02.24 14:05\", \"%d.%m.%y %H:%M\")", "timestamp(\"2024-02-29T14:05:00Z\")"),
@@ -361,6 +402,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "try",
         "x: any, otherwise: any -> any",
+        Lowering::Special(SpecialForm::Try),
         FunctionBody::General(calls::unpacked),
         "`x`, or `otherwise` if evaluating `x` fails",
         ("try(int(\"n/a\"), -1)", "-1"),
@@ -369,16 +411,25 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "math::abs",
         "x: number -> number",
+        Lowering::Abs,
         FunctionBody::General(calls::abs),
         "the absolute value",
         ("abs(-3)", "3"),
     )
     .fails(&[IntOverflow]),
-    function("math::sqrt", "x: number -> float", FunctionBody::Float(f64::sqrt), "the square root", ("sqrt(9)", "3.0")),
+    function(
+        "math::sqrt",
+        "x: number -> float",
+        Lowering::Sqrt,
+        FunctionBody::Float(f64::sqrt),
+        "the square root",
+        ("sqrt(9)", "3.0"),
+    ),
     math("math::cbrt", Function1::Cbrt, "the cube root", ("cbrt(27)", "3.0")),
     function(
         "math::hypot",
         "x: number, y: number -> float",
+        Lowering::MathPair(Function2::Hypot),
         FunctionBody::MathPair(Function2::Hypot),
         "`sqrt(x * x + y * y)`",
         ("hypot(3, 4)", "5.0"),
@@ -386,6 +437,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "math::pow",
         "x: number, y: number -> float",
+        Lowering::MathPair(Function2::Pow),
         FunctionBody::MathPair(Function2::Pow),
         "`x ^ y`",
         ("pow(2, 10)", "1024.0"),
@@ -398,6 +450,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "math::log",
         "x: number, base: number -> float",
+        Lowering::MathPair(Function2::Log),
         FunctionBody::MathPair(Function2::Log),
         "the logarithm to a base",
         ("log(8, 2)", "3.0"),
@@ -413,6 +466,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "math::atan2",
         "y: number, x: number -> float",
+        Lowering::MathPair(Function2::Atan2),
         FunctionBody::MathPair(Function2::Atan2),
         "the angle of the point (x, y) in radians",
         ("degrees(atan2(1, 0))", "90.0"),
@@ -450,6 +504,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "math::is_nan",
         "x: number -> boolean",
+        Lowering::IsNan,
         FunctionBody::Test(f64::is_nan),
         "whether `x` is NaN",
         ("is_nan(0.0 / 0)", "true"),
@@ -457,6 +512,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "math::is_finite",
         "x: number -> boolean",
+        Lowering::IsFinite,
         FunctionBody::Test(f64::is_finite),
         "whether `x` is neither infinite nor NaN",
         ("is_finite(1.0 / 0)", "false"),
@@ -464,6 +520,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "math::is_infinite",
         "x: number -> boolean",
+        Lowering::IsInfinite,
         FunctionBody::Test(f64::is_infinite),
         "whether `x` is infinite",
         ("is_infinite(1.0 / 0)", "true"),
@@ -471,6 +528,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "math::is_normal",
         "x: number -> boolean",
+        Lowering::IsNormal,
         FunctionBody::Test(f64::is_normal),
         "whether `x` is not zero, subnormal, infinite or NaN",
         ("is_normal(1)", "true"),
@@ -478,22 +536,39 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "bitand",
         "a: int, b: int -> int",
+        Lowering::BitAnd,
         FunctionBody::IntPair(BitAnd::bitand),
         "bitwise and",
         ("bitand(6, 5)", "4"),
     ),
-    function("bitor", "a: int, b: int -> int", FunctionBody::IntPair(BitOr::bitor), "bitwise or", ("bitor(6, 5)", "7")),
+    function(
+        "bitor",
+        "a: int, b: int -> int",
+        Lowering::BitOr,
+        FunctionBody::IntPair(BitOr::bitor),
+        "bitwise or",
+        ("bitor(6, 5)", "7"),
+    ),
     function(
         "bitxor",
         "a: int, b: int -> int",
+        Lowering::BitXor,
         FunctionBody::IntPair(BitXor::bitxor),
         "bitwise exclusive or",
         ("bitxor(6, 5)", "3"),
     ),
-    function("bitnot", "a: int -> int", FunctionBody::Int(Not::not), "bitwise complement", ("bitnot(0)", "-1")),
+    function(
+        "bitnot",
+        "a: int -> int",
+        Lowering::BitNot,
+        FunctionBody::Int(Not::not),
+        "bitwise complement",
+        ("bitnot(0)", "-1"),
+    ),
     function(
         "shl",
         "a: int, bits: int -> int",
+        Lowering::ShiftLeft,
         FunctionBody::General(calls::shl),
         "shifts left by 0 to 63 bits",
         ("shl(1, 4)", "16"),
@@ -502,6 +577,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "shr",
         "a: int, bits: int -> int",
+        Lowering::ShiftRight,
         FunctionBody::General(calls::shr),
         "shifts right by 0 to 63 bits, keeping the sign",
         ("shr(-16, 2)", "-4"),
@@ -510,6 +586,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "len",
         "x: string or tuple -> int",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::len),
         "the number of bytes in a string, or of elements in a tuple",
         ("len(\"é\")", "2"),
@@ -519,6 +596,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "typeof",
         "x: any -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::type_of),
         "the name of the value's type",
         ("typeof(1.5)", "\"float\""),
@@ -528,6 +606,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "contains",
         "elements: tuple, x: any -> boolean",
+        Lowering::Contains,
         FunctionBody::General(calls::contains),
         "whether the tuple has an element equal to `x`",
         ("contains((1, 2, 3), 2)", "true"),
@@ -537,6 +616,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "lookup",
         "x: any, entry: tuple, .., otherwise: any -> any",
+        Lowering::Lookup,
         FunctionBody::General(tables::lookup),
         "the value of the first `(key, value)` entry whose key equals `x`, or else `otherwise`",
         ("lookup(\"NL\", (\"DE\", 19), (\"NL\", 21), 0)", "21"),
@@ -545,6 +625,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "step",
         "x: any, before: any, entry: tuple, .. -> any",
+        Lowering::Step,
         FunctionBody::General(tables::step),
         "the value of the last `(from, value)` entry with `from <= x`, or else `before`",
         ("step(30000, 0.0, (12000, 0.2), (40000, 0.4))", "0.2"),
@@ -553,6 +634,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "interpolate",
         "x: number, point: tuple, point: tuple, .. -> float",
+        Lowering::Interpolate,
         FunctionBody::General(tables::interpolate),
         "linear interpolation between ascending `(x, y)` points; constant beyond the ends",
         ("interpolate(2.5, (0, 0), (2, 10), (4, 30))", "15.0"),
@@ -562,6 +644,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "polynomial",
         "x: number, c0: number, .. -> float",
+        Lowering::Polynomial,
         FunctionBody::General(tables::polynomial),
         "`c0 + c1 * x + c2 * x ^ 2 + ..`, by Horner's rule",
         ("polynomial(2, 1, 0, 3)", "13.0"),
@@ -569,6 +652,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "contains_any",
         "elements: tuple, others: tuple -> boolean",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::contains_any),
         "whether the tuples have an element in common",
         ("contains_any((1, 2), (2, 5))", "true"),
@@ -577,6 +661,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::from",
         "x: any -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::string_from),
         "converts to a string",
         ("str::from(1.5)", "\"1.5\""),
@@ -586,6 +671,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::to_lowercase",
         "text: string -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::to_lowercase),
         "converts to lower case",
         ("str::to_lowercase(\"Ab\")", "\"ab\""),
@@ -594,6 +680,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::to_uppercase",
         "text: string -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::to_uppercase),
         "converts to upper case",
         ("str::to_uppercase(\"Ab\")", "\"AB\""),
@@ -602,6 +689,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::trim",
         "text: string -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::trim),
         "removes leading and trailing whitespace",
         ("str::trim(\" a b \")", "\"a b\""),
@@ -610,6 +698,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::substring",
         "text: string, from: int, to: int = len(text) -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(calls::substring),
         "the bytes from index `from` up to but excluding `to`",
         ("str::substring(\"abcd\", 1, 3)", "\"bc\""),
@@ -619,6 +708,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::char_len",
         "text: string -> int",
+        Lowering::TreeOnly,
         FunctionBody::General(text::char_len),
         "the number of characters; `len` counts bytes",
         ("str::char_len(\"é\")", "1"),
@@ -627,6 +717,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::starts_with",
         "text: string, part: string -> boolean",
+        Lowering::StartsWith,
         FunctionBody::General(text::starts_with),
         "whether the text starts with `part`",
         ("starts_with(\"abc\", \"ab\")", "true"),
@@ -635,6 +726,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::ends_with",
         "text: string, part: string -> boolean",
+        Lowering::EndsWith,
         FunctionBody::General(text::ends_with),
         "whether the text ends with `part`",
         ("ends_with(\"a.csv\", \".csv\")", "true"),
@@ -643,6 +735,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::find",
         "text: string, part: string -> int",
+        Lowering::TreeOnly,
         FunctionBody::General(text::find),
         "the byte index of the first occurrence of `part`, or -1",
         ("str::find(\"abcabc\", \"ca\")", "2"),
@@ -651,6 +744,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::replace",
         "text: string, from: string, to: string -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::replace),
         "replaces every occurrence of `from`",
         ("replace(\"a-b-c\", \"-\", \"+\")", "\"a+b+c\""),
@@ -659,6 +753,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::split",
         "text: string, separator: string -> tuple",
+        Lowering::TreeOnly,
         FunctionBody::General(text::split),
         "splits at a separator",
         ("split(\"a,b\", \",\")", "(\"a\", \"b\")"),
@@ -668,6 +763,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::part",
         "text: string, separator: string, number: int -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::part),
         "one field of the split text, counted from 1, or from -1 at the end; empty if missing",
         ("part(\"a/b/c\", \"/\", -1)", "\"c\""),
@@ -677,6 +773,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::left",
         "text: string, count: int -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::left),
         "the first `count` characters",
         ("left(\"héllo\", 2)", "\"hé\""),
@@ -686,6 +783,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::right",
         "text: string, count: int -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::right),
         "the last `count` characters",
         ("right(\"hello\", 2)", "\"lo\""),
@@ -695,6 +793,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::pad_left",
         "text: string, width: int, fill: string = \" \" -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::pad_left),
         "pads on the left to `width` characters",
         ("pad_left(\"7\", 3, \"0\")", "\"007\""),
@@ -704,6 +803,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::pad_right",
         "text: string, width: int, fill: string = \" \" -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::pad_right),
         "pads on the right to `width` characters",
         ("pad_right(\"ab\", 4, \".\")", "\"ab..\""),
@@ -713,6 +813,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::repeat",
         "text: string, count: int -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::repeat),
         "repeats the text `count` times",
         ("repeat(\"ab\", 3)", "\"ababab\""),
@@ -722,6 +823,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::reverse",
         "text: string -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::reverse),
         "reverses the characters",
         ("reverse(\"abc\")", "\"cba\""),
@@ -730,6 +832,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::char",
         "code: int -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(text::character),
         "the character with a Unicode code point",
         ("char(65)", "\"A\""),
@@ -739,6 +842,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::code",
         "text: string -> int",
+        Lowering::TreeOnly,
         FunctionBody::General(text::code),
         "the code point of the first character",
         ("code(\"A\")", "65"),
@@ -748,6 +852,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::levenshtein",
         "a: string, b: string -> int",
+        Lowering::TreeOnly,
         FunctionBody::General(text::levenshtein),
         "the edit distance in characters",
         ("levenshtein(\"kitten\", \"sitting\")", "3"),
@@ -756,6 +861,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "like",
         "text: string, pattern: string -> boolean",
+        Lowering::TreeOnly,
         FunctionBody::General(text::like),
         "SQL `LIKE`: `%` matches any text and `_` one character",
         ("like(\"invoice 17\", \"%17\")", "true"),
@@ -764,6 +870,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::regex_matches",
         "text: string, pattern: string -> boolean",
+        Lowering::TreeOnly,
         FunctionBody::General(patterns::regex_matches),
         "whether a regular expression matches somewhere",
         ("regex_matches(\"ab12\", \"[0-9]+$\")", "true"),
@@ -773,6 +880,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::regex_extract",
         "text: string, pattern: string, group: int = 0 -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(patterns::regex_extract),
         "the first match, or one of its capture groups; empty if there is none",
         ("regex_extract(\"id=17;\", \"id=([0-9]+)\", 1)", "\"17\""),
@@ -782,6 +890,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::regex_replace",
         "text: string, pattern: string, to: string -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(patterns::regex_replace),
         "replaces every match; `$1` is the first capture group",
         ("regex_replace(\"a1b22\", \"[0-9]+\", \"#\")", "\"a#b#\""),
@@ -791,6 +900,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "format",
         "pattern: string, value: any, .. -> string",
+        Lowering::TreeOnly,
         FunctionBody::General(layout::format),
         "Python-style formatting, with alignment, width, thousands separators and precision",
         ("format(\"{}: {:,.2} ({:.1%})\", \"sum\", 1234.5, 0.125)", "\"sum: 1,234.50 (12.5%)\""),
@@ -800,6 +910,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "json",
         "text: string, path: string -> any",
+        Lowering::TreeOnly,
         FunctionBody::General(json::json),
         "the value at a path in a JSON string; an array becomes a tuple",
         ("json(\"{\\\"a\\\": [{\\\"b\\\": 7}]}\", \"a[0].b\")", "7"),
@@ -810,6 +921,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "hash",
         "x: any -> int",
+        Lowering::TreeOnly,
         FunctionBody::General(text::hash),
         "the first 8 bytes, little-endian, of the BLAKE3 hash of `str(x)`",
         ("(hash(1) == hash(\"1\"))", "true"),

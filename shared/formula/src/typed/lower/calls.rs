@@ -1,11 +1,11 @@
-//! Calls of expensive functions in the typed form; `engine::calls` computes them.
+//! Lowers calls of WebAssembly and distribution functions, which consume fuel. `quipu_engine::calls` runs them.
 
-use super::lower::{Lowered, Lowerer, untyped};
-use super::{BinaryOperation, ExpensiveFunction, Operation, Register, RegisterType};
+use super::{Lowered, Lowerer, untyped};
+use crate::typed::{BinaryOperation, ExpensiveFunction, Operation, Register, RegisterType};
 use quipu_spec::job::ColumnType;
 
 impl Lowerer<'_> {
-    /// A call of a function of a module or of a distribution; `None` for others.
+    /// Lowers a call of a WebAssembly or distribution function. Returns `None` for other functions.
     pub(super) fn expensive_call(&mut self, name: &str, arguments: &[Register]) -> Option<Lowered<Register>> {
         let formula = self.formula;
         let (function, (parameters, result)) = match formula.function(name) {
@@ -20,10 +20,14 @@ impl Lowerer<'_> {
             }
         };
         let result = RegisterType::of_column(result)?;
-        (self.calls, self.defers) = (self.calls + 1, true);
+        self.effects.calls += 1;
+        self.effects.defers = true;
         Some(self.argument_list(name, parameters, arguments).and_then(|list| {
             let always = self.constant(1, RegisterType::Boolean)?;
-            self.emit(Operation::Binary(BinaryOperation::Call(function), list, self.guard.unwrap_or(always)), result)
+            self.emit(
+                Operation::Binary(BinaryOperation::Call(function), list, self.guards.active.unwrap_or(always)),
+                result,
+            )
         }))
     }
 

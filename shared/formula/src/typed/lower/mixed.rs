@@ -1,29 +1,30 @@
-//! Numbers that are an int in some rows and a float in others, as `max(x, 0)` and `coalesce(price, 0)` of floats are.
+//! Mixed numbers: an int in some rows and a float in others, such as `max(x, 0)` for a float column `x`.
 //!
-//! While a formula is lowered, such a number is a `Select` between an int and a float. No finished form has one: what reads it
-//! is lowered once for each of the two, as if it stood in both branches of an `if`.
+//! During lowering, a mixed number is a `Select` between an int and a float. The finished representation has no such
+//! instruction: each consumer is lowered once per type, as if it stood in both branches of an `if`.
 
-use super::lower::{Lowered, Lowerer, untyped};
-use super::{Comparison, Operation, Register, RegisterType};
+use super::{Lowered, Lowerer, untyped};
+use crate::lowering::Lowering;
+use crate::typed::{Comparison, Operation, Register, RegisterType};
 
-/// Operands of one operation that are such numbers: each doubles the cases.
+/// Maximum number of mixed operands of one operation. Each doubles the number of cases.
 const MIXED_OPERANDS_MAX: usize = 4;
-/// All its operands, where there is one.
+/// Maximum number of operands of an operation that has a mixed operand.
 const OPERANDS_MAX: usize = 64;
 
-/// Lowers an operation of some operands.
-pub(super) type Lowering<'f, 'a> = &'f dyn Fn(&mut Lowerer<'a>, &[Register]) -> Lowered<Register>;
+/// Lowers an operation for operands that each have one type.
+pub(super) type LowerOperation<'f, 'a> = &'f dyn Fn(&mut Lowerer<'a>, &[Register]) -> Lowered<Register>;
 
 impl<'a> Lowerer<'a> {
-    /// Of such a number: whether it is the int, the int and the float.
+    /// For a mixed number, returns its registers: whether it is the int, the int, and the float.
     pub(super) fn cases(&self, register: Register) -> Option<[Register; 3]> {
-        match self.instructions[register as usize].operation {
+        match self.builder.operation(register) {
             Operation::Select(is_int, int, float) if self.ty(int) != self.ty(float) => Some([is_int, int, float]),
             _ => None,
         }
     }
 
-    /// Refuses values between which [`Self::select`] can't choose.
+    /// Checks that [`Self::select`] can choose between two values.
     pub(super) fn check_alike(&self, name: &str, a: Register, b: Register) -> Lowered<()> {
         use RegisterType::{Float, Int};
         match (self.ty(a), self.ty(b)) {
@@ -54,7 +55,7 @@ impl<'a> Lowerer<'a> {
         }
     }
 
-    /// The cases of any number, without the one that it never is.
+    /// Returns the cases of any number, with `None` for a type that it never has.
     fn parts(&mut self, number: Register) -> Lowered<[Option<Register>; 3]> {
         let is_int = self.ty(number) == RegisterType::Int;
         let always = self.constant(is_int.into(), RegisterType::Boolean)?;
@@ -63,19 +64,19 @@ impl<'a> Lowerer<'a> {
     }
 
     /// Lowers an operation for each type that its operands can have.
-    pub(super) fn by_cases(&mut self, operands: &[Register], operation: Lowering<'_, 'a>) -> Lowered<Register> {
+    pub(super) fn by_cases(&mut self, operands: &[Register], operation: LowerOperation<'_, 'a>) -> Lowered<Register> {
         let mut mixed = operands.iter().filter_map(|operand| Some((*operand, self.cases(*operand)?)));
         let Some((first, [is_int, int, float])) = mixed.next() else { return operation(self, operands) };
         if mixed.count() >= MIXED_OPERANDS_MAX || operands.len() > OPERANDS_MAX {
             return untyped("too many of its arguments are ints in some rows and floats in others");
         }
-        let (outer, is_float) = (self.guard, self.not(is_int)?);
+        let (outer, is_float) = (self.guards.active, self.not(is_int)?);
         let mut case = |when: Register, value: Register| {
-            self.guard = Some(self.within(when)?);
+            self.guards.active = Some(self.within(when)?);
             let operands: Vec<Register> =
                 operands.iter().map(|other| if *other == first { value } else { *other }).collect();
             let lowered = self.by_cases(&operands, operation);
-            self.guard = outer;
+            self.guards.active = outer;
             lowered
         };
         let (of_int, of_float) = (case(is_int, int)?, case(is_float, float)?);
@@ -84,13 +85,18 @@ impl<'a> Lowerer<'a> {
     }
 
     /// `min` or `max` of ints and floats: the best float wins a tie with the best int, and a NaN loses.
-    pub(super) fn mixed_extreme(&mut self, name: &str, arguments: &[Register]) -> Lowered<Register> {
+    pub(super) fn mixed_extreme(
+        &mut self,
+        lowering: Lowering,
+        name: &str,
+        arguments: &[Register],
+    ) -> Lowered<Register> {
         let (ints, floats): (Vec<_>, Vec<_>) =
             arguments.iter().partition(|number| self.ty(**number) == RegisterType::Int);
         self.all(&floats, RegisterType::Float, name)?;
-        let mut best = |all: &[Register]| if let [only] = all { Ok(*only) } else { self.function(name, all) };
+        let mut best = |all: &[Register]| if let [only] = all { Ok(*only) } else { self.builtin(lowering, name, all) };
         let (int, float) = (best(&ints)?, best(&floats)?);
-        let loses = if name == "min" { Comparison::GreaterEqual } else { Comparison::LessEqual };
+        let loses = if lowering == Lowering::Min { Comparison::GreaterEqual } else { Comparison::LessEqual };
         let is_float = self.comparison(loses, int, float)?;
         let is_int = self.not(is_float)?;
         self.select(is_int, int, float)

@@ -1,67 +1,31 @@
-//! Text columns in the typed form, which has no texts: what compares one with constants is an input of booleans.
+//! Lowers comparisons of a text column with constant strings. Each becomes a boolean input with a [`TextTest`].
 
-use super::lower::{Lowered, Lowerer, Term, untyped};
-use super::{Comparison, Input, RegisterType};
+use super::{Lowered, Lowerer, Term, untyped};
+use crate::lowering::Lowering;
 use crate::tree::unwrapped;
+use crate::typed::text_test::TextTest;
+use crate::typed::{Comparison, Input, RegisterType};
 use evalexpr::{Node, Operator};
 use quipu_spec::job::{ColumnType, Scalar};
 
-/// A test of the texts of a column.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TextTest {
-    /// Whether it compares so with another text, by its bytes.
-    Compare(Comparison, String),
-    /// Whether it begins with another text.
-    StartsWith(String),
-    /// Whether it ends with another text.
-    EndsWith(String),
-    /// Whether it is one of some texts.
-    IsOneOf(Vec<String>),
-}
-
-impl TextTest {
-    /// The answer for one text.
-    #[inline]
-    pub fn holds(&self, text: &str) -> bool {
-        match self {
-            Self::Compare(Comparison::Equal, other) => text == other,
-            Self::Compare(comparison, other) => comparison.holds(Some(text.cmp(other))),
-            Self::StartsWith(part) => text.starts_with(part.as_str()),
-            Self::EndsWith(part) => text.ends_with(part.as_str()),
-            Self::IsOneOf(texts) => texts.iter().any(|other| text == other),
-        }
-    }
-
-    /// Bytes of the texts that it has.
-    pub fn bytes(&self) -> usize {
-        match self {
-            Self::Compare(_, text) | Self::StartsWith(text) | Self::EndsWith(text) => text.len(),
-            Self::IsOneOf(texts) => texts.iter().map(String::len).sum(),
-        }
-    }
-}
-
 impl Lowerer<'_> {
-    /// The text column that a node reads.
+    /// Returns the index of the text column that a node reads.
     fn text_column(&self, node: &Node) -> Option<usize> {
         let Operator::VariableIdentifierRead { identifier } = unwrapped(node).operator() else { return None };
         let place = || self.variables.iter().position(|(known, _)| known == identifier);
-        place().filter(|column| !self.is_assigned(identifier) && self.variables[*column].1 == ColumnType::String)
+        place().filter(|column| !self.locals.contains(identifier) && self.variables[*column].1 == ColumnType::String)
     }
 
-    /// The answers to a test, one a row.
+    /// Lowers a predicate on a text column as a boolean input.
     fn test(&mut self, column: usize, test: TextTest) -> Lowered<Term> {
         let name = &self.variables[column].0;
-        // For its nulls there may be another text.
+        // A binding may replace the column's nulls.
         let of_nulls = match self.binding(name) {
             None => None,
             Some(Scalar::String(text)) => Some(test.holds(text)),
             Some(_) => return untyped(format!("nulls of {name} are no text")),
         };
-        let place = self.tests.iter().position(|known| *known == test).unwrap_or_else(|| {
-            self.tests.push(test);
-            self.tests.len() - 1
-        });
+        let place = self.builder.intern_test(test);
         let input = Input { column, ty: RegisterType::Boolean, nulls: false, test: Some(place) };
         let register = self.input(input)?;
         let Some(of_nulls) = of_nulls else { return Ok(Term { register, null: self.nulls_of(column)? }) };
@@ -70,7 +34,7 @@ impl Lowerer<'_> {
         Ok(Term { register: self.select(is_null, of_nulls, register)?, null: None })
     }
 
-    /// A comparison of a text column with a text; `None` for others.
+    /// Lowers a comparison of a text column with a constant string. Returns `None` for other operands.
     pub(super) fn text_comparison(&mut self, operator: &Operator, [left, right]: [&Node; 2]) -> Option<Lowered<Term>> {
         let comparison = crate::typed::comparison_of(operator)?;
         let (column, test) = match (self.text_column(left), self.text_column(right)) {
@@ -84,29 +48,29 @@ impl Lowerer<'_> {
         Some(self.test(column, test))
     }
 
-    /// Goes past a name or a text whose value is not lowered.
+    /// Consumes the token of a node that is not lowered.
     fn skip(&mut self, node: &Node) {
         self.places.take(unwrapped(node).operator());
     }
 
-    /// A call that asks something of a text column; `None` for others.
+    /// Lowers a function that tests a text column against constant strings. Returns `None` for other calls.
     pub(super) fn text_call(&mut self, name: &str, nodes: &[Node]) -> Option<Lowered<Term>> {
         let info = self.formula.function(name)?;
-        match (info.name, nodes) {
-            ("str::starts_with" | "str::ends_with", [text, part]) => {
+        match (info.lowering, nodes) {
+            (Lowering::StartsWith | Lowering::EndsWith, [text, part]) => {
                 let (column, part) = (self.text_column(text)?, self.text(part)?);
                 nodes.iter().for_each(|node| self.skip(node));
-                let is_start = info.name == "str::starts_with";
+                let is_start = info.lowering == Lowering::StartsWith;
                 Some(self.test(column, if is_start { TextTest::StartsWith(part) } else { TextTest::EndsWith(part) }))
             }
-            ("contains", [elements, text]) => {
+            (Lowering::Contains, [elements, text]) => {
                 let elements = Some(unwrapped(elements)).filter(|node| *node.operator() == Operator::Tuple)?.children();
                 let column = self.text_column(text)?;
                 let texts = elements.iter().map(|element| self.text(element)).collect::<Option<Vec<_>>>()?;
                 elements.iter().chain([text]).for_each(|node| self.skip(node));
                 Some(self.test(column, TextTest::IsOneOf(texts)))
             }
-            ("lookup", [text, entries @ .., otherwise]) if !entries.is_empty() => {
+            (Lowering::Lookup, [text, entries @ .., otherwise]) if !entries.is_empty() => {
                 let column = self.text_column(text)?;
                 let mut pairs = Vec::with_capacity(entries.len());
                 for entry in entries.iter().map(unwrapped) {
@@ -121,7 +85,7 @@ impl Lowerer<'_> {
     }
 
     fn text_lookup(&mut self, column: usize, pairs: &[(&Node, String, &Node)], otherwise: &Node) -> Lowered<Term> {
-        // The answers, and behind them the values.
+        // The operands are the results of the predicates, followed by the values.
         let (mut answers, mut values) = (Vec::with_capacity(pairs.len()), Vec::with_capacity(pairs.len() + 1));
         for (key, text, value) in pairs {
             self.skip(key);

@@ -1,18 +1,19 @@
-//! Functions of dates and timestamps in the typed form; `formula::dates` defines them for single values.
+//! Lowers date and timestamp functions and operators. [`crate::dates`] evaluates them for single values.
 
-use super::lower::{Lowered, Lowerer, Term, untyped};
-use super::{BinaryOperation, Register, RegisterType, UnaryOperation};
+use super::{Lowered, Lowerer, Term, untyped};
 use crate::functions::FunctionInfo;
+use crate::lowering::Lowering;
 use crate::tree::unwrapped;
+use crate::typed::{BinaryOperation, Register, RegisterType, UnaryOperation};
 use evalexpr::{Node, Operator, Value};
 use quipu_kernel::calendar;
-use quipu_kernel::calendar::{DateFunction, DatePair, DateUnit, Precision, Zone};
+use quipu_kernel::calendar::{DateField, DateFunction, DatePair, DateUnit, Precision, Zone};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
 
 impl Lowerer<'_> {
-    /// The text that a node says: a literal, or a variable that is bound to one. The typed form has no texts, but units,
-    /// time zones and dates can be said by them.
+    /// Returns the constant string that a node evaluates to: a literal or a binding. Units, time zones and dates are
+    /// given this way.
     pub(super) fn text(&self, node: &Node) -> Option<String> {
         match unwrapped(node).operator() {
             Operator::Const { value: Value::String(text) } => Some(text.clone()),
@@ -26,7 +27,7 @@ impl Lowerer<'_> {
         }
     }
 
-    /// A call whose last arguments are texts; `None` where those are nothing that the typed form knows.
+    /// Lowers a call whose last arguments are constant strings. Returns `None` if the call has no such lowering.
     pub(super) fn call_with_texts(&mut self, name: &str, nodes: &[Node]) -> Option<Lowered<Term>> {
         let mut texts: Vec<String> = nodes.iter().rev().map_while(|node| self.text(node)).collect();
         texts.reverse();
@@ -38,18 +39,17 @@ impl Lowerer<'_> {
             [name] => Zone::named(name).map(Some),
             _ => None,
         };
-        let call = match (info.name, others.len(), texts.as_slice()) {
-            ("date", 0, [text]) => Call::Constant(calendar::parse_date(text.as_bytes())?, RegisterType::Date),
-            ("dec", 0, [text]) => Call::Decimal(Decimal::parse(text.trim().as_bytes())?),
-            ("timestamp", 0, [text, rest @ ..]) => {
+        let call = match (info.lowering, others.len(), texts.as_slice()) {
+            (Lowering::Date, 0, [text]) => Call::Constant(calendar::parse_date(text.as_bytes())?, RegisterType::Date),
+            (Lowering::ToDecimal, 0, [text]) => Call::Decimal(Decimal::parse(text.trim().as_bytes())?),
+            (Lowering::Timestamp, 0, [text, rest @ ..]) => {
                 let moment = calendar::parse_timestamp_in(text.as_bytes(), zone(rest)?)?;
                 Call::Constant(moment, RegisterType::Timestamp)
             }
-            ("date_add" | "date_diff", 2, [unit, rest @ ..]) | ("trunc", 1, [unit, rest @ ..]) => {
-                Call::OfUnit(DateUnit::named(unit)?, zone(rest)?)
-            }
-            ("date" | "timestamp", 1, [name]) => Call::Convert(Zone::named(name)?),
-            (_, 1, [name]) if info.date_field().is_some() => Call::Field(Zone::named(name)?),
+            (Lowering::DateAdd | Lowering::DateDiff, 2, [unit, rest @ ..])
+            | (Lowering::Trunc, 1, [unit, rest @ ..]) => Call::OfUnit(DateUnit::named(unit)?, zone(rest)?),
+            (Lowering::Date | Lowering::Timestamp, 1, [name]) => Call::Convert(Zone::named(name)?),
+            (Lowering::DateField(field), 1, [name]) => Call::Field(field, Zone::named(name)?),
             _ => return None,
         };
         let arguments: Lowered<Vec<Term>> = others.iter().map(|node| self.value(node)).collect();
@@ -64,11 +64,11 @@ impl Lowerer<'_> {
         match (call, arguments) {
             (Call::Constant(value, ty), _) => self.constant(value.cast_unsigned(), *ty),
             (Call::Decimal(value), _) => self.decimal(*value),
-            (Call::Field(zone), [a]) => {
+            (Call::Field(field, zone), [a]) => {
                 let precision = self.precision(*a, Some(*zone), info.name)?;
-                self.date_field(info, precision, *a)
+                self.date_field(*field, info.name, precision, *a)
             }
-            (Call::Convert(zone), [a]) if info.name == "timestamp" => {
+            (Call::Convert(zone), [a]) if info.lowering == Lowering::Timestamp => {
                 self.all(&[*a], RegisterType::Date, info.name)?;
                 let begin = UnaryOperation::Date(Precision::Day, DateFunction::BeginIn(*zone));
                 self.unary(begin, *a, RegisterType::Timestamp)
@@ -82,7 +82,7 @@ impl Lowerer<'_> {
                 if !unit.is_of(precision) {
                     return untyped(format!("{} with a unit that dates don't have fails in every row", info.name));
                 }
-                self.of_unit(info.name, precision, *unit, *first, rest.first().copied())
+                self.of_unit(info, precision, *unit, *first, rest.first().copied())
             }
             _ => untyped(format!("{} has the wrong number of arguments", info.name)),
         }
@@ -90,7 +90,7 @@ impl Lowerer<'_> {
 
     fn of_unit(
         &mut self,
-        name: &str,
+        info: &FunctionInfo,
         precision: Precision,
         unit: DateUnit,
         first: Register,
@@ -99,18 +99,18 @@ impl Lowerer<'_> {
         let ty = self.ty(first);
         match second {
             None => self.unary(UnaryOperation::Date(precision, DateFunction::Truncate(unit)), first, ty),
-            Some(count) if name == "date_add" => {
-                self.all(&[count], RegisterType::Int, name)?;
+            Some(count) if info.lowering == Lowering::DateAdd => {
+                self.all(&[count], RegisterType::Int, info.name)?;
                 self.binary(BinaryOperation::Date(precision, DatePair::Add(unit)), first, count, ty)
             }
             Some(to) => {
-                self.all(&[to], ty, name)?;
+                self.all(&[to], ty, info.name)?;
                 self.binary(BinaryOperation::Date(precision, DatePair::Difference(unit)), first, to, RegisterType::Int)
             }
         }
     }
 
-    /// How a date or timestamp is seen.
+    /// Returns the precision and time zone in which to interpret a date or timestamp.
     fn precision(&self, register: Register, zone: Option<Zone>, what: &str) -> Lowered<Precision> {
         match (self.ty(register), zone) {
             (RegisterType::Date, None) => Ok(Precision::Day),
@@ -119,42 +119,49 @@ impl Lowerer<'_> {
         }
     }
 
-    fn date_field(&mut self, info: &FunctionInfo, precision: Precision, a: Register) -> Lowered<Register> {
-        match info.date_field().filter(|field| field.is_of(precision)) {
-            Some(field) => {
-                self.unary(UnaryOperation::Date(precision, DateFunction::Field(field)), a, RegisterType::Int)
+    fn date_field(&mut self, field: DateField, name: &str, precision: Precision, a: Register) -> Lowered<Register> {
+        if !field.is_of(precision) {
+            return untyped(format!("{name} of a date fails in every row"));
+        }
+        self.unary(UnaryOperation::Date(precision, DateFunction::Field(field)), a, RegisterType::Int)
+    }
+
+    /// Lowers a field of a date, or of a timestamp in UTC.
+    pub(super) fn utc_field(&mut self, field: DateField, name: &str, a: Register) -> Lowered<Register> {
+        let precision = self.precision(a, None, name)?;
+        self.date_field(field, name, precision, a)
+    }
+
+    /// Lowers `date` without a time zone.
+    pub(super) fn date_from(&mut self, arguments: &[Register]) -> Lowered<Register> {
+        use RegisterType::{Date, Timestamp};
+        match arguments {
+            [a] if self.ty(*a) == Date => Ok(*a),
+            [a] if self.ty(*a) == Timestamp => {
+                self.unary(UnaryOperation::Date(Precision::Microsecond, DateFunction::Convert), *a, Date)
             }
-            None => untyped(format!("{} of a date fails in every row", info.name)),
+            _ => self.date(arguments),
         }
     }
 
-    /// A function of dates and timestamps without units and time zones; `None` if it is another one.
-    pub(super) fn date_function(&mut self, info: &FunctionInfo, arguments: &[Register]) -> Option<Lowered<Register>> {
+    /// Lowers `timestamp` without a time zone.
+    pub(super) fn timestamp_from(&mut self, name: &str, a: Register) -> Lowered<Register> {
         use RegisterType::{Date, Timestamp};
-        Some(match (info.name, arguments) {
-            (name @ ("date" | "timestamp"), [a]) if self.ty(*a).name() == name => Ok(*a),
-            ("date", [a]) if self.ty(*a) == Timestamp => {
-                self.unary(UnaryOperation::Date(Precision::Microsecond, DateFunction::Convert), *a, Date)
-            }
-            ("date", [_] | [_, _] | [_, _, _]) => self.date(arguments),
-            ("timestamp", [a]) => self
-                .all(&[*a], Date, info.name)
-                .and_then(|()| self.unary(UnaryOperation::Date(Precision::Day, DateFunction::Convert), *a, Timestamp)),
-            (name, [a]) if info.date_field().is_some() => {
-                self.precision(*a, None, name).and_then(|precision| self.date_field(info, precision, *a))
-            }
-            _ => return None,
-        })
+        if self.ty(a) == Timestamp {
+            return Ok(a);
+        }
+        self.all(&[a], Date, name)?;
+        self.unary(UnaryOperation::Date(Precision::Day, DateFunction::Convert), a, Timestamp)
     }
 
-    /// The date of a year, a month and a day, of which the last ones may be left out.
+    /// Builds a date from a year, a month and a day. The month and day default to 1.
     fn date(&mut self, parts: &[Register]) -> Lowered<Register> {
         self.all(parts, RegisterType::Int, "date")?;
         let one = self.constant(1, RegisterType::Int)?;
         let mut date = [one; 3];
         date[..parts.len()].copy_from_slice(parts);
         // In a branch that is not taken, all parts are 1: for some years no month is harmless.
-        let guard = self.guard.take();
+        let guard = self.guards.active.take();
         if let Some(guard) = guard {
             for part in &mut date {
                 *part = self.select(guard, *part, one)?;
@@ -164,11 +171,11 @@ impl Lowerer<'_> {
         let pair = |function| BinaryOperation::Date(Precision::Day, function);
         let first = self.binary(pair(DatePair::FirstOfMonth), year, month, RegisterType::Date)?;
         let date = self.binary(pair(DatePair::DayOfMonth), first, day, RegisterType::Date)?;
-        self.guard = guard;
+        self.guards.active = guard;
         Ok(date)
     }
 
-    /// A sum or difference with a date; `None` if there is none.
+    /// Lowers a sum or difference that involves a date. Returns `None` for other operands.
     pub(super) fn days(&mut self, operator: &Operator, a: Register, b: Register) -> Option<Lowered<Register>> {
         use RegisterType::{Date, Int};
         let pair = |function| BinaryOperation::Date(Precision::Day, function);
@@ -185,7 +192,8 @@ impl Lowerer<'_> {
         })
     }
 
-    /// The operands of an operator, and its token. A text that is compared with a date or timestamp is read as one.
+    /// Lowers the operands of an operator and returns them with its token. A constant string that is compared with a
+    /// date or timestamp is parsed as one.
     pub(super) fn operands(
         &mut self,
         operator: &Operator,
@@ -208,7 +216,7 @@ impl Lowerer<'_> {
         Ok((operands, token))
     }
 
-    /// What is compared with a value; a text is read as a date or timestamp like that.
+    /// Lowers the operand that `value` is compared with. A constant string is parsed as a date or timestamp.
     pub(super) fn compared_with(&mut self, value: Term, other: &Node) -> Lowered<Term> {
         let text = self.text(other);
         match self.unless_text(other, text.is_some())? {
@@ -225,7 +233,7 @@ impl Lowerer<'_> {
         Ok(None)
     }
 
-    /// A text as a date or timestamp, whichever the other operand is.
+    /// Parses a string as a date or timestamp, whichever `other` is.
     fn like(&mut self, other: Term, text: &str) -> Lowered<Term> {
         let ty = self.ty(other.register);
         let found = match ty {
@@ -240,12 +248,12 @@ impl Lowerer<'_> {
     }
 }
 
-/// The operation of a call with texts.
+/// A call whose constant strings have been parsed.
 enum Call {
     Constant(i64, RegisterType),
     Decimal(Decimal),
-    /// A part of a timestamp in a time zone.
-    Field(Zone),
+    /// A field of a timestamp in a time zone.
+    Field(DateField, Zone),
     Convert(Zone),
     OfUnit(DateUnit, Option<Zone>),
 }

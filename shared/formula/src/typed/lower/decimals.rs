@@ -1,35 +1,31 @@
-//! Operators and functions of decimals in the typed form; `formula::decimals` defines them for single values.
+//! Lowers decimal functions and operators. [`crate::decimals`] evaluates them for single values.
 
-use super::lower::{Lowered, Lowerer, untyped};
-use super::{BinaryOperation, Comparison, Operation, Register, RegisterType, UnaryOperation};
-use crate::functions::FunctionInfo;
+use super::{Lowered, Lowerer, untyped};
+use crate::lowering::Lowering;
+use crate::typed::{BinaryOperation, Comparison, Register, RegisterType, UnaryOperation};
 use evalexpr::Operator;
 use quipu_kernel::decimal;
 use quipu_kernel::decimal::{DecimalFunction, DecimalPair, Rounding};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
-use quipu_spec::job::ColumnType;
 
 impl Lowerer<'_> {
     pub(super) fn is_decimal(&self, register: Register) -> bool {
         self.ty(register) == RegisterType::Decimal
     }
 
-    /// A constant, whose bits are its place in the list of them.
+    /// Emits a decimal constant. Its bits are its index in the table of decimals.
     pub(super) fn decimal(&mut self, value: Decimal) -> Lowered<Register> {
-        let place = self.decimals.iter().position(|known| *known == value).unwrap_or_else(|| {
-            self.decimals.push(value);
-            self.decimals.len() - 1
-        });
+        let place = self.builder.intern_decimal(value);
         self.constant(place as u64, RegisterType::Decimal)
     }
 
-    /// The decimal that a register always holds.
+    /// Returns the value of a register that holds a decimal constant.
     fn known(&self, register: Register) -> Option<Decimal> {
-        self.bits(register).filter(|_| self.is_decimal(register)).map(|place| self.decimals[place as usize])
+        self.bits(register).filter(|_| self.is_decimal(register)).map(|place| self.builder.decimals()[place as usize])
     }
 
-    /// A number beside a decimal, as one.
-    fn beside(&mut self, register: Register, what: &str) -> Lowered<Register> {
+    /// Converts a number to a decimal.
+    pub(super) fn beside(&mut self, register: Register, what: &str) -> Lowered<Register> {
         let bits = self.bits(register);
         match self.ty(register) {
             RegisterType::Decimal => Ok(register),
@@ -45,7 +41,7 @@ impl Lowerer<'_> {
         }
     }
 
-    /// A decimal as a float.
+    /// Converts a decimal to the nearest float.
     pub(super) fn decimal_to_float(&mut self, register: Register) -> Lowered<Register> {
         match self.known(register) {
             Some(value) => self.constant(decimal::to_float(value).to_bits(), RegisterType::Float),
@@ -68,7 +64,7 @@ impl Lowerer<'_> {
         }
     }
 
-    /// An operator of numbers of which one is a decimal; `None` for others.
+    /// Lowers an arithmetic operator with a decimal operand. Returns `None` for other operators and operands.
     pub(super) fn decimal_operator(
         &mut self,
         operator: &Operator,
@@ -88,7 +84,7 @@ impl Lowerer<'_> {
         })
     }
 
-    /// A comparison of numbers of which one is a decimal; `None` for others.
+    /// Lowers a comparison of a decimal with a number. Returns `None` for other operands.
     pub(super) fn decimal_comparison(
         &mut self,
         comparison: Comparison,
@@ -98,7 +94,7 @@ impl Lowerer<'_> {
         use RegisterType::{Decimal, Float, Int};
         match (self.ty(a), self.ty(b)) {
             (Decimal, Decimal | Int) | (Int, Decimal) => {}
-            // A float that is no decimal has an order beside them all the same.
+            // Converting a float can fail where comparing it does not, so only a convertible constant is lowered.
             (Float, Decimal) | (Decimal, Float) => {
                 let float = self.bits(if self.is_decimal(a) { b } else { a }).map(f64::from_bits);
                 if float.and_then(decimal::of_float).is_none() {
@@ -119,41 +115,43 @@ impl Lowerer<'_> {
         }))
     }
 
-    /// A function of decimals; `None` if it is another one, or takes decimals for floats.
+    /// Lowers a function that has a decimal argument. Returns `None` if there is none, or if the function needs no
+    /// special case for decimals.
     pub(super) fn decimal_function(
         &mut self,
-        info: &FunctionInfo,
+        lowering: Lowering,
+        name: &str,
         arguments: &[Register],
     ) -> Option<Lowered<Register>> {
         use RegisterType::{Boolean, Int};
-        let any = arguments.iter().any(|argument| self.is_decimal(*argument));
+        if !arguments.iter().any(|argument| self.is_decimal(*argument)) {
+            return None;
+        }
         let whole = |rounding| DecimalFunction::Round(0, rounding);
-        Some(match (info.name, arguments) {
-            ("dec", [a]) => self.beside(*a, "dec"),
-            ("divide", [a, b, places]) => self.divide(Rounding::HalfUp, *a, *b, *places),
-            ("divide_even", [a, b, places]) => self.divide(Rounding::HalfEven, *a, *b, *places),
-            _ if !any => return None,
-            ("floor", [a]) => self.of_decimal(whole(Rounding::Floor), *a),
-            ("ceil", [a]) => self.of_decimal(whole(Rounding::Ceil), *a),
-            ("trunc", [a]) => self.of_decimal(whole(Rounding::Down), *a),
-            ("round", [a, places @ ..]) if self.is_decimal(*a) => self.round_decimal(Rounding::HalfUp, *a, places),
-            ("round_even", [a, places @ ..]) if self.is_decimal(*a) => {
+        Some(match (lowering, arguments) {
+            (Lowering::Floor, [a]) => self.of_decimal(whole(Rounding::Floor), *a),
+            (Lowering::Ceil, [a]) => self.of_decimal(whole(Rounding::Ceil), *a),
+            (Lowering::Trunc, [a]) => self.of_decimal(whole(Rounding::Down), *a),
+            (Lowering::Round, [a, places @ ..]) if self.is_decimal(*a) => {
+                self.round_decimal(Rounding::HalfUp, *a, places)
+            }
+            (Lowering::RoundEven, [a, places @ ..]) if self.is_decimal(*a) => {
                 self.round_decimal(Rounding::HalfEven, *a, places)
             }
-            ("math::abs", [a]) => self.of_decimal(DecimalFunction::Abs, *a),
-            ("min", [first, rest @ ..]) => self.fold_decimals(DecimalPair::Min, *first, rest, "min"),
-            ("max", [first, rest @ ..]) => self.fold_decimals(DecimalPair::Max, *first, rest, "max"),
-            ("sign", [a]) => self.decimal_sign(*a).and_then(|sign| self.beside(sign, "sign")),
-            ("floor_div", [a, b]) => self.quotient(DecimalPair::Divide(0, Rounding::Floor), *a, *b),
-            ("mod", [a, b]) => self.decimal_modulo(*a, *b),
-            ("int", [a]) => self.unary(UnaryOperation::DecimalToInt, *a, Int),
-            ("bool", [a]) => {
+            (Lowering::Abs, [a]) => self.of_decimal(DecimalFunction::Abs, *a),
+            (Lowering::Min, [first, rest @ ..]) => self.fold_decimals(DecimalPair::Min, *first, rest, "min"),
+            (Lowering::Max, [first, rest @ ..]) => self.fold_decimals(DecimalPair::Max, *first, rest, "max"),
+            (Lowering::Sign, [a]) => self.decimal_sign(*a).and_then(|sign| self.beside(sign, "sign")),
+            (Lowering::FloorDiv, [a, b]) => self.quotient(DecimalPair::Divide(0, Rounding::Floor), *a, *b),
+            (Lowering::Mod, [a, b]) => self.decimal_modulo(*a, *b),
+            (Lowering::ToInt, [a]) => self.unary(UnaryOperation::DecimalToInt, *a, Int),
+            (Lowering::ToBool, [a]) => {
                 let zero = self.decimal(Decimal::ZERO);
                 zero.and_then(|zero| {
                     self.binary(BinaryOperation::CompareDecimal(Comparison::NotEqual), *a, zero, Boolean)
                 })
             }
-            ("number", _) => untyped(format!("{} of decimals", info.name)),
+            (Lowering::ToNumber, _) => untyped(format!("{name} of decimals")),
             _ => return None,
         })
     }
@@ -169,7 +167,7 @@ impl Lowerer<'_> {
         rest.iter().try_fold(first, |best, next| self.of_decimals(pair, best, *next, what))
     }
 
-    /// The places that a call says, which must not depend on the row.
+    /// Returns the scale that a call asks for, which must be a constant.
     fn places(&self, places: Register, least: i64) -> Lowered<i8> {
         self.all(&[places], RegisterType::Int, "the number of decimal places")?;
         match self.bits(places).map(u64::cast_signed) {
@@ -188,12 +186,18 @@ impl Lowerer<'_> {
         self.of_decimal(DecimalFunction::Round(places, rounding), a)
     }
 
-    fn divide(&mut self, rounding: Rounding, a: Register, b: Register, places: Register) -> Lowered<Register> {
+    pub(super) fn divide(
+        &mut self,
+        rounding: Rounding,
+        a: Register,
+        b: Register,
+        places: Register,
+    ) -> Lowered<Register> {
         let places = self.places(places, 0)?;
         self.quotient(DecimalPair::Divide(places.unsigned_abs(), rounding), a, b)
     }
 
-    /// As an int.
+    /// Lowers the sign of a decimal, as an int.
     fn decimal_sign(&mut self, a: Register) -> Lowered<Register> {
         let zero = self.constant(0, RegisterType::Int)?;
         [(Comparison::Less, -1_i64), (Comparison::Greater, 1)].into_iter().try_fold(zero, |sign, (side, unit)| {
@@ -214,51 +218,17 @@ impl Lowerer<'_> {
         self.of_decimals(DecimalPair::Add, rest, more, "mod")
     }
 
-    /// A quotient or a remainder.
+    /// Lowers a quotient or remainder of decimals.
     fn quotient(&mut self, pair: DecimalPair, a: Register, b: Register) -> Lowered<Register> {
         let (mut a, mut b) = (self.beside(a, "divide")?, self.beside(b, "divide")?);
         // In a branch that is not taken, 0 is divided by 1: no divisor is harmless for all numbers.
-        let guard = self.guard.take();
+        let guard = self.guards.active.take();
         if let Some(guard) = guard {
             let (zero, one) = (self.decimal(Decimal::ZERO)?, self.decimal(Decimal::ONE)?);
             (a, b) = (self.select(guard, a, zero)?, self.select(guard, b, one)?);
         }
         let quotient = self.of_decimals(pair, a, b, "divide");
-        self.guard = guard;
+        self.guards.active = guard;
         quotient
-    }
-
-    /// The most decimal places that the value of a register can have; none where that depends on the row, and for other
-    /// types.
-    pub(super) fn most_places(&self, register: Register) -> Option<u8> {
-        let mut all: Vec<Option<u8>> = Vec::with_capacity(self.instructions.len());
-        for instruction in &self.instructions {
-            let at = |register: Register| all[register as usize];
-            let most = |a: Register, b: Register| at(a).zip(at(b)).map(|(a, b)| a.max(b));
-            let places = match instruction.operation {
-                _ if instruction.ty != RegisterType::Decimal => None,
-                Operation::Input(input) => match self.variables[self.inputs[input as usize].column].1 {
-                    ColumnType::Decimal(places) => places,
-                    _ => None,
-                },
-                Operation::Constant(place) => Some(self.decimals[place as usize].scale()),
-                Operation::Unary(UnaryOperation::IntToDecimal, _) => Some(0),
-                Operation::Unary(UnaryOperation::Decimal(DecimalFunction::Round(places, _)), _) => {
-                    Some(places.max(0).unsigned_abs())
-                }
-                Operation::Unary(UnaryOperation::Decimal(_), a) => at(a),
-                Operation::Binary(BinaryOperation::Decimal(DecimalPair::Multiply), a, b) => {
-                    at(a).zip(at(b)).map(|(a, b)| a + b).filter(|places| *places <= DIGITS_MAX)
-                }
-                Operation::Binary(BinaryOperation::Decimal(DecimalPair::Divide(places, _)), ..) => Some(places),
-                Operation::Binary(_, a, b) | Operation::Select(_, a, b) => most(a, b),
-                Operation::Unary(..) => None,
-            };
-            all.push(places);
-            if all.len() > register as usize {
-                return places;
-            }
-        }
-        None
     }
 }

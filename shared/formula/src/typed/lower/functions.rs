@@ -1,0 +1,152 @@
+//! Lowers function calls, by the [`Lowering`] in the function's table entry.
+//!
+//! Strings and tuples have no registers, so calls with such arguments are recognised on the tree first. All other calls
+//! reach [`Lowerer::builtin`] with their arguments in registers.
+
+use super::{Lowered, Lowerer, Term, untyped};
+use crate::lowering::Lowering;
+use crate::tree::unwrapped;
+use crate::typed::{BinaryOperation, Register, RegisterType, UnaryOperation};
+use evalexpr::{Node, Operator};
+use quipu_kernel::math::Function2;
+
+impl Lowerer<'_> {
+    pub(super) fn call(&mut self, name: &str, argument: &Node) -> Lowered<Term> {
+        let inner = unwrapped(argument);
+        let nodes = if *inner.operator() == Operator::Tuple { inner.children() } else { std::slice::from_ref(inner) };
+        if let Some(called) = self.call_with_texts(name, nodes) {
+            return called;
+        }
+        if let Some(called) = self.text_call(name, nodes) {
+            return called;
+        }
+        if let Some(info) = self.formula.function(name).filter(|info| info.takes_tables) {
+            return self.call_with_tables(info, nodes);
+        }
+        let mut arguments = Vec::with_capacity(nodes.len());
+        for node in nodes {
+            arguments.push(self.value(node)?);
+        }
+        self.strictly(&arguments, |this, registers| this.function(name, registers))
+    }
+
+    /// Lowers a call whose arguments are in registers. `name` is the name as written in the formula.
+    fn function(&mut self, name: &str, arguments: &[Register]) -> Lowered<Register> {
+        if let Some(called) = self.expensive_call(name, arguments) {
+            return called;
+        }
+        let Some(info) = self.formula.function(name) else { return unsupported(name) };
+        if !info.arguments.takes(arguments.len()) {
+            return untyped(format!("{} has the wrong number of arguments", info.name));
+        }
+        self.builtin(info.lowering, info.name, arguments)
+    }
+
+    /// Lowers a built-in function with a number of arguments that its signature allows. `name` is only for messages.
+    ///
+    /// The match names every lowering, so that a new one does not compile until it is handled here.
+    pub(super) fn builtin(&mut self, lowering: Lowering, name: &str, arguments: &[Register]) -> Lowered<Register> {
+        use BinaryOperation as B;
+        use Lowering as L;
+        use RegisterType::{Boolean, Float, Int};
+        use UnaryOperation as U;
+        if let Some(called) = self.decimal_function(lowering, name, arguments) {
+            return called;
+        }
+        match lowering {
+            L::Math(function) => self.float_unary(U::Math(function), Float, name, arguments),
+            L::Floor => self.float_unary(U::Floor, Float, name, arguments),
+            L::Ceil => self.float_unary(U::Ceil, Float, name, arguments),
+            L::Trunc => self.float_unary(U::Trunc, Float, name, arguments),
+            L::Sqrt => self.float_unary(U::Sqrt, Float, name, arguments),
+            L::IsNan => self.float_unary(U::IsNan, Boolean, name, arguments),
+            L::IsFinite => self.float_unary(U::IsFinite, Boolean, name, arguments),
+            L::IsInfinite => self.float_unary(U::IsInfinite, Boolean, name, arguments),
+            L::IsNormal => self.float_unary(U::IsNormal, Boolean, name, arguments),
+            L::BitNot => self.int_unary(U::BitNot, name, arguments),
+            L::Factorial => self.int_unary(U::Factorial, name, arguments),
+            L::BitAnd => self.int_binary(B::BitAnd, name, arguments),
+            L::BitOr => self.int_binary(B::BitOr, name, arguments),
+            L::BitXor => self.int_binary(B::BitXor, name, arguments),
+            L::ShiftLeft => self.int_binary(B::ShiftLeft, name, arguments),
+            L::ShiftRight => self.int_binary(B::ShiftRight, name, arguments),
+            L::IntPair(function) => self.int_binary(B::Whole(function), name, arguments),
+            L::MathPair(function) => exactly(name, arguments).and_then(|[a, b]| self.pair(function, name, a, b)),
+            L::Round => match *arguments {
+                [a, places] => self.round(Function2::RoundTo, name, a, places),
+                _ => self.float_unary(U::Round, Float, name, arguments),
+            },
+            L::RoundEven => match *arguments {
+                [a] => {
+                    let places = self.constant(0, Int)?;
+                    self.round(Function2::RoundEven, name, a, places)
+                }
+                [a, places] => self.round(Function2::RoundEven, name, a, places),
+                _ => unsupported(name),
+            },
+            L::Abs => exactly(name, arguments).and_then(|[a]| self.abs(a)),
+            L::Sign => exactly(name, arguments).and_then(|[a]| self.sign(a)),
+            L::Mod => exactly(name, arguments).and_then(|[a, b]| self.modulo(a, b)),
+            L::FloorDiv => exactly(name, arguments).and_then(|[a, b]| self.floor_div(a, b)),
+            L::Clamp => exactly(name, arguments).and_then(|[a, low, high]| self.clamp(a, low, high)),
+            L::Min | L::Max => self.extreme(lowering, name, arguments),
+            L::Sum => self.sum(name, arguments[0], &arguments[1..]),
+            L::Mean => self.mean(name, arguments[0], &arguments[1..]),
+            L::Median => self.median(arguments),
+            L::Polynomial => match arguments {
+                [x, coefficients @ .., last] => self.polynomial(name, *x, coefficients, *last),
+                _ => unsupported(name),
+            },
+            L::ToInt | L::ToFloat | L::ToBool | L::ToNumber => {
+                exactly(name, arguments).and_then(|[a]| self.convert(lowering, name, a))
+            }
+            L::ToDecimal => exactly(name, arguments).and_then(|[a]| self.beside(a, name)),
+            L::Divide(rounding) => {
+                exactly(name, arguments).and_then(|[a, b, places]| self.divide(rounding, a, b, places))
+            }
+            L::Date => self.date_from(arguments),
+            L::Timestamp => exactly(name, arguments).and_then(|[a]| self.timestamp_from(name, a)),
+            L::DateField(field) => exactly(name, arguments).and_then(|[a]| self.utc_field(field, name, a)),
+            // These need constant strings or inline tables, and `call` has found none.
+            L::DateAdd | L::DateDiff | L::StartsWith | L::EndsWith => unsupported(name),
+            L::Contains | L::Lookup | L::Step | L::Interpolate => unsupported(name),
+            // `value` lowers special forms, and `expensive_call` lowers distributions.
+            L::Special(_) | L::Distribution(_) => unsupported(name),
+            L::TreeOnly => unsupported(name),
+        }
+    }
+
+    /// Lowers one instruction of type `ty` on one number, which is converted to a float.
+    fn float_unary(
+        &mut self,
+        operation: UnaryOperation,
+        ty: RegisterType,
+        name: &str,
+        arguments: &[Register],
+    ) -> Lowered<Register> {
+        let [a] = exactly(name, arguments)?;
+        let a = self.float(a, name)?;
+        self.unary(operation, a, ty)
+    }
+
+    fn int_unary(&mut self, operation: UnaryOperation, name: &str, arguments: &[Register]) -> Lowered<Register> {
+        let [a] = exactly(name, arguments)?;
+        self.all(&[a], RegisterType::Int, name)?;
+        self.unary(operation, a, RegisterType::Int)
+    }
+
+    fn int_binary(&mut self, operation: BinaryOperation, name: &str, arguments: &[Register]) -> Lowered<Register> {
+        let [a, b] = exactly(name, arguments)?;
+        self.all(&[a, b], RegisterType::Int, name)?;
+        self.binary(operation, a, b, RegisterType::Int)
+    }
+}
+
+/// Returns the arguments if there are `N`. A call with further, optional arguments is not lowered.
+fn exactly<const N: usize>(name: &str, arguments: &[Register]) -> Lowered<[Register; N]> {
+    arguments.try_into().or_else(|_| unsupported(name))
+}
+
+fn unsupported<T>(name: &str) -> Lowered<T> {
+    untyped(format!("{name} is not computed by the engine"))
+}

@@ -1,0 +1,232 @@
+//! Lowers evalexpr's tree to the intermediate representation.
+//!
+//! This module walks the tree and hands each node to the module of its subject:
+//!
+//! - [`builder`] emits instructions, and [`guards`] keeps them from failing in rows that do not evaluate them.
+//! - [`control`], [`nulls`] and [`variables`] lower branches, `try`, null propagation and assignments.
+//! - [`operators`] lowers operators, and [`mixed`] handles numbers that are an int or a float depending on the row.
+//! - [`functions`] dispatches calls to [`numbers`], [`dates`], [`decimals`], [`tables`], [`texts`] and [`calls`].
+
+mod builder;
+mod calls;
+mod control;
+mod dates;
+mod decimals;
+mod functions;
+pub(super) mod guards;
+mod mixed;
+mod nulls;
+mod numbers;
+mod operators;
+mod tables;
+mod texts;
+mod variables;
+
+use self::builder::Builder;
+use self::guards::Guards;
+use self::variables::{Locals, assigned_operator};
+use crate::parse::Formula;
+use crate::stack::with_levels;
+use crate::tree::{Form, Places, form, is_null};
+use crate::typed::{Register, RegisterType, TypedFormula, UnaryOperation};
+use evalexpr::{Node, Operator, Value};
+use quipu_kernel::decimal::DecimalFunction;
+use quipu_spec::job::{ColumnType, Scalar};
+
+/// The reason why a formula cannot be lowered, and its position.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}{}", .character.map(|at| format!(" at character {at}")).unwrap_or_default())]
+pub struct Untyped {
+    /// A message for the user.
+    pub reason: String,
+    /// The 1-based character position in the formula, if known.
+    pub character: Option<usize>,
+}
+
+type Lowered<T> = Result<T, Untyped>;
+
+fn untyped<T>(reason: impl Into<String>) -> Lowered<T> {
+    Err(Untyped { reason: reason.into(), character: None })
+}
+
+impl TypedFormula {
+    /// Lowers a formula for the columns `variables` and the constants `bindings`. A binding that has the name of a
+    /// column replaces that column's nulls.
+    ///
+    /// # Errors
+    /// The formula has a value that no register can hold, or whose type is not known statically.
+    pub fn new(
+        formula: &Formula,
+        variables: &[(String, ColumnType)],
+        bindings: &[(String, Scalar)],
+    ) -> Result<Self, Untyped> {
+        let mut lowerer = Lowerer {
+            formula,
+            variables,
+            bindings,
+            places: Places::new(formula.tokens()),
+            builder: Builder::new(bindings),
+            guards: Guards::default(),
+            locals: Locals::default(),
+            effects: Effects::default(),
+        };
+        let tree = formula.tree();
+        let result = with_levels(tree.depth(), || lowerer.value(tree.root()))?;
+        let nulls = result.null.map(|null| Box::new(lowerer.finish(null, false, None)));
+        Ok(lowerer.finish(result.register, true, nulls))
+    }
+}
+
+/// The state of lowering one formula.
+struct Lowerer<'a> {
+    formula: &'a Formula,
+    /// The names and types of the columns.
+    variables: &'a [(String, ColumnType)],
+    /// Constants by name. One that has the name of a column replaces that column's nulls.
+    bindings: &'a [(String, Scalar)],
+    /// Finds the token of each node. Nodes must be visited in source order.
+    places: Places<'a>,
+    builder: Builder,
+    guards: Guards,
+    locals: Locals,
+    effects: Effects,
+}
+
+/// Properties of the whole formula that are collected during lowering.
+#[derive(Default)]
+struct Effects {
+    /// See [`TypedFormula::makes_nulls`].
+    makes_nulls: bool,
+    /// See [`TypedFormula::calls`].
+    calls: u64,
+    /// See [`TypedFormula::defers`].
+    defers: bool,
+}
+
+/// A value and its null flag. The value is arbitrary in rows where it is null.
+#[derive(Clone, Copy, PartialEq)]
+struct Term {
+    register: Register,
+    /// True where the value is null. `None` if it is null only when the whole row is.
+    null: Option<Register>,
+}
+
+impl Lowerer<'_> {
+    /// Adds the position of `token` to an error that has none.
+    fn placed<T>(&self, token: Option<usize>, result: Lowered<T>) -> Lowered<T> {
+        result.map_err(|mut untyped| {
+            if untyped.character.is_none()
+                && let Some(token) = token.and_then(|token| self.formula.tokens().get(token))
+            {
+                let before = self.formula.text().get(..token.start).unwrap_or_default();
+                untyped.character = Some(before.chars().count() + 1);
+            }
+            untyped
+        })
+    }
+
+    /// Lowers a node. Returns `None` for the literal `null`, which has no type.
+    fn optional(&mut self, node: &Node) -> Lowered<Option<Term>> {
+        match (node.operator(), node.children()) {
+            (Operator::RootNode, [only]) => self.optional(only),
+            (operator, _) if is_null(operator) => Ok(None),
+            _ => self.value(node).map(Some),
+        }
+    }
+
+    /// Lowers a node that must have a typed value.
+    fn value(&mut self, node: &Node) -> Lowered<Term> {
+        let children = node.children();
+        let literal = |register: Lowered<Register>| Ok(Term { register: register?, null: None });
+        match (node.operator(), children) {
+            (Operator::RootNode, [only]) => self.value(only),
+            (Operator::RootNode, _) => untyped("its value is empty"),
+            (Operator::Const { value }, _) => match value {
+                Value::Int(int) => literal(self.constant(*int as u64, RegisterType::Int)),
+                Value::Float(float) => literal(self.constant(float.to_bits(), RegisterType::Float)),
+                Value::Boolean(boolean) => literal(self.constant((*boolean).into(), RegisterType::Boolean)),
+                Value::String(_) => untyped("it has a string"),
+                Value::Tuple(_) | Value::Empty => untyped("it has a tuple"),
+            },
+            (operator, _) if is_null(operator) => untyped("it computes with null"),
+            (Operator::VariableIdentifierRead { identifier }, _) => {
+                let token = self.places.take(node.operator());
+                let read = self.read(identifier);
+                self.placed(token, read)
+            }
+            (Operator::Chain, [first @ .., last]) => {
+                for statement in first {
+                    self.statement(statement)?;
+                }
+                self.value(last)
+            }
+            (Operator::Tuple, _) => untyped("its value is a tuple"),
+            (Operator::FunctionIdentifier { identifier }, [argument]) => {
+                let token = self.places.take(node.operator());
+                let called = match form(node) {
+                    Some(Form::If(parts)) => self.choice(parts),
+                    Some(Form::IsNull(value)) => self.is_null(value),
+                    Some(Form::Coalesce(values)) => self.coalesce(values),
+                    Some(Form::NullIf(parts)) => self.null_if(parts),
+                    Some(Form::Try(parts)) => self.attempt(parts),
+                    None => self.call(identifier, argument),
+                };
+                self.placed(token, called)
+            }
+            (operator @ (Operator::And | Operator::Or), [left, right]) => {
+                let a = self.value(left)?;
+                let token = self.places.take(operator);
+                let lowered = self.logic(operator, a, right);
+                self.placed(token, lowered)
+            }
+            (Operator::Neg, [operand]) => {
+                let token = self.places.take(node.operator());
+                let a = self.value(operand)?;
+                let negated = self.strictly(&[a], |this, registers| match this.ty(registers[0]) {
+                    RegisterType::Int => this.unary(UnaryOperation::NegateInt, registers[0], RegisterType::Int),
+                    RegisterType::Float => this.unary(UnaryOperation::NegateFloat, registers[0], RegisterType::Float),
+                    RegisterType::Decimal => this.of_decimal(DecimalFunction::Negate, registers[0]),
+                    other => untyped(format!("the negative of a {} fails in every row", other.name())),
+                });
+                self.placed(token, negated)
+            }
+            (Operator::Not, [operand]) => {
+                let token = self.places.take(node.operator());
+                let a = self.value(operand)?;
+                let inverted = self.strictly(&[a], |this, registers| {
+                    this.all(registers, RegisterType::Boolean, "!")?;
+                    this.not(registers[0])
+                });
+                self.placed(token, inverted)
+            }
+            (operator, [left, right]) if assigned_operator(operator).is_none() => {
+                if let Some(compared) = self.text_comparison(operator, [left, right]) {
+                    return compared;
+                }
+                let (operands, token) = self.operands(operator, [left, right])?;
+                let result =
+                    self.strictly(&operands, |this, registers| this.operator(operator, registers[0], registers[1]));
+                self.placed(token, result)
+            }
+            _ => untyped("an assignment has no value"),
+        }
+    }
+
+    /// Lowers a statement of a chain. Its value is dropped, so only assignments and operations that can fail remain.
+    fn statement(&mut self, node: &Node) -> Lowered<()> {
+        match (node.operator(), node.children()) {
+            (Operator::RootNode, [only]) => self.statement(only),
+            (Operator::RootNode, []) => Ok(()),
+            (operator, [target, right]) if assigned_operator(operator).is_some() => {
+                let Operator::VariableIdentifierWrite { identifier } = target.operator() else {
+                    return untyped("it assigns to something other than a name");
+                };
+                self.places.take(target.operator());
+                let token = self.places.take(operator);
+                let assigned = self.assignment(operator, identifier, right);
+                self.placed(token, assigned)
+            }
+            _ => self.value(node).map(|_| ()),
+        }
+    }
+}

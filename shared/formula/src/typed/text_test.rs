@@ -1,0 +1,39 @@
+//! Predicates on text columns. The intermediate representation has no strings: it reads the result of a predicate as a
+//! boolean input.
+
+use super::Comparison;
+
+/// A predicate on a text column.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TextTest {
+    /// Bytewise comparison with a constant.
+    Compare(Comparison, String),
+    /// Prefix match.
+    StartsWith(String),
+    /// Suffix match.
+    EndsWith(String),
+    /// Membership in a list of constants.
+    IsOneOf(Vec<String>),
+}
+
+impl TextTest {
+    /// Returns true if `text` satisfies the predicate.
+    #[inline]
+    pub fn holds(&self, text: &str) -> bool {
+        match self {
+            Self::Compare(Comparison::Equal, other) => text == other,
+            Self::Compare(comparison, other) => comparison.holds(Some(text.cmp(other))),
+            Self::StartsWith(part) => text.starts_with(part.as_str()),
+            Self::EndsWith(part) => text.ends_with(part.as_str()),
+            Self::IsOneOf(texts) => texts.iter().any(|other| text == other),
+        }
+    }
+
+    /// Returns the total length of its constants in bytes.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Compare(_, text) | Self::StartsWith(text) | Self::EndsWith(text) => text.len(),
+            Self::IsOneOf(texts) => texts.iter().map(String::len).sum(),
+        }
+    }
+}
