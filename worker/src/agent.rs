@@ -3,20 +3,16 @@
 //! Owned by the worker's supervisor. It converts messages, calls [`WorkerCore::step`] and carries out the effects. If
 //! it dies, its attempts are lost: the node drops the link, and the master leases them again.
 
-use crate::core::{CoreEffect, CoreEvent, Retirement, Slot, WorkerCore, WorkerIdentity};
-use crate::executor::ExecutorMessage;
+use crate::core::{CoreEffect, CoreEvent, Retirement, WorkerCore, WorkerIdentity};
+use crate::message::{AgentMessage, ExecutorMessage, SendToMaster};
 use quipu_net::host::measure_load;
-use quipu_net::wire::{SPARE_SLOTS, WorkerEvent};
+use quipu_net::wire::SPARE_SLOTS;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// How often leases are renewed.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
-
-/// Sends an event to the master. Never blocks; an event that can't be sent is lost, and the lease then expires.
-pub type SendToMaster = Arc<dyn Fn(WorkerEvent) + Send + Sync>;
 
 #[derive(Clone)]
 pub struct AgentArgs {
@@ -29,17 +25,6 @@ pub struct AgentArgs {
     /// Set to true when the worker has drained and left.
     pub left: watch::Sender<bool>,
 }
-
-pub enum AgentMessage {
-    /// The worker has a link to the master.
-    Connected(SendToMaster),
-    /// A slot's executor was started, or started again.
-    ExecutorReady { slot: Slot, executor: ActorRef<ExecutorMessage> },
-    /// Any other event, for the core alone.
-    Core(CoreEvent),
-}
-
-impl ractor::Message for AgentMessage {}
 
 pub struct Agent;
 

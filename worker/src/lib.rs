@@ -8,6 +8,7 @@ pub mod allegiance;
 pub mod cache;
 pub mod core;
 pub mod executor;
+pub mod message;
 pub mod node;
 mod search;
 pub mod sink;

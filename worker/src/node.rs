@@ -1,9 +1,9 @@
 //! A worker as a node of a cluster: gossip finds masters (or they are given), the link carries leases, the tree does the
 //! work.
 
-use crate::agent::{AgentMessage, SendToMaster};
 use crate::allegiance::{Allegiance, Choice};
 use crate::core::{CoreEvent, Retirement, WorkerIdentity};
+use crate::message::{AgentMessage, SendToMaster};
 use crate::search::{SearchPlace, warn_while_alone};
 use crate::storage::SharedStorage;
 use crate::tree::{WorkerTree, WorkerTreeArgs};

@@ -1,10 +1,10 @@
 //! The work of an executor: one attempt at one shard.
 
-use crate::sink::JobSink;
 use bytes::Bytes;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{CompileError, Fingerprints, JobProgram, ProgramInput, RunControl, RunError};
 use quipu_net::wire::{FileRange, Lease};
+use quipu_spec::dataset::DatasetSink;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::evaluation::TierChoice;
@@ -12,6 +12,13 @@ use quipu_spec::ids::JobId;
 use quipu_spec::job::JobSpec;
 use quipu_spec::trace::{TraceParent, trace_id_of};
 use std::sync::{Arc, OnceLock};
+
+#[derive(Debug)]
+pub struct JobSink {
+    pub dataset: DatasetSink,
+    /// Set where a job is verified afterwards: its dataset may have been replaced since.
+    pub only_compares: bool,
+}
 
 #[derive(Debug)]
 pub struct OpenJob {

@@ -9,9 +9,10 @@
 //! A restarted executor reports to the agent; a restarted agent is announced to the executors and, through
 //! [`WorkerTree::agent`], to the task that keeps the connection to the master.
 
-use crate::agent::{Agent, AgentArgs, AgentMessage};
+use crate::agent::{Agent, AgentArgs};
 use crate::core::{Retirement, WorkerIdentity};
-use crate::executor::{BeforeTask, Executor, ExecutorArgs, ExecutorMessage};
+use crate::executor::{BeforeTask, Executor, ExecutorArgs};
+use crate::message::{AgentMessage, ExecutorMessage};
 use crate::storage::SharedStorage;
 use futures_util::FutureExt;
 use quipu_calc::budget::ByteBudget;

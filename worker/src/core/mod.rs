@@ -15,8 +15,7 @@ pub use outputs::UNACKNOWLEDGED_BYTES_MAX;
 
 use outputs::{Finished, Outputs};
 
-use crate::sink::JobSink;
-use crate::task::{AttemptFailure, OpenJob, ShardTask, TaskInput};
+use crate::task::{AttemptFailure, JobSink, OpenJob, ShardTask, TaskInput};
 use bytes::{Bytes, BytesMut};
 use quipu_calc::program::{ProgramInput, ProgramOutput, RunControl};
 use quipu_net::host::HostLoad;

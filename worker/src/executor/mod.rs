@@ -3,8 +3,8 @@
 //! Owned by the worker's supervisor, which restarts an executor when it panics; the new one reports to the agent, which
 //! then hands the shard back to the master. CPU work stays on these threads, so the runtime never stalls.
 
-use crate::agent::AgentMessage;
 use crate::core::{CoreEvent, Slot};
+use crate::message::{AgentMessage, ExecutorMessage};
 use crate::sink;
 use crate::storage::SharedStorage;
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
@@ -35,14 +35,6 @@ pub struct ExecutorArgs {
     pub storage: Arc<SharedStorage>,
     pub before_task: Option<BeforeTask>,
 }
-
-pub enum ExecutorMessage {
-    Execute(Box<ShardTask>),
-    /// The agent was restarted: report to this one from now on.
-    ServeAgent(ActorRef<AgentMessage>),
-}
-
-impl ractor::Message for ExecutorMessage {}
 
 #[derive(Default)]
 pub struct Executor;

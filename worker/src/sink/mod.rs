@@ -7,12 +7,12 @@ mod split;
 
 pub use split::{Splitter, types_of};
 
-use crate::task::{AttemptFailure, ShardTask};
+use crate::task::{AttemptFailure, JobSink, ShardTask};
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{ProgramOutput, RunError};
 use quipu_calc::table::columnar::Codec;
 use quipu_node::objects::{ObjectError, ObjectStores};
-use quipu_spec::dataset::{DatasetFile, DatasetSink, ShardFiles};
+use quipu_spec::dataset::{DatasetFile, ShardFiles};
 use quipu_spec::error::Code;
 use quipu_spec::job::RowFormat;
 use std::io::{self, Read};
@@ -22,13 +22,6 @@ use std::sync::Arc;
 const ROW_COPIES: u64 = 3;
 /// Hexadecimal digits of a file's digest in its name.
 const DIGEST_DIGITS: usize = 12;
-
-#[derive(Debug)]
-pub struct JobSink {
-    pub dataset: DatasetSink,
-    /// Set where a job is verified afterwards: its dataset may have been replaced since.
-    pub only_compares: bool,
-}
 
 /// The name of a file of a run. Names are in the order of their `place`, and tables are read in the order of names.
 pub fn file_name(run: &str, place: &str, format: RowFormat) -> String {
