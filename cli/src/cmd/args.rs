@@ -1,6 +1,7 @@
 //! Options that several commands share.
 
 use crate::cmd::lookup::LookupArgs;
+use crate::cmd::parse::{Definitions, Formulas, Reductions, VarsOnly};
 use crate::cmd::{Context, parse};
 use crate::failure::Failure;
 use crate::output::Format;
@@ -9,7 +10,7 @@ use quipu_calc::formula::{FunctionLibrary, add_needed, defined_name};
 use quipu_calc::reduce::plain_reductions;
 use quipu_calc::table::columnar::Codec;
 use quipu_spec::job::{
-    Aggregate, ColumnType, FunctionSet, JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SymbolPolicy,
+    Aggregate, FunctionSet, JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SymbolPolicy,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -46,9 +47,6 @@ pub(crate) struct FormulaArgs {
     #[arg(long, value_name = "FILE", value_parser = parse::definitions)]
     functions_from: Vec<Definitions>,
 }
-
-/// The definitions of a file, as one value for clap.
-pub(crate) type Definitions = std::sync::Arc<[String]>;
 
 /// A job's name, and its order among other jobs.
 #[derive(Debug, Args)]
@@ -90,9 +88,6 @@ pub(crate) struct JobArgs {
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
-
-/// The list of `--vars-only`, as one value for clap.
-pub(crate) type VarsOnly = std::sync::Arc<[(String, Option<ColumnType>)]>;
 
 /// [`FunctionSet`] on the command line.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -326,12 +321,6 @@ pub(crate) struct RowArgs {
     #[arg(long, value_name = "WHAT", default_value = "fail")]
     on_error: OnErrorArg,
 }
-
-/// One `--reduce`, as one value for clap.
-pub(crate) type Reductions = std::sync::Arc<[Aggregate]>;
-
-/// One `--by`, as one value for clap.
-pub(crate) type Formulas = std::sync::Arc<[String]>;
 
 /// [`OnError`] on the command line.
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -1,7 +1,7 @@
 //! `quipu function`: functions that a namespace of a cluster has for all its formulas.
 
-use crate::cmd::args::Definitions;
 use crate::cmd::job::print_list;
+use crate::cmd::parse::Definitions;
 use crate::cmd::{Context, Session, parse};
 use crate::failure::{Exit, Failure, sanitise};
 use crate::output::Format;

@@ -1,18 +1,29 @@
 //! Parses values of options. Syntax that other parts use too (literals, axes, draws, reductions) is parsed in
 //! `quipu-calc`; this file has only the syntax of the command line.
 
-use crate::cmd::args::{Definitions, Formulas, Reductions, VarsOnly};
 use crate::cmd::argv;
 use crate::failure::Failure;
 use quipu_calc::formula::{self, ErrorCode, define_module, module_file, split_definitions};
 use quipu_node::config::{parse_address, parse_ip};
 use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::job::{Axis, ColumnType, Correlation, Draw, Scalar};
+use quipu_spec::job::{Aggregate, Axis, ColumnType, Correlation, Draw, Scalar};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The definitions of a file, as one value for clap.
+pub(crate) type Definitions = Arc<[String]>;
+
+/// The list of `--vars-only`, as one value for clap.
+pub(crate) type VarsOnly = Arc<[(String, Option<ColumnType>)]>;
+
+/// One `--reduce`, as one value for clap.
+pub(crate) type Reductions = Arc<[Aggregate]>;
+
+/// One `--by`, as one value for clap.
+pub(crate) type Formulas = Arc<[String]>;
 
 /// `name=literal`.
 pub(crate) fn binding(text: &str) -> Result<(String, Scalar), String> {
