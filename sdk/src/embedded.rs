@@ -62,7 +62,7 @@ impl Embedded {
         let eval = EvalEngine::new(EvalConfig { limits: limits.clone(), threads: 0 });
         // Nobody shares this master, so the groups of a job may take what the machine has room for.
         let job_bytes_max = limits.job_memory_bytes_max.max(memory_bytes_max().unwrap_or(u64::MAX) / 2);
-        let storage = SharedStorage { cache: ShardCache::of(worker), ..SharedStorage::of_user(limits) };
+        let storage = SharedStorage::of_user(limits);
         let stores = Arc::clone(&storage.stores);
         let limits = Admission { stores, ..Admission::new(limits, &BTreeMap::new(), SharedFolders::Any) };
         let jobs = Arc::new(JobTable::new(u64::MAX, true));
@@ -110,6 +110,7 @@ impl Embedded {
             retirement: Retirement::default(),
             memory_bytes_max,
             storage,
+            cache: ShardCache::of(worker),
             before_task: None,
         };
         let worker = WorkerTree::start(args).await?;

@@ -2,6 +2,7 @@
 //! work.
 
 use crate::allegiance::{Allegiance, Choice};
+use crate::cache::ShardCache;
 use crate::core::{CoreEvent, Retirement, WorkerIdentity};
 use crate::message::{AgentMessage, SendToMaster};
 use crate::search::{SearchPlace, warn_while_alone};
@@ -49,6 +50,8 @@ pub struct WorkerNodeConfig {
     pub memory_bytes_max: u64,
     /// Where tables may be opened by their paths.
     pub storage: SharedStorage,
+    /// The cache of shard outputs, if `worker.cache_dir` is set.
+    pub cache: Option<Arc<ShardCache>>,
 }
 
 /// How a worker finds its masters.
@@ -128,6 +131,7 @@ impl WorkerNode {
             retirement: config.retirement,
             memory_bytes_max,
             storage: config.storage,
+            cache: config.cache,
             before_task: None,
         };
         let tree = WorkerTree::start(args).await?;

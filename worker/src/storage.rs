@@ -1,6 +1,5 @@
 //! The files and objects that a worker opens itself: those that its own configuration allows, whatever a master asks for.
 
-use crate::cache::ShardCache;
 use quipu_calc::table::TableError;
 use quipu_calc::table::dataset::{PartBytes, PartOpener};
 use quipu_node::config::LimitsConfig;
@@ -15,13 +14,12 @@ use std::sync::Arc;
 pub struct SharedStorage {
     pub folders: SharedFolders,
     pub stores: Arc<ObjectStores>,
-    pub cache: Option<Arc<ShardCache>>,
 }
 
 impl SharedStorage {
     /// All that the user of a command reaches.
     pub fn of_user(limits: &LimitsConfig) -> Self {
-        Self { folders: SharedFolders::Any, stores: Arc::new(ObjectStores::of_user(limits)), cache: None }
+        Self { folders: SharedFolders::Any, stores: Arc::new(ObjectStores::of_user(limits)) }
     }
 }
 

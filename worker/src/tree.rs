@@ -10,6 +10,7 @@
 //! [`WorkerTree::agent`], to the task that keeps the connection to the master.
 
 use crate::agent::{Agent, AgentArgs};
+use crate::cache::ShardCache;
 use crate::core::{Retirement, WorkerIdentity};
 use crate::executor::{BeforeTask, Executor, ExecutorArgs};
 use crate::message::{AgentMessage, ExecutorMessage};
@@ -40,6 +41,8 @@ pub struct WorkerTreeArgs {
     pub memory_bytes_max: u64,
     /// Where tables may be opened by their paths.
     pub storage: SharedStorage,
+    /// The cache of shard outputs, if `worker.cache_dir` is set.
+    pub cache: Option<Arc<ShardCache>>,
     /// Called with each task before it runs; tests use it to panic.
     pub before_task: Option<BeforeTask>,
 }
@@ -79,7 +82,15 @@ impl WorkerTree {
         for slot in 0..slots {
             let (executors, memory) = (Arc::clone(&executors), Arc::clone(&memory));
             let storage = Arc::clone(&storage);
-            children.push(executor_child(slot, agent.clone(), executors, memory, storage, args.before_task.clone()));
+            children.push(executor_child(
+                slot,
+                agent.clone(),
+                executors,
+                memory,
+                storage,
+                args.cache.clone(),
+                args.before_task.clone(),
+            ));
         }
         let supervisor_args =
             SupervisorArgs { name: "worker".into(), children, intensity: RestartIntensity::default() };
@@ -131,16 +142,18 @@ fn executor_child(
     executors: Executors,
     memory: Arc<RunMemory>,
     storage: Arc<SharedStorage>,
+    cache: Option<Arc<ShardCache>>,
     before_task: Option<BeforeTask>,
 ) -> ChildSpec {
     ChildSpec::new(format!("executor {slot}"), move |supervisor| {
         let (agent, executors, before_task) = (agent.clone(), Arc::clone(&executors), before_task.clone());
         let (memory, storage) = (Arc::clone(&memory), Arc::clone(&storage));
+        let cache = cache.clone();
         async move {
             let Some(agent) = agent.borrow().clone() else {
                 return Err(SpawnErr::StartupFailed("the agent starts before its executors".into()));
             };
-            let args = ExecutorArgs { slot, agent, memory, storage, before_task };
+            let args = ExecutorArgs { slot, agent, memory, storage, cache, before_task };
             let spawner = ThreadLocalActorSpawner::new();
             let (executor, _) = Executor::spawn_linked(None, args, supervisor, spawner).await?;
             executors.lock().unwrap_or_else(PoisonError::into_inner)[slot] = Some(executor.clone());
@@ -190,6 +203,7 @@ mod tests {
             retirement: Retirement::default(),
             memory_bytes_max: 1 << 20,
             storage: SharedStorage::of_user(&Default::default()),
+            cache: None,
             before_task: Some(before_task),
         };
         let tree = WorkerTree::start(args).await.expect("starts");

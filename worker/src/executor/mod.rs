@@ -3,6 +3,7 @@
 //! Owned by the worker's supervisor, which restarts an executor when it panics; the new one reports to the agent, which
 //! then hands the shard back to the master. CPU work stays on these threads, so the runtime never stalls.
 
+use crate::cache::ShardCache;
 use crate::core::{CoreEvent, Slot};
 use crate::message::{AgentMessage, ExecutorMessage};
 use crate::sink;
@@ -33,6 +34,8 @@ pub struct ExecutorArgs {
     pub memory: Arc<RunMemory>,
     /// Where tables may be opened by their paths.
     pub storage: Arc<SharedStorage>,
+    /// The cache of shard outputs, if `worker.cache_dir` is set.
+    pub cache: Option<Arc<ShardCache>>,
     pub before_task: Option<BeforeTask>,
 }
 
@@ -80,7 +83,7 @@ impl ThreadLocalActor for Executor {
         }
         let mut traced = TraceSpan::within("execute shard", SpanKind::Server, task.trace);
         let start = Instant::now();
-        let result = run(&task, &state.memory, &state.storage).map_err(AttemptFailure::from);
+        let result = run(&task, state).map_err(AttemptFailure::from);
         let result = match task.job.sink.get() {
             Some(to) => result.and_then(|rows| sink::write(&task, to, rows, &state.storage.stores, &state.memory)),
             None => result,
@@ -104,7 +107,10 @@ impl ThreadLocalActor for Executor {
     }
 }
 
-fn run(task: &ShardTask, memory: &Arc<RunMemory>, storage: &Arc<SharedStorage>) -> Result<ProgramOutput, RunError> {
+fn run(
+    task: &ShardTask,
+    ExecutorArgs { memory, storage, cache, .. }: &ExecutorArgs,
+) -> Result<ProgramOutput, RunError> {
     let range = task.first_row..task.first_row + task.rows;
     let program = task.job.program()?;
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
@@ -116,7 +122,7 @@ fn run(task: &ShardTask, memory: &Arc<RunMemory>, storage: &Arc<SharedStorage>) 
         TaskInput::Here(input) => input,
         TaskInput::File(file) => &open(file, storage)?,
     };
-    let cache = storage.cache.as_ref().filter(|_| task.job.spec.queue.cache);
+    let cache = cache.as_ref().filter(|_| task.job.spec.queue.cache);
     let entry =
         cache.and_then(|cache| Some((cache, task.job.fingerprints.of_shard(program, &range, input, &task.control)?)));
     if let Some(output) = entry.and_then(|(cache, key)| cache.get(&key, memory)) {
