@@ -1,6 +1,7 @@
 //! A cluster inside this process: the same master and worker actors, without listeners and configuration.
 
 use quipu_api::service::JobService;
+use quipu_dataset::SharedStorage;
 use quipu_master_core::dispatcher::{DispatcherArgs, DispatcherHandle, WorkerConnection};
 use quipu_master_core::eval::{EvalConfig, EvalEngine};
 use quipu_master_core::jobs::admission::Admission;
@@ -18,7 +19,6 @@ use quipu_spec::ids::{Generation, NodeId, Role, WorkerId};
 use quipu_worker::cache::ShardCache;
 use quipu_worker::core::{CoreEvent, Retirement, WorkerIdentity};
 use quipu_worker::message::AgentMessage;
-use quipu_worker::storage::SharedStorage;
 use quipu_worker::tree::{WorkerTree, WorkerTreeArgs};
 use ractor::ActorRef;
 use std::collections::BTreeMap;

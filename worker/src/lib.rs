@@ -1,6 +1,6 @@
 //! The worker of a Quipu cluster: executes shards.
 //!
-//! Reading order: [`core`] (the state machine), [`task`], [`executor`] (running a shard), [`sink`] (its rows as files), [`agent`] (the actor around
+//! Reading order: [`core`] (the state machine), [`task`], [`executor`] (running a shard), `sink` (its rows as files), [`agent`] (the actor around
 //! the core), [`tree`] (supervision), [`allegiance`] and [`node`] (a worker in a cluster).
 
 pub mod agent;
@@ -11,7 +11,6 @@ pub mod executor;
 pub mod message;
 pub mod node;
 mod search;
-pub mod sink;
-pub mod storage;
+mod sink;
 pub mod task;
 pub mod tree;

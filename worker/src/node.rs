@@ -6,8 +6,8 @@ use crate::cache::ShardCache;
 use crate::core::{CoreEvent, Retirement, WorkerIdentity};
 use crate::message::{AgentMessage, SendToMaster};
 use crate::search::{SearchPlace, warn_while_alone};
-use crate::storage::SharedStorage;
 use crate::tree::{WorkerTree, WorkerTreeArgs};
+use quipu_dataset::SharedStorage;
 use quipu_net::link::{JoinRefusal, LinkConfig, LinkError, LinkEvent, LinkedMaster, PeerId, WorkerLink, keep_joined};
 use quipu_net::membership::{
     DownReason, Gossip, GossipConfig, GossipError, GossipHandle, Identity, MemberEvent, Membership,

@@ -8,6 +8,7 @@ use super::serve::{
 };
 use super::{Context, parse, service_manager};
 use crate::failure::{Exit, Failure};
+use quipu_dataset::SharedStorage;
 use quipu_net::host::memory_bytes_max;
 use quipu_net::link::LinkConfig;
 use quipu_net::membership::probe::{SeedFinding, probe_seed};
@@ -17,7 +18,6 @@ use quipu_spec::ids::{NodeId, Role};
 use quipu_worker::cache::ShardCache;
 use quipu_worker::core::Retirement;
 use quipu_worker::node::{MasterSearch, WorkerNode, WorkerNodeConfig, WorkerNodeError};
-use quipu_worker::storage::SharedStorage;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -3,14 +3,11 @@
 //! Such a job has shards of a fixed length, and a shard's rows are the same bytes on any worker. So every attempt writes the same
 //! files. Their names have a part of their digests, so that an attempt that computes something else overwrites nothing.
 
-mod split;
-
-pub use split::{Splitter, types_of};
-
 use crate::task::{AttemptFailure, JobSink, ShardTask};
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{ProgramOutput, RunError};
 use quipu_calc::table::columnar::Codec;
+use quipu_dataset::split::{self, Splitter, file_name, types_of};
 use quipu_node::objects::{ObjectError, ObjectStores};
 use quipu_spec::dataset::{DatasetFile, ShardFiles};
 use quipu_spec::error::Code;
@@ -22,11 +19,6 @@ use std::sync::Arc;
 const ROW_COPIES: u64 = 3;
 /// Hexadecimal digits of a file's digest in its name.
 const DIGEST_DIGITS: usize = 12;
-
-/// The name of a file of a run. Names are in the order of their `place`, and tables are read in the order of names.
-pub fn file_name(run: &str, place: &str, format: RowFormat) -> String {
-    format!("quipu-{run}-{place}.{}", format!("{format:?}").to_lowercase())
-}
 
 /// Writes an output of rows, and gives the one that names its files.
 pub(crate) fn write(

@@ -227,6 +227,11 @@ impl Splitter {
     }
 }
 
+/// The name of a file of a run. Names are in the order of their `place`, and tables are read in the order of names.
+pub fn file_name(run: &str, place: &str, format: RowFormat) -> String {
+    format!("quipu-{run}-{place}.{}", format!("{format:?}").to_lowercase())
+}
+
 /// The types of the columns of a file of Parquet, as Arrow names them.
 pub fn types_of(file: &[u8]) -> io::Result<BTreeMap<String, String>> {
     let schema = ParquetRecordBatchReaderBuilder::try_new(Bytes::copy_from_slice(file))?.schema().clone();
@@ -234,7 +239,7 @@ pub fn types_of(file: &[u8]) -> io::Result<BTreeMap<String, String>> {
 }
 
 /// About the bytes that results in Parquet take when they are decoded.
-pub(super) fn decoded_bytes(mut results: &[u8]) -> io::Result<u64> {
+pub fn decoded_bytes(mut results: &[u8]) -> io::Result<u64> {
     const VALUE_BYTES: i64 = 16;
     let mut bytes = 0;
     while let Some(group) = next_group(&mut results)? {

@@ -1,0 +1,6 @@
+//! Reads and writes the files of tables.
+
+pub mod split;
+mod storage;
+
+pub use storage::SharedStorage;
