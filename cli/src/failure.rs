@@ -2,6 +2,9 @@
 
 use crate::output::harmless::is_harmful;
 use quipu_api::service::{ErrorKind, Place, ServiceError};
+use quipu_calc::table::TableError;
+use quipu_dataset::DatasetError;
+use quipu_node::objects::ObjectError;
 use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, Write};
@@ -118,6 +121,53 @@ impl From<quipu_sdk::Error> for Failure {
             quipu_sdk::Error::Argument { .. } => Self::usage(error.to_string()),
             _ => Self::new(Exit::Internal, error.to_string()),
         }
+    }
+}
+
+impl From<DatasetError> for Failure {
+    fn from(error: DatasetError) -> Self {
+        let hint = error.hint().map(str::to_owned);
+        let exit = match error {
+            DatasetError::Write { path, error } => return Self::write(&error, &path),
+            DatasetError::Cleanup(cause) => return Self { hint, ..Self::from(*cause) },
+            DatasetError::InvalidOptions { .. } => Exit::Usage,
+            DatasetError::InvalidData { .. } => Exit::Data,
+            DatasetError::NotFound { .. } | DatasetError::Read { .. } => Exit::NoInput,
+            DatasetError::Object { ref error, .. } => object_exit(error),
+            DatasetError::Table(ref error) => table_exit(error),
+            DatasetError::TemporaryFile { .. } | DatasetError::FileList(_) | DatasetError::Rejects(_) => Exit::Internal,
+            DatasetError::Contended { .. } => Exit::TryAgain,
+            DatasetError::Cancelled => Exit::Interrupted,
+        };
+        Self { hint, ..Self::new(exit, error.to_string()) }
+    }
+}
+
+fn object_exit(error: &ObjectError) -> Exit {
+    match error {
+        ObjectError::BadUrl(_) => Exit::Usage,
+        ObjectError::NotFound => Exit::NoInput,
+        ObjectError::Denied
+        | ObjectError::NotAllowed { .. }
+        | ObjectError::PrivateHost(_)
+        | ObjectError::NoCredentials => Exit::NotAllowed,
+        ObjectError::Changed => Exit::Data,
+        ObjectError::NoRanges | ObjectError::Unavailable(_) => Exit::Unavailable,
+    }
+}
+
+fn table_exit(error: &TableError) -> Exit {
+    match error.cause() {
+        TableError::Io(_) => Exit::NoInput,
+        TableError::BadDelimiter { .. }
+        | TableError::BadTypes { .. }
+        | TableError::UnknownType { .. }
+        | TableError::TypeOfFile { .. }
+        | TableError::UnknownColumn { .. }
+        | TableError::TypeGivenTwice { .. }
+        | TableError::OutputNameTaken { .. }
+        | TableError::OutputName { .. } => Exit::Usage,
+        _ => Exit::Data,
     }
 }
 

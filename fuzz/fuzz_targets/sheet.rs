@@ -2,7 +2,7 @@
 
 #![no_main]
 
-#[path = "../../cli/src/cmd/input/sheet.rs"]
+#[path = "../../shared/dataset/src/read/sheet.rs"]
 mod sheet;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {

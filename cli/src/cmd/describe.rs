@@ -1,16 +1,16 @@
 //! `quipu describe`: what a table is and holds, and how to read it.
 
+use crate::cmd::Context;
 use crate::cmd::args::OutputArgs;
-use crate::cmd::input::{InputArgs, InputTable, LocalTable, TableUse, blocking, table_failure};
+use crate::cmd::input::{InputArgs, InputTable, LocalTable, TableUse, blocking};
 use crate::cmd::signals::Signals;
-use crate::cmd::{Context, rejects};
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::output::destination::Destination;
 use crate::output::table::TextTable;
 use clap::Args;
 use quipu_calc::render::write_json;
-use quipu_calc::table::dataset::{ColumnSummary, TableSummary, in_parallel};
+use quipu_calc::table::dataset::{ColumnSummary, TableSummary};
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat, TableSchema};
 use serde::Serialize;
 use serde_json::Value;
@@ -82,28 +82,11 @@ impl DescribeArgs {
     }
 }
 
-fn summarise(table: &LocalTable, rows: u64) -> Result<TableSummary, Failure> {
-    let mut summary = TableSummary::empty(&table.schema).map_err(|error| table_failure(&error))?;
-    let of_shard = |first: &u64| {
-        let shard = *first..rows.min(first + LocalTable::SHARD_ROWS);
-        TableSummary::of(table.pieces(&shard)?, &table.schema, shard, &table.memory)
-            .map_err(|error| table_failure(&error))
-    };
-    let mut firsts = (0..rows).step_by(LocalTable::SHARD_ROWS as usize).peekable();
-    while firsts.peek().is_some() {
-        let some: Vec<u64> = firsts.by_ref().take(4 * table.threads).collect();
-        for later in in_parallel(&some, table.threads, of_shard) {
-            summary.merge(later?);
-        }
-    }
-    Ok(summary)
-}
-
 fn describe(table: &LocalTable, mut notes: Vec<String>, files: usize) -> Result<Description, Failure> {
     let (schema, rows) = (&table.schema, table.count_rows()?);
-    let summary = summarise(table, rows)?;
+    let summary = table.summarise(rows)?;
     if let Some(first) = summary.first_error.as_ref().map(ToString::to_string) {
-        let first = rejects::with_place(table, &first).unwrap_or(first);
+        let first = table.locate_error(&first).unwrap_or(first);
         notes.push(format!(
             "{} of {rows} rows don't fit and are not counted in the columns; first: {first}",
             summary.failed

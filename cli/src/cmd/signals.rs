@@ -1,8 +1,8 @@
 //! Ctrl-C: the first one asks the command to cancel its job and clean up, the second one ends the process at once.
 
 use crate::failure::Exit;
+use quipu_dataset::Cancel;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -54,21 +54,21 @@ impl StopRequests {
 #[derive(Clone)]
 pub(crate) struct Signals {
     interrupted: watch::Receiver<bool>,
-    leftovers: Arc<Mutex<Vec<PathBuf>>>,
+    pub(crate) cancel: Cancel,
 }
 
 impl Signals {
     pub(crate) fn listen() -> std::io::Result<Self> {
         let mut requests = StopRequests::listen()?;
         let (sender, interrupted) = watch::channel(false);
-        let signals = Self { interrupted, leftovers: Arc::default() };
+        let signals = Self { interrupted, cancel: Cancel::default() };
         let own = signals.clone();
         tokio::spawn(async move {
             loop {
                 requests.next().await;
                 if sender.send_replace(true) {
                     // The command's own task may be stuck in a write to a reader that does not read.
-                    own.remove_leftovers();
+                    own.cancel.cancel();
                     std::process::exit(i32::from(Exit::Interrupted as u8));
                 }
             }
@@ -76,17 +76,11 @@ impl Signals {
         Ok(signals)
     }
 
-    pub(crate) fn remove_leftovers(&self) {
-        for path in self.leftovers.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
-            let _ = std::fs::remove_file(path);
-        }
-    }
-
     /// Signals that never come, for tests.
     #[cfg(test)]
     pub(crate) fn silent() -> (watch::Sender<bool>, Self) {
         let (sender, interrupted) = watch::channel(false);
-        (sender, Self { interrupted, leftovers: Arc::default() })
+        (sender, Self { interrupted, cancel: Cancel::default() })
     }
 
     pub(crate) async fn first(&self) {
@@ -99,6 +93,8 @@ impl Signals {
     /// Registers a temporary file that a second signal removes before the process ends. It can stay registered after
     /// its end, because no other file gets its random name.
     pub(crate) fn leftover(&self, path: Option<PathBuf>) {
-        self.leftovers.lock().unwrap_or_else(PoisonError::into_inner).extend(path);
+        if let Some(path) = path {
+            self.cancel.remove_on_cancel(path);
+        }
     }
 }

@@ -2,32 +2,17 @@
 
 use crate::failure::Failure;
 use crate::output::harmless::Harmless;
-use std::fs::{self, File, Permissions};
+use quipu_dataset::OutputFile;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::thread::{self, JoinHandle};
-use tempfile::NamedTempFile;
 
-/// Output is written in pieces of this size.
+/// Standard output is written in chunks of this size.
 const BUFFER_BYTES: usize = 128 * 1024;
-/// After this many bytes a file is synced in the background, so that little is left to do in the end.
-const SYNC_BYTES: usize = 64 * 1024 * 1024;
 
 /// A file that is dropped without [`Destination::commit`] leaves nothing behind, and an old file stays.
 pub(crate) enum Destination {
     Stdout(BufWriter<Harmless<Stdout>>),
-    /// A temporary file beside its final path.
-    File {
-        temporary: BufWriter<NamedTempFile>,
-        path: PathBuf,
-        syncing: Syncing,
-    },
-    /// A pipe or device: written directly.
-    Stream {
-        file: BufWriter<File>,
-        path: PathBuf,
-    },
+    File(OutputFile),
 }
 
 impl Destination {
@@ -37,35 +22,7 @@ impl Destination {
             let stdout = Harmless::only_if(io::stdout().is_terminal(), io::stdout());
             return Ok(Self::Stdout(BufWriter::with_capacity(BUFFER_BYTES, stdout)));
         };
-        Self::open_file(path).map_err(|error| Failure::write(&error, &path.display()))
-    }
-
-    fn open_file(path: &Path) -> io::Result<Self> {
-        // The file that a symbolic link names is replaced, not the link.
-        let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
-        let mut permissions = Permissions::from_mode(0o666);
-        match fs::metadata(&path) {
-            Ok(there) if there.is_dir() => return Err(io::ErrorKind::IsADirectory.into()),
-            Ok(there) if !there.is_file() => {
-                let file = fs::OpenOptions::new().write(true).open(&path)?;
-                return Ok(Self::Stream { file: BufWriter::with_capacity(BUFFER_BYTES, file), path });
-            }
-            // A read-only file is not replaced, because its owner has protected it.
-            Ok(there) => {
-                fs::OpenOptions::new().append(true).open(&path)?;
-                permissions = there.permissions();
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
-        let name = path.file_name().ok_or(io::ErrorKind::InvalidFilename)?.to_string_lossy();
-        let temporary = tempfile::Builder::new()
-            .prefix(&format!(".{name}."))
-            .suffix(".partial")
-            .permissions(permissions)
-            .tempfile_in(folder(&path))?;
-        let temporary = BufWriter::with_capacity(BUFFER_BYTES, temporary);
-        Ok(Self::File { temporary, path, syncing: Syncing::default() })
+        Ok(Self::File(OutputFile::create(path)?))
     }
 
     pub(crate) fn is_stdout(&self) -> bool {
@@ -75,86 +32,39 @@ impl Destination {
     /// The file that must be removed if the process has to end at once.
     pub(crate) fn temporary(&self) -> Option<PathBuf> {
         match self {
-            Self::File { temporary, .. } => Some(temporary.get_ref().path().to_path_buf()),
-            Self::Stdout(_) | Self::Stream { .. } => None,
+            Self::Stdout(_) => None,
+            Self::File(file) => file.temporary(),
         }
     }
 
     pub(crate) fn failure(&self, error: &io::Error) -> Failure {
         match self {
             Self::Stdout(_) => Failure::write(error, &"standard output"),
-            Self::File { path, .. } | Self::Stream { path, .. } => Failure::write(error, &path.display()),
+            Self::File(file) => Failure::write(error, &file.path().display()),
         }
     }
 
     /// Completes the output; a file is synced and gets its final name in one step.
     pub(crate) fn commit(mut self) -> Result<(), Failure> {
-        self.flush().map_err(|error| self.failure(&error))?;
-        let Self::File { temporary, path, mut syncing } = self else { return Ok(()) };
-        let replace = || -> io::Result<()> {
-            syncing.wait()?;
-            let temporary = temporary.into_inner().map_err(io::IntoInnerError::into_error)?;
-            temporary.as_file().sync_all()?;
-            temporary.persist(&path).map_err(|error| error.error)?;
-            // The new name is durable once its folder is.
-            File::open(folder(&path))?.sync_all()
-        };
-        replace().map_err(|error| Failure::write(&error, &path.display()))
-    }
-}
-
-/// Syncs a file in the background while more bytes are written.
-#[derive(Default)]
-pub(crate) struct Syncing {
-    /// Bytes written since the last sync began.
-    written: usize,
-    /// The running or finished sync. Its result must be read, because the system reports a write error only once.
-    thread: Option<JoinHandle<io::Result<()>>>,
-}
-
-impl Syncing {
-    fn written(&mut self, file: &File, bytes: usize) -> io::Result<()> {
-        self.written = self.written.saturating_add(bytes);
-        if self.written < SYNC_BYTES || self.thread.as_ref().is_some_and(|thread| !thread.is_finished()) {
-            return Ok(());
+        match self {
+            Self::Stdout(_) => self.flush().map_err(|error| self.failure(&error)),
+            Self::File(file) => Ok(file.commit()?),
         }
-        self.written = 0;
-        self.wait()?;
-        let file = file.try_clone()?;
-        // If no thread can be started, everything is synced in the end.
-        self.thread = thread::Builder::new().name("sync".into()).spawn(move || file.sync_data()).ok();
-        Ok(())
     }
-
-    /// Waits for a running sync, and returns its outcome.
-    fn wait(&mut self) -> io::Result<()> {
-        let Some(thread) = self.thread.take() else { return Ok(()) };
-        thread.join().unwrap_or_else(|_| Err(io::Error::other("the thread that syncs the file died")))
-    }
-}
-
-fn folder(path: &Path) -> &Path {
-    path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 impl Write for Destination {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Stdout(out) => out.write(bytes),
-            Self::File { temporary, syncing, .. } => {
-                let written = temporary.write(bytes)?;
-                syncing.written(temporary.get_ref().as_file(), written)?;
-                Ok(written)
-            }
-            Self::Stream { file, .. } => file.write(bytes),
+            Self::File(file) => file.write(bytes),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         match self {
             Self::Stdout(out) => out.flush(),
-            Self::File { temporary, .. } => temporary.flush(),
-            Self::Stream { file, .. } => file.flush(),
+            Self::File(file) => file.flush(),
         }
     }
 }
@@ -163,97 +73,6 @@ impl Write for Destination {
 mod tests {
     use super::*;
     use crate::failure::Exit;
-
-    fn names(folder: &Path) -> Vec<String> {
-        let mut names: Vec<_> =
-            fs::read_dir(folder).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
-        names.sort();
-        names
-    }
-
-    #[test]
-    fn nothing_is_left_of_output_that_is_not_committed() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("out.csv");
-        fs::write(&path, "old").unwrap();
-        let mut out = Destination::open(Some(&path)).unwrap();
-        out.write_all(b"new").unwrap();
-        drop(out);
-        assert_eq!(names(folder.path()), ["out.csv"]);
-        assert_eq!(fs::read_to_string(&path).unwrap(), "old");
-    }
-
-    #[test]
-    fn crash_before_the_commit_leaves_the_old_file_whole() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("out.csv");
-        fs::write(&path, "old").unwrap();
-        let mut out = Destination::open(Some(&path)).unwrap();
-        out.write_all(b"new").unwrap();
-        out.flush().unwrap();
-        // A process that is killed does not clean up.
-        let left = out.temporary().unwrap();
-        std::mem::forget(out);
-        assert_eq!(fs::read_to_string(&path).unwrap(), "old");
-        assert_eq!(fs::read_to_string(left).unwrap(), "new");
-        // A temporary file left by a killed process does not disturb the next run.
-        let mut again = Destination::open(Some(&path)).unwrap();
-        again.write_all(b"newer").unwrap();
-        again.commit().unwrap();
-        assert_eq!(fs::read_to_string(&path).unwrap(), "newer");
-    }
-
-    #[test]
-    fn committed_output_replaces_and_keeps_the_mode() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("out.csv");
-        fs::write(&path, "old").unwrap();
-        fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
-        let mut out = Destination::open(Some(&path)).unwrap();
-        out.write_all(b"new").unwrap();
-        out.commit().unwrap();
-        assert_eq!(names(folder.path()), ["out.csv"]);
-        assert_eq!(fs::read_to_string(&path).unwrap(), "new");
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o640);
-    }
-
-    #[test]
-    fn large_output_is_whole_whatever_was_synced_before() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("out.csv");
-        let mut out = Destination::open(Some(&path)).unwrap();
-        let piece = vec![b'x'; SYNC_BYTES / 2 + 1];
-        for _ in 0..3 {
-            out.write_all(&piece).unwrap();
-        }
-        let Destination::File { syncing, .. } = &out else { panic!("a file") };
-        assert!(syncing.thread.is_some(), "synced once at least");
-        out.commit().unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().len(), 3 * piece.len() as u64);
-        assert_eq!(names(folder.path()), ["out.csv"]);
-    }
-
-    #[test]
-    fn link_is_kept_and_its_file_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let (target, link) = (folder.path().join("real.csv"), folder.path().join("link.csv"));
-        fs::write(&target, "old").unwrap();
-        std::os::unix::fs::symlink(&target, &link).unwrap();
-        let mut out = Destination::open(Some(&link)).unwrap();
-        out.write_all(b"new").unwrap();
-        out.commit().unwrap();
-        assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
-        assert_eq!(fs::read_to_string(&target).unwrap(), "new");
-    }
-
-    #[test]
-    fn devices_are_written_and_not_replaced() {
-        let mut out = Destination::open(Some(Path::new("/dev/null"))).unwrap();
-        out.write_all(b"x").unwrap();
-        assert_eq!(out.temporary(), None);
-        out.commit().unwrap();
-        assert!(!fs::metadata("/dev/null").unwrap().is_file());
-    }
 
     #[test]
     fn places_that_cannot_be_written_are_named() {

@@ -1,6 +1,31 @@
-//! Reads and writes the files of tables.
+//! Reads and writes the files of tables, on disk and in object stores.
+//!
+//! [`open`] turns paths, patterns and URLs into one table that workers can read. [`OutputTarget`] writes results as an object
+//! or as a directory with a manifest, and [`OutputFile`] with an [`encode::Encoder`] writes them as one local file.
+//!
+//! Everything here blocks, and needs no async runtime of the caller. Parsing and rendering rows belongs in `quipu-table`;
+//! argument parsing, printing and uploads to a cluster belong in the callers.
 
-pub mod split;
+#![deny(unreachable_pub)]
+#![warn(missing_docs, unnameable_types)]
+
+mod cancel;
+mod error;
+mod folder;
+mod output_file;
+mod read;
 mod storage;
+mod write;
 
+pub use cancel::Cancel;
+pub use error::DatasetError;
+pub use folder::DatasetFolder;
+pub use output_file::OutputFile;
+pub use quipu_calc::table::columnar::Codec;
+pub use quipu_node::config::{Config, LimitsConfig};
+pub use read::{
+    Dialect, LocalTable, OpenDataset, Quote, ReadOptions, TableUse, TextEncoding, format_of_extension, names_files,
+    open, words_of,
+};
 pub use storage::SharedStorage;
+pub use write::{OutputTarget, PendingCommit, RunWriter, WriteOptions, encode, is_folder, split};

@@ -10,9 +10,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+/// The directories and object stores from which this process may read tables.
 #[derive(Clone, Debug)]
 pub struct SharedStorage {
+    /// The allowed directories.
     pub folders: SharedFolders,
+    /// The clients of object stores, with the allowed prefixes.
     pub stores: Arc<ObjectStores>,
 }
 

@@ -1,19 +1,15 @@
 //! `quipu dataset`, and how the rows of a job become a dataset: files in a folder, and a manifest that names them.
 
-mod folder;
-mod write;
+mod staged;
 
-pub(crate) use folder::{CommittedFiles, dataset_folders};
-pub(crate) use write::{DatasetArgs, StagedOutput, is_folder};
+pub(crate) use staged::{DatasetArgs, StagedOutput};
 
 use crate::cmd::{Context, parse};
 use crate::failure::{Exit, Failure};
 use crate::output::destination::Destination;
 use clap::{Args, Subcommand};
-use folder::DatasetFolder;
-use quipu_node::objects::ObjectStores;
+use quipu_dataset::DatasetFolder;
 use std::io::Write;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Look after folders of files that -o FOLDER/ has written
@@ -50,13 +46,8 @@ pub(crate) struct CleanArgs {
 impl DatasetCommand {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let Self::Clean(CleanArgs { folder, older_than, without_manifest, dry_run }) = self;
-        if folder.is_empty() {
-            return Err(Failure::usage("the name of the folder is empty"));
-        }
-        let stores = Arc::new(ObjectStores::of_user(&context.config().limits));
-        let mut committed = CommittedFiles::new(&stores);
-        let folder = DatasetFolder { root: format!("{}/", folder.trim_end_matches('/')), stores };
-        if !without_manifest && folder.manifest()?.is_none() {
+        let folder = DatasetFolder::new(&folder, &context.config().limits)?;
+        if !without_manifest && !folder.has_manifest()? {
             // It may be a part of a dataset, or a copy of one.
             return Err(Failure::new(
                 Exit::NoInput,
@@ -65,14 +56,12 @@ impl DatasetCommand {
             .hint("if none does, give --without-manifest"));
         }
         let mut out = Destination::open(None)?;
-        // Manifests are read after the listing, so that they know of all runs that were committed by then.
-        for (path, written) in folder.files_of_runs()? {
-            if written.elapsed().is_ok_and(|age| age >= older_than) && committed.has(&path)? != Some(true) {
-                if !dry_run {
-                    folder.remove(&path[folder.root.len()..])?;
-                }
-                writeln!(out, "{path}").map_err(|error| out.failure(&error))?;
+        for path in folder.abandoned_files(older_than)? {
+            let path = path?;
+            if !dry_run {
+                folder.remove(&path[folder.root.len()..])?;
             }
+            writeln!(out, "{path}").map_err(|error| out.failure(&error))?;
         }
         out.commit()
     }

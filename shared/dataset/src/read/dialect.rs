@@ -2,9 +2,7 @@
 //! form that the cluster reads: UTF-8, a header, quotes as in RFC 4180, numbers with a point, one JSON object a line.
 
 use super::frames::ZstdFrames;
-use crate::cmd::parse;
 use bzip2::bufread::MultiBzDecoder;
-use clap::Args;
 use csv::ByteRecord;
 use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytesBuilder;
@@ -24,50 +22,29 @@ const HEAD_BYTES: usize = 64 * 1024;
 /// Memory that a block of xz may ask for, in KiB: what its highest level takes, and some more.
 const XZ_MEMORY_KIB: u32 = 256 * 1024;
 
-/// How a table is written, where it is not as the cluster reads it.
-#[derive(Clone, Debug, Default, Args)]
-#[command(next_help_heading = "Input")]
-pub(crate) struct DialectArgs {
-    /// The first row of a CSV table is data; its columns are c1, c2, ..
-    #[arg(long)]
-    no_header: bool,
-
-    /// Names for the columns of a CSV table without a header
-    #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
-    names: Vec<String>,
-
-    /// Leave out so many lines at the start
-    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
-    skip_lines: u64,
-
-    /// Leave out lines of a CSV table that begin with this character
-    #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
-    comment: Option<u8>,
-
-    /// What stands around cells of a CSV table; none where quotes are text [default: "]
-    #[arg(long, value_name = "CHARACTER", value_parser = quote)]
-    quote: Option<Quote>,
-
-    /// Take cells that a row of a CSV table lacks at its end as empty
-    #[arg(long)]
-    pad: bool,
-
-    /// Take these cells of a CSV table, and of its lookups, as empty, such as NA,NULL
-    #[arg(long, value_name = "TEXT,..", value_delimiter = ',')]
-    pub(super) null: Vec<String>,
-
-    /// What stands before the fraction of a number in a CSV table, as the comma in 1.234,5
-    #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
-    decimal: Option<u8>,
-
-    /// What stands between thousands in a CSV table [default: a point where --decimal is a comma]
-    #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
-    thousands: Option<u8>,
-
-    /// Encoding of the text, such as windows-1252; auto takes that one for what is not UTF-8 [default: UTF-8, or UTF-16 where
-    /// its first bytes say so]
-    #[arg(long, value_name = "NAME", value_parser = encoding)]
-    encoding: Option<TextEncoding>,
+/// How a text table deviates from UTF-8 CSV with a header. Any deviation causes a temporary copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Dialect {
+    /// The first row is data, and the columns are named `c1`, `c2` and so on.
+    pub no_header: bool,
+    /// The column names of a table without a header.
+    pub names: Vec<String>,
+    /// The number of lines to skip at the start.
+    pub skip_lines: u64,
+    /// Lines that begin with this byte are skipped.
+    pub comment: Option<u8>,
+    /// How fields are quoted; with `"` if `None`.
+    pub quote: Option<Quote>,
+    /// Pad short rows with empty fields.
+    pub pad: bool,
+    /// Field values that mean null, such as `NA`.
+    pub null: Vec<String>,
+    /// The decimal separator; `.` if `None`.
+    pub decimal: Option<u8>,
+    /// The thousands separator; if `None`, it is `.` where `decimal` is a comma.
+    pub thousands: Option<u8>,
+    /// The text encoding; if `None`, UTF-8, or UTF-16 with a byte order mark.
+    pub encoding: Option<TextEncoding>,
 }
 
 /// What a copy has found out.
@@ -82,28 +59,23 @@ pub(super) struct MadeCopy {
 }
 
 /// The quoting character, if cells are quoted.
-#[derive(Clone, Copy, Debug)]
-struct Quote(Option<u8>);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Quote(pub Option<u8>);
 
-fn quote(text: &str) -> Result<Quote, String> {
-    if text == "none" { Ok(Quote(None)) } else { parse::delimiter(text).map(|quote| Quote(Some(quote))) }
-}
-
-#[derive(Clone, Copy, Debug)]
-enum TextEncoding {
+/// The encoding of a text table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TextEncoding {
+    /// A known encoding.
     Named(&'static Encoding),
+    /// UTF-8, UTF-16 with a byte order mark, or else windows-1252.
     Auto,
 }
 
-fn encoding(name: &str) -> Result<TextEncoding, String> {
-    if name == "auto" {
-        return Ok(TextEncoding::Auto);
+impl TextEncoding {
+    /// Returns the encoding for `auto` or a WHATWG label such as `latin1`.
+    pub fn for_label(label: &str) -> Option<Self> {
+        if label == "auto" { Some(Self::Auto) } else { Encoding::for_label(label.as_bytes()).map(Self::Named) }
     }
-    Encoding::for_label(name.as_bytes()).map(TextEncoding::Named).ok_or_else(|| {
-        format!(
-            "{name:?} is no encoding that is known here; write auto, latin1, windows-1252, utf-16le, shift_jis or the like"
-        )
-    })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,7 +112,7 @@ fn with_head(mut source: impl Read) -> io::Result<(Vec<u8>, impl BufRead)> {
     Ok((head, BufReader::with_capacity(HEAD_BYTES, whole)))
 }
 
-impl DialectArgs {
+impl Dialect {
     fn rewrites_cells(&self) -> bool {
         self.no_header
             || self.pad
@@ -542,18 +514,30 @@ fn array_to_lines(source: impl BufRead, out: &mut impl Write) -> io::Result<()> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
     use std::io::Seek;
 
-    #[derive(Parser)]
-    struct Line {
-        #[command(flatten)]
-        dialect: DialectArgs,
-    }
-
-    fn dialect(options: &str) -> DialectArgs {
-        let words = std::iter::once("quipu").chain(options.split_whitespace());
-        Line::try_parse_from(words).unwrap_or_else(|error| panic!("{error}")).dialect
+    /// Builds a dialect from options as the command line spells them.
+    fn dialect(options: &str) -> Dialect {
+        let mut dialect = Dialect::default();
+        for option in options.split("--").skip(1).map(str::trim) {
+            let (name, value) = option.split_once(' ').unwrap_or((option, ""));
+            let byte = value.bytes().next();
+            match name {
+                "no-header" => dialect.no_header = true,
+                "names" => dialect.names = value.split(',').map(Into::into).collect(),
+                "skip-lines" => dialect.skip_lines = value.parse().unwrap(),
+                "comment" => dialect.comment = byte,
+                "quote" if value == "none" => dialect.quote = Some(Quote(None)),
+                "quote" => dialect.quote = Some(Quote(byte)),
+                "pad" => dialect.pad = true,
+                "null" => dialect.null = value.split(',').map(Into::into).collect(),
+                "decimal" => dialect.decimal = byte,
+                "thousands" => dialect.thousands = byte,
+                "encoding" => dialect.encoding = Some(TextEncoding::for_label(value).unwrap()),
+                _ => panic!("unknown option {name}"),
+            }
+        }
+        dialect
     }
 
     fn copied(options: &str, bytes: &[u8]) -> Result<String, String> {
@@ -621,7 +605,7 @@ mod tests {
         let utf_16: Vec<u8> = "\u{feff}é\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(copied("", &utf_16).as_deref(), Ok("é\n"), "its first bytes say so");
         assert!(copied("--encoding shift_jis", b"a\xff\xfe,1\n").unwrap_err().contains("no Shift_JIS"));
-        assert!(Line::try_parse_from(["quipu", "--encoding", "klingon"]).is_err());
+        assert_eq!(TextEncoding::for_label("klingon"), None);
     }
 
     #[test]

@@ -28,10 +28,15 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 /// Takes a file: its folders, each with a slash, its bytes and the number of its rows.
 pub type FileSink<'s> = &'s mut dyn FnMut(&str, &[u8], u64) -> io::Result<()>;
 
+/// Splits the results of a job into files.
 pub struct Splitter {
+    /// The format of the results and of the files.
     pub format: RowFormat,
+    /// The CSV delimiter.
     pub delimiter: u8,
+    /// Columns whose values become directories `NAME=VALUE`.
     pub partition_by: Vec<String>,
+    /// The number of rows after which new files begin.
     pub file_rows: u64,
     /// Of Parquet.
     pub codec: Codec,
@@ -57,6 +62,7 @@ impl<T> HeldRows<T> {
 }
 
 impl Splitter {
+    /// Reads `results` to their end, and passes each file to `sink`.
     pub fn split(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
         match self.format {
             RowFormat::Csv => self.split_csv(results, sink),

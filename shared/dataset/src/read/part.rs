@@ -1,15 +1,14 @@
 //! One file of a table: brought into a form that the cluster reads, and looked at.
 
-use super::find::{FileOrigin, FoundFile, object_error, store_failure};
+use super::find::{FileOrigin, FoundFile};
+use super::options::{ReadOptions, TableUse};
 use super::sheet::sheet_to_csv;
-use super::{InputArgs, InputFormat, TableUse, table_failure};
-use crate::cmd::signals::Signals;
-use crate::failure::{Exit, Failure};
+use crate::cancel::Cancel;
+use crate::error::DatasetError;
+use crate::storage::SharedStorage;
 use quipu_calc::table::columnar::Source;
 use quipu_calc::table::dataset::PartOpener;
 use quipu_calc::table::{InferOptions, Inferred, TableError, delimiter_of, infer_bytes, infer_columnar, read_sample};
-use quipu_dataset::SharedStorage;
-use quipu_node::config::LimitsConfig;
 use quipu_node::objects::ObjectError;
 use quipu_spec::dataset::{PartPlace, TablePart};
 use quipu_spec::job::TableFormat;
@@ -64,12 +63,10 @@ pub(super) struct ReadyPart {
 }
 
 /// Reads files as the options say; blocks.
-pub(super) struct PartReader {
-    pub(super) args: InputArgs,
-    pub(super) usage: TableUse,
-    pub(super) limits: LimitsConfig,
+pub(super) struct PartReader<'a> {
+    pub(super) options: &'a ReadOptions,
     pub(super) storage: SharedStorage,
-    pub(super) signals: Signals,
+    pub(super) cancel: &'a Cancel,
     /// Bytes of all copies so far.
     pub(super) copied: AtomicU64,
 }
@@ -77,12 +74,15 @@ pub(super) struct PartReader {
 /// A temporary file that takes no more than is left of `limits.table_copy_bytes_max`.
 struct BoundedCopy<'r> {
     file: &'r File,
-    reader: &'r PartReader,
+    reader: &'r PartReader<'r>,
 }
 
 impl Write for BoundedCopy<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let (len, max) = (bytes.len() as u64, self.reader.limits.table_copy_bytes_max);
+        if self.reader.cancel.is_cancelled() {
+            return Err(io::Error::other(DatasetError::Cancelled));
+        }
+        let (len, max) = (bytes.len() as u64, self.reader.options.limits.table_copy_bytes_max);
         if self.reader.copied.fetch_add(len, Ordering::Relaxed) + len > max {
             let problem = format!("unpacked, the table takes more than {max} bytes (limits.table_copy_bytes_max)");
             return Err(io::Error::other(problem));
@@ -93,6 +93,10 @@ impl Write for BoundedCopy<'_> {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+fn object_error(error: &io::Error) -> Option<&ObjectError> {
+    error.get_ref()?.downcast_ref()
 }
 
 fn head_of(source: impl Read) -> io::Result<Vec<u8>> {
@@ -119,13 +123,13 @@ fn place_of(path: &Path) -> Option<PartPlace> {
 /// The first bytes of a file, the others, and its place if the cluster can read it there.
 type Begun = (Vec<u8>, Box<dyn Read>, Option<PartPlace>);
 
-impl PartReader {
+impl PartReader<'_> {
     fn begin(&self, origin: &FileOrigin) -> io::Result<Begun> {
         let (mut rest, place): (Box<dyn Read>, _) = match origin {
             FileOrigin::Stdin => (Box::new(io::stdin()), None),
             FileOrigin::Path(path) => {
                 let file = File::open(path)?;
-                let whole = || if self.args.shared { shared_path(path) } else { fs::canonicalize(path) };
+                let whole = || if self.options.shared { shared_path(path) } else { fs::canonicalize(path) };
                 let place = if file.metadata()?.is_file() { place_of(&whole()?) } else { None };
                 (Box::new(file), place)
             }
@@ -149,17 +153,19 @@ impl PartReader {
     }
 
     /// Makes a file readable for the cluster, with a copy if need be, and finds its form.
-    pub(super) fn prepare(&self, file: &FoundFile, values: Vec<Option<String>>) -> Result<ReadyPart, Failure> {
+    pub(super) fn prepare(&self, file: &FoundFile, values: Vec<Option<String>>) -> Result<ReadyPart, DatasetError> {
+        if self.cancel.is_cancelled() {
+            return Err(DatasetError::Cancelled);
+        }
         let name = file.name.clone();
-        let of_store = |error: &io::Error| store_failure(&file.name, error);
-        let read = |error: io::Error| of_store(&error).unwrap_or_else(|| Failure::read(&error, &file.name));
+        let read = |error| DatasetError::read(&file.name, error);
         let (head, rest, place) = self.begin(&file.origin).map_err(read)?;
         let is_workbook = head.starts_with(ZIP);
-        if self.args.sheet.is_some() && !is_workbook {
-            return Err(Failure::usage(format!("{name} is no workbook (xlsx, ods), and --sheet is for those")));
+        if self.options.sheet.is_some() && !is_workbook {
+            return Err(DatasetError::options(format!("{name} is no workbook (xlsx, ods), and --sheet is for those")));
         }
-        if let Some(place) = place.filter(|_| !(is_workbook || self.args.dialect.wants_copy(&head))) {
-            let options = self.form(&name, &head, self.args.delimiter)?;
+        if let Some(place) = place.filter(|_| !(is_workbook || self.options.dialect.wants_copy(&head))) {
+            let options = self.form(&name, &head, self.options.delimiter)?;
             let part = TablePart { name, place, values, rewritten: false };
             return Ok(ReadyPart {
                 part,
@@ -169,23 +175,25 @@ impl PartReader {
                 copy: None,
             });
         }
-        if self.args.shared {
-            return Err(Failure::usage(format!("{name} can't be --shared: nodes read files as they are"))
-                .hint("leave --shared out, or write the file as UTF-8, uncompressed and with a header"));
+        if self.options.shared {
+            return Err(DatasetError::InvalidOptions {
+                message: format!("{name} can't be --shared: nodes read files as they are"),
+                hint: Some("leave --shared out, or write the file as UTF-8, uncompressed and with a header"),
+            });
         }
-        let trouble = |error| Failure::new(Exit::Internal, format!("make a temporary file for {name}: {error}"));
-        let (out, copy) = tempfile::Builder::new().prefix("quipu-input-").tempfile().map_err(trouble)?.into_parts();
-        self.signals.leftover(Some(copy.to_path_buf()));
-        let place = place_of(&copy).ok_or_else(|| trouble(io::ErrorKind::InvalidFilename.into()))?;
-        let data = |error| of_store(&error).unwrap_or_else(|| Failure::new(Exit::Data, format!("{name}: {error}")));
+        let no_copy = |error| DatasetError::TemporaryFile { name: file.name.clone(), error };
+        let (out, copy) = tempfile::Builder::new().prefix("quipu-input-").tempfile().map_err(no_copy)?.into_parts();
+        self.cancel.remove_on_cancel(copy.to_path_buf());
+        let place = place_of(&copy).ok_or_else(|| no_copy(io::ErrorKind::InvalidFilename.into()))?;
+        let data = |error| DatasetError::convert(&file.name, error);
         let mut source: Box<dyn Read> = Box::new(io::Cursor::new(head).chain(rest));
-        let (mut delimiter, mut remarks) = (self.args.delimiter, Vec::new());
+        let (mut delimiter, mut remarks) = (self.options.delimiter, Vec::new());
         if is_workbook {
             (source, delimiter) = (Box::new(self.sheet(source, &mut remarks).map_err(data)?), Some(b','));
         }
         let out = BoundedCopy { file: &out, reader: self };
-        let dialect = if is_workbook { &self.args.dialect.for_workbook() } else { &self.args.dialect };
-        let made = dialect.copy(source, delimiter, &self.args.types(), out).map_err(data)?;
+        let dialect = if is_workbook { &self.options.dialect.for_workbook() } else { &self.options.dialect };
+        let made = dialect.copy(source, delimiter, &self.options.types_text(), out).map_err(data)?;
         remarks.extend(made.compression.map(|compression| format!("it is compressed with {compression}")));
         remarks.extend(made.guessed.map(|encoding| format!("{NOT_UTF8} {}", encoding.name())));
         let head = File::open(&copy).and_then(head_of).map_err(read)?;
@@ -202,7 +210,7 @@ impl PartReader {
         (options.format == TableFormat::Csv).then_some(())?;
         let lines: Vec<_> =
             head.split(|byte| *byte == b'\n').take(LINES_ADVISED).map(String::from_utf8_lossy).collect();
-        let is_named = |cell: &str| self.usage.words.contains(cell.trim().trim_matches(['"', '\u{feff}']));
+        let is_named = |cell: &str| self.options.usage.words.contains(cell.trim().trim_matches(['"', '\u{feff}']));
         if let Some(above @ 1..) = lines.iter().position(|line| line.split([',', ';', '\t', '|']).any(is_named)) {
             return Some(format!("if line {} is the header, give --skip-lines {above}", above + 1));
         }
@@ -221,7 +229,7 @@ impl PartReader {
         let (archive, mut text) = (tempfile::tempfile()?, tempfile::tempfile()?);
         io::copy(&mut workbook, &mut BoundedCopy { file: &archive, reader: self })?;
         let (archive, out) = (BufReader::new(archive), BufWriter::new(BoundedCopy { file: &text, reader: self }));
-        let convert = || sheet_to_csv(archive, self.args.sheet.as_deref(), self.limits.sheet_bytes_max, out);
+        let convert = || sheet_to_csv(archive, self.options.sheet.as_deref(), self.options.limits.sheet_bytes_max, out);
         remarks.push("it is a workbook".into());
         remarks
             .extend(catch_unwind(AssertUnwindSafe(convert)).map_err(|_| io::Error::other("the workbook is damaged"))??);
@@ -237,7 +245,7 @@ impl PartReader {
         }
         let (head, is_whole) = read_sample(Arc::new(bytes.source()?).reader(), ready.options, rows)?;
         let mut inferred = infer_bytes(&head, is_whole, ready.options)?;
-        let TableUse { words, reads_all, .. } = &self.usage;
+        let TableUse { words, reads_all, .. } = &self.options.usage;
         if ready.options.format == TableFormat::Ndjson && (*reads_all || words.iter().any(|word| word.contains('.'))) {
             let is_first =
                 |name: &str| name.split('.').filter_map(|part| part.parse::<u32>().ok()).all(|at| at < ELEMENTS_SHOWN);
@@ -247,32 +255,29 @@ impl PartReader {
     }
 
     /// The same, but none for an empty file, as writers of datasets leave them.
-    pub(super) fn infer_unless_empty(&self, ready: &ReadyPart, rows: u64) -> Result<Option<Inferred>, Failure> {
+    pub(super) fn infer_unless_empty(&self, ready: &ReadyPart, rows: u64) -> Result<Option<Inferred>, DatasetError> {
         match self.infer(ready, rows) {
             Err(TableError::NoHeader | TableError::NoRecords) => Ok(None),
-            inferred => inferred.map(Some).map_err(|error| table_failure(&error.in_part(&ready.part.name))),
+            inferred => inferred.map(Some).map_err(|error| DatasetError::Table(error.in_part(&ready.part.name))),
         }
     }
 
     /// The table's format: as given, by its first bytes, or by the file's ending.
-    fn form(&self, name: &str, head: &[u8], delimiter: Option<u8>) -> Result<InferOptions, Failure> {
+    fn form(&self, name: &str, head: &[u8], delimiter: Option<u8>) -> Result<InferOptions, DatasetError> {
         let ending = |path: &Path| path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
         let mut last = ending(Path::new(name));
         if matches!(last.as_str(), "gz" | "zst" | "xz" | "bz2") {
             last = Path::new(name).file_stem().map(|inner| ending(Path::new(inner))).unwrap_or_default();
         }
         let text = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).trim_ascii_start();
-        let format = match (self.args.input_format, last.as_str()) {
-            (Some(InputFormat::Csv), _) => TableFormat::Csv,
-            (Some(InputFormat::Ndjson), _) => TableFormat::Ndjson,
-            (Some(InputFormat::Parquet), _) => TableFormat::Parquet,
-            (Some(InputFormat::Arrow), _) => TableFormat::Arrow,
+        let format = match (self.options.format, last.as_str()) {
+            (Some(format), _) => format,
             _ if head.starts_with(b"PAR1") => TableFormat::Parquet,
             _ if head.starts_with(b"ARROW1") || head.starts_with(&[0xff; 4]) => TableFormat::Arrow,
             _ if text.starts_with(b"{\"") => TableFormat::Ndjson,
             (None, ending) => match (other_kind(head), ending) {
-                (Some(kind), _) => return Err(Failure::new(Exit::Data, format!("{name} is {kind}"))),
-                (_, ending) if let Some(format) = format_of_ending(ending) => format,
+                (Some(kind), _) => return Err(DatasetError::data(format!("{name} is {kind}"))),
+                (_, ending) if let Some(format) = format_of_extension(ending) => format,
                 _ if text.starts_with(b"{") => TableFormat::Ndjson,
                 _ => TableFormat::Csv,
             },
@@ -283,7 +288,8 @@ impl PartReader {
     }
 }
 
-pub(super) fn format_of_ending(ending: &str) -> Option<TableFormat> {
+/// Returns the format that a lowercase file extension stands for.
+pub fn format_of_extension(ending: &str) -> Option<TableFormat> {
     match ending {
         "csv" | "tsv" => Some(TableFormat::Csv),
         "ndjson" | "jsonl" | "json" => Some(TableFormat::Ndjson),

@@ -1,7 +1,7 @@
 //! The files that inputs stand for: folders and patterns are listed, here or in a store, and paths tell of partitions.
 
-use crate::cmd::dataset::{CommittedFiles, dataset_folders};
-use crate::failure::{Exit, Failure};
+use crate::error::DatasetError;
+use crate::folder::{CommittedFiles, dataset_folders};
 use globset::{GlobBuilder, GlobMatcher};
 use percent_encoding::percent_decode_str;
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectUrl, is_url};
@@ -69,11 +69,11 @@ impl FilePattern {
         Self { folder: format!("{}/", text.trim_end_matches('/')), glob: None }
     }
 
-    fn parse(text: &str) -> Result<Self, Failure> {
+    fn parse(text: &str) -> Result<Self, DatasetError> {
         let Some(wildcard) = text.find(WILDCARDS) else { return Ok(Self::folder(text)) };
         let (folder, rest) = text.split_at(text[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
         let glob = GlobBuilder::new(rest.trim_end_matches('/')).literal_separator(true).build();
-        let glob = glob.map_err(|error| Failure::usage(format!("{text} is no pattern: {}", error.kind())))?;
+        let glob = glob.map_err(|error| DatasetError::options(format!("{text} is no pattern: {}", error.kind())))?;
         Ok(Self { folder: folder.to_owned(), glob: Some(glob.compile_matcher()) })
     }
 
@@ -98,7 +98,7 @@ impl FilePattern {
         (is_on_the_way && !below.split('/').any(|name| self.hides(name))) || self.takes(below)
     }
 
-    fn walk(&self, count_max: usize) -> Result<Vec<FoundFile>, Failure> {
+    fn walk(&self, count_max: usize) -> Result<Vec<FoundFile>, DatasetError> {
         let root = Path::new(if self.folder.is_empty() { "." } else { &self.folder });
         let below = |path: &Path| path.strip_prefix(root).unwrap_or(path).to_owned();
         let leads_on = |path: &Path, depth| depth == 0 || self.leads_on(&below(path).to_string_lossy(), depth);
@@ -111,7 +111,7 @@ impl FilePattern {
                     found.push(FoundFile::at(Path::new(&self.folder).join(below(entry.path()))));
                 }
                 Err(error) if error.path().is_none_or(|path| leads_on(path, error.depth())) => {
-                    return Err(Failure::new(Exit::NoInput, format!("list {}: {error}", root.display())));
+                    return Err(DatasetError::not_found(format!("list {}: {error}", root.display())));
                 }
                 _ => {}
             }
@@ -129,37 +129,15 @@ impl FilePattern {
 }
 
 /// Whether an argument that could be a formula names files.
-pub(crate) fn names_files(text: &str) -> bool {
+pub fn names_files(text: &str) -> bool {
     let matches = || FilePattern::parse(text).and_then(|pattern| pattern.walk(1)).is_ok_and(|found| !found.is_empty());
     let is_pattern = text.contains(WILDCARDS) && text.contains(['.', '/']);
     text == "-" || is_url(text) || Path::new(text).exists() || (is_pattern && matches())
 }
 
-/// The failure of a request about `url`.
-pub(crate) fn object_failure(url: &str, error: &ObjectError) -> Failure {
-    let exit = match error {
-        ObjectError::BadUrl(_) => return Failure::usage(error.to_string()),
-        ObjectError::NotFound => Exit::NoInput,
-        ObjectError::Denied | ObjectError::NotAllowed { .. } | ObjectError::PrivateHost(_) => Exit::NotAllowed,
-        ObjectError::NoCredentials => Exit::NotAllowed,
-        ObjectError::Changed => Exit::Data,
-        ObjectError::NoRanges | ObjectError::Unavailable(_) => Exit::Unavailable,
-    };
-    Failure::new(exit, format!("{url}: {error}"))
-}
-
-pub(super) fn object_error(error: &io::Error) -> Option<&ObjectError> {
-    error.get_ref()?.downcast_ref()
-}
-
-/// The same, if an error of reading or writing is that of a store.
-pub(crate) fn store_failure(url: &str, error: &io::Error) -> Option<Failure> {
-    object_error(error).map(|error| object_failure(url, error))
-}
-
 /// Of the files that runs of Quipu have written, keeps those that are committed. A dataset that is named by its folder must have
 /// all of these.
-fn committed(input: &Path, found: Vec<FoundFile>, stores: &Arc<ObjectStores>) -> Result<Vec<FoundFile>, Failure> {
+fn committed(input: &Path, found: Vec<FoundFile>, stores: &Arc<ObjectStores>) -> Result<Vec<FoundFile>, DatasetError> {
     let (of_runs, mut kept): (Vec<_>, Vec<_>) =
         found.into_iter().partition(|file| !dataset_folders(&file.name).is_empty());
     if of_runs.is_empty() {
@@ -167,11 +145,11 @@ fn committed(input: &Path, found: Vec<FoundFile>, stores: &Arc<ObjectStores>) ->
     }
     let mut manifests = CommittedFiles::new(stores);
     for file in of_runs {
-        let unfinished = || {
-            Failure::new(Exit::Data, format!("{} is of a dataset without a manifest: its run has not ended", file.name))
-                .hint(
-                    "wait for it, or name the files one by one; `quipu dataset clean --without-manifest` removes them",
-                )
+        let unfinished = || DatasetError::InvalidData {
+            message: format!("{} is of a dataset without a manifest: its run has not ended", file.name),
+            hint: Some(
+                "wait for it, or name the files one by one; `quipu dataset clean --without-manifest` removes them",
+            ),
         };
         if manifests.has(&file.name)?.ok_or_else(unfinished)? {
             kept.push(file);
@@ -181,19 +159,19 @@ fn committed(input: &Path, found: Vec<FoundFile>, stores: &Arc<ObjectStores>) ->
     let there: HashSet<&str> = kept.iter().filter_map(|file| file.name.strip_prefix(&root)).collect();
     let named = if there.is_empty() { None } else { manifests.of(&root)? };
     match named.into_iter().flatten().find(|path| !there.contains(path.as_str())) {
-        Some(path) => Err(Failure::new(Exit::NoInput, format!("{root}{path} is in the manifest, and is missing"))),
+        Some(path) => Err(DatasetError::not_found(format!("{root}{path} is in the manifest, and is missing"))),
         None => Ok(kept),
     }
 }
 
 /// The files of one input, and whether it names one itself.
-fn files_of(input: &Path, stores: &ObjectStores, count_max: usize) -> Result<(Vec<FoundFile>, bool), Failure> {
+fn files_of(input: &Path, stores: &ObjectStores, count_max: usize) -> Result<(Vec<FoundFile>, bool), DatasetError> {
     let text = input.to_string_lossy();
     if text == "-" {
         return Ok((vec![FoundFile { name: "standard input".into(), origin: FileOrigin::Stdin }], true));
     }
     if is_url(&text) {
-        let failure = |error| object_failure(&text, &error);
+        let failure = |error| DatasetError::object(&text, error);
         let is_web = ObjectUrl::parse(&text).map_err(failure)?.is_web();
         if is_web || !(text.contains(WILDCARDS) || text.ends_with('/') || text.matches('/').count() == 2) {
             match stores.head(&text) {
@@ -207,14 +185,16 @@ fn files_of(input: &Path, stores: &ObjectStores, count_max: usize) -> Result<(Ve
         Ok(there) if there.is_dir() => FilePattern::folder(&text),
         Ok(_) => return Ok((vec![FoundFile::at(input.to_owned())], true)),
         Err(error) if error.kind() == io::ErrorKind::NotFound && text.contains(WILDCARDS) => FilePattern::parse(&text)?,
-        Err(error) => return Err(Failure::read(&error, &text)),
+        Err(error) => return Err(DatasetError::read(&text, error)),
     };
     Ok((pattern.walk(count_max)?, false))
 }
 
-pub(super) fn too_many_files(files_max: usize) -> Failure {
-    Failure::new(Exit::Data, format!("the table has more than {files_max} files (limits.table_files_max)"))
-        .hint("choose fewer with a pattern, or with --where on partitions")
+pub(super) fn too_many_files(files_max: usize) -> DatasetError {
+    DatasetError::InvalidData {
+        message: format!("the table has more than {files_max} files (limits.table_files_max)"),
+        hint: Some("choose fewer with a pattern, or with --where on partitions"),
+    }
 }
 
 /// The files of all inputs, each once and in the order of the bytes of their names; and whether that is one named file.
@@ -222,7 +202,7 @@ pub(super) fn find(
     inputs: &[PathBuf],
     stores: &Arc<ObjectStores>,
     files_max: usize,
-) -> Result<(Vec<FoundFile>, bool), Failure> {
+) -> Result<(Vec<FoundFile>, bool), DatasetError> {
     let (mut files, mut is_one) = (Vec::new(), inputs.len() == 1);
     let count_max = files_max.saturating_mul(LISTED_FACTOR);
     for input in inputs {
@@ -232,8 +212,10 @@ pub(super) fn find(
         }
         let found = if is_named { found } else { committed(input, found, stores)? };
         if found.is_empty() {
-            return Err(Failure::new(Exit::NoInput, format!("no file is in or matches {}", input.display()))
-                .hint("* stays within a folder and ** goes into all; names that begin with . or _ are left out"));
+            return Err(DatasetError::NotFound {
+                message: format!("no file is in or matches {}", input.display()),
+                hint: Some("* stays within a folder and ** goes into all; names that begin with . or _ are left out"),
+            });
         }
         is_one &= is_named;
         files.extend(found);

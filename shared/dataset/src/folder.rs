@@ -3,9 +3,9 @@
 //! Each run writes files under names of its own. They count once the manifest names them, which is replaced in one step and only
 //! if it is still the one that was read.
 
-use crate::cmd::input::{object_failure, store_failure};
-use crate::failure::{Exit, Failure};
-use crate::output::destination::Destination;
+use crate::error::DatasetError;
+use crate::output_file::OutputFile;
+use quipu_node::config::LimitsConfig;
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectVersion, is_url};
 use quipu_spec::dataset::DatasetFile;
 use quipu_spec::job::RowFormat;
@@ -24,21 +24,21 @@ const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
-    pub(super) format: RowFormat,
-    pub(super) partition_by: Vec<String>,
-    pub(super) runs: Vec<DatasetRun>,
+    pub(crate) format: RowFormat,
+    pub(crate) partition_by: Vec<String>,
+    pub(crate) runs: Vec<DatasetRun>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct DatasetRun {
-    pub(super) id: String,
+pub(crate) struct DatasetRun {
+    pub(crate) id: String,
     /// The version that wrote it.
-    pub(super) quipu: String,
-    pub(super) formulas: Vec<String>,
+    pub(crate) quipu: String,
+    pub(crate) formulas: Vec<String>,
     /// The types of its columns as Arrow names them, where its files are Parquet.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) types: BTreeMap<String, String>,
-    pub(super) files: Vec<DatasetFile>,
+    pub(crate) types: BTreeMap<String, String>,
+    pub(crate) files: Vec<DatasetFile>,
 }
 
 impl Manifest {
@@ -48,10 +48,10 @@ impl Manifest {
 }
 
 /// A manifest as it was read, with the version that a store gives it.
-pub(super) type SeenManifest = Option<(Manifest, Option<ObjectVersion>)>;
+pub(crate) type SeenManifest = Option<(Manifest, Option<ObjectVersion>)>;
 
 /// The id of a new run: later ones come later in the order of names, and so do their rows.
-pub(super) fn new_run_id() -> String {
+pub(crate) fn new_run_id() -> String {
     format!("{:012x}{:020x}", jiff::Timestamp::now().as_millisecond(), Uuid::new_v4().as_u128() >> 48)
 }
 
@@ -67,71 +67,104 @@ pub(crate) fn dataset_folders(path: &str) -> Vec<&str> {
         .collect()
 }
 
+/// A local directory or object store prefix that holds a dataset. Its methods block.
 #[derive(Clone)]
-pub(crate) struct DatasetFolder {
+pub struct DatasetFolder {
     /// A path or a URL with a slash at its end, or empty.
-    pub(crate) root: String,
+    pub root: String,
     pub(crate) stores: Arc<ObjectStores>,
 }
 
 impl DatasetFolder {
-    pub(super) fn at(&self, path: &str) -> String {
+    /// Refers to the dataset at a path or URL.
+    ///
+    /// # Errors
+    /// If `location` is empty.
+    pub fn new(location: &str, limits: &LimitsConfig) -> Result<Self, DatasetError> {
+        if location.is_empty() {
+            return Err(DatasetError::options("the name of the folder is empty"));
+        }
+        let root = format!("{}/", location.trim_end_matches('/'));
+        Ok(Self { root, stores: Arc::new(ObjectStores::of_user(limits)) })
+    }
+
+    /// Returns whether a run was ever committed here.
+    pub fn has_manifest(&self) -> Result<bool, DatasetError> {
+        Ok(self.manifest()?.is_some())
+    }
+
+    /// Returns the files of runs that no manifest lists and that are at least `older_than` old. Each begins with `root`.
+    pub fn abandoned_files(
+        &self,
+        older_than: Duration,
+    ) -> Result<impl Iterator<Item = Result<String, DatasetError>>, DatasetError> {
+        // Manifests are read after the listing, so they include every run that was committed by then.
+        let files = self.files_of_runs()?;
+        let mut committed = CommittedFiles::new(&self.stores);
+        let old = files.into_iter().filter(move |(_, written)| written.elapsed().is_ok_and(|age| age >= older_than));
+        Ok(old.filter_map(move |(path, _)| match committed.has(&path) {
+            Ok(Some(true)) => None,
+            Ok(_) => Some(Ok(path)),
+            Err(error) => Some(Err(error)),
+        }))
+    }
+
+    pub(crate) fn at(&self, path: &str) -> String {
         format!("{}{path}", self.root)
     }
 
-    pub(super) fn put(&self, path: &str, bytes: &[u8]) -> Result<(), Failure> {
+    pub(crate) fn put(&self, path: &str, bytes: &[u8]) -> Result<(), DatasetError> {
         let whole = self.at(path);
-        let failure =
-            |error: io::Error| store_failure(&whole, &error).unwrap_or_else(|| Failure::write(&error, &whole));
+        let failure = |error| DatasetError::write(&whole, error);
         if is_url(&whole) {
             return self.stores.stage(&whole, bytes).and_then(|staged| Ok(staged.finish()?)).map_err(failure);
         }
         Path::new(&whole).parent().map_or(Ok(()), make_folders).map_err(failure)?;
-        let mut out = Destination::open(Some(Path::new(&whole)))?;
+        let mut out = OutputFile::create(Path::new(&whole))?;
         out.write_all(bytes).map_err(failure)?;
         out.commit()
     }
 
     /// Removes a file of a run, and no other: a manifest may name anything.
-    pub(super) fn remove(&self, path: &str) -> Result<(), Failure> {
+    pub fn remove(&self, path: &str) -> Result<(), DatasetError> {
         let whole = self.at(path);
         if !dataset_folders(path).contains(&"") {
             return Ok(());
         }
         if is_url(&whole) {
-            return self.stores.delete(&whole).map_err(|error| object_failure(&whole, &error));
+            return self.stores.delete(&whole).map_err(|error| DatasetError::object(&whole, error));
         }
         match fs::remove_file(&whole) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Failure::write(&error, &whole)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DatasetError::write(&whole, error)),
             _ => Ok(()),
         }
     }
 
-    pub(crate) fn manifest(&self) -> Result<SeenManifest, Failure> {
+    pub(crate) fn manifest(&self) -> Result<SeenManifest, DatasetError> {
         let whole = self.at(MANIFEST);
         let (bytes, version) = match is_url(&whole).then(|| self.stores.get(&whole, MANIFEST_BYTES_MAX)) {
             Some(Err(ObjectError::NotFound)) => return Ok(None),
-            Some(Err(error)) => return Err(object_failure(&whole, &error)),
+            Some(Err(error)) => return Err(DatasetError::object(&whole, error)),
             Some(Ok((bytes, version))) => (bytes, Some(version)),
             None => match fs::read(&whole) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-                read => (read.map_err(|error| Failure::read(&error, &whole))?, None),
+                read => (read.map_err(|error| DatasetError::read(&whole, error))?, None),
             },
         };
-        let damaged = |error| Failure::new(Exit::Data, format!("{whole} is no manifest: {error}"));
+        let damaged = |error| DatasetError::data(format!("{whole} is no manifest: {error}"));
         Ok(Some((serde_json::from_slice(&bytes).map_err(damaged)?, version)))
     }
 
     /// Writes the manifest, unless another one than `seen` is there by now.
-    pub(super) fn replace_manifest(&self, seen: &SeenManifest, new: &Manifest) -> Result<bool, Failure> {
+    pub(crate) fn replace_manifest(&self, seen: &SeenManifest, new: &Manifest) -> Result<bool, DatasetError> {
         let whole = self.at(MANIFEST);
-        let failure = |error: io::Error| Failure::write(&error, &whole);
+        let failure = |error: io::Error| DatasetError::write(&whole, error);
         let bytes = serde_json::to_vec_pretty(new).map_err(|error| failure(error.into()))?;
         let (old, version) = seen.clone().unzip();
         if is_url(&whole) {
             return match self.stores.put_if(&whole, bytes, version.flatten()) {
                 Err(ObjectError::Changed) => Ok(false),
-                written => written.map(|()| true).map_err(|error| object_failure(&whole, &error)),
+                written => written.map(|()| true).map_err(|error| DatasetError::object(&whole, error)),
             };
         }
         make_folders(Path::new(&self.at("_quipu"))).map_err(failure)?;
@@ -141,20 +174,22 @@ impl DatasetFolder {
     }
 
     /// Refuses a store in which two runs could both believe that they have committed.
-    pub(super) fn probe(&self, run: &str) -> Result<(), Failure> {
+    pub(crate) fn probe(&self, run: &str) -> Result<(), DatasetError> {
         let keeps = || self.stores.keeps_conditions(&self.at(&format!("_quipu/probe-{run}")));
-        if !is_url(&self.root) || keeps().map_err(|error| object_failure(&self.root, &error))? {
+        if !is_url(&self.root) || keeps().map_err(|error| DatasetError::object(&self.root, error))? {
             return Ok(());
         }
-        Err(Failure::new(Exit::Data, format!("the store of {} ignores conditions on writes", self.root))
-            .hint("of two runs at the same time one could be lost; if there is only one, give --unsafe-commit"))
+        Err(DatasetError::InvalidData {
+            message: format!("the store of {} ignores conditions on writes", self.root),
+            hint: Some("of two runs at the same time one could be lost; if there is only one, give --unsafe-commit"),
+        })
     }
 
     /// The files of runs below the folder, with the times at which they were written.
-    pub(super) fn files_of_runs(&self) -> Result<Vec<(String, SystemTime)>, Failure> {
+    pub(crate) fn files_of_runs(&self) -> Result<Vec<(String, SystemTime)>, DatasetError> {
         let all: Vec<(String, SystemTime)> = if is_url(&self.root) {
             let listed = self.stores.list(&self.root, usize::MAX, |url| !dataset_folders(url).is_empty());
-            let listed = listed.map_err(|error| object_failure(&self.root, &error))?.into_iter();
+            let listed = listed.map_err(|error| DatasetError::object(&self.root, error))?.into_iter();
             let time = |ms: i64| SystemTime::UNIX_EPOCH + Duration::from_millis(ms.max(0).unsigned_abs());
             listed.map(|listed| (listed.object.url, time(listed.modified_ms))).collect()
         } else {
@@ -163,7 +198,7 @@ impl DatasetFolder {
                 Ok((entry.path().display().to_string(), entry.metadata()?.modified()?))
             };
             let entries = walkdir::WalkDir::new(&self.root).into_iter().map(dated).collect::<io::Result<_>>();
-            entries.map_err(|error| Failure::read(&error, &self.root))?
+            entries.map_err(|error| DatasetError::read(&self.root, error))?
         };
         let own = all.into_iter().filter(|(path, _)| dataset_folders(path).contains(&self.root.as_str()));
         Ok(own.collect())
@@ -190,7 +225,7 @@ impl CommittedFiles {
     }
 
     /// The paths below a folder that its manifest names, if it has one.
-    pub(crate) fn of(&mut self, root: &str) -> Result<Option<&std::collections::BTreeSet<String>>, Failure> {
+    pub(crate) fn of(&mut self, root: &str) -> Result<Option<&std::collections::BTreeSet<String>>, DatasetError> {
         if !self.by_folder.contains_key(root) {
             let seen = DatasetFolder { root: root.to_owned(), stores: Arc::clone(&self.stores) }.manifest()?;
             self.by_folder
@@ -200,7 +235,7 @@ impl CommittedFiles {
     }
 
     /// Whether a manifest names a file of a run; none where there is no manifest.
-    pub(crate) fn has(&mut self, path: &str) -> Result<Option<bool>, Failure> {
+    pub(crate) fn has(&mut self, path: &str) -> Result<Option<bool>, DatasetError> {
         let whole = || std::path::absolute(path).map_or_else(|_| path.to_owned(), |whole| whole.display().to_string());
         let (path, mut found) = (if is_url(path) { path.to_owned() } else { whole() }, None);
         for root in dataset_folders(&path).into_iter().rev() {

@@ -1,0 +1,38 @@
+//! Cancellation of blocking work from another thread.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Cancels [`open`](crate::open) and removes temporary files. Clones share their state.
+///
+/// A thread that is blocked on a pipe may not return before the process exits, so the cancelling thread removes the files.
+#[derive(Clone, Debug, Default)]
+pub struct Cancel(Arc<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    is_cancelled: AtomicBool,
+    temporary_files: Mutex<Vec<PathBuf>>,
+}
+
+impl Cancel {
+    /// Asks the work to stop, and removes the registered files. These include the temporary copies of every dataset that was
+    /// opened with this handle.
+    pub fn cancel(&self) {
+        self.0.is_cancelled.store(true, Ordering::SeqCst);
+        for path in self.0.temporary_files.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+            let _ = std::fs::remove_file(path);
+        }
+    }
+
+    /// Returns whether [`cancel`](Self::cancel) was called.
+    pub fn is_cancelled(&self) -> bool {
+        self.0.is_cancelled.load(Ordering::SeqCst)
+    }
+
+    /// Registers a temporary file for removal. Its name must be random, because it stays registered after the file is gone.
+    pub fn remove_on_cancel(&self, path: PathBuf) {
+        self.0.temporary_files.lock().unwrap_or_else(PoisonError::into_inner).push(path);
+    }
+}

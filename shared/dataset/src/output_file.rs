@@ -1,0 +1,249 @@
+//! An output file that appears complete or not at all.
+
+use crate::error::DatasetError;
+use std::fs::{self, File, Permissions};
+use std::io::{self, BufWriter, PipeWriter, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::thread::{self, JoinHandle};
+use tempfile::NamedTempFile;
+
+/// Output is written in pieces of this size.
+const BUFFER_BYTES: usize = 128 * 1024;
+/// After this many bytes a file is synced in the background, so that little is left to do in the end.
+const SYNC_BYTES: usize = 64 * 1024 * 1024;
+
+/// A file that is replaced atomically by [`commit`](Self::commit). Dropping it instead keeps the old file and leaves nothing behind.
+pub struct OutputFile {
+    path: PathBuf,
+    target: Target,
+}
+
+enum Target {
+    /// A temporary file beside the final path.
+    File { temporary: BufWriter<NamedTempFile>, syncing: Syncing },
+    /// A pipe or device, which is written directly.
+    Stream(BufWriter<File>),
+}
+
+impl OutputFile {
+    /// Starts writing the file at `path`. A pipe or device is written directly.
+    ///
+    /// # Errors
+    /// If `path` is a directory or is not writable.
+    pub fn create(path: &Path) -> Result<Self, DatasetError> {
+        Self::open_file(path).map_err(|error| DatasetError::write(&path.to_string_lossy(), error))
+    }
+
+    /// Writes to a pipe, which errors call `name`.
+    pub fn from_pipe(pipe: PipeWriter, name: PathBuf) -> Self {
+        Self { path: name, target: Target::Stream(BufWriter::new(OwnedFd::from(pipe).into())) }
+    }
+
+    /// Returns the final path. If the file exists, symbolic links are resolved.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the temporary file, which must be removed if the process exits without unwinding.
+    pub fn temporary(&self) -> Option<PathBuf> {
+        match &self.target {
+            Target::File { temporary, .. } => Some(temporary.get_ref().path().to_path_buf()),
+            Target::Stream(_) => None,
+        }
+    }
+
+    fn open_file(path: &Path) -> io::Result<Self> {
+        // The file that a symbolic link names is replaced, not the link.
+        let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
+        let mut permissions = Permissions::from_mode(0o666);
+        match fs::metadata(&path) {
+            Ok(there) if there.is_dir() => return Err(io::ErrorKind::IsADirectory.into()),
+            Ok(there) if !there.is_file() => {
+                let file = fs::OpenOptions::new().write(true).open(&path)?;
+                return Ok(Self { path, target: Target::Stream(BufWriter::with_capacity(BUFFER_BYTES, file)) });
+            }
+            // A read-only file is not replaced, because its owner has protected it.
+            Ok(there) => {
+                fs::OpenOptions::new().append(true).open(&path)?;
+                permissions = there.permissions();
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        let name = path.file_name().ok_or(io::ErrorKind::InvalidFilename)?.to_string_lossy();
+        let temporary = tempfile::Builder::new()
+            .prefix(&format!(".{name}."))
+            .suffix(".partial")
+            .permissions(permissions)
+            .tempfile_in(folder(&path))?;
+        let temporary = BufWriter::with_capacity(BUFFER_BYTES, temporary);
+        Ok(Self { path, target: Target::File { temporary, syncing: Syncing::default() } })
+    }
+
+    /// Completes the output; a file is synced and gets its final name in one step.
+    pub fn commit(mut self) -> Result<(), DatasetError> {
+        self.flush().map_err(|error| DatasetError::write(&self.path.to_string_lossy(), error))?;
+        let Self { path, target: Target::File { temporary, mut syncing } } = self else { return Ok(()) };
+        let replace = || -> io::Result<()> {
+            syncing.wait()?;
+            let temporary = temporary.into_inner().map_err(io::IntoInnerError::into_error)?;
+            temporary.as_file().sync_all()?;
+            temporary.persist(&path).map_err(|error| error.error)?;
+            // The new name is durable once its folder is.
+            File::open(folder(&path))?.sync_all()
+        };
+        replace().map_err(|error| DatasetError::write(&path.to_string_lossy(), error))
+    }
+}
+
+/// Syncs a file in the background while more bytes are written.
+#[derive(Default)]
+struct Syncing {
+    /// Bytes written since the last sync began.
+    written: usize,
+    /// The running or finished sync. Its result must be read, because the system reports a write error only once.
+    thread: Option<JoinHandle<io::Result<()>>>,
+}
+
+impl Syncing {
+    fn written(&mut self, file: &File, bytes: usize) -> io::Result<()> {
+        self.written = self.written.saturating_add(bytes);
+        if self.written < SYNC_BYTES || self.thread.as_ref().is_some_and(|thread| !thread.is_finished()) {
+            return Ok(());
+        }
+        self.written = 0;
+        self.wait()?;
+        let file = file.try_clone()?;
+        // If no thread can be started, everything is synced in the end.
+        self.thread = thread::Builder::new().name("sync".into()).spawn(move || file.sync_data()).ok();
+        Ok(())
+    }
+
+    /// Waits for a running sync, and returns its outcome.
+    fn wait(&mut self) -> io::Result<()> {
+        let Some(thread) = self.thread.take() else { return Ok(()) };
+        thread.join().unwrap_or_else(|_| Err(io::Error::other("the thread that syncs the file died")))
+    }
+}
+
+fn folder(path: &Path) -> &Path {
+    path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+impl Write for OutputFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match &mut self.target {
+            Target::File { temporary, syncing } => {
+                let written = temporary.write(bytes)?;
+                syncing.written(temporary.get_ref().as_file(), written)?;
+                Ok(written)
+            }
+            Target::Stream(file) => file.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match &mut self.target {
+            Target::File { temporary, .. } => temporary.flush(),
+            Target::Stream(file) => file.flush(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(folder: &Path) -> Vec<String> {
+        let mut names: Vec<_> =
+            fs::read_dir(folder).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn nothing_is_left_of_output_that_is_not_committed() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("out.csv");
+        fs::write(&path, "old").unwrap();
+        let mut out = OutputFile::create(&path).unwrap();
+        out.write_all(b"new").unwrap();
+        drop(out);
+        assert_eq!(names(folder.path()), ["out.csv"]);
+        assert_eq!(fs::read_to_string(&path).unwrap(), "old");
+    }
+
+    #[test]
+    fn crash_before_the_commit_leaves_the_old_file_whole() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("out.csv");
+        fs::write(&path, "old").unwrap();
+        let mut out = OutputFile::create(&path).unwrap();
+        out.write_all(b"new").unwrap();
+        out.flush().unwrap();
+        // A process that is killed does not clean up.
+        let left = out.temporary().unwrap();
+        std::mem::forget(out);
+        assert_eq!(fs::read_to_string(&path).unwrap(), "old");
+        assert_eq!(fs::read_to_string(left).unwrap(), "new");
+        // A temporary file left by a killed process does not disturb the next run.
+        let mut again = OutputFile::create(&path).unwrap();
+        again.write_all(b"newer").unwrap();
+        again.commit().unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "newer");
+    }
+
+    #[test]
+    fn committed_output_replaces_and_keeps_the_mode() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("out.csv");
+        fs::write(&path, "old").unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
+        let mut out = OutputFile::create(&path).unwrap();
+        out.write_all(b"new").unwrap();
+        out.commit().unwrap();
+        assert_eq!(names(folder.path()), ["out.csv"]);
+        assert_eq!(fs::read_to_string(&path).unwrap(), "new");
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o640);
+    }
+
+    #[test]
+    fn large_output_is_whole_whatever_was_synced_before() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("out.csv");
+        let mut out = OutputFile::create(&path).unwrap();
+        let piece = vec![b'x'; SYNC_BYTES / 2 + 1];
+        for _ in 0..3 {
+            out.write_all(&piece).unwrap();
+        }
+        let Target::File { syncing, .. } = &out.target else { panic!("a file") };
+        assert!(syncing.thread.is_some(), "synced once at least");
+        out.commit().unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().len(), 3 * piece.len() as u64);
+        assert_eq!(names(folder.path()), ["out.csv"]);
+    }
+
+    #[test]
+    fn link_is_kept_and_its_file_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let (target, link) = (folder.path().join("real.csv"), folder.path().join("link.csv"));
+        fs::write(&target, "old").unwrap();
+        std::os::unix::fs::symlink(&target, &link).unwrap();
+        let mut out = OutputFile::create(&link).unwrap();
+        out.write_all(b"new").unwrap();
+        out.commit().unwrap();
+        assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
+        assert_eq!(fs::read_to_string(&target).unwrap(), "new");
+    }
+
+    #[test]
+    fn devices_are_written_and_not_replaced() {
+        let mut out = OutputFile::create(Path::new("/dev/null")).unwrap();
+        out.write_all(b"x").unwrap();
+        assert_eq!(out.temporary(), None);
+        out.commit().unwrap();
+        assert!(!fs::metadata("/dev/null").unwrap().is_file());
+    }
+}

@@ -1,0 +1,250 @@
+//! Opens a table: finds its files, copies those that workers cannot read in place, and infers the schema.
+
+mod dialect;
+mod find;
+mod frames;
+mod local;
+mod many;
+mod options;
+mod part;
+mod rejects;
+mod sheet;
+
+pub use dialect::{Dialect, Quote, TextEncoding};
+pub use find::names_files;
+pub use local::LocalTable;
+pub use options::{ReadOptions, TableUse, words_of};
+pub use part::format_of_extension;
+
+use crate::cancel::Cancel;
+use crate::error::DatasetError;
+use crate::storage::SharedStorage;
+use part::{NOT_UTF8, PartReader};
+use quipu_calc::table::dataset::{DatasetIndex, given_type};
+use quipu_calc::table::{self, NOTES_MAX};
+use quipu_node::config::Config;
+use quipu_spec::dataset::{Dataset, PartPlace, TablePart};
+use quipu_spec::job::{ColumnType, TableFormat, TableInput, TableSchema};
+use quipu_spec::lookup::LookupJoin;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tempfile::TempPath;
+
+/// Opens files, directories, glob patterns and URLs as one table; `-` is standard input. Blocks.
+///
+/// Files are ordered by name. Compressed files, spreadsheets, pipes and other CSV dialects are converted into temporary
+/// copies, which live as long as the returned value.
+///
+/// # Errors
+/// If an input is missing or malformed, the options do not fit it, or `cancel` was triggered.
+pub fn open(paths: &[PathBuf], options: &ReadOptions, cancel: &Cancel) -> Result<OpenDataset, DatasetError> {
+    let storage = SharedStorage::of_user(&options.limits);
+    let opened = OpenDataset::read(paths, PartReader { options, storage, cancel, copied: 0.into() });
+    // Cancelling removes the temporary copies, which may cause any other error.
+    if cancel.is_cancelled() { Err(DatasetError::Cancelled) } else { opened }
+}
+
+/// A table whose parts can be read by their paths or URLs.
+pub struct OpenDataset {
+    parts: Vec<TablePart>,
+    /// As the user named it.
+    pub name: String,
+    /// Names and types of its columns.
+    pub schema: TableSchema,
+    /// Places of columns without a value so far, whose types are not given.
+    pub empty: Vec<usize>,
+    /// What was detected or guessed while the files were read.
+    pub notes: Vec<String>,
+    /// Those of them that tell of a guess which may change a value; they are said without a terminal, too.
+    pub warnings: Vec<String>,
+    /// The option that it seems to need, for a job that is refused.
+    pub advice: Option<String>,
+    storage: SharedStorage,
+    /// Keeps the temporary copies of what the cluster can't read as it is.
+    _copies: Vec<TempPath>,
+}
+
+impl OpenDataset {
+    fn read(paths: &[PathBuf], reader: PartReader<'_>) -> Result<Self, DatasetError> {
+        let (ready, inferred) = reader.table(paths)?;
+        let PartReader { options, storage, .. } = reader;
+        let usage = &options.usage;
+        let name = if let [one] = &ready[..] { one.part.name.clone() } else { format!("{} files", ready.len()) };
+        let schema = inferred.schema;
+        for computed in &usage.computed {
+            table::check_output_name(&schema, computed).map_err(|error| DatasetError::Table(error.in_part(&name)))?;
+        }
+        let remarks: BTreeSet<&String> = ready.iter().flat_map(|ready| &ready.remarks).collect();
+        let mut notes: Vec<String> = remarks.into_iter().take(NOTES_MAX).cloned().collect();
+        if schema.format == TableFormat::Csv && schema.delimiter != b',' && options.delimiter.is_none() {
+            notes.push(format!("its columns are separated by {:?}", char::from(schema.delimiter)));
+        }
+        notes.extend(inferred.notes);
+        let types = options.types_text();
+        let is_used = |variable: &&str| usage.types_all || usage.words.contains(*variable);
+        let guessed = || table::variables(&schema).filter(is_used).filter(|word| given_type(&types, word).is_none());
+        let warns = |note: &&String| note.starts_with(NOT_UTF8) || guessed().any(|word| table::warns_of(note, word));
+        let warnings = notes.iter().filter(warns).cloned().collect();
+        let mut empty = inferred.empty;
+        empty.retain(|place| given_type(&types, &schema.columns[*place].name).is_none());
+        let advice = ready.iter().find_map(|ready| ready.advice.clone());
+        let (parts, copies): (_, Vec<_>) = ready.into_iter().map(|ready| (ready.part, ready.copy)).unzip();
+        let _copies = copies.into_iter().flatten().collect();
+        Ok(Self { parts, name, schema, empty, notes, warnings, advice, storage, _copies })
+    }
+
+    /// Where no range of a lookup has an end, that column gets the type of their starts.
+    pub fn type_open_ends(&mut self, join: &LookupJoin) {
+        let columns = &mut self.schema.columns;
+        let place = |name: &String| columns.iter().position(|column| [&column.name, &column.variable].contains(&name));
+        let (from, to) = (join.as_of.as_ref().and_then(|key| place(&key.column)), join.to.as_ref().and_then(place));
+        if let Some((from, to)) = from.zip(to).filter(|(_, to)| self.empty.contains(to)) {
+            (columns[to].ty, columns[to].needs_offset) = (columns[from].ty, columns[from].needs_offset);
+        }
+    }
+
+    /// Returns its files and objects, in the order of their rows.
+    pub fn parts(&self) -> &[TablePart] {
+        &self.parts
+    }
+
+    /// Returns the input of a `map` job whose workers can open the same paths and URLs. `self` must outlive the job.
+    pub fn input(&self) -> TableInput {
+        match self.local_file() {
+            Some(path) => TableInput::Shared { path: path.display().to_string(), version: None },
+            None => TableInput::Dataset(Dataset { parts: self.parts.clone(), upload: None }),
+        }
+    }
+
+    /// Returns the number of its files and objects.
+    pub fn files(&self) -> usize {
+        self.parts.len()
+    }
+
+    /// Its file, if it is one file of this machine.
+    pub fn local_file(&self) -> Option<&Path> {
+        match &self.parts[..] {
+            [TablePart { place: PartPlace::Shared { path, .. }, values, .. }] if values.is_empty() => {
+                Some(path.as_ref())
+            }
+            _ => None,
+        }
+    }
+
+    /// The table for this process to read, as long as this one lives.
+    pub fn local(&self, config: &Config) -> LocalTable {
+        let index = DatasetIndex::new(self.parts.clone(), self.schema.clone(), Arc::new(self.storage.clone()));
+        LocalTable::new(index, self.schema.clone(), config)
+    }
+
+    /// Why a column that formulas name is not what they may take it for.
+    pub fn surprise(&self, words: &BTreeSet<String>) -> Option<String> {
+        let is_of_text =
+            |note: &&String| words.iter().any(|word| note.contains(&format!("{word:?} is taken as string")));
+        let uncut = self.schema.columns.iter().filter(|_| self.schema.format == TableFormat::Csv).find_map(|column| {
+            let cuts =
+                |sign: &char| column.name.contains(*sign) && column.name.split(*sign).any(|of| words.contains(of));
+            let sign = ",;\t|: ".chars().find(cuts)?;
+            Some(format!("{:?} is one column; if it is several, give --delimiter {sign:?}", column.name))
+        });
+        self.notes.iter().find(is_of_text).cloned().or(uncut.filter(|_| self.schema.columns.len() == 1))
+    }
+
+    /// How to read as text a column that formulas name, and that was taken for dates.
+    pub fn dates_as_text(&self, words: &BTreeSet<String>) -> Option<String> {
+        let mut named = self.schema.columns.iter().filter(|column| words.contains(&column.variable));
+        let column = named.find(|column| matches!(column.ty, ColumnType::Date | ColumnType::Timestamp))?;
+        let (name, ty) = (&column.variable, column.ty.name());
+        (!self.schema.format.is_columnar()).then(|| format!("{name} is a {ty}; --types {name}=string reads it as text"))
+    }
+
+    /// Its files and objects, as messages name them.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.parts.iter().map(|part| part.name.as_str())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use std::io::Write;
+
+    fn types(table: &OpenDataset) -> Vec<(&str, &str)> {
+        table.schema.columns.iter().map(|c| (c.variable.as_str(), c.ty.name())).collect()
+    }
+
+    #[test]
+    fn endings_and_first_characters_tell_the_form() {
+        let folder = tempfile::tempdir().unwrap();
+        for (name, text, format) in [
+            ("a.csv", "x,y\n1,2.5\n", TableFormat::Csv),
+            ("a.tsv", "x\ty\n1\t2.5\n", TableFormat::Csv),
+            ("a.ndjson", "{\"x\":1,\"y\":2.5}\n", TableFormat::Ndjson),
+            ("a.JSONL", "{\"x\":1,\"y\":2.5}\n", TableFormat::Ndjson),
+            ("a.data", "\n {\"x\":1,\"y\":2.5}\n", TableFormat::Ndjson),
+            ("a", "x,y\n1,2.5\n", TableFormat::Csv),
+            ("b.csv", "x;y\n1;2.5\n", TableFormat::Csv),
+            ("a.json", "[{\"x\":1,\n\"y\":2.5}]", TableFormat::Ndjson),
+        ] {
+            let path = folder.path().join(name);
+            fs::write(&path, text).unwrap();
+            let table = open(&[path], &ReadOptions::default(), &Cancel::default())
+                .unwrap_or_else(|error| panic!("{name}: {error}"));
+            assert_eq!(table.schema.format, format, "{name}");
+            assert_eq!(types(&table), [("x", "int"), ("y", "float")], "{name}");
+        }
+    }
+
+    #[test]
+    fn types_and_delimiter_can_be_given() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("a.csv");
+        fs::write(&path, "x;y\n1;2\n").unwrap();
+        let given = ReadOptions {
+            delimiter: Some(b';'),
+            types: vec!["x=float".into(), "y=string".into()],
+            ..ReadOptions::default()
+        };
+        assert_eq!(types(&open(&[path], &given, &Cancel::default()).unwrap()), [("x", "float"), ("y", "string")]);
+    }
+
+    fn gzip_file(directory: &Path) -> PathBuf {
+        let path = directory.join("a.csv.gz");
+        let mut out = flate2::write::GzEncoder::new(fs::File::create(&path).unwrap(), flate2::Compression::fast());
+        out.write_all(b"x,y\n1,2.5\n3,4\n").unwrap();
+        out.finish().unwrap();
+        path
+    }
+
+    #[test]
+    fn copy_lives_as_long_as_the_dataset() {
+        let directory = tempfile::tempdir().unwrap();
+        let table = open(&[gzip_file(directory.path())], &ReadOptions::default(), &Cancel::default()).unwrap();
+        assert_eq!(table.local(&Config::default()).count_rows().unwrap(), 2);
+        let copy = table.local_file().unwrap().to_owned();
+        drop(table);
+        assert!(!copy.exists());
+    }
+
+    #[test]
+    fn cancel_removes_copies() {
+        let directory = tempfile::tempdir().unwrap();
+        let cancel = Cancel::default();
+        let table = open(&[gzip_file(directory.path())], &ReadOptions::default(), &cancel).unwrap();
+        let copy = table.local_file().unwrap();
+        assert!(copy.exists());
+        cancel.cancel();
+        assert!(!copy.exists());
+    }
+
+    #[test]
+    fn cancelled_open_fails() {
+        let directory = tempfile::tempdir().unwrap();
+        let cancel = Cancel::default();
+        cancel.cancel();
+        let opened = open(&[gzip_file(directory.path())], &ReadOptions::default(), &cancel);
+        assert!(matches!(opened, Err(DatasetError::Cancelled)));
+    }
+}

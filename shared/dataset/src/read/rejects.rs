@@ -1,0 +1,70 @@
+//! Lists the failed rows of a job as CSV.
+//!
+//! A job records the number of its failed rows and only the first few of them. Failures are deterministic, so a second,
+//! local pass finds the rest. It stops at the last one.
+
+use super::local::LocalTable;
+use crate::error::DatasetError;
+use quipu_calc::lookup::LoadedLookup;
+use quipu_calc::program::{JobProgram, ProgramInput, RunControl};
+use quipu_calc::table::dataset::RowPlace;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::RowError;
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::job::JobSpec;
+use std::io::Write;
+use std::sync::Arc;
+
+const HEADER: [&str; 6] = ["file", "line", "row", "code", "reason", "text"];
+
+impl LocalTable {
+    /// Writes the file, line, error and text of each row on which `spec` fails. `first_failed` (0-based) and `rows_failed`
+    /// come from the finished job.
+    ///
+    /// # Errors
+    /// If the table cannot be read, `out` fails, or the number of failed rows differs from `rows_failed`.
+    pub fn write_rejects(
+        &self,
+        spec: &JobSpec,
+        lookups: &[Arc<LoadedLookup>],
+        limits: &FormulaLimits,
+        first_failed: Option<u64>,
+        rows_failed: u64,
+        out: &mut dyn Write,
+    ) -> Result<(), DatasetError> {
+        let mut writer = csv::Writer::from_writer(out);
+        writer.write_record(HEADER).map_err(internal)?;
+        if let Some(first) = first_failed {
+            let program = JobProgram::compile(spec, limits, TierChoice::Auto).map_err(internal)?;
+            let (rows, control) = (self.count_rows()?, Arc::new(RunControl::keeping_errors()));
+            let (mut next, mut found) = (first / BLOCK_ROWS * BLOCK_ROWS, 0);
+            while next < rows && found < rows_failed {
+                let shard = next..rows.min((next / Self::SHARD_ROWS + 1) * Self::SHARD_ROWS);
+                let pieces = self.pieces(&shard)?;
+                let input = ProgramInput::Pieces(Arc::clone(&pieces));
+                let output =
+                    program.run_with(shard.clone(), &input, lookups, &control, &self.memory).map_err(internal)?;
+                let failed: Vec<u64> = output.errors.iter().map(|error| error.row - shard.start).collect();
+                let places = pieces.places(&self.schema, &failed)?;
+                for (error, place) in output.errors.iter().zip(places) {
+                    writer.write_record(record(error, place)).map_err(internal)?;
+                }
+                (next, found) = (shard.end - output.rows_left, found + output.failed);
+            }
+            if found != rows_failed {
+                return Err(internal(format_args!("{} did, and now {found} do; has the table changed?", rows_failed)));
+            }
+        }
+        writer.flush().map_err(internal)
+    }
+}
+
+fn internal(error: impl std::fmt::Display) -> DatasetError {
+    DatasetError::Rejects(error.to_string())
+}
+
+fn record(error: &RowError, RowPlace { file, row, line, text }: RowPlace) -> impl Iterator<Item = Vec<u8>> {
+    let line = line.map(|line| line.to_string()).unwrap_or_default();
+    let fields = [file, line, row.to_string(), error.code.to_string(), error.message.clone()];
+    fields.into_iter().map(String::into_bytes).chain([text.into()])
+}

@@ -1,0 +1,174 @@
+//! Streaming encoders that turn the results of a job into one file: joined Parquet or Arrow, a JSON array, compressed text.
+
+use quipu_calc::render::{IpcJoiner, ParquetJoiner};
+use quipu_calc::table::columnar::Codec;
+use std::io::{self, Write};
+
+/// Takes the service's bytes in pieces of any size.
+pub trait Encoder: Send {
+    /// Encodes the next chunk.
+    fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()>;
+    /// Writes what is buffered, and the end of the file.
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()>;
+}
+
+/// Returns an encoder that joins results in Parquet into one file.
+pub fn parquet(codec: Option<Codec>) -> Box<dyn Encoder> {
+    Box::new(Joined(Some(codec.map_or_else(ParquetJoiner::default, ParquetJoiner::with_codec))))
+}
+
+/// Returns an encoder that joins results in Arrow IPC into one uncompressed file.
+pub fn arrow() -> Box<dyn Encoder> {
+    Box::new(Joined(Some(IpcJoiner::default())))
+}
+
+/// Like [`arrow`], with compression. Returns `None` if Arrow IPC does not support the codec.
+pub fn compressed_arrow(codec: Codec) -> Option<Box<dyn Encoder>> {
+    Some(Box::new(Joined(Some(IpcJoiner::with_codec(codec)?))))
+}
+
+/// Returns an encoder that joins results in NDJSON into one JSON array.
+pub fn json_array() -> Box<dyn Encoder> {
+    Box::new(ByLine::new(JsonArray { rows: 0 }))
+}
+
+/// Compresses the output of `plain`. Returns `None` unless the codec is gzip or Zstandard.
+pub fn compressed_text(plain: Box<dyn Encoder>, codec: Codec) -> Option<Box<dyn Encoder>> {
+    match codec {
+        Codec::Gzip | Codec::Zstd => Some(Box::new(CompressedText { plain, codec, text: Vec::new() })),
+        _ => None,
+    }
+}
+
+/// Text that is compressed at once. A fixed length keeps the file's bytes independent of how results arrive.
+const MEMBER_BYTES: usize = 1 << 20;
+
+struct CompressedText {
+    plain: Box<dyn Encoder>,
+    codec: Codec,
+    text: Vec<u8>,
+}
+
+impl Encoder for CompressedText {
+    fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        self.plain.push(bytes, &mut self.text)?;
+        let whole = self.text.drain(..self.text.len() / MEMBER_BYTES * MEMBER_BYTES);
+        whole.as_slice().chunks(MEMBER_BYTES).try_for_each(|member| out.write_all(&self.codec.compress(member)?))
+    }
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        self.plain.finish(&mut self.text)?;
+        out.write_all(&self.codec.compress(&self.text)?)
+    }
+}
+
+/// Joins the parts of a columnar file.
+struct Joined<J>(Option<J>);
+
+impl Encoder for Joined<ParquetJoiner> {
+    fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        self.0.as_mut().map_or(Ok(Vec::new()), |joiner| joiner.push(bytes)).and_then(|bytes| out.write_all(&bytes))
+    }
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        self.0.take().map_or(Ok(Vec::new()), ParquetJoiner::finish).and_then(|bytes| out.write_all(&bytes))
+    }
+}
+
+impl Encoder for Joined<IpcJoiner> {
+    fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        self.0.as_mut().map_or(Ok(Vec::new()), |joiner| joiner.push(bytes)).and_then(|bytes| out.write_all(&bytes))
+    }
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        self.0.take().map_or(Ok(Vec::new()), IpcJoiner::finish).and_then(|bytes| out.write_all(&bytes))
+    }
+}
+
+/// Copies results unchanged.
+pub struct Verbatim;
+
+impl Encoder for Verbatim {
+    fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(bytes)
+    }
+    fn finish(&mut self, _out: &mut dyn Write) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Encodes results line by line; [`ByLine`] makes it an [`Encoder`].
+pub trait LineEncoder: Send {
+    /// A line without its end.
+    fn line(&mut self, line: &[u8], out: &mut dyn Write) -> io::Result<()>;
+    /// Writes what is buffered, and the end of the file.
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()>;
+}
+
+/// Cuts pieces into lines.
+pub struct ByLine<L> {
+    lines: L,
+    /// The incomplete last line.
+    partial: Vec<u8>,
+}
+
+impl<L: LineEncoder> ByLine<L> {
+    /// Wraps `lines`.
+    pub fn new(lines: L) -> Self {
+        Self { lines, partial: Vec::new() }
+    }
+
+    /// Returns the wrapped encoder.
+    pub fn inner_mut(&mut self) -> &mut L {
+        &mut self.lines
+    }
+
+    /// Unwraps the encoder, and discards an incomplete last line.
+    pub fn into_inner(self) -> L {
+        self.lines
+    }
+}
+
+impl<L: LineEncoder> Encoder for ByLine<L> {
+    fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        push_lines(&mut self.lines, &mut self.partial, bytes, out)
+    }
+
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        if !self.partial.is_empty() {
+            let line = std::mem::take(&mut self.partial);
+            self.lines.line(&line, out)?;
+        }
+        self.lines.finish(out)
+    }
+}
+
+/// Not generic, so that the loop over bytes is compiled with the optimisation level of this crate.
+fn push_lines(lines: &mut dyn LineEncoder, partial: &mut Vec<u8>, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+    let mut chunks = bytes.split(|b| *b == b'\n').peekable();
+    while let Some(chunk) = chunks.next() {
+        match (chunks.peek().is_some(), partial.is_empty()) {
+            (true, true) => lines.line(chunk, out)?,
+            (true, false) => {
+                partial.extend_from_slice(chunk);
+                let line = std::mem::take(partial);
+                lines.line(&line, out)?;
+            }
+            (false, _) => partial.extend_from_slice(chunk),
+        }
+    }
+    Ok(())
+}
+
+/// Joins objects, one on each line, to one array.
+struct JsonArray {
+    rows: u64,
+}
+
+impl LineEncoder for JsonArray {
+    fn line(&mut self, line: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(if self.rows == 0 { b"[\n" } else { b",\n" })?;
+        self.rows += 1;
+        out.write_all(line)
+    }
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(if self.rows == 0 { b"[]\n" } else { b"\n]\n" })
+    }
+}

@@ -1,0 +1,319 @@
+//! Writes results to an object store or as a directory of files, in two steps: stage, then commit once the job has succeeded.
+//!
+//! If workers write the files themselves, the job's results are the list of those files.
+
+pub mod encode;
+pub mod split;
+
+use crate::error::DatasetError;
+use crate::folder::{DatasetFolder, DatasetRun, Manifest, SeenManifest, dataset_folders, new_run_id};
+use quipu_calc::program::JobProgram;
+use quipu_calc::table::columnar::Codec;
+use quipu_calc::table::dataset::common_type;
+use quipu_node::config::LimitsConfig;
+use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
+use quipu_spec::dataset::{DatasetFile, DatasetSink, FILE_ROWS, ShardFiles};
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::job::{JobSpec, RowFormat};
+use split::{Splitter, file_name, types_of};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, BufRead, BufReader, Read};
+use std::path::Path;
+use std::sync::Arc;
+
+/// How often a commit begins again because another run has come between.
+const COMMIT_TRIES_MAX: usize = 100;
+
+/// How rows are written to a directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WriteOptions {
+    /// Output columns whose values become directories `NAME=VALUE`.
+    pub partition_by: Vec<String>,
+    /// The number of rows after which new files begin; at least 1.
+    pub file_rows: Option<u64>,
+    /// Replace an existing dataset.
+    pub overwrite: bool,
+    /// Add to an existing dataset.
+    pub append: bool,
+    /// Let the workers write the files to the object store.
+    pub direct: bool,
+    /// Accept an object store without conditional writes, in which one of two concurrent runs can be lost.
+    pub unsafe_commit: bool,
+}
+
+/// Returns whether an output path or URL names a directory, which it does by a trailing slash.
+pub fn is_folder(output: &Path) -> bool {
+    output.as_os_str().as_encoded_bytes().ends_with(b"/")
+}
+
+/// Output that is written but not yet visible. Dropping it removes the output, and blocks.
+pub struct PendingCommit(Box<dyn FnOnce() -> Result<(), DatasetError> + Send>);
+
+impl PendingCommit {
+    fn new(commit: impl FnOnce() -> Result<(), DatasetError> + Send + 'static) -> Self {
+        Self(Box::new(commit))
+    }
+
+    /// Makes the output visible atomically. Blocks.
+    pub fn commit(self) -> Result<(), DatasetError> {
+        (self.0)()
+    }
+}
+
+/// A directory or an object to write to.
+pub struct OutputTarget {
+    location: String,
+    options: WriteOptions,
+    stores: Arc<ObjectStores>,
+    limits: FormulaLimits,
+}
+
+impl OutputTarget {
+    /// Validates a path or URL, without accessing it.
+    ///
+    /// # Errors
+    /// For a web URL, and for options that do not fit the location.
+    pub fn new(location: &str, options: WriteOptions, limits: &LimitsConfig) -> Result<Self, DatasetError> {
+        if is_url(location)
+            && ObjectUrl::parse(location).map_err(|error| DatasetError::object(location, error))?.is_web()
+        {
+            return Err(DatasetError::InvalidOptions {
+                message: "web servers are only read from".into(),
+                hint: Some("write to s3://, gs:// or az://"),
+            });
+        }
+        if options.direct && !is_url(location) {
+            return Err(DatasetError::InvalidOptions {
+                message: "--direct is for a folder in an object store".into(),
+                hint: Some("give -o s3://BUCKET/FOLDER/"),
+            });
+        }
+        if options.file_rows == Some(0) {
+            return Err(DatasetError::options("--file-rows is at least 1"));
+        }
+        let stores = Arc::new(ObjectStores::of_user(limits));
+        Ok(Self { location: location.to_owned(), options, stores, limits: limits.formula.clone() })
+    }
+
+    /// Returns the path or URL.
+    pub fn location(&self) -> &str {
+        &self.location
+    }
+
+    /// Uploads `bytes` as one object. Blocks.
+    pub fn stage_object(self, bytes: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
+        let url = self.location;
+        let staged = self.stores.stage(&url, bytes).map_err(|error| DatasetError::write(&url, error))?;
+        Ok(PendingCommit::new(move || staged.finish().map_err(|error| DatasetError::object(&url, error))))
+    }
+
+    /// Begins a run that writes the results of `spec` into the directory. `codec` applies to Parquet, and defaults to Snappy. Blocks.
+    ///
+    /// # Errors
+    /// If the target is not a directory, the format cannot be split into files, or the existing dataset does not allow the run.
+    pub fn begin_run(self, spec: JobSpec, codec: Option<Codec>) -> Result<RunWriter, DatasetError> {
+        if !is_folder(self.location.as_ref()) {
+            return Err(DatasetError::options(format!("{} names no folder: end it with a slash", self.location)));
+        }
+        if !matches!(spec.format, RowFormat::Parquet | RowFormat::Csv | RowFormat::Ndjson) {
+            return Err(DatasetError::options("a folder takes rows as parquet, csv or ndjson"));
+        }
+        let writer = RunWriter::new(self, spec, codec.unwrap_or(Codec::Snappy));
+        writer.check()?;
+        Ok(writer)
+    }
+}
+
+/// One run into a dataset. If it is dropped, it removes its files.
+pub struct RunWriter {
+    folder: DatasetFolder,
+    options: WriteOptions,
+    spec: JobSpec,
+    limits: FormulaLimits,
+    splitter: Splitter,
+    run: DatasetRun,
+    /// Whether a manifest may name its files.
+    may_count: bool,
+    has_workers_writing: bool,
+}
+
+impl RunWriter {
+    fn new(OutputTarget { location, options, stores, limits }: OutputTarget, spec: JobSpec, codec: Codec) -> Self {
+        let (partition_by, file_rows) = (options.partition_by.clone(), options.file_rows.unwrap_or(FILE_ROWS));
+        let splitter =
+            Splitter { format: spec.format, delimiter: spec.output_delimiter(), partition_by, file_rows, codec };
+        let formulas = spec.formulas().filter(|formula| !formula.is_empty()).map(str::to_owned).collect();
+        let run = DatasetRun {
+            id: new_run_id(),
+            quipu: env!("CARGO_PKG_VERSION").into(),
+            formulas,
+            types: BTreeMap::new(),
+            files: Vec::new(),
+        };
+        Self {
+            folder: DatasetFolder { root: location, stores },
+            options,
+            spec,
+            limits,
+            splitter,
+            run,
+            may_count: false,
+            has_workers_writing: false,
+        }
+    }
+
+    fn check(&self) -> Result<(), DatasetError> {
+        self.manifest_after(&self.folder.manifest()?)?;
+        if self.options.unsafe_commit { Ok(()) } else { self.folder.probe(&self.run.id) }
+    }
+
+    /// The manifest with this run in it.
+    fn manifest_after(&self, seen: &SeenManifest) -> Result<Manifest, DatasetError> {
+        let (format, partition_by) = (self.splitter.format, self.splitter.partition_by.clone());
+        let refuse = |what: &str, hint| DatasetError::InvalidData {
+            message: format!("{} holds a dataset {what}", self.folder.root),
+            hint: Some(hint),
+        };
+        let mut runs = match seen.as_ref().filter(|_| !self.options.overwrite) {
+            None => Vec::new(),
+            Some(_) if !self.options.append => return Err(refuse("already", "give --overwrite or --append")),
+            Some((old, _)) if (old.format, &old.partition_by) == (format, &partition_by) => old.runs.clone(),
+            Some((old, _)) => {
+                let own = format!("as {:?} with the partitions {:?}", old.format, old.partition_by);
+                return Err(refuse(&own, "--append needs the same -O and --partition-by"));
+            }
+        };
+        for (name, old) in runs.iter().flat_map(|run| &run.types) {
+            if let Some(new) = self.run.types.get(name).filter(|new| !are_read_together(old, new)) {
+                let hint =
+                    "nothing was appended; --types, or a conversion in the formula, gives the column the same type";
+                return Err(refuse(&format!("whose column {name:?} is {old}, and not {new}"), hint));
+            }
+        }
+        runs.push(self.run.clone());
+        Ok(Manifest { format, partition_by, runs })
+    }
+
+    /// Reads the job's results to their end, and writes the files or records those that workers wrote. Blocks.
+    pub fn stage(mut self, results: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
+        if self.options.direct {
+            return self.collect(results);
+        }
+        self.write_files(BufReader::new(results))?;
+        Ok(PendingCommit::new(move || self.commit()))
+    }
+
+    fn write_files(&mut self, results: impl BufRead) -> Result<(), DatasetError> {
+        let mut failure = None;
+        let split = self.splitter.split(results, &mut |folders, bytes, rows| {
+            let place = format!("{:08}", self.run.files.len());
+            let path = format!("{folders}{}", file_name(&self.run.id, &place, self.splitter.format));
+            if self.splitter.format == RowFormat::Parquet && self.run.files.is_empty() {
+                self.run.types = types_of(bytes)?;
+            }
+            failure = self.folder.put(&path, bytes).err();
+            self.run.files.push(DatasetFile {
+                path,
+                rows,
+                bytes: bytes.len() as u64,
+                blake3: blake3::hash(bytes).to_string(),
+            });
+            if failure.is_some() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
+        });
+        split.map_err(|error| failure.unwrap_or_else(|| DatasetError::data(error.to_string())))
+    }
+
+    /// Returns the value for the job's `sink`, which tells workers where to write.
+    pub fn sink(&self) -> Option<DatasetSink> {
+        let codec = Codec::NAMES.into_iter().find(|(_, codec)| *codec == self.splitter.codec);
+        self.options.direct.then(|| DatasetSink {
+            folder: self.folder.root.clone(),
+            run: self.run.id.clone(),
+            partition_by: self.options.partition_by.clone(),
+            file_rows: self.options.file_rows,
+            compression: codec.map(|(name, _)| name.to_owned()),
+        })
+    }
+
+    /// Whether a path below the folder is that of a file of this run.
+    fn is_own(&self, path: &str) -> bool {
+        let name = path.rsplit('/').next().unwrap_or_default();
+        dataset_folders(path).contains(&"") && name.starts_with(&format!("quipu-{}-", self.run.id))
+    }
+
+    /// Takes the files that workers have written.
+    fn collect(mut self, results: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
+        self.has_workers_writing = true;
+        for shard in serde_json::Deserializer::from_reader(BufReader::new(results)).into_iter() {
+            let ShardFiles { files, mut types } = shard.map_err(|error| DatasetError::FileList(error.to_string()))?;
+            if let Some(foreign) = files.iter().find(|file| !self.is_own(&file.path)) {
+                return Err(DatasetError::FileList(format!("{:?} is no file of this run", foreign.path)));
+            }
+            self.run.files.extend(files);
+            self.run.types.append(&mut types);
+        }
+        Ok(PendingCommit::new(move || {
+            if self.run.files.is_empty() {
+                // A file without rows gives the dataset its columns.
+                let no_header = |error| DatasetError::data(format!("no worker had a row, and here: {error}"));
+                self.spec.sink = self.sink();
+                let program = JobProgram::compile(&self.spec, &self.limits, TierChoice::Auto).map_err(no_header)?;
+                self.write_files(program.header())?;
+            }
+            // Programs that read no manifest would have some rows twice.
+            let listed: BTreeSet<&String> = self.run.files.iter().map(|file| &file.path).collect();
+            let mut others = self.found_files()?.into_iter().filter(|path| !listed.contains(path));
+            others.try_for_each(|path| self.folder.remove(&path))?;
+            self.commit()
+        }))
+    }
+
+    /// The paths of all files of this run, also those of attempts that did not count.
+    fn found_files(&self) -> Result<Vec<String>, DatasetError> {
+        let found = self.folder.files_of_runs()?.into_iter().map(|(url, _)| url[self.folder.root.len()..].to_owned());
+        Ok(found.filter(|path| self.is_own(path)).collect())
+    }
+
+    fn commit(mut self) -> Result<(), DatasetError> {
+        for _ in 0..COMMIT_TRIES_MAX {
+            let seen = self.folder.manifest()?;
+            // A write whose answer was lost is sent again, and then finds itself in its way.
+            if seen.iter().any(|(now, _)| now.runs.iter().any(|run| run.id == self.run.id)) {
+                return Ok(());
+            }
+            self.may_count = false;
+            let new = self.manifest_after(&seen)?;
+            self.may_count = true;
+            if self.folder.replace_manifest(&seen, &new)? {
+                let mut replaced = seen.iter().filter(|_| self.options.overwrite).flat_map(|(old, _)| old.paths());
+                return replaced
+                    .try_for_each(|path| self.folder.remove(path))
+                    .map_err(|error| DatasetError::Cleanup(Box::new(error)));
+            }
+        }
+        Err(DatasetError::Contended { root: self.folder.root.clone() })
+    }
+}
+
+/// Whether files whose column has these types are one table.
+fn are_read_together(one: &str, other: &str) -> bool {
+    one == other
+        || one.parse().ok().zip(other.parse().ok()).is_some_and(|(one, other)| common_type(&one, &other).is_some())
+}
+
+impl Drop for RunWriter {
+    fn drop(&mut self) {
+        if self.may_count {
+            return;
+        }
+        let paths = match self.has_workers_writing {
+            true => self.found_files().unwrap_or_default(),
+            false => self.run.files.iter().map(|file| file.path.clone()).collect(),
+        };
+        // What stays is for `quipu dataset clean`.
+        let _ = paths.iter().try_for_each(|path| self.folder.remove(path));
+    }
+}
+
+#[cfg(test)]
+mod tests;
