@@ -10,6 +10,7 @@
 #![warn(missing_docs, unnameable_types)]
 
 mod cancel;
+mod csv_record;
 mod error;
 mod folder;
 mod output_file;

@@ -2,19 +2,20 @@
 //! form that the cluster reads: UTF-8, a header, quotes as in RFC 4180, numbers with a point, one JSON object a line.
 
 use super::frames::ZstdFrames;
+use crate::csv_record::{self, write_field};
 use bzip2::bufread::MultiBzDecoder;
 use csv::ByteRecord;
 use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::bufread::MultiGzDecoder;
 use lzma_rust2::XzReader;
+use quipu_calc::render::end_csv_line;
 use quipu_calc::table::dataset::given_type;
 use quipu_calc::table::{RECORD_BYTES_MAX, delimiter_of};
 use quipu_spec::job::ColumnType;
 use regex::bytes::Regex;
 use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
-use std::iter::repeat_n;
 use std::str::Utf8Error;
 
 /// Bytes that tell what a file is.
@@ -234,28 +235,31 @@ impl Dialect {
         delimiter: u8,
         sample: &Sample,
         types: &str,
-        out: impl Write,
+        mut out: impl Write,
     ) -> io::Result<()> {
         let read = Cell::new(0);
         // A last comment without a line end would be an empty record.
         let mut reader = self.reader(OneRecord { source: source.chain(&b"\n"[..]), read: &read }, delimiter);
-        let mut writer = csv::WriterBuilder::new().flexible(true).delimiter(delimiter).from_writer(out);
         let mut first = ByteRecord::new();
         if !reader.read_byte_record(&mut first)? {
-            return writer.flush();
+            return Ok(());
         }
         let (header, row) = match self.header(first.len())? {
             Some(names) => (ByteRecord::from(names), Some(first)),
             None => (first, None),
         };
-        writer.write_byte_record(&header)?;
+        out.write_all(&csv_record::line(&header, delimiter))?;
         let numbers = self.numbers();
         let columns = self.columns(&header, sample, delimiter, numbers.as_ref(), types);
+        let mut line = Vec::new();
         for (row, record) in (1..).zip(row.into_iter().map(Ok).chain(reader.into_byte_records())) {
             read.set(0);
-            self.write_row(row, &record?, &columns, &mut writer)?;
+            line.clear();
+            self.write_row(row, &record?, &columns, delimiter, &mut line)?;
+            end_csv_line(&mut line, 0);
+            out.write_all(&line)?;
         }
-        writer.flush()
+        Ok(())
     }
 
     fn write_row(
@@ -263,14 +267,15 @@ impl Dialect {
         row: u64,
         record: &ByteRecord,
         columns: &[Column<'_>],
-        writer: &mut csv::Writer<impl Write>,
+        delimiter: u8,
+        line: &mut Vec<u8>,
     ) -> io::Result<()> {
         for (place, cell) in record.iter().enumerate() {
             let column = columns.get(place).and_then(|column| Some((&column.name, column.numbers?)));
             if self.is_null(cell) {
-                writer.write_field(b"")?;
+                write_field(line, place, b"", delimiter);
             } else if let Some(number) = column.and_then(|(_, numbers)| numbers.plain(cell)) {
-                writer.write_field(number)?;
+                write_field(line, place, &number, delimiter);
             } else if let Some((name, _)) = column.filter(|(_, numbers)| numbers.is_misread(cell)) {
                 let cell = String::from_utf8_lossy(cell);
                 return Err(io::Error::other(format!(
@@ -278,11 +283,13 @@ impl Dialect {
                      --types {name}=string keeps the column as it is"
                 )));
             } else {
-                writer.write_field(cell)?;
+                write_field(line, place, cell, delimiter);
             }
         }
-        let lacking = if self.pad { columns.len().saturating_sub(record.len()) } else { 0 };
-        Ok(writer.write_record(repeat_n(b"", lacking))?)
+        if self.pad {
+            (record.len()..columns.len()).for_each(|place| write_field(line, place, b"", delimiter));
+        }
+        Ok(())
     }
 
     /// The columns of a table. Those are numbers of its own form that `types` says to be numbers, and those of no given type

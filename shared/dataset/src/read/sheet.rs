@@ -2,6 +2,7 @@
 
 use calamine::{Data, ExcelDateTime, Ods, Reader, Xlsx};
 use quick_xml::events::{BytesStart, Event};
+use quipu_calc::render::write_csv_text;
 use std::io::{self, BufReader, Read, Seek, Write};
 use zip::ZipArchive;
 
@@ -143,7 +144,13 @@ fn write_cells(mut out: impl Write, mut each: impl FnMut(CellSink<'_>) -> io::Re
             Some((above, end)) => commas(end, right) + &"\n".repeat((row - above) as usize) + &commas(left, column),
             None => "\n".repeat(row as usize) + &commas(left, column),
         };
-        write!(out, "{between}{}", field(value))
+        let mut bytes = between.into_bytes();
+        let text = cell_text(value);
+        // An empty cell is null, which has no quotes.
+        if !text.is_empty() {
+            write_csv_text(&mut bytes, text.as_bytes(), b',');
+        }
+        out.write_all(&bytes)
     })?;
     if let Some((_, end)) = at {
         writeln!(out, "{}", commas(end, right))?;
@@ -151,14 +158,13 @@ fn write_cells(mut out: impl Write, mut each: impl FnMut(CellSink<'_>) -> io::Re
     out.flush()
 }
 
-fn field(value: &Data) -> String {
-    let text = match value {
+fn cell_text(value: &Data) -> String {
+    match value {
         // All digits of it would look like an exact whole number.
         Data::Float(number) if number.abs() >= 1e15 => format!("{number:?}"),
         Data::DateTime(moment) => moment_text(moment),
         value => value.to_string(),
-    };
-    if text.contains([',', '"', '\n', '\r']) { format!("\"{}\"", text.replace('"', "\"\"")) } else { text }
+    }
 }
 
 fn moment_text(moment: &ExcelDateTime) -> String {

@@ -2,6 +2,7 @@
 //!
 //! Results are the same bytes whatever computes them, so the files are too.
 
+use crate::csv_record;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Date32Type;
 use arrow_array::{Array, RecordBatch, UInt32Array, downcast_integer_array};
@@ -129,22 +130,19 @@ impl Splitter {
         let mut reader = csv::ReaderBuilder::new().delimiter(self.delimiter).from_reader(results);
         let names = reader.headers()?.clone();
         let (keys, others) = self.places(&names.iter().collect::<Vec<_>>())?;
-        let line = |record: &csv::ByteRecord, places: &[usize]| -> io::Result<Vec<u8>> {
-            let mut options = csv::WriterBuilder::new();
-            let mut writer = options.delimiter(self.delimiter).buffer_capacity(256).from_writer(Vec::new());
-            writer.write_record(places.iter().map(|place| &record[*place]))?;
-            writer.into_inner().map_err(csv::IntoInnerError::into_error)
+        let line = |record: &csv::ByteRecord, places: &[usize]| {
+            csv_record::line(places.iter().map(|place| &record[*place]), self.delimiter)
         };
-        let (header, mut record) = (line(names.as_byte_record(), &others)?, csv::ByteRecord::new());
+        let (header, mut record) = (line(names.as_byte_record(), &others), csv::ByteRecord::new());
         let next = |held: &mut HeldRows<u8>| {
             let is_row = reader.read_byte_record(&mut record)?;
             if is_row {
-                let (folders, line) = (self.folders(keys.iter().map(|key| &record[*key])), line(&record, &others)?);
+                let (folders, line) = (self.folders(keys.iter().map(|key| &record[*key])), line(&record, &others));
                 held.add(folders, line.iter().copied(), 1, line.len());
             }
             Ok(is_row)
         };
-        let empty = line(names.as_byte_record(), &Vec::from_iter(0..names.len()))?;
+        let empty = line(names.as_byte_record(), &Vec::from_iter(0..names.len()));
         self.write_files(next, |rows| Ok([&header[..], &rows].concat()), &empty, sink)
     }
 

@@ -1,0 +1,42 @@
+//! Writes CSV records in which an empty field is null, with the quoting rules of `quipu-table`.
+
+use quipu_calc::render::{end_csv_line, write_csv_text};
+
+/// Appends the field at `index` of a record. An empty field stays unquoted, because `""` is the empty string.
+pub(crate) fn write_field(out: &mut Vec<u8>, index: usize, field: &[u8], delimiter: u8) {
+    if index > 0 {
+        out.push(delimiter);
+    }
+    if !field.is_empty() {
+        write_csv_text(out, field, delimiter);
+    }
+}
+
+/// Returns a record as one line, with its line ending.
+pub(crate) fn line(fields: impl IntoIterator<Item = impl AsRef<[u8]>>, delimiter: u8) -> Vec<u8> {
+    let mut line = Vec::with_capacity(256);
+    for (index, field) in fields.into_iter().enumerate() {
+        write_field(&mut line, index, field.as_ref(), delimiter);
+    }
+    end_csv_line(&mut line, 0);
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_match_the_csv_crate() {
+        let fields: [&[u8]; 11] = [b"", b"a", b" a ", b"\"", b"a\"b\"", b",", b";", b"\t", b"\n", b"a\r", b"#\\\xff"];
+        let singles = fields.iter().map(|field| vec![*field]);
+        let pairs = fields.iter().flat_map(|first| fields.iter().map(move |second| vec![*first, *second]));
+        for record in singles.chain(pairs) {
+            for delimiter in *b",;\t " {
+                let mut writer = csv::WriterBuilder::new().delimiter(delimiter).from_writer(Vec::new());
+                writer.write_record(&record).unwrap();
+                assert_eq!(line(&record, delimiter), writer.into_inner().unwrap(), "{record:?}");
+            }
+        }
+    }
+}
