@@ -1,10 +1,10 @@
-//! Which master a worker serves, where it is linked to several.
+//! Chooses the master to serve when a worker is linked to several.
 //!
-//! Pure: links and times are arguments. Only who leads is served, and of several masters of one store the one with the
-//! highest term: another may not know yet that it leads no more. A worker stays with the store that it has served: it holds
-//! shards of that one, and a master of another store may be there by accident. When its master has gone it waits for it, or
-//! for another one of the same store. It goes over at once to what stands where its master stood, and to anybody after a
-//! while.
+//! Pure: links and times are arguments. Only a leader is served, and among the masters of one store the one with the
+//! highest term, because a deposed leader may not know it yet. A worker stays with the store that it has served: it
+//! holds that store's shards, and a master of another store may have joined by accident. When its master disconnects,
+//! the worker waits for a master of the same store. It switches immediately to a master that replaces the old one at
+//! its address, and to any master after a timeout.
 
 use quipu_net::link::{LinkedMaster, PeerId};
 use std::cmp::Reverse;

@@ -1,7 +1,7 @@
-//! Outputs of shards in a folder, by their fingerprints.
+//! An on-disk cache of shard outputs, keyed by fingerprint.
 //!
-//! Nothing depends on it: an entry that is missing, damaged or can't be written means that a shard is run. So nothing is synced,
-//! and processes share a folder without a lock.
+//! The cache is best-effort: a missing, corrupt or unwritable entry only means that the shard runs. Entries are
+//! therefore not synced, and processes share a directory without a lock.
 
 use blake3::{Hash, OUT_LEN};
 use bytes::Bytes;

@@ -1,7 +1,9 @@
-//! The worker of a Quipu cluster: executes shards.
+//! The worker of a Quipu cluster: executes shards. Scheduling belongs in the master, and file formats in
+//! `quipu-dataset` and `quipu-table`.
 //!
-//! Reading order: [`core`] (the state machine), [`task`], [`executor`] (running a shard), `sink` (its rows as files), [`agent`] (the actor around
-//! the core), [`tree`] (supervision), [`allegiance`] and [`node`] (a worker in a cluster).
+//! Reading order: [`core`] (the state machine), [`task`], [`executor`] (runs a shard), `sink` (writes its rows as
+//! files), [`agent`] (the actor around the core), [`message`], [`tree`] (supervision), [`allegiance`] and [`node`] (a
+//! worker in a cluster).
 
 pub mod agent;
 pub mod allegiance;

@@ -1,5 +1,5 @@
-//! A worker as a node of a cluster: gossip finds masters (or they are given), the link carries leases, the tree does the
-//! work.
+//! A worker as a cluster node: it finds masters by gossip or configuration, receives leases over the link, and runs
+//! them in its supervision tree.
 
 use crate::allegiance::{Allegiance, Choice};
 use crate::cache::ShardCache;

@@ -1,4 +1,4 @@
-//! What a worker says while it has no master.
+//! Warnings that a worker logs while it has no master.
 
 use quipu_net::membership::probe::probe_seed;
 use quipu_net::membership::{GossipHandle, Member, Membership};

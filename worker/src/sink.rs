@@ -1,7 +1,7 @@
-//! Writes the rows of a shard into an object store, as files of a dataset; what the master gets is their list.
+//! Writes the rows of a shard to an object store as files of a dataset. The master receives only the list of files.
 //!
-//! Such a job has shards of a fixed length, and a shard's rows are the same bytes on any worker. So every attempt writes the same
-//! files. Their names have a part of their digests, so that an attempt that computes something else overwrites nothing.
+//! Such a job has fixed-size shards whose rows are bit-identical on any worker, so every attempt writes the same files.
+//! File names include part of the content digest, so an attempt with a different result overwrites nothing.
 
 use crate::task::{AttemptFailure, JobSink, ShardTask};
 use quipu_calc::memory::RunMemory;
@@ -15,12 +15,12 @@ use quipu_spec::job::RowFormat;
 use std::io::{self, Read};
 use std::sync::Arc;
 
-/// Copies of a shard's rows while they become files: those that wait for their file, the file, and its request.
+/// Copies of a shard's rows in memory at once: the buffered rows, the encoded file, and the request body.
 const ROW_COPIES: u64 = 3;
 /// Hexadecimal digits of a file's digest in its name.
 const DIGEST_DIGITS: usize = 12;
 
-/// Writes an output of rows, and gives the one that names its files.
+/// Writes the rows in `output` as files, and returns an output that lists them.
 pub(crate) fn write(
     task: &ShardTask,
     JobSink { dataset: sink, only_compares }: &JobSink,
@@ -78,7 +78,8 @@ fn put(task: &ShardTask, stores: &Arc<ObjectStores>, url: &str, bytes: &[u8]) ->
     }
     let put = stores.stage(url, bytes).and_then(|staged| Ok(staged.finish()?));
     put.map_err(|error| {
-        // A store that is away may be back for the next attempt. Jobs that can't succeed must not count against workers.
+        // An unreachable store may recover by the next attempt. Jobs that cannot succeed must not count against
+        // workers.
         let code = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
             Some(ObjectError::Unavailable(_)) => None,
             Some(ObjectError::BadUrl(_)) => Some(Code::BadField),

@@ -1,4 +1,4 @@
-//! `--lookup`: reads its text, and hands the tables of lookups over to the cluster.
+//! `--lookup`: parses its value, and makes lookup tables available to the cluster.
 
 use crate::cmd::Session;
 use crate::cmd::input::{InputArgs, InputTable, TableUse};
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_util::io::ReaderStream;
 
-/// Bytes of one piece of an upload.
+/// Bytes per chunk of an upload.
 const UPLOAD_BYTES: usize = 256 * 1024;
 
 /// Small tables beside the rows of a job.

@@ -1,7 +1,4 @@
-//! Rows that failed: where the first one is, and a file of all.
-//!
-//! A job keeps the count of its failed rows and the first few. Rows fail in the same way wherever they are computed, so the
-//! command finds the others in a second pass of its own, which ends at the last of them.
+//! `--rejects` and `--strict-exit`, and the file, line and hints that are added to the error of a job over a table.
 
 use crate::cmd::args::JobArgs;
 use crate::cmd::input::{InputTable, blocking};

@@ -1,7 +1,7 @@
-//! The folder of a dataset, on this machine or in a store, and its manifest. Everything here blocks.
+//! A dataset's directory, local or in an object store, and its manifest. Everything here blocks.
 //!
-//! Each run writes files under names of its own. They count once the manifest names them, which is replaced in one step and only
-//! if it is still the one that was read.
+//! Each run writes files under unique names. They become visible when the manifest lists them, and the manifest is
+//! replaced by an atomic compare-and-swap.
 
 use crate::error::DatasetError;
 use crate::output_file::OutputFile;
@@ -32,10 +32,10 @@ pub(crate) struct Manifest {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct DatasetRun {
     pub(crate) id: String,
-    /// The version that wrote it.
+    /// The version of Quipu that wrote the run.
     pub(crate) quipu: String,
     pub(crate) formulas: Vec<String>,
-    /// The types of its columns as Arrow names them, where its files are Parquet.
+    /// The Arrow type of each column, for Parquet files.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) types: BTreeMap<String, String>,
     pub(crate) files: Vec<DatasetFile>,
@@ -47,15 +47,16 @@ impl Manifest {
     }
 }
 
-/// A manifest as it was read, with the version that a store gives it.
+/// A manifest as it was read, with its object version if it is in a store.
 pub(crate) type SeenManifest = Option<(Manifest, Option<ObjectVersion>)>;
 
-/// The id of a new run: later ones come later in the order of names, and so do their rows.
+/// Returns a new run id. Ids sort by time, so the rows of later runs are read later.
 pub(crate) fn new_run_id() -> String {
     format!("{:012x}{:020x}", jiff::Timestamp::now().as_millisecond(), Uuid::new_v4().as_u128() >> 48)
 }
 
-/// If a run has written the file at this path: the folders that may be that of its dataset, innermost first, each with its slash.
+/// Returns the directories that may be the root of this file's dataset, innermost first, each with a trailing slash.
+/// Empty if the file was not written by a run.
 pub(crate) fn dataset_folders(path: &str) -> Vec<&str> {
     fn folder_of(path: &str) -> (&str, &str) {
         path.split_at(path.trim_end_matches('/').rfind('/').map_or(0, |slash| slash + 1))
@@ -70,7 +71,7 @@ pub(crate) fn dataset_folders(path: &str) -> Vec<&str> {
 /// A local directory or object store prefix that holds a dataset. Its methods block.
 #[derive(Clone)]
 pub struct DatasetFolder {
-    /// A path or a URL with a slash at its end, or empty.
+    /// A path or URL with a trailing slash, or empty.
     pub root: String,
     pub(crate) stores: Arc<ObjectStores>,
 }
@@ -125,7 +126,8 @@ impl DatasetFolder {
         out.commit()
     }
 
-    /// Removes a file of a run, and no other: a manifest may name anything.
+    /// Removes a file by its path relative to `root`. Ignores paths that no run would write, because a manifest is
+    /// untrusted.
     pub fn remove(&self, path: &str) -> Result<(), DatasetError> {
         let whole = self.at(path);
         if !dataset_folders(path).contains(&"") {
@@ -155,7 +157,7 @@ impl DatasetFolder {
         Ok(Some((serde_json::from_slice(&bytes).map_err(damaged)?, version)))
     }
 
-    /// Writes the manifest, unless another one than `seen` is there by now.
+    /// Replaces the manifest if it still equals `seen`. Returns whether it did.
     pub(crate) fn replace_manifest(&self, seen: &SeenManifest, new: &Manifest) -> Result<bool, DatasetError> {
         let whole = self.at(MANIFEST);
         let failure = |error: io::Error| DatasetError::write(&whole, error);
@@ -173,7 +175,7 @@ impl DatasetFolder {
         if self.manifest()?.map(|(now, _)| now) == old { self.put(MANIFEST, &bytes).map(|()| true) } else { Ok(false) }
     }
 
-    /// Refuses a store in which two runs could both believe that they have committed.
+    /// Refuses a store that ignores conditional writes, in which two runs could both appear to commit.
     pub(crate) fn probe(&self, run: &str) -> Result<(), DatasetError> {
         let keeps = || self.stores.keeps_conditions(&self.at(&format!("_quipu/probe-{run}")));
         if !is_url(&self.root) || keeps().map_err(|error| DatasetError::object(&self.root, error))? {
@@ -185,7 +187,7 @@ impl DatasetFolder {
         })
     }
 
-    /// The files of runs below the folder, with the times at which they were written.
+    /// Returns the files that runs wrote below the root, with their modification times.
     pub(crate) fn files_of_runs(&self) -> Result<Vec<(String, SystemTime)>, DatasetError> {
         let all: Vec<(String, SystemTime)> = if is_url(&self.root) {
             let listed = self.stores.list(&self.root, usize::MAX, |url| !dataset_folders(url).is_empty());
@@ -205,7 +207,7 @@ impl DatasetFolder {
     }
 }
 
-/// Makes a folder with those above it, so that they outlast a loss of power.
+/// Creates a directory and its ancestors durably.
 fn make_folders(folder: &Path) -> io::Result<()> {
     let folder = std::path::absolute(folder)?;
     let missing = folder.ancestors().take_while(|folder| !folder.exists()).count();
@@ -213,7 +215,7 @@ fn make_folders(folder: &Path) -> io::Result<()> {
     folder.ancestors().skip(1).take(missing).try_for_each(|above| File::open(above)?.sync_all())
 }
 
-/// Tells which files of runs are committed; it reads each manifest once.
+/// Looks up whether files are committed, reading each manifest once.
 pub(crate) struct CommittedFiles {
     stores: Arc<ObjectStores>,
     by_folder: std::collections::HashMap<String, Option<std::collections::BTreeSet<String>>>,
@@ -224,7 +226,7 @@ impl CommittedFiles {
         Self { stores: Arc::clone(stores), by_folder: Default::default() }
     }
 
-    /// The paths below a folder that its manifest names, if it has one.
+    /// Returns the relative paths in a directory's manifest, or `None` without a manifest.
     pub(crate) fn of(&mut self, root: &str) -> Result<Option<&std::collections::BTreeSet<String>>, DatasetError> {
         if !self.by_folder.contains_key(root) {
             let seen = DatasetFolder { root: root.to_owned(), stores: Arc::clone(&self.stores) }.manifest()?;
@@ -234,7 +236,7 @@ impl CommittedFiles {
         Ok(self.by_folder[root].as_ref())
     }
 
-    /// Whether a manifest names a file of a run; none where there is no manifest.
+    /// Returns whether a manifest lists the file, or `None` without a manifest.
     pub(crate) fn has(&mut self, path: &str) -> Result<Option<bool>, DatasetError> {
         let whole = || std::path::absolute(path).map_or_else(|_| path.to_owned(), |whole| whole.display().to_string());
         let (path, mut found) = (if is_url(path) { path.to_owned() } else { whole() }, None);

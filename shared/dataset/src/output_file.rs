@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 use tempfile::NamedTempFile;
 
-/// Output is written in pieces of this size.
+/// Output is written in chunks of this size.
 const BUFFER_BYTES: usize = 128 * 1024;
 /// After this many bytes a file is synced in the background, so that little is left to do in the end.
 const SYNC_BYTES: usize = 64 * 1024 * 1024;
@@ -91,7 +91,7 @@ impl OutputFile {
             let temporary = temporary.into_inner().map_err(io::IntoInnerError::into_error)?;
             temporary.as_file().sync_all()?;
             temporary.persist(&path).map_err(|error| error.error)?;
-            // The new name is durable once its folder is.
+            // The rename is durable once the directory is synced.
             File::open(folder(&path))?.sync_all()
         };
         replace().map_err(|error| DatasetError::write(&path.to_string_lossy(), error))

@@ -1,4 +1,4 @@
-//! The files and objects that a worker opens itself: those that its own configuration allows, whatever a master asks for.
+//! Opens the parts of a table, restricted to the paths and URLs that this process's own configuration allows.
 
 use quipu_calc::table::TableError;
 use quipu_calc::table::dataset::{PartBytes, PartOpener};
@@ -20,7 +20,7 @@ pub struct SharedStorage {
 }
 
 impl SharedStorage {
-    /// All that the user of a command reaches.
+    /// Returns unrestricted storage, for a process that acts for its own user.
     pub fn of_user(limits: &LimitsConfig) -> Self {
         Self { folders: SharedFolders::Any, stores: Arc::new(ObjectStores::of_user(limits)) }
     }

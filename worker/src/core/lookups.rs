@@ -1,8 +1,8 @@
-//! The tables of lookups: fetched from the master under the lease of a shard that waits for them, and kept by their digests
-//! for later shards and later jobs of the same namespace.
+//! Lookup tables: fetched from the master under the lease of a waiting shard, and cached by digest for later shards and
+//! jobs of the same namespace.
 //!
-//! Their files have a limit of bytes. Shards get room for all their tables at once, in the order of the queue, so that no two
-//! wait for each other. Indexes are charged to the memory of runs.
+//! The cache has a byte limit. A shard reserves capacity for all its tables at once, in queue order, which prevents
+//! deadlock. Indexes are charged to the memory budget of runs.
 
 use crate::task::ShardTask;
 use bytes::{Bytes, BytesMut};

@@ -1,4 +1,4 @@
-//! `quipu dataset`, and how the rows of a job become a dataset: files in a folder, and a manifest that names them.
+//! `quipu dataset`, and the options that write a job's rows as a dataset.
 
 mod staged;
 

@@ -57,14 +57,14 @@ pub(crate) struct InputArgs {
 }
 
 impl InputArgs {
-    /// The options that hold for a lookup of this table, too.
+    /// Returns the options that also apply to a lookup table.
     pub(crate) fn options_of_lookup(&self, file: &Path) -> Vec<String> {
         let name = file.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
         let is_csv = name.split('.').skip(1).filter_map(format_of_extension).all(|form| form == TableFormat::Csv);
         self.dialect.null.iter().filter(|_| is_csv).map(|word| format!("--null={word}")).collect()
     }
 
-    /// The table, if the cluster gets a copy of it, or a list of its files.
+    /// Returns the first path, if the cluster gets a copy of the table or a list of its files.
     pub(crate) fn copied(&self) -> Option<&Path> {
         match &self.paths[..] {
             [one] if self.shared && one.is_file() => None,

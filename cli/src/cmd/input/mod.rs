@@ -19,9 +19,9 @@ use std::ops::{Deref, DerefMut};
 use tokio::io::AsyncReadExt;
 use tokio_util::io::ReaderStream;
 
-/// Bytes of one piece of an upload.
+/// Bytes per chunk of an upload.
 const UPLOAD_BYTES: usize = 256 * 1024;
-/// Columns that are shown at most.
+/// The most columns that are listed.
 const COLUMNS_SHOWN_MAX: usize = 30;
 
 /// An open dataset, and how it reaches the cluster.
@@ -45,7 +45,7 @@ impl DerefMut for InputTable {
     }
 }
 
-/// Does work that may block its thread for any time, as reading a pipe may, unless the user interrupts it.
+/// Runs work that may block indefinitely, such as reading a pipe, unless the user interrupts.
 pub(crate) async fn blocking<T: Send + 'static>(
     signals: &Signals,
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
@@ -53,7 +53,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     tokio::select! {
         biased;
         () = signals.first() => {
-            // The thread does not get to it before the process ends.
+            // The process exits before the thread can remove its temporary files.
             signals.cancel.cancel();
             Err(runner::interrupted())
         }
@@ -99,7 +99,7 @@ impl InputTable {
         }
     }
 
-    /// Says only what may change a value, of a table that is not the job's own.
+    /// Prints only the warnings, for a table other than the job's input.
     pub(crate) fn warn(&self, session: &Session) {
         for warning in self.warnings.iter().filter(|_| !session.ui.quiet) {
             session.ui.say(format_args!("note: {}: {warning}", self.name));
@@ -117,7 +117,7 @@ impl InputTable {
         })
     }
 
-    /// The same without waiting for the end of the upload, where the table is one file of text.
+    /// Like `hand_over`, but does not wait for the upload of a single text file to finish.
     pub(crate) async fn begin_hand_over(&self, session: &Session) -> Result<TableInput, Failure> {
         let is_early = session.remote && !self.shared && !self.schema.format.is_columnar();
         let Some(path) = self.local_file().filter(|_| is_early) else { return self.hand_over(session).await };
@@ -135,7 +135,7 @@ impl InputTable {
         Ok(TableInput::Uploaded { digest })
     }
 
-    /// Sends the parts that are files of this machine as one upload, and gives them their places in it.
+    /// Uploads the local parts as one blob, and records their offsets in it.
     async fn upload(&self, session: &Session, parts: &mut [TablePart]) -> Result<Option<String>, Failure> {
         let (mut files, mut offset) = (Vec::new(), 0);
         for part in parts {

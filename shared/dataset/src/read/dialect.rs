@@ -1,5 +1,5 @@
-//! Tables as people have them: compressed, in other encodings, and CSV of other dialects. They are copied once, into the
-//! form that the cluster reads: UTF-8, a header, quotes as in RFC 4180, numbers with a point, one JSON object a line.
+//! Converts compressed text, other encodings and other CSV dialects into the format that workers read: UTF-8, a header,
+//! RFC 4180 quoting, a decimal point, and one JSON object per line.
 
 use super::frames::ZstdFrames;
 use crate::csv_record::{self, write_field};
@@ -18,9 +18,9 @@ use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::str::Utf8Error;
 
-/// Bytes that tell what a file is.
+/// Bytes that are sampled to detect a file's format.
 const HEAD_BYTES: usize = 64 * 1024;
-/// Memory that a block of xz may ask for, in KiB: what its highest level takes, and some more.
+/// The memory limit of the xz decoder, in KiB: somewhat more than its highest preset needs.
 const XZ_MEMORY_KIB: u32 = 256 * 1024;
 
 /// How a text table deviates from UTF-8 CSV with a header. Any deviation causes a temporary copy.
@@ -48,14 +48,14 @@ pub struct Dialect {
     pub encoding: Option<TextEncoding>,
 }
 
-/// What a copy has found out.
+/// What was detected while a file was copied.
 pub(super) struct MadeCopy {
     /// Its delimiter, where cells were rewritten.
     pub(super) delimiter: Option<u8>,
     pub(super) compression: Option<String>,
     /// The encoding that was guessed, unless it is UTF-8.
     pub(super) guessed: Option<&'static Encoding>,
-    /// Whether each row is in the line that it was in.
+    /// Whether every row keeps its line number.
     pub(super) keeps_lines: bool,
 }
 
@@ -98,14 +98,14 @@ impl Compression {
     }
 }
 
-/// Whether it is a JSON array of objects, and not one object a line.
+/// Returns whether the text is a JSON array of objects rather than NDJSON.
 fn is_json_array(head: &[u8]) -> bool {
     let head = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head);
     let mut characters = head.iter().filter(|byte| !byte.is_ascii_whitespace());
     characters.next() == Some(&b'[') && matches!(characters.next(), Some(b'{' | b']'))
 }
 
-/// The first bytes of a reader, and the reader with them.
+/// Returns the first bytes of `source`, and a reader that still includes them.
 fn with_head(mut source: impl Read) -> io::Result<(Vec<u8>, impl BufRead)> {
     let mut head = Vec::new();
     source.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head)?;
@@ -124,12 +124,12 @@ impl Dialect {
             || self.thousands.is_some()
     }
 
-    /// The same without what says how a text is written: a workbook has numbers and texts of its own.
+    /// Returns the dialect without its text options, because spreadsheet cells are typed.
     pub(super) fn for_workbook(&self) -> Self {
         Self { quote: None, decimal: None, thousands: None, encoding: None, ..self.clone() }
     }
 
-    /// Whether the cluster can't read a table that begins so, or is to read it otherwise.
+    /// Returns whether a file that begins with `head` needs a converted copy.
     pub(super) fn wants_copy(&self, head: &[u8]) -> bool {
         self.rewrites_cells()
             || self.skip_lines > 0
@@ -140,11 +140,10 @@ impl Dialect {
             || is_json_array(head)
     }
 
-    /// Copies a table into the form that the cluster reads. `types` are those
-    /// that were asked for, as `NAME=TYPE,..`.
+    /// Copies a table into the format that workers read. `types` are the explicit column types, as `NAME=TYPE,..`.
     ///
     /// # Errors
-    /// It is damaged, or is not what the options say.
+    /// If the file is damaged or does not match the dialect.
     pub(super) fn copy(
         &self,
         source: impl Read,
@@ -292,8 +291,9 @@ impl Dialect {
         Ok(())
     }
 
-    /// The columns of a table. Those are numbers of its own form that `types` says to be numbers, and those of no given type
-    /// whose first cells can all be such. What only comes later must not be read in the usual form: 1.234 is another number there.
+    /// Decides which columns hold localised numbers: those with an explicit numeric type, and untyped ones whose
+    /// sampled fields all fit. A column that is empty in the sample counts too, because a later 1.234 must not be read
+    /// with a decimal point.
     fn columns<'n>(
         &self,
         header: &ByteRecord,
@@ -325,7 +325,7 @@ impl Dialect {
         columns
     }
 
-    /// The names of columns, where the table does not begin with them.
+    /// Returns the column names of a table without a header.
     fn header(&self, columns: usize) -> io::Result<Option<Vec<String>>> {
         match self.names.len() {
             0 if self.no_header => Ok(Some((1..=columns).map(|number| format!("c{number}")).collect())),
@@ -342,14 +342,14 @@ impl Dialect {
             (decimal, thousands) => (decimal.unwrap_or(b'.'), thousands),
         };
         let escaped = |byte: u8| regex::escape(&char::from(byte).to_string());
-        // What begins with a 0 and goes on is a code, as 007 is.
+        // A leading zero marks a code such as 007, not a number.
         let groups = thousands.map(|sign| format!(r"[1-9]\d{{0,2}}(?:{}\d{{3}})+|", escaped(sign))).unwrap_or_default();
         let pattern = format!(r"^\s*(-?)({groups}0|[1-9]\d*)(?:{}(\d+))?\s*$", escaped(decimal));
         Regex::new(&pattern).ok().map(|pattern| NumberForm { pattern, decimal, thousands })
     }
 }
 
-/// How a table writes numbers: a pattern with the sign, the whole digits and those of the fraction.
+/// A localised number format: a pattern that captures the sign, the integer digits and the fraction.
 struct NumberForm {
     pattern: Regex,
     decimal: u8,
@@ -357,12 +357,12 @@ struct NumberForm {
 }
 
 impl NumberForm {
-    /// Whether a cell that is not of this form would be read with a point that means something else here.
+    /// Returns whether a field that does not fit the format would be misread as a number with a decimal point.
     fn is_misread(&self, cell: &[u8]) -> bool {
         self.decimal != b'.' && cell.contains(&b'.') && is_float(cell)
     }
 
-    /// A number with a point and without groups, if the cell is one.
+    /// Returns the field with a decimal point and no thousands separators, if it is a number.
     fn plain(&self, cell: &[u8]) -> Option<Vec<u8>> {
         let found = self.pattern.captures(cell)?;
         let mut number = found[1].to_vec();
@@ -377,11 +377,11 @@ impl NumberForm {
 
 struct Column<'n> {
     name: String,
-    /// The form of its numbers, where that is not the usual one.
+    /// Its number format, if that is localised.
     numbers: Option<&'n NumberForm>,
 }
 
-/// The beginning of a table, which tells of its columns.
+/// The start of a table, from which its columns are detected.
 struct Sample {
     head: Vec<u8>,
     is_whole: bool,
@@ -391,8 +391,8 @@ fn is_float(cell: &[u8]) -> bool {
     std::str::from_utf8(cell.trim_ascii()).is_ok_and(|cell| cell.parse::<f64>().is_ok())
 }
 
-/// Text of UTF-8, of UTF-16 that says so, or else of windows-1252, which it decodes. ASCII is the same in the first and the last, so
-/// the choice waits for the first other byte, however late that comes.
+/// Passes UTF-8 and UTF-16 with a byte order mark through, and decodes anything else as windows-1252. ASCII is the same
+/// in UTF-8 and windows-1252, so the decision waits for the first non-ASCII byte.
 struct Guessing<'a> {
     source: BufReader<Box<dyn Read + 'a>>,
     is_chosen: bool,
@@ -429,11 +429,11 @@ impl Read for Guessing<'_> {
     }
 }
 
-/// Text that was decoded. It ends with an error where bytes were none of the encoding, for which U+FFFD stands.
+/// Fails on U+FFFD in decoded text, which marks bytes that are invalid in the encoding.
 struct Readable<R> {
     source: R,
     encoding: Option<&'static Encoding>,
-    /// Bytes of U+FFFD that the last ones were.
+    /// The length of the prefix of U+FFFD that the last bytes match.
     matched: usize,
 }
 
@@ -456,7 +456,7 @@ impl<R: Read> Read for Readable<R> {
     }
 }
 
-/// A reader that ends with an error where one record goes on for too long, as behind a quote that is never closed.
+/// Fails when one record grows too long, as after an unclosed quote.
 struct OneRecord<'a, R> {
     source: R,
     /// Bytes since the last record.
@@ -477,7 +477,7 @@ impl<R: Read> Read for OneRecord<'_, R> {
     }
 }
 
-/// Writes the elements of a JSON array one a line. What they are is not looked at.
+/// Writes the elements of a JSON array one per line, without validating them.
 fn array_to_lines(source: impl BufRead, out: &mut impl Write) -> io::Result<()> {
     let (mut depth, mut is_text, mut is_escaped) = (0_u64, false, false);
     let mut is_over = false;

@@ -1,4 +1,5 @@
-//! The files that inputs stand for: folders and patterns are listed, here or in a store, and paths tell of partitions.
+//! Expands inputs into files: lists directories and glob patterns, locally or in an object store, and parses partitions
+//! from paths.
 
 use crate::error::DatasetError;
 use crate::folder::{CommittedFiles, dataset_folders};
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use walkdir::WalkDir;
 
 const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
-/// How many times `limits.table_files_max` may be listed: a condition may leave most of them out.
+/// A listing may exceed `limits.table_files_max` by this factor, because partition pruning may drop most files.
 const LISTED_FACTOR: usize = 20;
 
 #[derive(Clone, Debug)]
@@ -41,7 +42,7 @@ impl FoundFile {
         Self { name: object.url.clone(), origin: FileOrigin::Object(object) }
     }
 
-    /// The folders `key=value` on the way to it.
+    /// Returns the `key=value` directories in its path.
     pub(super) fn partitions(&self) -> Vec<(String, Option<String>)> {
         let decoded = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into);
         let folders = self.name.rsplit_once('/').unwrap_or_default().0.split('/');
@@ -49,18 +50,18 @@ impl FoundFile {
         pairs.map(|(key, value)| (decoded(key), (![NO_VALUE, ""].contains(&value)).then(|| decoded(value)))).collect()
     }
 
-    /// Whether one of those folders has this key.
+    /// Returns whether its path has a partition directory with this key.
     pub(super) fn is_below(&self, key: &str) -> bool {
         self.partitions().iter().any(|(own, _)| own == key)
     }
 }
 
-/// The files below a folder that are wanted.
+/// Selects files below a directory.
 #[derive(Clone)]
 struct FilePattern {
-    /// With a slash at its end, or empty.
+    /// With a trailing slash, or empty.
     folder: String,
-    /// What follows it; none for all files.
+    /// The pattern relative to the directory; `None` selects all files.
     glob: Option<GlobMatcher>,
 }
 
@@ -77,21 +78,21 @@ impl FilePattern {
         Ok(Self { folder: folder.to_owned(), glob: Some(glob.compile_matcher()) })
     }
 
-    /// Whether a name is that of a marker, a checksum or unfinished work, and the pattern does not ask for such.
+    /// Returns whether a name is hidden (a marker, checksum or unfinished file) and the pattern does not ask for it.
     fn hides(&self, name: &str) -> bool {
         let asks =
             |sign| self.glob.iter().flat_map(|glob| glob.glob().glob().split('/')).any(|of| of.starts_with(sign));
         (name.starts_with('.') && !asks('.')) || (name.starts_with('_') && !name.contains('=') && !asks('_'))
     }
 
-    /// Whether a path below the folder is wanted: it matches, or a folder around it does.
+    /// Returns whether a relative path or one of its ancestors matches.
     fn takes(&self, below: &str) -> bool {
         let mut around = Path::new(below).ancestors().filter(|path| !path.as_os_str().is_empty());
         !below.split('/').any(|name| self.hides(name))
             && self.glob.as_ref().is_none_or(|glob| around.any(|path| glob.is_match(path)))
     }
 
-    /// Whether a file or folder so many levels down is wanted, or may hold what is.
+    /// Returns whether an entry at `depth` matches or may contain a match.
     fn leads_on(&self, below: &str, depth: usize) -> bool {
         let glob = self.glob.as_ref().map_or("**", |glob| glob.glob().glob());
         let is_on_the_way = glob.contains("**") || depth < glob.split('/').count();
@@ -128,15 +129,14 @@ impl FilePattern {
     }
 }
 
-/// Whether an argument that could be a formula names files.
+/// Returns whether an argument names files, to tell it apart from a formula.
 pub fn names_files(text: &str) -> bool {
     let matches = || FilePattern::parse(text).and_then(|pattern| pattern.walk(1)).is_ok_and(|found| !found.is_empty());
     let is_pattern = text.contains(WILDCARDS) && text.contains(['.', '/']);
     text == "-" || is_url(text) || Path::new(text).exists() || (is_pattern && matches())
 }
 
-/// Of the files that runs of Quipu have written, keeps those that are committed. A dataset that is named by its folder must have
-/// all of these.
+/// Drops the files of uncommitted runs. A dataset named by its directory must have every file in its manifest.
 fn committed(input: &Path, found: Vec<FoundFile>, stores: &Arc<ObjectStores>) -> Result<Vec<FoundFile>, DatasetError> {
     let (of_runs, mut kept): (Vec<_>, Vec<_>) =
         found.into_iter().partition(|file| !dataset_folders(&file.name).is_empty());
@@ -164,7 +164,7 @@ fn committed(input: &Path, found: Vec<FoundFile>, stores: &Arc<ObjectStores>) ->
     }
 }
 
-/// The files of one input, and whether it names one itself.
+/// Returns the files of one input, and whether the input names a single file directly.
 fn files_of(input: &Path, stores: &ObjectStores, count_max: usize) -> Result<(Vec<FoundFile>, bool), DatasetError> {
     let text = input.to_string_lossy();
     if text == "-" {
@@ -197,7 +197,8 @@ pub(super) fn too_many_files(files_max: usize) -> DatasetError {
     }
 }
 
-/// The files of all inputs, each once and in the order of the bytes of their names; and whether that is one named file.
+/// Returns the files of all inputs, deduplicated and sorted by name, and whether the inputs name a single file
+/// directly.
 pub(super) fn find(
     inputs: &[PathBuf],
     stores: &Arc<ObjectStores>,

@@ -1,21 +1,21 @@
-//! Zstandard in several frames, as `pzstd` and the seekable format write it: frames are unpacked side by side.
+//! Decompresses multi-frame Zstandard, as `pzstd` and the seekable format write it, in parallel.
 
 use quipu_calc::table::dataset::in_parallel;
 use std::collections::VecDeque;
 use std::io::{self, BufReader, Cursor, Read};
 use zstd::zstd_safe::find_frame_compressed_size;
 
-/// Packed bytes that are looked at for whole frames.
+/// Compressed bytes that are buffered and searched for complete frames.
 const PACKED_BYTES: usize = 32 << 20;
-/// What a frame may unpack to in memory. From a longer one on the file is unpacked as a stream.
+/// The largest frame that is decompressed in memory. From the first larger one on, the file is streamed.
 const FRAME_BYTES_MAX: u64 = 32 << 20;
 const THREADS_MAX: usize = 8;
 
 pub(super) struct ZstdFrames<'a> {
     source: Box<dyn Read + 'a>,
-    /// Whether `source` unpacks all that is left.
+    /// Whether `source` is a streaming decoder for the rest of the file.
     is_stream: bool,
-    /// Read from the source; those behind its position are not unpacked yet.
+    /// Compressed input; the bytes after its position are not yet decompressed.
     packed: Cursor<Vec<u8>>,
     unpacked: VecDeque<Cursor<Vec<u8>>>,
 }
@@ -25,12 +25,12 @@ impl<'a> ZstdFrames<'a> {
         Self { source: Box::new(source), is_stream: false, packed: Cursor::default(), unpacked: VecDeque::new() }
     }
 
-    /// Whether bytes begin with a frame, or with one to be skipped.
+    /// Returns whether `head` begins with a regular or skippable frame.
     pub(super) fn begin(head: &[u8]) -> bool {
         matches!(head, [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..])
     }
 
-    /// Unpacks the next frames, or leaves the rest to a stream, which also finds what is wrong with it.
+    /// Decompresses the next frames, or falls back to a streaming decoder, which also reports corruption.
     fn unpack(&mut self) -> io::Result<()> {
         let done = self.packed.position() as usize;
         if self.packed.get_ref().len() - done < PACKED_BYTES / 2 {
@@ -41,7 +41,7 @@ impl<'a> ZstdFrames<'a> {
         }
         let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
         let (mut rest, mut frames) = (&self.packed.get_ref()[self.packed.position() as usize..], Vec::new());
-        // Twice as many: `pzstd` writes one to be skipped before each.
+        // Twice as many, because `pzstd` writes a skippable frame before each.
         while let Some(len) = find_frame_compressed_size(rest).ok().filter(|_| frames.len() < 2 * threads) {
             frames.extend(rest.split_off(..len));
         }

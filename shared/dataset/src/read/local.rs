@@ -1,4 +1,4 @@
-//! A table that the command reads itself, with the readers of a cluster.
+//! Reads a table in this process, with the same readers that workers use.
 
 use crate::error::DatasetError;
 use quipu_calc::budget::ByteBudget;
@@ -10,7 +10,7 @@ use quipu_spec::job::TableSchema;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Its methods block.
+/// A table that is read in this process. Its methods block.
 pub struct LocalTable {
     index: DatasetIndex,
     /// The names and types of its columns.
@@ -22,7 +22,7 @@ pub struct LocalTable {
 }
 
 impl LocalTable {
-    /// Rows that are read together.
+    /// The number of rows that are read together.
     pub const SHARD_ROWS: u64 = 4 * BLOCK_ROWS;
 
     pub(super) fn new(index: DatasetIndex, schema: TableSchema, config: &Config) -> Self {
@@ -34,18 +34,18 @@ impl LocalTable {
         Self { index, schema, threads, memory: RunMemory::new(budget) }
     }
 
-    /// Finds all rows.
+    /// Indexes the whole table, and returns its number of rows.
     pub fn count_rows(&self) -> Result<u64, DatasetError> {
         self.index.build(|_, _| {})?;
         Ok(self.index.rows_known())
     }
 
-    /// Of rows that were found.
+    /// Returns the input for a range of rows that [`count_rows`](Self::count_rows) has indexed.
     pub fn pieces(&self, rows: &Range<u64>) -> Result<Arc<Pieces>, DatasetError> {
         self.index.pieces(rows).map(Arc::new).map_err(DatasetError::Table)
     }
 
-    /// Where a row is. Rows behind its block are not looked for any more.
+    /// Returns the file and line of a row. Stops the index for good after that row's block.
     pub fn place_of(&self, row: u64) -> Option<RowPlace> {
         let stop_behind = |known, _| {
             if known > row {
@@ -75,7 +75,7 @@ impl LocalTable {
         Ok(summary)
     }
 
-    /// Puts file and line behind the `row N: ` that begins a message, as workers do for tables of many files; blocks.
+    /// Inserts the file and line into a message that begins with `row N: `, as workers do for tables of many files.
     pub fn locate_error(&self, message: &str) -> Option<String> {
         let (row, reason) = message.strip_prefix("row ")?.split_once(": ")?;
         let place = self.place_of(row.parse::<u64>().ok()?.checked_sub(1)?)?;

@@ -1,4 +1,4 @@
-//! From inputs to one table: partitions become columns and are pruned, and the schemas of files are united.
+//! Combines files into one table: turns partitions into columns, prunes files, and unifies their schemas.
 
 use super::find::{FileOrigin, FoundFile, find, too_many_files};
 use super::part::{PartReader, ReadyPart};
@@ -9,14 +9,14 @@ use quipu_calc::table::{INFER_ROWS_MAX, Inferred, TableError};
 use quipu_spec::job::{ColumnType, Scalar};
 use std::path::PathBuf;
 
-/// Rows of each file that tell its types, beside the first rows of the table.
+/// Rows that are sampled from every file, in addition to the first rows of the table.
 const ROWS_OF_EACH: u64 = 100;
 
-/// A file with the values of the columns of paths.
+/// A file with the values of the columns that come from its path.
 type Valued = (FoundFile, Vec<Option<String>>);
 
 impl PartReader<'_> {
-    /// The parts of the table, and its columns.
+    /// Returns the parts of the table and its schema.
     pub(super) fn table(&self, paths: &[PathBuf]) -> Result<(Vec<ReadyPart>, Inferred), DatasetError> {
         let (files, is_one) = find(paths, &self.storage.stores, self.options.limits.table_files_max)?;
         let listed = files.len();
@@ -62,7 +62,7 @@ impl PartReader<'_> {
             values.resize(keys.len(), None);
             values.extend(self.options.file_column.as_ref().map(|_| Some(file.name.clone())));
         }
-        // Where Quipu has written a zero in front, it was text.
+        // Quipu never pads numbers, so in its own datasets a leading zero means text.
         let may_pad = valued.iter().all(|(file, _)| dataset_folders(&file.name).is_empty());
         let types = self.options.types_text();
         let column = |(place, key): (usize, &String)| {
@@ -76,7 +76,7 @@ impl PartReader<'_> {
         (columns, valued)
     }
 
-    /// The files whose paths leave the condition a chance. If none does, the first tells the columns.
+    /// Drops the files whose partition values rule out the condition. If none is left, keeps the first for its schema.
     fn prune(&self, files: Vec<Valued>, columns: &[PathColumn]) -> Result<Vec<Valued>, DatasetError> {
         let mut kept = Vec::new();
         let are_alike = |one: &Valued, other: &Valued| one.1 == other.1 && one.0.partitions() == other.0.partitions();
@@ -136,7 +136,7 @@ impl PartReader<'_> {
     }
 }
 
-/// Refuses a file whose own values of a column would give way to those of folders that it is not in.
+/// Refuses a file whose own column would be hidden by a partition column that its path lacks.
 fn check_own_columns(file: &FoundFile, own: &Inferred, keys: &[PathColumn]) -> Result<(), DatasetError> {
     let is_own = |key: &str| own.rows_seen > 0 && own.schema.columns.iter().any(|column| column.name == key);
     let Some(key) = keys.iter().map(|key| &key.0.name).find(|key| is_own(key) && !file.is_below(key)) else {

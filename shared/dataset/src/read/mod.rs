@@ -45,23 +45,23 @@ pub fn open(paths: &[PathBuf], options: &ReadOptions, cancel: &Cancel) -> Result
     if cancel.is_cancelled() { Err(DatasetError::Cancelled) } else { opened }
 }
 
-/// A table whose parts can be read by their paths or URLs.
+/// A table with a known schema, whose parts workers can read by path or URL.
 pub struct OpenDataset {
     parts: Vec<TablePart>,
-    /// As the user named it.
+    /// The name of its file, or the number of its files, for messages.
     pub name: String,
     /// Names and types of its columns.
     pub schema: TableSchema,
-    /// Places of columns without a value so far, whose types are not given.
+    /// Indexes of the columns that have no explicit type and no value in the sampled rows.
     pub empty: Vec<usize>,
     /// What was detected or guessed while the files were read.
     pub notes: Vec<String>,
-    /// Those of them that tell of a guess which may change a value; they are said without a terminal, too.
+    /// The notes about guesses that may change a value.
     pub warnings: Vec<String>,
-    /// The option that it seems to need, for a job that is refused.
+    /// A read option that the table seems to need, as a hint for a refused job.
     pub advice: Option<String>,
     storage: SharedStorage,
-    /// Keeps the temporary copies of what the cluster can't read as it is.
+    /// Keeps the temporary copies alive.
     _copies: Vec<TempPath>,
 }
 
@@ -94,7 +94,7 @@ impl OpenDataset {
         Ok(Self { parts, name, schema, empty, notes, warnings, advice, storage, _copies })
     }
 
-    /// Where no range of a lookup has an end, that column gets the type of their starts.
+    /// If every range of a lookup is open-ended, gives the end column the type of the start column.
     pub fn type_open_ends(&mut self, join: &LookupJoin) {
         let columns = &mut self.schema.columns;
         let place = |name: &String| columns.iter().position(|column| [&column.name, &column.variable].contains(&name));
@@ -122,7 +122,7 @@ impl OpenDataset {
         self.parts.len()
     }
 
-    /// Its file, if it is one file of this machine.
+    /// Returns its path, if it is a single local file without columns from its path.
     pub fn local_file(&self) -> Option<&Path> {
         match &self.parts[..] {
             [TablePart { place: PartPlace::Shared { path, .. }, values, .. }] if values.is_empty() => {
@@ -132,13 +132,13 @@ impl OpenDataset {
         }
     }
 
-    /// The table for this process to read, as long as this one lives.
+    /// Returns a reader for this process. `self` must outlive it.
     pub fn local(&self, config: &Config) -> LocalTable {
         let index = DatasetIndex::new(self.parts.clone(), self.schema.clone(), Arc::new(self.storage.clone()));
         LocalTable::new(index, self.schema.clone(), config)
     }
 
-    /// Why a column that formulas name is not what they may take it for.
+    /// Returns a note on a column in `words` that was unexpectedly read as text, or not split at its delimiter.
     pub fn surprise(&self, words: &BTreeSet<String>) -> Option<String> {
         let is_of_text =
             |note: &&String| words.iter().any(|word| note.contains(&format!("{word:?} is taken as string")));
@@ -151,7 +151,7 @@ impl OpenDataset {
         self.notes.iter().find(is_of_text).cloned().or(uncut.filter(|_| self.schema.columns.len() == 1))
     }
 
-    /// How to read as text a column that formulas name, and that was taken for dates.
+    /// Returns a hint on reading a column in `words` as text, if it was inferred as a date or timestamp.
     pub fn dates_as_text(&self, words: &BTreeSet<String>) -> Option<String> {
         let mut named = self.schema.columns.iter().filter(|column| words.contains(&column.variable));
         let column = named.find(|column| matches!(column.ty, ColumnType::Date | ColumnType::Timestamp))?;
@@ -159,7 +159,7 @@ impl OpenDataset {
         (!self.schema.format.is_columnar()).then(|| format!("{name} is a {ty}; --types {name}=string reads it as text"))
     }
 
-    /// Its files and objects, as messages name them.
+    /// Returns the names of its files and objects, as messages show them.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.parts.iter().map(|part| part.name.as_str())
     }

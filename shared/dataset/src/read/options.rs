@@ -38,30 +38,30 @@ impl ReadOptions {
     }
 }
 
-/// What a job does with its table, as far as that decides on what is read.
+/// How a job uses its table, which determines the columns and files that are read.
 #[derive(Default)]
 pub struct TableUse {
     /// The names of computed columns.
     pub computed: Vec<String>,
-    /// The words of its formulas: nested values of JSON that they name become columns.
+    /// The identifiers in its formulas. Nested JSON values that they name become columns.
     pub words: BTreeSet<String>,
-    /// Whether all nested values do.
+    /// Whether all nested JSON values become columns.
     pub reads_all: bool,
-    /// Whether all columns are taken in their types, also those that no formula names.
+    /// Whether all columns are parsed as their types, including those that no formula names.
     pub types_all: bool,
-    /// Files are left out if their partitions and `bindings` show that it is true in none of their rows.
+    /// A file is skipped if its partition values and `bindings` make this false for every row.
     pub condition: Conjuncts,
     /// The job's bound variables.
     pub bindings: Vec<(String, Scalar)>,
-    /// Columns whose nulls formulas don't see.
+    /// Columns whose nulls are replaced before formulas see them.
     pub replaced_nulls: Vec<String>,
 }
 
 impl TableUse {
-    /// That of a `map`, whose schema does not matter yet.
+    /// Returns the usage of a `map` job. The schema in `spec` is ignored.
     pub fn of(spec: &JobSpec, limits: &LimitsConfig) -> Self {
         let condition = match &spec.kind {
-            // Draws follow the numbers of rows, which files that are left out would change.
+            // Random draws depend on row numbers, which skipping files would change.
             JobKind::Map { condition: Some(text), .. } if spec.draws.is_none() => {
                 Conjuncts::of(text, &spec.symbols, &limits.formula)
             }
@@ -75,7 +75,7 @@ impl TableUse {
     }
 }
 
-/// The names of the columns that a job reads or selects, among other words.
+/// Returns a superset of the names of the columns that a job reads or selects.
 pub fn words_of(spec: &JobSpec) -> BTreeSet<String> {
     spec.formulas().flat_map(table::words).map(str::to_owned).chain(spec.select.iter().cloned()).collect()
 }

@@ -1,4 +1,5 @@
-//! One file of a table: brought into a form that the cluster reads, and looked at.
+//! Prepares one file of a table: detects its format, converts it if workers cannot read it in place, and infers its
+//! schema.
 
 use super::find::{FileOrigin, FoundFile};
 use super::options::{ReadOptions, TableUse};
@@ -20,19 +21,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tempfile::TempPath;
 
-/// Begins the remark on an encoding that was guessed.
+/// The prefix of the note about a guessed encoding.
 pub(super) const NOT_UTF8: &str = "it is not UTF-8, and is read as";
-/// Bytes that tell a table's form and delimiter.
+/// Bytes that are sampled to detect the format and delimiter.
 const HEAD_BYTES: u64 = 64 * 1024;
-/// Bytes of an object that are asked for at once while it is copied.
+/// Bytes per request while an object is copied.
 const COPIED_AT_ONCE: usize = 8 * 1024 * 1024;
-/// Elements of an array of JSON that become columns although no formula names them.
+/// The number of elements of a JSON array that become columns although no formula names them.
 const ELEMENTS_SHOWN: u32 = 3;
-/// Lines that are searched for why a table is not what its formulas expect.
+/// Lines that are searched for a misplaced header or decimal commas.
 const LINES_ADVISED: usize = 20;
 const ZIP: &[u8] = b"PK\x03\x04";
 
-/// Files that are no tables, or none that is read: their marks with the offsets of these, and what to do.
+/// Unsupported file types: the offset and bytes of the signature, and advice.
 const OTHER_KINDS: [(usize, &[u8], &str); 14] = [
     (0, ZIP, "a ZIP archive within a compressed file; unpack it"),
     (0, b"\xd0\xcf\x11\xe0", "an xls workbook, or one with a password; save it as xlsx without one"),
@@ -50,11 +51,11 @@ const OTHER_KINDS: [(usize, &[u8], &str); 14] = [
     (0, b"<!doctype html", "a web page, and no table; has a download failed?"),
 ];
 
-/// A file as the cluster reads it.
+/// A file in a format that workers read.
 pub(super) struct ReadyPart {
     pub(super) part: TablePart,
     options: InferOptions,
-    /// How the file differs from that, for people.
+    /// Notes on how the original was converted.
     pub(super) remarks: Vec<String>,
     /// The option that its first lines seem to need.
     pub(super) advice: Option<String>,
@@ -62,7 +63,7 @@ pub(super) struct ReadyPart {
     pub(super) copy: Option<TempPath>,
 }
 
-/// Reads files as the options say; blocks.
+/// Prepares files according to the options. Blocks.
 pub(super) struct PartReader<'a> {
     pub(super) options: &'a ReadOptions,
     pub(super) storage: SharedStorage,
@@ -105,7 +106,8 @@ fn head_of(source: impl Read) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// The path as other nodes find the file. Links stay: the next run of a schedule may find another file behind them.
+/// Returns the path by which other nodes open the file. Symbolic links stay, because a schedule's next run may find a
+/// new target.
 fn shared_path(path: &Path) -> io::Result<PathBuf> {
     let absolute = std::path::absolute(path)?;
     match (absolute.parent(), absolute.file_name()) {
@@ -120,7 +122,7 @@ fn place_of(path: &Path) -> Option<PartPlace> {
     Some(PartPlace::Shared { path: path.to_str()?.to_owned(), version: None })
 }
 
-/// The first bytes of a file, the others, and its place if the cluster can read it there.
+/// The first bytes of a file, a reader of the rest, and its location if workers can read it in place.
 type Begun = (Vec<u8>, Box<dyn Read>, Option<PartPlace>);
 
 impl PartReader<'_> {
@@ -135,7 +137,7 @@ impl PartReader<'_> {
             }
             FileOrigin::Object(object) => {
                 let mut rest = Arc::new(Source::Ranges(self.storage.stores.open(object))).reader();
-                // Without a strong tag nothing says that two requests get bytes of the same version.
+                // Without a strong ETag, two requests may read different versions.
                 let is_pinned = !(object.etag.is_empty() || object.etag.starts_with("W/"));
                 match is_pinned.then(|| head_of(&mut rest)) {
                     Some(Ok(head)) => {
@@ -152,7 +154,7 @@ impl PartReader<'_> {
         Ok((head_of(&mut rest)?, rest, place))
     }
 
-    /// Makes a file readable for the cluster, with a copy if need be, and finds its form.
+    /// Detects a file's format, and converts it into a temporary copy if necessary.
     pub(super) fn prepare(&self, file: &FoundFile, values: Vec<Option<String>>) -> Result<ReadyPart, DatasetError> {
         if self.cancel.is_cancelled() {
             return Err(DatasetError::Cancelled);
@@ -223,7 +225,7 @@ impl PartReader<'_> {
         Some(format!("{cell:?} is text; --decimal ,{other} reads it as a number"))
     }
 
-    /// The chosen sheet of a workbook, as CSV.
+    /// Returns the selected sheet of a spreadsheet as CSV.
     fn sheet(&self, mut workbook: impl Read, remarks: &mut Vec<String>) -> io::Result<File> {
         // An archive is read from its end, which a pipe does not allow.
         let (archive, mut text) = (tempfile::tempfile()?, tempfile::tempfile()?);
@@ -237,7 +239,7 @@ impl PartReader<'_> {
         Ok(text)
     }
 
-    /// The columns of a part; of text, as about so many of its rows have them.
+    /// Infers the schema of a part; for text, from about `rows` rows.
     pub(super) fn infer(&self, ready: &ReadyPart, rows: u64) -> Result<Inferred, TableError> {
         let bytes = self.storage.open(&ready.part, None)?;
         if ready.options.format.is_columnar() {
@@ -254,7 +256,7 @@ impl PartReader<'_> {
         Ok(inferred)
     }
 
-    /// The same, but none for an empty file, as writers of datasets leave them.
+    /// Like `infer`, but returns `None` for an empty file, which some dataset writers leave.
     pub(super) fn infer_unless_empty(&self, ready: &ReadyPart, rows: u64) -> Result<Option<Inferred>, DatasetError> {
         match self.infer(ready, rows) {
             Err(TableError::NoHeader | TableError::NoRecords) => Ok(None),
@@ -262,7 +264,7 @@ impl PartReader<'_> {
         }
     }
 
-    /// The table's format: as given, by its first bytes, or by the file's ending.
+    /// Returns the explicit format, or detects it from the first bytes or the extension.
     fn form(&self, name: &str, head: &[u8], delimiter: Option<u8>) -> Result<InferOptions, DatasetError> {
         let ending = |path: &Path| path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
         let mut last = ending(Path::new(name));
@@ -299,7 +301,7 @@ pub fn format_of_extension(ending: &str) -> Option<TableFormat> {
     }
 }
 
-/// What a file is that begins so, if it is known to be no table.
+/// Describes a file whose first bytes show that it is not a supported table.
 fn other_kind(head: &[u8]) -> Option<&'static str> {
     let has = |at: usize, mark: &[u8]| head.get(at..at + mark.len()).is_some_and(|own| own.eq_ignore_ascii_case(mark));
     let known = OTHER_KINDS.iter().find(|(at, mark, _)| has(*at, mark)).map(|(.., kind)| *kind);

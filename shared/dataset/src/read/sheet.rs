@@ -1,4 +1,4 @@
-//! A sheet of a workbook (xlsx, ods) as CSV: the values that were last computed, whatever their looks.
+//! Converts a sheet of a spreadsheet (xlsx, ods) to CSV, using cached values and ignoring display formats.
 
 use calamine::{Data, ExcelDateTime, Ods, Reader, Xlsx};
 use quick_xml::events::{BytesStart, Event};
@@ -6,7 +6,7 @@ use quipu_calc::render::write_csv_text;
 use std::io::{self, BufReader, Read, Seek, Write};
 use zip::ZipArchive;
 
-/// The size of a sheet in the programs that write them.
+/// The largest sheet that spreadsheet programs write.
 const ROWS_MAX: u32 = 1 << 20;
 const COLUMNS_MAX: u32 = 1 << 14;
 /// Memory of a cell of an ods sheet, empty or not, while the sheet is read.
@@ -20,7 +20,7 @@ fn damaged(error: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("it is a ZIP archive, as workbooks are, but damaged: {error}"))
 }
 
-/// Writes the sheet with this name or number, or else the first, and gives a note if there are others.
+/// Writes the sheet with this name or number, or else the first. Returns a note if it chose the first of several.
 pub(super) fn sheet_to_csv(
     mut file: impl Read + Seek,
     wanted: Option<&str>,
@@ -54,7 +54,7 @@ pub(super) fn sheet_to_csv(
     Ok(note)
 }
 
-/// Refuses what is no workbook, or is too large once it is unpacked. Tells whether it is ods.
+/// Refuses an archive that is not a spreadsheet or is too large when decompressed. Returns whether it is ods.
 fn check_archive(file: impl Read + Seek, bytes_max: u64) -> io::Result<bool> {
     let mut archive = ZipArchive::new(file).map_err(damaged)?;
     let [is_ods, is_xlsx] = ["content.xml", "xl/workbook.xml"].map(|name| archive.index_for_name(name).is_some());
@@ -75,7 +75,7 @@ fn check_archive(file: impl Read + Seek, bytes_max: u64) -> io::Result<bool> {
     Ok(is_ods)
 }
 
-/// About the memory that the sheets of ods take, where a few bytes may repeat a cell a billion times.
+/// Estimates the memory of ods sheets, in which a few bytes can repeat a cell a billion times.
 fn expanded_bytes(content: impl Read) -> io::Result<u64> {
     let count = |tag: &BytesStart<'_>, name: &str| match tag.try_get_attribute(name).map_err(damaged)? {
         Some(attribute) => attribute.value.parse::<u32>().map(f64::from).map_err(damaged),
@@ -128,7 +128,7 @@ fn choose(names: &[String], wanted: Option<&str>) -> io::Result<(String, Option<
     Ok((name.clone(), (wanted.is_none() && names.len() > 1).then_some(note)))
 }
 
-/// Writes the cells that `each` tells in their order; it is called twice. Empty rows become blank lines.
+/// Writes the cells that `each` yields in row order; it is called twice. Empty rows become blank lines.
 fn write_cells(mut out: impl Write, mut each: impl FnMut(CellSink<'_>) -> io::Result<()>) -> io::Result<()> {
     let (mut left, mut right, mut last) = (u32::MAX, 0, None);
     each(&mut |row, column, _| {

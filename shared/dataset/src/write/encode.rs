@@ -4,7 +4,7 @@ use quipu_calc::render::{IpcJoiner, ParquetJoiner};
 use quipu_calc::table::columnar::Codec;
 use std::io::{self, Write};
 
-/// Takes the service's bytes in pieces of any size.
+/// Encodes the results of a job, which arrive in chunks of any size.
 pub trait Encoder: Send {
     /// Encodes the next chunk.
     fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()>;
@@ -40,7 +40,8 @@ pub fn compressed_text(plain: Box<dyn Encoder>, codec: Codec) -> Option<Box<dyn 
     }
 }
 
-/// Text that is compressed at once. A fixed length keeps the file's bytes independent of how results arrive.
+/// Bytes of text in one gzip member or Zstandard frame. A fixed length keeps the file independent of how results
+/// arrive.
 const MEMBER_BYTES: usize = 1 << 20;
 
 struct CompressedText {
@@ -96,13 +97,13 @@ impl Encoder for Verbatim {
 
 /// Encodes results line by line; [`ByLine`] makes it an [`Encoder`].
 pub trait LineEncoder: Send {
-    /// A line without its end.
+    /// Encodes one line, given without its line ending.
     fn line(&mut self, line: &[u8], out: &mut dyn Write) -> io::Result<()>;
     /// Writes what is buffered, and the end of the file.
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()>;
 }
 
-/// Cuts pieces into lines.
+/// Splits chunks into lines.
 pub struct ByLine<L> {
     lines: L,
     /// The incomplete last line.

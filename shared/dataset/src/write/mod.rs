@@ -21,7 +21,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-/// How often a commit begins again because another run has come between.
+/// The most attempts to commit against concurrent runs.
 const COMMIT_TRIES_MAX: usize = 100;
 
 /// How rows are written to a directory.
@@ -124,7 +124,7 @@ impl OutputTarget {
     }
 }
 
-/// One run into a dataset. If it is dropped, it removes its files.
+/// Writes one run of a dataset. Dropping it before the commit removes its files.
 pub struct RunWriter {
     folder: DatasetFolder,
     options: WriteOptions,
@@ -132,7 +132,7 @@ pub struct RunWriter {
     limits: FormulaLimits,
     splitter: Splitter,
     run: DatasetRun,
-    /// Whether a manifest may name its files.
+    /// Whether a manifest may list its files, in which case they must stay.
     may_count: bool,
     has_workers_writing: bool,
 }
@@ -167,7 +167,7 @@ impl RunWriter {
         if self.options.unsafe_commit { Ok(()) } else { self.folder.probe(&self.run.id) }
     }
 
-    /// The manifest with this run in it.
+    /// Returns the manifest with this run added.
     fn manifest_after(&self, seen: &SeenManifest) -> Result<Manifest, DatasetError> {
         let (format, partition_by) = (self.splitter.format, self.splitter.partition_by.clone());
         let refuse = |what: &str, hint| DatasetError::InvalidData {
@@ -235,13 +235,13 @@ impl RunWriter {
         })
     }
 
-    /// Whether a path below the folder is that of a file of this run.
+    /// Returns whether a relative path belongs to this run.
     fn is_own(&self, path: &str) -> bool {
         let name = path.rsplit('/').next().unwrap_or_default();
         dataset_folders(path).contains(&"") && name.starts_with(&format!("quipu-{}-", self.run.id))
     }
 
-    /// Takes the files that workers have written.
+    /// Records the files that workers have written.
     fn collect(mut self, results: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
         self.has_workers_writing = true;
         for shard in serde_json::Deserializer::from_reader(BufReader::new(results)).into_iter() {
@@ -260,7 +260,7 @@ impl RunWriter {
                 let program = JobProgram::compile(&self.spec, &self.limits, TierChoice::Auto).map_err(no_header)?;
                 self.write_files(program.header())?;
             }
-            // Programs that read no manifest would have some rows twice.
+            // Remove the files of superseded attempts: readers that ignore the manifest would see duplicate rows.
             let listed: BTreeSet<&String> = self.run.files.iter().map(|file| &file.path).collect();
             let mut others = self.found_files()?.into_iter().filter(|path| !listed.contains(path));
             others.try_for_each(|path| self.folder.remove(&path))?;
@@ -268,7 +268,7 @@ impl RunWriter {
         }))
     }
 
-    /// The paths of all files of this run, also those of attempts that did not count.
+    /// Returns the paths of all files of this run, including those of superseded attempts.
     fn found_files(&self) -> Result<Vec<String>, DatasetError> {
         let found = self.folder.files_of_runs()?.into_iter().map(|(url, _)| url[self.folder.root.len()..].to_owned());
         Ok(found.filter(|path| self.is_own(path)).collect())
@@ -277,7 +277,7 @@ impl RunWriter {
     fn commit(mut self) -> Result<(), DatasetError> {
         for _ in 0..COMMIT_TRIES_MAX {
             let seen = self.folder.manifest()?;
-            // A write whose answer was lost is sent again, and then finds itself in its way.
+            // A write whose response was lost is retried, and then conflicts with itself.
             if seen.iter().any(|(now, _)| now.runs.iter().any(|run| run.id == self.run.id)) {
                 return Ok(());
             }
@@ -295,7 +295,7 @@ impl RunWriter {
     }
 }
 
-/// Whether files whose column has these types are one table.
+/// Returns whether two Arrow types of one column have a common type.
 fn are_read_together(one: &str, other: &str) -> bool {
     one == other
         || one.parse().ok().zip(other.parse().ok()).is_some_and(|(one, other)| common_type(&one, &other).is_some())
@@ -310,7 +310,7 @@ impl Drop for RunWriter {
             true => self.found_files().unwrap_or_default(),
             false => self.run.files.iter().map(|file| file.path.clone()).collect(),
         };
-        // What stays is for `quipu dataset clean`.
+        // `quipu dataset clean` removes whatever is left.
         let _ = paths.iter().try_for_each(|path| self.folder.remove(path));
     }
 }

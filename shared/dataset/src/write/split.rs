@@ -1,6 +1,6 @@
-//! Cuts the results of a job into files: by rows, and by the values of some columns.
+//! Splits the results of a job into files, by row count and by the values of partition columns.
 //!
-//! Results are the same bytes whatever computes them, so the files are too.
+//! Results are bit-identical wherever they are computed, so the files are too.
 
 use crate::csv_record;
 use arrow_array::cast::AsArray;
@@ -20,13 +20,13 @@ use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read};
 
-/// Rows are held until they have so many bytes, and then written.
+/// Buffered rows are written when they reach this size.
 const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// Files that the rows which are held at once may go to: more would have a few rows each.
+/// The most partitions among the buffered rows; more would give tiny files.
 const PARTITIONS_MAX: usize = 1024;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
-/// Takes a file: its folders, each with a slash, its bytes and the number of its rows.
+/// Receives a file: its partition directories (each with a trailing slash), its bytes and its row count.
 pub type FileSink<'s> = &'s mut dyn FnMut(&str, &[u8], u64) -> io::Result<()>;
 
 /// Splits the results of a job into files.
@@ -39,11 +39,11 @@ pub struct Splitter {
     pub partition_by: Vec<String>,
     /// The number of rows after which new files begin.
     pub file_rows: u64,
-    /// Of Parquet.
+    /// The compression of Parquet files.
     pub codec: Codec,
 }
 
-/// Rows that are not written yet, by their folders.
+/// Buffered rows, by partition directory.
 struct HeldRows<T> {
     partitions: BTreeMap<String, (Vec<T>, u64)>,
     rows: u64,
@@ -72,8 +72,8 @@ impl Splitter {
         }
     }
 
-    /// Has `next` add rows until it says that there are no more, and writes the files that `encode` makes of them. Without a row
-    /// there is one file, `empty`, so that the dataset has columns.
+    /// Calls `next` to buffer rows until it returns false, and writes the files that `encode` makes of them. Without
+    /// any row it writes `empty`, so that the dataset has a schema.
     fn write_files<T>(
         &self,
         mut next: impl FnMut(&mut HeldRows<T>) -> io::Result<bool>,
@@ -104,14 +104,14 @@ impl Splitter {
     fn folders<V: AsRef<[u8]>>(&self, values: impl IntoIterator<Item = V>) -> String {
         let folder = |(name, value): (&String, V)| {
             let value = Some(value.as_ref()).filter(|value| !value.is_empty()).unwrap_or(NO_VALUE.as_bytes());
-            // A folder that begins with a dot is hidden.
+            // A directory whose name begins with a dot would be hidden.
             let name = percent_encode(name.as_bytes(), if name.starts_with('.') { NON_ALPHANUMERIC } else { ESCAPED });
             format!("{name}={}/", percent_encode(value, ESCAPED))
         };
         self.partition_by.iter().zip(values).map(folder).collect()
     }
 
-    /// The places of the columns that go into paths, and of those that stay in the files.
+    /// Returns the indexes of the partition columns, and of the columns that stay in the files.
     fn places(&self, names: &[&str]) -> io::Result<(Vec<usize>, Vec<usize>)> {
         let place = |wanted: &String| {
             let unknown = || format!("--partition-by: the output has no column {wanted}; it has {}", names.join(", "));
@@ -151,7 +151,7 @@ impl Splitter {
         let mut has_rows = false;
         let next = |held: &mut HeldRows<u8>| {
             let Some(line) = lines.next().transpose()? else { return Ok(false) };
-            // Objects keep their bytes, and so the members that are in their paths too.
+            // Lines are copied unchanged, so they keep their partition fields.
             let object: Option<BTreeMap<String, &RawValue>> =
                 (!seen.is_empty()).then(|| serde_json::from_slice(&line)).transpose()?;
             let values = self.partition_by.iter().zip(&mut seen).map(|(name, seen)| {
@@ -231,18 +231,18 @@ impl Splitter {
     }
 }
 
-/// The name of a file of a run. Names are in the order of their `place`, and tables are read in the order of names.
+/// Returns the name of a run's file. Tables are read in name order, so `place` orders the rows.
 pub fn file_name(run: &str, place: &str, format: RowFormat) -> String {
     format!("quipu-{run}-{place}.{}", format!("{format:?}").to_lowercase())
 }
 
-/// The types of the columns of a file of Parquet, as Arrow names them.
+/// Returns the Arrow type of each column of a Parquet file.
 pub fn types_of(file: &[u8]) -> io::Result<BTreeMap<String, String>> {
     let schema = ParquetRecordBatchReaderBuilder::try_new(Bytes::copy_from_slice(file))?.schema().clone();
     Ok(schema.fields().iter().map(|field| (field.name().clone(), field.data_type().to_string())).collect())
 }
 
-/// About the bytes that results in Parquet take when they are decoded.
+/// Estimates the decoded size of results in Parquet.
 pub fn decoded_bytes(mut results: &[u8]) -> io::Result<u64> {
     const VALUE_BYTES: i64 = 16;
     let mut bytes = 0;
@@ -257,7 +257,7 @@ pub fn decoded_bytes(mut results: &[u8]) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// The next part of results in Parquet: a small file.
+/// Reads the next row group of results in Parquet, which is a length-prefixed file.
 fn next_group(results: &mut impl BufRead) -> io::Result<Option<Bytes>> {
     if results.fill_buf()?.is_empty() {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! What a worker holds when its master was started again.
+//! The attempts that a worker keeps across a restart of its master.
 
 use super::*;
 use quipu_spec::evaluation::EvalTier;

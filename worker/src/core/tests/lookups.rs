@@ -1,4 +1,4 @@
-//! The table of a lookup crosses the link once, and waits for its room.
+//! A lookup table is transferred once, and waits for cache capacity.
 
 use super::{Bench, lease, spec};
 use crate::core::CoreEvent;

@@ -1,3 +1,5 @@
+//! Tests of the worker's state machine, and their harness.
+
 use super::*;
 use quipu_net::wire::{Payload, ShardOutput};
 use quipu_spec::error::Code;
