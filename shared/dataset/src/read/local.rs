@@ -76,6 +76,7 @@ impl LocalTable {
     }
 
     /// Inserts the file and line into a message that begins with `row N: `, as workers do for tables of many files.
+    /// Indexing stops for good after that row, so call [`count_rows`](Self::count_rows) first if the count is needed.
     pub fn locate_error(&self, message: &str) -> Option<String> {
         let (row, reason) = message.strip_prefix("row ")?.split_once(": ")?;
         let place = self.place_of(row.parse::<u64>().ok()?.checked_sub(1)?)?;

@@ -52,7 +52,7 @@ impl LocalTable {
                 (next, found) = (shard.end - output.rows_left, found + output.failed);
             }
             if found != rows_failed {
-                return Err(internal(format_args!("{} did, and now {found} do; has the table changed?", rows_failed)));
+                return Err(internal(format_args!("{rows_failed} did, and now {found} do; has the table changed?")));
             }
         }
         out.flush().map_err(internal)
