@@ -1,6 +1,7 @@
 //! A cluster inside this process: the same master and worker actors, without listeners and configuration.
 
 use quipu_api::service::JobService;
+use quipu_dataset::SharedStorage;
 use quipu_master_core::dispatcher::{DispatcherArgs, DispatcherHandle, WorkerConnection};
 use quipu_master_core::eval::{EvalConfig, EvalEngine};
 use quipu_master_core::jobs::admission::Admission;
@@ -15,10 +16,9 @@ use quipu_node::config::{LimitsConfig, WorkerConfig};
 use quipu_node::files::SharedFolders;
 use quipu_node::live::Live;
 use quipu_spec::ids::{Generation, NodeId, Role, WorkerId};
-use quipu_worker::agent::AgentMessage;
 use quipu_worker::cache::ShardCache;
 use quipu_worker::core::{CoreEvent, Retirement, WorkerIdentity};
-use quipu_worker::storage::SharedStorage;
+use quipu_worker::message::AgentMessage;
 use quipu_worker::tree::{WorkerTree, WorkerTreeArgs};
 use ractor::ActorRef;
 use std::collections::BTreeMap;
@@ -62,7 +62,7 @@ impl Embedded {
         let eval = EvalEngine::new(EvalConfig { limits: limits.clone(), threads: 0 });
         // Nobody shares this master, so the groups of a job may take what the machine has room for.
         let job_bytes_max = limits.job_memory_bytes_max.max(memory_bytes_max().unwrap_or(u64::MAX) / 2);
-        let storage = SharedStorage { cache: ShardCache::of(worker), ..SharedStorage::of_user(limits) };
+        let storage = SharedStorage::of_user(limits);
         let stores = Arc::clone(&storage.stores);
         let limits = Admission { stores, ..Admission::new(limits, &BTreeMap::new(), SharedFolders::Any) };
         let jobs = Arc::new(JobTable::new(u64::MAX, true));
@@ -110,6 +110,7 @@ impl Embedded {
             retirement: Retirement::default(),
             memory_bytes_max,
             storage,
+            cache: ShardCache::of(worker),
             before_task: None,
         };
         let worker = WorkerTree::start(args).await?;

@@ -1,12 +1,13 @@
-//! A worker as a node of a cluster: gossip finds masters (or they are given), the link carries leases, the tree does the
-//! work.
+//! A worker as a cluster node: it finds masters by gossip or configuration, receives leases over the link, and runs
+//! them in its supervision tree.
 
-use crate::agent::{AgentMessage, SendToMaster};
 use crate::allegiance::{Allegiance, Choice};
+use crate::cache::ShardCache;
 use crate::core::{CoreEvent, Retirement, WorkerIdentity};
+use crate::message::{AgentMessage, SendToMaster};
 use crate::search::{SearchPlace, warn_while_alone};
-use crate::storage::SharedStorage;
 use crate::tree::{WorkerTree, WorkerTreeArgs};
+use quipu_dataset::SharedStorage;
 use quipu_net::link::{JoinRefusal, LinkConfig, LinkError, LinkEvent, LinkedMaster, PeerId, WorkerLink, keep_joined};
 use quipu_net::membership::{
     DownReason, Gossip, GossipConfig, GossipError, GossipHandle, Identity, MemberEvent, Membership,
@@ -49,6 +50,8 @@ pub struct WorkerNodeConfig {
     pub memory_bytes_max: u64,
     /// Where tables may be opened by their paths.
     pub storage: SharedStorage,
+    /// The cache of shard outputs, if `worker.cache_dir` is set.
+    pub cache: Option<Arc<ShardCache>>,
 }
 
 /// How a worker finds its masters.
@@ -128,6 +131,7 @@ impl WorkerNode {
             retirement: config.retirement,
             memory_bytes_max,
             storage: config.storage,
+            cache: config.cache,
             before_task: None,
         };
         let tree = WorkerTree::start(args).await?;

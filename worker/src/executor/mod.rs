@@ -3,15 +3,16 @@
 //! Owned by the worker's supervisor, which restarts an executor when it panics; the new one reports to the agent, which
 //! then hands the shard back to the master. CPU work stays on these threads, so the runtime never stalls.
 
-use crate::agent::AgentMessage;
+use crate::cache::ShardCache;
 use crate::core::{CoreEvent, Slot};
+use crate::message::{AgentMessage, ExecutorMessage};
 use crate::sink;
-use crate::storage::SharedStorage;
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{ProgramInput, ProgramOutput, RunError};
 use quipu_calc::table::TableFile;
 use quipu_calc::table::dataset::Pieces;
+use quipu_dataset::SharedStorage;
 use quipu_net::wire::FileRange;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 use quipu_spec::error::Code;
@@ -33,16 +34,10 @@ pub struct ExecutorArgs {
     pub memory: Arc<RunMemory>,
     /// Where tables may be opened by their paths.
     pub storage: Arc<SharedStorage>,
+    /// The cache of shard outputs, if `worker.cache_dir` is set.
+    pub cache: Option<Arc<ShardCache>>,
     pub before_task: Option<BeforeTask>,
 }
-
-pub enum ExecutorMessage {
-    Execute(Box<ShardTask>),
-    /// The agent was restarted: report to this one from now on.
-    ServeAgent(ActorRef<AgentMessage>),
-}
-
-impl ractor::Message for ExecutorMessage {}
 
 #[derive(Default)]
 pub struct Executor;
@@ -88,7 +83,7 @@ impl ThreadLocalActor for Executor {
         }
         let mut traced = TraceSpan::within("execute shard", SpanKind::Server, task.trace);
         let start = Instant::now();
-        let result = run(&task, &state.memory, &state.storage).map_err(AttemptFailure::from);
+        let result = run(&task, state).map_err(AttemptFailure::from);
         let result = match task.job.sink.get() {
             Some(to) => result.and_then(|rows| sink::write(&task, to, rows, &state.storage.stores, &state.memory)),
             None => result,
@@ -112,7 +107,10 @@ impl ThreadLocalActor for Executor {
     }
 }
 
-fn run(task: &ShardTask, memory: &Arc<RunMemory>, storage: &Arc<SharedStorage>) -> Result<ProgramOutput, RunError> {
+fn run(
+    task: &ShardTask,
+    ExecutorArgs { memory, storage, cache, .. }: &ExecutorArgs,
+) -> Result<ProgramOutput, RunError> {
     let range = task.first_row..task.first_row + task.rows;
     let program = task.job.program()?;
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
@@ -124,7 +122,7 @@ fn run(task: &ShardTask, memory: &Arc<RunMemory>, storage: &Arc<SharedStorage>) 
         TaskInput::Here(input) => input,
         TaskInput::File(file) => &open(file, storage)?,
     };
-    let cache = storage.cache.as_ref().filter(|_| task.job.spec.queue.cache);
+    let cache = cache.as_ref().filter(|_| task.job.spec.queue.cache);
     let entry =
         cache.and_then(|cache| Some((cache, task.job.fingerprints.of_shard(program, &range, input, &task.control)?)));
     if let Some(output) = entry.and_then(|(cache, key)| cache.get(&key, memory)) {

@@ -1,109 +1,82 @@
-//! Tables as people have them: compressed, in other encodings, and CSV of other dialects. They are copied once, into the
-//! form that the cluster reads: UTF-8, a header, quotes as in RFC 4180, numbers with a point, one JSON object a line.
+//! Converts compressed text, other encodings and other CSV dialects into the format that workers read: UTF-8, a header,
+//! RFC 4180 quoting, a decimal point, and one JSON object per line.
 
 use super::frames::ZstdFrames;
-use crate::cmd::parse;
+use crate::csv_record::{self, write_field};
 use bzip2::bufread::MultiBzDecoder;
-use clap::Args;
 use csv::ByteRecord;
 use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::bufread::MultiGzDecoder;
 use lzma_rust2::XzReader;
+use quipu_calc::render::end_csv_line;
 use quipu_calc::table::dataset::given_type;
 use quipu_calc::table::{RECORD_BYTES_MAX, delimiter_of};
 use quipu_spec::job::ColumnType;
 use regex::bytes::Regex;
 use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
-use std::iter::repeat_n;
 use std::str::Utf8Error;
 
-/// Bytes that tell what a file is.
+/// Bytes that are sampled to detect a file's format.
 const HEAD_BYTES: usize = 64 * 1024;
-/// Memory that a block of xz may ask for, in KiB: what its highest level takes, and some more.
+/// The memory limit of the xz decoder, in KiB: somewhat more than its highest preset needs.
 const XZ_MEMORY_KIB: u32 = 256 * 1024;
 
-/// How a table is written, where it is not as the cluster reads it.
-#[derive(Clone, Debug, Default, Args)]
-#[command(next_help_heading = "Input")]
-pub(crate) struct DialectArgs {
-    /// The first row of a CSV table is data; its columns are c1, c2, ..
-    #[arg(long)]
-    no_header: bool,
-
-    /// Names for the columns of a CSV table without a header
-    #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
-    names: Vec<String>,
-
-    /// Leave out so many lines at the start
-    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
-    skip_lines: u64,
-
-    /// Leave out lines of a CSV table that begin with this character
-    #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
-    comment: Option<u8>,
-
-    /// What stands around cells of a CSV table; none where quotes are text [default: "]
-    #[arg(long, value_name = "CHARACTER", value_parser = quote)]
-    quote: Option<Quote>,
-
-    /// Take cells that a row of a CSV table lacks at its end as empty
-    #[arg(long)]
-    pad: bool,
-
-    /// Take these cells of a CSV table, and of its lookups, as empty, such as NA,NULL
-    #[arg(long, value_name = "TEXT,..", value_delimiter = ',')]
-    pub(super) null: Vec<String>,
-
-    /// What stands before the fraction of a number in a CSV table, as the comma in 1.234,5
-    #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
-    decimal: Option<u8>,
-
-    /// What stands between thousands in a CSV table [default: a point where --decimal is a comma]
-    #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
-    thousands: Option<u8>,
-
-    /// Encoding of the text, such as windows-1252; auto takes that one for what is not UTF-8 [default: UTF-8, or UTF-16 where
-    /// its first bytes say so]
-    #[arg(long, value_name = "NAME", value_parser = encoding)]
-    encoding: Option<TextEncoding>,
+/// How a text table deviates from UTF-8 CSV with a header. Any deviation causes a temporary copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Dialect {
+    /// The first row is data, and the columns are named `c1`, `c2` and so on.
+    pub no_header: bool,
+    /// The column names of a table without a header.
+    pub names: Vec<String>,
+    /// The number of lines to skip at the start.
+    pub skip_lines: u64,
+    /// Lines that begin with this byte are skipped.
+    pub comment: Option<u8>,
+    /// How fields are quoted; with `"` if `None`.
+    pub quote: Option<Quote>,
+    /// Pad short rows with empty fields.
+    pub pad: bool,
+    /// Field values that mean null, such as `NA`.
+    pub null: Vec<String>,
+    /// The decimal separator; `.` if `None`.
+    pub decimal: Option<u8>,
+    /// The thousands separator; if `None`, it is `.` where `decimal` is a comma.
+    pub thousands: Option<u8>,
+    /// The text encoding; if `None`, UTF-8, or UTF-16 with a byte order mark.
+    pub encoding: Option<TextEncoding>,
 }
 
-/// What a copy has found out.
+/// What was detected while a file was copied.
 pub(super) struct MadeCopy {
     /// Its delimiter, where cells were rewritten.
     pub(super) delimiter: Option<u8>,
     pub(super) compression: Option<String>,
     /// The encoding that was guessed, unless it is UTF-8.
     pub(super) guessed: Option<&'static Encoding>,
-    /// Whether each row is in the line that it was in.
+    /// Whether every row keeps its line number.
     pub(super) keeps_lines: bool,
 }
 
 /// The quoting character, if cells are quoted.
-#[derive(Clone, Copy, Debug)]
-struct Quote(Option<u8>);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Quote(pub Option<u8>);
 
-fn quote(text: &str) -> Result<Quote, String> {
-    if text == "none" { Ok(Quote(None)) } else { parse::delimiter(text).map(|quote| Quote(Some(quote))) }
-}
-
-#[derive(Clone, Copy, Debug)]
-enum TextEncoding {
+/// The encoding of a text table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TextEncoding {
+    /// A known encoding.
     Named(&'static Encoding),
+    /// UTF-8, UTF-16 with a byte order mark, or else windows-1252.
     Auto,
 }
 
-fn encoding(name: &str) -> Result<TextEncoding, String> {
-    if name == "auto" {
-        return Ok(TextEncoding::Auto);
+impl TextEncoding {
+    /// Returns the encoding for `auto` or a WHATWG label such as `latin1`.
+    pub fn for_label(label: &str) -> Option<Self> {
+        if label == "auto" { Some(Self::Auto) } else { Encoding::for_label(label.as_bytes()).map(Self::Named) }
     }
-    Encoding::for_label(name.as_bytes()).map(TextEncoding::Named).ok_or_else(|| {
-        format!(
-            "{name:?} is no encoding that is known here; write auto, latin1, windows-1252, utf-16le, shift_jis or the like"
-        )
-    })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,14 +98,14 @@ impl Compression {
     }
 }
 
-/// Whether it is a JSON array of objects, and not one object a line.
+/// Returns whether the text is a JSON array of objects rather than NDJSON.
 fn is_json_array(head: &[u8]) -> bool {
     let head = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head);
     let mut characters = head.iter().filter(|byte| !byte.is_ascii_whitespace());
     characters.next() == Some(&b'[') && matches!(characters.next(), Some(b'{' | b']'))
 }
 
-/// The first bytes of a reader, and the reader with them.
+/// Returns the first bytes of `source`, and a reader that still includes them.
 fn with_head(mut source: impl Read) -> io::Result<(Vec<u8>, impl BufRead)> {
     let mut head = Vec::new();
     source.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head)?;
@@ -140,7 +113,7 @@ fn with_head(mut source: impl Read) -> io::Result<(Vec<u8>, impl BufRead)> {
     Ok((head, BufReader::with_capacity(HEAD_BYTES, whole)))
 }
 
-impl DialectArgs {
+impl Dialect {
     fn rewrites_cells(&self) -> bool {
         self.no_header
             || self.pad
@@ -151,12 +124,12 @@ impl DialectArgs {
             || self.thousands.is_some()
     }
 
-    /// The same without what says how a text is written: a workbook has numbers and texts of its own.
+    /// Returns the dialect without its text options, because spreadsheet cells are typed.
     pub(super) fn for_workbook(&self) -> Self {
         Self { quote: None, decimal: None, thousands: None, encoding: None, ..self.clone() }
     }
 
-    /// Whether the cluster can't read a table that begins so, or is to read it otherwise.
+    /// Returns whether a file that begins with `head` needs a converted copy.
     pub(super) fn wants_copy(&self, head: &[u8]) -> bool {
         self.rewrites_cells()
             || self.skip_lines > 0
@@ -167,11 +140,10 @@ impl DialectArgs {
             || is_json_array(head)
     }
 
-    /// Copies a table into the form that the cluster reads. `types` are those
-    /// that were asked for, as `NAME=TYPE,..`.
+    /// Copies a table into the format that workers read. `types` are the explicit column types, as `NAME=TYPE,..`.
     ///
     /// # Errors
-    /// It is damaged, or is not what the options say.
+    /// If the file is damaged or does not match the dialect.
     pub(super) fn copy(
         &self,
         source: impl Read,
@@ -262,28 +234,31 @@ impl DialectArgs {
         delimiter: u8,
         sample: &Sample,
         types: &str,
-        out: impl Write,
+        mut out: impl Write,
     ) -> io::Result<()> {
         let read = Cell::new(0);
         // A last comment without a line end would be an empty record.
         let mut reader = self.reader(OneRecord { source: source.chain(&b"\n"[..]), read: &read }, delimiter);
-        let mut writer = csv::WriterBuilder::new().flexible(true).delimiter(delimiter).from_writer(out);
         let mut first = ByteRecord::new();
         if !reader.read_byte_record(&mut first)? {
-            return writer.flush();
+            return Ok(());
         }
         let (header, row) = match self.header(first.len())? {
             Some(names) => (ByteRecord::from(names), Some(first)),
             None => (first, None),
         };
-        writer.write_byte_record(&header)?;
+        out.write_all(&csv_record::line(&header, delimiter))?;
         let numbers = self.numbers();
         let columns = self.columns(&header, sample, delimiter, numbers.as_ref(), types);
+        let mut line = Vec::new();
         for (row, record) in (1..).zip(row.into_iter().map(Ok).chain(reader.into_byte_records())) {
             read.set(0);
-            self.write_row(row, &record?, &columns, &mut writer)?;
+            line.clear();
+            self.write_row(row, &record?, &columns, delimiter, &mut line)?;
+            end_csv_line(&mut line, 0);
+            out.write_all(&line)?;
         }
-        writer.flush()
+        Ok(())
     }
 
     fn write_row(
@@ -291,14 +266,15 @@ impl DialectArgs {
         row: u64,
         record: &ByteRecord,
         columns: &[Column<'_>],
-        writer: &mut csv::Writer<impl Write>,
+        delimiter: u8,
+        line: &mut Vec<u8>,
     ) -> io::Result<()> {
         for (place, cell) in record.iter().enumerate() {
             let column = columns.get(place).and_then(|column| Some((&column.name, column.numbers?)));
             if self.is_null(cell) {
-                writer.write_field(b"")?;
+                write_field(line, place, b"", delimiter);
             } else if let Some(number) = column.and_then(|(_, numbers)| numbers.plain(cell)) {
-                writer.write_field(number)?;
+                write_field(line, place, &number, delimiter);
             } else if let Some((name, _)) = column.filter(|(_, numbers)| numbers.is_misread(cell)) {
                 let cell = String::from_utf8_lossy(cell);
                 return Err(io::Error::other(format!(
@@ -306,15 +282,18 @@ impl DialectArgs {
                      --types {name}=string keeps the column as it is"
                 )));
             } else {
-                writer.write_field(cell)?;
+                write_field(line, place, cell, delimiter);
             }
         }
-        let lacking = if self.pad { columns.len().saturating_sub(record.len()) } else { 0 };
-        Ok(writer.write_record(repeat_n(b"", lacking))?)
+        if self.pad {
+            (record.len()..columns.len()).for_each(|place| write_field(line, place, b"", delimiter));
+        }
+        Ok(())
     }
 
-    /// The columns of a table. Those are numbers of its own form that `types` says to be numbers, and those of no given type
-    /// whose first cells can all be such. What only comes later must not be read in the usual form: 1.234 is another number there.
+    /// Decides which columns hold localised numbers: those with an explicit numeric type, and untyped ones whose
+    /// sampled fields all fit. A column that is empty in the sample counts too, because a later 1.234 must not be read
+    /// with a decimal point.
     fn columns<'n>(
         &self,
         header: &ByteRecord,
@@ -346,7 +325,7 @@ impl DialectArgs {
         columns
     }
 
-    /// The names of columns, where the table does not begin with them.
+    /// Returns the column names of a table without a header.
     fn header(&self, columns: usize) -> io::Result<Option<Vec<String>>> {
         match self.names.len() {
             0 if self.no_header => Ok(Some((1..=columns).map(|number| format!("c{number}")).collect())),
@@ -363,14 +342,14 @@ impl DialectArgs {
             (decimal, thousands) => (decimal.unwrap_or(b'.'), thousands),
         };
         let escaped = |byte: u8| regex::escape(&char::from(byte).to_string());
-        // What begins with a 0 and goes on is a code, as 007 is.
+        // A leading zero marks a code such as 007, not a number.
         let groups = thousands.map(|sign| format!(r"[1-9]\d{{0,2}}(?:{}\d{{3}})+|", escaped(sign))).unwrap_or_default();
         let pattern = format!(r"^\s*(-?)({groups}0|[1-9]\d*)(?:{}(\d+))?\s*$", escaped(decimal));
         Regex::new(&pattern).ok().map(|pattern| NumberForm { pattern, decimal, thousands })
     }
 }
 
-/// How a table writes numbers: a pattern with the sign, the whole digits and those of the fraction.
+/// A localised number format: a pattern that captures the sign, the integer digits and the fraction.
 struct NumberForm {
     pattern: Regex,
     decimal: u8,
@@ -378,12 +357,12 @@ struct NumberForm {
 }
 
 impl NumberForm {
-    /// Whether a cell that is not of this form would be read with a point that means something else here.
+    /// Returns whether a field that does not fit the format would be misread as a number with a decimal point.
     fn is_misread(&self, cell: &[u8]) -> bool {
         self.decimal != b'.' && cell.contains(&b'.') && is_float(cell)
     }
 
-    /// A number with a point and without groups, if the cell is one.
+    /// Returns the field with a decimal point and no thousands separators, if it is a number.
     fn plain(&self, cell: &[u8]) -> Option<Vec<u8>> {
         let found = self.pattern.captures(cell)?;
         let mut number = found[1].to_vec();
@@ -398,11 +377,11 @@ impl NumberForm {
 
 struct Column<'n> {
     name: String,
-    /// The form of its numbers, where that is not the usual one.
+    /// Its number format, if that is localised.
     numbers: Option<&'n NumberForm>,
 }
 
-/// The beginning of a table, which tells of its columns.
+/// The start of a table, from which its columns are detected.
 struct Sample {
     head: Vec<u8>,
     is_whole: bool,
@@ -412,8 +391,8 @@ fn is_float(cell: &[u8]) -> bool {
     std::str::from_utf8(cell.trim_ascii()).is_ok_and(|cell| cell.parse::<f64>().is_ok())
 }
 
-/// Text of UTF-8, of UTF-16 that says so, or else of windows-1252, which it decodes. ASCII is the same in the first and the last, so
-/// the choice waits for the first other byte, however late that comes.
+/// Passes UTF-8 and UTF-16 with a byte order mark through, and decodes anything else as windows-1252. ASCII is the same
+/// in UTF-8 and windows-1252, so the decision waits for the first non-ASCII byte.
 struct Guessing<'a> {
     source: BufReader<Box<dyn Read + 'a>>,
     is_chosen: bool,
@@ -450,11 +429,11 @@ impl Read for Guessing<'_> {
     }
 }
 
-/// Text that was decoded. It ends with an error where bytes were none of the encoding, for which U+FFFD stands.
+/// Fails on U+FFFD in decoded text, which marks bytes that are invalid in the encoding.
 struct Readable<R> {
     source: R,
     encoding: Option<&'static Encoding>,
-    /// Bytes of U+FFFD that the last ones were.
+    /// The length of the prefix of U+FFFD that the last bytes match.
     matched: usize,
 }
 
@@ -477,7 +456,7 @@ impl<R: Read> Read for Readable<R> {
     }
 }
 
-/// A reader that ends with an error where one record goes on for too long, as behind a quote that is never closed.
+/// Fails when one record grows too long, as after an unclosed quote.
 struct OneRecord<'a, R> {
     source: R,
     /// Bytes since the last record.
@@ -498,7 +477,7 @@ impl<R: Read> Read for OneRecord<'_, R> {
     }
 }
 
-/// Writes the elements of a JSON array one a line. What they are is not looked at.
+/// Writes the elements of a JSON array one per line, without validating them.
 fn array_to_lines(source: impl BufRead, out: &mut impl Write) -> io::Result<()> {
     let (mut depth, mut is_text, mut is_escaped) = (0_u64, false, false);
     let mut is_over = false;
@@ -542,18 +521,30 @@ fn array_to_lines(source: impl BufRead, out: &mut impl Write) -> io::Result<()> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
     use std::io::Seek;
 
-    #[derive(Parser)]
-    struct Line {
-        #[command(flatten)]
-        dialect: DialectArgs,
-    }
-
-    fn dialect(options: &str) -> DialectArgs {
-        let words = std::iter::once("quipu").chain(options.split_whitespace());
-        Line::try_parse_from(words).unwrap_or_else(|error| panic!("{error}")).dialect
+    /// Builds a dialect from options as the command line spells them.
+    fn dialect(options: &str) -> Dialect {
+        let mut dialect = Dialect::default();
+        for option in options.split("--").skip(1).map(str::trim) {
+            let (name, value) = option.split_once(' ').unwrap_or((option, ""));
+            let byte = value.bytes().next();
+            match name {
+                "no-header" => dialect.no_header = true,
+                "names" => dialect.names = value.split(',').map(Into::into).collect(),
+                "skip-lines" => dialect.skip_lines = value.parse().unwrap(),
+                "comment" => dialect.comment = byte,
+                "quote" if value == "none" => dialect.quote = Some(Quote(None)),
+                "quote" => dialect.quote = Some(Quote(byte)),
+                "pad" => dialect.pad = true,
+                "null" => dialect.null = value.split(',').map(Into::into).collect(),
+                "decimal" => dialect.decimal = byte,
+                "thousands" => dialect.thousands = byte,
+                "encoding" => dialect.encoding = Some(TextEncoding::for_label(value).unwrap()),
+                _ => panic!("unknown option {name}"),
+            }
+        }
+        dialect
     }
 
     fn copied(options: &str, bytes: &[u8]) -> Result<String, String> {
@@ -621,7 +612,7 @@ mod tests {
         let utf_16: Vec<u8> = "\u{feff}é\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(copied("", &utf_16).as_deref(), Ok("é\n"), "its first bytes say so");
         assert!(copied("--encoding shift_jis", b"a\xff\xfe,1\n").unwrap_err().contains("no Shift_JIS"));
-        assert!(Line::try_parse_from(["quipu", "--encoding", "klingon"]).is_err());
+        assert_eq!(TextEncoding::for_label("klingon"), None);
     }
 
     #[test]

@@ -1,18 +1,18 @@
-//! One file of a table: brought into a form that the cluster reads, and looked at.
+//! Prepares one file of a table: detects its format, converts it if workers cannot read it in place, and infers its
+//! schema.
 
-use super::find::{FileOrigin, FoundFile, object_error, store_failure};
+use super::find::{FileOrigin, FoundFile};
+use super::options::{ReadOptions, TableUse};
 use super::sheet::sheet_to_csv;
-use super::{InputArgs, InputFormat, TableUse, table_failure};
-use crate::cmd::signals::Signals;
-use crate::failure::{Exit, Failure};
+use crate::cancel::Cancel;
+use crate::error::DatasetError;
+use crate::storage::SharedStorage;
 use quipu_calc::table::columnar::Source;
 use quipu_calc::table::dataset::PartOpener;
 use quipu_calc::table::{InferOptions, Inferred, TableError, delimiter_of, infer_bytes, infer_columnar, read_sample};
-use quipu_node::config::LimitsConfig;
 use quipu_node::objects::ObjectError;
 use quipu_spec::dataset::{PartPlace, TablePart};
 use quipu_spec::job::TableFormat;
-use quipu_worker::storage::SharedStorage;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,19 +21,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tempfile::TempPath;
 
-/// Begins the remark on an encoding that was guessed.
+/// The prefix of the note about a guessed encoding.
 pub(super) const NOT_UTF8: &str = "it is not UTF-8, and is read as";
-/// Bytes that tell a table's form and delimiter.
+/// Bytes that are sampled to detect the format and delimiter.
 const HEAD_BYTES: u64 = 64 * 1024;
-/// Bytes of an object that are asked for at once while it is copied.
+/// Bytes per request while an object is copied.
 const COPIED_AT_ONCE: usize = 8 * 1024 * 1024;
-/// Elements of an array of JSON that become columns although no formula names them.
+/// The number of elements of a JSON array that become columns although no formula names them.
 const ELEMENTS_SHOWN: u32 = 3;
-/// Lines that are searched for why a table is not what its formulas expect.
+/// Lines that are searched for a misplaced header or decimal commas.
 const LINES_ADVISED: usize = 20;
 const ZIP: &[u8] = b"PK\x03\x04";
 
-/// Files that are no tables, or none that is read: their marks with the offsets of these, and what to do.
+/// Unsupported file types: the offset and bytes of the signature, and advice.
 const OTHER_KINDS: [(usize, &[u8], &str); 14] = [
     (0, ZIP, "a ZIP archive within a compressed file; unpack it"),
     (0, b"\xd0\xcf\x11\xe0", "an xls workbook, or one with a password; save it as xlsx without one"),
@@ -51,11 +51,11 @@ const OTHER_KINDS: [(usize, &[u8], &str); 14] = [
     (0, b"<!doctype html", "a web page, and no table; has a download failed?"),
 ];
 
-/// A file as the cluster reads it.
+/// A file in a format that workers read.
 pub(super) struct ReadyPart {
     pub(super) part: TablePart,
     options: InferOptions,
-    /// How the file differs from that, for people.
+    /// Notes on how the original was converted.
     pub(super) remarks: Vec<String>,
     /// The option that its first lines seem to need.
     pub(super) advice: Option<String>,
@@ -63,13 +63,11 @@ pub(super) struct ReadyPart {
     pub(super) copy: Option<TempPath>,
 }
 
-/// Reads files as the options say; blocks.
-pub(super) struct PartReader {
-    pub(super) args: InputArgs,
-    pub(super) usage: TableUse,
-    pub(super) limits: LimitsConfig,
+/// Prepares files according to the options. Blocks.
+pub(super) struct PartReader<'a> {
+    pub(super) options: &'a ReadOptions,
     pub(super) storage: SharedStorage,
-    pub(super) signals: Signals,
+    pub(super) cancel: &'a Cancel,
     /// Bytes of all copies so far.
     pub(super) copied: AtomicU64,
 }
@@ -77,12 +75,15 @@ pub(super) struct PartReader {
 /// A temporary file that takes no more than is left of `limits.table_copy_bytes_max`.
 struct BoundedCopy<'r> {
     file: &'r File,
-    reader: &'r PartReader,
+    reader: &'r PartReader<'r>,
 }
 
 impl Write for BoundedCopy<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let (len, max) = (bytes.len() as u64, self.reader.limits.table_copy_bytes_max);
+        if self.reader.cancel.is_cancelled() {
+            return Err(io::Error::other(DatasetError::Cancelled));
+        }
+        let (len, max) = (bytes.len() as u64, self.reader.options.limits.table_copy_bytes_max);
         if self.reader.copied.fetch_add(len, Ordering::Relaxed) + len > max {
             let problem = format!("unpacked, the table takes more than {max} bytes (limits.table_copy_bytes_max)");
             return Err(io::Error::other(problem));
@@ -95,13 +96,18 @@ impl Write for BoundedCopy<'_> {
     }
 }
 
+fn object_error(error: &io::Error) -> Option<&ObjectError> {
+    error.get_ref()?.downcast_ref()
+}
+
 fn head_of(source: impl Read) -> io::Result<Vec<u8>> {
     let mut head = Vec::with_capacity(HEAD_BYTES as usize);
     source.take(HEAD_BYTES).read_to_end(&mut head)?;
     Ok(head)
 }
 
-/// The path as other nodes find the file. Links stay: the next run of a schedule may find another file behind them.
+/// Returns the path by which other nodes open the file. Symbolic links stay, because a schedule's next run may find a
+/// new target.
 fn shared_path(path: &Path) -> io::Result<PathBuf> {
     let absolute = std::path::absolute(path)?;
     match (absolute.parent(), absolute.file_name()) {
@@ -116,22 +122,22 @@ fn place_of(path: &Path) -> Option<PartPlace> {
     Some(PartPlace::Shared { path: path.to_str()?.to_owned(), version: None })
 }
 
-/// The first bytes of a file, the others, and its place if the cluster can read it there.
+/// The first bytes of a file, a reader of the rest, and its location if workers can read it in place.
 type Begun = (Vec<u8>, Box<dyn Read>, Option<PartPlace>);
 
-impl PartReader {
+impl PartReader<'_> {
     fn begin(&self, origin: &FileOrigin) -> io::Result<Begun> {
         let (mut rest, place): (Box<dyn Read>, _) = match origin {
             FileOrigin::Stdin => (Box::new(io::stdin()), None),
             FileOrigin::Path(path) => {
                 let file = File::open(path)?;
-                let whole = || if self.args.shared { shared_path(path) } else { fs::canonicalize(path) };
+                let whole = || if self.options.shared { shared_path(path) } else { fs::canonicalize(path) };
                 let place = if file.metadata()?.is_file() { place_of(&whole()?) } else { None };
                 (Box::new(file), place)
             }
             FileOrigin::Object(object) => {
                 let mut rest = Arc::new(Source::Ranges(self.storage.stores.open(object))).reader();
-                // Without a strong tag nothing says that two requests get bytes of the same version.
+                // Without a strong ETag, two requests may read different versions.
                 let is_pinned = !(object.etag.is_empty() || object.etag.starts_with("W/"));
                 match is_pinned.then(|| head_of(&mut rest)) {
                     Some(Ok(head)) => {
@@ -148,18 +154,20 @@ impl PartReader {
         Ok((head_of(&mut rest)?, rest, place))
     }
 
-    /// Makes a file readable for the cluster, with a copy if need be, and finds its form.
-    pub(super) fn prepare(&self, file: &FoundFile, values: Vec<Option<String>>) -> Result<ReadyPart, Failure> {
+    /// Detects a file's format, and converts it into a temporary copy if necessary.
+    pub(super) fn prepare(&self, file: &FoundFile, values: Vec<Option<String>>) -> Result<ReadyPart, DatasetError> {
+        if self.cancel.is_cancelled() {
+            return Err(DatasetError::Cancelled);
+        }
         let name = file.name.clone();
-        let of_store = |error: &io::Error| store_failure(&file.name, error);
-        let read = |error: io::Error| of_store(&error).unwrap_or_else(|| Failure::read(&error, &file.name));
+        let read = |error| DatasetError::read(&file.name, error);
         let (head, rest, place) = self.begin(&file.origin).map_err(read)?;
         let is_workbook = head.starts_with(ZIP);
-        if self.args.sheet.is_some() && !is_workbook {
-            return Err(Failure::usage(format!("{name} is no workbook (xlsx, ods), and --sheet is for those")));
+        if self.options.sheet.is_some() && !is_workbook {
+            return Err(DatasetError::options(format!("{name} is no workbook (xlsx, ods), and --sheet is for those")));
         }
-        if let Some(place) = place.filter(|_| !(is_workbook || self.args.dialect.wants_copy(&head))) {
-            let options = self.form(&name, &head, self.args.delimiter)?;
+        if let Some(place) = place.filter(|_| !(is_workbook || self.options.dialect.wants_copy(&head))) {
+            let options = self.form(&name, &head, self.options.delimiter)?;
             let part = TablePart { name, place, values, rewritten: false };
             return Ok(ReadyPart {
                 part,
@@ -169,23 +177,25 @@ impl PartReader {
                 copy: None,
             });
         }
-        if self.args.shared {
-            return Err(Failure::usage(format!("{name} can't be --shared: nodes read files as they are"))
-                .hint("leave --shared out, or write the file as UTF-8, uncompressed and with a header"));
+        if self.options.shared {
+            return Err(DatasetError::InvalidOptions {
+                message: format!("{name} can't be --shared: nodes read files as they are"),
+                hint: Some("leave --shared out, or write the file as UTF-8, uncompressed and with a header"),
+            });
         }
-        let trouble = |error| Failure::new(Exit::Internal, format!("make a temporary file for {name}: {error}"));
-        let (out, copy) = tempfile::Builder::new().prefix("quipu-input-").tempfile().map_err(trouble)?.into_parts();
-        self.signals.leftover(Some(copy.to_path_buf()));
-        let place = place_of(&copy).ok_or_else(|| trouble(io::ErrorKind::InvalidFilename.into()))?;
-        let data = |error| of_store(&error).unwrap_or_else(|| Failure::new(Exit::Data, format!("{name}: {error}")));
+        let no_copy = |error| DatasetError::TemporaryFile { name: file.name.clone(), error };
+        let (out, copy) = tempfile::Builder::new().prefix("quipu-input-").tempfile().map_err(no_copy)?.into_parts();
+        self.cancel.remove_on_cancel(copy.to_path_buf());
+        let place = place_of(&copy).ok_or_else(|| no_copy(io::ErrorKind::InvalidFilename.into()))?;
+        let data = |error| DatasetError::convert(&file.name, error);
         let mut source: Box<dyn Read> = Box::new(io::Cursor::new(head).chain(rest));
-        let (mut delimiter, mut remarks) = (self.args.delimiter, Vec::new());
+        let (mut delimiter, mut remarks) = (self.options.delimiter, Vec::new());
         if is_workbook {
             (source, delimiter) = (Box::new(self.sheet(source, &mut remarks).map_err(data)?), Some(b','));
         }
         let out = BoundedCopy { file: &out, reader: self };
-        let dialect = if is_workbook { &self.args.dialect.for_workbook() } else { &self.args.dialect };
-        let made = dialect.copy(source, delimiter, &self.args.types(), out).map_err(data)?;
+        let dialect = if is_workbook { &self.options.dialect.for_workbook() } else { &self.options.dialect };
+        let made = dialect.copy(source, delimiter, &self.options.types_text(), out).map_err(data)?;
         remarks.extend(made.compression.map(|compression| format!("it is compressed with {compression}")));
         remarks.extend(made.guessed.map(|encoding| format!("{NOT_UTF8} {}", encoding.name())));
         let head = File::open(&copy).and_then(head_of).map_err(read)?;
@@ -202,7 +212,7 @@ impl PartReader {
         (options.format == TableFormat::Csv).then_some(())?;
         let lines: Vec<_> =
             head.split(|byte| *byte == b'\n').take(LINES_ADVISED).map(String::from_utf8_lossy).collect();
-        let is_named = |cell: &str| self.usage.words.contains(cell.trim().trim_matches(['"', '\u{feff}']));
+        let is_named = |cell: &str| self.options.usage.words.contains(cell.trim().trim_matches(['"', '\u{feff}']));
         if let Some(above @ 1..) = lines.iter().position(|line| line.split([',', ';', '\t', '|']).any(is_named)) {
             return Some(format!("if line {} is the header, give --skip-lines {above}", above + 1));
         }
@@ -215,13 +225,13 @@ impl PartReader {
         Some(format!("{cell:?} is text; --decimal ,{other} reads it as a number"))
     }
 
-    /// The chosen sheet of a workbook, as CSV.
+    /// Returns the selected sheet of a spreadsheet as CSV.
     fn sheet(&self, mut workbook: impl Read, remarks: &mut Vec<String>) -> io::Result<File> {
         // An archive is read from its end, which a pipe does not allow.
         let (archive, mut text) = (tempfile::tempfile()?, tempfile::tempfile()?);
         io::copy(&mut workbook, &mut BoundedCopy { file: &archive, reader: self })?;
         let (archive, out) = (BufReader::new(archive), BufWriter::new(BoundedCopy { file: &text, reader: self }));
-        let convert = || sheet_to_csv(archive, self.args.sheet.as_deref(), self.limits.sheet_bytes_max, out);
+        let convert = || sheet_to_csv(archive, self.options.sheet.as_deref(), self.options.limits.sheet_bytes_max, out);
         remarks.push("it is a workbook".into());
         remarks
             .extend(catch_unwind(AssertUnwindSafe(convert)).map_err(|_| io::Error::other("the workbook is damaged"))??);
@@ -229,7 +239,7 @@ impl PartReader {
         Ok(text)
     }
 
-    /// The columns of a part; of text, as about so many of its rows have them.
+    /// Infers the schema of a part; for text, from about `rows` rows.
     pub(super) fn infer(&self, ready: &ReadyPart, rows: u64) -> Result<Inferred, TableError> {
         let bytes = self.storage.open(&ready.part, None)?;
         if ready.options.format.is_columnar() {
@@ -237,7 +247,7 @@ impl PartReader {
         }
         let (head, is_whole) = read_sample(Arc::new(bytes.source()?).reader(), ready.options, rows)?;
         let mut inferred = infer_bytes(&head, is_whole, ready.options)?;
-        let TableUse { words, reads_all, .. } = &self.usage;
+        let TableUse { words, reads_all, .. } = &self.options.usage;
         if ready.options.format == TableFormat::Ndjson && (*reads_all || words.iter().any(|word| word.contains('.'))) {
             let is_first =
                 |name: &str| name.split('.').filter_map(|part| part.parse::<u32>().ok()).all(|at| at < ELEMENTS_SHOWN);
@@ -246,33 +256,30 @@ impl PartReader {
         Ok(inferred)
     }
 
-    /// The same, but none for an empty file, as writers of datasets leave them.
-    pub(super) fn infer_unless_empty(&self, ready: &ReadyPart, rows: u64) -> Result<Option<Inferred>, Failure> {
+    /// Like `infer`, but returns `None` for an empty file, which some dataset writers leave.
+    pub(super) fn infer_unless_empty(&self, ready: &ReadyPart, rows: u64) -> Result<Option<Inferred>, DatasetError> {
         match self.infer(ready, rows) {
             Err(TableError::NoHeader | TableError::NoRecords) => Ok(None),
-            inferred => inferred.map(Some).map_err(|error| table_failure(&error.in_part(&ready.part.name))),
+            inferred => inferred.map(Some).map_err(|error| DatasetError::Table(error.in_part(&ready.part.name))),
         }
     }
 
-    /// The table's format: as given, by its first bytes, or by the file's ending.
-    fn form(&self, name: &str, head: &[u8], delimiter: Option<u8>) -> Result<InferOptions, Failure> {
+    /// Returns the explicit format, or detects it from the first bytes or the extension.
+    fn form(&self, name: &str, head: &[u8], delimiter: Option<u8>) -> Result<InferOptions, DatasetError> {
         let ending = |path: &Path| path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
         let mut last = ending(Path::new(name));
         if matches!(last.as_str(), "gz" | "zst" | "xz" | "bz2") {
             last = Path::new(name).file_stem().map(|inner| ending(Path::new(inner))).unwrap_or_default();
         }
         let text = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).trim_ascii_start();
-        let format = match (self.args.input_format, last.as_str()) {
-            (Some(InputFormat::Csv), _) => TableFormat::Csv,
-            (Some(InputFormat::Ndjson), _) => TableFormat::Ndjson,
-            (Some(InputFormat::Parquet), _) => TableFormat::Parquet,
-            (Some(InputFormat::Arrow), _) => TableFormat::Arrow,
+        let format = match (self.options.format, last.as_str()) {
+            (Some(format), _) => format,
             _ if head.starts_with(b"PAR1") => TableFormat::Parquet,
             _ if head.starts_with(b"ARROW1") || head.starts_with(&[0xff; 4]) => TableFormat::Arrow,
             _ if text.starts_with(b"{\"") => TableFormat::Ndjson,
             (None, ending) => match (other_kind(head), ending) {
-                (Some(kind), _) => return Err(Failure::new(Exit::Data, format!("{name} is {kind}"))),
-                (_, ending) if let Some(format) = format_of_ending(ending) => format,
+                (Some(kind), _) => return Err(DatasetError::data(format!("{name} is {kind}"))),
+                (_, ending) if let Some(format) = format_of_extension(ending) => format,
                 _ if text.starts_with(b"{") => TableFormat::Ndjson,
                 _ => TableFormat::Csv,
             },
@@ -283,7 +290,8 @@ impl PartReader {
     }
 }
 
-pub(super) fn format_of_ending(ending: &str) -> Option<TableFormat> {
+/// Returns the format that a lowercase file extension stands for.
+pub fn format_of_extension(ending: &str) -> Option<TableFormat> {
     match ending {
         "csv" | "tsv" => Some(TableFormat::Csv),
         "ndjson" | "jsonl" | "json" => Some(TableFormat::Ndjson),
@@ -293,7 +301,7 @@ pub(super) fn format_of_ending(ending: &str) -> Option<TableFormat> {
     }
 }
 
-/// What a file is that begins so, if it is known to be no table.
+/// Describes a file whose first bytes show that it is not a supported table.
 fn other_kind(head: &[u8]) -> Option<&'static str> {
     let has = |at: usize, mark: &[u8]| head.get(at..at + mark.len()).is_some_and(|own| own.eq_ignore_ascii_case(mark));
     let known = OTHER_KINDS.iter().find(|(at, mark, _)| has(*at, mark)).map(|(.., kind)| *kind);

@@ -1,7 +1,8 @@
-//! Cuts the results of a job into files: by rows, and by the values of some columns.
+//! Splits the results of a job into files, by row count and by the values of partition columns.
 //!
-//! Results are the same bytes whatever computes them, so the files are too.
+//! Results are bit-identical wherever they are computed, so the files are too.
 
+use crate::csv_record;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Date32Type;
 use arrow_array::{Array, RecordBatch, UInt32Array, downcast_integer_array};
@@ -19,25 +20,30 @@ use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read};
 
-/// Rows are held until they have so many bytes, and then written.
+/// Buffered rows are written when they reach this size.
 const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// Files that the rows which are held at once may go to: more would have a few rows each.
+/// The most partitions among the buffered rows; more would give tiny files.
 const PARTITIONS_MAX: usize = 1024;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
-/// Takes a file: its folders, each with a slash, its bytes and the number of its rows.
+/// Receives a file: its partition directories (each with a trailing slash), its bytes and its row count.
 pub type FileSink<'s> = &'s mut dyn FnMut(&str, &[u8], u64) -> io::Result<()>;
 
+/// Splits the results of a job into files.
 pub struct Splitter {
+    /// The format of the results and of the files.
     pub format: RowFormat,
+    /// The CSV delimiter.
     pub delimiter: u8,
+    /// Columns whose values become directories `NAME=VALUE`.
     pub partition_by: Vec<String>,
+    /// The number of rows after which new files begin.
     pub file_rows: u64,
-    /// Of Parquet.
+    /// The compression of Parquet files.
     pub codec: Codec,
 }
 
-/// Rows that are not written yet, by their folders.
+/// Buffered rows, by partition directory.
 struct HeldRows<T> {
     partitions: BTreeMap<String, (Vec<T>, u64)>,
     rows: u64,
@@ -57,6 +63,7 @@ impl<T> HeldRows<T> {
 }
 
 impl Splitter {
+    /// Reads `results` to their end, and passes each file to `sink`.
     pub fn split(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
         match self.format {
             RowFormat::Csv => self.split_csv(results, sink),
@@ -65,8 +72,8 @@ impl Splitter {
         }
     }
 
-    /// Has `next` add rows until it says that there are no more, and writes the files that `encode` makes of them. Without a row
-    /// there is one file, `empty`, so that the dataset has columns.
+    /// Calls `next` to buffer rows until it returns false, and writes the files that `encode` makes of them. Without
+    /// any row it writes `empty`, so that the dataset has a schema.
     fn write_files<T>(
         &self,
         mut next: impl FnMut(&mut HeldRows<T>) -> io::Result<bool>,
@@ -97,14 +104,14 @@ impl Splitter {
     fn folders<V: AsRef<[u8]>>(&self, values: impl IntoIterator<Item = V>) -> String {
         let folder = |(name, value): (&String, V)| {
             let value = Some(value.as_ref()).filter(|value| !value.is_empty()).unwrap_or(NO_VALUE.as_bytes());
-            // A folder that begins with a dot is hidden.
+            // A directory whose name begins with a dot would be hidden.
             let name = percent_encode(name.as_bytes(), if name.starts_with('.') { NON_ALPHANUMERIC } else { ESCAPED });
             format!("{name}={}/", percent_encode(value, ESCAPED))
         };
         self.partition_by.iter().zip(values).map(folder).collect()
     }
 
-    /// The places of the columns that go into paths, and of those that stay in the files.
+    /// Returns the indexes of the partition columns, and of the columns that stay in the files.
     fn places(&self, names: &[&str]) -> io::Result<(Vec<usize>, Vec<usize>)> {
         let place = |wanted: &String| {
             let unknown = || format!("--partition-by: the output has no column {wanted}; it has {}", names.join(", "));
@@ -123,22 +130,19 @@ impl Splitter {
         let mut reader = csv::ReaderBuilder::new().delimiter(self.delimiter).from_reader(results);
         let names = reader.headers()?.clone();
         let (keys, others) = self.places(&names.iter().collect::<Vec<_>>())?;
-        let line = |record: &csv::ByteRecord, places: &[usize]| -> io::Result<Vec<u8>> {
-            let mut options = csv::WriterBuilder::new();
-            let mut writer = options.delimiter(self.delimiter).buffer_capacity(256).from_writer(Vec::new());
-            writer.write_record(places.iter().map(|place| &record[*place]))?;
-            writer.into_inner().map_err(csv::IntoInnerError::into_error)
+        let line = |record: &csv::ByteRecord, places: &[usize]| {
+            csv_record::line(places.iter().map(|place| &record[*place]), self.delimiter)
         };
-        let (header, mut record) = (line(names.as_byte_record(), &others)?, csv::ByteRecord::new());
+        let (header, mut record) = (line(names.as_byte_record(), &others), csv::ByteRecord::new());
         let next = |held: &mut HeldRows<u8>| {
             let is_row = reader.read_byte_record(&mut record)?;
             if is_row {
-                let (folders, line) = (self.folders(keys.iter().map(|key| &record[*key])), line(&record, &others)?);
+                let (folders, line) = (self.folders(keys.iter().map(|key| &record[*key])), line(&record, &others));
                 held.add(folders, line.iter().copied(), 1, line.len());
             }
             Ok(is_row)
         };
-        let empty = line(names.as_byte_record(), &Vec::from_iter(0..names.len()))?;
+        let empty = line(names.as_byte_record(), &Vec::from_iter(0..names.len()));
         self.write_files(next, |rows| Ok([&header[..], &rows].concat()), &empty, sink)
     }
 
@@ -147,7 +151,7 @@ impl Splitter {
         let mut has_rows = false;
         let next = |held: &mut HeldRows<u8>| {
             let Some(line) = lines.next().transpose()? else { return Ok(false) };
-            // Objects keep their bytes, and so the members that are in their paths too.
+            // Lines are copied unchanged, so they keep their partition fields.
             let object: Option<BTreeMap<String, &RawValue>> =
                 (!seen.is_empty()).then(|| serde_json::from_slice(&line)).transpose()?;
             let values = self.partition_by.iter().zip(&mut seen).map(|(name, seen)| {
@@ -227,14 +231,19 @@ impl Splitter {
     }
 }
 
-/// The types of the columns of a file of Parquet, as Arrow names them.
+/// Returns the name of a run's file. Tables are read in name order, so `place` orders the rows.
+pub fn file_name(run: &str, place: &str, format: RowFormat) -> String {
+    format!("quipu-{run}-{place}.{}", format!("{format:?}").to_lowercase())
+}
+
+/// Returns the Arrow type of each column of a Parquet file.
 pub fn types_of(file: &[u8]) -> io::Result<BTreeMap<String, String>> {
     let schema = ParquetRecordBatchReaderBuilder::try_new(Bytes::copy_from_slice(file))?.schema().clone();
     Ok(schema.fields().iter().map(|field| (field.name().clone(), field.data_type().to_string())).collect())
 }
 
-/// About the bytes that results in Parquet take when they are decoded.
-pub(super) fn decoded_bytes(mut results: &[u8]) -> io::Result<u64> {
+/// Estimates the decoded size of results in Parquet.
+pub fn decoded_bytes(mut results: &[u8]) -> io::Result<u64> {
     const VALUE_BYTES: i64 = 16;
     let mut bytes = 0;
     while let Some(group) = next_group(&mut results)? {
@@ -248,7 +257,7 @@ pub(super) fn decoded_bytes(mut results: &[u8]) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// The next part of results in Parquet: a small file.
+/// Reads the next row group of results in Parquet, which is a length-prefixed file.
 fn next_group(results: &mut impl BufRead) -> io::Result<Option<Bytes>> {
     if results.fill_buf()?.is_empty() {
         return Ok(None);

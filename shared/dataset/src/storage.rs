@@ -1,6 +1,5 @@
-//! The files and objects that a worker opens itself: those that its own configuration allows, whatever a master asks for.
+//! Opens the parts of a table, restricted to the paths and URLs that this process's own configuration allows.
 
-use crate::cache::ShardCache;
 use quipu_calc::table::TableError;
 use quipu_calc::table::dataset::{PartBytes, PartOpener};
 use quipu_node::config::LimitsConfig;
@@ -11,17 +10,19 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+/// The directories and object stores from which this process may read tables.
 #[derive(Clone, Debug)]
 pub struct SharedStorage {
+    /// The allowed directories.
     pub folders: SharedFolders,
+    /// The clients of object stores, with the allowed prefixes.
     pub stores: Arc<ObjectStores>,
-    pub cache: Option<Arc<ShardCache>>,
 }
 
 impl SharedStorage {
-    /// All that the user of a command reaches.
+    /// Returns unrestricted storage, for a process that acts for its own user.
     pub fn of_user(limits: &LimitsConfig) -> Self {
-        Self { folders: SharedFolders::Any, stores: Arc::new(ObjectStores::of_user(limits)), cache: None }
+        Self { folders: SharedFolders::Any, stores: Arc::new(ObjectStores::of_user(limits)) }
     }
 }
 

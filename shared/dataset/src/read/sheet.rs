@@ -1,11 +1,12 @@
-//! A sheet of a workbook (xlsx, ods) as CSV: the values that were last computed, whatever their looks.
+//! Converts a sheet of a spreadsheet (xlsx, ods) to CSV, using cached values and ignoring display formats.
 
 use calamine::{Data, ExcelDateTime, Ods, Reader, Xlsx};
 use quick_xml::events::{BytesStart, Event};
+use quipu_calc::render::write_csv_text;
 use std::io::{self, BufReader, Read, Seek, Write};
 use zip::ZipArchive;
 
-/// The size of a sheet in the programs that write them.
+/// The largest sheet that spreadsheet programs write.
 const ROWS_MAX: u32 = 1 << 20;
 const COLUMNS_MAX: u32 = 1 << 14;
 /// Memory of a cell of an ods sheet, empty or not, while the sheet is read.
@@ -19,7 +20,7 @@ fn damaged(error: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("it is a ZIP archive, as workbooks are, but damaged: {error}"))
 }
 
-/// Writes the sheet with this name or number, or else the first, and gives a note if there are others.
+/// Writes the sheet with this name or number, or else the first. Returns a note if it chose the first of several.
 pub(super) fn sheet_to_csv(
     mut file: impl Read + Seek,
     wanted: Option<&str>,
@@ -53,7 +54,7 @@ pub(super) fn sheet_to_csv(
     Ok(note)
 }
 
-/// Refuses what is no workbook, or is too large once it is unpacked. Tells whether it is ods.
+/// Refuses an archive that is not a spreadsheet or is too large when decompressed. Returns whether it is ods.
 fn check_archive(file: impl Read + Seek, bytes_max: u64) -> io::Result<bool> {
     let mut archive = ZipArchive::new(file).map_err(damaged)?;
     let [is_ods, is_xlsx] = ["content.xml", "xl/workbook.xml"].map(|name| archive.index_for_name(name).is_some());
@@ -74,7 +75,7 @@ fn check_archive(file: impl Read + Seek, bytes_max: u64) -> io::Result<bool> {
     Ok(is_ods)
 }
 
-/// About the memory that the sheets of ods take, where a few bytes may repeat a cell a billion times.
+/// Estimates the memory of ods sheets, in which a few bytes can repeat a cell a billion times.
 fn expanded_bytes(content: impl Read) -> io::Result<u64> {
     let count = |tag: &BytesStart<'_>, name: &str| match tag.try_get_attribute(name).map_err(damaged)? {
         Some(attribute) => attribute.value.parse::<u32>().map(f64::from).map_err(damaged),
@@ -127,7 +128,7 @@ fn choose(names: &[String], wanted: Option<&str>) -> io::Result<(String, Option<
     Ok((name.clone(), (wanted.is_none() && names.len() > 1).then_some(note)))
 }
 
-/// Writes the cells that `each` tells in their order; it is called twice. Empty rows become blank lines.
+/// Writes the cells that `each` yields in row order; it is called twice. Empty rows become blank lines.
 fn write_cells(mut out: impl Write, mut each: impl FnMut(CellSink<'_>) -> io::Result<()>) -> io::Result<()> {
     let (mut left, mut right, mut last) = (u32::MAX, 0, None);
     each(&mut |row, column, _| {
@@ -143,7 +144,13 @@ fn write_cells(mut out: impl Write, mut each: impl FnMut(CellSink<'_>) -> io::Re
             Some((above, end)) => commas(end, right) + &"\n".repeat((row - above) as usize) + &commas(left, column),
             None => "\n".repeat(row as usize) + &commas(left, column),
         };
-        write!(out, "{between}{}", field(value))
+        let mut bytes = between.into_bytes();
+        let text = cell_text(value);
+        // An empty cell is null, which has no quotes.
+        if !text.is_empty() {
+            write_csv_text(&mut bytes, text.as_bytes(), b',');
+        }
+        out.write_all(&bytes)
     })?;
     if let Some((_, end)) = at {
         writeln!(out, "{}", commas(end, right))?;
@@ -151,14 +158,13 @@ fn write_cells(mut out: impl Write, mut each: impl FnMut(CellSink<'_>) -> io::Re
     out.flush()
 }
 
-fn field(value: &Data) -> String {
-    let text = match value {
+fn cell_text(value: &Data) -> String {
+    match value {
         // All digits of it would look like an exact whole number.
         Data::Float(number) if number.abs() >= 1e15 => format!("{number:?}"),
         Data::DateTime(moment) => moment_text(moment),
         value => value.to_string(),
-    };
-    if text.contains([',', '"', '\n', '\r']) { format!("\"{}\"", text.replace('"', "\"\"")) } else { text }
+    }
 }
 
 fn moment_text(moment: &ExcelDateTime) -> String {

@@ -1,0 +1,85 @@
+//! Reads a table in this process, with the same readers that workers use.
+
+use crate::error::DatasetError;
+use quipu_calc::budget::ByteBudget;
+use quipu_calc::memory::RunMemory;
+use quipu_calc::table::dataset::{DatasetIndex, Pieces, RowPlace, TableSummary, in_parallel};
+use quipu_node::config::Config;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::job::TableSchema;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A table that is read in this process. Its methods block.
+pub struct LocalTable {
+    index: DatasetIndex,
+    /// The names and types of its columns.
+    pub schema: TableSchema,
+    /// How many threads `memory` is meant for.
+    threads: usize,
+    /// The memory budget for decoding rows.
+    pub memory: Arc<RunMemory>,
+}
+
+impl LocalTable {
+    /// The number of rows that are read together.
+    pub const SHARD_ROWS: u64 = 4 * BLOCK_ROWS;
+
+    pub(super) fn new(index: DatasetIndex, schema: TableSchema, config: &Config) -> Self {
+        let threads = match config.worker.slots {
+            0 => std::thread::available_parallelism().map_or(1, usize::from),
+            slots => slots as usize,
+        };
+        let budget = ByteBudget::new("worker.memory_bytes_max", config.worker.memory_bytes(threads as u32, None));
+        Self { index, schema, threads, memory: RunMemory::new(budget) }
+    }
+
+    /// Indexes the whole table, and returns its number of rows.
+    pub fn count_rows(&self) -> Result<u64, DatasetError> {
+        self.index.build(|_, _| {})?;
+        Ok(self.index.rows_known())
+    }
+
+    /// Returns the input for a range of rows that [`count_rows`](Self::count_rows) has indexed.
+    pub fn pieces(&self, rows: &Range<u64>) -> Result<Arc<Pieces>, DatasetError> {
+        self.index.pieces(rows).map(Arc::new).map_err(DatasetError::Table)
+    }
+
+    /// Returns the file and line of a row. Stops the index for good after that row's block.
+    pub fn place_of(&self, row: u64) -> Option<RowPlace> {
+        let stop_behind = |known, _| {
+            if known > row {
+                self.index.stop();
+            }
+        };
+        self.index.build(stop_behind).ok()?;
+        let first = row / BLOCK_ROWS * BLOCK_ROWS;
+        let pieces = self.index.pieces(&(first..self.index.rows_known().min(first + BLOCK_ROWS))).ok()?;
+        pieces.places(&self.schema, &[row - first]).ok()?.pop()
+    }
+
+    /// Summarises each column over the first `rows` rows, which [`count_rows`](Self::count_rows) has indexed.
+    pub fn summarise(&self, rows: u64) -> Result<TableSummary, DatasetError> {
+        let mut summary = TableSummary::empty(&self.schema)?;
+        let of_shard = |first: &u64| {
+            let shard = *first..rows.min(first + Self::SHARD_ROWS);
+            TableSummary::of(self.pieces(&shard)?, &self.schema, shard, &self.memory).map_err(DatasetError::Table)
+        };
+        let mut firsts = (0..rows).step_by(Self::SHARD_ROWS as usize).peekable();
+        while firsts.peek().is_some() {
+            let some: Vec<u64> = firsts.by_ref().take(4 * self.threads).collect();
+            for later in in_parallel(&some, self.threads, of_shard) {
+                summary.merge(later?);
+            }
+        }
+        Ok(summary)
+    }
+
+    /// Inserts the file and line into a message that begins with `row N: `, as workers do for tables of many files.
+    /// Indexing stops for good after that row, so call [`count_rows`](Self::count_rows) first if the count is needed.
+    pub fn locate_error(&self, message: &str) -> Option<String> {
+        let (row, reason) = message.strip_prefix("row ")?.split_once(": ")?;
+        let place = self.place_of(row.parse::<u64>().ok()?.checked_sub(1)?)?;
+        place.line.map(|_| format!("row {row}: {place}: {reason}"))
+    }
+}
