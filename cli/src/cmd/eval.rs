@@ -10,7 +10,7 @@ use crate::output::destination::Destination;
 use crate::output::encoder::{ByLine, Encoder};
 use crate::output::eval::{EvalWriter, Item};
 use clap::Args;
-use quipu_api::eval::evaluate_at_once;
+use quipu_api::driver::evaluate_at_once;
 use quipu_calc::render::write_eval_line;
 use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat};
 use std::fs::File;

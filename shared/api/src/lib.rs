@@ -9,6 +9,7 @@
 
 pub mod api;
 pub mod detail;
+pub mod driver;
 pub mod eval;
 #[allow(missing_docs, reason = "for tests")]
 pub mod fake;

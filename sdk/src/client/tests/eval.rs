@@ -2,7 +2,8 @@
 
 use super::{client, start, timeouts};
 use crate::client::{ClientConfig, HttpClient};
-use quipu_api::eval::{CheckRequest, EvalRequest, EvalSubject, Evaluation, Variables, evaluate_at_once};
+use quipu_api::driver::evaluate_at_once;
+use quipu_api::eval::{CheckRequest, EvalRequest, EvalSubject, Evaluation, Variables};
 use quipu_api::fake::error;
 use quipu_api::service::{ErrorKind, JobService};
 use quipu_master_core::eval::{EvalConfig, EvalEngine};

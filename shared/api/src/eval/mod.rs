@@ -5,7 +5,6 @@
 //! (JavaScript writes `2.0` as `2`), the tagged form of [`Scalar`] does: `{"float": 2}`, `{"float": "NaN"}`; or the request
 //! says of which type its variables are ([`declared`]).
 
-mod at_once;
 mod check;
 mod declared;
 mod schema;
@@ -13,7 +12,6 @@ mod schema;
 mod tests;
 mod value;
 
-pub use at_once::{FORMULAS_AT_ONCE_MAX, evaluate_at_once};
 pub use check::{CheckAnswer, CheckRequest, CheckedColumn, CheckedError, FunctionList};
 pub use declared::Numbers;
 pub use schema::EvalAnswer;

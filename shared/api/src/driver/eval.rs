@@ -1,6 +1,6 @@
 //! Formulas that need no job.
 
-use super::{EvalRequest, EvalSubject, Evaluation, Outcome, Variables};
+use crate::eval::{EvalRequest, EvalSubject, Evaluation, Outcome, Variables};
 use crate::service::{Code, ErrorKind, JobService, ServiceError};
 use quipu_spec::access::{Caller, Namespace};
 use quipu_spec::job::{Scalar, SymbolPolicy};
