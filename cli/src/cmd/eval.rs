@@ -10,7 +10,8 @@ use crate::output::destination::Destination;
 use crate::output::encoder::{ByLine, Encoder};
 use crate::output::eval::{EvalWriter, Item};
 use clap::Args;
-use quipu_api::driver::evaluate_at_once;
+use quipu_api::driver::{self, EvalRunner};
+use quipu_api::eval::Outcome;
 use quipu_calc::render::write_eval_line;
 use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat};
 use std::fs::File;
@@ -98,24 +99,14 @@ impl EvalArgs {
             }
             let mut spec = self.job.spec(context, formulas)?;
             spec.deadline_ms = deadline.map(left_ms).transpose()?;
-            if session.remote && self.job.job.needs_no_job() {
-                let lines = tokio::select! {
-                    biased;
-                    () = session.signals.first() => return Err(runner::interrupted()),
-                    lines = at_once(&session, &spec) => lines?,
-                };
-                if let Some(lines) = lines {
-                    writer
-                        .push(&lines, &mut out)
-                        .and_then(|()| writer.finish(&mut out))
-                        .map_err(|error| out.failure(&error))?;
-                    continue;
-                }
-            }
-            jobs += 1;
-            let submission = Submission { spec, key: self.job.job.key(jobs), no_wait: self.job.job.no_wait };
-            let progress = context.ui.progress(out.is_stdout());
-            runner::run(&session, submission, &mut writer, &mut out, progress).await?;
+            let mut output = EvalOutput {
+                session: &session,
+                args: &self.job.job,
+                jobs: &mut jobs,
+                encoder: &mut writer,
+                out: &mut out,
+            };
+            driver::evaluate(&*session.service, spec, &mut output).await?;
         }
         let mut writer = writer.into_inner();
         writer.end(&mut out).map_err(|error| out.failure(&error))?;
@@ -161,19 +152,47 @@ impl EvalJob {
     }
 }
 
-/// Evaluates the formulas without a job; returns the outcomes in the form of a job's results, or `None` if this needs a
-/// job.
-async fn at_once(session: &Session, spec: &JobSpec) -> Result<Option<Vec<u8>>, Failure> {
-    let JobKind::Eval { formulas } = &spec.kind else { return Ok(None) };
-    let Some(outcomes) = evaluate_at_once(&*session.service, formulas, &spec.bindings, &spec.symbols).await? else {
-        return Ok(None);
-    };
-    notes::tell(session, spec);
-    let mut lines = Vec::new();
-    for (index, outcome) in (0..).zip(&outcomes) {
-        write_eval_line(&mut lines, index, outcome);
+/// Writes the outcomes of one batch of formulas.
+struct EvalOutput<'a> {
+    session: &'a Session,
+    args: &'a JobArgs,
+    /// The number of jobs that the command has submitted.
+    jobs: &'a mut u64,
+    encoder: &'a mut dyn Encoder,
+    out: &'a mut Destination,
+}
+
+impl EvalRunner for EvalOutput<'_> {
+    type Output = ();
+    type Error = Failure;
+
+    fn allows_synchronous(&self) -> bool {
+        self.session.remote && self.args.needs_no_job()
     }
-    Ok(Some(lines))
+
+    async fn interrupted(&self) -> Failure {
+        self.session.signals.first().await;
+        runner::interrupted()
+    }
+
+    fn accept(&mut self, spec: &JobSpec, outcomes: Vec<Outcome>) -> Result<(), Failure> {
+        notes::tell(self.session, spec);
+        // The encoder reads the format of a job's results.
+        let mut lines = Vec::new();
+        for (index, outcome) in (0..).zip(&outcomes) {
+            write_eval_line(&mut lines, index, outcome);
+        }
+        let written = self.encoder.push(&lines, self.out).and_then(|()| self.encoder.finish(self.out));
+        written.map_err(|error| self.out.failure(&error))
+    }
+
+    async fn run_job(&mut self, spec: JobSpec) -> Result<(), Failure> {
+        *self.jobs += 1;
+        let submission = Submission { spec, key: self.args.key(*self.jobs), no_wait: self.args.no_wait };
+        let progress = self.session.ui.progress(self.out.is_stdout());
+        runner::run(self.session, submission, self.encoder, self.out, progress).await?;
+        Ok(())
+    }
 }
 
 /// The remaining time until the command's deadline, which all of its jobs share.

@@ -4,19 +4,19 @@ use crate::client::{ClientConfig, HttpClient};
 use crate::embedded::Embedded;
 use crate::library::error::Error;
 use crate::library::output::Output;
-use bytes::{Bytes, BytesMut};
-use futures_util::StreamExt;
+use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use quipu_api::driver::WorkbookRun;
-use quipu_api::driver::evaluate_at_once;
+use quipu_api::driver::{self, EvalRunner, PassRunner, WorkbookRun};
+use quipu_api::eval::Outcome;
 use quipu_api::service::{JobService, JobView, ServiceError, SubmitRequest};
 use quipu_api::workbook::WorkbookRequest;
 use quipu_calc::formula::{FunctionLibrary, add_needed};
 use quipu_calc::render::EvalOutcome;
+use quipu_calc::workbook::BookPass;
 use quipu_node::config::{LimitsConfig, WorkerConfig};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::ids::JobId;
-use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat, SymbolPolicy};
+use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat, TableInput};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -64,14 +64,9 @@ impl Cluster {
         formulas: impl IntoIterator<Item = F>,
     ) -> Result<Vec<EvalOutcome>, Error> {
         let formulas: Vec<String> = formulas.into_iter().map(Into::into).collect();
-        if let Some(outcomes) = evaluate_at_once(&*self.service, &formulas, &[], &SymbolPolicy::default()).await? {
-            return Ok((0..).zip(outcomes).map(|(index, outcome)| EvalOutcome::new(index, outcome)).collect());
-        }
         let spec =
             JobSpec { on_error: OnError::Null, format: RowFormat::Ndjson, ..JobSpec::new(JobKind::Eval { formulas }) };
-        let output = self.run(spec).await?;
-        let read = |line| serde_json::from_str(line).map_err(|error| Error::Results(format!("{line}: {error}")));
-        output.text().lines().map(read).collect()
+        driver::evaluate(&*self.service, spec, &mut InMemory(self)).await
     }
 
     /// Submits a job and returns at once.
@@ -95,21 +90,51 @@ impl Cluster {
         let (plan, tables) = request.plan(&FormulaLimits::CEILING, |book| {
             book.complete(|symbols, formulas| add_needed(&mut symbols.definitions, &[&library], formulas));
         });
-        let mut run = WorkbookRun::start(Arc::clone(&self.service), namespace, &plan, tables).await?;
-        let mut results = BTreeMap::new();
-        for pass in plan.passes {
-            let output = self.run(run.job(&pass)).await?;
-            if pass.is_read {
-                run.keep(&pass, output.text().into()).await?;
-            }
-            results.extend(pass.is_wanted.then_some((pass.result, output)));
-        }
-        Ok(results)
+        let run = WorkbookRun::start(Arc::clone(&self.service), namespace, &plan, tables).await?;
+        let results = run.run(&plan.passes, &mut InMemory(self)).await?;
+        Ok(results.into_iter().collect())
     }
 
     /// Runs a job to its end and keeps its whole output in memory.
     pub async fn run(&self, spec: JobSpec) -> Result<Output, Error> {
         self.submit(spec).await?.output().await
+    }
+}
+
+/// Runs the jobs of the driver, and keeps their output in memory.
+struct InMemory<'a>(&'a Cluster);
+
+impl EvalRunner for InMemory<'_> {
+    type Output = Vec<EvalOutcome>;
+    type Error = Error;
+
+    fn accept(&mut self, _spec: &JobSpec, outcomes: Vec<Outcome>) -> Result<Vec<EvalOutcome>, Error> {
+        Ok((0..).zip(outcomes).map(|(index, outcome)| EvalOutcome::new(index, outcome)).collect())
+    }
+
+    async fn run_job(&mut self, spec: JobSpec) -> Result<Vec<EvalOutcome>, Error> {
+        let output = self.0.run(spec).await?;
+        let read = |line| serde_json::from_str(line).map_err(|error| Error::Results(format!("{line}: {error}")));
+        output.text().lines().map(read).collect()
+    }
+}
+
+impl PassRunner for InMemory<'_> {
+    type Output = Output;
+    type Collected = Output;
+    type Error = Error;
+
+    async fn run(&mut self, _pass: &BookPass, spec: JobSpec) -> Result<Output, Error> {
+        self.0.run(spec).await
+    }
+
+    async fn collect(&mut self, _pass: &BookPass, spec: JobSpec) -> Result<(Vec<u8>, Output), Error> {
+        let output = self.0.run(spec).await?;
+        Ok((output.text().into(), output))
+    }
+
+    async fn deliver(&mut self, _pass: &BookPass, output: Output, _table: TableInput) -> Result<Output, Error> {
+        Ok(output)
     }
 }
 
@@ -142,11 +167,7 @@ impl Running {
 
     /// The whole output, once the job has ended.
     pub async fn output(&self) -> Result<Output, Error> {
-        let mut pieces = self.stream().await?;
-        let mut bytes = BytesMut::new();
-        while let Some(piece) = pieces.next().await {
-            bytes.extend_from_slice(&piece?);
-        }
-        Output::new(bytes.freeze(), self.view().await?)
+        let bytes = driver::collect_results::<Error>(&*self.service, self.id, |_| Ok(())).await?;
+        Output::new(bytes, self.view().await?)
     }
 }

@@ -4,3 +4,5 @@ pub mod cluster;
 pub mod error;
 pub mod jobs;
 pub mod output;
+#[cfg(test)]
+mod tests;

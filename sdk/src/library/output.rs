@@ -1,7 +1,6 @@
 //! The results of a job.
 
 use crate::library::error::Error;
-use bytes::Bytes;
 use quipu_api::service::JobView;
 use serde_json::Value;
 
@@ -13,8 +12,8 @@ pub struct Output {
 }
 
 impl Output {
-    pub(crate) fn new(bytes: Bytes, job: JobView) -> Result<Self, Error> {
-        let text = String::from_utf8(bytes.into()).map_err(|error| Error::Results(error.to_string()))?;
+    pub(crate) fn new(bytes: Vec<u8>, job: JobView) -> Result<Self, Error> {
+        let text = String::from_utf8(bytes).map_err(|error| Error::Results(error.to_string()))?;
         Ok(Self { text, job })
     }
 

@@ -1,4 +1,4 @@
-//! `quipu run`: the passes of a workbook, one job after the other.
+//! `quipu run`: runs the passes of a workbook and writes its results.
 
 use super::{OpenBook, require_sound, trial};
 use crate::cmd::args::{JobArgs, OutputArgs};
@@ -9,12 +9,12 @@ use crate::failure::{Exit, Failure};
 use crate::output::destination::Destination;
 use crate::output::encoder::Encoder;
 use clap::Args;
-use quipu_api::driver::WorkbookRun;
+use quipu_api::driver::{PassRunner, WorkbookRun};
 use quipu_api::workbook::WorkbookTables;
 use quipu_calc::lookup::check_size;
 use quipu_calc::workbook::{BookPass, REDUCE, ROWS};
 use quipu_spec::access::Namespace;
-use quipu_spec::job::{JobSpec, RowFormat, Scalar};
+use quipu_spec::job::{JobSpec, RowFormat, Scalar, TableInput};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -72,21 +72,17 @@ impl WorkbookArgs {
             return trial::run_all(&open, &mut jobs).await;
         }
         open.open_tables(&session, &self.inputs).await?;
-        let mut outputs = self.outputs(context, &open)?;
+        let outputs = self.outputs(context, &open)?;
         let plan = open.plan(&session, Some(outputs.keys().cloned().collect()));
         require_sound(&session, &plan)?;
         let tables = open.hand_over(&session).await?;
-        let mut run = WorkbookRun::start(session.service.clone(), Namespace::default(), &plan, tables).await?;
-        let mut written = Vec::new();
-        for pass in &plan.passes {
-            session.note(format_args!("pass {} of {}: {}", pass.number, plan.passes.len(), pass.result));
-            let output = if pass.is_wanted { outputs.remove(&pass.result) } else { None };
-            written.extend(jobs.pass(&mut run, pass, output).await?);
-        }
-        written.into_iter().try_for_each(Destination::commit)
+        let run = WorkbookRun::start(session.service.clone(), Namespace::default(), &plan, tables).await?;
+        let mut writer = ResultWriter { jobs, outputs, passes: plan.passes.len() };
+        let written = run.run(&plan.passes, &mut writer).await?;
+        written.into_iter().try_for_each(|(_, out)| out.commit())
     }
 
-    /// Where each result goes that is made.
+    /// Returns the destination and format of each requested result, by its name.
     fn outputs(&self, context: &Context, open: &OpenBook) -> Result<BTreeMap<String, RowsPlan>, Failure> {
         let OutputArgs { output, format, .. } = &self.output;
         let mut files = BTreeMap::new();
@@ -124,7 +120,67 @@ impl OpenBook {
     }
 }
 
-/// The jobs of one command.
+/// Writes the requested results of a workbook. They are committed only after all passes have succeeded.
+struct ResultWriter<'a> {
+    jobs: BookJobs<'a>,
+    outputs: BTreeMap<String, RowsPlan>,
+    /// The number of passes in the plan.
+    passes: usize,
+}
+
+impl ResultWriter<'_> {
+    fn take_output(&mut self, pass: &BookPass) -> Result<RowsPlan, Failure> {
+        let unexpected = || Failure::new(Exit::Internal, format!("result {} was not requested", pass.result));
+        self.outputs.remove(&pass.result).ok_or_else(unexpected)
+    }
+
+    /// Runs a job and streams its output to the destination of `output`.
+    async fn write(&mut self, pass: &BookPass, spec: JobSpec, output: &RowsPlan) -> Result<Destination, Failure> {
+        let (mut encoder, mut out) = output.open(self.jobs.session, &spec)?;
+        let shows_rows = out.is_stdout() && pass.result == ROWS;
+        self.jobs.run(JobSpec { format: output.rows(), ..spec }, encoder.as_mut(), &mut out, shows_rows).await?;
+        Ok(out)
+    }
+}
+
+impl PassRunner for ResultWriter<'_> {
+    type Output = Destination;
+    type Collected = (JobSpec, Vec<u8>);
+    type Error = Failure;
+
+    fn starting(&mut self, pass: &BookPass) {
+        self.jobs.session.note(format_args!("pass {} of {}: {}", pass.number, self.passes, pass.result));
+    }
+
+    async fn run(&mut self, pass: &BookPass, spec: JobSpec) -> Result<Destination, Failure> {
+        let output = self.take_output(pass)?;
+        self.write(pass, spec, &output).await
+    }
+
+    async fn collect(&mut self, _pass: &BookPass, spec: JobSpec) -> Result<(Vec<u8>, Self::Collected), Failure> {
+        let bytes = self.jobs.collect(spec.clone()).await?;
+        Ok((bytes.clone(), (spec, bytes)))
+    }
+
+    async fn deliver(
+        &mut self,
+        pass: &BookPass,
+        (spec, bytes): Self::Collected,
+        table: TableInput,
+    ) -> Result<Destination, Failure> {
+        let output = self.take_output(pass)?;
+        if pass.result != REDUCE && output.rows() != RowFormat::Ndjson {
+            // A job converts the stored groups to the requested format, without reading the input again.
+            return self.write(pass, pass.copy_job(table), &output).await;
+        }
+        let (mut encoder, mut out) = output.open(self.jobs.session, &spec)?;
+        let written = encoder.push(&bytes, &mut out).and_then(|()| encoder.finish(&mut out));
+        written.map_err(|error| out.failure(&error))?;
+        Ok(out)
+    }
+}
+
+/// Runs the jobs of one command, which share its options and its deadline.
 pub(super) struct BookJobs<'a> {
     pub(super) session: &'a Session,
     args: &'a JobArgs,
@@ -133,33 +189,6 @@ pub(super) struct BookJobs<'a> {
 }
 
 impl BookJobs<'_> {
-    /// Runs a pass. Returns its output, written and not yet committed.
-    async fn pass(
-        &mut self,
-        run: &mut WorkbookRun,
-        pass: &BookPass,
-        output: Option<RowsPlan>,
-    ) -> Result<Option<Destination>, Failure> {
-        let mut spec = run.job(pass);
-        if pass.is_read {
-            let bytes = self.collect(spec.clone()).await?;
-            let table = run.keep(pass, bytes.clone()).await?;
-            if let Some(output) = output.as_ref().filter(|to| pass.result == REDUCE || to.rows() == RowFormat::Ndjson) {
-                let (mut encoder, mut out) = output.open(self.session, &spec)?;
-                let written = encoder.push(&bytes, &mut out).and_then(|()| encoder.finish(&mut out));
-                written.map_err(|error| out.failure(&error))?;
-                return Ok(Some(out));
-            }
-            // The groups are written in another form without reading the table again.
-            spec = pass.copy_job(table);
-        }
-        let Some(output) = output else { return Ok(None) };
-        let (mut encoder, mut out) = output.open(self.session, &spec)?;
-        let shows_rows = out.is_stdout() && pass.result == ROWS;
-        self.run(JobSpec { format: output.rows(), ..spec }, encoder.as_mut(), &mut out, shows_rows).await?;
-        Ok(Some(out))
-    }
-
     /// Runs a job whose output is small enough for a lookup.
     pub(super) async fn collect(&mut self, spec: JobSpec) -> Result<Vec<u8>, Failure> {
         let bytes_max = self.session.formula_limits.effective().lookup_bytes_max;

@@ -1,17 +1,17 @@
-//! `quipu run --test`: a workbook over the rows of its tests, against what these expect.
+//! `quipu run --test`: runs a workbook on the rows of its tests, and compares the results with the expected ones.
 
 use super::run::BookJobs;
 use super::{OpenBook, print, require_sound};
 use crate::cmd::lookup;
 use crate::failure::{Exit, Failure, sanitise};
-use quipu_api::driver::WorkbookRun;
+use quipu_api::driver::{PassRunner, WorkbookRun};
 use quipu_api::workbook::WorkbookTables;
 use quipu_calc::calendar::timestamp_text;
 use quipu_calc::formula::become_type;
-use quipu_calc::workbook::BookTest;
+use quipu_calc::workbook::{BookPass, BookTest, Workbook};
 use quipu_spec::access::Namespace;
 use quipu_spec::error::Code;
-use quipu_spec::job::{ColumnType, Scalar};
+use quipu_spec::job::{ColumnType, JobSpec, Scalar, TableInput};
 use serde_json::Value;
 
 pub(super) async fn run_all(open: &OpenBook, jobs: &mut BookJobs<'_>) -> Result<(), Failure> {
@@ -38,7 +38,7 @@ pub(super) async fn run_all(open: &OpenBook, jobs: &mut BookJobs<'_>) -> Result<
     if failed == 0 { Ok(()) } else { Err(Failure::silent(Exit::Evaluation)) }
 }
 
-/// What differs from what the test expects.
+/// Runs one test. Returns a message for each difference from the expected results.
 async fn run_one(open: &OpenBook, test: &BookTest, jobs: &mut BookJobs<'_>) -> Result<Vec<String>, Failure> {
     let (session, mut book) = (jobs.session, open.book.clone());
     for (name, value) in &test.variables {
@@ -60,21 +60,49 @@ async fn run_one(open: &OpenBook, test: &BookTest, jobs: &mut BookJobs<'_>) -> R
     }
     let wanted: Vec<String> = test.expected.keys().cloned().collect();
     let plan = book.plan(&tables.schemas, &wanted, &session.formula_limits);
-    let mut run = WorkbookRun::start(session.service.clone(), Namespace::default(), &plan, tables).await?;
-    let mut problems = Vec::new();
-    for pass in &plan.passes {
-        let output = jobs.collect(run.job(pass)).await?;
-        if pass.is_read {
-            run.keep(pass, output.clone()).await?;
-        }
-        let Some(expected) = test.expected.get(&pass.result).filter(|_| pass.is_wanted) else { continue };
+    let run = WorkbookRun::start(session.service.clone(), Namespace::default(), &plan, tables).await?;
+    let results = run.run(&plan.passes, &mut ResultChecker { jobs, book: &book, test }).await?;
+    Ok(results.into_iter().flat_map(|(_, problems)| problems).collect())
+}
+
+/// Compares the results of a workbook with those that a test expects.
+struct ResultChecker<'a, 'session> {
+    jobs: &'a mut BookJobs<'session>,
+    book: &'a Workbook,
+    test: &'a BookTest,
+}
+
+impl ResultChecker<'_, '_> {
+    /// Returns one message for each difference, with the position of the expected result in the workbook.
+    fn check(&self, pass: &BookPass, output: Vec<u8>) -> Vec<String> {
+        let Some(expected) = self.test.expected.get(&pass.result) else { return Vec::new() };
         let rows = pass.rows_of(output).map_err(anyhow::Error::from);
-        let found = rows.and_then(|rows| differences(&expected.text, &rows, test.tolerance));
-        let placed = |text: String| book.error(&expected.at, Code::BadWorkbook, format!("{}: {text}", pass.result));
+        let found = rows.and_then(|rows| differences(&expected.text, &rows, self.test.tolerance));
         let found = found.unwrap_or_else(|error| vec![error.to_string()]);
-        problems.extend(found.into_iter().map(|text| placed(text).to_string()));
+        let located =
+            |text: String| self.book.error(&expected.at, Code::BadWorkbook, format!("{}: {text}", pass.result));
+        found.into_iter().map(|text| located(text).to_string()).collect()
     }
-    Ok(problems)
+}
+
+impl PassRunner for ResultChecker<'_, '_> {
+    type Output = Vec<String>;
+    type Collected = Vec<u8>;
+    type Error = Failure;
+
+    async fn run(&mut self, pass: &BookPass, spec: JobSpec) -> Result<Vec<String>, Failure> {
+        let output = self.jobs.collect(spec).await?;
+        Ok(self.check(pass, output))
+    }
+
+    async fn collect(&mut self, _pass: &BookPass, spec: JobSpec) -> Result<(Vec<u8>, Vec<u8>), Failure> {
+        let output = self.jobs.collect(spec).await?;
+        Ok((output.clone(), output))
+    }
+
+    async fn deliver(&mut self, pass: &BookPass, output: Vec<u8>, _table: TableInput) -> Result<Vec<String>, Failure> {
+        Ok(self.check(pass, output))
+    }
 }
 
 /// Compares the columns of a CSV text with those of JSON lines.

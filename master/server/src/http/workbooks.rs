@@ -1,4 +1,4 @@
-//! Endpoints that check and run workbooks. The passes are ordinary jobs; the request's stream is what submits the next one.
+//! Endpoints that check and run workbooks. Each pass is an ordinary job, submitted as the response stream is polled.
 
 use super::body::JsonBody;
 use super::extract::IdempotencyKey;
@@ -14,16 +14,17 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::{Extension, Json};
 use futures_util::stream::{self, BoxStream};
-use futures_util::{FutureExt, StreamExt, TryStreamExt};
-use quipu_api::driver::WorkbookRun;
+use futures_util::{FutureExt, StreamExt};
+use quipu_api::driver::{PassRunner, WorkbookRun, collect_results};
 use quipu_api::service::{Code, JobState, ServiceError, SubmitRequest};
 use quipu_api::workbook::{WorkbookEvent, WorkbookRequest};
+use quipu_calc::budget::Charge;
 use quipu_calc::lookup::check_size;
 use quipu_calc::workbook::{BookPass, BookPlan};
 use quipu_spec::access::Caller;
 use quipu_spec::ids::JobId;
+use quipu_spec::job::{JobSpec, TableInput};
 use serde_json::json;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -90,70 +91,84 @@ pub(super) async fn run(
     let bytes = cell_bytes * (plan.passes.len() + 1) + 2 * spec_bytes;
     let memory = budget(api, Some(&caller)).charge(bytes as u64).map_err(no_memory)?;
     let run = WorkbookRun::start(Arc::clone(&api.service), namespace, &plan, tables).await?;
-    let (events, mut told) = mpsc::channel(1);
-    let mut passes = PassRunner { api: Arc::clone(api), caller, key, run, events };
+    let (events, mut receiver) = mpsc::channel(1);
+    let mut runner = ReportedPasses { api: Arc::clone(api), caller, key, events };
     let work = async move {
         let _memory = memory;
-        let end = passes.run_all(plan).await.map_or_else(WorkbookEvent::Error, WorkbookEvent::Done);
-        passes.tell(end).await;
+        let passes = plan.passes.clone();
+        runner.send(WorkbookEvent::Plan(plan)).await;
+        let end = match run.run(&passes, &mut runner).await {
+            Ok(jobs) => WorkbookEvent::Done(jobs.into_iter().collect()),
+            Err(error) => WorkbookEvent::Error(error),
+        };
+        runner.send(end).await;
         None
     };
     let work = work.into_stream().filter_map(std::future::ready);
-    let events = stream::select(stream::poll_fn(move |context| told.poll_recv(context)), work);
+    let events = stream::select(stream::poll_fn(move |context| receiver.poll_recv(context)), work);
     let events = events.map(|event| Ok(json!(event).to_string()));
     Ok(place.hold(events.boxed(), stopped(&api.stop), |error| error).boxed())
 }
 
-struct PassRunner {
+/// Runs the passes of one request, and reports their jobs as events.
+struct ReportedPasses {
     api: Arc<Api>,
     caller: Caller,
     key: Option<String>,
-    run: WorkbookRun,
     events: mpsc::Sender<WorkbookEvent>,
 }
 
-impl PassRunner {
-    async fn tell(&self, event: WorkbookEvent) {
+impl ReportedPasses {
+    async fn send(&self, event: WorkbookEvent) {
         // The receiver is dropped together with this future.
         let _ = self.events.send(event).await;
     }
 
-    async fn run_all(&mut self, plan: BookPlan) -> Result<BTreeMap<String, JobId>, ServiceError> {
-        let (passes, mut results) = (plan.passes.clone(), BTreeMap::new());
-        self.tell(WorkbookEvent::Plan(plan)).await;
-        for pass in passes {
-            let job = self.run_one(&pass).await?;
-            if pass.is_read {
-                self.keep(&pass, job).await.map_err(Refusal::into_error)?;
-            }
-            results.extend(pass.is_wanted.then_some((pass.result, job)));
-        }
-        Ok(results)
+    /// Reads the output of a job. Returns it with its charge against the caller's memory budget.
+    async fn read(&self, job: JobId) -> Result<(Vec<u8>, Charge), Refusal> {
+        let mut memory = budget(&self.api, Some(&self.caller)).charge(0).map_err(no_memory)?;
+        let bytes_max = self.api.limits.formula.lookup_bytes_max;
+        let reserve = |bytes: u64| {
+            grow(&mut memory, bytes)?;
+            check_size(memory.bytes(), bytes_max).map_err(|error| Refusal::new(error.code(), error.to_string()))
+        };
+        let output = collect_results(&*self.api.service, job, reserve).await?;
+        Ok((output, memory))
     }
+}
 
-    async fn run_one(&self, pass: &BookPass) -> Result<JobId, ServiceError> {
-        let (service, spec, token) = (&self.api.service, self.run.job(pass), self.caller.token);
+impl PassRunner for ReportedPasses {
+    type Output = JobId;
+    /// The output stays charged until the driver has stored it.
+    type Collected = (JobId, Charge);
+    type Error = ServiceError;
+
+    async fn run(&mut self, pass: &BookPass, spec: JobSpec) -> Result<JobId, ServiceError> {
+        let service = &self.api.service;
         let idempotency_key = self.key.as_ref().map(|key| format!("{key}-{}", pass.number));
-        let mut job = service.submit(SubmitRequest { spec, traceparent: None, idempotency_key, token }).await?;
+        let request = SubmitRequest { spec, traceparent: None, idempotency_key, token: self.caller.token };
+        let mut job = service.submit(request).await?;
         let mut views = service.watch(job.id).await?;
         while let Some(view) = views.next().await {
             job = view.clone();
-            self.tell(WorkbookEvent::Pass { number: pass.number, job: Box::new(view) }).await;
+            self.send(WorkbookEvent::Pass { number: pass.number, job: Box::new(view) }).await;
         }
         let lost = || ServiceError::new(Code::WatchLost, format!("job {} is {}; ask again", job.id, job.state));
         if job.state == JobState::Succeeded { Ok(job.id) } else { Err(job.error.clone().unwrap_or_else(lost)) }
     }
 
-    async fn keep(&mut self, pass: &BookPass, job: JobId) -> Result<(), Refusal> {
-        let mut memory = budget(&self.api, Some(&self.caller)).charge(0).map_err(no_memory)?;
-        let (mut pieces, mut output) = (self.api.service.results(job).await?, Vec::new());
-        while let Some(piece) = pieces.try_next().await? {
-            grow(&mut memory, piece.len() as u64)?;
-            check_size(memory.bytes(), self.api.limits.formula.lookup_bytes_max)
-                .map_err(|error| Refusal::new(error.code(), error.to_string()))?;
-            output.extend_from_slice(&piece);
-        }
-        self.run.keep(pass, output).await?;
-        Ok(())
+    async fn collect(&mut self, pass: &BookPass, spec: JobSpec) -> Result<(Vec<u8>, Self::Collected), ServiceError> {
+        let job = self.run(pass, spec).await?;
+        let (output, memory) = self.read(job).await.map_err(Refusal::into_error)?;
+        Ok((output, (job, memory)))
+    }
+
+    async fn deliver(
+        &mut self,
+        _pass: &BookPass,
+        (job, _memory): Self::Collected,
+        _table: TableInput,
+    ) -> Result<JobId, ServiceError> {
+        Ok(job)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{client, start, timeouts};
 use crate::client::{ClientConfig, HttpClient};
-use quipu_api::driver::evaluate_at_once;
+use quipu_api::driver::evaluate_synchronously;
 use quipu_api::eval::{CheckRequest, EvalRequest, EvalSubject, Evaluation, Variables};
 use quipu_api::fake::error;
 use quipu_api::service::{ErrorKind, JobService};
@@ -49,22 +49,26 @@ async fn what_can_not_be_answered_at_once_is_left_to_a_job() {
     let (formulas, symbols) = (["1 + x".to_owned(), "1 / 0".to_owned()], SymbolPolicy::default());
     let bindings = [("x".to_owned(), Scalar::Int(2))];
     let server = start(|_| {}).await;
-    let outcomes = evaluate_at_once(&client(server.address), &formulas, &bindings, &symbols).await.unwrap();
+    let outcomes = evaluate_synchronously(&client(server.address), &formulas, &bindings, &symbols).await.unwrap();
     let outcomes = outcomes.expect("at once");
     assert_eq!(outcomes[0], Ok(Scalar::Int(3)));
     assert_eq!(outcomes[1].as_ref().unwrap_err().code, "division_by_zero");
     let many = vec!["1".to_owned(); 1_001];
-    assert_eq!(evaluate_at_once(&client(server.address), &many, &[], &symbols).await, Ok(None), "too many of them");
+    assert_eq!(
+        evaluate_synchronously(&client(server.address), &many, &[], &symbols).await,
+        Ok(None),
+        "too many of them"
+    );
     // No time for them.
     let config = EvalConfig {
         limits: LimitsConfig { eval_deadline_ms: 0, eval_inline_cost_ns_max: 0, ..LimitsConfig::default() },
         ..EvalConfig::default()
     };
     let late = start(|http| http.eval = EvalEngine::new(config)).await;
-    assert_eq!(evaluate_at_once(&client(late.address), &formulas, &bindings, &symbols).await, Ok(None));
+    assert_eq!(evaluate_synchronously(&client(late.address), &formulas, &bindings, &symbols).await, Ok(None));
     // Another error is the job's as well.
     *server.fake.error.lock().unwrap() = Some(error(ErrorKind::Forbidden, "role"));
-    let refused = evaluate_at_once(&*server.fake, &formulas, &bindings, &symbols).await.unwrap_err();
+    let refused = evaluate_synchronously(&*server.fake, &formulas, &bindings, &symbols).await.unwrap_err();
     assert_eq!(refused.kind, ErrorKind::Forbidden);
 }
 
@@ -75,7 +79,7 @@ async fn formulas_of_a_client_with_a_namespace_stand_under_its_rules() {
     let config = ClientConfig::new(format!("http://{}", server.address), Some(super::TOKEN.into()));
     let config = ClientConfig { timeouts: timeouts(), namespace: Some(namespace.clone()), ..config };
     let client = HttpClient::new(config).unwrap();
-    let outcomes = evaluate_at_once(&client, &["1 + 1".to_owned()], &[], &SymbolPolicy::default()).await.unwrap();
+    let outcomes = evaluate_synchronously(&client, &["1 + 1".to_owned()], &[], &SymbolPolicy::default()).await.unwrap();
     assert_eq!(outcomes, Some(vec![Ok(Scalar::Int(2))]), "and need no job");
     let formula = CheckRequest { formula: "a +".into(), ..CheckRequest::default() };
     assert!(!client.check(&Caller::cluster(), formula).await.unwrap().valid);

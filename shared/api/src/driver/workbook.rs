@@ -13,19 +13,49 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use tempfile::NamedTempFile;
 
-/// A workbook between its passes. Its caller runs [`Self::job`] of each pass in turn, and gives the output of those that are
-/// read to [`Self::keep`].
+/// The caller's part of [`WorkbookRun::run`]: how the job of a pass is run, and where its output goes.
+///
+/// A final pass, which no other pass reads, goes to [`Self::run`]. An intermediate pass goes to [`Self::collect`], and then
+/// to [`Self::deliver`] if its output is also a requested result.
+#[allow(async_fn_in_trait, reason = "only some runners are `Send`, and each caller names its own")]
+pub trait PassRunner {
+    /// A requested result in the caller's form, such as its bytes, a file or the id of its job.
+    type Output;
+    /// What the runner keeps of an intermediate pass while the driver stores its table.
+    type Collected;
+    /// The caller's error type.
+    type Error: From<ServiceError>;
+
+    /// Called before each pass.
+    fn starting(&mut self, _pass: &BookPass) {}
+
+    /// Runs the job of a final pass to its end. Its output may be of any size.
+    async fn run(&mut self, pass: &BookPass, spec: JobSpec) -> Result<Self::Output, Self::Error>;
+
+    /// Runs the job of an intermediate pass to its end. Returns its whole output, and the state for [`Self::deliver`].
+    async fn collect(&mut self, pass: &BookPass, spec: JobSpec) -> Result<(Vec<u8>, Self::Collected), Self::Error>;
+
+    /// Turns a collected pass into a result. Further jobs can read its output from `table`.
+    async fn deliver(
+        &mut self,
+        pass: &BookPass,
+        collected: Self::Collected,
+        table: TableInput,
+    ) -> Result<Self::Output, Self::Error>;
+}
+
+/// One execution of a workbook. Owns the tables that its passes read.
 pub struct WorkbookRun {
     service: Arc<dyn JobService>,
     namespace: Namespace,
     input: TableInput,
     lookups: BTreeMap<String, LookupTable>,
-    /// In place of uploads, which an embedded cluster does not take.
+    /// Temporary files that hold the tables if the cluster accepts no uploads, as an embedded one does not.
     files: Vec<NamedTempFile>,
 }
 
 impl WorkbookRun {
-    /// Gives the cluster the tables that are texts. Fails for a plan that can't be run.
+    /// Stores the inline tables in the cluster. Fails with [`Code::BadWorkbook`] if the plan has no passes.
     pub async fn start(
         service: Arc<dyn JobService>,
         namespace: Namespace,
@@ -49,14 +79,40 @@ impl WorkbookRun {
         Ok(run)
     }
 
-    pub fn job(&self, pass: &BookPass) -> JobSpec {
+    /// Runs `passes` in order, and stops at the first error. Returns the requested results with their names, in that order.
+    pub async fn run<R: PassRunner>(
+        mut self,
+        passes: &[BookPass],
+        runner: &mut R,
+    ) -> Result<Vec<(String, R::Output)>, R::Error> {
+        let mut results = Vec::new();
+        for pass in passes {
+            runner.starting(pass);
+            let spec = self.job(pass);
+            // The planner makes a pass only if it is read or requested.
+            let output = if pass.is_read {
+                let (bytes, collected) = runner.collect(pass, spec).await?;
+                let table = self.keep(pass, bytes).await?;
+                if !pass.is_wanted {
+                    continue;
+                }
+                runner.deliver(pass, collected, table).await?
+            } else {
+                runner.run(pass, spec).await?
+            };
+            results.push((pass.result.clone(), output));
+        }
+        Ok(results)
+    }
+
+    fn job(&self, pass: &BookPass) -> JobSpec {
         let mut spec = pass.job(&self.input, &self.lookups);
         spec.queue.namespace = self.namespace.clone();
         spec
     }
 
-    /// Makes the output of a pass a table that later jobs can read.
-    pub async fn keep(&mut self, pass: &BookPass, output: Vec<u8>) -> Result<TableInput, ServiceError> {
+    /// Stores the output of a pass as a table that later jobs can read.
+    async fn keep(&mut self, pass: &BookPass, output: Vec<u8>) -> Result<TableInput, ServiceError> {
         let unreadable = |error| ServiceError::new(Code::BadPartial, format!("read pass {}: {error}", pass.number));
         let table = self.store(pass.schema.clone(), pass.rows_of(output).map_err(unreadable)?).await?;
         self.lookups.insert(pass.lookup_name(), table.clone());
