@@ -1,5 +1,6 @@
 //! What a worker says while it has no master.
 
+use quipu_net::backoff::Backoff;
 use quipu_net::membership::probe::probe_seed;
 use quipu_net::membership::{GossipHandle, Member, Membership};
 use quipu_spec::ids::Role;
@@ -7,9 +8,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// A worker that finds its master at all finds it within this time.
-const PAUSE_MIN: Duration = Duration::from_secs(5);
-const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// The interval between warnings. A worker that can reach its master finds it before the first one.
+const WARNING_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
 /// Where a worker looks for masters.
 pub(crate) enum SearchPlace {
@@ -20,11 +20,12 @@ pub(crate) enum SearchPlace {
 /// Warns while the worker has no master, after pauses that double. Ends with the worker.
 pub(crate) async fn warn_while_alone(place: SearchPlace, mut linked: watch::Receiver<bool>) {
     loop {
-        let (begun, mut pause) = (Instant::now(), PAUSE_MIN);
-        while timeout(pause, linked.wait_for(|linked| *linked)).await.is_err() {
+        let begun = Instant::now();
+        let mut warnings = 0_u32;
+        while timeout(WARNING_BACKOFF.delay(warnings), linked.wait_for(|linked| *linked)).await.is_err() {
             let why = place.why_not().await;
             tracing::warn!(waited_s = begun.elapsed().as_secs(), why, "this worker has no master");
-            pause = (pause * 2).min(PAUSE_MAX);
+            warnings = warnings.saturating_add(1);
         }
         // Once the worker has ended without a master, both waits would return at once, again and again.
         if linked.has_changed().is_err() || linked.wait_for(|linked| !*linked).await.is_err() {

@@ -2,6 +2,7 @@
 
 use crate::cmd::Session;
 use quipu_api::service::NO_WORKER;
+use quipu_net::backoff::Backoff;
 use quipu_spec::ids::JobId;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -42,11 +43,13 @@ struct Looks {
     pause: Duration,
     /// How often in a row there was no worker.
     misses: u32,
+    /// Consecutive checks that found a worker, not counting the first one after a miss.
+    hits: u32,
 }
 
 impl Default for Looks {
     fn default() -> Self {
-        Self { pause: FIRST_LOOK, misses: 0 }
+        Self { pause: FIRST_LOOK, misses: 0, hits: 0 }
     }
 }
 
@@ -57,12 +60,12 @@ impl Looks {
         if is_without_workers {
             self.misses = misses.saturating_add(1);
         }
+        self.hits = if misses == 0 && !is_without_workers { self.hits.saturating_add(1) } else { 0 };
         self.pause = match (misses, self.misses) {
-            (0, 0) => (self.pause * 2).min(LOOK_EVERY_MAX),
+            (0, 0) => Backoff::new(FIRST_LOOK, LOOK_EVERY_MAX).delay(self.hits),
             (_, 0) => FIRST_LOOK,
             (_, 1) => SECOND_LOOK,
-            (_, 2) => WARN_EVERY,
-            _ => (self.pause * 2).min(WARN_EVERY_MAX),
+            _ => Backoff::new(WARN_EVERY, WARN_EVERY_MAX).delay(self.misses - 2),
         };
         self.misses > 1
     }

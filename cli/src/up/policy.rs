@@ -1,6 +1,7 @@
 //! When to restart a node that died, when to leave it alone, and when to give up. No clock, no randomness: both are
 //! arguments.
 
+use quipu_net::backoff::{Backoff, Jitter};
 use quipu_spec::ids::Role;
 use std::collections::VecDeque;
 use std::fmt;
@@ -64,8 +65,7 @@ impl Restarts {
             return Verdict::GiveUp;
         }
         self.recent.push_back(at);
-        let longest = delay_min.saturating_mul(2_u32.saturating_pow(deaths.saturating_add(1))).min(delay_max);
-        let delay = longest.mul_f64(0.5 + chance.clamp(0.0, 1.0) / 2.0);
+        let delay = Backoff::new(delay_min, delay_max).jittered(deaths.saturating_add(1), Jitter::UpperHalf, chance);
         Verdict::RestartAfter(delay.clamp(delay_min.min(delay_max), delay_max))
     }
 }

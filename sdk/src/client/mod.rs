@@ -45,6 +45,7 @@ use quipu_api::service::{
     Code, ErrorKind, JobQuery, JobService, JobView, MasterChange, MasterView, NodeView, ScheduleChange, ScheduleView,
     ServiceError, SubmitRequest, Upload,
 };
+use quipu_net::backoff::{Backoff, Jitter};
 use quipu_spec::access::{
     Caller, IssuedJoinToken, IssuedToken, JoinTokenView, Namespace, NewJoinToken, NewToken, TokenView,
 };
@@ -68,7 +69,9 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 const AWAY_TRIES: u32 = 2;
 /// Several masters need this long at most to elect another leader, which nobody has to hear of.
 const ELECTION_PATIENCE: Duration = Duration::from_secs(5);
-/// The longest pause between two tries.
+/// The factor by which [`ClientTimeouts::backoff`] grows at most, before jitter.
+const BACKOFF_GROWTH_MAX: u32 = 16;
+/// The longest pause between two tries, with jitter.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// Called while the client waits for a master that is away; the argument says whether a job continues meanwhile. May be
@@ -330,8 +333,10 @@ impl HttpClient {
     }
 
     async fn back_off(&self, tries: u32) {
-        let doubled = self.timeouts.backoff.saturating_mul(1 << tries.saturating_sub(1).min(4));
-        tokio::time::sleep(doubled.mul_f64(rand::random_range(0.5..1.5)).min(BACKOFF_MAX)).await;
+        let first = self.timeouts.backoff;
+        let backoff = Backoff::new(first, first.saturating_mul(BACKOFF_GROWTH_MAX));
+        let pause = backoff.jittered(tries.saturating_sub(1), Jitter::Centred, rand::random());
+        tokio::time::sleep(pause.min(BACKOFF_MAX)).await;
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ServiceError> {

@@ -2,12 +2,13 @@
 //!
 //! Reading order: [`trust`] (secret, certificates, tokens), [`membership`] (gossip), [`wire`] (the messages of master
 //! and worker), [`link`] (the connection that carries them), [`supervise`] (restarts of actors), [`host`] (a host's
-//! load).
+//! load), [`backoff`] (delays between retries).
 //!
 //! Belongs here: everything that two nodes must agree on to work together. Does not belong here: the meaning of jobs
 //! (`quipu-spec`, `quipu-calc`), the distribution of shards (the master), the clients' API (`quipu-api`), settings
 //! files (`quipu-node`).
 
+pub mod backoff;
 pub mod host;
 pub mod link;
 pub mod log_pace;

@@ -7,6 +7,7 @@ use quipu_api::service::{Code, ErrorKind, JobState, ServiceError};
 use quipu_master_store::command::{Command, Conclusion};
 use quipu_master_store::record::ResultHead;
 use quipu_master_store::sequencer::unix_ms;
+use quipu_net::backoff::{Backoff, Jitter};
 use quipu_node::telemetry::spans::TraceSpan;
 use quipu_scheduler::JobOutcome;
 use quipu_spec::block::RowError;
@@ -15,10 +16,8 @@ use quipu_spec::trace::trace_id_of;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Pause before a job is tried again after a failure that it did not cause; doubled with each try, and spread by half.
-const RETRY_BACKOFF: Duration = Duration::from_secs(1);
-/// Longest such pause, before it is spread.
-const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// The delay before a job is retried after a failure that it did not cause.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
 /// The end of a job, or of one try of it.
 #[derive(Clone)]
@@ -213,8 +212,7 @@ impl Endings {
     /// Records that a job is tried again; its completed shards stay completed.
     pub fn postpone(&mut self, ctx: &Context, commit: TraceSpan, entry: &JobEntry, error: ServiceError) {
         let job = entry.id;
-        let pause = RETRY_BACKOFF.saturating_mul(1 << entry.retries.min(16)).min(RETRY_BACKOFF_MAX);
-        let pause = pause.mul_f64(rand::random_range(0.5..1.5));
+        let pause = RETRY_BACKOFF.jittered(entry.retries, Jitter::Centred, rand::random());
         tracing::warn!(job_id = %job, code = error.code.as_str(), error = error.message, pause_ms = pause.as_millis() as u64, "job is tried again");
         let not_before_ms = unix_ms().saturating_add(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
         let command = Command::Postpone { job, epoch: ctx.epoch, not_before_ms, error: error.clone().into() };

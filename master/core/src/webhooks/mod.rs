@@ -218,7 +218,7 @@ impl Notifier {
                 count(&self.counts.failed);
                 if now_ms.saturating_sub(ended_at_ms) < self.limits.webhook_retry_ms {
                     tracing::debug!(job_id = %job, tries, error = problem, "webhook failed, and is called again");
-                    return notices.again(job, tries, now_ms, rand::random_range(0.5..1.5));
+                    return notices.again(job, tries, now_ms, rand::random());
                 }
                 count(&self.counts.given_up);
                 tracing::warn!(job_id = %job, tries, error = problem, "webhook given up");

@@ -1,13 +1,15 @@
 //! Which jobs are told of, and when: pure, with time and chance from outside.
 
+use quipu_net::backoff::{Backoff, Jitter};
 use quipu_spec::ids::JobId;
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
+use std::time::Duration;
 
 /// Jobs that are looked at in one go. With more, a look at each takes several.
 const LOOKS_MAX: usize = 10_000;
-const PAUSE_FIRST_MS: f64 = 1_000.0;
-const PAUSE_MAX_MS: f64 = 600_000.0;
+/// The delay before a failed call is retried.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
 
 #[derive(Debug)]
 pub(super) struct Notices {
@@ -66,11 +68,10 @@ impl Notices {
         Some((first.1, first.2 + 1))
     }
 
-    /// Another try after a pause, which doubles each time; `spread` is around 1.
-    pub(super) fn again(&mut self, job: JobId, tries: u32, now_ms: u64, spread: f64) {
-        let doublings = i32::try_from(tries.saturating_sub(1).min(16)).unwrap_or(16);
-        let pause_ms = (PAUSE_FIRST_MS * 2_f64.powi(doublings)).min(PAUSE_MAX_MS) * spread;
-        self.due.insert((now_ms + pause_ms as u64, job, tries));
+    /// Schedules a retry of a call that has failed `tries` times. `random` is uniform in `0..=1`.
+    pub(super) fn again(&mut self, job: JobId, tries: u32, now_ms: u64, random: f64) {
+        let pause = RETRY_BACKOFF.jittered(tries.saturating_sub(1), Jitter::Centred, random);
+        self.due.insert((now_ms + pause.as_millis() as u64, job, tries));
     }
 }
 
@@ -94,7 +95,7 @@ mod tests {
     fn pauses_double_up_to_ten_minutes() {
         let mut notices = Notices::new();
         for (tries, pause_ms) in [(1, 1_000), (2, 2_000), (5, 16_000), (40, 600_000)] {
-            notices.again(JobId(1), tries, 0, 1.0);
+            notices.again(JobId(1), tries, 0, 0.5);
             assert_eq!((notices.next(pause_ms - 1), notices.next(pause_ms)), (None, Some((JobId(1), tries + 1))));
         }
     }

@@ -5,11 +5,11 @@ use super::handshake::{Channel, HandshakeError, read_preface, read_status, write
 use super::hub::{Hub, LinkedMaster, PeerId};
 use super::node::Node;
 use super::{LinkError, WorkerLink};
+use crate::backoff::{Backoff, Jitter};
 use crate::trust::NodeTrust;
 use crate::trust::proof::Side;
 use crate::wire::{WorkerCommand, WorkerEvent};
 use quipu_spec::ids::Role;
-use rand::RngExt;
 use rustls_pki_types::ServerName;
 use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
@@ -146,24 +146,23 @@ impl Dialer {
 /// Pauses between dials: they double up to a maximum, and each is drawn from its upper half, so that the workers of a
 /// master that comes back do not all dial in the same moment.
 struct Pause {
-    min: Duration,
-    max: Duration,
-    next: Duration,
+    backoff: Backoff,
+    failures: u32,
 }
 
 impl Pause {
     fn new(limits: &LinkLimits) -> Self {
-        Self { min: limits.redial_pause_min, max: limits.redial_pause_max, next: limits.redial_pause_min }
+        Self { backoff: Backoff::new(limits.redial_pause_min, limits.redial_pause_max), failures: 0 }
     }
 
     fn reset(&mut self) {
-        self.next = self.min;
+        self.failures = 0;
     }
 
     fn next(&mut self) -> Duration {
-        let full = self.next;
-        self.next = (full * 2).min(self.max);
-        full.mul_f64(rand::rng().random_range(0.5..=1.0))
+        let pause = self.backoff.jittered(self.failures, Jitter::UpperHalf, rand::random());
+        self.failures = self.failures.saturating_add(1);
+        pause
     }
 }
 

@@ -13,6 +13,7 @@
 //! The [`WorkerRegistry`] decides who may join and who still belongs to the cluster; it is asked again for each link.
 
 use super::handshake::HandshakeError;
+use crate::backoff::Backoff;
 use crate::trust::identity::join_client_config;
 use crate::trust::{CertificateRequest, JoinToken, JoinedWorker, NodeTrust, TrustError, WorkerCredentials};
 use async_trait::async_trait;
@@ -36,9 +37,10 @@ use zeroize::Zeroizing;
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 /// How long a master may take to answer; it waits for its disk.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pauses between two tries double from the first of these to the second.
+/// The shortest delay between two requests to the masters.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The delay between two rounds of join requests.
+const RETRY_BACKOFF: Backoff = Backoff::new(RETRY_PAUSE_MIN, Duration::from_secs(5));
 /// How often a worker looks whether its certificate is due, or it has no link and should ask whether it still belongs here.
 /// One that was revoked hears of it before it wonders why it has no master.
 const RENEWAL_CHECK: Duration = Duration::from_secs(2);
@@ -209,7 +211,8 @@ pub async fn join(masters: &[String], token: &JoinToken, node_id: &NodeId) -> Re
     let made = CertificateRequest::new().map_err(TrustError::from)?;
     let secret = token.secret.as_str().to_owned();
     let request = JoinRequest { token: Some((token.id, secret)), node_id: node_id.clone(), request: made.der.clone() };
-    let (mut pause, mut last_problem) = (RETRY_PAUSE_MIN, String::new());
+    let mut retries = 0_u32;
+    let mut last_problem = String::new();
     loop {
         for master in masters {
             let addresses = match lookup_host(master).await {
@@ -234,8 +237,8 @@ pub async fn join(masters: &[String], token: &JoinToken, node_id: &NodeId) -> Re
                 }
             }
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_PAUSE_MAX);
+        tokio::time::sleep(RETRY_BACKOFF.delay(retries)).await;
+        retries = retries.saturating_add(1);
     }
 }
 
