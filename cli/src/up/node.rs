@@ -3,7 +3,7 @@
 
 use crate::up::launch::{Common, Invocation, MasterPlan};
 use crate::up::logs::NodeLog;
-use crate::up::policy::{Circumstances, Death, Meaning, RestartPolicy, Restarts, Verdict, meaning};
+use crate::up::policy::{Circumstances, Death, ExitClass, RestartPolicy, Restarts, Verdict, classify_exit};
 use crate::up::ready::Ready;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -135,30 +135,30 @@ impl SupervisedNode {
         verdict: Verdict,
     ) -> (NodeEvent, Option<Duration>) {
         let (node, name) = (self.number, self.name.as_str());
-        let meaning = meaning(
+        let class = classify_exit(
             death,
             Circumstances { role: self.role(), over_ssh: self.over_ssh(), was_ready, ever_ready: self.ever_ready },
         );
-        let how = match meaning {
-            Meaning::Accident(Some(hint)) | Meaning::Hopeless(hint) => format!("{death} ({hint})"),
-            Meaning::Accident(None) | Meaning::Left => death.to_string(),
+        let how = match class {
+            ExitClass::Transient(Some(hint)) | ExitClass::Fatal(hint) => format!("{death} ({hint})"),
+            ExitClass::Transient(None) | ExitClass::Requested => death.to_string(),
         };
-        match (meaning, verdict) {
-            (Meaning::Left, _) => {
+        match (class, verdict) {
+            (ExitClass::Requested, _) => {
                 tracing::info!(node = name, pid, "node has left, it is not started again");
                 (NodeEvent::Left { node }, None)
             }
-            (Meaning::Hopeless(_), _) => {
+            (ExitClass::Fatal(_), _) => {
                 tracing::error!(node = name, pid, status = %how, "node can't run");
                 (NodeEvent::GaveUp { node, why: format!("ended with {how}") }, None)
             }
-            (Meaning::Accident(_), Verdict::GiveUp) => {
+            (ExitClass::Transient(_), Verdict::GiveUp) => {
                 tracing::error!(node = name, pid, status = %how, "node died too often");
                 let RestartPolicy { restarts_max, window, .. } = self.policy;
                 let why = format!("died again after {restarts_max} restarts within {window:?}, this time with {how}");
                 (NodeEvent::GaveUp { node, why }, None)
             }
-            (Meaning::Accident(_), Verdict::RestartAfter(delay)) => {
+            (ExitClass::Transient(_), Verdict::RestartAfter(delay)) => {
                 let delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
                 tracing::warn!(node = name, pid, status = %how, delay_ms, "node died, starting it again");
                 (NodeEvent::Died { node, how }, Some(delay))

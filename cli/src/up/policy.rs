@@ -1,5 +1,5 @@
-//! When to restart a node that died, when to leave it alone, and when to give up. No clock, no randomness: both are
-//! arguments.
+//! The restart policy of `quipu up`: whether a node that has exited is restarted, and after what delay. Pure: time and
+//! randomness are arguments.
 
 use quipu_net::backoff::{Backoff, Jitter};
 use quipu_spec::ids::Role;
@@ -105,14 +105,15 @@ pub(crate) struct Circumstances {
     pub(crate) ever_ready: bool,
 }
 
+/// Whether a node that has exited should be restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Meaning {
-    /// An accident: a restart may help.
-    Accident(Option<&'static str>),
-    /// It left on request (`quipu node drain`, SIGTERM): a restart would undo that.
-    Left,
-    /// Every restart would end the same way; with advice.
-    Hopeless(&'static str),
+pub(crate) enum ExitClass {
+    /// A restart may help. Holds a hint for the user, if there is one.
+    Transient(Option<&'static str>),
+    /// The node stopped on request (`quipu node drain`, SIGTERM), which a restart would undo.
+    Requested,
+    /// Every restart would fail in the same way. Holds a hint for the user.
+    Fatal(&'static str),
 }
 
 /// The exit code of ssh's own errors, and also of a remote process that a signal ended.
@@ -122,25 +123,23 @@ const NOT_FOUND: i32 = 127;
 /// A shell's exit code if it may not run a command.
 const NOT_EXECUTABLE: i32 = 126;
 
-pub(crate) fn meaning(death: &Death, of: Circumstances) -> Meaning {
-    let Death::Exited(code) = death else { return Meaning::Accident(None) };
+pub(crate) fn classify_exit(death: &Death, of: Circumstances) -> ExitClass {
+    let Death::Exited(code) = death else { return ExitClass::Transient(None) };
     match *code {
         // A cluster needs its master, so it is always restarted.
-        0 if of.was_ready && of.role == Role::Worker => Meaning::Left,
-        NOT_FOUND if of.over_ssh => {
-            Meaning::Hopeless("there is no such program on that host: give --remote-quipu PATH")
-        }
-        NOT_EXECUTABLE if of.over_ssh => Meaning::Hopeless("that host can't run the program: check --remote-quipu"),
+        0 if of.was_ready && of.role == Role::Worker => ExitClass::Requested,
+        NOT_FOUND if of.over_ssh => ExitClass::Fatal("there is no such program on that host: give --remote-quipu PATH"),
+        NOT_EXECUTABLE if of.over_ssh => ExitClass::Fatal("that host can't run the program: check --remote-quipu"),
         SSH_FAILED if of.over_ssh && of.was_ready => {
-            Meaning::Accident(Some("the connection is lost, or a signal ended the process over there"))
+            ExitClass::Transient(Some("the connection is lost, or a signal ended the process over there"))
         }
         SSH_FAILED if of.over_ssh => {
-            Meaning::Accident(Some("ssh could not connect or log in: try the same ssh command by hand, with -v"))
+            ExitClass::Transient(Some("ssh could not connect or log in: try the same ssh command by hand, with -v"))
         }
-        // Wrong options, a port that is taken, a folder that can't be written: people should see that now and not after
-        // ten restarts. Once the node has run, the same code may be an accident.
-        _ if !of.ever_ready => Meaning::Hopeless("it has never been ready: see what it says"),
-        _ => Meaning::Accident(None),
+        // Wrong options, a port that is taken, a directory that can't be written: people should see that now and not after
+        // ten restarts. Once the node has run, the same code may be transient.
+        _ if !of.ever_ready => ExitClass::Fatal("it has never been ready: see what it says"),
+        _ => ExitClass::Transient(None),
     }
 }
 
@@ -220,36 +219,40 @@ mod tests {
 
     #[test]
     fn drained_worker_is_not_brought_back_and_a_master_is() {
-        assert_eq!(meaning(&Death::Exited(0), WORKER), Meaning::Left);
+        assert_eq!(classify_exit(&Death::Exited(0), WORKER), ExitClass::Requested);
         let master = Circumstances { role: Role::Master, ..WORKER };
-        assert_eq!(meaning(&Death::Exited(0), master), Meaning::Accident(None));
+        assert_eq!(classify_exit(&Death::Exited(0), master), ExitClass::Transient(None));
         let unready = Circumstances { was_ready: false, ..WORKER };
-        assert_eq!(meaning(&Death::Exited(0), unready), Meaning::Accident(None));
+        assert_eq!(classify_exit(&Death::Exited(0), unready), ExitClass::Transient(None));
     }
 
     #[test]
-    fn exits_are_hopeless_only_before_the_node_was_ever_ready() {
+    fn exits_are_fatal_only_before_the_node_was_ever_ready() {
         let first = Circumstances { was_ready: false, ever_ready: false, ..WORKER };
         let later = Circumstances { was_ready: false, ..WORKER };
         for code in [0, 2, 66, 70, 77, 78, 101] {
-            assert!(matches!(meaning(&Death::Exited(code), first), Meaning::Hopeless(_)), "{code}");
-            assert_eq!(meaning(&Death::Exited(code), later), Meaning::Accident(None), "{code}");
+            assert!(matches!(classify_exit(&Death::Exited(code), first), ExitClass::Fatal(_)), "{code}");
+            assert_eq!(classify_exit(&Death::Exited(code), later), ExitClass::Transient(None), "{code}");
         }
         for death in [Death::Signalled(9), Death::NotReady(seconds(30)), Death::NotStarted("no memory".into())] {
-            assert_eq!(meaning(&death, first), Meaning::Accident(None), "{death}");
+            assert_eq!(classify_exit(&death, first), ExitClass::Transient(None), "{death}");
         }
     }
 
     #[test]
     fn failures_of_ssh_are_told_from_those_of_the_node() {
         let ssh = Circumstances { over_ssh: true, was_ready: false, ever_ready: false, ..WORKER };
-        assert!(matches!(meaning(&Death::Exited(255), ssh), Meaning::Accident(Some(hint)) if hint.contains("log in")));
-        let ready = Circumstances { was_ready: true, ever_ready: true, ..ssh };
-        assert!(matches!(meaning(&Death::Exited(255), ready), Meaning::Accident(Some(hint)) if hint.contains("lost")));
         assert!(
-            matches!(meaning(&Death::Exited(127), ssh), Meaning::Hopeless(hint) if hint.contains("--remote-quipu"))
+            matches!(classify_exit(&Death::Exited(255), ssh), ExitClass::Transient(Some(hint)) if hint.contains("log in"))
         );
-        assert_eq!(meaning(&Death::Exited(127), WORKER), Meaning::Accident(None));
+        let ready = Circumstances { was_ready: true, ever_ready: true, ..ssh };
+        assert!(
+            matches!(classify_exit(&Death::Exited(255), ready), ExitClass::Transient(Some(hint)) if hint.contains("lost"))
+        );
+        assert!(
+            matches!(classify_exit(&Death::Exited(127), ssh), ExitClass::Fatal(hint) if hint.contains("--remote-quipu"))
+        );
+        assert_eq!(classify_exit(&Death::Exited(127), WORKER), ExitClass::Transient(None));
     }
 
     #[test]
