@@ -1,4 +1,4 @@
-//! A cluster inside this process: the same master and worker actors, without listeners and configuration.
+//! An in-process cluster: the master and worker actors of a real one, without listeners or configuration files.
 
 use quipu_api::service::JobService;
 use quipu_master_core::dispatcher::{DispatcherArgs, DispatcherHandle, WorkerConnection};

@@ -1,4 +1,4 @@
-//! Waits for a busy cluster until it accepts the command's jobs; says so, and can be interrupted.
+//! Retries submissions while the cluster is busy, and uploads while its master is unreachable. Ctrl-C ends the wait.
 
 use crate::cmd::{Session, runner};
 use crate::failure::Failure;

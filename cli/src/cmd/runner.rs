@@ -1,5 +1,5 @@
-//! Runs one job to its end: submits it, shows progress, writes results, and cancels it on Ctrl-C or when the reader has
-//! gone.
+//! Runs one job to its end: submits it, shows progress and writes results. Cancels the job on Ctrl-C or when the output is
+//! closed.
 
 use crate::cmd::patience::Patience;
 use crate::cmd::waiting::warn_without_workers;

@@ -1,4 +1,4 @@
-//! Submits many jobs: cuts them into requests that a master accepts, and repeats each request unchanged after a lost
+//! Batch submission: splits jobs into requests within the master's limits, and retries each request unchanged after a lost
 //! connection.
 
 use super::{Busy, HttpClient, chosen};

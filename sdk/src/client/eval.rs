@@ -1,4 +1,4 @@
-//! Evaluates formulas at once, in as many requests as the endpoint's limits demand.
+//! Synchronous evaluation, split into as many requests as the endpoint's limits require.
 
 use super::{Busy, HttpClient};
 use crate::client::requests::json;

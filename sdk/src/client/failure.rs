@@ -1,4 +1,4 @@
-//! Turns errors of requests into messages that name the cluster and a fix.
+//! Converts request errors into messages that name the cluster and suggest a fix.
 
 use super::read_answer;
 use quipu_api::api::{PROBLEM_MEDIA_TYPE, Problem, kind_of};

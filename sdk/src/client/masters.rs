@@ -1,4 +1,4 @@
-//! The masters of a cluster, and which of them is asked.
+//! The addresses of a cluster's masters, and failover between them.
 
 use super::failure::root_cause;
 use quipu_api::service::{Code, ServiceError};

@@ -1,17 +1,17 @@
-//! The client: a remote cluster as a [`JobService`], over its HTTP API.
+//! The HTTP client: a remote cluster as a [`JobService`].
 //!
-//! Repeatable requests (all but uploads) are repeated for a few seconds when the connection is lost: a submission keeps
-//! its idempotency key, which is chosen before the first try, so that no job is made twice. A request to a master that
-//! is over a limit is repeated when the master says, for the same time; but a submission fails at once, and the caller
-//! has to wait.
+//! Every request except an upload is retried for a few seconds after a lost connection. A submission keeps its idempotency
+//! key, which is chosen before the first attempt, so no job is created twice. If a master is over a limit, a request is
+//! retried after the delay that the master specifies, within the same time. A submission fails immediately in that case,
+//! and the caller decides whether to wait.
 //!
-//! If a master that has answered before is away, it may be restarting, so the client waits for it: for a minute, by
-//! [`ClientTimeouts::restart_patience`]. Results and watches then continue where they were. When results end early, the
-//! job's view says whether the job failed or only the connection.
+//! A master that becomes unreachable after it has answered may be restarting, so the client waits for it: for
+//! [`ClientTimeouts::restart_patience`], a minute by default. Result streams and watches then resume where they stopped. If
+//! a result stream ends early, the job's view shows whether the job or only the connection failed.
 //!
-//! Of several masters one is asked, until it does not answer: then the next one is, with the same idempotency key. Any of
-//! them answers for the one that leads; while none leads, the client asks again. A certificate that is not trusted is
-//! told at once, whoever has it.
+//! With more than one master, the client uses one until it stops answering, and then fails over to the next with the same
+//! idempotency key. Every master forwards requests to the leader; during an election the client retries. An untrusted
+//! certificate on any master is reported immediately.
 
 mod batch;
 mod eval;

@@ -1,4 +1,4 @@
-//! Streams results over lost connections and a restart of the master.
+//! Streams a job's results, and resumes after a lost connection or a restart of the master.
 
 use super::failure::root_cause;
 use super::{Busy, HttpClient};

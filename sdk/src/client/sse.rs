@@ -1,4 +1,4 @@
-//! Parses server-sent events, as far as a watch needs them: ids and data. Lines end in LF or CR LF.
+//! Parses the `id` and `data` fields of server-sent events. Lines end in LF or CR LF.
 
 use bytes::{Buf, BytesMut};
 

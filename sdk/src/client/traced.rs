@@ -1,4 +1,4 @@
-//! Sends requests as parts of a trace.
+//! Sends each request in a span of the current trace.
 
 use quipu_api::api::TRACEPARENT_HEADER;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};

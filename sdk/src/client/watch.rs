@@ -1,4 +1,4 @@
-//! Watches a job over lost connections.
+//! Watches a job's progress, and reconnects after a lost connection.
 
 use super::failure::root_cause;
 use super::sse::SseParser;

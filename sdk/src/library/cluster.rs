@@ -1,4 +1,4 @@
-//! A cluster as a handle.
+//! [`Cluster`], the handle to an embedded or remote cluster, and [`Running`], the handle to a submitted job.
 
 use crate::client::{ClientConfig, HttpClient};
 use crate::embedded::Embedded;

@@ -1,5 +1,5 @@
-//! Builders of jobs. Their arguments are text in the form of the command line's options; text that can't be read is an
-//! error of `run`, so that calls can be chained.
+//! Job builders. Their arguments are strings in the syntax of the command line's options. A parse error is deferred until
+//! `run`, so that calls can be chained.
 
 use crate::library::cluster::{Cluster, Running};
 use crate::library::error::Error;

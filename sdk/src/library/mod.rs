@@ -1,4 +1,4 @@
-//! The library's own types; `lib.rs` lists the public ones.
+//! The high-level API: cluster handle, job builders, outputs and errors. `lib.rs` re-exports the public types.
 
 pub mod cluster;
 pub mod error;

@@ -1,6 +1,6 @@
-//! The paths, headers, media types, bodies and errors of the HTTP API, for the server and its client.
+//! The paths, headers, media types, bodies and errors of the HTTP API, shared by the server and the client.
 //!
-//! A job's spec is the body of `POST /v1/jobs` as it is; the idempotency key and the trace context are headers.
+//! The body of `POST /v1/jobs` is the job spec itself; the idempotency key and the trace context are headers.
 
 use crate::service::{Code, CodeText, ErrorKind, JobView, MasterView, NodeView, Place, ScheduleView, ServiceError};
 use quipu_spec::job::ResultFormat;

@@ -1,4 +1,4 @@
-//! Further details for clients: a job's spec, typed form, shards and attempts, and a snapshot of the cluster.
+//! Detailed views for clients: a job's spec, intermediate representation, shards and attempts, and a cluster snapshot.
 
 use crate::service::{JobState, JobView, NodeView};
 use quipu_spec::access::Namespace;

@@ -1,5 +1,6 @@
-//! A [`JobService`] in memory that does what a test tells it: for the tests of the HTTP API, of its client and of the
-//! commands. It exists only with the feature `fake`, which only dev-dependencies enable.
+//! A scriptable in-memory [`JobService`] for tests of the HTTP server, the HTTP client and the commands.
+//!
+//! It runs no jobs: a test sets their views, supplies their result streams and injects errors.
 
 use crate::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, RunningJob, ShardMap, StateCounts};
 use crate::eval::{CheckAnswer, CheckRequest, EvalRequest, EvalSubject, Outcome};

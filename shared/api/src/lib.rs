@@ -1,11 +1,13 @@
-//! The requests of clients to a cluster, and its answers.
+//! The client API of a Quipu cluster: requests, responses and the service trait.
 //!
-//! Reading order: [`service`] (the questions and answers, as a trait), [`detail`] (answers about one job), [`selection`]
-//! (changes of many), [`eval`] (formulas without a job), [`library`] (functions of a namespace), [`statement`] (what a
-//! cluster signs), [`api`] (the same over HTTP).
+//! Reading order: [`service`] (the trait and its main types), [`detail`] (job and cluster details), [`selection`] (bulk
+//! changes to jobs), [`eval`] (synchronous evaluation), [`workbook`] (workbook requests), [`library`] (user-defined
+//! functions), [`statement`] (signed verification results), [`api`] (the HTTP mapping), [`driver`] (procedures of several
+//! calls).
 //!
-//! Belongs here: types and traits that a client and a master both name. Does not belong here: how a master finds the answer,
-//! how a client sends the question, HTTP servers or clients, anything between master and worker (`quipu-net`).
+//! Belongs here: types and traits that both a client and a master use, and code that needs only the service trait. Does not
+//! belong here: the master's implementation, HTTP servers and clients, and the protocol between master and worker
+//! (`quipu-net`).
 
 pub mod api;
 pub mod detail;

@@ -1,4 +1,4 @@
-//! Functions that a namespace has for all its formulas.
+//! User-defined functions that are available to every formula of a namespace.
 
 use quipu_spec::access::Namespace;
 use serde::{Deserialize, Serialize};

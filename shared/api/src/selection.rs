@@ -1,4 +1,4 @@
-//! Changes of many jobs in one request: which jobs, and what becomes of them.
+//! Bulk changes to jobs: the selection of jobs, the change to apply, and its result.
 
 use crate::service::{JobState, ServiceError};
 use quipu_spec::access::Namespace;

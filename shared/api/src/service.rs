@@ -1,7 +1,7 @@
-//! The service of a cluster for its clients: the same trait within a process and over HTTP.
+//! [`JobService`], the interface between clients and a cluster, and the views that it returns.
 //!
-//! The master implements it; the HTTP API serves it; the HTTP client implements it again. So a command does not know
-//! whether its cluster is embedded.
+//! The master implements the trait, the HTTP API exposes it, and the HTTP client implements it again. A command therefore
+//! works the same on an embedded and on a remote cluster.
 
 use crate::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, ShardMap};
 use crate::eval::{CheckAnswer, CheckRequest, EvalRequest, Outcome};

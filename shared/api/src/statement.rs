@@ -1,5 +1,5 @@
-//! Statements: what a cluster says of a finished job after it has verified some of its shards. They are signed with the key
-//! of the cluster's authority, so that anybody who has its certificate can check them, without the cluster.
+//! Signed statements about a finished job, issued after the cluster has verified some of its shards. They are signed with
+//! the key of the cluster's certificate authority, and can be checked offline with its certificate.
 
 use quipu_spec::ids::{JobId, NodeId};
 use serde::{Deserialize, Serialize};

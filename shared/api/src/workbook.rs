@@ -1,4 +1,4 @@
-//! Workbooks on a cluster: a request with all that one reads, and the tables that go from one pass to the next.
+//! Workbook requests, their input tables and their progress events. [`crate::driver`] runs the passes.
 
 use crate::eval::Variables;
 use crate::service::{Code, JobView, ServiceError};

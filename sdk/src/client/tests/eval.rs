@@ -1,4 +1,4 @@
-//! Formulas at once.
+//! Tests of synchronous evaluation.
 
 use super::{client, start, timeouts};
 use crate::client::{ClientConfig, HttpClient};

@@ -1,4 +1,4 @@
-//! A client with the addresses of several masters.
+//! Tests of failover between masters.
 
 use super::{DEADLINE, Lose, TOKEN, lossy_proxy, start, submit_request, timeouts};
 use crate::client::{ClientConfig, ClientTimeouts, ELECTION_PATIENCE, HttpClient};

@@ -1,4 +1,4 @@
-//! The client against the real server over a fake service, straight and through a proxy that loses connections.
+//! Tests of the client against the real server over a fake service, directly and through a proxy that drops connections.
 
 mod eval;
 mod masters;

@@ -1,4 +1,4 @@
-//! Batches, jobs that have ended, schedules, and a master that has too much to do.
+//! Tests of batches, finished jobs, schedules and an overloaded master.
 
 use super::{DEADLINE, Lose, Server, client, lossy_proxy, page, start, stub, submit_request};
 use quipu_api::detail::JobTally;

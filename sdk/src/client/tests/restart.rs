@@ -1,4 +1,4 @@
-//! A master that goes away and comes back.
+//! Tests of the client while its master restarts.
 
 use super::{DEADLINE, Fake, Lose, TOKEN, lossy_proxy, start, stub, submit_request, timeouts};
 use crate::client::{ClientConfig, ClientTimeouts, HttpClient};

@@ -1,4 +1,4 @@
-//! Facts about a formula before it is evaluated: `quipu explain` without the tier.
+//! Static analysis of a formula: what `quipu explain` reports, except for the execution tier.
 
 use super::Variables;
 use quipu_calc::formula::{FUNCTIONS, FormulaError, FunctionHelp, FunctionInfo};

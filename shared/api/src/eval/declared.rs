@@ -1,4 +1,4 @@
-//! The types of values that come in, where a request says more of them than JSON does.
+//! Converts the JSON values of a request to the types that the request declares.
 
 use super::{EvalRequest, EvalSubject, Variables};
 use quipu_calc::formula;

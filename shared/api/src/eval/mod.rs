@@ -1,9 +1,9 @@
-//! Evaluation without a job: requests and their answers, for HTTP and gRPC.
+//! Requests and responses of synchronous evaluation, for HTTP and gRPC.
 //!
-//! Values are written as `quipu eval -O json` writes them. Values that come in are plain JSON: a number without point and
-//! exponent is an int, any other a float, an array a tuple, null empty. Where JSON can't say it, or a client's JSON can't
-//! (JavaScript writes `2.0` as `2`), the tagged form of [`Scalar`] does: `{"float": 2}`, `{"float": "NaN"}`; or the request
-//! says of which type its variables are ([`declared`]).
+//! Output values have the format of `quipu eval -O json`. Input values are plain JSON: a number without a decimal point or
+//! an exponent is an int, any other number is a float, an array is a tuple, and null is the empty value. For values that
+//! JSON or a client's encoder cannot express (JavaScript writes `2.0` as `2`), a request uses the tagged form of [`Scalar`],
+//! such as `{"float": 2}` or `{"float": "NaN"}`, or declares the types of its variables ([`declared`]).
 
 mod check;
 mod declared;

@@ -1,4 +1,4 @@
-//! Schemas of types whose JSON is read by hand; only the OpenAPI document uses them.
+//! OpenAPI schemas of the types that have custom JSON deserialisers.
 
 use super::{EvalRequest, Evaluation, Numbers, Variables};
 use quipu_calc::render::{EvalFailure, ValueType};

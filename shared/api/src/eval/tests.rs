@@ -1,3 +1,5 @@
+//! Tests of the JSON formats of evaluation and check requests.
+
 use super::{CheckAnswer, CheckRequest, EvalRequest, EvalSubject, Numbers, Variables};
 use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptest};
 use quipu_calc::program::JobProgram;
