@@ -1,17 +1,17 @@
-//! The client: a remote cluster as a [`JobService`], over its HTTP API.
+//! The HTTP client: a remote cluster as a [`JobService`].
 //!
-//! Repeatable requests (all but uploads) are repeated for a few seconds when the connection is lost: a submission keeps
-//! its idempotency key, which is chosen before the first try, so that no job is made twice. A request to a master that
-//! is over a limit is repeated when the master says, for the same time; but a submission fails at once, and the caller
-//! has to wait.
+//! Every request except an upload is retried for a few seconds after a lost connection. A submission keeps its idempotency
+//! key, which is chosen before the first attempt, so no job is created twice. If a master is over a limit, a request is
+//! retried after the delay that the master specifies, within the same time. A submission fails immediately in that case,
+//! and the caller decides whether to wait.
 //!
-//! If a master that has answered before is away, it may be restarting, so the client waits for it: for a minute, by
-//! [`ClientTimeouts::restart_patience`]. Results and watches then continue where they were. When results end early, the
-//! job's view says whether the job failed or only the connection.
+//! A master that becomes unreachable after it has answered may be restarting, so the client waits for it: for
+//! [`ClientTimeouts::restart_patience`], a minute by default. Result streams and watches then resume where they stopped. If
+//! a result stream ends early, the job's view shows whether the job or only the connection failed.
 //!
-//! Of several masters one is asked, until it does not answer: then the next one is, with the same idempotency key. Any of
-//! them answers for the one that leads; while none leads, the client asks again. A certificate that is not trusted is
-//! told at once, whoever has it.
+//! With more than one master, the client uses one until it stops answering, and then fails over to the next with the same
+//! idempotency key. Every master forwards requests to the leader; during an election the client retries. An untrusted
+//! certificate on any master is reported immediately.
 
 mod batch;
 mod eval;
@@ -45,6 +45,7 @@ use quipu_api::service::{
     Code, ErrorKind, JobQuery, JobService, JobView, MasterChange, MasterView, NodeView, ScheduleChange, ScheduleView,
     ServiceError, SubmitRequest, Upload,
 };
+use quipu_net::backoff::{Backoff, Jitter};
 use quipu_spec::access::{
     Caller, IssuedJoinToken, IssuedToken, JoinTokenView, Namespace, NewJoinToken, NewToken, TokenView,
 };
@@ -68,7 +69,9 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 const AWAY_TRIES: u32 = 2;
 /// Several masters need this long at most to elect another leader, which nobody has to hear of.
 const ELECTION_PATIENCE: Duration = Duration::from_secs(5);
-/// The longest pause between two tries.
+/// The factor by which [`ClientTimeouts::backoff`] grows at most, before jitter.
+const BACKOFF_GROWTH_MAX: u32 = 16;
+/// The longest pause between two tries, with jitter.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// Called while the client waits for a master that is away; the argument says whether a job continues meanwhile. May be
@@ -330,8 +333,10 @@ impl HttpClient {
     }
 
     async fn back_off(&self, tries: u32) {
-        let doubled = self.timeouts.backoff.saturating_mul(1 << tries.saturating_sub(1).min(4));
-        tokio::time::sleep(doubled.mul_f64(rand::random_range(0.5..1.5)).min(BACKOFF_MAX)).await;
+        let first = self.timeouts.backoff;
+        let backoff = Backoff::new(first, first.saturating_mul(BACKOFF_GROWTH_MAX));
+        let pause = backoff.jittered(tries.saturating_sub(1), Jitter::Centred, rand::random());
+        tokio::time::sleep(pause.min(BACKOFF_MAX)).await;
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ServiceError> {
