@@ -174,7 +174,7 @@ pub struct NewJob {
     /// The URL that is told of its end.
     pub notify: Option<String>,
     /// As in [`JobRecord::owner`](super::record::JobRecord::owner). Older entries end before it.
-    #[serde(deserialize_with = "super::record::form::default_at_end")]
+    #[serde(deserialize_with = "crate::appended::default_at_end")]
     pub owner: Option<TokenId>,
 }
 

@@ -7,6 +7,7 @@
 //! [`apply`] has the effects of commands, [`record`] the form on the disk, [`kv`] the tables, [`sequencer`] the order
 //! of commands. A store in memory obeys the same rules; it serves embedded clusters, and lasts as long as the process.
 
+mod appended;
 pub mod apply;
 pub mod backup;
 pub mod blobs;

@@ -6,11 +6,13 @@ use super::command::Completion;
 use super::record::OutputRecord;
 #[cfg(doc)]
 use super::record::Table;
+use crate::appended::Appended;
 use bytes::Bytes;
 use quipu_calc::reduce::{JobReducers, ReduceError};
 use quipu_spec::block::ERRORS_KEPT_MAX;
 use quipu_spec::block::RowError;
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 use std::ops::Range;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -29,8 +31,21 @@ pub struct Progress {
     /// Shards whose partials are in [`Table::Shards`] until they are merged.
     pub unmerged: u32,
     /// Set from the first [`OutputRecord::Run`] of a pass on. Other records end before it.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::record::form::default_at_end")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "runs_at_end")]
     pub runs: Option<StoredRuns>,
+}
+
+/// Decodes the end of a [`Progress`] record: nothing, the tag of `Some` with the runs, or one other number.
+///
+/// Release 7276611 ended the record with the length of the job's result file. That is 0 or more than 4,096, so it is
+/// never the tag of `Some`.
+fn runs_at_end<'de, D: Deserializer<'de>>(from: D) -> Result<Option<StoredRuns>, D::Error> {
+    const SOME: u64 = 1;
+    let (Appended(number), Appended(runs)) = <(Appended<u64>, Appended<StoredRuns>)>::deserialize(from)?;
+    if (number == Some(SOME)) != runs.is_some() {
+        return Err(D::Error::custom("the runs of a job do not match their tag"));
+    }
+    Ok(runs)
 }
 
 /// In [`Table::Shards`], pieces of checkpoints have these numbers in the place of a first row.

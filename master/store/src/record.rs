@@ -4,6 +4,7 @@
 
 use super::StoreError;
 pub use super::progress::Progress;
+use crate::appended::default_at_end;
 use bytes::Bytes;
 use quipu_api::service::{CodeText, ErrorKind, JobState, Place, ServiceError};
 use quipu_spec::access::{AccessRole, Namespace};
@@ -128,7 +129,7 @@ pub struct Meta {
     pub last_schedule: u64,
     pub last_token: u64,
     /// The time of the last entry. Older records end before it.
-    #[serde(deserialize_with = "form::default_at_end")]
+    #[serde(deserialize_with = "default_at_end")]
     pub last_ms: u64,
 }
 
@@ -155,18 +156,18 @@ pub struct JobRecord {
     pub row_errors: Vec<RowError>,
     pub shards_done: u64,
     /// Whether nothing of it is leased until it is resumed. Older records end here.
-    #[serde(deserialize_with = "form::default_at_end")]
+    #[serde(deserialize_with = "default_at_end")]
     pub paused: bool,
-    #[serde(deserialize_with = "form::default_at_end")]
+    #[serde(deserialize_with = "default_at_end")]
     pub verified: Option<VerifiedRecord>,
     /// How many jobs that have the same name here are served at once; fixed when it is submitted.
-    #[serde(deserialize_with = "form::default_at_end")]
+    #[serde(deserialize_with = "default_at_end")]
     pub limits: BTreeMap<String, u32>,
     /// Against whom its namespace counts while no operator has named it: a token, or 0 for the cluster itself.
-    #[serde(deserialize_with = "form::default_at_end")]
+    #[serde(deserialize_with = "default_at_end")]
     pub opened_by: Option<u64>,
     /// The token that it was submitted with; none for the cluster's own, and for a schedule.
-    #[serde(deserialize_with = "form::default_at_end")]
+    #[serde(deserialize_with = "default_at_end")]
     pub owner: Option<TokenId>,
 }
 
@@ -253,7 +254,7 @@ pub struct ShardRecord {
     pub rows: u64,
     pub output: OutputRecord,
     /// The node that made it. Older records end here.
-    #[serde(deserialize_with = "form::default_at_end")]
+    #[serde(deserialize_with = "default_at_end")]
     pub made_by: Option<NodeId>,
 }
 
@@ -352,10 +353,10 @@ pub struct ScheduleRecord {
     pub idempotency_key: Option<String>,
     /// The last run that was refused, by the time at which it was due, until a later one is submitted. Records that were
     /// written before there was this end here.
-    #[serde(deserialize_with = "form::default_at_end")]
+    #[serde(deserialize_with = "default_at_end")]
     pub refused: Option<(u64, ErrorRecord)>,
     /// Older records end before it, too.
-    #[serde(deserialize_with = "form::default_at_end")]
+    #[serde(deserialize_with = "default_at_end")]
     pub history: RunHistory,
 }
 
@@ -554,12 +555,7 @@ pub(super) mod form {
     use quipu_spec::block::RowError;
     use quipu_spec::ids::JobId;
     use quipu_spec::job::{Dependency, DependencyEnd, ResultFormat};
-    use serde::{Deserialize, Deserializer, Serialize};
-
-    /// A member that was added at the end of a record: older ones lack it.
-    pub fn default_at_end<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
-        Ok(T::deserialize(from).unwrap_or_default())
-    }
+    use serde::{Deserialize, Serialize};
 
     #[derive(Serialize, Deserialize)]
     #[serde(remote = "JobState")]

@@ -1,5 +1,6 @@
 //! Tests of the store: its law, its files, its crashes.
 
+mod appended;
 mod backup;
 pub mod crash;
 mod golden;
