@@ -24,6 +24,7 @@ pub mod kv;
 pub mod ledger;
 pub mod memory;
 pub mod metrics;
+mod migrate;
 pub mod progress;
 pub mod reads;
 pub mod record;
@@ -158,7 +159,9 @@ impl Opened {
     /// Opens the store of a data folder, and creates it where there is none. Fails where the folder is in use, damaged,
     /// or of another version.
     pub fn on_disk(data_dir: &Path) -> Result<Self, StoreError> {
-        Self::on_disk_unchecked(data_dir)?.checked(data_dir)
+        let opened = Self::on_disk_unchecked(data_dir)?.checked(data_dir)?;
+        migrate::assign_upload_owners(&opened, &Layout::new(data_dir))?;
+        Ok(opened)
     }
 
     /// Opens an existing store without the check of [`Self::checked`]. Fails with [`StoreError::Missing`], or like

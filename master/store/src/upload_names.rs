@@ -22,3 +22,8 @@ pub fn early_digest(name: &str) -> Option<&str> {
 pub fn is_upload_name(name: &str) -> bool {
     parse_name(name).is_some() || early_digest(name).is_some()
 }
+
+/// Returns the name of the empty file that makes a namespace an owner of an upload.
+pub fn owner_name(digest: &str, owner: &Namespace) -> String {
+    format!("{digest}.{owner}")
+}

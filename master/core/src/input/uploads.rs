@@ -12,7 +12,7 @@ use quipu_api::service::{Code, ServiceError, Upload};
 use quipu_calc::budget::Charge;
 use quipu_master_store::files;
 use quipu_master_store::ledger::{ByteLedger, StoredKind};
-use quipu_master_store::upload_names::{early_digest, parse_name};
+use quipu_master_store::upload_names::{early_digest, owner_name, parse_name};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
@@ -174,7 +174,7 @@ impl Uploads {
         let described = |(digest, owner): (String, Namespace)| {
             let bytes = std::fs::metadata(self.folder.join(&digest)).ok()?.len();
             // The time of the bytes would tell when another namespace has sent the same ones.
-            let sent = std::fs::metadata(self.folder.join(format!("{digest}.{owner}"))).ok()?.modified().ok()?;
+            let sent = std::fs::metadata(self.folder.join(owner_name(&digest, &owner))).ok()?.modified().ok()?;
             Some((sent.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs() * 1000, owner, Upload { digest, bytes }))
         };
         let mut listed: Vec<_> = owned.into_iter().filter_map(described).collect();
@@ -300,7 +300,7 @@ impl Uploads {
             return Err(ServiceError::new(Code::UploadBroken, message));
         }
         let target = self.folder.join(&digest);
-        let mark = self.folder.join(format!("{digest}.{namespace}"));
+        let mark = self.folder.join(owner_name(&digest, namespace));
         {
             // Under this lock, nothing is swept between the storing of the bytes and of their owner.
             let mut owned = self.owned();

@@ -5,6 +5,7 @@ mod backup;
 pub mod crash;
 mod golden;
 mod law;
+mod migrate;
 mod trouble;
 
 use super::testing::{
