@@ -43,6 +43,9 @@ pub struct CheckAnswer {
     /// Why not, in the order of the text: all that can be told at once.
     #[serde(default)]
     pub errors: Vec<CheckedError>,
+    /// The first of `errors`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<CheckedError>,
     /// The type of its value, where that does not depend on the row.
     #[serde(rename = "type")]
     pub ty: Option<ColumnType>,
@@ -117,6 +120,7 @@ impl CheckAnswer {
                 Self {
                     valid: true,
                     errors: Vec::new(),
+                    error: None,
                     ty: form.result_type,
                     because: form.because,
                     cost_ns_per_row: Some(form.cost_ns),
@@ -126,8 +130,8 @@ impl CheckAnswer {
                 }
             }
             Err(RefusedFormula { errors, columns }) => {
-                let errors = errors.iter().map(|error| CheckedError::new(error, &request.formula)).collect();
-                Self { errors, columns: checked(&columns), ..Self::default() }
+                let errors: Vec<_> = errors.iter().map(|error| CheckedError::new(error, &request.formula)).collect();
+                Self { error: errors.first().cloned(), errors, columns: checked(&columns), ..Self::default() }
             }
         }
     }

@@ -209,3 +209,10 @@ fn texts_are_dates_where_the_request_says_so() {
     let EvalSubject::Rows(_, columns) = request.subject else { panic!("columns are rows") };
     assert_eq!(columns[0].1, [Scalar::Date(1), Scalar::Empty]);
 }
+
+#[test]
+fn check_repeats_the_first_error() {
+    let answer = serde_json::to_value(check(r#"{"formula":"flor(1) + celi(2)"}"#)).unwrap();
+    assert_eq!(answer["error"]["code"], "unknown_function");
+    assert_eq!(answer["error"], answer["errors"][0]);
+}

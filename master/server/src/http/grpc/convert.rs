@@ -206,7 +206,7 @@ pub(super) fn check_request(request: proto::CheckRequest) -> Result<CheckRequest
 }
 
 pub(super) fn check_response(answer: CheckAnswer) -> proto::CheckResponse {
-    let CheckAnswer { valid, errors, ty, because, cost_ns_per_row, columns, typed_form, notes } = answer;
+    let CheckAnswer { valid, errors, error: _, ty, because, cost_ns_per_row, columns, typed_form, notes } = answer;
     let columns = columns.into_iter().map(|CheckedColumn { name, ty }| {
         let ty = column_type_message(Some(ty)).into();
         proto::CheckedColumn { name, r#type: ty }
