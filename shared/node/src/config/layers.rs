@@ -432,6 +432,7 @@ fn file_layers(
     let bad = |problem| ConfigError::BadValue { key: super::profile::PROFILES.into(), place: place.clone(), problem };
     let profiles = take_profiles(&mut values).map_err(bad)?;
     let layer = |place: String, mut values: Dict| {
+        remove_retired(&mut values);
         start_paths_at(path.parent().unwrap_or(Path::new("")), &mut values);
         let layer = Layer::new(&place, values);
         refuse_unknown(&layer, known).map(|()| layer)
@@ -442,6 +443,17 @@ fn file_layers(
     });
     let profiles = profiles.collect::<Result<_, ConfigError>>()?;
     Ok((layer(place.clone(), values)?, profiles))
+}
+
+/// Keys that a release had and that have no effect, as section and name. Files and variables may still set them.
+const RETIRED_KEYS: [(&str, &str); 1] = [("limits", "sessions_max")];
+
+fn remove_retired(values: &mut Dict) {
+    for (section, name) in RETIRED_KEYS {
+        if let Some(Value::Dict(_, section)) = values.get_mut(section) {
+            section.remove(name);
+        }
+    }
 }
 
 /// Makes relative paths start at the folder of their file.
@@ -507,6 +519,7 @@ fn variables(
         });
         match key {
             Some(key) if known.contains_key(&generic(&key)) => found.push((name.clone(), key, text.to_owned())),
+            Some(key) if key.split_once('.').is_some_and(|key| RETIRED_KEYS.contains(&key)) => {}
             Some(key) => {
                 let nearest = nearest(&key, known.keys().map(String::as_str));
                 return Err(ConfigError::UnknownKey { key, place: name.clone(), nearest });

@@ -501,3 +501,15 @@ fn the_local_context_lasts_as_long_as_its_cluster() {
     drop(held);
     assert_eq!((cluster(ContextUse::OrLocal), contexts.names()), (none, vec![]));
 }
+
+#[test]
+fn retired_key_is_ignored_in_a_file() {
+    let place = Place::new().file("project/quipu.toml", "[limits]\nsessions_max = 5\nlabels_max = 3\n");
+    assert_eq!(place.load_with(&Overrides::new()).unwrap().config.limits.labels_max, 3);
+}
+
+#[test]
+fn retired_key_is_ignored_in_the_environment() {
+    let place = Place::new().variable("QUIPU_LIMITS__SESSIONS_MAX", "5");
+    assert_eq!(place.load_with(&Overrides::new()).unwrap().config, Config::default());
+}
