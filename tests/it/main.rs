@@ -21,6 +21,8 @@ mod masters;
 mod memory;
 mod metrics;
 mod permissions;
+#[path = "../releases/fixtures/mod.rs"]
+mod releases;
 mod reload;
 mod rogue;
 mod search;
