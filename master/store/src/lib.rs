@@ -9,6 +9,7 @@
 //! order of commands. An in-memory store follows the same rules; it serves embedded clusters, and lasts as long as the
 //! process. Replication and scheduling belong in other crates.
 
+mod appended;
 pub mod apply;
 pub mod backup;
 pub mod blobs;
@@ -25,6 +26,7 @@ pub mod kv;
 pub mod ledger;
 pub mod memory;
 pub mod metrics;
+mod migrate;
 pub mod progress;
 pub mod reads;
 pub mod record;
@@ -160,7 +162,9 @@ impl Opened {
     /// Opens the store of a data folder, and creates it where there is none. Fails where the folder is in use, damaged,
     /// or of another version.
     pub fn on_disk(data_dir: &Path) -> Result<Self, StoreError> {
-        Self::on_disk_unchecked(data_dir)?.checked(data_dir)
+        let opened = Self::on_disk_unchecked(data_dir)?.checked(data_dir)?;
+        migrate::assign_upload_owners(&opened, &Layout::new(data_dir))?;
+        Ok(opened)
     }
 
     /// Opens an existing store without the check of [`Self::checked`]. Fails with [`StoreError::Missing`], or like

@@ -1,9 +1,11 @@
 //! Tests of the store: commands, stored format, backups and crash recovery.
 
+mod appended;
 mod backup;
 mod commands;
 pub mod crash;
 mod golden;
+mod migrate;
 mod recovery;
 
 use super::testing::{
