@@ -307,7 +307,7 @@ impl Extreme {
     }
 }
 
-fn bounded_cells<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<InputCell>, D::Error> {
+pub(crate) fn bounded_cells<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<InputCell>, D::Error> {
     bounded::<_, _, INPUTS_MAX>(d)
 }
 

@@ -2,7 +2,7 @@
 
 use super::error::ReduceError;
 use super::histogram;
-use super::limits::{BINS_MAX, REDUCTIONS_MAX};
+use super::limits::REDUCTIONS_MAX;
 use quipu_kernel::syntax::split_at_commas;
 use quipu_spec::job::{Aggregate, QuantileMethod, Reduction};
 

@@ -144,7 +144,7 @@ pub(super) struct RankedAggregator {
 struct RankedRow {
     value: InputCell,
     row: u64,
-    #[serde(deserialize_with = "crate::partial::cells")]
+    #[serde(deserialize_with = "crate::extremes::bounded_cells")]
     inputs: Vec<InputCell>,
 }
 
