@@ -8,7 +8,7 @@ use crate::feed;
 use crate::web::endpoint::{Access, Endpoint, text};
 use crate::web::events::event_stream;
 use crate::web::limiter::Connection;
-use crate::web::limiter::{StreamKind, StreamPermit as StreamPlace, stopped};
+use crate::web::limiter::{StreamKind, StreamPermit, stopped};
 use crate::web::refusal::Refusal;
 use axum::extract::State;
 use axum::response::Response;
@@ -81,7 +81,7 @@ pub(super) async fn run(
     caller: Caller,
     mut request: WorkbookRequest,
     key: Option<String>,
-    place: StreamPlace,
+    place: StreamPermit,
 ) -> Result<BoxStream<'static, Result<String, ServiceError>>, Refusal> {
     callers::place(&caller, &mut request.namespace)?;
     let namespace = request.namespace.clone();
