@@ -1,5 +1,6 @@
 //! Which charts fit a result.
 
+use super::ticks::short_labels;
 use super::{Chart, ChartAxis, ChartError, ChartLine, ChartShape, ChartValue, DAY_SECONDS, SERIES_MAX, clipped};
 use quipu_spec::job::{JobKind, JobSpec, ResultFormat};
 use serde_json::{Map, Value};
@@ -227,6 +228,7 @@ fn line_chart(name: String, over: &TextColumn, x: ChartAxis, mut lines: Vec<Char
 fn lines(over: &TextColumn, (x, along): &(ChartAxis, Vec<ChartValue>), series: &[Series]) -> Option<Chart> {
     let line = |(name, values): &Series| ChartLine {
         name: name.clone(),
+        label: name.clone(),
         points: along.iter().zip(values).map(|(x, y)| [x.clone(), y.clone()]).collect(),
     };
     let name = series.iter().map(|(name, _)| &**name).collect::<Vec<_>>().join(", ");
@@ -237,9 +239,11 @@ fn lines(over: &TextColumn, (x, along): &(ChartAxis, Vec<ChartValue>), series: &
 fn lines_by(by: &TextColumn, over: &TextColumn, series: &[Series]) -> Option<Vec<Chart>> {
     let (levels, places) = by.levels();
     let (x, along) = over.along().filter(|_| levels.len() <= SERIES_MAX)?;
+    let labels = short_labels(&levels);
+    let named = |level: &String| format!("{} = {level}", by.title());
     let chart = |(name, values): &Series| {
-        let line = |level| ChartLine { name: format!("{} = {level}", by.title()), points: Vec::new() };
-        let mut lines: Vec<ChartLine> = levels.iter().map(line).collect();
+        let line = |(level, label)| ChartLine { name: named(level), label: named(label), points: Vec::new() };
+        let mut lines: Vec<ChartLine> = levels.iter().zip(&labels).map(line).collect();
         for (place, (x, y)) in places.iter().zip(along.iter().zip(values)) {
             lines[*place].points.push([x.clone(), y.clone()]);
         }

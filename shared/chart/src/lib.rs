@@ -1,9 +1,10 @@
-//! Charts of results, for the dashboard and for the command line: which chart fits is decided once, and it is drawn as SVG or as
-//! text.
+//! Charts of results, for the dashboard and the command line. The kind of chart is chosen once, then rendered as SVG or
+//! as text.
 
 mod choice;
 mod svg;
 mod text;
+mod ticks;
 
 pub use choice::{ChartKeys, charts_of};
 pub use svg::svg_document;
@@ -17,9 +18,9 @@ const SERIES_MAX: usize = 6;
 pub enum ChartError {
     #[error("there is nothing to draw: no result is a finite number or a histogram")]
     NoNumbers,
-    #[error("a chart has one or two axes or keys, and there are {0}")]
+    #[error("a chart needs one or two axes or group keys, and the result has {0}")]
     Keys(usize),
-    #[error("a chart has room for {0} {1}, and there are more")]
+    #[error("a chart can show at most {0} {1}, and the result has more")]
     TooMany(usize, &'static str),
 }
 
@@ -62,6 +63,8 @@ enum ChartShape {
 #[derive(Debug)]
 struct ChartLine {
     name: String,
+    /// The name in the legend, where a long number is rounded.
+    label: String,
     points: Vec<[ChartValue; 2]>,
 }
 
@@ -87,9 +90,9 @@ impl ChartAxis {
     fn around(values: impl Iterator<Item = f64>) -> Option<Self> {
         let finite = values.filter(|value| value.is_finite());
         let (low, high) = finite.fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), x| (low.min(x), high.max(x)));
-        // Values that labels can't tell apart get room around them.
-        let room = if high - low < (low.abs() * 1e-10).max(1e-300) { low.abs().max(1.0) * 0.5 } else { 0.0 };
-        let (low, high) = (low - room, high + room);
+        // Pad a range that is too narrow for labels to distinguish its ends.
+        let padding = if high - low < (low.abs() * 1e-10).max(1e-300) { low.abs().max(1.0) * 0.5 } else { 0.0 };
+        let (low, high) = (low - padding, high + padding);
         (high - low).is_finite().then_some(Self { low, high, is_time: false })
     }
 
@@ -111,9 +114,8 @@ impl ChartAxis {
             return moment.strftime(if self.high - self.low < 5.0 { "%m-%d %T" } else { "%F" }).to_string();
         }
         let digits = value.abs().log10().floor() + 3.0 - f64::from(self.magnitude());
-        let rounded = if digits < 0.0 { 0.0 } else { format!("{value:.*e}", digits as usize).parse().unwrap_or(value) };
-        let is_plain = rounded == 0.0 || (1e-4..1e7).contains(&rounded.abs());
-        if is_plain { rounded.to_string() } else { format!("{rounded:e}") }.replace('-', "−")
+        let rounded = if digits < 0.0 { 0.0 } else { round_to_digits(value, digits as usize + 1) };
+        number_text(rounded, rounded)
     }
 
     fn ends(&self) -> [String; 2] {
@@ -153,7 +155,7 @@ impl Chart {
         String::from_utf8_lossy(&writer.into_inner().unwrap_or_default()).into_owned()
     }
 
-    /// What it shows, for those who can't see it.
+    /// A description for screen readers, and the title in a terminal.
     fn summary(&self) -> String {
         let Self { name, over, shape } = self;
         match shape {
@@ -173,7 +175,18 @@ impl Chart {
     }
 }
 
-/// At most so many letters of a text, none of which a terminal would obey or XML refuse.
+/// Rounds a number to `digits` significant digits, at least one.
+pub fn round_to_digits(value: f64, digits: usize) -> f64 {
+    format!("{value:.*e}", digits.saturating_sub(1)).parse().unwrap_or(value)
+}
+
+/// Formats a number, in scientific notation if `scale` is very large or very small.
+pub fn number_text(value: f64, scale: f64) -> String {
+    let is_plain = value == 0.0 || (1e-4..1e7).contains(&scale.abs());
+    if is_plain { value.to_string() } else { format!("{value:e}") }.replace('-', "−")
+}
+
+/// Truncates a text, and replaces control characters and those that XML forbids.
 fn clipped(text: &str, letters_max: usize) -> String {
     let is_long = text.chars().nth(letters_max).is_some();
     let harmless = |letter: char| {

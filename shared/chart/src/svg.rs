@@ -1,23 +1,27 @@
 //! Charts as SVG. plotters draws the axes with their grid and labels. The marks are written here, because each has a title,
 //! which browsers show under the pointer, and a class, by which the dashboard's styles replace its colour.
 
+use super::ticks::{LABEL_GAP, LABEL_LETTERS_MAX, LETTER_WIDTH, LINE_HEIGHT, Ruler, Tick, short_labels, text_width};
 use super::{Chart, ChartAxis, ChartLine, ChartShape, ChartValue, SERIES_MAX, clipped};
 use maud::{Markup, PreEscaped, html};
+use plotters::coord::ranged1d::{DefaultFormatting, KeyPointHint, Ranged};
 use plotters::prelude::{ChartBuilder, IntoDrawingArea, IntoFont, RGBColor, SVGBackend};
+use std::ops::Range;
 
 const XMLNS: &str = "http://www.w3.org/2000/svg";
 const WIDTH: f64 = 960.0;
 const AREA_HEIGHT: f64 = 300.0;
-/// Room around the area of the marks; the name of the chart stands above it.
+const HEAT_HEIGHT: f64 = 450.0;
+/// Margins around the plot area. The top one holds the chart's name and legend.
 const RIGHT: f64 = 44.0;
 const TOP: f64 = 40.0;
 const BOTTOM: f64 = 52.0;
 const BAR_HEIGHT: f64 = 24.0;
-const LETTER_WIDTH: f64 = 7.5;
-const LABEL_LETTERS_MAX: usize = 28;
-/// Places along a line that tell their values.
+/// Width that the entries of a legend share, to the right of the chart's name.
+const LEGEND_WIDTH: f64 = 720.0;
+const LEGEND_ENTRY_WIDTH_MAX: f64 = 180.0;
+/// Tooltips along a line.
 const HOVERS_MAX: usize = 300;
-const LABELS: usize = 8;
 /// Colours and dashes: lines can be told apart by either.
 const STROKES: [(&str, &str); SERIES_MAX] = [
     ("#0d656d", "none"),
@@ -47,24 +51,28 @@ impl Chart {
     }
 
     fn area(&self) -> MarkArea {
-        let letters = |label: &String| label.chars().count().min(LABEL_LETTERS_MAX);
-        let (letters, height) = match &self.shape {
+        let labels = |ticks: Vec<Tick>| ticks.into_iter().map(|tick| tick.label).collect();
+        let (labels, height) = match &self.shape {
             ChartShape::Lines { y, .. } | ChartShape::Bins { y, .. } => {
-                (y.ends().iter().map(letters).max(), AREA_HEIGHT)
+                (labels(Ruler::Vertical(AREA_HEIGHT).ticks(y)), AREA_HEIGHT)
             }
-            ChartShape::Bars { bars, .. } => {
-                (bars.iter().map(|bar| letters(&bar.0)).max(), BAR_HEIGHT * bars.len() as f64)
-            }
-            ChartShape::Heat { rows, .. } => (rows.iter().map(letters).max(), 1.5 * AREA_HEIGHT),
+            ChartShape::Bars { bars, .. } => (bar_labels(bars), BAR_HEIGHT * bars.len() as f64),
+            ChartShape::Heat { rows, .. } => (labels(Ruler::Vertical(HEAT_HEIGHT).level_ticks(rows)), HEAT_HEIGHT),
         };
-        MarkArea { left: (24.0 + LETTER_WIDTH * letters.unwrap_or(0).max(6) as f64).round(), height }
+        let widest = labels.iter().map(|label| text_width(label)).fold(6.0 * LETTER_WIDTH, f64::max);
+        let mut area = MarkArea { left: (24.0 + widest).round(), top: TOP, height };
+        if let ChartShape::Bins { x, marks, .. } = &self.shape {
+            let highest = area.mark_labels(x, marks).iter().map(|label| label.line).max().unwrap_or(0);
+            area.top += LINE_HEIGHT * highest as f64;
+        }
+        area
     }
 
     pub fn is_histogram(&self) -> bool {
         matches!(self.shape, ChartShape::Bins { .. })
     }
 
-    /// An element that can stand in a page or be a file.
+    /// Renders an `svg` element, which is also a valid file.
     pub fn svg(&self) -> Markup {
         let (area, height) = (self.area(), self.height());
         let (up, across, marks) = match &self.shape {
@@ -89,9 +97,45 @@ impl Chart {
     }
 }
 
-/// Where the marks are.
+/// An axis from 0 to 1 with fixed ticks, for plotters.
+struct TickAxis<'a>(&'a [Tick]);
+
+impl TickAxis<'_> {
+    fn label(&self, share: f64) -> String {
+        self.0.iter().find(|tick| tick.share == share).map(|tick| tick.label.clone()).unwrap_or_default()
+    }
+}
+
+impl Ranged for TickAxis<'_> {
+    type FormatOption = DefaultFormatting;
+    type ValueType = f64;
+
+    fn map(&self, share: &f64, (start, end): (i32, i32)) -> i32 {
+        start + (share * f64::from(end - start)).round() as i32
+    }
+
+    fn key_points<Hint: KeyPointHint>(&self, hint: Hint) -> Vec<f64> {
+        let is_minor = hint.weight().allow_light_points();
+        if is_minor { Vec::new() } else { self.0.iter().map(|tick| tick.share).collect() }
+    }
+
+    fn range(&self) -> Range<f64> {
+        0.0..1.0
+    }
+}
+
+/// The position of a quantile's label above a histogram.
+struct MarkLabel {
+    centre: f64,
+    width: f64,
+    /// 0 is directly above the plot area.
+    line: usize,
+}
+
+/// The plot area.
 struct MarkArea {
     left: f64,
+    top: f64,
     height: f64,
 }
 
@@ -105,7 +149,17 @@ impl MarkArea {
     }
 
     fn bottom(&self) -> f64 {
-        TOP + self.height
+        self.top + self.height
+    }
+
+    fn x_ruler(&self) -> Ruler {
+        Ruler::Horizontal(self.x(1.0) - self.left)
+    }
+
+    /// Whether a label below the plot area lies entirely within the image.
+    fn is_visible(&self, tick: &Tick) -> bool {
+        let half = text_width(&tick.label) / 2.0;
+        (half..=WIDTH - half).contains(&self.x(tick.share))
     }
 
     fn axes(&self, x: &ChartAxis, y: Option<&ChartAxis>) -> Markup {
@@ -116,22 +170,18 @@ impl MarkArea {
     }
 
     fn draw_axes(&self, file: &mut String, x: &ChartAxis, y: Option<&ChartAxis>) -> Option<()> {
-        // plotters finds no round numbers in very long and very short ranges, so it gets them in units of their length.
-        let unit = |axis: &ChartAxis| 10_f64.powi(axis.magnitude());
-        let range = |axis: &ChartAxis| axis.low / unit(axis)..axis.high / unit(axis);
-        let label = |axis: &ChartAxis, at: &f64| axis.label(at * unit(axis));
+        let mut across = self.x_ruler().ticks(x);
+        across.retain(|tick| self.is_visible(tick));
+        let up = y.map(|y| Ruler::Vertical(self.height).ticks(y)).unwrap_or_default();
         let root = SVGBackend::with_string(file, (WIDTH as u32, (self.bottom() + BOTTOM) as u32)).into_drawing_area();
         let mut builder = ChartBuilder::on(&root);
-        builder.margin_top(TOP as u32).margin_right(RIGHT as u32);
+        builder.margin_top(self.top as u32).margin_right(RIGHT as u32);
         builder.x_label_area_size(BOTTOM as u32).y_label_area_size(self.left as u32);
-        let mut chart = builder.build_cartesian_2d(range(x), y.map_or(0.0..1.0, range)).ok()?;
+        let mut chart = builder.build_cartesian_2d(TickAxis(&across), TickAxis(&up)).ok()?;
         chart
             .configure_mesh()
-            .max_light_lines(0)
-            .x_labels(LABELS)
-            .y_labels(if y.is_some() { LABELS } else { 0 })
-            .x_label_formatter(&|at| label(x, at))
-            .y_label_formatter(&|at| y.map(|y| label(y, at)).unwrap_or_default())
+            .x_label_formatter(&|share| TickAxis(&across).label(*share))
+            .y_label_formatter(&|share| TickAxis(&up).label(*share))
             .label_style(("sans-serif", 15).into_font().color(&RGBColor(0x66, 0x5b, 0x50)))
             .bold_line_style(RGBColor(0xe0, 0xd6, 0xc8))
             .axis_style(RGBColor(0x8f, 0x83, 0x75))
@@ -146,22 +196,24 @@ impl MarkArea {
         // A point between two gaps is a line of no length, whose round ends make a dot.
         let piece =
             |points: &[[ChartValue; 2]]| format!("M{}h0", points.iter().map(point).collect::<Vec<_>>().join("L"));
+        let entry_width = (LEGEND_WIDTH / lines.len() as f64).min(LEGEND_ENTRY_WIDTH_MAX);
+        let entry_letters = ((entry_width - 23.0) / LETTER_WIDTH) as usize;
         html! {
             (self.axes(x, Some(y)))
             @for (place, (line, (colour, dashes))) in lines.iter().zip(STROKES).enumerate() {
                 @let pieces = line.points.split(|[_, y]| !y.number.is_finite()).filter(|points| !points.is_empty());
-                @let legend = WIDTH - 120.0 * (lines.len() - place) as f64;
+                @let legend = WIDTH - entry_width * (lines.len() - place) as f64;
                 g class={ "s" (place) } fill="none" stroke=(colour) stroke-width="2" stroke-dasharray=(dashes) stroke-linecap="round" {
                     path.line d=(pieces.map(piece).collect::<String>()) {}
                     @if lines.len() > 1 { path d={ "M" (legend) " 14h18" } {} }
                 }
-                @if lines.len() > 1 { text x=(legend + 23.0) y="18" { (clipped(&line.name, 15)) } }
+                @if lines.len() > 1 { text x=(legend + 23.0) y="18" { (clipped(&line.label, entry_letters)) } }
             }
             (self.hovers(over, x, lines))
         }
     }
 
-    /// Strips that tell the values of all lines at a place.
+    /// Invisible strips whose tooltips give the values of all lines at one x.
     fn hovers(&self, over: &str, x: &ChartAxis, lines: &[ChartLine]) -> Markup {
         let mut places: Vec<&ChartValue> = lines.iter().flat_map(|line| &line.points).map(|[at, _]| at).collect();
         places.sort_by(|a, b| a.number.total_cmp(&b.number));
@@ -170,7 +222,7 @@ impl MarkArea {
         let edges: Vec<f64> = [0.0].into_iter().chain(between).chain([1.0]).map(|share| self.x(share)).collect();
         html! {
             @for (at, edges) in places.iter().zip(edges.windows(2)) {
-                rect.hover x=(px(edges[0])) width=(px(edges[1] - edges[0])) y=(TOP) height=(self.height) fill-opacity="0" {
+                rect.hover x=(px(edges[0])) width=(px(edges[1] - edges[0])) y=(self.top) height=(self.height) fill-opacity="0" {
                     title {
                         (over) " = " (at.text)
                         @for line in lines {
@@ -185,16 +237,16 @@ impl MarkArea {
     }
 
     fn row_label(&self, label: &str, middle: f64) -> Markup {
-        html! { text x=(self.left - 8.0) y=(px(middle + 4.0)) text-anchor="end" { (clipped(label, LABEL_LETTERS_MAX)) } }
+        html! { text x=(self.left - 8.0) y=(px(middle + 4.0)) text-anchor="end" { (label) } }
     }
 
     fn bars(&self, axis: &ChartAxis, bars: &[(String, ChartValue)]) -> Markup {
         let zero = self.x(axis.share(0.0));
         html! {
             (self.axes(axis, None))
-            @for (place, (label, value)) in bars.iter().enumerate() {
-                @let (top, end) = (TOP + BAR_HEIGHT * place as f64, self.x(axis.share(value.number)));
-                (self.row_label(label, top + BAR_HEIGHT / 2.0))
+            @for (place, ((label, value), short)) in bars.iter().zip(bar_labels(bars)).enumerate() {
+                @let (top, end) = (self.top + BAR_HEIGHT * place as f64, self.x(axis.share(value.number)));
+                (self.row_label(&short, top + BAR_HEIGHT / 2.0))
                 @if end.is_finite() {
                     rect.column x=(px(zero.min(end))) width=(px((end - zero).abs().max(1.0))) y=(top + 3.0) height=(BAR_HEIGHT - 6.0) fill=(FILL) {
                         title { (label) ": " (value.text) }
@@ -219,15 +271,29 @@ impl MarkArea {
         }
     }
 
+    /// Puts the label of each mark on the lowest line where it overlaps no other.
+    fn mark_labels(&self, x: &ChartAxis, marks: &[(String, f64)]) -> Vec<MarkLabel> {
+        let mut labels: Vec<MarkLabel> = Vec::new();
+        for (name, value) in marks {
+            let width = text_width(&clipped(name, LABEL_LETTERS_MAX));
+            let centre = self.x(x.share(*value)).clamp(width / 2.0, WIDTH - width / 2.0);
+            let is_near = |other: &&MarkLabel| (other.centre - centre).abs() < width.midpoint(other.width) + LABEL_GAP;
+            let taken: Vec<usize> = labels.iter().filter(is_near).map(|other| other.line).collect();
+            let line = (0..taken.len()).find(|line| !taken.contains(line)).unwrap_or(taken.len());
+            labels.push(MarkLabel { centre, width, line });
+        }
+        labels
+    }
+
     fn marks(&self, x: &ChartAxis, marks: &[(String, f64)]) -> Markup {
         html! {
-            @for (place, (name, value)) in marks.iter().enumerate() {
-                // Neighbours stand at different heights.
-                @let (at, top) = (px(self.x(x.share(*value))), TOP - 14.0 * (place % 2) as f64);
+            @for ((name, value), label) in marks.iter().zip(self.mark_labels(x, marks)) {
+                @let at = px(self.x(x.share(*value)));
+                @let baseline = self.top - 4.0 - LINE_HEIGHT * label.line as f64;
                 g {
                     title { (name) ": " (value) }
-                    line.s1 x1=(at) x2=(at) y1=(top) y2=(self.bottom()) stroke=(STROKES[1].0) stroke-width="2" stroke-dasharray=(STROKES[1].1) {}
-                    text x=(at) y=(top - 4.0) text-anchor="middle" { (name) }
+                    line.s1 x1=(at) x2=(at) y1=(self.top) y2=(self.bottom()) stroke=(STROKES[1].0) stroke-width="2" stroke-dasharray=(STROKES[1].1) {}
+                    text x=(px(label.centre)) y=(baseline) text-anchor="middle" { (clipped(name, LABEL_LETTERS_MAX)) }
                 }
             }
         }
@@ -241,6 +307,9 @@ impl MarkArea {
         cells: &[(usize, usize, ChartValue)],
     ) -> Markup {
         let (width, height) = ((self.x(1.0) - self.left) / columns.len() as f64, self.height / rows.len() as f64);
+        let mut across = self.x_ruler().level_ticks(columns);
+        across.retain(|tick| self.is_visible(tick));
+        let up = Ruler::Vertical(self.height).level_ticks(rows);
         html! {
             g.shades fill=(FILL) shape-rendering="crispEdges" transform={ "translate(" (self.left) " " (self.bottom()) ") scale(" (width) " " (-height) ")" } {
                 @for (x, y, value) in cells {
@@ -249,21 +318,34 @@ impl MarkArea {
                     }
                 }
             }
-            @for (place, label) in columns.iter().enumerate().step_by(columns.len().div_ceil(LABELS + 4)) {
-                text x=(px(self.left + width * (place as f64 + 0.5))) y=(self.bottom() + 18.0) text-anchor="middle" { (clipped(label, 10)) }
+            g.axes fill="none" stroke="#8f8375" {
+                @for tick in &across {
+                    @let at = px(self.x(tick.share));
+                    polyline points={ (at) "," (self.bottom()) " " (at) "," (self.bottom() + 5.0) } {}
+                }
+                @for tick in &up {
+                    @let at = px(self.y(tick.share));
+                    polyline points={ (self.left - 5.0) "," (at) " " (self.left) "," (at) } {}
+                }
             }
-            @for (place, label) in rows.iter().enumerate().step_by(rows.len().div_ceil(3 * LABELS)) {
-                (self.row_label(label, self.bottom() - height * (place as f64 + 0.5)))
+            @for tick in &across {
+                text x=(px(self.x(tick.share))) y=(self.bottom() + 18.0) text-anchor="middle" { (tick.label) }
             }
+            @for tick in &up { (self.row_label(&tick.label, self.y(tick.share))) }
         }
     }
+}
+
+fn bar_labels(bars: &[(String, ChartValue)]) -> Vec<String> {
+    let labels: Vec<String> = bars.iter().map(|(label, _)| label.clone()).collect();
+    short_labels(&labels).iter().map(|label| clipped(label, LABEL_LETTERS_MAX)).collect()
 }
 
 /// The legend of a heat map.
 fn shades(name: &str, axis: &ChartAxis) -> Markup {
     let ([low, high], left) = (axis.ends(), WIDTH - 220.0);
     html! {
-        text x=(left - 6.0) y="18" text-anchor="end" { (name) ": " (low) }
+        text x=(left - 6.0) y="18" text-anchor="end" { (clipped(name, 2 * LABEL_LETTERS_MAX)) ": " (low) }
         g.shades fill=(FILL) {
             @for step in (0..=10).map(f64::from) { rect x=(left + 10.0 * step) y="8" width="10" height="12" fill-opacity=(opacity(step / 10.0)) {} }
         }
@@ -279,4 +361,28 @@ fn opacity(share: f64) -> String {
 /// A coordinate, rounded.
 fn px(place: f64) -> String {
     format!("{place:.1}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ChartAxis, MarkArea};
+    use crate::{ChartKeys, charts_of};
+    use quipu_spec::job::ResultFormat;
+
+    #[test]
+    fn close_quantiles_get_separate_lines() {
+        let area = MarkArea { left: 70.0, top: 40.0, height: 300.0 };
+        let axis = ChartAxis::around([0.0, 100.0].into_iter()).unwrap();
+        let marks = [50.0, 90.0, 91.0, 92.0].map(|value| ("quantile(0.99)".to_owned(), value));
+        let lines: Vec<usize> = area.mark_labels(&axis, &marks).iter().map(|label| label.line).collect();
+        assert_eq!(lines, [0, 0, 1, 2]);
+    }
+
+    #[test]
+    fn bar_labels_are_rounded_and_tooltips_exact() {
+        let charts = charts_of(b"x,y\n0.3333333333333333,1\n", ResultFormat::Csv, &ChartKeys::default()).unwrap();
+        let svg = charts[0].svg().into_string();
+        assert!(svg.contains(">0.3333</text>"), "{svg}");
+        assert!(svg.contains("<title>0.3333333333333333: 1<"), "{svg}");
+    }
 }

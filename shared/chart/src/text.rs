@@ -1,5 +1,6 @@
 //! Charts as text for a terminal of 80 columns, without colours.
 
+use super::ticks::short_labels;
 use super::{Chart, ChartAxis, ChartLine, ChartShape, ChartValue, SERIES_MAX, clipped};
 use std::fmt::{self, Display, Formatter};
 
@@ -21,7 +22,7 @@ impl Display for Chart {
             ChartShape::Lines { x, y, lines } => {
                 write_grid(f, &line_grid(x, y, lines), x.ends(), y.ends())?;
                 let mut legend = lines.iter().zip(SYMBOLS).filter(|_| lines.len() > 1);
-                legend.try_for_each(|(line, symbol)| writeln!(f, "{symbol} {}", line.name))
+                legend.try_for_each(|(line, symbol)| writeln!(f, "{symbol} {}", line.label))
             }
             ChartShape::Bars { axis, bars } => write_bars(f, axis, bars),
             ChartShape::Bins { x, y, edges, counts, marks } => {
@@ -38,14 +39,14 @@ impl Display for Chart {
                     grid[row][first..end.max(first + 1)].fill(SHADES[step(axis.share(value.number), SHADES.len())]);
                 }
                 let ends = |all: &[String]| [0, all.len() - 1].map(|end| clipped(&all[end], 14));
-                write_grid(f, &grid, ends(columns), ends(rows))?;
+                write_grid(f, &grid, ends(&short_labels(columns)), ends(&short_labels(rows)))?;
                 writeln!(f, "{}", axis.ends().join(&format!(" {} ", String::from_iter(SHADES))))
             }
         }
     }
 }
 
-/// In which of so many equal parts a share lies.
+/// Returns which of `steps` equal intervals contains `share`.
 fn step(share: f64, steps: usize) -> usize {
     ((share * steps as f64) as usize).min(steps - 1)
 }

@@ -21,6 +21,14 @@ fn sweeps_are_lines_with_gaps_or_heat_maps() {
 }
 
 #[test]
+fn heat_map_has_round_tick_labels() {
+    let heat = svg(&["x * y", "--over", "x=-1.0:1.0/30", "--over", "y=0.0:3.0/14"]);
+    let texts = heat.split("</text>").filter_map(|part| Some(part.rsplit_once('>')?.1));
+    let labels: Vec<&str> = texts.take(12).collect();
+    assert_eq!(labels, ["−1", "−0.5", "0", "0.5", "1", "0", "0.5", "1", "1.5", "2", "2.5", "3"]);
+}
+
+#[test]
 fn groups_are_bars_and_histograms_have_the_marks_of_their_quantiles() {
     let folder = tempfile::tempdir().unwrap();
     let groups = ["plot", "sweep", "-x", "--over", "x=0:9:1", "--reduce", "sum,count", "--by", "x % 2", "-o", "a.svg"];
