@@ -50,7 +50,7 @@ test('a job is watched to its end without a reload', async () => {
   assert.match(await page.locator('#summary').innerText(), /succeeded/);
 });
 
-test('a job shows its formula, its typed form and its settings', async () => {
+test('a job shows its formula, its intermediate representation and its settings', async () => {
   const spec = sweepSpec('a * x + 1', { int_range: { start: 0, stop: 10, step: 2 } }, {
     name: 'settings', bindings: [['a', { float: 2.5 }]], on_error: 'skip', queue: { labels: { team: 'maths' }, priority: 5 },
   });
@@ -58,9 +58,9 @@ test('a job shows its formula, its typed form and its settings', async () => {
   await cluster.until(id, 'succeeded');
   await page.goto(`/jobs/${id}`);
   const text = await page.locator('main').innerText();
-  for (const part of ['a * x + 1', 'x = 0:10:2', 'a = 2.5', 'are left out', 'team=maths', 'gives', 'float']) assert.ok(text.includes(part), part);
-  await page.getByText(/^Typed form/).click();
-  assert.match(await page.getByRole('region', { name: 'Typed form' }).innerText(), /%1 = column 0: int/);
+  for (const part of ['a * x + 1', 'x = 0:10:2', 'a = 2.5', 'are skipped', 'team=maths', 'returns', 'float']) assert.ok(text.includes(part), part);
+  await page.getByText(/^Intermediate representation/).click();
+  assert.match(await page.getByRole('region', { name: 'Intermediate representation' }).innerText(), /%1 = column 0: int/);
   assert.equal(await page.locator('#results svg path.line').count(), 1);
   for (const [form, begin] of [['SVG', /^<svg xmlns/], ['PNG', /^.PNG/], ['CSV', /^line,x,value\n/]]) {
     const [saved] = await Promise.all([page.waitForEvent('download'), page.getByRole('button', { name: `Save as ${form}` }).click()]);
@@ -68,6 +68,19 @@ test('a job shows its formula, its typed form and its settings', async () => {
   }
   const [download] = await Promise.all([page.waitForEvent('download'), page.getByRole('link', { name: 'Download results' }).click()]);
   assert.equal(download.suggestedFilename(), `quipu-job-${id}.csv`);
+});
+
+test('a grouped result shows its table, with estimates marked', async () => {
+  const reductions = ['count', 'median'];
+  const id = await cluster.submit(sweepSpec('x / 7.0', { int_range: { start: 0, stop: 200_000, step: 1 } }, { reductions, by: ['x % 2'] }));
+  await cluster.until(id, 'succeeded');
+  await page.goto(`/jobs/${id}`);
+  assert.ok(await page.locator('#results table').isVisible());
+  const [key, count, median] = await page.locator('#results tbody tr').first().locator('td').allInnerTexts();
+  assert.deepEqual([key, count], ['0', '100000']);
+  assert.match(median, /^≈\s14[23]\d0$/);
+  assert.equal(await page.locator('#results figure').count(), 2);
+  assert.doesNotMatch(await page.locator('main').innerText(), /type depends on the row/);
 });
 
 test('rows that failed are told with their errors', async () => {
@@ -117,7 +130,7 @@ test('the list is filtered, and its rows go on by themselves', async () => {
   await cluster.fetch(`/v1/jobs/${id}:cancel`, { method: 'POST' });
   await page.locator(`tr[data-key="job-${id}"] .state.cancelled`).waitFor();
   const newer = await cluster.submit({ kind: { eval: { formulas: ['1 + 1'] } } });
-  await page.getByRole('link', { name: 'Newer jobs have come' }).click();
+  await page.getByRole('link', { name: 'Show new jobs' }).click();
   await page.locator(`tr[data-key="job-${newer}"]`).waitFor();
   await page.getByRole('link', { name: 'Cancelled' }).click();
   await page.locator(`tr[data-key="job-${id}"]`).waitFor();
@@ -127,7 +140,7 @@ test('the list is filtered, and its rows go on by themselves', async () => {
   await page.waitForURL(/q=listed/);
   assert.equal(await page.locator('tbody tr').count(), 1);
   await page.goto('/jobs?name=nobody');
-  await page.getByText('No job fits.').waitFor();
+  await page.getByText('No jobs match.').waitFor();
 });
 
 test('there are pages of jobs', async () => {

@@ -35,7 +35,7 @@ test('nodes stand in their zones, with slots, load and rate', async () => {
   await page.locator('#running').getByRole('link', { name: 'load' }).waitFor();
   await waitFor('a rate', async () => /[1-9]/.test(await page.locator('.tile[data-spark] .figure').innerText()));
   await cluster.fetch(`/v1/jobs/${job}:cancel`, { method: 'POST' });
-  await page.getByText('Nothing runs at this moment.').waitFor();
+  await page.getByText('No jobs are running.').waitFor();
 });
 
 test('a worker that is killed goes red, in words too, and its shards are retried', async () => {

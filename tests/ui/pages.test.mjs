@@ -64,7 +64,7 @@ test('results are a table with types, before the formula; uploads are seen by th
   assert.equal(await page.locator('#head .state').innerText(), 'succeeded, 1 failed');
   assert.match(await html('/admin/uploads'), /green/);
   const tenant = await cluster.newToken('other', 'operate', 'other');
-  assert.match(await html('/admin/uploads', tenant), /There are none/);
+  assert.match(await html('/admin/uploads', tenant), /No entries/);
   for (const name of ['tokens', 'audit', 'config']) assert.equal((await cluster.fetch(`/admin/${name}`, { token: tenant })).status, 403, name);
 });
 
@@ -80,13 +80,13 @@ test('a schedule shows local time, and is paused, run and removed', async () => 
   await page.goto('/schedules');
   await press('Remove');
   await press('Remove schedule');
-  await page.getByText('No job recurs.').waitFor();
+  await page.getByText('There are no schedules.').waitFor();
 });
 
 test('a token is made and revoked, and the audit log has it', async () => {
   await page.goto('/admin/tokens');
   await page.getByLabel('Name', { exact: true }).fill('visitor');
-  await press('Make token');
+  await press('Create token');
   const token = await page.locator('#issued code', { hasText: 'qp_' }).innerText();
   assert.equal((await cluster.fetch('/v1/jobs', { token })).status, 200);
   await page.reload();

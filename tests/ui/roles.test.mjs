@@ -32,7 +32,7 @@ test('who may read sees no button that changes anything, and a write gives 403',
     await page.getByRole('heading', { level: 1 }).waitFor();
     assert.equal(await page.locator('[data-action]').count(), 0, path);
   }
-  await page.getByText('This token may look and check, but not run').waitFor();
+  await page.getByText('This token can check formulas. Running them requires').waitFor();
   assert.equal(await page.locator('#run').count(), 0);
   // Checking changes nothing.
   await page.getByLabel('Formula', { exact: true }).fill('1 + 2.5');
@@ -68,7 +68,7 @@ test('who is kept to a namespace sees nothing of the others', async () => {
   const { page } = visitor;
   await page.goto('/');
   await page.locator('#link[data-state="live"]').waitFor();
-  await page.getByText('Nothing runs at this moment.').waitFor();
+  await page.getByText('No jobs are running.').waitFor();
   assert.ok(!(await page.content()).includes('somebody else'));
   await page.goto('/jobs');
   await page.getByText('No job has been submitted yet.').waitFor();
@@ -79,7 +79,7 @@ test('who is kept to a namespace sees nothing of the others', async () => {
     visitor.expected(/404/);
   }
   await page.goto('/nodes/worker-1');
-  await page.getByText(/Nothing was leased to this node|belong to jobs of other namespaces/).waitFor();
+  await page.getByText(/This node has run no shards|belong to jobs of other namespaces/).waitFor();
   const token = await cluster.newToken('team-a-2', 'submit', 'team-a');
   const own = await cluster.submit(sampleSpec(1_000_000_000_000, { name: 'our own' }), token);
   await page.goto('/');

@@ -83,7 +83,7 @@ try {
     await page.getByRole('radio', { name: /As a sweep/ }).check();
     await page.getByLabel('x', { exact: true }).fill('-6.0:6.0/400');
     await page.getByLabel('k', { exact: true }).fill('0.5, 2.0, 8.0');
-    await page.locator('#verdict', { hasText: 'gives' }).waitFor();
+    await page.locator('#verdict', { hasText: 'returns' }).waitFor();
     await page.getByRole('button', { name: 'Sweep' }).click();
     await page.locator('#answer svg path.line').first().waitFor();
     await page.mouse.move(0, 0);

@@ -22,11 +22,11 @@ async function type(formula) {
 
 test('a formula is checked as one types: its type, its price, its notes, its variables', async () => {
   await type('a / 2 + math::sin(b)');
-  await page.locator('#verdict', { hasText: 'gives' }).waitFor();
-  assert.match(await page.locator('#verdict').innerText(), /float[\s\S]*ns a row/);
+  await page.locator('#verdict', { hasText: 'returns' }).waitFor();
+  assert.match(await page.locator('#verdict').innerText(), /float[\s\S]*ns per row/);
   await page.getByLabel('a', { exact: true }).fill('7');
   await page.locator('#notes', { hasText: 'drops the fraction' }).waitFor();
-  await page.getByText('Typed form').click();
+  await page.getByText('Intermediate representation').click();
   await page.locator('#form', { hasText: 'DivInt' }).waitFor();
 });
 
@@ -52,7 +52,7 @@ test('a formula is evaluated once, with its variables, and integers keep all the
   visitor.expected(/422/);
   await page.getByLabel('qty').fill('two');
   await page.getByRole('button', { name: 'Evaluate' }).click();
-  await page.locator('#answer .error', { hasText: 'qty: two is no value' }).waitFor();
+  await page.locator('#answer .error', { hasText: 'qty: two is not a value' }).waitFor();
   assert.equal(await page.getByLabel('qty').getAttribute('aria-invalid'), 'true');
 });
 

@@ -46,7 +46,7 @@ fn table<const N: usize>(about: &str, heads: [&str; N], rows: impl ExactSizeIter
                 p.note { (about) @if total > ROWS_MAX { " The first " (ROWS_MAX) " of " (format::count(total as u64)) "." } }
                 @if total > 0 { input id="narrow" type="search" aria-label="Filter the rows" placeholder="Filter" hidden; }
             }
-            @if total == 0 { div.empty { p { "There are none." } } } @else {
+            @if total == 0 { div.empty { p { "No entries." } } } @else {
                 table.attempts.records {
                     thead { tr { @for head in heads { th scope="col" { (head) } } } }
                     tbody {
@@ -64,12 +64,12 @@ pub(super) async fn uploads(State(ui): UiState, Extension(caller): Who, headers:
     let (uploads, namespace) = (ui.sources.uploads.clone(), caller.namespace.clone());
     let listed = tokio::task::spawn_blocking(move || Some(uploads?.list(namespace.as_ref(), ROWS_MAX))).await;
     let rows = listed.ok().flatten().unwrap_or_default().into_iter().map(|(at_ms, owner, upload)| {
-        [html! { code { (upload.digest) } }, html! { (owner) }, html! { (format::count(upload.bytes)) }, time(at_ms)]
+        [html! { code { (upload.digest) } }, html! { (owner) }, html! { (format::bytes(upload.bytes)) }, time(at_ms)]
     });
     let about = format!(
-        "Tables that clients have sent, at most {ROWS_MAX}. One goes some time after its last job is forgotten."
+        "Tables uploaded by clients; at most {ROWS_MAX} are listed. An upload is deleted some time after its last job is."
     );
-    page(&caller, &headers, "Uploads", &table(&about, ["Digest", "Namespace", "Bytes", "Sent"], rows))
+    page(&caller, &headers, "Uploads", &table(&about, ["Digest", "Namespace", "Size", "Uploaded"], rows))
 }
 
 pub(super) async fn tokens(State(ui): UiState, Extension(caller): Who, headers: HeaderMap) -> Response {
@@ -77,22 +77,22 @@ pub(super) async fn tokens(State(ui): UiState, Extension(caller): Who, headers: 
         Ok(tokens) => tokens,
         Err(error) => return super::trouble(&caller, &headers, &error),
     };
-    let heads = ["Name", "Role", "Namespace", "Made", "Expires", "Action"];
+    let heads = ["Name", "Role", "Namespace", "Created", "Expires", "Action"];
     let content = html! {
         form.card id="new-token" autocomplete="off" {
-            h2 { "A new token" }
+            h2 { "New token" }
             div.inputs {
                 label.field { "Name" input name="name" type="text" required; }
                 label.field { "Role" select name="role" { @for role in ["read", "submit", "operate"] { option { (role) } } } }
                 label.field { "Namespace" input name="namespace" type="text" placeholder="all"; }
-                label.field { "Days until it expires" input name="days" type="text" inputmode="numeric" pattern="[1-9][0-9]*" placeholder="never"; }
+                label.field { "Expiry in days" input name="days" type="text" inputmode="numeric" pattern="[1-9][0-9]*" placeholder="never"; }
             }
-            div.actions { button.primary type="submit" { "Make token" } }
+            div.actions { button.primary type="submit" { "Create token" } }
             p.newer id="issued" tabindex="-1" hidden {
                 "Copy it now; it is not shown again: " code {} " " a href="/admin/tokens" { "Done" }
             }
         }
-        (table("The newest first. The cluster's own token is not among them.", heads, tokens.iter().rev().map(token_row)))
+        (table("Newest first. The token derived from the cluster secret is not listed.", heads, tokens.iter().rev().map(token_row)))
     };
     page(&caller, &headers, "Tokens", &content)
 }
@@ -106,7 +106,7 @@ fn token_row(token: &TokenView) -> [Markup; 6] {
         token.expires_at_ms.map_or_else(|| html! { "never" }, time),
         html! {
             button.danger type="button" data-action="DELETE" data-path={ "/v1/tokens/" (token.id) } data-next="/admin/tokens"
-                data-confirm={ "Revoke " (token.name) "? Whoever uses it is refused from now on." }
+                data-confirm={ "Revoke " (token.name) "? Requests that use it will be rejected." }
                 data-yes="Revoke token" data-no="Keep token" { "Revoke" }
         },
     ]
@@ -127,12 +127,12 @@ pub(super) async fn audit(State(ui): UiState, Extension(caller): Who, headers: H
             );
         }
     };
-    let about = "The latest changes and refusals at this master, the newest first.";
+    let about = "Recent changes and rejected requests on this master, newest first.";
     page(
         &caller,
         &headers,
         "Audit log",
-        &table(about, ["When", "Who", "Request", "Status"], entries.iter().map(audit_row)),
+        &table(about, ["Time", "Caller", "Request", "Status"], entries.iter().map(audit_row)),
     )
 }
 
@@ -157,6 +157,6 @@ pub(super) async fn config(State(ui): UiState, Extension(caller): Who, headers: 
         let key = html! { code { (setting.key) } @if is_live(&setting.key) { span.tag { "live" } } };
         [key, html! { code { (setting.value) } }, html! { (setting.source) }]
     });
-    let about = "What this master runs with; keys that were set come first. Live ones change without a restart.";
+    let about = "The effective configuration of this master, non-default keys first. Keys marked live can be reloaded without a restart.";
     page(&caller, &headers, "Configuration", &table(about, ["Key", "Value", "Source"], rows))
 }

@@ -34,6 +34,11 @@ pub(super) fn short(value: f64) -> String {
     digits(value)
 }
 
+/// A size in decimal units: `285 B`, `71.9 GB`.
+pub(super) fn bytes(value: u64) -> String {
+    if value < 1000 { format!("{value}{GROUP}B") } else { format!("{}B", short(value as f64)) }
+}
+
 /// A number with three significant digits.
 fn digits(value: f64) -> String {
     match value {
@@ -80,7 +85,7 @@ pub(super) fn moment(unix_ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{count, duration, iso, percent, short};
+    use super::{bytes, count, duration, iso, percent, short};
 
     fn plain(text: &str) -> String {
         text.replace('\u{202f}', " ")
@@ -104,6 +109,13 @@ mod tests {
             (f64::NAN, "–"),
         ] {
             assert_eq!(plain(&short(value)), text);
+        }
+    }
+
+    #[test]
+    fn sizes_have_a_unit() {
+        for (value, text) in [(0, "0 B"), (285, "285 B"), (1000, "1.00 kB"), (71_900_000_000, "71.9 GB")] {
+            assert_eq!(plain(&bytes(value)), text);
         }
     }
 

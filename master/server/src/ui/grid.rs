@@ -14,8 +14,8 @@ pub(super) fn grid(view: &JobView, map: &ShardMap) -> Markup {
         (legend(counts, map.cells.iter().any(|cell| cell.retried > 0)))
         @if map.cells.is_empty() {
             p.note {
-                @if map.rows == 0 { "How many rows there are is not known yet." }
-                @else { "Which rows were done is not kept of a job that ended before the master was started." }
+                @if map.rows == 0 { "The number of rows is not known yet." }
+                @else { "Shard progress is not kept for a job that ended before the master started." }
             }
         } @else {
             div.grid role="img" aria-label=(label(view, counts)) {
@@ -25,7 +25,7 @@ pub(super) fn grid(view: &JobView, map: &ShardMap) -> Markup {
             }
             p.note {
                 "Each cell is " (format::counted(map.rows_per_cell.min(map.rows), "row")) " of " (format::count(map.rows))
-                ". Shards are cut as they are leased."
+                "."
             }
         }
     }
@@ -36,11 +36,11 @@ fn legend(counts: &ShardCounts, has_corners: bool) -> Markup {
         ul.legend {
             li { i.cell.d8 {} (format::count(counts.done)) " done" }
             li { i.cell.leased {} (format::count(counts.leased)) " leased" }
-            li { i.cell.queued {} (format::count(counts.queued)) " queued again" }
+            li { i.cell.queued {} (format::count(counts.queued)) " requeued" }
             li {
                 i.cell.d8.retried {}
                 // The record of an ended job does not have their number.
-                @if has_corners && counts.retried == 0 { "had further attempts" } @else { (format::counted(counts.retried, "further attempt")) }
+                @if has_corners && counts.retried == 0 { "retried" } @else { (format::counted(counts.retried, "extra attempt")) }
             }
             @if counts.speculative > 0 { li { (format::count(counts.speculative)) " of them speculative" } }
         }
@@ -50,7 +50,7 @@ fn legend(counts: &ShardCounts, has_corners: bool) -> Markup {
 fn label(view: &JobView, counts: &ShardCounts) -> String {
     let of = view.rows_total.map_or_else(String::new, |total| format!(" of {total}"));
     format!(
-        "{}{of} rows done; {} shards leased, {} queued again, {} further attempts",
+        "{}{of} rows done; {} shards leased, {} requeued, {} extra attempts",
         view.rows_done, counts.leased, counts.queued, counts.retried
     )
 }
@@ -75,10 +75,10 @@ fn tip(map: &ShardMap, at: usize, cell: &ShardCell) -> String {
     if cell.done >= rows {
         words.push("done".to_owned());
     } else {
-        let parts = [(cell.done, "done"), (cell.leased, "leased"), (cell.queued, "queued again")];
+        let parts = [(cell.done, "done"), (cell.leased, "leased"), (cell.queued, "requeued")];
         words.extend(parts.iter().filter(|(count, _)| *count > 0).map(|(count, word)| format!("{count} {word}")));
         if words.is_empty() {
-            words.push("not cut yet".to_owned());
+            words.push("not started".to_owned());
         }
     }
     if cell.retried > 0 {
@@ -110,6 +110,6 @@ mod tests {
         map.count(5, 8, |cell| &mut cell.leased);
         map.count(4, 8, |cell| &mut cell.retried);
         let tips: Vec<String> = map.cells.iter().enumerate().map(|(at, cell)| tip(&map, at, cell)).collect();
-        assert_eq!(tips, ["rows 0 to 3: done", "rows 4 to 7: 1 done, 3 leased, retried", "rows 8 to 9: not cut yet"]);
+        assert_eq!(tips, ["rows 0 to 3: done", "rows 4 to 7: 1 done, 3 leased, retried", "rows 8 to 9: not started"]);
     }
 }

@@ -39,7 +39,7 @@ async fn content(ui: &Ui, caller: &Caller, id: &str, frame: &mut Frame<'_>) -> R
     let lines = ui.service.explain(view.id).await.unwrap_or_default();
     let parts = parts(ui, caller, &view, rows_per_s, lines).await?;
     Ok(html! {
-        nav.crumbs aria-label="Where this is" {
+        nav.crumbs aria-label="Breadcrumb" {
             a href="/jobs" { "Jobs" } " / " span aria-current="page" { "Job " (view.id) }
         }
         @for (id, head, part) in parts {
@@ -87,7 +87,7 @@ pub(super) async fn parts(
     parts.push(("errors", Some("Failed rows"), errors(view)));
     parts.push(("shards", Some("Shards"), grid::grid(view, &shards)));
     parts.push(("attempts", Some("Attempts"), timeline::timeline(&attempts, view.submitted_at_ms, unix_ms())));
-    parts.push(("explain", Some("Why it stands where it stands"), explained(&lines, view.state == JobState::Running)));
+    parts.push(("explain", Some("Scheduling status"), explained(&lines, view.state == JobState::Running)));
     Ok(parts)
 }
 
@@ -117,14 +117,14 @@ fn head(view: &JobView, may_change: bool) -> Markup {
                     @if view.state.is_final() {
                         button type="button" data-key="retry" data-action="POST" data-path={ (path) ":retry" } data-follow="/jobs/" { "Run again" }
                         button.danger type="button" data-key="forget" data-action="DELETE" data-path=(path) data-next="/jobs"
-                            data-confirm={ "Forget job " (view.id) " and its results? This can't be undone." }
+                            data-confirm={ "Forget job " (view.id) "? This deletes the job and its results, and cannot be undone." }
                             data-yes="Forget job" data-no="Keep job" { "Forget" }
                     } @else {
                         @let (action, word) = if view.paused { ("resume", "Resume") } else { ("pause", "Pause") };
                         button type="button" data-key=(action) data-action="POST" data-path={ (path) ":" (action) }
                             data-next={ "/jobs/" (view.id) } { (word) }
                         button.danger type="button" data-key="cancel" data-action="POST" data-path={ (path) ":cancel" }
-                            data-confirm={ "Cancel job " (view.id) "? What it has done so far is lost." }
+                            data-confirm={ "Cancel job " (view.id) "? Its progress will be lost." }
                             data-yes="Cancel job" data-no="Keep running"
                             data-done={ "Job " (view.id) " is being cancelled" } { "Cancel" }
                     }
@@ -155,7 +155,7 @@ fn progress(view: &JobView, rows_per_s: f64) -> Markup {
                     div { dt { @if view.state.is_final() { "Average rate" } @else { "Rate" } } dd { (format::rate(rows_per_s)) } }
                 }
                 div { dt { "Time" } dd { (format::duration(view.elapsed_ms)) } }
-                @if let Some(ms) = left_ms { div { dt { "About" } dd { (format::duration(ms)) " left" } } }
+                @if let Some(ms) = left_ms { div { dt { "Time left" } dd { "≈\u{202f}" (format::duration(ms)) } } }
                 div { dt { "Failed rows" } dd.bad[view.rows_failed > 0] { (format::count(view.rows_failed)) } }
                 div { dt { "Submitted" } dd { (super::jobs::time(view.submitted_at_ms)) } }
                 @if let Some(ended) = view.ended_at_ms { div { dt { "Ended" } dd { (super::jobs::time(ended)) } } }
@@ -183,13 +183,13 @@ fn errors(view: &JobView) -> Markup {
         }
         table {
             caption.visually-hidden { "Rows that failed" }
-            thead { tr { th.num scope="col" { "Row" } th scope="col" { "Error" } th scope="col" { "What happened" } } }
+            thead { tr { th.num scope="col" { "Row" } th scope="col" { "Error" } th scope="col" { "Message" } } }
             tbody {
                 @for error in &view.row_errors {
                     tr data-key={ "row-" (error.row) } {
                         th.num scope="row" { (format::count(error.row + 1)) }
                         td data-label="Error" { code { (error.code) } }
-                        td.wrap data-label="What happened" { (error.message) }
+                        td.wrap data-label="Message" { (error.message) }
                     }
                 }
             }
@@ -200,7 +200,7 @@ fn errors(view: &JobView) -> Markup {
 fn explained(lines: &[String], is_shown: bool) -> Markup {
     html! {
         @if is_shown && !lines.is_empty() {
-            ul.plain { @for line in lines { li { (line) } } }
+            ul.plain { @for line in lines { li { (words::sentence(line)) } } }
         }
     }
 }

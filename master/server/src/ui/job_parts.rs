@@ -1,4 +1,4 @@
-//! A job's formula, its typed form and its settings.
+//! A job's formula, its intermediate representation and its settings.
 
 use super::{format, job};
 use maud::{Markup, html};
@@ -28,7 +28,7 @@ pub(super) fn detail(view: &JobView, detail: &JobDetail) -> Markup {
                 }
                 JobKind::Sweep { formula, .. } | JobKind::Sample { formula, .. } => { (named(spec, formula)) }
             }
-            @if let Some(form) = &detail.form { (typed(form)) }
+            @if let Some(form) = &detail.form { (typed(form, has_several_formulas(spec))) }
             (settings(view, spec))
         }
     }
@@ -68,26 +68,35 @@ fn several(formulas: &[String], total: u64) -> Markup {
     }
 }
 
-fn typed(form: &FormulaForm) -> Markup {
+/// Whether the job computes more than its main formula, and so has no single result type.
+fn has_several_formulas(spec: &JobSpec) -> bool {
+    !(spec.set.is_empty() && spec.lets.is_empty() && spec.by.is_empty() && spec.aggregates.is_empty())
+        || matches!(spec.kind, JobKind::Map { condition: Some(_), .. })
+}
+
+fn typed(form: &FormulaForm, has_several: bool) -> Markup {
     html! {
-        p.verdict {
-            @match &form.value_type {
-                Some(ty) => { "gives " span.tag { (ty) } }
-                None => "type depends on the row",
+        div.verdict {
+            p.fine {
+                @match &form.value_type {
+                    _ if has_several => {}
+                    Some(ty) => { span { "returns " span.tag { (ty) } } }
+                    None => { span { "type depends on the row" } }
+                }
+                span.note { "estimated cost: " (format::short(form.cost_ns)) "\u{202f}ns per row on one core" }
             }
-            ", about " (format::short(form.cost_ns)) "\u{202f}ns a row on one core"
         }
         @if let Some(because) = &form.because { p.note { "evaluated row by row: " (because) } }
         @if !form.lines.is_empty() {
             details {
-                summary { "Typed form, " (form.lines.len().saturating_sub(1)) " instructions" }
+                summary { "Intermediate representation, " (form.lines.len().saturating_sub(1)) " instructions" }
                 @if !form.columns.is_empty() {
                     p.note {
                         "Columns: "
                         @for (at, column) in form.columns.iter().enumerate() { @if at > 0 { ", " } (at) " is " code { (column) } }
                     }
                 }
-                pre.listing tabindex="0" role="region" aria-label="Typed form" { code { (form.lines.join("\n")) } }
+                pre.listing tabindex="0" role="region" aria-label="Intermediate representation" { code { (form.lines.join("\n")) } }
             }
         }
     }
@@ -106,7 +115,7 @@ fn settings(view: &JobView, spec: &JobSpec) -> Markup {
                                 code { (first.name) } @if !others.is_empty() { " and " (others.len()) " more" }
                             }
                         },
-                        TableInput::Uploaded { digest } => html! { "upload " code { (digest.get(..12).unwrap_or(digest)) "…" } },
+                        TableInput::Uploaded { digest } => html! { span title={ "BLAKE3 digest: " (digest) } { "uploaded file" } },
                     }))
                     (setting("Columns", html! {
                         ul.columns {
@@ -116,7 +125,7 @@ fn settings(view: &JobView, spec: &JobSpec) -> Markup {
                     @if !formula.is_empty() { (setting("Result", html! { code { (name) } })) }
                 }
                 JobKind::Sweep { formula, name, axes } => {
-                    @for axis in axes { (setting("Over", html! { code { (axis_text(axis)) } })) }
+                    @for axis in axes { (setting("Axis", html! { code { (axis_text(axis)) } })) }
                     @if !formula.is_empty() { (setting("Result", html! { code { (name) } })) }
                 }
                 JobKind::Sample { formula, name, rows, seed, draws, correlations, method, .. } => {
@@ -133,8 +142,8 @@ fn settings(view: &JobView, spec: &JobSpec) -> Markup {
                     }
                     @match method {
                         SampleMethod::Random => {}
-                        SampleMethod::Latin => { (setting("Spread", html! { "as a Latin hypercube" })) }
-                        SampleMethod::Sobol => { (setting("Spread", html! { "by Sobol's sequence" })) }
+                        SampleMethod::Latin => { (setting("Method", html! { "Latin hypercube" })) }
+                        SampleMethod::Sobol => { (setting("Method", html! { "Sobol sequence" })) }
                     }
                     (setting("Seed", html! { (seed) }))
                     @if !formula.is_empty() { (setting("Result", html! { code { (name) } })) }
@@ -156,18 +165,18 @@ fn settings(view: &JobView, spec: &JobSpec) -> Markup {
                     @if spec.exact { " (exact)" }
                 }))
             } @else {
-                (setting("Form", html! { (format_name(view)) }))
+                (setting("Format", html! { (format_name(view)) }))
             }
             (setting("Failed rows", html! {
                 @match spec.on_error {
                     OnError::Fail => "fail the job",
-                    OnError::Null => "give null",
-                    OnError::Skip => "are left out",
+                    OnError::Null => "become null",
+                    OnError::Skip => "are skipped",
                 }
             }))
             @match spec.symbols.functions {
                 FunctionSet::All => {}
-                FunctionSet::Math => { (setting("Functions", html! { "of mathematics only" })) }
+                FunctionSet::Math => { (setting("Functions", html! { "math set only" })) }
                 FunctionSet::None => { (setting("Functions", html! { "none" })) }
             }
             @for definition in spec.symbols.definitions.iter().take(VALUES_SHOWN_MAX) {
@@ -182,12 +191,12 @@ fn settings(view: &JobView, spec: &JobSpec) -> Markup {
                     @for (at, dependency) in view.after.iter().take(VALUES_SHOWN_MAX).enumerate() {
                         @if at > 0 { ", " }
                         (job::link(dependency.job))
-                        @if dependency.on == DependencyEnd::Any { " (any end)" }
+                        @if dependency.on == DependencyEnd::Any { " (any outcome)" }
                     }
                     @if view.after.len() > VALUES_SHOWN_MAX { " and " (view.after.len() - VALUES_SHOWN_MAX) " more" }
                 }))
             }
-            @if let Some(job) = view.retry_of { (setting("Repeats", job::link(job))) }
+            @if let Some(job) = view.retry_of { (setting("Retry of", job::link(job))) }
             @if let Some(schedule) = view.schedule { (setting("Schedule", html! { a href={ "/jobs?schedule=" (schedule) } { (schedule) } })) }
             @if !view.namespace.is_default() { (setting("Namespace", html! { code { (view.namespace) } })) }
             @if let Some(owner) = view.owner {

@@ -137,8 +137,8 @@ fn bulk() -> Markup {
             label { input id="all" type="checkbox"; " All on this page" }
             button type="button" data-change="pause" data-done="paused" { "Pause" }
             button type="button" data-change="resume" data-done="resumed" { "Resume" }
-            button.danger type="button" data-change="cancel" data-done="cancelled" data-warning="What is done so far is lost." { "Cancel" }
-            button.danger type="button" data-change="forget" data-done="forgotten" data-warning="Results go too, for good." { "Forget" }
+            button.danger type="button" data-change="cancel" data-done="cancelled" data-warning="Their progress will be lost." { "Cancel" }
+            button.danger type="button" data-change="forget" data-done="forgotten" data-warning="This deletes the jobs and their results, and cannot be undone." { "Forget" }
         }
     }
 }
@@ -199,7 +199,7 @@ pub(super) async fn page(
                     p { "No job has been submitted yet." }
                     p { a href="/try" { "Try a formula" } ", or use the command line: " code { "quipu submit eval '1 + 2'" } "." }
                 } @else {
-                    p { "No job fits." @if next.is_some() { " Older ones have not been searched yet." } }
+                    p { "No jobs match." @if next.is_some() { " Older ones have not been searched yet." } }
                     p { a href="/jobs" { "Show all jobs" } }
                 }
             }

@@ -132,14 +132,14 @@ pub(super) fn respond(status: StatusCode, markup: &Markup, policy: &str) -> Resp
 pub(super) fn trouble(frame: &Frame<'_>, error: &ServiceError) -> Response {
     let head = match error.kind {
         ErrorKind::NotFound => "Not found",
-        ErrorKind::Busy => "Too much at once",
-        _ => "That did not work",
+        ErrorKind::Busy => "Server busy",
+        _ => "Request failed",
     };
     let content = html! {
         div.empty {
             h1 { (head) }
             p { (words::sentence(&error.message)) }
-            div.actions { a.button href="/" { "To the overview" } a.button href="/jobs" { "All jobs" } }
+            div.actions { a.button href="/" { "Go to the overview" } a.button href="/jobs" { "All jobs" } }
         }
     };
     let mut response = page(frame, &content);

@@ -277,8 +277,7 @@ impl ListWatch {
                     ..JobQuery::default()
                 };
                 let last = self.ui.service.jobs(query).await.ok()?.first().map_or(0, |job| job.id.0);
-                let newer =
-                    html! { @if last > newest { p.newer { a href="/jobs" { "Newer jobs have come. Show them" } } } };
+                let newer = html! { @if last > newest { p.newer { a href="/jobs" { "Show new jobs" } } } };
                 parts.push(("newer", newer));
             }
             if parts.is_empty() {

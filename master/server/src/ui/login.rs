@@ -33,7 +33,7 @@ fn page(nonce: &str, error: Option<&str>) -> Markup {
                     form.card method="post" action="/login" {
                         (icons::logo("logo large"))
                         h1 { "Quipu" }
-                        p.lead { "Log in with a token of this cluster." }
+                        p.lead { "Log in with a token for this cluster." }
                         @if let Some(error) = error { p.error role="alert" id="login-error" { (error) } }
                         label for="token" { "Token" }
                         input id="token" name="token" type="password" autocomplete="current-password" required
@@ -41,7 +41,7 @@ fn page(nonce: &str, error: Option<&str>) -> Markup {
                             aria-describedby=[error.map(|_| "login-error")] aria-invalid=[error.map(|_| "true")];
                         button.primary type="submit" { "Log in" }
                         p.hint {
-                            "An operator makes one with " code { "quipu token new NAME --role read" } ". The cluster's own is "
+                            "An operator can create one with " code { "quipu token new NAME --role read" } ". The cluster token is "
                             "printed by " code { "quipu secret token" } "."
                         }
                     }

@@ -7,6 +7,7 @@
 
 mod admin;
 mod assets;
+mod estimates;
 mod format;
 mod grid;
 mod handbook;

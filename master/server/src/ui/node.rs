@@ -39,7 +39,7 @@ pub(super) async fn page(
 
 fn content(node: &NodeView, parts: Vec<(&'static str, Markup)>) -> Markup {
     html! {
-        nav.crumbs aria-label="Where this is" { a href="/" { "Overview" } " / " span aria-current="page" { (node.id) } }
+        nav.crumbs aria-label="Breadcrumb" { a href="/" { "Overview" } " / " span aria-current="page" { (node.id) } }
         @for (id, part) in parts {
             @match id {
                 "summary" => { p.visually-hidden id="summary" aria-live="polite" { (part) } }
@@ -82,9 +82,9 @@ fn head(node: &NodeView, may_drain: bool) -> Markup {
             div.title { h1.mono { (node.id) } (icons::node_state(node)) }
             @if may_drain && node.role == Role::Worker && node.state == NodeState::Up {
                 button type="button" data-key="drain" data-action="POST" data-path={ "/v1/nodes/" (node.id) ":drain" }
-                    data-confirm={ "Drain " (node.id) "? It finishes what it has, takes nothing new, and leaves." }
+                    data-confirm={ "Drain " (node.id) "? It will finish its running shards and leave the cluster." }
                     data-yes="Drain worker" data-no="Keep working"
-                    data-done={ (node.id) " drains" } { "Drain" }
+                    data-done={ (node.id) " is draining" } { "Drain" }
             }
         }
         @if node.state.is_gone() { p.note { "since " (super::jobs::time(node.since_ms)) } }
@@ -105,9 +105,9 @@ fn facts(node: &NodeView) -> Markup {
                     div { dt { "Measured rate" } dd { (format::rate(node.rows_per_s)) } }
                     div { dt { "Shards completed" } dd { (format::count(node.shards_done)) } }
                     div { dt { "Leases held" } dd { (node.leased) } }
-                    @if let Some(percent) = node.cpu_pressure { div { dt { "Waits for processors" } dd { (percent) "\u{202f}% of the time" } } }
-                    @if let Some(percent) = node.memory_pressure { div { dt { "Waits for memory" } dd { (percent) "\u{202f}% of the time" } } }
-                    @if let Some(bytes) = node.memory_available_bytes { div { dt { "Memory available" } dd { (format::short(bytes as f64)) "B" } } }
+                    @if let Some(percent) = node.cpu_pressure { div { dt { "CPU pressure" } dd { (percent) "\u{202f}% of the time" } } }
+                    @if let Some(percent) = node.memory_pressure { div { dt { "Memory pressure" } dd { (percent) "\u{202f}% of the time" } } }
+                    @if let Some(bytes) = node.memory_available_bytes { div { dt { "Memory available" } dd { (format::bytes(bytes)) } } }
                 }
             }
         }
@@ -123,20 +123,20 @@ fn latest(node: &NodeView, attempts: &[NodeAttempt]) -> Markup {
                 } @else if node.shards_done > 0 {
                     p { "Its attempts are no longer kept, or belong to jobs of other namespaces." }
                 } @else {
-                    p { "Nothing was leased to this node since the master was started." }
+                    p { "This node has run no shards since the master started." }
                 }
             }
         } @else {
             table.attempts {
-                caption.visually-hidden { "Latest attempts, the newest first" }
+                caption.visually-hidden { "Latest attempts, newest first" }
                 thead {
                     tr {
                         th scope="col" { "Job" }
                         th.num scope="col" { "Shard" }
                         th.num scope="col" { "First row" }
                         th.num scope="col" { "Rows" }
-                        th scope="col" { "Began" }
-                        th.num scope="col" { "Took" }
+                        th scope="col" { "Started" }
+                        th.num scope="col" { "Duration" }
                         th scope="col" { "Outcome" }
                     }
                 }
@@ -147,8 +147,8 @@ fn latest(node: &NodeView, attempts: &[NodeAttempt]) -> Markup {
                             td.num data-label="Shard" { (attempt.shard) }
                             td.num data-label="First row" { (format::count(attempt.first_row)) }
                             td.num data-label="Rows" { (format::count(attempt.rows)) }
-                            td data-label="Began" { (super::jobs::time(attempt.started_at_ms)) }
-                            td.num data-label="Took" { (timeline::took(attempt)) }
+                            td data-label="Started" { (super::jobs::time(attempt.started_at_ms)) }
+                            td.num data-label="Duration" { (timeline::took(attempt)) }
                             td data-label="Outcome" { (timeline::outcome(attempt)) }
                         }
                     }

@@ -115,7 +115,7 @@ fn summary(view: &ClusterView) -> Markup {
         (totals.up) " of " (format::counted(totals.workers as u64, "worker")) " up"
         @if totals.draining > 0 { ", " (totals.draining) " draining" }
         @if !lost.is_empty() { ", lost: " (lost.join(", ")) }
-        "; jobs that run: " (view.jobs_running) "."
+        "; running jobs: " (view.jobs_running) "."
     }
 }
 
@@ -133,17 +133,17 @@ fn tiles(view: &ClusterView) -> Markup {
                 @if totals.lost > 0 && totals.draining > 0 { ", " }
                 @if totals.draining > 0 { span.warn { (totals.draining) " draining" } }
                 @if totals.lost == 0 && totals.draining == 0 {
-                    @if totals.workers == 0 { "none has joined" } @else { "all well" }
+                    @if totals.workers == 0 { "none connected" } @else { "all healthy" }
                 }
             }
         }
         div.tile {
             h2 { "Slots busy" }
             p.figure { (totals.busy) span.of { " of " (totals.slots) } }
-            progress max=(totals.slots.max(1)) value=(totals.busy) aria-label="Slots that are busy" {}
+            progress max=(totals.slots.max(1)) value=(totals.busy) aria-label="Busy slots" {}
         }
         div.tile data-spark=(format!("{rate:.0}")) {
-            h2 { "Rows a second" }
+            h2 { "Rows per second" }
             p.figure { (format::short(rate)) }
             div.spark data-keep {}
         }
@@ -175,14 +175,14 @@ fn disk(storage: &StorageView, free: u64) -> Markup {
     html! {
         div.tile {
             h2 { "Disk free" }
-            p.figure { (format::short(free as f64)) span.of { " bytes" } }
+            p.figure { (format::bytes(free)) }
             p.note {
                 @if storage.jobs_held > 0 {
-                    span.bad { (format::count(storage.jobs_held)) " jobs wait for room" }
+                    span.bad { (format::counted(storage.jobs_held, "job")) " waiting for disk space" }
                 } @else if storage.disk_free_min_bytes.is_some_and(|min| free < min) {
-                    span.warn { "no room for more results" }
+                    span.warn { "no disk space for more results" }
                 } @else {
-                    "results and uploads: " (format::short(stored as f64))
+                    (format::bytes(stored)) " used by results and uploads"
                 }
             }
         }
@@ -219,10 +219,10 @@ fn nodes(view: &ClusterView) -> Markup {
                 }
             }
         }
-        @if hidden > 0 { p.note { (format::count(hidden)) " more nodes have gone and are not shown." } }
+        @if hidden > 0 { p.note { (format::count(hidden)) " more departed nodes are not shown." } }
         @if !workers {
             div.empty {
-                p { "No worker has joined yet, so nothing runs." }
+                p { "No worker has joined yet, so no job can run." }
                 p { "Start one on any machine that has the cluster's secret:" }
                 pre { code { "quipu worker --seed " (seed(view)) " --secret-file FILE" } }
             }
@@ -245,7 +245,7 @@ fn card(node: &NodeView) -> Markup {
                 (icons::node_state(node))
             }
             @if node.role == Role::Master {
-                p.note { "accepts jobs, leases their shards" }
+                p.note { "accepts and schedules jobs" }
             } @else {
                 (pips(node))
                 dl.facts {
@@ -285,7 +285,7 @@ fn running(view: &ClusterView) -> Markup {
     html! {
         @if view.jobs.is_empty() {
             div.empty {
-                p { "Nothing runs at this moment." }
+                p { "No jobs are running." }
                 p {
                     a href="/try" { "Try a formula" } ", or submit a job: "
                     code { "quipu submit sweep 'x * x' --over x=0:1000" } "."

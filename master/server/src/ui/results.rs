@@ -1,5 +1,6 @@
 //! A preview of a job's results: the first rows, the reductions, and a plot where one is possible.
 
+use super::estimates::Estimates;
 use super::plot;
 use super::{Ui, UiState, Who, format, layout};
 use axum::extract::{Extension, Path, State};
@@ -9,7 +10,7 @@ use futures_util::StreamExt;
 use maud::{Markup, html};
 use quipu_api::service::JobView;
 use quipu_chart::{ChartKeys, charts_of};
-use quipu_spec::job::ResultFormat;
+use quipu_spec::job::{JobSpec, ResultFormat};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -23,7 +24,25 @@ const WHOLE_BYTES_MAX: usize = 1 << 20;
 const FIRST_BYTES_MAX: usize = 16 << 10;
 const ROWS_SHOWN_MAX: usize = 20;
 /// How long reading the results may take: they are on the disk.
-const PATIENCE: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How the result of a job is presented.
+#[derive(Default)]
+struct PreviewPlan {
+    /// The axes of the charts, if the rows are groups or the points of a small sweep.
+    keys: Option<ChartKeys>,
+    is_grouped: bool,
+    estimates: Estimates,
+}
+
+impl PreviewPlan {
+    fn of(view: &JobView, spec: &JobSpec) -> Self {
+        let is_grouped = !spec.by.is_empty();
+        let is_sweep = view.kind == "sweep" && view.rows_total.is_some_and(|rows| (2..=PLOT_ROWS_MAX).contains(&rows));
+        let keys = (is_sweep || is_grouped).then(|| ChartKeys::of(spec));
+        Self { keys, is_grouped, estimates: Estimates::of(spec, view.rows_done) }
+    }
+}
 
 pub(super) async fn fragment(State(ui): UiState, Extension(caller): Who, Path(id): Path<String>) -> Response {
     match ui.job(&caller, &id).await {
@@ -55,50 +74,49 @@ async fn shown(ui: &Ui, view: &JobView) -> Markup {
     if !view.has_results() {
         return html! { p.note { "There are no results: the job is " (view.state.name()) "." } };
     }
-    let keys = chart_keys(ui, view).await;
+    // An eval job has neither charts nor reductions, and its spec can be large.
+    let detail = if view.kind == "eval" { None } else { ui.service.job_detail(view.id).await.ok() };
+    let plan = detail.map(|detail| PreviewPlan::of(view, &detail.spec)).unwrap_or_default();
     let max = match view.format {
         ResultFormat::Parquet | ResultFormat::Arrow => {
-            return html! { p.note { "Results in columns are not shown here; download them." } };
+            return html! { p.note { "Parquet and Arrow results have no preview. Download them instead." } };
         }
         ResultFormat::Json => WHOLE_BYTES_MAX,
-        ResultFormat::Csv | ResultFormat::Ndjson if keys.is_some() => WHOLE_BYTES_MAX,
+        ResultFormat::Csv | ResultFormat::Ndjson if plan.keys.is_some() => WHOLE_BYTES_MAX,
         _ => FIRST_BYTES_MAX,
     };
     let permit = ui.permits.take(Some(&view.namespace)).await;
-    let Ok(Some((bytes, whole))) = timeout(PATIENCE, read(ui, view, max)).await else {
-        return html! { p.note { "The results can't be read here now; download them." } };
+    let Ok(Some((bytes, whole))) = timeout(READ_TIMEOUT, read(ui, view, max)).await else {
+        return html! { p.note { "The preview is unavailable. Download the results instead." } };
     };
     let format = view.format;
-    let drawn = permit.run(move || drawn(&bytes, whole, format, keys)).await;
+    let drawn = permit.run(move || drawn(&bytes, whole, format, &plan)).await;
     drawn.unwrap_or_else(|error| html! { p.error { (error.message) } })
 }
 
-/// The first bytes of results as rows, and as charts where they are whole.
-fn drawn(bytes: &[u8], whole: bool, format: ResultFormat, keys: Option<ChartKeys>) -> Markup {
+/// Renders the first bytes of a result as rows, and adds charts if they are the whole result.
+fn drawn(bytes: &[u8], whole: bool, format: ResultFormat, plan: &PreviewPlan) -> Markup {
     let text = String::from_utf8_lossy(bytes);
+    let estimates = &plan.estimates;
     let rows = match format {
-        ResultFormat::Json => return document(&text),
-        ResultFormat::Ndjson => objects(&text, whole),
-        format => first_lines(&text, whole, format == ResultFormat::Csv),
+        ResultFormat::Json => return document(&text, estimates),
+        ResultFormat::Ndjson => objects(&text, whole, estimates),
+        format => first_lines(&text, whole, format == ResultFormat::Csv, estimates),
     };
-    let keys = keys.filter(|_| whole && text.lines().count() as u64 <= PLOT_ROWS_MAX + 1);
-    match keys.and_then(|keys| charts_of(bytes, format, &keys).ok()) {
-        Some(charts) => html! {
-            @for chart in &charts { (plot::figure(chart)) }
-            details { summary { "The first rows" } (rows) }
-        },
-        None => rows,
+    let keys = plan.keys.as_ref().filter(|_| whole && text.lines().count() as u64 <= PLOT_ROWS_MAX + 1);
+    let charts = keys.and_then(|keys| charts_of(bytes, format, keys).ok()).unwrap_or_default();
+    let figures = html! { @for chart in &charts { (plot::figure(chart)) } };
+    html! {
+        @if plan.is_grouped {
+            div.groups { (rows) (estimates.legend()) }
+            (figures)
+        } @else if charts.is_empty() {
+            (rows)
+        } @else {
+            (figures)
+            details { summary { "First rows" } (rows) }
+        }
     }
-}
-
-/// What the rows of a job are drawn over, if they are groups or the points of a small sweep.
-async fn chart_keys(ui: &Ui, view: &JobView) -> Option<ChartKeys> {
-    if view.kind == "eval" || view.format == ResultFormat::Json {
-        return None;
-    }
-    let spec = ui.service.job_detail(view.id).await.ok()?.spec;
-    let is_sweep = view.kind == "sweep" && view.rows_total.is_some_and(|rows| (2..=PLOT_ROWS_MAX).contains(&rows));
-    (is_sweep || !spec.by.is_empty()).then(|| ChartKeys::of(&spec))
 }
 
 /// The first bytes of the results, and whether these are all.
@@ -122,23 +140,23 @@ fn whole_lines(text: &str, whole: bool) -> Vec<&str> {
     text[..end].lines().collect()
 }
 
-fn first_lines(text: &str, whole: bool, header: bool) -> Markup {
+fn first_lines(text: &str, whole: bool, header: bool, estimates: &Estimates) -> Markup {
     let lines = whole_lines(text, whole);
     let max = ROWS_SHOWN_MAX + usize::from(header);
     let more = !whole || lines.len() > max;
     html! {
         @if lines.is_empty() { p.note { "There are no rows." } } @else {
-            @if header { (super::rows::of_csv(&lines.join("\n"), ROWS_SHOWN_MAX)) } @else {
+            @if header { (super::rows::of_csv(&lines.join("\n"), ROWS_SHOWN_MAX, estimates)) } @else {
                 pre.listing tabindex="0" role="region" aria-label="First rows" {
                     code { (lines[..lines.len().min(max)].join("\n")) }
                 }
             }
-            @if more { p.note { "The first " (ROWS_SHOWN_MAX) " rows." } }
+            @if more { p.note { "Showing the first " (ROWS_SHOWN_MAX) " rows." } }
         }
     }
 }
 
-fn objects(text: &str, whole: bool) -> Markup {
+fn objects(text: &str, whole: bool, estimates: &Estimates) -> Markup {
     let lines = whole_lines(text, whole);
     let rows: Vec<serde_json::Map<String, Value>> =
         lines.iter().take(ROWS_SHOWN_MAX).filter_map(|line| serde_json::from_str(line).ok()).collect();
@@ -153,8 +171,8 @@ fn objects(text: &str, whole: bool) -> Markup {
     let rows: Vec<Vec<_>> = rows.iter().map(|row| names.iter().map(|name| typed(row.get(*name))).collect()).collect();
     html! {
         @if rows.is_empty() { p.note { "There are no rows." } } @else {
-            (super::rows::table(&names, &rows))
-            @if !whole || lines.len() > ROWS_SHOWN_MAX { p.note { "The first " (rows.len()) " rows." } }
+            (super::rows::table(&names, &rows, estimates))
+            @if !whole || lines.len() > ROWS_SHOWN_MAX { p.note { "Showing the first " (rows.len()) " rows." } }
         }
     }
 }
@@ -169,9 +187,9 @@ fn cell(value: &Value) -> String {
     }
 }
 
-fn document(text: &str) -> Markup {
+fn document(text: &str, estimates: &Estimates) -> Markup {
     let parsed: Value = serde_json::from_str(text).unwrap_or_default();
-    let Some(result) = parsed["result"].as_object() else { return first_lines(text, true, false) };
+    let Some(result) = parsed["result"].as_object() else { return first_lines(text, true, false, estimates) };
     let charts = charts_of(text.as_bytes(), ResultFormat::Json, &ChartKeys::default()).unwrap_or_default();
     let histograms = result.iter().filter(|(_, value)| value.get("edges").is_some());
     let plain = result.iter().filter(|(_, value)| value.get("edges").is_none());
@@ -180,15 +198,21 @@ fn document(text: &str) -> Markup {
         @for (name, value) in histograms {
             p.note {
                 code { (name) }
-                @for (key, word) in [("under", "below"), ("over", "above"), ("nan", "no number")] {
+                @for (key, word) in [("under", "below the range"), ("over", "above the range"), ("nan", "NaN")] {
                     @if let Some(count) = value[key].as_u64().filter(|count| *count > 0) { ", " (format::count(count)) " " (word) }
                 }
             }
         }
         dl.wide-facts.values {
             div { dt { "rows" } dd { (parsed["rows"].as_u64().map_or_else(|| "–".into(), format::count)) } }
-            @for (name, value) in plain { div { dt { (name) } dd.mono { (reduced(value)) } } }
+            @for (name, value) in plain {
+                div {
+                    dt { (name) }
+                    dd.mono { @if value.is_number() { (estimates.value(name, &cell(value))) } @else { (reduced(value)) } }
+                }
+            }
         }
+        (estimates.legend())
     }
 }
 
@@ -210,7 +234,7 @@ fn reduced(value: &Value) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use super::{document, first_lines, objects};
+    use super::{Estimates, document, first_lines, objects};
 
     #[test]
     fn what_came_out_is_text() {
@@ -218,10 +242,10 @@ mod tests {
         let json = serde_json::json!({ "index": 0, "value": hostile, hostile: 1 }).to_string();
         let reduced = serde_json::json!({ "rows": 1, "result": { hostile: { "value": hostile } } }).to_string();
         for shown in [
-            objects(&json, true).into_string(),
-            document(&reduced).into_string(),
-            document(hostile).into_string(),
-            first_lines(hostile, true, false).into_string(),
+            objects(&json, true, &Estimates::default()).into_string(),
+            document(&reduced, &Estimates::default()).into_string(),
+            document(hostile, &Estimates::default()).into_string(),
+            first_lines(hostile, true, false, &Estimates::default()).into_string(),
         ] {
             assert!(shown.contains("&lt;script&gt;") && !shown.contains("<script"), "{shown}");
         }
@@ -229,7 +253,7 @@ mod tests {
 
     #[test]
     fn line_that_is_cut_off_is_left_out() {
-        let shown = first_lines("1\n2\n3", false, false).into_string();
+        let shown = first_lines("1\n2\n3", false, false, &Estimates::default()).into_string();
         assert!(shown.contains("1\n2<") && !shown.contains('3'), "{shown}");
     }
 }

@@ -1,10 +1,11 @@
 //! Rows of results as a table. Text carries no types, so each column has the type that its shown cells agree on.
 
+use super::estimates::Estimates;
 use maud::{Markup, html};
 use serde_json::Value;
 
 /// The first rows of CSV with a header.
-pub(super) fn of_csv(text: &str, rows_max: usize) -> Markup {
+pub(super) fn of_csv(text: &str, rows_max: usize, estimates: &Estimates) -> Markup {
     let mut records =
         csv::ReaderBuilder::new().has_headers(false).from_reader(text.as_bytes()).into_records().flatten();
     let names = records.next().unwrap_or_default();
@@ -19,7 +20,7 @@ pub(super) fn of_csv(text: &str, rows_max: usize) -> Markup {
         (cell.to_owned(), kind)
     };
     let rows: Vec<Vec<TypedCell>> = records.take(rows_max).map(|record| record.iter().map(typed).collect()).collect();
-    table(&names.iter().collect::<Vec<_>>(), &rows)
+    table(&names.iter().collect::<Vec<_>>(), &rows, estimates)
 }
 
 /// A cell's text, and its type unless it is null.
@@ -39,7 +40,7 @@ fn is_number(kind: &str) -> bool {
     matches!(kind, "int" | "float")
 }
 
-pub(super) fn table(names: &[impl AsRef<str>], rows: &[Vec<TypedCell>]) -> Markup {
+pub(super) fn table(names: &[impl AsRef<str>], rows: &[Vec<TypedCell>], estimates: &Estimates) -> Markup {
     let both = |one, other| match one == other {
         true => one,
         false if is_number(one) && is_number(other) => "float",
@@ -51,7 +52,15 @@ pub(super) fn table(names: &[impl AsRef<str>], rows: &[Vec<TypedCell>]) -> Marku
         div.scroll tabindex="0" role="region" aria-label="First rows" {
             table.data {
                 thead { tr { @for (name, kind) in names.iter().zip(&kinds) { th.num[is_number(kind)] scope="col" { (name.as_ref()) span.sub { (kind) } } } } }
-                tbody { @for row in rows { tr { @for ((text, _), kind) in row.iter().zip(&kinds) { td.num[is_number(kind)] { (text) } } } } }
+                tbody {
+                    @for row in rows {
+                        tr {
+                            @for (((text, _), kind), name) in row.iter().zip(&kinds).zip(names) {
+                                td.num[is_number(kind)] { (estimates.value(name.as_ref(), text)) }
+                            }
+                        }
+                    }
+                }
             }
         }
     }

@@ -24,13 +24,13 @@ pub(super) async fn page(State(ui): UiState, axum::Extension(caller): Who, heade
         div.heading { h1 { "Schedules" } }
         @if schedules.is_empty() {
             div.empty {
-                p { "No job recurs." }
-                p { "Make one on the command line: " code { "quipu submit eval '1 + 2' --cron @daily" } "." }
+                p { "There are no schedules." }
+                p { "Create one on the command line: " code { "quipu submit eval '1 + 2' --cron @daily" } "." }
             }
         } @else {
             (table(&schedules[..schedules.len().min(SHOWN_MAX)], caller.role >= AccessRole::Submit))
             @if schedules.len() > SHOWN_MAX {
-                p { "There are " (schedules.len()) "; " code { "quipu schedule list" } " has all of them." }
+                p { "There are " (schedules.len()) "; " code { "quipu schedule list" } " lists all of them." }
             }
         }
     };
@@ -40,14 +40,14 @@ pub(super) async fn page(State(ui): UiState, axum::Extension(caller): Who, heade
 pub(super) fn table(schedules: &[ScheduleView], may_change: bool) -> Markup {
     html! {
         table.jobs {
-            caption.visually-hidden { "Schedules, those that fail first" }
+            caption.visually-hidden { "Schedules, failing ones first" }
             thead {
                 tr {
                     th scope="col" { "Schedule" }
                     th scope="col" { "Last run" }
                     th scope="col" { "Next run" }
                     th.num scope="col" { "Runs" }
-                    th.num scope="col" { "Left out" }
+                    th.num scope="col" { "Missed" }
                     @if may_change { th scope="col" { "Actions" } }
                 }
             }
@@ -66,12 +66,12 @@ fn row(schedule: &ScheduleView, may_change: bool) -> Markup {
             }
             td data-label="Last run" {
                 @if let Some(run) = refused {
-                    span.bad { "refused: " (run.error.message) }
+                    span.bad { "rejected: " (run.error.message) }
                 } @else if let Some(end) = last_end {
                     (icons::job_state(end.state)) " " (job::link(end.job))
                     @if let Some(error) = &end.error { span.sub { (words::sentence(&error.message)) } }
                 } @else { "–" }
-                @if schedule.failures_in_a_row > 1 { span.sub { (schedule.failures_in_a_row) " failures in a row" } }
+                @if schedule.failures_in_a_row > 1 { span.sub { (schedule.failures_in_a_row) " consecutive failures" } }
             }
             td data-label="Next run" {
                 @if schedule.paused { "paused" }
@@ -79,7 +79,7 @@ fn row(schedule: &ScheduleView, may_change: bool) -> Markup {
                 @else { "never" }
             }
             td.num data-label="Runs" { (schedule.runs) }
-            td.num data-label="Left out" { (schedule.missed) }
+            td.num data-label="Missed" { (schedule.missed) }
             @if may_change { td.wide { (actions(schedule)) } }
         }
     }
@@ -93,7 +93,7 @@ fn actions(schedule: &ScheduleView) -> Markup {
             button type="button" data-action="POST" data-path={ (path) ":run" } data-follow="/jobs/" { "Run now" }
             button type="button" data-action="POST" data-path={ (path) ":" (action) } data-next="/schedules" { (word) }
             button.danger type="button" data-action="DELETE" data-path=(path) data-next="/schedules"
-                data-confirm={ "Remove schedule " (schedule.id) "? Its jobs stay." }
+                data-confirm={ "Remove schedule " (schedule.id) "? Its jobs are kept." }
                 data-yes="Remove schedule" data-no="Keep schedule" { "Remove" }
         }
     }

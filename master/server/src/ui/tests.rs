@@ -107,7 +107,7 @@ fn what_users_wrote_is_text_on_the_overview_and_in_lists() {
         "last_end": { "job": 7, "state": "failed", "at_ms": 1, "error": error } });
     let html = schedules::table(&[serde_json::from_value(schedule).unwrap()], true).into_string();
     assert_harmless(&html);
-    assert!(html.contains("2 failures in a row") && html.contains("/jobs?schedule=3"), "{html}");
+    assert!(html.contains("2 consecutive failures") && html.contains("/jobs?schedule=3"), "{html}");
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn nodes_say_in_words_how_they_are() {
     ] {
         assert!(html.contains(class) && html.contains(&format!("{word}</span>")), "{word}: {html}");
     }
-    assert!(html.contains("2 of 5 workers up, 1 draining, lost: worker-3; jobs that run: 1."), "{html}");
+    assert!(html.contains("2 of 5 workers up, 1 draining, lost: worker-3; running jobs: 1."), "{html}");
     assert!(html.contains("4 of 4 slots busy, 1 waiting"), "{html}");
     assert!(html.contains("2 waiting"), "jobs that wait: {html}");
     assert!(html.contains("2 paused"), "{html}");
@@ -171,7 +171,7 @@ fn an_empty_cluster_says_what_to_do_next() {
     let html = written(&ClusterView::default());
     assert!(!html.contains("-0"), "{html}");
     assert!(html.contains("No worker has joined yet") && html.contains("quipu worker --seed"), "{html}");
-    assert!(html.contains("Nothing runs at this moment.") && html.contains("href=\"/try\""), "{html}");
+    assert!(html.contains("No jobs are running.") && html.contains("href=\"/try\""), "{html}");
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn many_nodes_that_have_gone_are_counted_rather_than_shown() {
     let nodes: Vec<NodeView> =
         (0..40).map(|at| node(&format!("worker-{at}"), Role::Worker, NodeState::Lost, None)).collect();
     let html = written(&ClusterView { nodes, nodes_total: 100, ..ClusterView::default() });
-    assert!(html.contains("88 more nodes have gone and are not shown."), "{html}");
+    assert!(html.contains("88 more departed nodes are not shown."), "{html}");
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn grid_says_in_words_what_it_shows() {
     map.count(0, 250, |cell| &mut cell.done);
     let html = grid::grid(&job("a"), &map).into_string();
     assert!(
-        html.contains("aria-label=\"250 of 1000 rows done; 2 shards leased, 0 queued again, 0 further attempts\""),
+        html.contains("aria-label=\"250 of 1000 rows done; 2 shards leased, 0 requeued, 0 extra attempts\""),
         "{html}"
     );
     let unknown = grid::grid(&job("a"), &ShardMap { rows: 9, ..ShardMap::default() }).into_string();

@@ -18,8 +18,8 @@ pub(super) fn timeline(list: &AttemptList, submitted_at_ms: u64, now_ms: u64) ->
     if list.attempts.is_empty() {
         return html! {
             div.empty {
-                p { "No attempt is known." }
-                p { "Attempts are kept since the master was started, of the jobs that ended last." }
+                p { "No attempts are recorded." }
+                p { "The master keeps the attempts of recent jobs only, and only until it restarts." }
             }
         };
     }
@@ -37,7 +37,7 @@ pub(super) fn timeline(list: &AttemptList, submitted_at_ms: u64, now_ms: u64) ->
     html! {
         div.lines role="img" aria-label={
             (format::counted(drawn.len() as u64, "attempt")) " on " (format::counted(lines.len() as u64, "worker"))
-            " over " (format::duration(span)) "; the table below has them"
+            " over " (format::duration(span)) "; the table below lists them"
         } {
             @for (node, attempts) in &lines {
                 div.line data-key={ "line-" (node) } {
@@ -78,7 +78,7 @@ pub(super) fn timeline(list: &AttemptList, submitted_at_ms: u64, now_ms: u64) ->
 fn table<'a>(attempts: impl Iterator<Item = &'a AttemptView>, submitted_at_ms: u64) -> Markup {
     html! {
         table.attempts {
-            caption.visually-hidden { "Attempts, the newest first" }
+            caption.visually-hidden { "Attempts, newest first" }
             thead {
                 tr {
                     th.num scope="col" { "Attempt" }
@@ -86,8 +86,8 @@ fn table<'a>(attempts: impl Iterator<Item = &'a AttemptView>, submitted_at_ms: u
                     th.num scope="col" { "First row" }
                     th.num scope="col" { "Rows" }
                     th scope="col" { "Worker" }
-                    th.num scope="col" { "Began" }
-                    th.num scope="col" { "Took" }
+                    th.num scope="col" { "Started" }
+                    th.num scope="col" { "Duration" }
                     th scope="col" { "Outcome" }
                 }
             }
@@ -99,8 +99,8 @@ fn table<'a>(attempts: impl Iterator<Item = &'a AttemptView>, submitted_at_ms: u
                         td.num data-label="First row" { (format::count(attempt.first_row)) }
                         td.num data-label="Rows" { (format::count(attempt.rows)) }
                         td data-label="Worker" { a.mono href={ "/nodes/" (attempt.node) } { (attempt.node) } }
-                        td.num data-label="Began" { "+" (format::duration(attempt.started_at_ms.saturating_sub(submitted_at_ms))) }
-                        td.num data-label="Took" { (took(attempt)) }
+                        td.num data-label="Started" { "+" (format::duration(attempt.started_at_ms.saturating_sub(submitted_at_ms))) }
+                        td.num data-label="Duration" { (took(attempt)) }
                         td data-label="Outcome" { (outcome(attempt)) }
                     }
                 }

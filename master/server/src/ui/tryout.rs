@@ -33,8 +33,8 @@ pub(super) async fn page(State(_): UiState, Extension(caller): Who, headers: Hea
 
 fn content(may_run: bool) -> Markup {
     html! {
-        div.heading { h1 { "Try a formula" } a.button href="/try/workbook" { "Try a workbook" } }
-        noscript { p.error { "Formulas are tried with a script, and this browser runs none." } }
+        div.heading { h1 { "Try a formula" } a.button href="/try/workbook" { "Try a workbook on a table" } }
+        noscript { p.error { "This page requires JavaScript." } }
         form.try id="try" autocomplete="off" data-points=(PLOT_ROWS_MAX) {
             div.card {
                 div.field {
@@ -44,7 +44,7 @@ fn content(may_run: bool) -> Markup {
                         textarea id="formula" rows="2" spellcheck="false" autocapitalize="off" autocorrect="off"
                             aria-describedby="verdict" maxlength="8192" {}
                     }
-                    div.verdict id="verdict" role="status" aria-live="polite" { p.note { "Type a formula, or take an example." } }
+                    div.verdict id="verdict" role="status" aria-live="polite" { p.note { "Type a formula, or choose an example." } }
                     ul.notes id="notes" {}
                 }
                 ul.examples aria-label="Examples" {
@@ -61,12 +61,12 @@ fn content(may_run: bool) -> Markup {
                     }
                 }
                 details id="typed" hidden {
-                    summary { "Typed form" }
-                    pre.listing tabindex="0" role="region" aria-label="Typed form" { code id="form" {} }
+                    summary { "Intermediate representation" }
+                    pre.listing tabindex="0" role="region" aria-label="Intermediate representation" { code id="form" {} }
                 }
             }
             @if may_run { (run()) } @else {
-                p.note { "This token may look and check, but not run: it takes the role " code { "submit" } "." }
+                p.note { "This token can check formulas. Running them requires the role " code { "submit" } "." }
             }
         }
         section id="outcome" aria-labelledby="outcome-title" hidden {
@@ -103,17 +103,17 @@ fn run() -> Markup {
                     input id="seed" type="text" inputmode="numeric" value="7";
                 }
                 div.field.short {
-                    label for="method" { "Spread" }
+                    label for="method" { "Method" }
                     select id="method" {
-                        option value="random" { "at random" }
+                        option value="random" { "Random" }
                         option value="latin" { "Latin hypercube" }
-                        option value="sobol" { "Sobol’s sequence" }
+                        option value="sobol" { "Sobol sequence" }
                     }
                 }
                 div.field {
                     label for="correlations" { "Correlations" }
                     input id="correlations" type="text" spellcheck="false" aria-describedby="correlations-hint";
-                    span.hint id="correlations-hint" { "such as x, y = 0.7; several with ;" }
+                    span.hint id="correlations-hint" { "such as x, y = 0.7; separate pairs with semicolons" }
                 }
                 div.field.short {
                     label for="bins" { "Bins" }

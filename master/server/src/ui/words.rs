@@ -12,7 +12,7 @@ pub(super) fn state(node: &NodeView) -> (&'static str, &'static str) {
         (NodeState::Draining, _) => ("draining", "draining"),
         (NodeState::Left, _) => ("left", "left"),
         (NodeState::Lost, _) => ("lost", "lost"),
-        (NodeState::Known, _) => ("known", "not linked"),
+        (NodeState::Known, _) => ("known", "not connected"),
     }
 }
 

@@ -14,21 +14,21 @@ pub(super) async fn page(Extension(caller): Who, headers: HeaderMap) -> Response
     let frame = Frame { caller: &caller, headers: &headers, section, title: "Workbook", live: None, script };
     let content = html! {
         div.heading { h1 { "Workbook" } }
-        @if may_run { (editor()) } @else { p.note { "Workbooks take the role " code { "submit" } "." } }
+        @if may_run { (editor()) } @else { p.note { "Running a workbook requires the role " code { "submit" } "." } }
     };
     layout::page(&frame, &content)
 }
 
 fn editor() -> Markup {
     html! {
-        noscript { p.error { "Workbooks are run with a script, and this browser runs none." } }
+        noscript { p.error { "This page requires JavaScript." } }
         form.card id="book" autocomplete="off" {
             div.field {
                 label for="text" { "Text" }
                 textarea.book id="text" rows="14" spellcheck="false" aria-describedby="verdict" {}
             }
             div.field {
-                label for="files" { "Files that it names" }
+                label for="files" { "Input files" }
                 input id="files" type="file" multiple aria-describedby="names";
                 span.hint id="names" {}
             }

@@ -18,7 +18,7 @@ export function typeOf(text) {
 
 function floatJson(text) {
   const value = text.trim().toLowerCase();
-  if (!FLOAT.test(value)) throw new BadInput(`${text.trim() || 'nothing'} is no number`);
+  if (!FLOAT.test(value)) throw new BadInput(`${text.trim() || 'nothing'} is not a number`);
   if (value.endsWith('nan')) return '"NaN"';
   if (value.endsWith('inf')) return value.startsWith('-') ? '"-inf"' : '"inf"';
   const digits = value.replace(/^\+/, '').replace(/^(-?)\./, '$10.').replace(/\.(?=e|$)/, '.0');
@@ -27,8 +27,8 @@ function floatJson(text) {
 
 function intJson(text) {
   const value = text.trim();
-  if (!INT.test(value)) throw new BadInput(`${value || 'nothing'} is no integer`);
-  // JSON's -0 is no integer.
+  if (!INT.test(value)) throw new BadInput(`${value || 'nothing'} is not an integer`);
+  // JSON's -0 is not an integer.
   return value.replace(/^\+/, '').replace(/^(-?)0+(?=\d)/, '$1').replace(/^-0$/, '0');
 }
 
@@ -43,9 +43,9 @@ export function scalarJson(text) {
       try {
         return `{"string":${JSON.stringify(JSON.parse(value))}}`;
       } catch {
-        throw new BadInput(`${value} is no text in quotes`);
+        throw new BadInput(`${value} is not a quoted string`);
       }
-    default: throw new BadInput(value ? `${value} is no value: 3, 2.5, true or "text"` : 'a value is missing');
+    default: throw new BadInput(value ? `${value} is not a value; write 3, 2.5, true or "text"` : 'a value is missing');
   }
 }
 
@@ -68,7 +68,7 @@ export function axis(text) {
     return { type: 'float', rows, json: `{"float_range":{"start":${float(start)},"stop":${float(stop)},"step":${float(step)}}}` };
   }
   const values = value.split(',').map((part) => part.trim());
-  if (value === '' || parts.length > 3) throw new BadInput(`${value || 'nothing'} is no range: 0:10, 0:1:0.1, -3:3/200 or 1,2,5`);
+  if (value === '' || parts.length > 3) throw new BadInput(`${value || 'nothing'} is not a range; write 0:10, 0:1:0.1, -3:3/200 or 1,2,5`);
   const json = values.map(scalarJson);
   return { type: typeOf(values[0]), rows: values.length, json: `{"list":[${json.join(',')}]}` };
 }
@@ -93,7 +93,7 @@ export function correlations(text) {
   const pairs = text.split(';').filter((pair) => pair.trim() !== '');
   return `[${pairs.map((pair) => {
     const parts = /^([^,=]+),([^,=]+)=([^,=]+)$/.exec(pair);
-    if (!parts) throw new BadInput(`${pair.trim()} is no correlation: x, y = 0.7`);
+    if (!parts) throw new BadInput(`${pair.trim()} is not a correlation; write x, y = 0.7`);
     const [first, second] = [parts[1], parts[2]].map((name) => JSON.stringify(name.trim()));
     return `{"first":${first},"second":${second},"r":${floatJson(parts[3])}}`;
   }).join(',')}]`;
@@ -130,6 +130,6 @@ function distribution(text) {
 export function whole(text, least, most) {
   const digits = text.replace(/[\s_]/g, '');
   const value = Number(digits);
-  if (!/^\d+$/.test(digits) || value < least || value > most) throw new BadInput(`${text.trim() || 'nothing'} is no whole number from ${least} to ${most}`);
+  if (!/^\d+$/.test(digits) || value < least || value > most) throw new BadInput(`${text.trim() || 'nothing'} is not an integer from ${least} to ${most}`);
   return value;
 }

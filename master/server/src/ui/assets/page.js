@@ -68,7 +68,7 @@ export async function request(method, path, body) {
     const answer = await fetch(path, { method, ...(body && { headers: { 'content-type': 'application/json' }, body: JSON.stringify(body) }) });
     return answer.ok ? answer : notice(await trouble(answer), true);
   } catch {
-    return notice('The master does not answer.', true);
+    return notice('The master is unreachable.', true);
   }
 }
 

@@ -77,13 +77,13 @@ function fine(check) {
     const tag = document.createElement('span');
     tag.className = 'tag';
     tag.textContent = check.type;
-    type.append('gives', tag);
+    type.append('returns', tag);
   } else {
     type.append('type depends on the row');
   }
   const cost = document.createElement('span');
   cost.className = 'note';
-  cost.textContent = `about ${nanoseconds(check.cost_ns_per_row)} a row on one core`;
+  cost.textContent = `estimated cost: ${nanoseconds(check.cost_ns_per_row)} per row on one core`;
   line.append(type, cost);
   verdict.replaceChildren(line);
   if (check.because) {
@@ -120,7 +120,7 @@ async function check() {
   if (text.trim() === '') {
     formula.removeAttribute('aria-invalid');
     mark();
-    verdict.innerHTML = '<p class="note">Type a formula, or take an example.</p>';
+    verdict.innerHTML = '<p class="note">Type a formula, or choose an example.</p>';
     $('notes').replaceChildren();
     $('typed').hidden = true;
     return;
@@ -130,7 +130,7 @@ async function check() {
   try {
     reply = await fetch('/v1/check', { method: 'POST', headers: { 'content-type': 'application/json' }, body });
   } catch {
-    return turn === latest && wrong([{ message: 'the master does not answer' }]);
+    return turn === latest && wrong([{ message: 'the master is unreachable' }]);
   }
   if (turn !== latest) return;
   if (!reply.ok) return wrong([{ message: await trouble(reply) }]);
@@ -278,7 +278,7 @@ async function sweep() {
   const axes = read(axis);
   if (axes.length === 0) throw new BadInput('a sweep needs a variable: write x in the formula');
   const rows = axes.reduce((product, [, found]) => product * found.rows, 1);
-  if (rows > pointsMax) throw new BadInput(`${rows} points are too many to draw; ${pointsMax} can be, and quipu sweep takes any number`);
+  if (rows > pointsMax) throw new BadInput(`${rows} points are too many to draw; the limit is ${pointsMax} here, and quipu sweep has none`);
   const json = axes.map(([name, found]) => `{"name":${JSON.stringify(name)},"values":${found.json}}`);
   // The last axis is the fastest: the first one typed is drawn along.
   const kindJson = `{"sweep":{"formula":${JSON.stringify(formula.value)},"name":"result","axes":[${json.reverse().join(',')}]}}`;
@@ -299,7 +299,7 @@ async function sample() {
   };
   if (checked?.type === 'boolean') return follow(await post('/v1/jobs', job(rows, ['count', 'any', 'all'])));
   // Where the values are is seen from the first of them.
-  show(said('looking where the values are …', 'note'));
+  show(said('finding the range of the values …', 'note'));
   const pilot = await post('/v1/jobs', job(Math.min(rows, PILOT_ROWS), ['min', 'max', { quantile: 0.005 }, { quantile: 0.995 }]));
   if (!pilot.ok) return refused(pilot);
   const { id } = await pilot.json();
@@ -369,7 +369,7 @@ async function run() {
   try {
     await { eval: evaluate, sweep, sample }[kind()]();
   } catch (error) {
-    show(said(error instanceof BadInput ? error.message : 'The master does not answer.'));
+    show(said(error instanceof BadInput ? error.message : 'The master is unreachable.'));
   } finally {
     answer.setAttribute('aria-busy', 'false');
     offer();

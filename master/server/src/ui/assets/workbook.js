@@ -78,7 +78,7 @@ async function check() {
   draw();
   $('run').disabled = plan.passes.length === 0;
   if (plan.errors.length > 0) say('error', plan.errors.map((error) => `${error.file}:${error.line}:${error.column}: ${error.message}`));
-  else say('note', [plan.passes.length > 0 ? `Cells: ${plan.cells.length}. Passes over the table: ${plan.passes.length}.` : 'Choose the tables that it names.']);
+  else say('note', [plan.passes.length > 0 ? `Cells: ${plan.cells.length}. Passes over the table: ${plan.passes.length}.` : 'Choose its input files.']);
 }
 
 function progress({ number, job }) {
@@ -110,7 +110,7 @@ async function run() {
     if (event.error) throw new Error(event.error.message);
     if (event.done) return say('note', ['Done. The job of each pass has its result.']);
   }
-  throw new Error('the master stopped answering');
+  throw new Error('the master stopped responding');
 }
 
 const failed = (error) => say('error', [error.message]);

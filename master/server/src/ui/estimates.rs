@@ -1,0 +1,120 @@
+//! Marks and rounds the reductions of a result that are estimates.
+
+use super::format;
+use maud::{Markup, html};
+use quipu_calc::reduce::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX, aggregate_name, reduction_name};
+use quipu_chart::{number_text, round_to_digits};
+use quipu_spec::job::{JobSpec, Reduction};
+
+/// An estimated quantile has a relative error of at most 0.1 %.
+const QUANTILE_DIGITS: usize = 4;
+/// An estimated distinct count has a standard error of 0.41 %.
+const DISTINCT_DIGITS: usize = 3;
+/// A quantile with a text up to this length is not rounded: that of a small group is exact.
+const UNROUNDED_LETTERS_MAX: usize = 10;
+
+/// The names of the results that may be estimates.
+#[derive(Debug, Default)]
+pub(super) struct Estimates {
+    quantiles: Vec<String>,
+    distinct_counts: Vec<String>,
+}
+
+impl Estimates {
+    /// Finds them for a job that has read `rows` rows.
+    pub(super) fn of(spec: &JobSpec, rows: u64) -> Self {
+        let mut estimates = Self::default();
+        if spec.exact {
+            return estimates;
+        }
+        let plain = spec.reductions.iter().map(|reduction| (reduction, reduction_name(reduction)));
+        let aggregates = spec.aggregates.iter().map(|aggregate| (&aggregate.reduction, aggregate_name(aggregate)));
+        for (reduction, name) in plain.chain(aggregates) {
+            match reduction {
+                Reduction::Median | Reduction::Quantile(_) | Reduction::QuantileBy { exact: false, .. }
+                    if rows > VALUES_KEPT_MAX as u64 =>
+                {
+                    estimates.quantiles.push(name);
+                }
+                Reduction::Distinct if rows > DISTINCT_EXACT_MAX as u64 => estimates.distinct_counts.push(name),
+                _ => {}
+            }
+        }
+        estimates
+    }
+
+    /// Renders a value of the result `name`. An estimate is rounded and marked, with all its digits in a tooltip.
+    pub(super) fn value(&self, name: &str, text: &str) -> Markup {
+        match self.rounded(name, text) {
+            Some(rounded) => html! { span title={ "Estimate: " (text) } { "≈\u{202f}" (rounded) } },
+            None => html! { (text) },
+        }
+    }
+
+    fn rounded(&self, name: &str, text: &str) -> Option<String> {
+        let is_in = |names: &[String]| names.iter().any(|other| other == name);
+        let value = text.parse::<f64>().ok().filter(|value| value.is_finite())?;
+        if is_in(&self.distinct_counts) && value > DISTINCT_EXACT_MAX as f64 {
+            Some(round_to_digits(value, DISTINCT_DIGITS).to_string())
+        } else if !is_in(&self.quantiles) {
+            None
+        } else if text.len() > UNROUNDED_LETTERS_MAX {
+            Some(number_text(round_to_digits(value, QUANTILE_DIGITS), value))
+        } else {
+            Some(text.to_owned())
+        }
+    }
+
+    /// Explains the mark, if the job can have estimates.
+    pub(super) fn legend(&self) -> Markup {
+        html! {
+            @if !self.quantiles.is_empty() {
+                p.note {
+                    "≈ A quantile of more than " (format::count(VALUES_KEPT_MAX as u64)) " values is an estimate, with a "
+                    "relative error of at most 0.1\u{202f}%. Submit the job with " code { "--exact" } " for the exact value."
+                }
+            }
+            @if !self.distinct_counts.is_empty() {
+                p.note {
+                    "≈ A distinct count above " (format::count(DISTINCT_EXACT_MAX as u64)) " is an estimate, with a standard "
+                    "error of 0.41\u{202f}%."
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Estimates, JobSpec};
+
+    fn spec(exact: bool) -> JobSpec {
+        let spec = serde_json::json!({ "kind": { "eval": { "formulas": [] } }, "exact": exact,
+            "reductions": ["mean", "median", "distinct"], "aggregates": [{ "reduction": { "quantile": 0.9 }, "name": "p90" }] });
+        serde_json::from_value(spec).unwrap()
+    }
+
+    #[test]
+    fn only_estimates_are_rounded() {
+        let estimates = Estimates::of(&spec(false), 100_000);
+        for (name, text, expected) in [
+            ("median", "50015.979526551506", Some("50020")),
+            ("p90", "0.12345678901234", Some("0.1235")),
+            ("median", "49999.0", Some("49999.0")),
+            ("median", "", None),
+            ("distinct", "100251", Some("100000")),
+            ("distinct", "65536", None),
+            ("mean", "50015.979526551506", None),
+        ] {
+            assert_eq!(estimates.rounded(name, text).as_deref(), expected, "{name} = {text}");
+        }
+    }
+
+    #[test]
+    fn small_and_exact_jobs_have_no_estimates() {
+        for estimates in [Estimates::of(&spec(false), 65_536), Estimates::of(&spec(true), 100_000)] {
+            assert_eq!(estimates.value("median", "50015.979526551506").into_string(), "50015.979526551506");
+            assert_eq!(estimates.legend().into_string(), "");
+        }
+    }
+}
