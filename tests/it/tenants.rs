@@ -265,8 +265,8 @@ impl Tenant {
     }
 
     fn masked_text(&self, text: &str, others: u64) -> String {
-        if text.starts_with("waits for its time") {
-            return "waits for its time".into();
+        if text.starts_with("scheduled to start in") {
+            return "scheduled to start in".into();
         }
         let mut masked = String::new();
         let (mut last, mut rest) = (String::new(), text);

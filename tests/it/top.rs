@@ -206,7 +206,7 @@ fn a_job_is_seen_and_cancelled_and_the_terminal_is_given_back() {
     top.sees(&["M rows/s", "1 running"]);
     top.press("\r");
     top.sees(&[&format!("> job {job}")]);
-    top.sees(&["rows done in", "shards"]);
+    top.sees(&["rows are done", "completed shards"]);
     top.press("\x1b");
     top.sees(&["jobs (1)"]);
     top.press("c");

@@ -91,20 +91,20 @@ impl Scheduler {
     /// Explains the state of a job, in lines for people; empty once it has ended.
     pub fn explain(&self, job: JobId) -> Vec<String> {
         let Some(state) = self.jobs.get(job) else { return Vec::new() };
-        let more = if state.rows_final { "" } else { " so far" };
+        let more = if state.rows_final { "" } else { " known so far" };
         let mut lines = vec![format!(
-            "{} of {}{more} rows done in {} shards; {} rows are not cut into shards yet",
+            "{} of {} rows{more} are done (completed shards: {}); {} rows have not been started",
             state.rows_done,
             state.rows_known,
             state.shards_done,
             state.uncut_rows()
         )];
         if let Some(row) = state.failing {
-            lines.push(format!("row {row} failed: nothing above it is leased, and the rows below it are finished"));
+            lines.push(format!("row {row} failed: the job stops once the rows before it are done"));
         }
         let waiting = state.queued_count() + state.quarantined_count();
         if waiting > 0 {
-            lines.push(format!("{waiting} shards wait for another attempt"));
+            lines.push(format!("shards waiting to be retried: {waiting}"));
         }
         let paused = || {
             state.shards().filter_map(|shard| match shard.state {
@@ -114,23 +114,22 @@ impl Scheduler {
         };
         for (shard, left_ms) in paused().take(ATTEMPTS_EXPLAINED_MAX) {
             let (id, deaths) = (shard.id, shard.deaths);
-            lines.push(format!("shard {id} died {deaths} times and pauses for {left_ms} ms before its next attempt"));
+            lines.push(format!("shard {id} will be retried in {left_ms} ms (failed attempts: {deaths})"));
         }
         if paused().count() > ATTEMPTS_EXPLAINED_MAX {
-            lines.push(format!("{} more shards pause after a failure", paused().count() - ATTEMPTS_EXPLAINED_MAX));
+            lines.push(format!("other shards with a delayed retry: {}", paused().count() - ATTEMPTS_EXPLAINED_MAX));
         }
         for shard in state.quarantined() {
             let (id, deaths, max) = (shard.id, shard.deaths, self.context.config.settings.attempts_max);
-            lines.push(format!("shard {id} died {deaths} times of at most {max} and waits for a worker of its own"));
+            lines.push(format!("shard {id} failed {deaths} of {max} attempts and waits to run alone on a worker"));
         }
         let unconfirmed = state.shards().filter(|shard| shard.state == ShardState::Unconfirmed).count();
         if unconfirmed > 0 {
-            lines.push(format!("{unconfirmed} shards are verified: they wait for a second node to make their results"));
+            lines.push(format!("shards waiting for a second worker to verify their results: {unconfirmed}"));
         }
         if state.is_disputed {
-            lines.push(
-                "two workers have made different results of a shard: nothing else is leased before a third".into(),
-            );
+            lines
+                .push("two workers returned different results for a shard: the job waits for a third to decide".into());
         }
         lines.push(placement::explain(self.context.config.settings.placement, state, &self.workers, &self.attempts));
         lines.extend(self.explain_group(job));
@@ -145,13 +144,16 @@ impl Scheduler {
             lines.push(self.explain_attempt(attempt));
         }
         if running.len() > ATTEMPTS_EXPLAINED_MAX {
-            lines.push(format!("{} more attempts run", running.len() - ATTEMPTS_EXPLAINED_MAX));
+            lines.push(format!("other running attempts: {}", running.len() - ATTEMPTS_EXPLAINED_MAX));
         }
         if state.plan.is_paused {
             return lines;
         }
         if state.rows_known > state.cursor && state.window != u64::MAX && !state.is_ready() {
-            lines.push(format!("results are read slower than they are made: leasing stops at row {}", state.window));
+            lines.push(format!(
+                "the client reads results more slowly than they are computed: the job waits at row {}",
+                state.window
+            ));
         }
         if !state.rows_final && !state.is_ready() {
             lines.push("waiting for more input".to_owned());
@@ -168,19 +170,19 @@ impl Scheduler {
         let ahead = self.groups.ahead_of(state.group, state.plan.priority);
         let mut lines = Vec::new();
         if !ahead.jobs.is_empty() {
-            lines.push(format!(
-                "served first, for their priority is higher: {}",
-                name_jobs(&ahead.jobs, ahead.jobs.len())
-            ));
+            lines.push(format!("jobs with a higher priority run first: {}", name_jobs(&ahead.jobs, ahead.jobs.len())));
         }
         if ahead.equals > 0 {
             lines.push(format!(
-                "other jobs of priority {} that take turns with it: {}",
+                "other jobs of priority {} that share the workers with this one: {}",
                 state.plan.priority, ahead.equals
             ));
         }
         if ahead.groups > 0 {
-            lines.push(format!("other namespaces that have had less than it and come first: {}", ahead.groups));
+            lines.push(format!(
+                "namespaces that run first because they have used less of their share: {}",
+                ahead.groups
+            ));
         }
         lines
     }
@@ -189,14 +191,14 @@ impl Scheduler {
     fn explain_group(&self, job: JobId) -> Vec<String> {
         let Some(state) = self.jobs.get(job) else { return Vec::new() };
         let (name, weight) = (&state.plan.group, self.groups.weight(state.group));
-        let share = format!("shares the executors with other namespaces, at weight {weight} for all jobs of {name}");
+        let share = format!("workers are shared between namespaces by weight: namespace {name} has weight {weight}");
         let Some(rows_per_s) = self.groups.rows_per_s(state.group) else { return vec![share] };
         let rate = match self.groups.waits_until(state.group) {
             Some(at) => format!(
-                "namespace {name} may be leased {rows_per_s} rows a second and has had them: it waits for {} ms",
+                "namespace {name} has reached its quota of {rows_per_s} rows per second: the job waits for {} ms",
                 at.saturating_sub(self.context.now)
             ),
-            None => format!("namespace {name} may be leased {rows_per_s} rows a second, together with its other jobs"),
+            None => format!("all jobs of namespace {name} share a quota of {rows_per_s} rows per second"),
         };
         vec![share, rate]
     }
@@ -209,15 +211,16 @@ impl Scheduler {
         let tried = breakers().filter(|breaker| breaker.is_half_open()).count();
         if open + tried > 0 {
             lines.push(format!(
-                "workers in quarantine after {} failures in a row: {open}; tried with one shard: {tried}",
+                "workers quarantined after {} consecutive failures: {open}; on probation: {tried}",
                 self.context.config.settings.breaker_failures
             ));
         }
         let strained = self.workers.iter().filter(|(_, worker)| worker.strained).count();
         if strained > 0 {
             let is_ignored = self.workers.is_strain_ignored();
-            let rule = if is_ignored { "they work all the same, for no other can" } else { "they get nothing" };
-            lines.push(format!("workers whose hosts are under pressure: {strained}; {rule}"));
+            let rule =
+                if is_ignored { "they are used because no other is available" } else { "they get no new shards" };
+            lines.push(format!("workers on overloaded hosts: {strained}; {rule}"));
         }
         lines
     }
@@ -227,13 +230,13 @@ impl Scheduler {
         let age_ms: Millis = self.context.now - attempt.granted_at;
         let (shard, id) = (attempt.lease.shard, attempt.lease.attempt);
         let worker =
-            self.workers.get(attempt.worker).map_or("a worker that has gone", |worker| worker.facts.node.as_str());
+            self.workers.get(attempt.worker).map_or("a disconnected worker", |worker| worker.facts.node.as_str());
         let progress = match (attempt.progress, attempt.accepted) {
             (Some(rows), _) => format!("{rows} rows done"),
             (None, true) => "accepted".to_owned(),
             (None, false) => "not accepted yet".to_owned(),
         };
-        format!("shard {shard}: {kind} {id} on {worker} for {age_ms} ms, {progress}")
+        format!("shard {shard} has been on {worker} for {age_ms} ms ({kind} {id}, {progress})")
     }
 
     fn explain_workers(&self) -> String {
@@ -242,14 +245,18 @@ impl Scheduler {
         }
         let count = |is: fn(&Worker) -> bool| self.workers.iter().filter(|(_, worker)| is(worker)).count();
         let conditions = [
-            (count(|worker| !worker.has_room()), "full"),
+            (count(|worker| !worker.has_room()), "busy"),
             (count(|worker| worker.draining), "draining"),
-            (count(|worker| worker.suspect), "silent"),
-            (count(|worker| worker.backoff_until.is_some()), "pausing after a rejection"),
-            (count(|worker| worker.exclusive.is_some()), "taken by a shard in quarantine"),
+            (count(|worker| worker.suspect), "unresponsive"),
+            (count(|worker| worker.backoff_until.is_some()), "backing off after rejecting a shard"),
+            (count(|worker| worker.exclusive.is_some()), "reserved for a failing shard"),
         ];
         let conditions =
             conditions.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!(", {count} {what}"));
-        format!("waiting for a free credit; workers: {}{}", self.workers.len(), conditions.collect::<String>())
+        format!(
+            "the remaining rows are waiting for a free worker (workers: {} connected{})",
+            self.workers.len(),
+            conditions.collect::<String>()
+        )
     }
 }

@@ -82,7 +82,7 @@ fn fill(cluster: &Cluster) -> String {
 
 fn until_held(cluster: &Cluster, job: &str) {
     wait_for("a job that is held", START_PATIENCE, || {
-        cluster.output(&["job", "explain", job]).contains("it goes on when there is room").then_some(())
+        cluster.output(&["job", "explain", job]).contains("the job continues when space is available").then_some(())
     });
 }
 
@@ -261,7 +261,7 @@ fn a_job_with_retries_outlasts_trouble_with_its_results() {
         });
     }
     let explained = cluster.output(&["job", "explain", "1"]);
-    assert!(explained.contains("tried again after") && explained.contains("file of results"), "{explained}");
+    assert!(explained.contains("retried after this error") && explained.contains("file of results"), "{explained}");
     wait_for("the end of the job without retries", START_PATIENCE, || (show("2")["state"] == "failed").then_some(()));
     cluster.output(&["job", "cancel", "3"]);
     wait_for("the end of the cancelled job", START_PATIENCE, || (show("3")["state"] == "cancelled").then_some(()));

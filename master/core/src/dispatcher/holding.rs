@@ -77,7 +77,7 @@ impl Holding {
     pub fn explain(&self, job: JobId, wait_max: Duration) -> Option<String> {
         let held = self.jobs.get(&job).filter(|held| held.is_held)?;
         Some(format!(
-            "held for {} s: {}; it goes on when there is room, and fails after {} s without (limits.disk_wait_ms)",
+            "blocked for {} s: {}; the job continues when space is available, or fails after {} s (limits.disk_wait_ms)",
             held.since.elapsed().as_secs(),
             held.why.message,
             wait_max.as_secs()

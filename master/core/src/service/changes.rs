@@ -244,10 +244,10 @@ impl MasterService {
 /// Why nothing of a job is leased, for people.
 pub(super) fn explain_pause(job: JobId, by: &PausedBy) -> String {
     match by {
-        PausedBy::Job => format!("it is paused: `quipu job resume {job}` lets it go on"),
+        PausedBy::Job => format!("the job is paused: resume it with `quipu job resume {job}`"),
         PausedBy::Namespace(namespace) => {
-            format!("its namespace is paused: `quipu queue resume --namespace {namespace}` lets it go on")
+            format!("the job's namespace is paused: resume it with `quipu queue resume --namespace {namespace}`")
         }
-        PausedBy::Queue => "the queue is paused: `quipu queue resume` lets it go on".to_owned(),
+        PausedBy::Queue => "the queue is paused: resume it with `quipu queue resume`".to_owned(),
     }
 }

@@ -837,8 +837,12 @@ impl MasterService {
             JobState::Scheduled => {
                 let at_ms = view.not_before_ms.unwrap_or_default();
                 let in_ms = at_ms.saturating_sub(unix_ms());
-                let mut lines = vec![format!("waits for its time, {}.{:03} s from now", in_ms / 1000, in_ms % 1000)];
-                lines.extend(view.error.iter().map(|error| format!("it is tried again after: {}", error.message)));
+                let mut lines = vec![format!("scheduled to start in {}.{:03} s", in_ms / 1000, in_ms % 1000)];
+                lines.extend(
+                    view.error
+                        .iter()
+                        .map(|error| format!("the job will be retried after this error: {}", error.message)),
+                );
                 lines
             }
             JobState::Waiting => view
@@ -846,23 +850,25 @@ impl MasterService {
                 .iter()
                 .filter_map(|other| Some((other, self.view(other.job).ok()?)))
                 .filter(|(_, other)| !other.state.is_final())
-                .map(|(dependency, other)| format!("waits for job {}, which is {}", dependency.job, other.state.name()))
+                .map(|(dependency, other)| {
+                    format!("waiting for job {}, which is {}", dependency.job, other.state.name())
+                })
                 .collect(),
             JobState::Queued | JobState::Running => {
                 if let Some((name, jobs)) = self.jobs.index(|index| index.held_by(view.id)) {
                     return vec![format!(
-                        "waits for its limit {name}: so many jobs of its namespace that have it run at once: {jobs}"
+                        "waiting for the concurrency limit {name} (at most {jobs} running in this namespace)"
                     )];
                 }
                 // Nothing of what others have submitted.
                 let (ahead, first) = self.jobs.index(|index| index.ahead_of(view.id, JOBS_NAMED_MAX));
                 let named = if ahead > 0 { format!(": {}", name_jobs(&first, ahead)) } else { String::new() };
                 vec![format!(
-                    "waits for its turn; jobs of its namespace that are ahead of it: {ahead} (limits.jobs_active_max){named}"
+                    "waiting in the queue (limits.jobs_active_max); jobs ahead of it in this namespace: {ahead}{named}"
                 )]
             }
             JobState::Succeeded | JobState::Failed | JobState::Cancelled => {
-                let mut lines = vec![format!("it has ended: {}", view.state.name())];
+                let mut lines = vec![format!("the job has ended: {}", view.state.name())];
                 lines.extend(view.error.iter().map(|error| format!("{} ({})", error.message, error.code)));
                 lines
             }

@@ -108,8 +108,10 @@ pub(super) fn explain(policy: PlacementPolicy, job: &Job, workers: &Workers, att
         PlacementPolicy::ConsistentHash => {
             let present = workers.iter().map(|(_, worker)| worker).filter(|worker| worker.is_present());
             match present.max_by_key(|worker| consistent_hash::score(job.plan.affinity, worker.node)) {
-                Some(first) => format!("placed by {policy}: its formula prefers node {}", first.facts.node),
-                None => format!("placed by {policy}"),
+                Some(first) => {
+                    format!("placement policy: {policy}, which prefers {} for this formula", first.facts.node)
+                }
+                None => format!("placement policy: {policy}"),
             }
         }
         PlacementPolicy::ZoneSpread => {
@@ -118,8 +120,11 @@ pub(super) fn explain(policy: PlacementPolicy, job: &Job, workers: &Workers, att
                 .iter()
                 .map(|(zone, count)| format!("{count} in {}", if zone.is_empty() { "no zone" } else { zone }))
                 .collect();
-            format!("placed by {policy}: {}", if counts.is_empty() { "none runs".into() } else { counts.join(", ") })
+            format!(
+                "placement policy: {policy}; running shards: {}",
+                if counts.is_empty() { "none".into() } else { counts.join(", ") }
+            )
         }
-        _ => format!("placed by {policy}"),
+        _ => format!("placement policy: {policy}"),
     }
 }

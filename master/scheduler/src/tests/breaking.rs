@@ -59,7 +59,7 @@ fn worker_that_fails_what_others_can_do_is_quarantined_and_back_after_a_probe() 
             .core
             .explain(JOB)
             .iter()
-            .any(|line| line.starts_with("workers in quarantine after 3 failures in a row: 1;"))
+            .any(|line| line.starts_with("workers quarantined after 3 consecutive failures: 1;"))
     );
     assert_eq!(leases(&fixture.timer(opened_at + 4_999)).iter().filter(|sent| sent.worker == WorkerId(1)).count(), 0);
     let effects = fixture.timer(opened_at + 5_000);

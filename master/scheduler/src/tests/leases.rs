@@ -279,8 +279,8 @@ fn explanation_says_what_a_job_waits_for() {
     fixture.now = 250;
     fixture.accept(sent);
     let lines = fixture.core.explain(JOB);
-    assert_eq!(lines[0], "0 of 10 so far rows done in 0 shards; 0 rows are not cut into shards yet");
-    assert!(lines.contains(&"shard 0: attempt 1 on worker-4 for 250 ms, accepted".to_owned()), "{lines:?}");
+    assert_eq!(lines[0], "0 of 10 rows known so far are done (completed shards: 0); 0 rows have not been started");
+    assert!(lines.contains(&"shard 0 has been on worker-4 for 250 ms (attempt 1, accepted)".to_owned()), "{lines:?}");
     assert!(lines.contains(&"waiting for more input".to_owned()));
     assert_eq!(fixture.core.explain(JobId(5)), Vec::<String>::new());
 }

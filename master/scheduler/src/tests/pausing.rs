@@ -89,7 +89,7 @@ fn explanation_says_that_a_shard_pauses() {
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
     let at = resumes_at(&fixture.panic(sent));
-    let line = format!("shard 0 died 1 times and pauses for {at} ms before its next attempt");
+    let line = format!("shard 0 will be retried in {at} ms (failed attempts: 1)");
     assert!(fixture.core.explain(JOB).contains(&line), "{:?}", fixture.core.explain(JOB));
     assert_eq!(fixture.core.job_counts(JOB).map(|counts| (counts.queued, counts.leased)), Some((1, 0)));
 }

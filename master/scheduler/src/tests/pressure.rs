@@ -20,7 +20,7 @@ fn worker_past_a_threshold_gets_nothing_unless_all_are() {
     let sent = leases(&fixture.submit(JobPlan { initial_rows: 10, ..plan(1_000) }));
     assert_eq!(sent.iter().map(|sent| sent.worker.0).collect::<Vec<_>>(), [2, 2]);
     let lines = fixture.core.explain(JOB);
-    assert!(lines.contains(&"workers whose hosts are under pressure: 1; they get nothing".to_owned()), "{lines:?}");
+    assert!(lines.contains(&"workers on overloaded hosts: 1; they get no new shards".to_owned()), "{lines:?}");
     // At the threshold is not past it.
     assert_eq!(press(&mut fixture, 1, 95).len(), 2, "two credits a slot");
     let mut fixture = Fixture::new();
@@ -58,11 +58,11 @@ fn policy_changes_while_the_cluster_works_and_is_explained() {
     let home = sent[0].worker;
     assert!(sent.len() > 1 && sent.iter().all(|sent| sent.worker == home), "one home: {sent:?}");
     let lines = fixture.core.explain(JOB);
-    let expected = format!("placed by consistent-hash: its formula prefers node worker-{home}");
+    let expected = format!("placement policy: consistent-hash, which prefers worker-{home} for this formula");
     assert!(lines.contains(&expected), "{lines:?}");
     config.settings.placement = PlacementPolicy::RoundRobin;
     fixture.step(SchedulerEvent::ConfigChanged { config: Box::new(config) });
-    assert!(fixture.core.explain(JOB).contains(&"placed by round-robin".to_owned()));
+    assert!(fixture.core.explain(JOB).contains(&"placement policy: round-robin".to_owned()));
 }
 
 #[test]

@@ -168,7 +168,7 @@ fn explain_names_the_weight() {
     weigh(&mut fixture, "heavy", 3);
     submit(&mut fixture, 1, "heavy", 0, 10);
     let lines = fixture.core.explain(JobId(1));
-    assert!(lines.iter().any(|line| line.contains("at weight 3 for all jobs of heavy")), "{lines:?}");
+    assert!(lines.iter().any(|line| line.contains("namespace heavy has weight 3")), "{lines:?}");
 }
 
 #[test]
@@ -183,13 +183,13 @@ fn explain_names_jobs_of_a_higher_priority_and_counts_groups_that_come_first() {
     submit(&mut fixture, 6, "other", -100, 1_000);
     let lines = fixture.core.explain(JobId(1));
     for line in [
-        "served first, for their priority is higher: job 5 (priority 9), job 3 (priority 7)",
-        "other jobs of priority 0 that take turns with it: 1",
-        "other namespaces that have had less than it and come first: 1",
+        "jobs with a higher priority run first: job 5 (priority 9), job 3 (priority 7)",
+        "other jobs of priority 0 that share the workers with this one: 1",
+        "namespaces that run first because they have used less of their share: 1",
     ] {
         assert!(lines.iter().any(|told| told == line), "{line} is not in {lines:?}");
     }
-    assert!(!fixture.core.explain(JobId(5)).iter().any(|line| line.contains("served first")));
+    assert!(!fixture.core.explain(JobId(5)).iter().any(|line| line.contains("higher priority")));
 }
 
 /// Kills shards of one group's jobs until they have a worker for themselves each time.
