@@ -15,8 +15,23 @@ fn a_narrow_terminal_wraps_prose_and_no_example() {
     let help = ran(quipu(&["up", "--help"]).env("COLUMNS", "60")).ok();
     let example = help.lines().find(|line| line.starts_with("  quipu up --hosts")).expect("an example");
     assert!(example.ends_with("--remote-quipu /opt/quipu/bin/quipu"), "{help}");
-    let prose: Vec<&str> = help.lines().skip_while(|line| !line.starts_with("port is that")).take(4).collect();
+    let prose: Vec<&str> = help.lines().skip_while(|line| !line.starts_with("port is the host's")).take(4).collect();
     assert!(prose.len() == 4 && prose.iter().all(|line| (45..=60).contains(&line.len())), "{help}");
+}
+
+#[test]
+fn commands_are_listed_by_task() {
+    for help in [run(&["--help"]).ok(), run(&["-h"]).ok(), ran(&mut quipu(&[])).err] {
+        for start in ["Compute:\n  eval ", "Jobs:\n  submit ", "Cluster:\n  up ", "Tools:\n  check "] {
+            assert!(help.contains(start), "{start} in\n{help}");
+        }
+        assert_eq!(help.matches("\n  sweep ").count(), 1, "{help}");
+    }
+}
+
+#[test]
+fn long_help_describes_the_command() {
+    assert!(run(&["sweep", "--help"]).ok().contains("Cartesian product"));
 }
 
 #[test]

@@ -19,7 +19,7 @@ use std::time::Duration;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Formula")]
 pub(crate) struct FormulaArgs {
-    /// Give a variable one value for all rows; repeats
+    /// Set a variable to one value for all rows; repeatable
     ///
     /// The value is a literal: 3, -0.5, true, "text", (1, 2).
     #[arg(short = 'v', long = "var", value_name = "NAME=VALUE", value_parser = parse::binding)]
@@ -33,16 +33,16 @@ pub(crate) struct FormulaArgs {
     #[arg(long, value_name = "SET", default_value = "all")]
     functions: FunctionsArg,
 
-    /// Define a function that formulas may call, such as 'bmi(kg, m) = kg / (m * m)'; repeats
+    /// Define a function for formulas to call, such as 'bmi(kg, m) = kg / (m * m)'; repeatable
     ///
-    /// 'steps(int) -> int = "steps.wasm"' is one that a module in WebAssembly exports.
+    /// 'steps(int) -> int = "steps.wasm"' declares a function that a WebAssembly module exports.
     #[arg(long = "define", value_name = "DEFINITION", value_parser = parse::definition)]
     definitions: Vec<String>,
 
-    /// Read definitions of functions from a file, one a line; repeats
+    /// Read function definitions from a file, one per line; repeatable
     ///
-    /// A line that begins with white space belongs to the definition before it; one that begins with // is left out. A
-    /// definition of --define takes the place of one of a file, and that of one of the configuration (functions.define).
+    /// An indented line continues the previous definition, and a line that starts with // is a comment. Precedence:
+    /// --define, then the file, then the configuration (functions.define).
     #[arg(long, value_name = "FILE", value_parser = parse::definitions)]
     functions_from: Vec<Definitions>,
 }
@@ -54,7 +54,7 @@ pub(crate) type Definitions = std::sync::Arc<[String]>;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Job")]
 pub(crate) struct JobArgs {
-    /// Give up after this time, such as 90s, 5m, 1h30m (exit code 124)
+    /// Stop the job after this time, such as 90s, 5m or 1h30m (exit code 124)
     #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
     deadline: Option<Duration>,
 
@@ -62,31 +62,31 @@ pub(crate) struct JobArgs {
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
 
-    /// Mark the job for selecting it; repeats
+    /// Add a label for selecting the job later; repeatable
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
     labels: Vec<(String, String)>,
 
-    /// Serve the job before those of lower priority: -100 to 100
+    /// Priority from -100 to 100; higher runs first
     #[arg(
         long, value_name = "N", default_value = "0", allow_negative_numbers = true, value_parser = parse::priority
     )]
     priority: i8,
 
-    /// Never make a second job of this key: with the same command it is the same job, with another it is refused
+    /// Submit at most once per key: the same command returns the same job, and a different one is rejected
     ///
-    /// Without it, each command has a key of its own, which keeps a lost connection from making two jobs. Where a
-    /// command makes several jobs, the second has -2 behind its key, and so on.
+    /// By default each command generates its own key, so a lost connection cannot create a duplicate job. If a command
+    /// creates several jobs, their keys get the suffixes -2, -3 and so on.
     #[arg(long, value_name = "KEY", value_parser = parse::idempotency_key)]
     idempotency_key: Option<String>,
 
-    /// Keep the outputs of shards, and don't run those again that an earlier job has kept
+    /// Cache the outputs of shards, and reuse those that earlier jobs have cached
     ///
-    /// A shard is known by its formulas, options and the content of its rows: of a table that has grown, only the end is
-    /// computed. The folder is worker.cache_dir; without a cluster, ~/.cache/quipu unless that is set.
+    /// A shard is identified by its formulas, options and input rows, so after an append only the end of a table is
+    /// recomputed. The directory is worker.cache_dir; without a cluster it defaults to ~/.cache/quipu.
     #[arg(long)]
     cache: bool,
 
-    /// Don't wait for a place where the cluster has too many jobs (exit code 75)
+    /// Fail with exit code 75 instead of waiting when the cluster's queue is full
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
@@ -97,11 +97,11 @@ pub(crate) type VarsOnly = std::sync::Arc<[(String, Option<ColumnType>)]>;
 /// [`FunctionSet`] on the command line.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum FunctionsArg {
-    /// No function
+    /// No functions
     None,
-    /// math::*, min, max, floor, round, ceil, if, and bit operations
+    /// All except text, formatting and hash functions: numbers, decimals, dates, conversions, if, try and lookup
     Math,
-    /// Every function
+    /// All functions
     All,
 }
 
@@ -233,27 +233,27 @@ type Named = BTreeMap<String, String>;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Columns")]
 pub(crate) struct ColumnArgs {
-    /// Compute a column, in place of FORMULA; repeats
+    /// Compute a named column instead of FORMULA; repeatable
     ///
-    /// Formulas may read columns, variables and each other by name. Their order changes nothing: the output has its
-    /// computed columns last, by name. What formulas share is computed once.
+    /// Formulas can refer to columns, variables and each other by name, in any order. Computed columns come last in the
+    /// output, sorted by name. Common subexpressions are computed once.
     #[arg(long, value_name = "NAME=FORMULA", value_parser = parse::named_formula)]
     set: Vec<(String, String)>,
 
-    /// Name a formula for others to read, without a column; repeats
+    /// Name an intermediate formula that is not written as a column; repeatable
     #[arg(long = "let", value_name = "NAME=FORMULA", value_parser = parse::named_formula)]
     lets: Vec<(String, String)>,
 
-    /// Read formulas from a file, in place of FORMULA; repeats
+    /// Read formulas from a file instead of FORMULA; repeatable
     ///
-    /// Each is a line `NAME = FORMULA` as for --set, or `let NAME = FORMULA`. A line that begins with white space belongs to
-    /// the one before it; one that begins with // is left out. A file named *.formula is one formula without a name.
+    /// Each line is `NAME = FORMULA`, as for --set, or `let NAME = FORMULA`. An indented line continues the previous
+    /// one, and a line that starts with // is a comment. A file named *.formula holds one unnamed formula.
     #[arg(short = 'f', long, value_name = "FILE", value_parser = parse::formula_file)]
     file: Vec<parse::FormulaFile>,
 
-    /// Write these columns alone, in this order
+    /// Write only these columns, in this order
     ///
-    /// What no selected column needs is neither computed nor read.
+    /// Formulas and input columns that the selection does not need are skipped.
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     select: Vec<String>,
 }
@@ -294,35 +294,35 @@ pub(crate) struct RowArgs {
     #[arg(long = "as", value_name = "NAME", default_value = "result", conflicts_with = "set")]
     pub(crate) column: String,
 
-    /// Reduce the rows: a list such as sum,mean,median; repeats
+    /// Aggregate the rows with a list of reductions, such as sum,mean,median; repeatable
     ///
     /// count sum mean min max argmin argmax variance stddev any all
     /// median first last distinct product geomean top(K) bottom(K)
     /// histogram(LO,HI,BINS) histogram(auto,BINS) quantile(P) quantile(P,exact)
     ///
-    /// Each may say what it reduces, and have a name: sum(price * qty),share=mean(paid)
+    /// Each can take a formula and a name: sum(price * qty),share=mean(paid)
     /// histogram(X,LO,HI,BINS) quantile(X,P) quantile(X,P,lower|higher|nearest) top(K,X)
-    /// Of two formulas: mean(X,WEIGHT) cov(Y,X) corr(Y,X) slope(Y,X) intercept(Y,X)
+    /// With two formulas: mean(X,WEIGHT) cov(Y,X) corr(Y,X) slope(Y,X) intercept(Y,X)
     #[arg(long, value_name = "LIST", value_parser = parse::reductions, verbatim_doc_comment)]
     reduce: Vec<Reductions>,
 
-    /// Reduce by group: a list of columns or formulas, such as region,year(date); repeats
+    /// Group by a list of columns or formulas, such as region,year(date); repeatable
     ///
-    /// The output has a row for each group, in the order of the keys; nulls are a group, and the last one.
+    /// The output has one row per group, sorted by key. Null keys form the last group.
     #[arg(long, value_name = "KEY,..", value_parser = parse::formulas, requires = "reduce")]
     by: Vec<Formulas>,
 
-    /// Round sum, mean, variance and stddev once, from exact values
+    /// Compute sum, mean, variance and stddev exactly, and round only the result
     ///
-    /// Every element counts exactly, whatever cancels: for ill-conditioned data. Slower. Quantiles of many values read the
-    /// rows up to four times, and distinct fails where it would be an estimate.
+    /// This is slower, but avoids cancellation errors on ill-conditioned data. Quantiles are exact too, which can take
+    /// up to four passes over the rows, and distinct fails instead of estimating.
     #[arg(long, requires = "reduce")]
     pub(crate) exact: bool,
 
-    /// What a failed row does: fail the job, become null, or be left out
+    /// What to do when a row fails
     ///
-    /// With null and skip the output is complete and the job succeeds (exit code 0), whatever fails; the failed rows are
-    /// reported on standard error.
+    /// With null or skip the job succeeds (exit code 0) and the output is complete. Failed rows are reported on
+    /// standard error.
     #[arg(long, value_name = "WHAT", default_value = "fail")]
     on_error: OnErrorArg,
 }
@@ -336,11 +336,11 @@ pub(crate) type Formulas = std::sync::Arc<[String]>;
 /// [`OnError`] on the command line.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum OnErrorArg {
-    /// The job fails with the lowest failing row
+    /// Fail the job, and report the first failing row
     Fail,
-    /// The row's value is null
+    /// Use null as the row's value
     Null,
-    /// The row is left out
+    /// Omit the row
     Skip,
 }
 
@@ -368,22 +368,22 @@ impl RowArgs {
 pub(crate) struct OutputArgs {
     /// Write to this file instead of standard output
     ///
-    /// The file appears whole at the end, in the place of one that is there already; after a failure or Ctrl-C nothing
-    /// has changed. `-` is standard output.
+    /// The file is created or replaced atomically when the job succeeds. A failure or Ctrl-C leaves it unchanged. `-`
+    /// is standard output.
     #[arg(short = 'o', long, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
 
-    /// Form of the output
+    /// Output format
     ///
-    /// Without it: by the ending of --output, or as client.output is configured; else plain for formulas, csv for rows,
-    /// and for reductions table on a terminal and json elsewhere.
-    #[arg(short = 'O', long, value_name = "FORM")]
+    /// The default follows the extension of --output, then client.output. Otherwise it is plain for formulas and csv
+    /// for rows; for reductions it is table on a terminal and json elsewhere.
+    #[arg(short = 'O', long, value_name = "FORMAT")]
     pub(crate) format: Option<Format>,
 
     /// Compress the output
     ///
-    /// Parquet takes all codecs, and has snappy without this; Arrow takes lz4 and zstd; text takes gzip and zstd, which the
-    /// endings .gz and .zst of --output choose too.
+    /// Parquet supports every codec and defaults to snappy. Arrow supports lz4 and zstd. Text supports gzip and zstd,
+    /// which the extensions .gz and .zst of --output also select.
     #[arg(long, value_name = "CODEC", value_parser = Codec::NAMES.map(|(name, _)| name))]
     compression: Option<String>,
 }

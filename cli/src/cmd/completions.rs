@@ -22,7 +22,7 @@ const JOBS_MAX: usize = 30;
 
 /// Print a completion script for a shell
 ///
-/// It completes commands, options and their values, and asks the cluster for its jobs, nodes, schedules and tokens.
+/// The script completes commands, options and values, and queries the cluster for jobs, nodes, schedules and tokens.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:

@@ -7,25 +7,24 @@ use crate::output::Format;
 use clap::{Args, Subcommand};
 use std::io;
 
-/// Show the configuration, and where each value comes from
+/// Show the configuration and the source of each value
 ///
-/// A flag stands above the environment (QUIPU_SECTION__KEY, and short names such as QUIPU_CLUSTER), that above
-/// ./quipu.toml, that above the user's ~/.config/quipu/quipu.toml, that above /etc/quipu/quipu.toml, that above the
-/// default.
+/// Precedence, highest first: flags, the environment (QUIPU_SECTION__KEY, and short names such as QUIPU_CLUSTER),
+/// ./quipu.toml, ~/.config/quipu/quipu.toml, /etc/quipu/quipu.toml, defaults.
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
   quipu config show
   QUIPU_LIMITS__ROWS_MAX=1000000 quipu config show -O json")]
 pub(crate) enum ConfigCommand {
-    /// List every key with its value and where that comes from
+    /// List every key with its value and source
     Show(ShowArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// Form of the output
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+    /// Output format
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
     format: Format,
 }
 

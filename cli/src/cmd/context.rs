@@ -9,11 +9,11 @@ use quipu_node::config::{Config, Contexts, LOCAL_CONTEXT, Surroundings};
 use serde::Serialize;
 use std::io::{self, Write};
 
-/// Name clusters, and choose the one that commands use
+/// Save clusters under names, and choose the current one
 ///
-/// A context has a cluster's URL, the files with its token, CA or secret, and a namespace. The one in use stands above the
-/// configuration's files; --cluster and QUIPU_CLUSTER stand above it. While `quipu up` runs, its cluster is the context
-/// `local`, and commands that need a cluster use it where no other is chosen.
+/// A context holds a cluster's URL, the paths of its token, CA or secret, and a namespace. The current context
+/// overrides configuration files; --cluster and QUIPU_CLUSTER override it. While `quipu up` runs, its cluster is the
+/// context `local`, which is the default for commands that need a cluster.
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
@@ -25,30 +25,30 @@ Examples:
   quipu context use --none
   quipu context remove prod")]
 pub(crate) enum ContextCommand {
-    /// Name the cluster of --cluster, with the files and the namespace that are given
+    /// Save --cluster, with the given credential files and namespace, as a context
     Add {
-        /// Its name: letters, digits, -, _ and points
+        /// Name of the context: letters, digits, hyphens, underscores and dots
         #[arg(value_hint = ValueHint::Other)]
         name: String,
     },
-    /// Use a cluster from now on
+    /// Set the current context
     Use {
         #[arg(value_hint = ValueHint::Other, required_unless_present = "none")]
-        /// Its name
+        /// Name of the context
         name: Option<String>,
-        /// Use none: commands run inside their own process
+        /// Unset the current context, so that commands run in-process
         #[arg(long, conflicts_with = "name")]
         none: bool,
     },
-    /// List the contexts; the one in use has a star
+    /// List contexts; a star marks the current one
     List {
-        /// Form of the output: table or json
-        #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+        /// Output format: table or json
+        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
         format: Format,
     },
-    /// Forget a cluster's name
+    /// Remove a context
     Remove {
-        /// Its name
+        /// Name of the context
         #[arg(value_hint = ValueHint::Other)]
         name: String,
     },

@@ -21,13 +21,13 @@ use std::io::{self, Write};
 const SHOWN_CHARS_MAX: usize = 24;
 const HEADER: [&str; 6] = ["column", "type", "nulls", "min", "max", "examples"];
 
-/// Show a table's form and columns, with their types, nulls, ranges and examples
+/// Show a table's format, columns, types, nulls and ranges
 ///
-/// All rows are read, on this machine and as `quipu map` reads them with the same options. Where other options would read
-/// the table better, they are named.
+/// Reads all rows locally, as `quipu map` would with the same options, and suggests options that would parse the table
+/// better.
 #[derive(Debug, Args)]
 #[command(mut_arg("paths", |paths| paths.required(true)))]
-#[command(mut_arg("shared", |shared| shared.help("Refuse what `quipu map --shared` would refuse").long_help(None)))]
+#[command(mut_arg("shared", |shared| shared.help("Reject inputs that `quipu map --shared` would reject").long_help(None)))]
 #[command(after_long_help = "\
 Examples:
   quipu describe sales.csv

@@ -18,11 +18,10 @@ use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// Evaluate a formula, or a batch of them
+/// Evaluate one or more formulas
 ///
-/// Prints one value a line, in input order. Each formula stands for itself: what one assigns, the next does not see. A
-/// formula that fails leaves its line empty (plain) or has an error in its place (json, ndjson, csv), and the others
-/// go on.
+/// Prints one value per line, in input order. Formulas are independent: an assignment in one is not visible in the
+/// next. A formula that fails produces an empty line (plain) or an error (json, ndjson, csv), and the others still run.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -45,13 +44,13 @@ pub(crate) struct EvalArgs {
 /// What is evaluated.
 #[derive(Debug, Args)]
 pub(crate) struct EvalJob {
-    /// Formulas
+    /// Formulas to evaluate
     #[arg(value_name = "EXPR", required_unless_present = "file", conflicts_with = "file", value_parser = argv::formula)]
     formulas: Vec<String>,
 
-    /// Read formulas from a file, one a line; - is standard input
+    /// Read formulas from a file, one per line; - is standard input
     ///
-    /// Blank lines are skipped and take no index.
+    /// Blank lines are skipped and get no index.
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
 

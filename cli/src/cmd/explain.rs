@@ -16,10 +16,10 @@ use serde_json::json;
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 
-/// Show how a formula is evaluated, and what it costs
+/// Show how a formula is evaluated and what it costs
 ///
-/// Prints the formula's type, who evaluates it (machine code, the vectorised interpreter, or evalexpr row by row, and then
-/// why), the estimated cost of a row on one core, and the typed form that is compiled.
+/// Prints the formula's type, its execution tier (JIT, vectorised interpreter, or evalexpr row by row, with the
+/// reason), the estimated cost per row on one core, and its intermediate representation.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -28,20 +28,20 @@ Examples:
   quipu explain 'len(name) > 3' --types name=string -O json
   quipu explain sales.toml -O dot | dot -Tsvg > sales.svg")]
 pub(crate) struct ExplainArgs {
-    /// The formula; or a workbook (*.toml), whose cells and passes are shown
+    /// A formula, or a workbook (*.toml) whose cells and passes to show
     #[arg(value_parser = argv::formula)]
     formula: String,
 
-    /// For a workbook: the table, in place of its own
+    /// For a workbook: a table to use instead of its input
     #[arg(value_name = "INPUT")]
     inputs: Vec<std::path::PathBuf>,
 
-    /// Set types of columns: int, float, boolean, string, date or timestamp; repeats [default: float]
+    /// Set column types: int, float, boolean, string, date, timestamp or decimal; repeatable [default: float]
     #[arg(long, value_name = "NAME=TYPE,..", value_parser = parse::types)]
     types: Vec<parse::Types>,
 
-    /// Form of the output
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "plain")]
+    /// Output format
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "plain")]
     format: ExplainFormat,
 
     #[command(flatten)]
@@ -51,7 +51,7 @@ pub(crate) struct ExplainArgs {
 /// Forms of an explanation.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum ExplainFormat {
-    /// For people
+    /// Human-readable text
     #[value(alias = "table")]
     Plain,
     /// The cells of a workbook as a graph for Graphviz

@@ -6,9 +6,9 @@ use clap::Args;
 use quipu_calc::formula::Formula;
 use std::io::{self, Read, Write};
 
-/// Lay out the text of a formula
+/// Format a formula
 ///
-/// Blanks stand where they usually do, and long formulas have lines. Tokens and comments stay, and so does the meaning.
+/// Normalises spacing and wraps long formulas. Comments and meaning are preserved.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -20,11 +20,11 @@ pub(crate) struct FmtArgs {
     #[arg(value_parser = argv::formula)]
     formula: Option<String>,
 
-    /// Characters of a line
+    /// Maximum line width
     #[arg(long, value_name = "N", default_value_t = 80)]
     width: usize,
 
-    /// Print nothing; end with 1 where the text has another layout
+    /// Print nothing; exit with 1 if the formula is not formatted
     #[arg(long)]
     check: bool,
 }

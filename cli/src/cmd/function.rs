@@ -13,10 +13,11 @@ use quipu_master_core::calendar::rfc3339;
 use quipu_spec::access::{Caller, Namespace};
 use std::io::{self, Write};
 
-/// Add, list and remove functions that all formulas of a namespace may call
+/// Manage the user-defined functions of a namespace
 ///
-/// They are kept by the cluster. A job keeps the version of a function that it began with. To add and to remove them takes a
-/// token of the role `operate`, for all namespaces or for this one. For the built-in functions see `quipu functions`.
+/// The cluster stores the functions, and every formula in the namespace can call them. A job keeps the versions that it
+/// started with. Adding and removing functions requires a token with the role `operate` that covers the namespace. For
+/// built-in functions, see `quipu functions`.
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
@@ -28,23 +29,23 @@ Examples:
   quipu function show bmi
   quipu function remove bmi")]
 pub(crate) enum FunctionCommand {
-    /// Add functions, or new versions of them: all, or none
+    /// Add or update functions atomically
     Add(AddFunctions),
     /// List functions
     List {
-        /// Form of the output: table, json, ndjson or csv
-        #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+        /// Output format: table, json, ndjson or csv
+        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
         format: Format,
     },
-    /// Show everything about a function
+    /// Show the details of a function
     Show {
         /// The function's name
         name: String,
-        /// Form of the output: table or json
-        #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+        /// Output format: table or json
+        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
         format: Format,
     },
-    /// Remove functions that no other one calls; jobs that have begun keep them
+    /// Remove functions that no other function calls; existing jobs keep them
     Remove {
         /// Names of functions
         #[arg(required = true, value_name = "NAME")]
@@ -54,16 +55,16 @@ pub(crate) enum FunctionCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct AddFunctions {
-    /// Definitions, such as 'bmi(kg, m) = kg / (m * m)'; with --signature a module in WebAssembly
+    /// Definitions, such as 'bmi(kg, m) = kg / (m * m)'; with --signature, a WebAssembly module
     #[arg(value_name = "DEFINITION", required_unless_present = "from", value_parser = parse::definition)]
     definitions: Vec<String>,
-    /// Add a function that the module exports, such as 'steps(int) -> int'; repeats
+    /// Add a function that the module exports, such as 'steps(int) -> int'; repeatable
     #[arg(long = "signature", value_name = "SIGNATURE", conflicts_with = "from")]
     signatures: Vec<String>,
-    /// Read definitions from a file, one a line, as --functions-from does; repeats
+    /// Read definitions from a file, one per line, as --functions-from does; repeatable
     #[arg(long, value_name = "FILE", value_parser = parse::definitions)]
     from: Vec<Definitions>,
-    /// Say where they come from, or who has reviewed them
+    /// Attach a note, such as the origin or the reviewer
     #[arg(long, value_name = "TEXT", default_value = "")]
     note: String,
 }

@@ -9,10 +9,10 @@ use serde_json::json;
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 
-/// List the functions of formulas, or show one
+/// List the built-in functions, or show one
 ///
-/// With a name: how it is called, what it gives, its errors, its accuracy and an example. The module of a name may be left
-/// out, as in formulas.
+/// With a name, shows the function's signature, result, errors, accuracy and an example. The module prefix is optional,
+/// as in formulas.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -23,15 +23,15 @@ pub(crate) struct FunctionsArgs {
     /// The function to show
     name: Option<String>,
 
-    /// Form of the output
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "plain")]
+    /// Output format
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "plain")]
     format: FunctionsFormat,
 }
 
 /// Forms of a list of functions.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum FunctionsFormat {
-    /// For people
+    /// Human-readable text
     Plain,
     /// One JSON document
     Json,

@@ -11,9 +11,10 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// After a connection that could not be accepted, as when no file is left.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Check that the node of this container has become ready, and still answers
+/// Check that the node in this container is ready and responding
 ///
-/// The exit code is 0 if so, else 69. A master is ready when it serves, a worker when a master has taken it.
+/// Exits with 0 if it is, and with 69 otherwise. A master is ready when it serves requests, and a worker when a master
+/// has accepted it.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -18,13 +18,41 @@ const UNBREAKABLE: &str = "\u{2007}";
 /// A line of prose that is at least this long was wrapped by hand.
 const WRAPPED_CHARS_MIN: usize = 80;
 const SHORT_EXAMPLES_MAX: usize = 3;
+/// The sections of `quipu --help`. Every command is in exactly one.
+const GROUPS: [(&str, &[&str]); 4] = [
+    ("Compute", &["eval", "map", "sweep", "sample", "run", "plot", "describe", "dataset"]),
+    ("Jobs", &["submit", "job", "schedule", "queue", "function"]),
+    ("Cluster", &["up", "master", "worker", "status", "top", "node", "health", "context", "token", "secret", "store"]),
+    ("Tools", &["check", "explain", "functions", "fmt", "lsp", "config", "completions", "man"]),
+];
 
-/// Prints the help that a command line asks for.
+/// Prints the help that a command line asks for, or that it gets for naming no command.
 pub(super) fn print(arguments: Vec<OsString>) -> io::Result<()> {
-    let Err(help) = for_terminal(documented()).try_get_matches_from(arguments) else { return Ok(()) };
-    let colour = io::stdout().is_terminal() && super::wants_colour();
+    let Err(help) = grouped(for_terminal(documented())).try_get_matches_from(arguments) else { return Ok(()) };
+    let is_terminal = if help.use_stderr() { io::stderr().is_terminal() } else { io::stdout().is_terminal() };
+    let colour = is_terminal && super::wants_colour();
     let text = if colour { help.render().ansi().to_string() } else { help.render().to_string() };
-    io::stdout().write_all(text.replace(UNBREAKABLE, " ").as_bytes())
+    let text = text.replace(UNBREAKABLE, " ");
+    if help.use_stderr() { io::stderr().write_all(text.as_bytes()) } else { io::stdout().write_all(text.as_bytes()) }
+}
+
+/// Lists the top-level commands under the headings of [`GROUPS`]. clap has only one heading for all subcommands.
+fn grouped(root: Command) -> Command {
+    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
+    let mut sections = String::new();
+    for (heading, names) in GROUPS {
+        sections += &format!("{header}{heading}:{header:#}\n");
+        for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            sections += &format!("  {literal}{:width$}{literal:#}  {about}\n", command.get_name());
+        }
+        sections.push('\n');
+    }
+    let usage =
+        format!("{literal}quipu{literal:#} [OPTIONS] <COMMAND>\n       {literal}quipu help{literal:#} [COMMAND]");
+    let template = ["{about-with-newline}\n{usage-heading} {usage}\n\n", &sections, "{all-args}{after-help}"].concat();
+    root.override_usage(usage).help_template(template).mut_subcommands(|command| command.hide(true))
 }
 
 /// All commands, each with its examples.
@@ -60,7 +88,7 @@ fn examples(command: &Command) -> Vec<String> {
 fn for_terminal(command: Command) -> Command {
     let first: String = examples(&command).into_iter().take(SHORT_EXAMPLES_MAX).collect();
     let first = if first.is_empty() { first } else { format!("{EXAMPLES}{first}\n") };
-    let short = format!("{first}--help says more, and lists the global options, such as --cluster.");
+    let short = format!("{first}Use --help for details and for global options such as --cluster.");
     let long = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();
     let command = command.after_help(reflow(&short)).after_long_help(reflow(&long));
     command.mut_subcommands(for_terminal).mut_args(|option| match option.get_long_help().map(ToString::to_string) {
@@ -90,13 +118,13 @@ fn reflow(text: &str) -> String {
     flowed
 }
 
-/// Write the manual pages, one for each command
+/// Write a manual page for each command
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
   quipu man ~/.local/share/man/man1")]
 pub(crate) struct ManArgs {
-    /// The folder for them; it is made if it is missing
+    /// The output directory, which is created if necessary
     #[arg(value_name = "DIR")]
     folder: PathBuf,
 }
@@ -135,4 +163,20 @@ fn write_pages(command: &Command, folder: &Path) -> io::Result<()> {
     man.render_options_section(&mut page)?;
     std::fs::write(folder.join(man.get_filename()), page)?;
     command.get_subcommands().try_for_each(|inner| write_pages(inner, folder))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Cli, CommandFactory, GROUPS};
+
+    #[test]
+    fn each_command_is_in_exactly_one_group() {
+        let root = Cli::command();
+        let mut commands: Vec<&str> = root.get_subcommands().map(|command| command.get_name()).collect();
+        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        grouped.retain(|name| cfg!(feature = "top") || *name != "top");
+        commands.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, commands);
+    }
 }

@@ -18,8 +18,8 @@ use std::path::Path;
 /// Compute a formula for each row of a table
 ///
 /// Columns are variables. The output has the table's columns and the computed one. Types are inferred from the first
-/// 10,000 rows and shown; a later cell that does not fit fails its row. An empty cell is null, and what
-/// is computed from null is null.
+/// 10,000 rows; a later cell of another type fails its row. An empty cell is null, and null propagates through
+/// formulas.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -32,12 +32,12 @@ Examples:
   quipu map 'price * qty' 's3://lake/sales/**/*.parquet' --file-column file
   zcat big.csv.gz | quipu map 'x * 2' - -o doubled.csv
 
-A file named by --output is replaced; until the job has succeeded, what stands there stays.")]
+An existing --output file is replaced only when the job succeeds.")]
 pub(crate) struct MapArgs {
     #[command(flatten)]
     job: MapJob,
 
-    /// Begin the job while its table of text is still being uploaded; it then fails if the upload breaks off
+    /// Start the job while a text table is still uploading; the job fails if the upload is interrupted
     #[arg(long, conflicts_with = "shared", help_heading = "Input")]
     pipelined: bool,
 
@@ -52,23 +52,23 @@ pub(crate) struct MapArgs {
 /// What is mapped.
 #[derive(Debug, Args)]
 pub(crate) struct MapJob {
-    /// Computed for each row; left out with --set, or where --reduce says what it reduces
+    /// The formula for each row; omit it with --set, or if --reduce names its own formulas
     #[arg(value_parser = argv::formula, required = true)]
     formula: Option<String>,
 
-    /// Leave out rows for which this formula is not true
+    /// Keep only rows for which this formula is true
     #[arg(long = "where", value_name = "CONDITION")]
     condition: Option<String>,
 
-    /// Take a value for the empty cells of a column, such as price=0; repeats
+    /// Replace the empty cells of a column with a value, such as price=0; repeatable
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse::binding)]
     null_as: Vec<(String, Scalar)>,
 
-    /// Give each row a random variable, as `quipu sample` draws it; parameters may read columns; repeats
+    /// Add a random variable to each row, as in `quipu sample`; parameters can refer to columns; repeatable
     #[arg(long = "draw", value_name = "DRAW", value_parser = parse::draw)]
     draws: Vec<Draw>,
 
-    /// Seed of the draws
+    /// Random seed
     #[arg(long, value_name = "S", default_value_t = 0, requires = "draws")]
     seed: u64,
 

@@ -43,93 +43,94 @@ Examples:
   quipu master transfer master-2
   quipu master remove master-3
 
-Without --secret-file a secret is made in the state folder. Beyond loopback HTTP is served over TLS. The data folder
-holds jobs, results and uploads: a master that is started on it again goes on with them. Without --data-dir they go with
-the process. `quipu store` checks and backs up a data folder.
+Without --secret-file, a secret is generated in the state directory. HTTP uses TLS except on loopback. The data directory
+holds jobs, results and uploads, and a master that restarts on it resumes them. Without --data-dir they are lost when the
+process exits. `quipu store` checks and backs up a data directory.
 
-Exit codes: 78 where the data folder is in use or of another version, or the cluster has a master with another store;
-65 where the folder is damaged or has lost jobs.";
+Exit codes: 78 if the data directory is in use or has another version, or the cluster has a master with another store;
+65 if the directory is corrupt or has lost jobs.";
 
-/// Run a master node, or manage those that share a job log
+/// Run a master, or manage replicated masters
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub(crate) struct MasterArgs {
     #[command(subcommand)]
     pub(crate) manage: Option<MasterCommand>,
 
-    /// Address to serve clients on; port 0 takes a free one
+    /// Listen address for clients; port 0 picks a free port
     #[arg(long, value_name = "ADDR", value_parser = parse::address::<HTTP_PORT>)]
     http: Option<SocketAddr>,
 
-    /// Address to listen for workers on; port 0 takes a free one
+    /// Listen address for workers; port 0 picks a free port
     #[arg(long, value_name = "ADDR", value_parser = parse::address::<RPC_PORT>)]
     rpc: Option<SocketAddr>,
 
-    /// Address for other masters, where several share a job log; port 0 takes a free one
+    /// Listen address for other masters, for high availability; port 0 picks a free port
     ///
-    /// The first one begins the log with the jobs that it has, the others --join it.
+    /// The first master starts the replicated job log with its existing jobs. The others use --join.
     #[arg(long, value_name = "ADDR", value_parser = parse::address::<PEERS_PORT>)]
     peers: Option<SocketAddr>,
 
-    /// Take part in the job log of the masters that a --seed leads to
+    /// Join the replicated job log of the masters found through --seed
     ///
-    /// With an empty data folder the first time; afterwards it changes nothing. The master is ready when it has a vote.
+    /// The data directory must be empty the first time; on later starts the flag has no effect. The master is ready
+    /// once it is a voter.
     #[arg(long)]
     join: bool,
-    /// With --join: follow the log without a vote, until `quipu master add`
+    /// With --join: replicate without voting, until `quipu master add`
     #[arg(long, conflicts_with = "replace")]
     standby: bool,
-    /// With --join: take the place of this master, which is removed once the new one has caught up
+    /// With --join: replace this master, which is removed once the new one has caught up
     #[arg(long, value_name = "NODE", value_parser = |text: &str| NodeId::try_from(text.to_owned()))]
     replace: Option<NodeId>,
 
-    /// Address to gossip on; port 0 takes a free one
+    /// Listen address for gossip; port 0 picks a free port
     #[arg(long, value_name = "ADDR", value_parser = parse::address::<GOSSIP_PORT>)]
     gossip: Option<SocketAddr>,
 
-    /// IP or IP:PORT that others reach this node at, where that is not the bound address; `auto` finds it out
+    /// IP or IP:PORT at which other nodes reach this one, if it differs from the listen address
     ///
-    /// It is then the address of the route to the first seed, or else to the world.
+    /// `auto` uses the source address of the route to the first seed, or else of the default route.
     #[arg(long, value_name = "IP")]
     advertise: Option<String>,
 
-    /// A node to join through; repeatable
+    /// Gossip address of a node to join through; repeatable
     #[arg(long = "seed", value_name = "HOST:PORT")]
     seeds: Vec<String>,
 
-    /// Further host names that clients may call this master by; repeatable
+    /// Additional host name that clients may use for this master; repeatable
     #[arg(long = "host-name", value_name = "NAME")]
     host_names: Vec<String>,
 
-    /// Own certificate for HTTP and gRPC (PEM), such as browsers take; HTTP is then TLS on loopback, too
+    /// Certificate for HTTP and gRPC (PEM), such as one that browsers trust; enables TLS on loopback too
     #[arg(long, value_name = "FILE")]
     http_cert: Option<PathBuf>,
 
-    /// Its private key (PEM)
+    /// Private key of --http-cert (PEM)
     #[arg(long, value_name = "FILE")]
     http_key: Option<PathBuf>,
 
-    /// Name of the node [default: a fresh one at every start]
+    /// Name of the node [default: a new one at every start]
     #[arg(long, value_name = "ID", value_parser = |text: &str| NodeId::try_from(text.to_owned()))]
     node_id: Option<NodeId>,
 
-    /// Folder for jobs, results and uploads [default: a temporary one]
+    /// Directory for jobs, results and uploads [default: a temporary one]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
-    /// Own certificate of this node (PEM), instead of one signed by the secret's authority
+    /// Certificate of this node (PEM), instead of one signed by the CA derived from the secret
     #[arg(long, value_name = "FILE")]
     tls_cert: Option<PathBuf>,
 
-    /// Its private key (PEM)
+    /// Private key of --tls-cert (PEM)
     #[arg(long, value_name = "FILE")]
     tls_key: Option<PathBuf>,
 
-    /// The authority that signed the nodes' certificates (PEM)
+    /// CA certificate that signed the nodes' certificates (PEM)
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
 
-    /// Log to this file instead of standard error; opened again on SIGHUP
+    /// Log to this file instead of standard error; reopened on SIGHUP
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
 
@@ -140,52 +141,52 @@ pub(crate) struct MasterArgs {
 /// Of a running cluster whose masters share a job log.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum MasterCommand {
-    /// List the masters that share the job log
+    /// List the masters that replicate the job log
     List {
-        /// Form of the output
-        #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+        /// Output format
+        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
         format: Format,
     },
-    /// Say whether the masters are well, and what to do if not
+    /// Report the health of the masters, with advice if it is degraded
     ///
-    /// The master at hand answers, also while none leads. Exit codes: 0 all are well; 75 one leads, but another is away, in
-    /// trouble or lacks results; 69 none leads.
+    /// The contacted master answers even without a leader. Exit codes: 0 if all are healthy; 75 if there is a leader
+    /// but a master is unreachable, degraded or missing results; 69 if there is no leader.
     #[command(after_long_help = "Examples:\n  quipu master status\n  quipu master status -O json")]
     Status {
-        /// Form of the output
-        #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+        /// Output format
+        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
         format: Format,
     },
-    /// Give a vote to a master that was started with --join --standby
+    /// Promote a master started with --join --standby to a voter
     ///
-    /// Waits until it has all jobs, results and uploads.
+    /// Waits until it has replicated all jobs, results and uploads.
     #[command(after_long_help = "Examples:\n  quipu master add master-4")]
     Add {
-        /// The master's node
+        /// The master's node ID
         #[arg(value_name = "NODE")]
         node: String,
     },
-    /// Write everything that a running cluster keeps to one file
+    /// Back up a running cluster to one file
     ///
-    /// Jobs, results, uploads, schedules, functions and tokens as of one moment, of one master or several.
-    /// `quipu store import` makes a data folder of the file.
+    /// The file is a consistent snapshot of jobs, results, uploads, schedules, functions and tokens, with any number of
+    /// masters. Restore it with `quipu store import`.
     #[command(after_long_help = "Examples:\n  quipu master backup backup.tar")]
     Backup {
-        /// The file, which appears once it is whole; - is standard output
+        /// The backup file, which is written atomically; - is standard output
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Take a master out of them, dead or alive
+    /// Remove a master from the cluster, whether or not it is running
     ///
-    /// A new one can take its place (`quipu master --join`), with an empty data folder.
+    /// To replace it, start `quipu master --join` with an empty data directory.
     Remove {
-        /// The master's node
+        /// The master's node ID
         #[arg(value_name = "NODE")]
         node: String,
     },
-    /// Let another master lead, before this one is stopped for long
+    /// Transfer leadership to another master, for example before maintenance
     Transfer {
-        /// The master's node
+        /// The master's node ID
         #[arg(value_name = "NODE")]
         node: String,
     },

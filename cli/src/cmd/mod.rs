@@ -81,10 +81,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-/// A calculator for one formula or a billion rows, on this machine or on a cluster of them
+/// Evaluate formulas over tables, parameter grids and random samples, locally or on a cluster
 ///
-/// Without --cluster every command runs on a cluster inside this process: nothing listens, nothing is to be set up.
-/// With it, the same command goes to a cluster over HTTP and gives the same output, bit for bit.
+/// Without --cluster, jobs run in-process, with no setup and no open ports.
+/// With it, the same command runs on a cluster over HTTP and gives bit-identical output.
 #[derive(Debug, Parser)]
 #[command(name = "quipu", version, propagate_version = true, max_term_width = 110, after_long_help = EXIT_CODES)]
 pub(crate) struct Cli {
@@ -103,62 +103,62 @@ Examples:
       --draw 'y=uniform(0,1)' --seed 7 --reduce mean
 
 Exit codes:
-    0  done
-    1  a row failed (without --on-error null or skip), or one of several formulas
-    2  the command line is wrong
-   65  the one formula does not parse or is refused, data is not what it says, or a job is not in the right state
-   66  an input is missing, or there is no such job
-   69  no master can be reached
-   70  a defect, or trouble of this machine
-   75  over a limit, and not to wait (--no-wait): try again
-   77  not allowed
-   78  the configuration is wrong
-  124  the deadline passed
+    0  success
+    1  a row failed (without --on-error null or skip), or one of several formulas failed
+    2  invalid command line
+   65  invalid formula, invalid input data, or a job is in the wrong state
+   66  input or job not found
+   69  no master is reachable
+   70  internal or system error
+   75  a limit was reached (with --no-wait); try again later
+   77  permission denied
+   78  invalid configuration
+  124  deadline exceeded
   130  interrupted
-  141  whoever read the output has gone (the job is cancelled)";
+  141  broken pipe (the job is cancelled)";
 
-/// Options of every command. They stand above the environment (`QUIPU_...`), that above the files.
+/// Options of every command. They override the environment (`QUIPU_...`), which overrides configuration files.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Globals {
-    /// Use the cluster at this address instead of one inside this process; of several, separated by commas, the next one
-    /// is asked where one does not answer [env: QUIPU_CLUSTER]
+    /// Run on the cluster at this URL instead of in-process; several URLs, separated by commas, are tried in order
+    /// [env: QUIPU_CLUSTER]
     #[arg(long, global = true, value_name = "URL")]
     cluster: Option<String>,
 
-    /// Use the cluster that `quipu context add` gave this name [env: QUIPU_CONTEXT]
+    /// Use a cluster saved with `quipu context add` [env: QUIPU_CONTEXT]
     #[arg(long, global = true, value_name = "NAME", conflicts_with = "cluster")]
     context: Option<String>,
 
-    /// Name of the cluster, as its nodes have it [env: QUIPU_CLUSTER_ID] [default: quipu]
+    /// Name of the cluster, as configured on its nodes [env: QUIPU_CLUSTER_ID] [default: quipu]
     #[arg(long, global = true, value_name = "NAME")]
     cluster_id: Option<String>,
 
-    /// File with the cluster's secret; gives token and CA [env: QUIPU_SECRET_FILE]
+    /// File with the cluster secret, from which the token and CA are derived [env: QUIPU_SECRET_FILE]
     #[arg(long, global = true, value_name = "FILE")]
     secret_file: Option<PathBuf>,
 
-    /// File with a token for the cluster's HTTP interface [env: QUIPU_TOKEN_FILE]
+    /// File with a token for the cluster's HTTP API [env: QUIPU_TOKEN_FILE]
     #[arg(long, global = true, value_name = "FILE")]
     token_file: Option<PathBuf>,
 
-    /// File with the CA certificate of the cluster's HTTP interface [env: QUIPU_CA_FILE]
+    /// File with the CA certificate of the cluster's HTTP API [env: QUIPU_CA_FILE]
     #[arg(long, global = true, value_name = "FILE")]
     ca_file: Option<PathBuf>,
 
-    /// Namespace of what is submitted and listed [env: QUIPU_NAMESPACE]
+    /// Namespace to submit to and list from [env: QUIPU_NAMESPACE]
     #[arg(long, global = true, value_name = "NAME")]
     namespace: Option<Namespace>,
 
-    /// Executors of the cluster inside this process, or of a worker; 0 is one a core [env: QUIPU_SLOTS] [default: 0]
+    /// Shards to run concurrently, in-process or on a worker; 0 means one per core [env: QUIPU_SLOTS] [default: 0]
     #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1024))]
     slots: Option<u32>,
 
-    /// Read this configuration file instead of the searched ones [env: QUIPU_CONFIG]
+    /// Read this configuration file instead of the default ones [env: QUIPU_CONFIG]
     #[arg(long, global = true, value_name = "FILE")]
     config: Option<PathBuf>,
 
-    /// Profile of the configuration: dev, prod, or one of a file [env: QUIPU_PROFILE]
+    /// Configuration profile: dev, prod, or one defined in a file [env: QUIPU_PROFILE]
     #[arg(long, global = true, value_name = "NAME")]
     profile: Option<String>,
 
@@ -166,7 +166,7 @@ pub(crate) struct Globals {
     #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
     progress: ProgressMode,
 
-    /// Say nothing on standard error but errors
+    /// Print only errors on standard error
     #[arg(short, long, global = true)]
     quiet: bool,
 
@@ -174,8 +174,8 @@ pub(crate) struct Globals {
     #[arg(long, global = true, value_name = "LEVEL")]
     log_level: Option<String>,
 
-    /// Form of the log [env: QUIPU_LOG_FORMAT] [default: text]
-    #[arg(long, global = true, value_name = "FORM")]
+    /// Log format [env: QUIPU_LOG_FORMAT] [default: text]
+    #[arg(long, global = true, value_name = "FORMAT")]
     log_format: Option<LogFormatArg>,
 
     /// Export traces to this collector (OTLP over gRPC) [env: QUIPU_OTLP_ENDPOINT, OTEL_EXPORTER_OTLP_ENDPOINT]
@@ -186,9 +186,9 @@ pub(crate) struct Globals {
 /// [`LogFormat`] on the command line.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum LogFormatArg {
-    /// Lines for people
+    /// Human-readable lines
     Text,
-    /// One JSON object a line
+    /// One JSON object per line
     Json,
 }
 
@@ -252,71 +252,50 @@ impl Context {
     }
 }
 
+// Each command is described on its own type. A doc comment on a variant would replace that text.
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Evaluate a formula, or a batch of them
     Eval(eval::EvalArgs),
-    /// Compute a formula for each row of a table
     Map(Box<map::MapArgs>),
-    /// Show a table's form, columns and types
     Describe(describe::DescribeArgs),
     #[command(subcommand)]
     Dataset(dataset::DatasetCommand),
-    /// Compute a formula for each point of a grid
     Sweep(sweep::SweepArgs),
-    /// Compute a formula for many random draws
     Sample(sample::SampleArgs),
     Run(workbook::WorkbookArgs),
     Check(workbook::CheckArgs),
-    /// Show how a formula is evaluated, and what it costs
     Explain(explain::ExplainArgs),
     #[command(subcommand)]
     Plot(plot::PlotCommand),
-    /// List the functions of formulas, or show one
     Functions(functions::FunctionsArgs),
-    /// Lay out the text of a formula
     Fmt(fmt::FmtArgs),
     Lsp(lsp::LspArgs),
-    /// Hand a job over to a cluster and return at once
     #[command(subcommand)]
     Submit(Box<submit::SubmitCommand>),
-    /// List, watch and end jobs of a cluster
     #[command(subcommand)]
     Job(job::JobCommand),
-    /// Pause and resume the queue of a cluster
     #[command(subcommand)]
     Queue(pause::QueueCommand),
-    /// List, pause and remove recurring jobs
     #[command(subcommand)]
     Schedule(schedule::ScheduleCommand),
     #[command(subcommand)]
     Function(function::FunctionCommand),
-    /// List and drain nodes
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// Show the cluster in a few lines
     Status(status::StatusArgs),
-    /// Watch nodes and jobs in the terminal
     #[cfg(feature = "top")]
     Top(top::TopArgs),
-    /// Run a master node
     Master(master::MasterArgs),
-    /// Run a worker node
     Worker(worker::WorkerArgs),
-    /// Start a master and workers, and keep them up
     Up(up::UpArgs),
-    /// Check, back up and restore the data folder of a master
     #[command(subcommand)]
     Store(store::StoreCommand),
-    /// Show the configuration, and where each value comes from
     #[command(subcommand)]
     Config(config::ConfigCommand),
     #[command(subcommand)]
     Context(context::ContextCommand),
-    /// Make the cluster's secret, and what clients need of it
     #[command(subcommand)]
     Secret(secret::SecretCommand),
-    /// Make, list and revoke tokens of a cluster
     #[command(subcommand)]
     Token(token::TokenCommand),
     Completions(completions::CompletionsArgs),
@@ -471,7 +450,10 @@ pub(crate) fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => {
             // Help and version are also errors of clap. If the reader has gone, there is nothing to do.
-            let _ = if error.kind() == ErrorKind::DisplayHelp { help::print(arguments) } else { error.print() };
+            let _ = match error.kind() {
+                ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => help::print(arguments),
+                _ => error.print(),
+            };
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Exit::Usage as u8));
         }
     };

@@ -12,7 +12,7 @@ use quipu_master_core::calendar::rfc3339;
 use quipu_spec::ids::NodeId;
 use std::io::{self, Write};
 
-/// List, drain, forget and expel nodes
+/// List, drain, forget and revoke nodes
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
@@ -25,27 +25,27 @@ Examples:
 pub(crate) enum NodeCommand {
     /// List nodes
     List(ListArgs),
-    /// Show everything about a node
+    /// Show the details of a node
     Show(ShowArgs),
-    /// Ask a worker to finish what it has and leave
+    /// Ask a worker to finish its running shards and leave
     Drain {
-        /// The worker's node
+        /// The worker's node ID
         #[arg(value_name = "NODE", value_parser = node_id)]
         node: NodeId,
     },
-    /// Remove nodes from the list that have left or were lost
+    /// Remove departed or lost nodes from the list
     ///
-    /// The master does so by itself after limits.nodes_gone_ms.
+    /// The master does this automatically after limits.nodes_gone_ms.
     Forget {
         /// The nodes
         #[arg(value_name = "NODE", required = true, value_parser = node_id)]
         nodes: Vec<NodeId>,
     },
-    /// Expel a worker that has joined with a token, at once and for good
+    /// Permanently revoke a worker that joined with a token
     ///
-    /// Its certificate is worth nothing from now on, and neither is the token that it joined with. Its shards run elsewhere.
+    /// Its certificate and its join token become invalid immediately. Its shards are retried on other workers.
     Revoke {
-        /// The worker's node
+        /// The worker's node ID
         #[arg(value_name = "NODE", value_parser = node_id)]
         node: NodeId,
     },
@@ -56,8 +56,8 @@ pub(crate) struct ListArgs {
     /// Only nodes in these states: known, up, draining, left, lost
     #[arg(long = "state", value_name = "STATE,..", value_delimiter = ',', value_parser = node_state)]
     states: Vec<NodeState>,
-    /// Form of the output
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+    /// Output format
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
     format: Format,
 }
 
@@ -66,8 +66,8 @@ pub(crate) struct ShowArgs {
     /// The node
     #[arg(value_name = "NODE", value_parser = node_id)]
     node: NodeId,
-    /// Form of the output
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+    /// Output format
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
     format: Format,
 }
 

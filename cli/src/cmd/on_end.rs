@@ -8,11 +8,11 @@ use tokio::process::Command;
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct OnEnd {
-    /// Run this command when the job has ended, with a shell; needs --wait where a job is submitted
+    /// Run this shell command when the job ends; with `quipu submit`, requires --wait
     ///
-    /// JOB_ID, JOB_STATE (succeeded, failed or cancelled), JOB_NAME and JOB_ERROR are in its environment. Its own end
-    /// changes nothing.
-    #[arg(long, value_name = "COMMAND", help_heading = "Answer")]
+    /// Its environment has JOB_ID, JOB_STATE (succeeded, failed or cancelled), JOB_NAME and JOB_ERROR. Its exit code is
+    /// ignored.
+    #[arg(long, value_name = "COMMAND", help_heading = "Submission")]
     on_end: Option<String>,
 }
 

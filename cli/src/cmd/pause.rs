@@ -4,9 +4,9 @@ use crate::cmd::{Context, Session};
 use crate::failure::Failure;
 use clap::Subcommand;
 
-/// Pause and resume the queue of a cluster
+/// Pause and resume the job queue
 ///
-/// With --namespace it is that of one namespace. Jobs can be submitted meanwhile, and schedules go on to do so.
+/// With --namespace, only that namespace is affected. Clients and schedules can still submit jobs to a paused queue.
 #[derive(Clone, Copy, Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
@@ -14,9 +14,9 @@ Examples:
   quipu queue resume
   quipu queue pause --namespace team-a")]
 pub(crate) enum QueueCommand {
-    /// Lease nothing more; what runs finishes its shards
+    /// Stop starting shards; running shards finish
     Pause,
-    /// Go on
+    /// Resume the queue
     Resume,
 }
 

@@ -6,10 +6,11 @@ use crate::failure::Failure;
 use crate::output::Format;
 use clap::Subcommand;
 
-/// Draw groups, a histogram or a sweep, in the terminal or as SVG
+/// Plot groups, a histogram or a sweep, as text or SVG
 ///
-/// Groups are bars, or lines where there are many numbers or dates. A sweep over one axis is a line; over two it is
-/// several lines or a heat map. The same as the command without `plot` and with -O chart or -O svg.
+/// Groups are drawn as bars, or as lines if there are many numeric or date keys. A sweep over one axis is a line; over
+/// two axes it is several lines or a heat map. This is equivalent to the command without `plot` and with -O chart or -O
+/// svg.
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
@@ -18,11 +19,11 @@ Examples:
   quipu plot map sales.csv --reduce 'sum(price * qty)' --by region
   quipu plot sample x -n 100000 --draw 'x=normal(0,1)' --reduce 'histogram(auto,20),median'")]
 pub(crate) enum PlotCommand {
-    /// Draw the groups, a histogram or columns of a table
+    /// Plot groups, a histogram or columns of a table
     Map(Box<map::MapArgs>),
-    /// Draw a formula over one or two axes
+    /// Plot a formula over one or two axes
     Sweep(Box<sweep::SweepArgs>),
-    /// Draw a histogram or groups of random draws
+    /// Plot a histogram or groups of random draws
     Sample(Box<sample::SampleArgs>),
 }
 

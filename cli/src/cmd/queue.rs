@@ -13,66 +13,66 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Queue")]
 pub(crate) struct QueueArgs {
-    /// Run once these jobs have succeeded; if one does not, the job fails. Repeats
+    /// Run after these jobs succeed, and fail if one of them does not; repeatable
     #[arg(long, value_name = "JOB,..", value_parser = select::selectors)]
     after_job: Vec<Selectors>,
 
-    /// Run once these jobs have ended, whatever their end; repeats
+    /// Run after these jobs end, whatever their outcome; repeatable
     #[arg(long, value_name = "JOB,..", value_parser = select::selectors)]
     after_job_any: Vec<Selectors>,
 
-    /// Run after this time has passed, such as 10m
+    /// Run after this delay, such as 10m
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, conflicts_with = "at")]
     after: Option<Duration>,
 
-    /// Run at this time: 2026-12-01T06:00:00Z, or '2026-12-01 06:00' or 06:00 in the time zone
+    /// Run at this time: 2026-12-01T06:00:00Z, or '2026-12-01 06:00' or 06:00 in the time zone of --tz
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
 
-    /// Run again and again: a cron pattern such as '30 6 * * MON-FRI', or @daily
+    /// Run on a schedule: a cron pattern such as '30 6 * * MON-FRI', or @daily
     ///
-    /// Minute, hour, day of the month, month and day of the week; with six fields, seconds are first. Makes a schedule
-    /// and prints its number; see quipu schedule.
+    /// The fields are minute, hour, day of month, month and day of week; with six fields, seconds come first. Creates a
+    /// schedule and prints its ID; see `quipu schedule`.
     #[arg(long, value_name = "PATTERN", conflicts_with_all = ["after", "at", "after_job", "after_job_any"])]
     pub(crate) cron: Option<String>,
 
-    /// Time zone of --at and --cron, such as Europe/Paris [default: that of this machine]
+    /// Time zone of --at and --cron, such as Europe/Paris [default: the local time zone]
     #[arg(long, value_name = "ZONE")]
     tz: Option<String>,
 
-    /// What becomes of runs that were due while no master ran
+    /// What to do with runs that were due while no master was running
     #[arg(long, value_name = "WHAT", default_value = "skip", requires = "cron")]
     missed: MissedArg,
 
-    /// Make up for runs that are at most this late, such as 1h; older ones are left out
+    /// Catch up on runs that are at most this late, such as 1h; skip older ones
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, requires = "cron", conflicts_with = "missed")]
     missed_within: Option<Duration>,
 
-    /// What a run does that is due while an earlier one has not ended
+    /// What to do when a run is due before the previous one has ended
     #[arg(long, value_name = "WHAT", default_value = "skip", requires = "cron")]
     overlap: OverlapArg,
 
-    /// With --cron: take the file as it is now, and compute the same at each run
+    /// With --cron: snapshot the input file now, and use that snapshot for every run
     #[arg(long, requires = "cron")]
     frozen: bool,
 
-    /// Try the job again so often after trouble that is not its own, such as a full disk
+    /// Retry the job up to this many times after an infrastructure error, such as a full disk
     #[arg(long, value_name = "N", default_value_t = 0)]
     retries: u32,
 
-    /// Keep the ended job and its result for this time, such as 7d [default: as the master is configured]
+    /// Keep the ended job and its result for this long, such as 7d [default: the master's setting]
     #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
     retention: Option<Duration>,
 
-    /// Run this share of the job's shards again on another worker, such as 0.01, and fail if a result differs
+    /// Recompute this fraction of the shards on another worker, such as 0.01, and fail if a result differs
     #[arg(long, value_name = "SHARE", default_value = "0", value_parser = parse::permille)]
     verify: u32,
 
-    /// Run at most so many jobs at once that have this name, such as license=5; repeats
+    /// Named concurrency limit: with license=5, at most 5 jobs with that limit run concurrently; repeatable
     #[arg(long, value_name = "NAME=JOBS", value_parser = parse::limit)]
     limit: Vec<(String, u32)>,
 
-    /// Have the master call this URL when the job has ended; an operator allows its host
+    /// Webhook URL that the master calls when the job ends; an operator must allow its host
     #[arg(long, value_name = "URL")]
     notify: Option<String>,
 }
@@ -80,22 +80,22 @@ pub(crate) struct QueueArgs {
 /// [`MissedRuns`] on the command line.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum MissedArg {
-    /// They are left out
+    /// Skip them
     Skip,
-    /// They are made up for
+    /// Run them late
     Run,
 }
 
 /// [`Overlap`] on the command line.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum OverlapArg {
-    /// It is left out
+    /// Skip the new run
     Skip,
-    /// It waits for the earlier one
+    /// Wait for the previous run
     Queue,
-    /// The earlier one is cancelled
+    /// Cancel the previous run
     Replace,
-    /// It runs beside the earlier one
+    /// Run both concurrently
     Allow,
 }
 

@@ -27,11 +27,11 @@ const HEADER: [&str; 6] = ["file", "line", "row", "code", "reason", "text"];
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Rows")]
 pub(crate) struct RejectArgs {
-    /// Write the rows that failed to this CSV file, each with its file, line and reason; with --on-error null or skip
+    /// Write failed rows to this CSV file, with their file, line and reason; requires --on-error null or skip
     #[arg(long, value_name = "FILE")]
     rejects: Option<PathBuf>,
 
-    /// End with exit code 1 if a row failed, also with --on-error null or skip; the output is complete all the same
+    /// Exit with 1 if a row failed, even with --on-error null or skip; the output is still complete
     #[arg(long)]
     strict_exit: bool,
 }

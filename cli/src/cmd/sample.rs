@@ -9,10 +9,10 @@ use crate::failure::Failure;
 use clap::{Args, ValueEnum};
 use quipu_spec::job::{Axis, Correlation, Draw, JobKind, JobSpec, RowFormat, SampleMethod};
 
-/// Compute a formula for many random draws
+/// Compute a formula for many random draws (Monte Carlo)
 ///
-/// Draw i of a variable depends on the seed, the variable's name and i alone: the same command gives the same rows on
-/// any cluster, in any order of the options.
+/// Results are reproducible: draw i of a variable depends only on the seed, the variable's name and i. The same command
+/// gives the same rows on any cluster, with its options in any order.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -35,15 +35,15 @@ pub(crate) struct SampleArgs {
 /// What is drawn.
 #[derive(Debug, Args)]
 pub(crate) struct SampleJob {
-    /// Computed for each draw
+    /// The formula for each draw
     #[arg(value_parser = argv::formula, required_unless_present_any = ["set", "reduce", "file", "select"], conflicts_with = "set")]
     formula: Option<String>,
 
-    /// How many draws
+    /// Number of draws
     #[arg(short = 'n', long = "rows", value_name = "N", value_parser = parse::count)]
     n: u64,
 
-    /// Let a variable be random; repeats
+    /// Define a random variable; repeatable
     ///
     /// NAME=uniform(A,B)             floats from A up to B
     /// NAME=normal(MEAN,SD)          NAME=student(DF)
@@ -54,32 +54,31 @@ pub(crate) struct SampleJob {
     /// NAME=integer(LO,HI)           integers, both ends included
     /// NAME=poisson(MEAN)            NAME=binomial(N,P)
     /// NAME=geometric(P)             trials up to the first success
-    /// NAME=discrete(W0,W1,..)       0, 1, .. as likely as their weights
+    /// NAME=discrete(W0,W1,..)       0, 1, .. in proportion to the weights
     /// NAME=choice(a,b,..)           one of these values
     /// NAME=bernoulli(P)             true with probability P
-    /// NAME=truncated(DIST,LO,HI)    any of them from LO to HI; one of both may be empty
+    /// NAME=truncated(DIST,LO,HI)    DIST restricted to LO..HI; one bound may be empty
     ///
-    /// Parameters may be formulas of other draws, as in x=normal(m, 0.1 * m), but for student, gamma, beta, pert,
+    /// Parameters can be formulas of other draws, as in x=normal(m, 0.1 * m), except for student, gamma, beta, pert,
     /// poisson, binomial, discrete, choice and truncated.
     #[arg(long = "draw", value_name = "DRAW", required = true, value_parser = parse::draw, verbatim_doc_comment)]
     draws: Vec<Draw>,
 
-    /// Let two variables depend on each other, as in x,y=0.7; repeats
+    /// Correlate two variables, as in x,y=0.7; repeatable
     ///
-    /// The number is the correlation of normal variables. For draws of another distribution it is that of the normal
-    /// variables behind them.
+    /// The number is the correlation parameter of a Gaussian copula. For normal variables it is their correlation.
     #[arg(long = "correlate", value_name = "A,B=R", value_parser = parse::correlation)]
     correlations: Vec<Correlation>,
 
-    /// Make the same draws at each point of an axis, as `quipu sweep` takes it; repeats
+    /// Repeat the same draws at each point of an axis, written as for `quipu sweep`; repeatable
     #[arg(long, value_name = "AXIS", value_parser = parse::axis)]
     over: Vec<Axis>,
 
-    /// How the draws are spread
+    /// Sampling method
     #[arg(long, value_enum, default_value_t = Method::Random)]
     method: Method,
 
-    /// Seed of the draws
+    /// Random seed
     #[arg(long, value_name = "S", default_value_t = 0)]
     seed: u64,
 
@@ -90,11 +89,11 @@ pub(crate) struct SampleJob {
 /// How draws are spread.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Method {
-    /// Independent of each other
+    /// Independent draws
     Random,
-    /// A Latin hypercube: one draw in each of N equally likely parts of every distribution
+    /// Latin hypercube: one draw in each of N equally likely intervals of every distribution
     Latin,
-    /// Sobol's sequence, scrambled: the mean converges faster; best with a power of 2 as N
+    /// Scrambled Sobol sequence: the mean converges faster; best when N is a power of 2
     Sobol,
 }
 

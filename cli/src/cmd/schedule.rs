@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use uuid::Uuid;
 
-/// List, run, change, pause and remove recurring jobs
+/// Manage recurring jobs
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
@@ -32,55 +32,55 @@ Examples:
 pub(crate) enum ScheduleCommand {
     /// List schedules
     List(ListArgs),
-    /// Show everything about a schedule
+    /// Show the details of a schedule
     Show(ShowArgs),
-    /// Submit the job of a schedule now, and print its number
+    /// Submit a schedule's job now, and print its ID
     ///
-    /// It runs whatever else of the schedule runs, and the schedule goes on as before.
+    /// The job runs even if another run is in progress. The schedule is not affected.
     #[command(name = "run-now")]
     RunNow(RunArgs),
-    /// Change when a schedule runs, and how
+    /// Change a schedule
     ///
-    /// Jobs that it has submitted stay as they are. With another pattern its runs begin anew.
+    /// Jobs that it has already submitted are not affected. A new cron pattern restarts its sequence of runs.
     Edit(EditArgs),
-    /// Submit nothing until they are resumed
+    /// Pause schedules
     Pause(IdsArgs),
-    /// Go on; what was due in between counts as missed
+    /// Resume schedules; runs that were due in between count as missed
     Resume(IdsArgs),
-    /// End them; jobs that they have submitted stay
+    /// Remove schedules; the jobs that they submitted are kept
     Remove(IdsArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Form of the output: table, json, ndjson or csv
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+    /// Output format: table, json, ndjson or csv
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
     format: Format,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// A schedule, by number or name
+    /// A schedule, by ID or name
     #[arg(value_name = "SCHEDULE")]
     schedule: String,
-    /// Form of the output: table or json
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+    /// Output format: table or json
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
     format: Format,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
-    /// A schedule, by number or name
+    /// A schedule, by ID or name
     #[arg(value_name = "SCHEDULE")]
     schedule: String,
-    /// Wait for the job's end; the exit code is then that of the job
+    /// Wait for the job to end, and exit with its exit code
     #[arg(long)]
     wait: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct EditArgs {
-    /// A schedule, by number or name
+    /// A schedule, by ID or name
     #[arg(value_name = "SCHEDULE")]
     schedule: String,
     #[command(flatten)]
@@ -91,35 +91,35 @@ pub(crate) struct EditArgs {
 #[derive(Debug, Default, Args)]
 #[group(required = true, multiple = true)]
 struct Changes {
-    /// The whole schedule as JSON, as `spec` of quipu schedule show -O json; - is standard input
+    /// The whole schedule as JSON, like `spec` in `quipu schedule show -O json`; - is standard input
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Another cron pattern
+    /// New cron pattern
     #[arg(long, value_name = "PATTERN")]
     cron: Option<String>,
-    /// Another time zone, such as Europe/Paris
+    /// New time zone, such as Europe/Paris
     #[arg(long, value_name = "ZONE")]
     tz: Option<String>,
-    /// What becomes of runs that were due while no master ran
+    /// What to do with runs that were due while no master was running
     #[arg(long, value_name = "WHAT")]
     missed: Option<MissedArg>,
-    /// Make up for runs that are at most this late, such as 1h; older ones are left out
+    /// Catch up on runs that are at most this late, such as 1h; skip older ones
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, conflicts_with = "missed")]
     missed_within: Option<Duration>,
-    /// What a run does that is due while an earlier one has not ended
+    /// What to do when a run is due before the previous one has ended
     #[arg(long, value_name = "WHAT")]
     overlap: Option<OverlapArg>,
-    /// Another name for its jobs
+    /// New name for its jobs
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
-    /// Another priority for its jobs
+    /// New priority for its jobs
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = parse::priority)]
     priority: Option<i8>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct IdsArgs {
-    /// Schedules, by number or name
+    /// Schedules, by ID or name
     #[arg(required = true, value_name = "SCHEDULE")]
     schedules: Vec<String>,
 }

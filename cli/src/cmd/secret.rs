@@ -7,10 +7,10 @@ use quipu_net::trust::{Authority, ClusterSecret, SecretError};
 use quipu_node::config::Config;
 use std::io::{self, ErrorKind, Write};
 
-/// Make the cluster's secret, and what clients need of it
+/// Generate the cluster secret, and derive credentials from it
 ///
-/// Whoever holds the secret is the whole cluster: nodes need it, clients need only the token and the CA. Without
-/// --secret-file, the secret is the one that nodes of this user have made in the state folder.
+/// The secret grants full control of the cluster. Nodes need it; clients need only a token and the CA certificate.
+/// Without --secret-file, the command uses the secret that this user's nodes generated in the state directory.
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
@@ -22,14 +22,14 @@ Examples:
 pub(crate) enum SecretCommand {
     /// Print a new secret
     ///
-    /// Put it into a file that only its owner can read. Such a file holds one secret a line: the first signs, all are
-    /// accepted, so that secrets can be replaced node by node.
+    /// Save it in a file that only its owner can read. The file can hold several secrets, one per line: the first signs
+    /// and all are accepted, so secrets can be rotated node by node.
     New,
-    /// Print the token that --token-file takes
+    /// Print the cluster token, for --token-file
     Token,
-    /// Print the CA certificate that --ca-file takes
+    /// Print the CA certificate, for --ca-file
     Ca,
-    /// Print the key that the webhooks of a namespace are signed with (--namespace says which)
+    /// Print the key that signs the webhooks of the namespace given by --namespace
     Webhook,
 }
 

@@ -70,18 +70,18 @@ fn state(text: &str) -> Result<JobState, String> {
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Selection")]
 pub(crate) struct FilterArgs {
-    /// Only jobs in these states; a list, or repeats
+    /// Only jobs in these states, separated by commas; repeatable
     ///
     /// scheduled waiting queued running succeeded failed cancelled
     #[arg(long = "state", value_name = "STATE,..", value_delimiter = ',', value_parser = state)]
     pub(crate) states: Vec<JobState>,
-    /// Only jobs with this label; repeats, and then all of them count
+    /// Only jobs with this label; if repeated, all labels must match
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
     labels: Vec<(String, String)>,
-    /// Only jobs of this name
+    /// Only jobs with this name
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
-    /// Only jobs that the schedule of this number has submitted
+    /// Only jobs submitted by the schedule with this ID
     #[arg(long, value_name = "N")]
     schedule: Option<u64>,
 }

@@ -33,7 +33,7 @@ const RESOLVE_PATIENCE: Duration = Duration::from_secs(2);
 /// The use of a node's standard input.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Lifeline {
-    /// Drain and exit when standard input ends: for programs that start nodes and may die
+    /// Drain and exit when standard input closes, so that the node does not outlive its parent process
     ///
     /// With --secret-file - the secret is read first, up to a blank line.
     #[arg(long)]

@@ -14,15 +14,15 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-/// Show the cluster in a few lines
+/// Show a summary of the cluster
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
   quipu status --cluster https://10.0.0.1:7402
   quipu status -O json --cluster https://10.0.0.1:7402")]
 pub(crate) struct StatusArgs {
-    /// Form of the output: table or json
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+    /// Output format: table or json
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
     format: Format,
 }
 

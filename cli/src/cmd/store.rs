@@ -15,9 +15,9 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// Check, back up and restore the data folder of a master
+/// Check, back up and restore a master's data directory
 ///
-/// No master may use the folder meanwhile: stop it first. It goes on where it was when it is started again.
+/// Stop the master first. When it restarts, it resumes where it stopped.
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
@@ -30,47 +30,47 @@ Examples:
   quipu master --data-dir /var/lib/quipu-restored
 
 Exit codes:
-    0  done; verify has found nothing wrong
-   65  verify has found something, the store or the backup is damaged or of another version
-   66  there is no store in the folder, or no backup
-   70  the disk, or the system, refuses
-   75  a master uses the folder")]
+    0  success; verify found no problems
+   65  verify found a problem, or the store or backup is corrupt or has another version
+   66  the directory has no store, or the backup is missing
+   70  disk or system error
+   75  a master is using the directory")]
 pub(crate) enum StoreCommand {
-    /// Read everything and say what is wrong
+    /// Check the integrity of the store
     ///
-    /// Jobs, shards, results, uploads, schedules and keys are read, held against their digests and against each other.
-    /// Nothing is changed without --accept-loss.
+    /// Checks jobs, shards, results, uploads, schedules and keys against their digests and against each other. Nothing
+    /// is changed without --accept-loss.
     Verify(VerifyArgs),
-    /// Count what is in the store
+    /// Show statistics of the store
     Stats(FolderArgs),
-    /// Drop what was overwritten, to win back room
+    /// Compact the store to reclaim disk space
     Compact(FolderArgs),
     /// Write jobs, results, uploads and schedules to one file
     ///
-    /// The file is a tar archive with a digest of each of its parts. Run `quipu store verify` before: what is damaged
-    /// is exported as it is. `quipu master backup` makes the same file of a master that runs.
+    /// The file is a tar archive with a digest of each entry. Run `quipu store verify` first, because corrupt data is
+    /// exported as it is. `quipu master backup` creates the same file from a running master.
     Export(ExportArgs),
-    /// Make a data folder of an exported file
+    /// Restore an exported file into a data directory
     ///
-    /// The folder must have no store. A backup that is damaged is refused, and nothing is left of it. The new store has
-    /// an id of its own: workers give nothing that they compute for the old one to the new one.
+    /// The directory must not contain a store. A corrupt backup is rejected and leaves nothing behind. The restored
+    /// store gets a new ID, so it does not accept results that workers computed for the old one.
     Import(ImportArgs),
-    /// Let a master go on alone that has shared its job log with others
+    /// Recover from a loss of quorum by making this master the only member
     ///
-    /// For when most of them are gone for good, so that those that are left can decide nothing. What only the lost ones had is
-    /// lost: take the folder of the master that has most. No other master of that log may be started again. Afterwards this
-    /// one can take new ones in.
+    /// Use this when a majority of the masters is permanently lost. Data that only they had is lost, so choose the
+    /// directory of the most up-to-date master. Never restart another master of the old cluster. New masters can join
+    /// afterwards.
     Recover(FolderArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct FolderArgs {
-    /// The master's data folder [env: QUIPU_DATA_DIR]
+    /// The master's data directory [env: QUIPU_DATA_DIR]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
-    /// Form of the output: table or json
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+    /// Output format: table or json
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
     format: Format,
 }
 
@@ -79,17 +79,17 @@ pub(crate) struct VerifyArgs {
     #[command(flatten)]
     folder: FolderArgs,
 
-    /// Go on with what is there, where acknowledged commands are lost
+    /// Accept the loss of acknowledged writes, and continue with the remaining data
     ///
-    /// A master refuses to start on such a store. With this the loss is accepted: the jobs that are lost stay lost, and
-    /// numbers of jobs may be given a second time.
+    /// A master refuses to start on a store that has lost writes. With this flag the lost jobs stay lost, and job IDs
+    /// may be reused.
     #[arg(long)]
     accept_loss: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
-    /// The file to write; it must not be there
+    /// The file to write, which must not exist
     #[arg(value_name = "FILE")]
     file: PathBuf,
 

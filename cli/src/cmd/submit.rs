@@ -22,11 +22,11 @@ use quipu_spec::job::{JobSpec, RowFormat};
 use serde::Serialize;
 use std::io::{self, Write};
 
-/// Hand a job over to a cluster and return at once
+/// Submit a job to a cluster without waiting for it
 ///
-/// Prints the job's number once the job is safe on the master's disk. What is computed, and how, is said as with the
-/// commands of the same names; when it runs, with --after, --at, --after-job and --cron. The result stays with the
-/// cluster: quipu job result prints it.
+/// Prints the job's ID once the job is durable on the master. Subcommands take the options of the commands with the
+/// same names, plus --after, --at, --after-job and --cron to say when the job runs. The cluster keeps the result; fetch
+/// it with `quipu job result`.
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
@@ -45,7 +45,7 @@ pub(crate) enum SubmitCommand {
     Sweep(RowsSubmit<SweepJob>),
     /// Compute a formula for many random draws
     Sample(RowsSubmit<SampleJob>),
-    /// Submit jobs from a file, a JSON document a line
+    /// Submit jobs from a file, one JSON document per line
     Batch(BatchArgs),
 }
 
@@ -54,10 +54,10 @@ pub(crate) struct EvalSubmit {
     #[command(flatten)]
     job: EvalJob,
 
-    /// Make each formula a job of its own
+    /// Submit each formula as a separate job
     ///
-    /// Prints a number a line, and an empty line for a formula that is refused.
-    #[arg(long, conflicts_with_all = ["cron", "wait"], help_heading = "Answer")]
+    /// Prints one ID per line, and an empty line for a rejected formula.
+    #[arg(long, conflicts_with_all = ["cron", "wait"], help_heading = "Submission")]
     each: bool,
 
     #[command(flatten)]
@@ -71,8 +71,8 @@ pub(crate) struct RowsSubmit<J: Args> {
     #[command(flatten)]
     job: J,
 
-    /// Form in which the job keeps its rows; without meaning where they are reduced
-    #[arg(long, value_name = "FORM", default_value = "csv", help_heading = "Answer")]
+    /// Format in which the job stores its rows; ignored with --reduce
+    #[arg(long, value_name = "FORMAT", default_value = "csv", help_heading = "Submission")]
     rows_as: RowsForm,
 
     #[command(flatten)]
@@ -86,9 +86,9 @@ pub(crate) struct RowsSubmit<J: Args> {
 enum RowsForm {
     /// Comma-separated values with a header
     Csv,
-    /// One JSON object a line
+    /// One JSON object per line
     Ndjson,
-    /// The computed value alone, one a line
+    /// Only the computed value, one per line
     Plain,
     /// Apache Parquet
     Parquet,
@@ -110,26 +110,26 @@ impl From<RowsForm> for RowFormat {
 
 /// The form of the answer to a submission.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Answer")]
+#[command(next_help_heading = "Submission")]
 pub(crate) struct AnswerArgs {
-    /// Wait for the job's end; the exit code is then that of the job
+    /// Wait for the job to end, and exit with its exit code
     #[arg(long, conflicts_with = "cron")]
     wait: bool,
 
     #[command(flatten)]
     on_end: OnEnd,
 
-    /// What to print: the number, or all about the job (with --wait, as it is at its end)
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "plain")]
+    /// What to print: the job's ID or its details (with --wait, its final state)
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "plain")]
     format: AnswerForm,
 }
 
 /// Forms of the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum AnswerForm {
-    /// The number
+    /// The job's ID
     Plain,
-    /// A JSON document; a line each where there are several
+    /// One JSON document per job and line
     Json,
 }
 

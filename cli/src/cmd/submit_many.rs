@@ -32,10 +32,10 @@ const REFUSALS_TOLD_MAX: u64 = 10;
 /// Time between lines of progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
-/// Submit jobs from a file, a JSON document a line
+/// Submit jobs from a file, one JSON document per line
 ///
-/// A line is what POST /v1/jobs:batch takes: {\"spec\":{..},\"idempotency_key\":\"..\"}, its spec as POST /v1/jobs takes it.
-/// Prints a job's number for each line that is not blank, and an empty line for one that is refused.
+/// Each line has the format of POST /v1/jobs:batch: {\"spec\":{..},\"idempotency_key\":\"..\"}, where spec is the body
+/// of POST /v1/jobs. Prints a job ID for each non-blank line, or an empty line if the job is rejected.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -47,18 +47,18 @@ pub(crate) struct BatchArgs {
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
-    /// Key of the whole file: the job of line N has -N behind it, unless it brings its own
+    /// Idempotency key for the file; line N gets the suffix -N unless it has its own key
     ///
-    /// The same file can then be submitted again after an interruption, and no job is made twice.
+    /// After an interruption, the same file can be submitted again without creating duplicate jobs.
     #[arg(long, value_name = "KEY", value_parser = parse::idempotency_key)]
     idempotency_key: Option<String>,
 
-    /// Don't wait for a place where the cluster has too many jobs (exit code 75)
+    /// Fail with exit code 75 instead of waiting when the cluster's queue is full
     #[arg(long)]
     no_wait: bool,
 
-    /// What to print: numbers, or the answer to each line
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "plain")]
+    /// What to print: job IDs, or the response to each line
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "plain")]
     format: AnswerForm,
 }
 

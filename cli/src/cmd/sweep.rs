@@ -13,8 +13,8 @@ use std::path::PathBuf;
 
 /// Compute a formula for each point of a grid
 ///
-/// The grid is the product of all axes; the last axis is the fastest. Points are made where they are computed, so a
-/// grid of a billion points needs no memory.
+/// The grid is the Cartesian product of the axes, and the last axis varies fastest. Points are generated as they are
+/// computed, so memory use does not depend on the size of the grid.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -36,22 +36,22 @@ pub(crate) struct SweepArgs {
 /// What is swept.
 #[derive(Debug, Args)]
 pub(crate) struct SweepJob {
-    /// Computed for each point
+    /// The formula for each point
     #[arg(value_parser = argv::formula, required_unless_present_any = ["set", "reduce", "file", "select"], conflicts_with = "set")]
     formula: Option<String>,
 
-    /// Let a variable run over values; repeats
+    /// Add an axis: a variable and its values; repeatable
     ///
-    /// x=START:STOP:STEP   START, START+STEP, .. below STOP; integers where all three are
+    /// x=START:STOP:STEP   START, START+STEP, .. below STOP; integers if all three are
     /// x=START:STOP        integers with a step of 1
-    /// x=START:STOP/COUNT  COUNT evenly spaced floats with both ends
+    /// x=START:STOP/COUNT  COUNT evenly spaced floats, including both ends
     /// x=a,b,c             these values, all of one type
     ///
-    /// Points are computed in decimals: x=0:1:0.1 has 0.3 exactly as a formula has it.
+    /// Points are computed in decimal: x=0:1:0.1 contains exactly the literal 0.3.
     #[arg(long = "over", value_name = "AXIS", required_unless_present = "from", value_parser = parse::axis, verbatim_doc_comment)]
     axes: Vec<Axis>,
 
-    /// Take the points from a table, in place of a grid: a column for each variable, a row for each point
+    /// Read the points from a table instead of a grid: one column per variable, one row per point
     #[arg(long, value_name = "FILE", conflicts_with = "axes")]
     from: Option<PathBuf>,
 

@@ -12,10 +12,10 @@ use quipu_spec::ids::TokenId;
 use std::io::{self, Write};
 use std::time::Duration;
 
-/// Make, list and revoke tokens of a cluster
+/// Create, list and revoke access tokens
 ///
-/// A token has a role: `read` looks at things, `submit` also submits and ends jobs and evaluates formulas, `operate` also
-/// drains nodes and makes tokens. The cluster's own token (`quipu secret token`) may do everything.
+/// A token has a role. `read` can view; `submit` can also submit and cancel jobs and evaluate formulas; `operate` can
+/// also drain nodes and create tokens. The cluster token (`quipu secret token`) can do everything.
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
@@ -27,64 +27,64 @@ Examples:
   quipu token revoke 3
   quipu status --cluster https://10.0.0.1:7402 --token-file ci.token --ca-file client.pem")]
 pub(crate) enum TokenCommand {
-    /// Make a token, and print it: this once
+    /// Create a token and print it; it cannot be shown again
     New(NewArgs),
-    /// Make a token with which workers join that are not to hold the cluster's secret, and print it: this once
+    /// Create a join token, for workers that must not hold the cluster secret; it cannot be shown again
     Join(JoinArgs),
-    /// List tokens; their text is not kept
+    /// List tokens; their values are not stored
     List(ListArgs),
-    /// Make tokens worth nothing, at once
+    /// Revoke tokens immediately
     Revoke(RevokeArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct NewArgs {
-    /// A name for people and for the audit log
+    /// A name for listings and the audit log
     #[arg(value_name = "NAME")]
     name: String,
-    /// What it allows: read, submit or operate
+    /// The token's role: read, submit or operate
     #[arg(long, value_name = "ROLE")]
     role: AccessRole,
-    /// Keep it to this namespace [default: all of them]
+    /// Scope the token to this namespace [default: all namespaces]
     #[arg(long = "in", value_name = "NAMESPACE")]
     namespace: Option<Namespace>,
-    /// Let it be worth nothing after this time, such as 90d [default: never]
+    /// Expire after this time, such as 90d [default: never]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     expires: Option<Duration>,
-    /// Requests a second that it is good for [default: limits.token_requests_per_s_max of the master]
+    /// Rate limit in requests per second [default: the master's limits.token_requests_per_s_max]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     requests_per_second: Option<u32>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// What joins with it; masters hold the secret
+    /// Role of the joining nodes; masters need the secret instead
     #[arg(long, value_name = "ROLE", default_value = "worker", value_parser = ["worker"])]
     role: String,
-    /// Where those stand who join with it
+    /// Zone of the joining workers
     #[arg(long, value_name = "NAME", default_value = "")]
     zone: String,
-    /// How many may join with it
+    /// Number of workers that can join with the token
     #[arg(long, value_name = "N", default_value = "1")]
     uses: u32,
-    /// Let it be worth nothing after this time
+    /// Expire after this time
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
     expires: Duration,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// List the tokens with which workers may still join instead
+    /// List the valid join tokens instead
     #[arg(long)]
     join: bool,
-    /// Form of the output: table, json, ndjson or csv
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+    /// Output format: table, json, ndjson or csv
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
     format: Format,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArgs {
-    /// Tokens, by number
+    /// Token IDs
     #[arg(required = true, value_name = "TOKEN")]
     tokens: Vec<u64>,
 }

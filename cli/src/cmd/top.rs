@@ -7,16 +7,16 @@ use clap::Args;
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
 
-/// Watch nodes and jobs in the terminal
+/// Monitor nodes and jobs in the terminal
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
   quipu top --cluster https://10.0.0.1:7402 --secret-file /etc/quipu/secret
   NO_COLOR=1 quipu top
 
-Keys: q quits, tab switches between nodes and jobs, j and k or the arrows move, enter shows everything about what is
-chosen, c cancels the job and d drains the worker that is chosen (both ask first), / filters, ? shows all keys.
-A master that is away is waited for. Without a terminal use quipu status.")]
+Keys: q quits, tab switches between nodes and jobs, j and k or the arrows move, enter shows details of the selection,
+c cancels the selected job and d drains the selected worker (both ask first), / filters, ? lists all keys.
+If the master is unreachable, top waits for it. Without a terminal, use quipu status.")]
 pub(crate) struct TopArgs {}
 
 impl TopArgs {

@@ -34,14 +34,14 @@ const HOSTS_BYTES_MAX: u64 = 1 << 20;
 /// Longest time of an option, in seconds: a day.
 const SECONDS_MAX: u64 = 86_400;
 
-/// Start a master and workers, and keep them up
+/// Start and supervise a master and workers
 ///
-/// Nodes are processes: of this machine, or of the machines of a hosts file, over ssh. One that dies is started again,
-/// after 0.1 to 10 s; one that dies too often takes everything down, with exit code 70. A worker that was drained stays
-/// away.
+/// Nodes are processes on this machine or, over ssh, on the machines of a hosts file. A node that exits is restarted
+/// after 0.1 to 10 s. If one exits too often, the whole cluster stops with exit code 70. A drained worker is not
+/// restarted.
 ///
-/// Standard output gets one line of JSON when all nodes are ready; logs go to standard error, each line under its node's
-/// name.
+/// Prints one line of JSON to standard output when all nodes are ready. Logs go to standard error, each line prefixed
+/// with its node's name.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -50,29 +50,29 @@ Examples:
   quipu up --masters 3 --workers 4 --data-dir /var/lib/quipu
   quipu up --hosts hosts.txt --advertise 10.0.0.1 --ssh 'ssh -i ~/.ssh/cluster' --remote-quipu /opt/quipu/bin/quipu
 
-A hosts file has one worker a line:
+A hosts file has one worker per line:
   # comment
   [user@]host [slots=N] [zone=Z] [port=P] [advertise=IP]
-port is that of the host's sshd; advertise is where other nodes reach it, if not where its name leads. ssh must log in
-without asking. The secret goes to nodes through their standard input: it stands in no argument list and is written to no
-other machine. Nodes leave when that input ends, so none stays behind when quipu up is killed.
+port is the host's ssh port. advertise is the address at which other nodes reach the host, if its name resolves to another.
+ssh must log in without a prompt. Nodes receive the secret on standard input, so it appears in no argument list and is not
+written to other machines. Nodes exit when that input closes, so none is left running if quipu up is killed.
 
-Ctrl-C, SIGTERM or SIGHUP: the workers drain, then the master stops; exit code 0, or 130 where the cluster was not up
-yet. A second Ctrl-C kills at once, with exit code 130.")]
+On Ctrl-C, SIGTERM or SIGHUP the workers drain, then the master stops. The exit code is 0, or 130 if the cluster was not
+ready yet. A second Ctrl-C kills the nodes immediately, with exit code 130.")]
 pub(crate) struct UpArgs {
-    /// Masters of this machine that share a job log: with three, the cluster outlives any of them [default: 1]
+    /// Number of replicated masters on this machine; three tolerate one failure [default: 1]
     ///
-    /// The first keeps its data in the folder that a single master has, so that its jobs go on; the others get folders in it.
-    /// Where ports are given, each further master takes those that are 10 higher. Once several have shared the log, also a
-    /// single one is started with this option.
+    /// The first uses the data directory of a single master, so existing jobs continue; the others use subdirectories
+    /// of it. If ports are given, each further master adds 10 to them. Once the job log has been replicated, this
+    /// option is required even for one master.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=MASTERS_MAX))]
     masters: Option<u16>,
 
-    /// Workers of this machine [default: 2, or none with --hosts]
+    /// Number of workers on this machine [default: 2, or none with --hosts]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=WORKERS_MAX))]
     workers: Option<u32>,
 
-    /// Executors of each worker of this machine [default: its cores, shared out among the workers]
+    /// Slots of each local worker [default: the cores, divided among the workers]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     slots_per_worker: Option<u32>,
 
@@ -80,47 +80,47 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "FILE", requires = "advertise")]
     hosts: Option<PathBuf>,
 
-    /// IP address that workers of other machines reach the master at
+    /// IP address at which remote workers reach the master
     #[arg(long, value_name = "IP", value_parser = parse::ip)]
     advertise: Option<IpAddr>,
 
-    /// ssh and options of your own
+    /// The ssh command, with options
     #[arg(long, value_name = "COMMAND", default_value = "ssh", requires = "hosts")]
     ssh: String,
 
-    /// quipu on the hosts: a name on the PATH there, or a path
+    /// Name or path of the quipu binary on the hosts
     #[arg(long, value_name = "PATH", default_value = "quipu", requires = "hosts")]
     remote_quipu: String,
 
-    /// Address to serve clients on; port 0 takes a free one
+    /// Listen address for clients; port 0 picks a free port
     #[arg(long, value_name = "ADDR", value_parser = parse::address::<HTTP_PORT>)]
     http: Option<SocketAddr>,
 
-    /// Address to listen for workers on [default: a free port of loopback, or port 7401 with --hosts]
+    /// Listen address for workers [default: a free loopback port, or port 7401 with --hosts]
     #[arg(long, value_name = "ADDR", value_parser = parse::address::<RPC_PORT>)]
     rpc: Option<SocketAddr>,
 
-    /// Address of the master's gossip [default: a free port of loopback, or port 7400 with --hosts]
+    /// Listen address for the master's gossip [default: a free loopback port, or port 7400 with --hosts]
     #[arg(long, value_name = "ADDR", value_parser = parse::address::<GOSSIP_PORT>)]
     gossip: Option<SocketAddr>,
 
-    /// Folder for the master's uploads and results
+    /// Directory for the master's jobs, results and uploads
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
-    /// Write each node's log to a file of this folder instead of standard error
+    /// Write each node's log to a file in this directory instead of standard error
     #[arg(long, value_name = "DIR")]
     log_dir: Option<PathBuf>,
 
-    /// Restarts of one node within a minute; when it dies once more, everything is taken down
+    /// Restarts allowed per node and minute; one more failure stops the cluster
     #[arg(long, value_name = "N", default_value_t = RestartPolicy::default().restarts_max)]
     restarts_max: u32,
 
-    /// How long all nodes together may take to become ready
+    /// Time limit for all nodes to become ready
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
     start_timeout: u64,
 
-    /// How long a node may take to finish what it has; then it is killed
+    /// Time limit for a node to drain before it is killed
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
     stop_timeout: u64,
 }

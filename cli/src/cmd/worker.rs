@@ -31,77 +31,78 @@ Examples:
   quipu worker --master master.example:7401 --secret-file secret --idle-timeout 10m --lifetime 2h
   quipu worker --master master.example:7401 --join join.token --data-dir /var/lib/quipu-worker
 
-Any node will do as a seed: gossip makes the others known. The worker prints a line of JSON once a master has taken it,
-and warns for as long as none has. Ctrl-C or SIGTERM drains: the worker finishes what runs,
-hands back the rest and exits with 0. A second one ends it at once.";
+Any node can be a seed; gossip discovers the others. The worker prints a line of JSON once a master has accepted it,
+and logs warnings until then. Ctrl-C or SIGTERM drains the worker: it finishes its running shards, returns the rest and
+exits with 0. A second signal stops it immediately.";
 
-/// Run a worker node
+/// Run a worker
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXAMPLES)]
 pub(crate) struct WorkerArgs {
-    /// A node to join through; repeatable
+    /// Gossip address of a node to join through; repeatable
     #[arg(long = "seed", value_name = "HOST:PORT")]
     seeds: Vec<String>,
 
-    /// A master to dial at its link's address, instead of gossip; repeatable
+    /// RPC address of a master to connect to directly, without gossip; repeatable
     ///
-    /// The worker then needs no port that others can reach: it may stand behind address translation.
+    /// The worker then needs no inbound port, so it can run behind NAT.
     #[arg(long = "master", value_name = "HOST:PORT")]
     masters: Vec<String>,
 
-    /// File with a join token (`quipu token join`), or `-` for standard input: the worker needs no secret then
+    /// File with a join token (`quipu token join`) to use instead of the secret; - is standard input
     ///
-    /// It is needed once. The certificate that the worker gets for it stands in the data folder, and is renewed.
+    /// The token is needed only once. The worker keeps the certificate that it receives in the data directory, and
+    /// renews it.
     #[arg(long, value_name = "FILE")]
     join: Option<PathBuf>,
 
-    /// Address that links to masters go out from; its port is of no meaning
+    /// Source address for connections to masters; the port is ignored
     #[arg(long, value_name = "ADDR", value_parser = parse::address::<0>)]
     rpc: Option<SocketAddr>,
 
-    /// Address to gossip on; port 0 takes a free one
+    /// Listen address for gossip; port 0 picks a free port
     #[arg(long, value_name = "ADDR", value_parser = parse::address::<0>)]
     gossip: Option<SocketAddr>,
 
-    /// IP or IP:PORT that others reach this node at, where that is not the bound address; `auto` finds it out
+    /// IP or IP:PORT at which other nodes reach this one, if it differs from the listen address
     ///
-    /// It is then the address of the route to the first seed, or else to the world.
+    /// `auto` uses the source address of the route to the first seed, or else of the default route.
     #[arg(long, value_name = "IP")]
     advertise: Option<String>,
 
-    /// Where it stands, for people and placement
+    /// The worker's failure domain, such as a rack; used for display and placement
     #[arg(long, value_name = "NAME")]
     zone: Option<String>,
 
-    /// Name of the node [default: a fresh one at every start]
+    /// Name of the node [default: a new one at every start]
     #[arg(long, value_name = "ID", value_parser = |text: &str| NodeId::try_from(text.to_owned()))]
     node_id: Option<NodeId>,
 
-    /// Drain and exit with 0 after so long without work: 10m, 90s
+    /// Drain and exit with 0 after this long without work, such as 10m or 90s
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     idle_timeout: Option<Duration>,
 
-    /// Drain and exit with 0 after so long, whatever it does: 2h
+    /// Drain and exit with 0 after this long, even if busy, such as 2h
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     lifetime: Option<Duration>,
 
-    /// Folder for state
+    /// Directory for the worker's state
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
-    /// Own certificate of this node (PEM), instead of one signed by the secret's authority
+    /// Certificate of this node (PEM), instead of one signed by the CA derived from the secret
     #[arg(long, value_name = "FILE")]
     tls_cert: Option<PathBuf>,
 
-    /// Its private key (PEM)
+    /// Private key of --tls-cert (PEM)
     #[arg(long, value_name = "FILE")]
     tls_key: Option<PathBuf>,
 
-    /// The authority that signed the nodes' certificates (PEM)
+    /// CA certificate that signed the nodes' certificates (PEM)
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
 
-    /// Log to this file instead of standard error; opened again on SIGHUP
+    /// Log to this file instead of standard error; reopened on SIGHUP
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
 

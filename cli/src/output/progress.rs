@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 /// Whether progress is shown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ProgressMode {
-    /// On a terminal, where it does not mix with the output
+    /// On a terminal, unless it would mix with the output
     #[default]
     Auto,
-    /// Always; as lines where standard error is no terminal
+    /// Always; as separate lines if standard error is not a terminal
     Always,
     /// Never
     Never,

@@ -27,10 +27,10 @@ use quipu_spec::job::ResultFormat;
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-/// List, watch and end jobs of a cluster
+/// List, inspect and control jobs
 ///
-/// A JOB is a number (17), a range (3-9), last, last:5 for the newest five, all, a name for the newest job that
-/// has it, or a list of these (3,7-9,last).
+/// JOB is an ID (17), a range (3-9), last, last:5 for the newest five, all, a name (the newest job with that name), or
+/// a list of these (3,7-9,last).
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
@@ -48,45 +48,45 @@ Examples:
 pub(crate) enum JobCommand {
     /// List jobs, oldest first
     List(ListArgs),
-    /// Show everything about a job
+    /// Show the details of a job
     Show(ShowArgs),
-    /// Wait for the ends of jobs; the exit code is that of the worst
+    /// Wait for jobs to end
     ///
-    /// The worst is the one with the greatest exit code.
+    /// Exits with the highest of the jobs' exit codes.
     Wait(WaitArgs),
-    /// Print a job's result, waiting for it where it is not there yet
+    /// Print a job's result, waiting for it if necessary
     Result(ResultArgs),
-    /// Say why a job stands where it stands
+    /// Show what a job is doing or waiting for
     Explain {
         /// The job
         #[arg(value_name = "JOB", value_parser = select::selectors)]
         job: Selectors,
     },
-    /// Cancel jobs; one that has ended stays as it is
+    /// Cancel jobs; ended jobs are not affected
     ///
-    /// Ranges, last and all mean jobs that have not ended, unless --state says which.
+    /// Ranges, last and all select jobs that have not ended, unless --state is given.
     Cancel(SelectArgs),
-    /// Lease nothing more of jobs until they are resumed; what runs finishes its shards
+    /// Pause jobs; their running shards finish
     ///
-    /// Ranges, last and all mean jobs that have not ended, unless --state says which.
+    /// Ranges, last and all select jobs that have not ended, unless --state is given.
     Pause(SelectArgs),
-    /// Let paused jobs go on
+    /// Resume paused jobs
     Resume(SelectArgs),
     /// Change jobs that have not ended
     Set(SetArgs),
-    /// Submit ended jobs again, as new ones, and print their numbers
+    /// Resubmit ended jobs as new jobs, and print their IDs
     ///
-    /// Ranges, last and all mean jobs that failed or were cancelled, unless --state says which. A job that waited for
-    /// others waits for their last tries, and is refused where one of these did not succeed.
+    /// Ranges, last and all select failed and cancelled jobs, unless --state is given. A job with dependencies waits
+    /// for their latest retries, and is rejected if one of them did not succeed.
     Retry(RetryArgs),
-    /// Run shards of a finished job again, and compare their results
+    /// Recompute shards of a finished job, and compare the results
     ///
-    /// On other workers than those that made them, where there are any. Fails if a result differs, and says whose. With
-    /// -O json it prints a statement that the cluster has signed.
+    /// Shards run on different workers where possible. If a result differs, the command fails and names the worker.
+    /// With -O json it prints a statement signed by the cluster.
     Verify(verify::VerifyJobArgs),
-    /// Forget ended jobs and their results
+    /// Delete ended jobs and their results
     ///
-    /// Ranges, last and all mean jobs that have ended, unless --state says which.
+    /// Ranges, last and all select ended jobs, unless --state is given.
     Forget(SelectArgs),
 }
 
@@ -95,14 +95,14 @@ pub(crate) struct ListArgs {
     /// Only jobs that come after this one in the list
     #[arg(long, value_name = "N")]
     after: Option<u64>,
-    /// At most this many
+    /// List at most this many jobs
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
     /// Newest first
     #[arg(long)]
     newest: bool,
-    /// Form of the output: table, json, ndjson or csv
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+    /// Output format: table, json, ndjson or csv
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
     format: Format,
     #[command(flatten)]
     filter: FilterArgs,
@@ -113,8 +113,8 @@ pub(crate) struct ShowArgs {
     /// The job
     #[arg(value_name = "JOB", value_parser = select::selectors)]
     job: Selectors,
-    /// Form of the output: table or json
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+    /// Output format: table or json
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
     format: Format,
 }
 
@@ -141,17 +141,17 @@ pub(crate) struct SelectArgs {
 pub(crate) struct RetryArgs {
     #[command(flatten)]
     select: SelectArgs,
-    /// Also the jobs that waited for them, directly or not, and failed or were cancelled
+    /// Also retry their direct and indirect dependents that failed or were cancelled
     #[arg(long)]
     with_dependents: bool,
-    /// Only jobs that have succeeded, and whose results no master has any more
+    /// Only succeeded jobs whose results are missing on every master
     #[arg(long, conflicts_with = "with_dependents")]
     lost: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct SetArgs {
-    /// Serve them before jobs of lower priority: -100 to 100
+    /// Priority from -100 to 100; higher runs first
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = parse::priority)]
     priority: i8,
     #[command(flatten)]

@@ -20,22 +20,22 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
 pub(crate) struct VerifyJobArgs {
-    /// The job, which has succeeded
+    /// A job that has succeeded
     #[arg(value_name = "JOB", value_parser = select::selectors, required_unless_present = "statement")]
     job: Option<Selectors>,
 
-    /// Run this share of its shards again, such as 0.01 [default: all of a small job, about 1,000 of a large one]
+    /// Fraction of shards to recompute, such as 0.01 [default: all of a small job, about 1,000 of a large one]
     #[arg(long, value_name = "SHARE", value_parser = parse::permille)]
     share: Option<u32>,
 
-    /// Check the signature of this statement instead, without the cluster
+    /// Check the signature of this statement offline instead
     ///
-    /// It is what -O json has printed. The cluster's CA is that of --ca-file, or follows from --secret-file.
+    /// The file is the output of -O json. The cluster's CA comes from --ca-file, or is derived from --secret-file.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["job", "share"])]
     pub(super) statement: Option<PathBuf>,
 
-    /// Form of the output: table, or json for the signed statement
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "table")]
+    /// Output format: table, or json for the signed statement
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
     format: Format,
 }
 

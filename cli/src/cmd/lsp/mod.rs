@@ -15,17 +15,17 @@ use quipu_spec::evaluation::FormulaLimits;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 
-/// Serve editors that speak the language server protocol
+/// Run a language server (LSP) for editors
 ///
-/// For workbooks (*.toml), files with a formula a line (as for `quipu eval -f`), with one formula (*.formula), and with definitions of functions
-/// (as for --functions-from): errors while you type, the meaning of what the cursor is on, and completion. An editor starts it
-/// and talks to it over standard input and output.
+/// Provides diagnostics, hover and completion for workbooks (*.toml), files with one formula per line (as for `quipu
+/// eval -f`), single formulas (*.formula) and function definitions (as for --functions-from). The editor starts the
+/// server and communicates over standard input and output.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
   quipu lsp
 
-An editor starts it for *.rules and *.formula; docs/FORMULAS.md has settings.")]
+Configure the editor to start it for *.rules and *.formula files; see docs/FORMULAS.md.")]
 pub(crate) struct LspArgs {}
 
 impl LspArgs {

@@ -8,10 +8,10 @@ use quipu_calc::workbook::json_schema;
 use serde_json::json;
 use std::path::PathBuf;
 
-/// Find every error of a workbook, with line and column
+/// Check a workbook, and report every error with its position
 ///
-/// Of its table only the first rows are read, for their types; the tables of lookups are read whole, for keys that
-/// stand twice. The exit code is 65 where there is an error.
+/// Reads only the first rows of the input table, to infer types. Lookup tables are read in full, to find duplicate
+/// keys. Exits with 65 if there is an error.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -23,7 +23,7 @@ pub(crate) struct CheckArgs {
     #[arg(required_unless_present = "schema")]
     book: Option<PathBuf>,
 
-    /// The table, in place of the workbook's own
+    /// A table to use instead of the workbook's input
     #[arg(value_name = "INPUT")]
     inputs: Vec<PathBuf>,
 
@@ -31,8 +31,8 @@ pub(crate) struct CheckArgs {
     #[arg(long, conflicts_with = "book")]
     schema: bool,
 
-    /// Form of the output
-    #[arg(short = 'O', long, value_name = "FORM", default_value = "plain", value_parser = ["plain", "json"])]
+    /// Output format
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "plain", value_parser = ["plain", "json"])]
     format: String,
 }
 
