@@ -14,8 +14,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, job: quipu, instance: m}
             exp_annotations:
-              summary: "The master m does not answer"
-              description: "Nothing is submitted or leased. Look at its process and its log. If it runs, the token or the CA of Prometheus may be wrong."
+              summary: "Master m is unreachable"
+              description: "No jobs are accepted or scheduled. Check its process and its log. If it is running, check the token and CA that Prometheus uses."
 
   - name: a job log that has failed
     interval: 15s
@@ -29,7 +29,7 @@ tests:
           - exp_labels: {severity: page, job: quipu, instance: m}
             exp_annotations:
               summary: "The job log of m has stopped"
-              description: "A commit has failed, and nothing more is accepted until the master is started again. Its log names the error: docs/RELIABILITY.md says what to do."
+              description: "A commit failed, and the master accepts no writes until it is restarted. Its log names the error; see docs/RELIABILITY.md."
 
   - name: a disk that fills
     interval: 1m
@@ -44,7 +44,7 @@ tests:
           - exp_labels: {severity: page, job: quipu, instance: m}
             exp_annotations:
               summary: "The disk of m is almost full"
-              description: "64MiB are free. Below limits.disk_free_min_bytes jobs wait for room for their results, and below half of it nothing new is accepted. Forget ended jobs (quipu job forget), shorten limits.retention_ms, or make room."
+              description: "64MiB are free. Below limits.disk_free_min_bytes, jobs wait for disk space; below half of it, new jobs are rejected. Delete ended jobs (quipu job forget), lower limits.retention_ms, or free disk space."
 
   - name: jobs without workers, and workers without jobs
     interval: 15s
@@ -60,8 +60,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, job: quipu, instance: busy}
             exp_annotations:
-              summary: "Jobs wait on busy, and no worker is up"
-              description: "quipu node list says which workers are known. A worker that is known and not up can't reach the master's RPC address, or runs another version."
+              summary: "Jobs are waiting on busy, but no worker is up"
+              description: "Run quipu node list. A worker that is known but not up cannot reach the master's RPC address, or runs another version."
 
   - name: two masters with a store each
     interval: 1m
@@ -74,8 +74,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, job: quipu, instance: m}
             exp_annotations:
-              summary: "The cluster of m has a second master, with a store of its own"
-              description: "Each has its own jobs and its own workers. quipu status names the other one: stop the one that is not wanted."
+              summary: "The cluster of m has a second master with a separate store"
+              description: "Each master has its own jobs and workers. Run quipu status to find the other one, and stop the one that is not wanted."
 
   - name: most masters are away
     interval: 1m
@@ -89,8 +89,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, job: quipu, instance: m}
             exp_annotations:
-              summary: "m knows no master that leads"
-              description: "Most of the masters that share the job log are away, or can't be reached from here: nothing new is accepted there. quipu master list names them once enough are back; docs/CLUSTER.md says what to do where they are gone for good."
+              summary: "m has no leader"
+              description: "Quorum is lost: a majority of the masters is down or unreachable from this one, so it accepts no writes. Run quipu master status. If they are permanently lost, see quipu store recover --help."
 
   - name: one of several masters needs help
     interval: 1m
@@ -105,24 +105,24 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, job: quipu, instance: m}
             exp_annotations:
-              summary: "m sees a master that is away or in trouble"
-              description: "The next failure may stop the cluster. quipu master status says which master it is, and why."
+              summary: "m sees an unreachable or degraded master"
+              description: "Another failure may cause a loss of quorum. Run quipu master status to see which master is affected, and why."
       - {eval_time: 8m, alertname: QuipuCopiesMissing, exp_alerts: []}
       - eval_time: 25m
         alertname: QuipuCopiesMissing
         exp_alerts:
           - exp_labels: {severity: ticket, job: quipu, instance: m}
             exp_annotations:
-              summary: "m lacks results or uploads"
-              description: "It has no room for them, or no master has them any more: quipu job retry --lost all computes them again."
+              summary: "m is missing results or uploads"
+              description: "The master has no disk space for them, or no master has a copy. Run quipu job retry --lost all to recompute lost results."
       - {eval_time: 8m, alertname: QuipuLeaderChanges, exp_alerts: []}
       - eval_time: 25m
         alertname: QuipuLeaderChanges
         exp_alerts:
           - exp_labels: {severity: ticket, job: quipu, instance: m}
             exp_annotations:
-              summary: "m sees one election after the other"
-              description: "A master is overloaded, or the network between the masters is bad. master.election_ms gives them more time."
+              summary: "m sees frequent leader elections"
+              description: "A master is overloaded, or the network between the masters is unreliable. Raise master.election_ms to tolerate longer delays."
 
   - name: workers that come and go
     interval: 1m
@@ -135,8 +135,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, job: quipu, instance: m}
             exp_annotations:
-              summary: "Workers of m come and go"
-              description: "10 connections were lost within 15 minutes without a drain. Look at the workers' logs for restarts, and at the network."
+              summary: "Workers of m keep disconnecting"
+              description: "10 connections were lost within 15 minutes without a drain. Check the workers' logs for restarts, and check the network."
 
   - name: attempts that fail, by ratio
     interval: 1m
@@ -156,7 +156,7 @@ tests:
           - exp_labels: {severity: ticket, job: quipu, instance: m}
             exp_annotations:
               summary: "10% of the attempts on m fail"
-              description: "Shards run again, and so results are right, but time is lost. quipu_attempts_ended_total by outcome says how they end: failed is the worker's own word, expired is silence, lost is a closed connection."
+              description: "Shards are retried, so results are correct but jobs are slower. See quipu_attempts_ended_total by outcome: failed means the worker reported an error, expired that the lease timed out, and lost that the connection closed."
 
   - name: a queue that fills
     interval: 1m
@@ -171,7 +171,7 @@ tests:
           - exp_labels: {severity: ticket, job: quipu, instance: m}
             exp_annotations:
               summary: "The queue of m is almost full"
-              description: "1.5k jobs are pending. At limits.jobs_pending_max clients are told to try again later."
+              description: "1.5k jobs are pending. At limits.jobs_pending_max, clients are told to retry later."
 
   - name: jobs that do not move, and jobs that do
     interval: 1m
@@ -186,8 +186,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, job: quipu, instance: stuck}
             exp_annotations:
-              summary: "Jobs run on stuck, and no shard is completed"
-              description: "quipu job explain says what a job waits for. Very slow formulas look like this too."
+              summary: "Jobs are running on stuck, but no shard completes"
+              description: "Run quipu job explain to see what a job is waiting for. Very slow formulas also trigger this alert."
 
   - name: a schedule that fails until it succeeds, and one whose master was away
     interval: 1m
@@ -204,7 +204,7 @@ tests:
           - exp_labels: {severity: ticket, job: quipu, instance: m, namespace: default, schedule: "3"}
             exp_annotations:
               summary: "Schedule 3 of m has failed"
-              description: "2 runs in a row have failed or were refused. quipu schedule show 3 says why; quipu job retry repeats the last one."
+              description: "2 consecutive runs failed or were rejected. Run quipu schedule show 3 for the reason, and quipu job retry to repeat the last run."
       - {eval_time: 25m, alertname: QuipuScheduleFails, exp_alerts: []}
       - {eval_time: 15m, alertname: QuipuScheduleMissed, exp_alerts: []}
       - eval_time: 30m
@@ -212,8 +212,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, job: quipu, instance: m, namespace: default, schedule: "4", outcome: missed}
             exp_annotations:
-              summary: "Runs of schedule 4 of m were left out"
-              description: "They were due while no master ran, or while the schedule was paused, and are not made up for. Submit their job by hand if it matters; --missed run makes up for them from now on."
+              summary: "Schedule 4 of m missed runs"
+              description: "The runs were due while no master was running or the schedule was paused, and were skipped. Submit the job manually if needed. With --missed run, the schedule catches up on missed runs."
 
   - name: a slow disk
     interval: 1m
@@ -227,8 +227,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, job: quipu, instance: m}
             exp_annotations:
-              summary: "Commits of m take 995ms (p99)"
-              description: "Submissions wait for them. The disk of the data folder is slow or busy with something else."
+              summary: "Commit latency on m is 995ms (p99)"
+              description: "Submissions wait for commits. The disk of the data directory is slow or overloaded."
 
   - name: requests that fail, and refusals that do not count
     interval: 1m
@@ -244,7 +244,7 @@ tests:
           - exp_labels: {severity: ticket, job: quipu, instance: m}
             exp_annotations:
               summary: "5% of the requests to m fail with 5xx"
-              description: "quipu_http_requests_total by route says which. The master's log has the reason of each."
+              description: "See quipu_http_requests_total by route. The master's log has the reason for each failure."
 
   - name: gossip of strangers
     interval: 1m
@@ -258,7 +258,7 @@ tests:
           - exp_labels: {severity: ticket, job: quipu, instance: m, reason: unknown_key}
             exp_annotations:
               summary: "m rejects gossip: unknown_key"
-              description: "unknown_key: a node with another secret or cluster id. stale: a clock that is more than a minute off. forged: somebody tries, or packets are damaged."
+              description: "unknown_key: a node has another secret or cluster ID. stale: a clock is off by more than a minute. forged: packets are forged or corrupt."
 
   - name: a dispatcher that dies
     interval: 1m
@@ -271,8 +271,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, job: quipu, instance: m}
             exp_annotations:
-              summary: "The dispatcher of m was started again"
-              description: "It panicked, which is a defect: the log has the panic. Jobs go on."
+              summary: "The dispatcher of m keeps restarting"
+              description: "It panicked, which is a bug; the log has the panic message. Jobs continue."
 
   - name: file descriptors run out
     interval: 1m
@@ -285,8 +285,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, job: quipu, instance: m}
             exp_annotations:
-              summary: "m runs out of file descriptors"
-              description: "900 are open. Raise LimitNOFILE, or lower limits on connections."
+              summary: "m is running out of file descriptors"
+              description: "900 are open. Raise LimitNOFILE, or lower the connection limits."
 
   - name: how busy the slots are
     interval: 15s
@@ -312,5 +312,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, job: quipu, instance: m, certificate: http, source: file}
             exp_annotations:
-              summary: "The http certificate of m ends in 13 days"
-              description: "Write a new one into its file: it is read when it changes. One of the cluster's own renews itself when half of its life is over; if it has not, the master's log says why."
+              summary: "The http certificate of m expires in 13 days"
+              description: "Replace the certificate file; it is reloaded when it changes. A certificate issued by the cluster is renewed at half of its lifetime; if that failed, the master's log has the reason."
