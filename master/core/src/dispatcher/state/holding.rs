@@ -78,7 +78,7 @@ impl DispatcherState {
     pub(super) fn explain_hold(&self, job: JobId) -> Option<String> {
         let (waited, error) = self.phases.held(job, Instant::now())?;
         Some(format!(
-            "held for {} s: {}; it goes on when there is room, and fails after {} s without (limits.disk_wait_ms)",
+            "blocked for {} s: {}; the job continues when space is available, or fails after {} s (limits.disk_wait_ms)",
             waited.as_secs(),
             error.message,
             self.ctx.args.disk_wait.as_secs()
