@@ -9,6 +9,7 @@ use crate::output::Format;
 use crate::output::destination::Destination;
 use crate::output::table::TextTable;
 use clap::Args;
+use quipu_calc::render::record::csv_line;
 use quipu_calc::render::write_json;
 use quipu_calc::table::dataset::{ColumnSummary, TableSummary};
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat, TableSchema};
@@ -155,10 +156,8 @@ impl Description {
         match format {
             Format::Json | Format::Ndjson => writeln!(out, "{}", serde_json::to_string(self)?),
             Format::Csv => {
-                let mut writer = csv::Writer::from_writer(out);
-                writer.write_record(HEADER)?;
-                self.columns.iter().try_for_each(|column| writer.write_record(column.cells(usize::MAX)))?;
-                writer.flush()
+                out.write_all(&csv_line(HEADER, b','))?;
+                self.columns.iter().try_for_each(|column| out.write_all(&csv_line(column.cells(usize::MAX), b',')))
             }
             _ => self.write_for_people(out),
         }

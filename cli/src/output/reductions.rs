@@ -5,6 +5,7 @@ use crate::output::chart::ChartEncoder;
 use crate::output::encoder::{Encoder, Verbatim};
 use crate::output::fields::{Fields, text};
 use crate::output::table::TextTable;
+use quipu_calc::render::record::csv_line;
 use quipu_spec::job::ResultFormat;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -74,7 +75,7 @@ impl Encoder for Whole {
         }
         if self.format == Format::Csv {
             out.write_all(b"reduction,value\n")?;
-            return lines.iter().try_for_each(|(name, value)| writeln!(out, "{},{}", csv_cell(name), csv_cell(value)));
+            return lines.iter().try_for_each(|(name, value)| out.write_all(&csv_line([name, value], b',')));
         }
         lines.push(("rows".into(), document.rows.to_string()));
         if document.failed > 0 {
@@ -114,11 +115,6 @@ fn flatten(name: &str, value: &RawValue, lines: &mut Vec<(String, String)>) -> i
         }
     }
     Ok(())
-}
-
-/// A cell, quoted as in RFC 4180.
-pub(crate) fn csv_cell(cell: &str) -> String {
-    if cell.contains([',', '"', '\n', '\r']) { format!("\"{}\"", cell.replace('"', "\"\"")) } else { cell.to_owned() }
 }
 
 #[cfg(test)]

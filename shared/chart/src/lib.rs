@@ -1,5 +1,6 @@
 //! Charts of results, for the dashboard and the command line. The kind of chart is chosen once, then rendered as SVG or
 //! as text.
+use quipu_calc::render::record::csv_line;
 
 mod choice;
 mod svg;
@@ -127,9 +128,8 @@ impl Chart {
     /// The values that it shows.
     pub fn csv(&self) -> String {
         let Self { name, over, shape } = self;
-        let mut writer = csv::Writer::from_writer(Vec::new());
-        // Writing rows of one length into memory has no errors.
-        let mut row = |cells: &[&str]| drop(writer.write_record(cells));
+        let mut text = Vec::new();
+        let mut row = |cells: &[&str]| text.extend(csv_line(cells, b','));
         match shape {
             ChartShape::Lines { lines, .. } => {
                 row(&["line", over, "value"]);
@@ -152,7 +152,7 @@ impl Chart {
                 cells.iter().for_each(|(x, y, value)| row(&[&columns[*x], &rows[*y], &value.text]));
             }
         }
-        String::from_utf8_lossy(&writer.into_inner().unwrap_or_default()).into_owned()
+        String::from_utf8_lossy(&text).into_owned()
     }
 
     /// A description for screen readers, and the title in a terminal.

@@ -10,7 +10,6 @@
 #![warn(missing_docs, unnameable_types)]
 
 mod cancel;
-mod csv_record;
 mod error;
 mod folder;
 mod output_file;

@@ -5,6 +5,7 @@ use crate::output::Format;
 use crate::output::harmless::{write_json_line, write_pretty_json};
 use crate::output::table::TextTable;
 use quipu_api::service::{JobState, JobView, ShardCounts};
+use quipu_calc::render::record::csv_line;
 use quipu_master_core::calendar::rfc3339;
 use quipu_spec::job::{Dependency, DependencyEnd};
 use std::io::{self, Write};
@@ -54,7 +55,8 @@ pub(crate) fn print_list<T: serde::Serialize>(
         Format::Ndjson => things.iter().try_for_each(|thing| write_json_line(out, thing)),
         Format::Csv => {
             let line = |cells: Vec<String>| {
-                cells.iter().map(|c| crate::output::reductions::csv_cell(c)).collect::<Vec<_>>().join(",")
+                let line = csv_line(cells, b',');
+                String::from_utf8_lossy(&line).trim_end_matches('\n').to_owned()
             };
             writeln!(out, "{}", header.join(","))?;
             things.iter().try_for_each(|thing| writeln!(out, "{}", sanitise(&line(cells(thing)))))

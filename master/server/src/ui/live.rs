@@ -3,7 +3,7 @@
 use super::{Ui, UiState, Who, job, jobs, node, overview};
 use crate::feed::{JobRate, event};
 use crate::web::events::{event_stream, snapshots};
-use crate::web::limiter::{StreamKind, StreamPermit as StreamPlace, stopped};
+use crate::web::limiter::{StreamKind, StreamPermit, stopped};
 use crate::web::refusal::Refusal;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Extension, FromRef, FromRequestParts, Path, Query, State};
@@ -66,7 +66,7 @@ fn refused(error: &ServiceError) -> Response {
 }
 
 /// A place among those who watch.
-pub(super) struct Watching(StreamPlace);
+pub(super) struct Watching(StreamPermit);
 
 impl<S: Send + Sync> FromRequestParts<S> for Watching
 where

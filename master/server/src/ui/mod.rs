@@ -33,7 +33,7 @@ mod workbook;
 
 use crate::feed::ClusterFeed;
 use crate::web::endpoint::{Access, Endpoint};
-use crate::web::limiter::StreamLimiter as StreamPlaces;
+use crate::web::limiter::StreamLimiter;
 use crate::web::pages::PageSources;
 use axum::extract::{Extension, FromRef, State};
 use axum::http::HeaderMap;
@@ -52,7 +52,7 @@ pub(crate) struct Ui {
     pub(crate) service: Arc<dyn JobService>,
     pub(crate) feed: Arc<ClusterFeed>,
     /// Places of those who watch.
-    pub(crate) streams: Arc<StreamPlaces>,
+    pub(crate) streams: Arc<StreamLimiter>,
     pub(crate) sources: PageSources,
     pub(crate) audit: Option<AuditLog>,
     /// The documents, which are rendered when somebody first asks for one.

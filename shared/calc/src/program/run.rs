@@ -24,9 +24,9 @@ use quipu_spec::block::ERRORS_KEPT_MAX;
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
 use quipu_spec::evaluation::EvalTier;
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar};
+use quipu_table::TableReader;
 use quipu_table::columnar::{PIECE_BYTES, part_of_block};
 use quipu_table::render::{MapRenderer, RESULT_BYTES_GUESS, RowRenderer};
-use quipu_table::TableReader;
 use std::ops::Range;
 use std::sync::Arc;
 

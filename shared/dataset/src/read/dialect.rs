@@ -2,7 +2,6 @@
 //! RFC 4180 quoting, a decimal point, and one JSON object per line.
 
 use super::frames::ZstdFrames;
-use crate::csv_record::{self, write_field};
 use bzip2::bufread::MultiBzDecoder;
 use csv::ByteRecord;
 use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
@@ -10,6 +9,7 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::bufread::MultiGzDecoder;
 use lzma_rust2::XzReader;
 use quipu_calc::render::end_csv_line;
+use quipu_calc::render::record::{csv_line, write_field};
 use quipu_calc::table::dataset::given_type;
 use quipu_calc::table::{RECORD_BYTES_MAX, delimiter_of};
 use quipu_spec::job::ColumnType;
@@ -247,7 +247,7 @@ impl Dialect {
             Some(names) => (ByteRecord::from(names), Some(first)),
             None => (first, None),
         };
-        out.write_all(&csv_record::line(&header, delimiter))?;
+        out.write_all(&csv_line(&header, delimiter))?;
         let numbers = self.numbers();
         let columns = self.columns(&header, sample, delimiter, numbers.as_ref(), types);
         let mut line = Vec::new();

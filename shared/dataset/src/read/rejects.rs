@@ -4,10 +4,10 @@
 //! local pass finds the rest. It stops at the last one.
 
 use super::local::LocalTable;
-use crate::csv_record;
 use crate::error::DatasetError;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{JobProgram, ProgramInput, RunControl};
+use quipu_calc::render::record::csv_line;
 use quipu_calc::table::dataset::RowPlace;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::RowError;
@@ -33,7 +33,7 @@ impl LocalTable {
         rows_failed: u64,
         out: &mut dyn Write,
     ) -> Result<(), DatasetError> {
-        out.write_all(&csv_record::line(HEADER, b',')).map_err(internal)?;
+        out.write_all(&csv_line(HEADER, b',')).map_err(internal)?;
         if let Some(first) = first_failed {
             let program = JobProgram::compile(spec, limits, TierChoice::Auto).map_err(internal)?;
             let (rows, control) = (self.count_rows()?, Arc::new(RunControl::keeping_errors()));
@@ -47,7 +47,7 @@ impl LocalTable {
                 let failed: Vec<u64> = output.errors.iter().map(|error| error.row - shard.start).collect();
                 let places = pieces.places(&self.schema, &failed)?;
                 for (error, place) in output.errors.iter().zip(places) {
-                    out.write_all(&csv_record::line(record(error, place), b',')).map_err(internal)?;
+                    out.write_all(&csv_line(record(error, place), b',')).map_err(internal)?;
                 }
                 (next, found) = (shard.end - output.rows_left, found + output.failed);
             }

@@ -2,7 +2,6 @@
 //!
 //! Results are bit-identical wherever they are computed, so the files are too.
 
-use crate::csv_record;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Date32Type;
 use arrow_array::{Array, RecordBatch, UInt32Array, downcast_integer_array};
@@ -12,6 +11,7 @@ use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use parquet::file::properties::WriterProperties;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use quipu_calc::render::record::csv_line;
 use quipu_calc::render::{ParquetJoiner, write_plain};
 use quipu_calc::table::columnar::Codec;
 use quipu_spec::dataset::NO_VALUE;
@@ -131,7 +131,7 @@ impl Splitter {
         let names = reader.headers()?.clone();
         let (keys, others) = self.places(&names.iter().collect::<Vec<_>>())?;
         let line = |record: &csv::ByteRecord, places: &[usize]| {
-            csv_record::line(places.iter().map(|place| &record[*place]), self.delimiter)
+            csv_line(places.iter().map(|place| &record[*place]), self.delimiter)
         };
         let (header, mut record) = (line(names.as_byte_record(), &others), csv::ByteRecord::new());
         let next = |held: &mut HeldRows<u8>| {

@@ -15,6 +15,7 @@ mod ipc;
 mod layout;
 mod map;
 mod parquet;
+pub mod record;
 mod rows;
 mod text;
 

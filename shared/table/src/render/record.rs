@@ -1,9 +1,10 @@
-//! Writes CSV records in which an empty field is null, with the quoting rules of `quipu-table`.
+//! Writes CSV records in which an empty field is null.
 
-use quipu_calc::render::{end_csv_line, write_csv_text};
+use super::{end_csv_line, write_csv_text};
 
 /// Appends the field at `index` of a record. An empty field stays unquoted, because `""` is the empty string.
-pub(crate) fn write_field(out: &mut Vec<u8>, index: usize, field: &[u8], delimiter: u8) {
+#[inline]
+pub fn write_field(out: &mut Vec<u8>, index: usize, field: &[u8], delimiter: u8) {
     if index > 0 {
         out.push(delimiter);
     }
@@ -13,7 +14,7 @@ pub(crate) fn write_field(out: &mut Vec<u8>, index: usize, field: &[u8], delimit
 }
 
 /// Returns a record as one line, with its line ending.
-pub(crate) fn line(fields: impl IntoIterator<Item = impl AsRef<[u8]>>, delimiter: u8) -> Vec<u8> {
+pub fn csv_line(fields: impl IntoIterator<Item = impl AsRef<[u8]>>, delimiter: u8) -> Vec<u8> {
     let mut line = Vec::with_capacity(256);
     for (index, field) in fields.into_iter().enumerate() {
         write_field(&mut line, index, field.as_ref(), delimiter);
@@ -35,7 +36,7 @@ mod tests {
             for delimiter in *b",;\t " {
                 let mut writer = csv::WriterBuilder::new().delimiter(delimiter).from_writer(Vec::new());
                 writer.write_record(&record).unwrap();
-                assert_eq!(line(&record, delimiter), writer.into_inner().unwrap(), "{record:?}");
+                assert_eq!(csv_line(&record, delimiter), writer.into_inner().unwrap(), "{record:?}");
             }
         }
     }
