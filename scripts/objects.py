@@ -159,7 +159,7 @@ def written_by_workers(root, cluster):
     quipu(f"{numbers(7)} -o {root}/direct/twice/ --name first {direct}")
     quipu(f"{numbers(5)} -o {root}/direct/twice/ --overwrite {direct}")
     quipu(f"job verify first {cluster.option}")
-    assert "not repeated" in quipu(f"job retry first {cluster.option}", 2)
+    assert "can't be repeated" in quipu(f"job retry first {cluster.option}", 2)
     assert quipu(f"dataset clean {root}/direct/twice/ --older-than 1ms") == ""
     quipu(f"sweep '1 / (20000 - id)' --over id=0:20001 -o {root}/direct/failed/ {direct}", 1)
     assert "has no manifest" in quipu(f"dataset clean {root}/direct/failed/", 66)

@@ -88,7 +88,7 @@ impl Failure {
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
                 Self::new(Exit::NotAllowed, format!("write {to}: {error}"))
             }
-            io::ErrorKind::NotFound => Self::usage(format!("write {to}: its folder does not exist")),
+            io::ErrorKind::NotFound => Self::usage(format!("write {to}: its directory does not exist")),
             _ => Self::new(Exit::Internal, format!("write {to}: {error}")),
         }
     }

@@ -103,11 +103,11 @@ fn one_master_becomes_three_of_which_one_is_replaced_and_is_then_alone_with_ever
     destroy(&mut ensemble, 0);
     status(&ensemble, 75, "--replace m0");
     let refused = ensemble.run(&["master", "remove", "m1"]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("none could lead"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("would have no quorum"), "{refused:?}");
     // Under its old name it became a fourth voter, so that the next death ended the quorum.
     ensemble.start_with(0, &["--join"]);
     wait_for("the refusal of its name", START_PATIENCE, || {
-        ensemble.logged(|line| line.contains("m0 votes already")).pop()
+        ensemble.logged(|line| line.contains("m0 already exists")).pop()
     });
     status(&ensemble, 75, "--replace m0");
     destroy(&mut ensemble, 0);
@@ -188,7 +188,7 @@ fn lost_quorum_is_said_on_every_face_and_the_last_master_or_a_backup_goes_on() {
         "it asks the others before it answers"
     );
     assert_eq!(client.get("/v1/jobs/1?stale=1").expect("an answer").status, 200);
-    status(&ensemble, 69, "1 of 3 that vote are up");
+    status(&ensemble, 69, "1 of 3 voting masters are up");
     for (path, accept, said) in [
         ("/readyz", "*/*", "quipu master status"),
         ("/", "text/html", "quipu master status"),

@@ -44,7 +44,7 @@ fn tokens_have_roles_outlive_the_master_and_can_be_revoked() {
     for eval in [&["eval", "6 * 7"][..], &["eval", "--name", "job", "6 * 7"]] {
         let refused = client(&cluster, &read, eval);
         assert_eq!(refused.status.code(), NOT_ALLOWED);
-        let words = "the token \"reader\" has the role read, and this takes submit";
+        let words = "the token \"reader\" has the role read, and this request needs submit";
         assert!(stderr(&refused).contains(words), "{refused:?}");
     }
     let worker = cluster.workers[0].id();

@@ -136,7 +136,7 @@ fn two_workers_of_one_node_id_throw_nobody_out() {
     wait_for("the second to hear why", START_PATIENCE, || says(&second).then_some(()));
     let count = |name: &str| cluster.output(&["sweep", "x", "--over", "x=0:1000000:1", "--reduce", name, "-O", "json"]);
     assert!(count("count").contains("1000000"));
-    assert!(cluster.master.logged().contains("a second worker of this id waits"));
+    assert!(cluster.master.logged().contains("a second worker with this id waits"));
     assert!(!cluster.master.logged().contains("worker lost"), "{}", cluster.master.logged());
     // Its turn comes.
     first.kill();

@@ -37,9 +37,9 @@ fn a_namespace_has_functions_that_its_operator_adds_and_jobs_keep_their_version(
 
     let add = ["function", "add", "twice(x) = g(x) + g(x)", "g(x) = x", "--note", "reviewed"];
     let (code, refused) = text(&user(&add));
-    assert!(code == Some(77) && refused.contains("this takes operate"), "{refused}");
+    assert!(code == Some(77) && refused.contains("this request needs operate"), "{refused}");
     let (code, refused) = text(&lead(&[&add[..], &["--namespace", "b"]].concat()));
-    assert!(code == Some(77) && refused.contains("kept to namespace a"), "{refused}");
+    assert!(code == Some(77) && refused.contains("scoped to namespace a"), "{refused}");
     ran(lead(&add));
     let broken = text(&lead(&["function", "add", "h(x) = y"]));
     assert!(broken.0 == Some(65) && broken.1.contains("unknown variable y"), "{broken:?}");
@@ -71,7 +71,7 @@ fn a_namespace_has_functions_that_its_operator_adds_and_jobs_keep_their_version(
         (&2.into(), &"lead".into(), &"g(x) = 5".into())
     );
     let (code, refused) = text(&lead(&["function", "remove", "g"]));
-    assert!(code == Some(65) && refused.contains("others call g"), "{refused}");
+    assert!(code == Some(65) && refused.contains("other functions call g"), "{refused}");
     ran(lead(&["function", "remove", "twice", "g"]));
     assert_eq!(text(&user(&["eval", "twice(1)"])).0, Some(65));
 

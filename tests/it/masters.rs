@@ -31,7 +31,7 @@ fn masters_that_meet_later_say_so_and_keep_their_workers() {
     let bridge = Node::start(bridge, cluster.folder.path().join("bridge.log"));
     wait_for("the warning of both masters", START_PATIENCE, || {
         let warned = cluster.output(&["status"]).contains(&format!("WARNING  master {}", second.id()));
-        (warned && second.logged().contains("another master with a store of its own")).then_some(())
+        (warned && second.logged().contains("another master with a separate store")).then_some(())
     });
     let worker = cluster.workers[0].id();
     cluster.restart_master();

@@ -59,7 +59,11 @@ fn data_of_a_master_is_its_owners_alone() {
     }
     cluster.restart_master_with(without_umask);
     assert_private(&data);
-    assert!(cluster.master.logged().contains("others could get at this folder"), "{}", cluster.master.logged());
+    assert!(
+        cluster.master.logged().contains("this directory was accessible to other users"),
+        "{}",
+        cluster.master.logged()
+    );
 
     cluster.master.kill();
     let backup = cluster.folder.path().join("backup.tar");

@@ -39,7 +39,7 @@ fn changed_file_is_applied_and_what_is_wrong_is_refused() {
 
     // What is wrong changes nothing.
     write("[limits]\nrows_max = 0\n");
-    assert!(logged("stays as it was").contains("limits.rows_max"));
+    assert!(logged("keeping the previous one").contains("limits.rows_max"));
     assert!(submit(5_000), "as it was");
 
     // SIGHUP reads it in any case, and does not end the node.
@@ -76,7 +76,7 @@ fn new_certificate_and_new_tokens_count_without_a_restart() {
     assert_eq!(asked(&authority, &first), Some(0));
     let logged = |what: &str| wait_for(what, PATIENCE, || cluster.master.logged().contains(what).then_some(()));
     // It is good for two days.
-    logged("certificate ends soon");
+    logged("certificate expires soon");
 
     // The pair does not fit until both are written.
     fs::copy(next_key, &key).expect("copied");
@@ -102,6 +102,6 @@ fn log_file_that_was_moved_is_begun_anew_on_sighup() {
     assert!(text(&file).contains("job log opened") && cluster.master.logged().is_empty());
     fs::rename(&file, &moved).expect("moved");
     cluster.master.signal(Signal::SIGHUP);
-    wait_for("the new file", PATIENCE, || text(&file).contains("as asked by SIGHUP").then_some(()));
+    wait_for("the new file", PATIENCE, || text(&file).contains("reloaded on SIGHUP").then_some(()));
     assert!(!text(&moved).contains("SIGHUP"));
 }

@@ -148,7 +148,7 @@ async fn rogue_worker_gets_nothing_of_others_and_stops_nobody() {
     cluster.output(&["job", "cancel", &job.to_string()]);
     let counted = cluster.output(&["sweep", "x", "--over", "x=0:100000:1", "--reduce", "count", "-O", "json"]);
     assert!(counted.contains("100000"), "{counted}");
-    assert!(cluster.master.logged().contains("speaks of an attempt that another node was given"));
+    assert!(cluster.master.logged().contains("reported an attempt leased to another node"));
     assert!(cluster.workers[0].last_words().is_none(), "the honest worker has ended");
     rogue.link.stop().await;
 }

@@ -194,7 +194,7 @@ impl WorkerNode {
             let _ = agent.cast(AgentMessage::Core(CoreEvent::DrainRequested));
         }
         if tokio::time::timeout(self.drain_patience, left.wait_for(|left| *left)).await.is_err() {
-            tracing::warn!(node_id = %self.node_id, "not drained in time, leaving all the same");
+            tracing::warn!(node_id = %self.node_id, "drain timed out, leaving anyway");
         }
     }
 }
@@ -234,7 +234,7 @@ fn masters_of(gossip: &GossipHandle) -> watch::Receiver<BTreeSet<SocketAddr>> {
                 Some(MemberEvent::Down(member, reason)) => {
                     // Gossip has logged that it left.
                     if masters.remove(member.id()).is_some() && reason == DownReason::Failed {
-                        tracing::warn!(node_id = %member.id(), "a master is down, says gossip");
+                        tracing::warn!(node_id = %member.id(), "gossip reports a master down");
                     }
                 }
                 Some(MemberEvent::ClockSkew { .. } | MemberEvent::Stranger { .. }) => {}
@@ -328,7 +328,10 @@ async fn pump(
                 waits_until = Some(until);
                 if !was_waiting {
                     let wait_ms = until.saturating_duration_since(now).as_millis() as u64;
-                    tracing::warn!(wait_ms, "only a master of another store is there: waiting for the own one");
+                    tracing::warn!(
+                        wait_ms,
+                        "only a master with a different store is reachable: waiting for this worker's own"
+                    );
                 }
             }
             Choice::Serve(peer) => {
@@ -336,9 +339,9 @@ async fn pump(
                 let (address, store) = (master.address, master.store);
                 match allegiance.served() {
                     Some(before) if before.store != store => {
-                        tracing::warn!(%address, %store, before = %before.store, "works for a master of another store now");
+                        tracing::warn!(%address, %store, before = %before.store, "switched to a master with a different store");
                     }
-                    _ => tracing::info!(%address, %store, "works for this master"),
+                    _ => tracing::info!(%address, %store, "working for this master"),
                 }
                 allegiance.serves(*master);
                 current.send_replace(Some(peer));

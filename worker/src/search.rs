@@ -40,8 +40,8 @@ impl SearchPlace {
         let (gossip, seeds) = match self {
             Self::Links(masters) => {
                 return format!(
-                    "no link to {}: is that the address of the master's link (master --rpc, by default port 7401), and \
-                     open from here? The lines `dial a master` have more",
+                    "no link to {}: is that the master's RPC address (master --rpc, by default port 7401), and is it \
+                     reachable from here? See the `dial a master` log lines",
                     masters.join(", ")
                 );
             }
@@ -69,8 +69,8 @@ fn of_members(members: &[Member]) -> Option<String> {
         (true, 0) => None,
         (true, count) => Some(format!("{count} nodes have answered, and none of them knows a master")),
         (false, _) => Some(format!(
-            "gossip knows {}, which has not taken this worker: is that address open from here (master --advertise)? The \
-             lines before this one have more",
+            "gossip knows {}, which has not accepted this worker: is that address reachable from here (master \
+             --advertise)? See the preceding log lines",
             masters.join(", ")
         )),
     }

@@ -24,8 +24,8 @@ pub(crate) async fn open(settings: &Config, ui: Terminal, trace: TraceParent) ->
             let told = AtomicBool::new(ui.quiet);
             config.on_away = Some(Arc::new(move |job_goes_on| {
                 if !told.swap(true, Ordering::Relaxed) {
-                    let job = if job_goes_on { " (the job goes on)" } else { "" };
-                    ui.say(format_args!("the master is away; waiting for it{job}"));
+                    let job = if job_goes_on { " (the job continues)" } else { "" };
+                    ui.say(format_args!("the master is unreachable; waiting for it{job}"));
                 }
             }));
             Ok(Cluster::connect(config)?)

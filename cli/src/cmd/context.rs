@@ -75,7 +75,7 @@ impl ContextCommand {
                 if !Contexts::is_name(&name) || name == LOCAL_CONTEXT {
                     let problem = format!("{name:?} can't be the name of a context");
                     return Err(Failure::usage(problem).hint(
-                        "take letters, digits, -, _ and points, and not `local`, which is the cluster of `quipu up`",
+                        "use letters, digits, -, _ and dots; `local` is reserved for the cluster of `quipu up`",
                     ));
                 }
                 let config = context.config();
@@ -83,7 +83,7 @@ impl ContextCommand {
                     return Err(Failure::usage("no cluster is given").hint("give --cluster URL"));
                 }
                 contexts.save(&name, &absolute(config)).map_err(trouble)?;
-                context.ui.note(format_args!("`quipu context use {name}` makes it the one that commands use"));
+                context.ui.note(format_args!("`quipu context use {name}` makes it the default"));
                 Ok(())
             }
             Self::Use { name, none: _ } => {
@@ -114,7 +114,7 @@ impl ContextCommand {
 
 fn contexts() -> Result<Contexts, Failure> {
     Contexts::of(&Surroundings::of_process()).ok_or_else(|| {
-        Failure::new(Exit::Config, "there is no folder for contexts: neither XDG_CONFIG_HOME nor HOME is set")
+        Failure::new(Exit::Config, "there is no directory for contexts: neither XDG_CONFIG_HOME nor HOME is set")
     })
 }
 

@@ -66,7 +66,7 @@ impl ExplainArgs {
             return self.of_workbook(context).await;
         }
         if !self.inputs.is_empty() {
-            return Err(Failure::usage("only a workbook (*.toml) has an INPUT").hint("put quotes around the formula"));
+            return Err(Failure::usage("only a workbook (*.toml) takes an INPUT").hint("put quotes around the formula"));
         }
         let formula = || [self.formula.as_str()].into_iter();
         let mut symbols = self.common.symbols(context, formula());
@@ -87,7 +87,7 @@ impl ExplainArgs {
         })?;
         let text = match self.format {
             ExplainFormat::Plain => plain(&program),
-            ExplainFormat::Dot => return Err(Failure::usage("only a workbook (*.toml) is a graph")),
+            ExplainFormat::Dot => return Err(Failure::usage("only a workbook (*.toml) can be drawn as a graph")),
             ExplainFormat::Json => document(&program),
         };
         io::stdout().write_all(text.as_bytes()).map_err(|error| Failure::write(&error, &"standard output"))
@@ -145,14 +145,14 @@ fn plain(program: &FormulaProgram) -> String {
     };
     line("type", ty);
     match tier {
-        EvalTier::Jit => line("tier", &format!("interpreter for {JIT_ROWS_MIN} rows, then machine code")),
+        EvalTier::Jit => line("tier", &format!("interpreter for {JIT_ROWS_MIN} rows, then JIT")),
         EvalTier::Interpreter => line("tier", "interpreter"),
         EvalTier::Evalexpr => line("tier", "evalexpr, row by row"),
     }
     if let Some(reason) = &form.because {
         line("because", reason);
     }
-    line("cost", &format!("about {:.1} ns a row on one core", form.cost_ns));
+    line("cost", &format!("about {:.1} ns per row on one core", form.cost_ns));
     for (index, (name, ty)) in program.columns().iter().enumerate() {
         line("column", &format!("{index} is {name}: {}", ty.name()));
     }

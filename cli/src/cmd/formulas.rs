@@ -32,7 +32,7 @@ impl<R: BufRead> FormulaReader<R> {
             match line {
                 FormulaLine::TooLong => items.push(unreadable(
                     Code::FormulaTooLong,
-                    format!("the line is longer than {LINE_BYTES_MAX} bytes; write one formula a line"),
+                    format!("the line is longer than {LINE_BYTES_MAX} bytes; write one formula per line"),
                 )),
                 FormulaLine::Whole(line) => match String::from_utf8(line) {
                     Ok(line) if line.trim().is_empty() => {}
@@ -44,7 +44,7 @@ impl<R: BufRead> FormulaReader<R> {
                         let at = error.utf8_error().valid_up_to();
                         items.push(unreadable(
                             Code::InvalidUtf8,
-                            format!("the line is not UTF-8: byte {} of it does not fit", at + 1),
+                            format!("the line is not UTF-8: byte {} is invalid", at + 1),
                         ));
                     }
                 },

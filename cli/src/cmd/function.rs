@@ -95,9 +95,7 @@ impl FunctionCommand {
                 let functions = session.service.functions(Some(&namespace.unwrap_or_default())).await?;
                 let Some(found) = functions.iter().find(|one| one.name == name) else {
                     let message = format!("there is no function {name:?}");
-                    return Err(
-                        Failure::new(Exit::NoInput, message).hint("`quipu function list` shows those there are")
-                    );
+                    return Err(Failure::new(Exit::NoInput, message).hint("`quipu function list` lists them"));
                 };
                 show(format, found, &mut io::stdout().lock()).map_err(failed)
             }

@@ -67,8 +67,8 @@ fn entry(function: &FunctionHelp) -> String {
     let errors = ["wrong_type", "wrong_argument_count"].into_iter().chain(function.errors.iter().map(String::as_str));
     line("errors", &errors.collect::<Vec<_>>().join(" "));
     let accuracy = function.within_ulps.map_or_else(
-        || "exact, or rounded as IEEE 754 says".to_owned(),
-        |ulps| format!("within {ulps} units of the last place"),
+        || "exact, or correctly rounded (IEEE 754)".to_owned(),
+        |ulps| format!("within {ulps} units in the last place"),
     );
     line("accuracy", &accuracy);
     out

@@ -27,7 +27,7 @@ impl HealthArgs {
         match tokio::time::timeout(PATIENCE, answer).await {
             Ok(Ok(_)) => io::stdout().write_all(ANSWER).map_err(|error| Failure::write(&error, &"standard output")),
             Ok(Err(_)) => Err(Failure::new(Exit::Unavailable, "no node of this container is ready")
-                .hint("outside a container, `quipu status` shows how a cluster is")),
+                .hint("outside a container, `quipu status` shows the state of a cluster")),
             Err(_) => Err(Failure::new(Exit::Unavailable, "the node of this container does not answer")),
         }
     }

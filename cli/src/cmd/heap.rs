@@ -25,7 +25,7 @@ pub(crate) fn keep_trimmed() {
         }
     };
     if let Err(error) = std::thread::Builder::new().name("heap".into()).spawn(work) {
-        tracing::warn!(%error, "start the thread that gives freed memory back");
+        tracing::warn!(%error, "start the thread that releases freed memory");
     }
 }
 

@@ -30,7 +30,7 @@ impl Joining {
     /// Looks for the certificate of an earlier start, and reads the token where there is none that is good.
     pub(crate) fn new(config: &Config, token_file: &Path) -> Result<Self, Failure> {
         if config.cluster.secret_file.is_some() || config.cluster.tls_cert.is_some() {
-            let problem = "a worker that joins with a token holds neither the cluster's secret nor an own certificate";
+            let problem = "a worker that joins with a token uses neither the cluster's secret nor its own certificate";
             return Err(Failure::new(Exit::Config, problem).hint("leave out --secret-file and --tls-cert, or --join"));
         }
         let file = state_folder(&config.cluster)?.join(CREDENTIALS_FILE);
@@ -40,7 +40,7 @@ impl Joining {
         };
         let right = match kept(&file)?.filter(is_good) {
             Some(kept) => {
-                tracing::info!(node_id = %kept.worker().node_id, path = %file.display(), "joined before, its certificate is good");
+                tracing::info!(node_id = %kept.worker().node_id, path = %file.display(), "already joined; the certificate is valid");
                 Right::Joined(Box::new(kept))
             }
             None => Right::Token(token(token_file)?, wanted.cloned().unwrap_or_else(|| NodeId::random(Role::Worker))),
@@ -70,7 +70,7 @@ fn kept(file: &Path) -> Result<Option<WorkerCredentials>, Failure> {
     match read_guarded(file) {
         Ok(pem) => WorkerCredentials::from_pem(&pem, file)
             .map(Some)
-            .map_err(|error| Failure::new(Exit::Config, error.to_string()).hint("remove the file to join anew")),
+            .map_err(|error| Failure::new(Exit::Config, error.to_string()).hint("remove the file to join again")),
         Err(SecretError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Failure::new(Exit::Config, error.to_string())),
     }

@@ -18,26 +18,26 @@ use tokio_util::io::ReaderStream;
 /// Bytes per chunk of an upload.
 const UPLOAD_BYTES: usize = 256 * 1024;
 
-/// Small tables beside the rows of a job.
+/// Small tables that are joined to the rows of a job.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Columns")]
 pub(crate) struct LookupArgs {
-    /// Find a row of a small table for each row; formulas read its columns as NAME.column; repeats
+    /// Join a small table to each row; formulas read its columns as NAME.column; repeatable
     ///
     /// rate=rates.csv:currency             by a column that both tables have
     /// rate=rates.csv:code=currency,year   by several; COLUMN=FORMULA where the row's value has another name
     /// rate=rates.csv:currency,since<=day  as of: the greatest `since` that is not above `day`
-    /// band=tax.csv:from..to=income        the range that holds `income`; an empty `to` has no end
+    /// band=tax.csv:from..to=income        the range that holds `income`; an empty `to` is unbounded
     ///
-    /// Where the table has one column beside its keys, NAME alone is that column.
+    /// If the table has only one non-key column, NAME alone is that column.
     #[arg(long = "lookup", value_name = "NAME=FILE:KEY,..", value_parser = lookup, verbatim_doc_comment)]
     lookups: Vec<(String, PathBuf, LookupJoin)>,
 
-    /// Set types of columns of lookups, such as rate.since=date; repeats
+    /// Set column types of lookups, such as rate.since=date; repeatable
     #[arg(long, value_name = "NAME.COLUMN=TYPE,..", value_delimiter = ',')]
     lookup_types: Vec<String>,
 
-    /// What a row does that finds nothing in a lookup: it has nulls there, or it fails
+    /// What happens to a row with no match in a lookup: its lookup columns are null, or it fails
     #[arg(long, value_name = "WHAT", default_value = "null", value_parser = ["null", "error"], requires = "lookups")]
     on_missing: String,
 }
@@ -58,7 +58,7 @@ fn lookup(text: &str) -> Result<(String, PathBuf, LookupJoin), String> {
         };
         join.to = to;
         if join.as_of.replace(LookupKey { column: from.trim().to_owned(), on: key.on }).is_some() {
-            return Err("only one key of a lookup can be compared by its order".into());
+            return Err("a lookup can have only one as-of or range key".into());
         }
     }
     Ok((name.trim().to_owned(), file.into(), join))
@@ -125,7 +125,7 @@ pub(crate) async fn open_table(
 
 /// The file of a lookup, unless it is too large for one.
 pub(crate) fn file_of<'t>(session: &Session, input: &'t InputTable) -> Result<&'t Path, Failure> {
-    let path = input.local_file().ok_or_else(|| Failure::usage("the table of a lookup is one file of this machine"))?;
+    let path = input.local_file().ok_or_else(|| Failure::usage("a lookup table must be a single local file"))?;
     let bytes = path.metadata().map_err(|error| Failure::read(&error, &path.display()))?.len();
     check_size(bytes, session.formula_limits.effective().lookup_bytes_max)
         .map_err(|error| Failure::new(Exit::Data, error.to_string()))?;

@@ -170,7 +170,7 @@ impl MapJob {
         let is_column = |name: &str| table.schema.columns.iter().any(|column| column.variable == name);
         if let Some((name, _)) = spec.bindings.iter().find(|(name, _)| is_column(name)) {
             return Err(Failure::usage(format!("{name} is a column of the table and given with -v too"))
-                .hint("drop one of both; --null-as gives its empty cells a value"));
+                .hint("remove one of them; --null-as gives its empty cells a value"));
         }
         if let Some((name, _)) = self.null_as.iter().find(|(name, _)| !is_column(name)) {
             return Err(Failure::usage(format!("--null-as: the table has no column {name}")));

@@ -224,8 +224,9 @@ fn verdict(masters: &[MasterView]) -> Result<(), Failure> {
     if !masters.is_empty() && !masters.iter().any(|master| master.leader) {
         let voters = masters.iter().filter(|master| master.votes);
         let (all, up) = (voters.clone().count(), voters.filter(|master| master.up).count());
-        let message = format!("no master leads: {up} of {all} that vote are up, and it takes {}", all / 2 + 1);
-        let hint = "start those that are away; if they are gone for good, see `quipu store recover --help`";
+        let message =
+            format!("there is no leader: {up} of {all} voting masters are up, and a quorum is {}", all / 2 + 1);
+        let hint = "start the unreachable masters; if they are permanently lost, see `quipu store recover --help`";
         return Err(Failure::from(ServiceError::new(Code::NoLeader, message)).hint(hint));
     }
     let lacks = |master: &MasterView| {
@@ -300,7 +301,7 @@ impl MasterArgs {
         let config = context.config();
         let functions = split_definitions(&config.functions.define);
         Definitions::parse(&functions, &config.limits.formula, &[])
-            .map_err(|error| Failure::new(Exit::Config, format!("functions.define is wrong: {error}")))?;
+            .map_err(|error| Failure::new(Exit::Config, format!("functions.define is invalid: {error}")))?;
         make_room_for_connections(config.limits.connections_max);
         let failed = |error: &dyn std::fmt::Display| Failure::new(Exit::Internal, error.to_string());
         let node_id = config.master.node_id.clone();
@@ -345,7 +346,7 @@ impl MasterArgs {
         }
 
         if config.cluster.strict && config.cluster.data_dir.is_none() {
-            return Err(Failure::new(Exit::Config, "cluster.strict is set, and no data folder is given".to_owned())
+            return Err(Failure::new(Exit::Config, "cluster.strict is set, and no data directory is given".to_owned())
                 .hint("set cluster.data_dir (--data-dir), or choose another profile"));
         }
         // Kept until the end, because dropping it removes the folder.
@@ -354,7 +355,7 @@ impl MasterArgs {
             None => Some(tempfile::Builder::new().prefix("quipu-").tempdir().map_err(|error| failed(&error))?),
         };
         if temporary.is_some() {
-            tracing::warn!("no data folder is given: jobs end with this master; --data-dir keeps them");
+            tracing::warn!("no data directory is given: jobs are lost when this master exits; --data-dir keeps them");
         }
         let data_dir = config.cluster.data_dir.clone().or_else(|| Some(temporary.as_ref()?.path().to_owned()));
         let (signing, cluster_id) = (secret.clone(), config.cluster.id.clone());
@@ -374,8 +375,11 @@ impl MasterArgs {
             scrub_ms: config.master.scrub_ms,
         });
         if peers.is_some() && config.cluster.data_dir.is_none() {
-            return Err(Failure::new(Exit::Config, "a master that shares its job log needs a data folder".to_owned())
-                .hint("give --data-dir: without it, this master would be a new one at every start"));
+            return Err(Failure::new(
+                Exit::Config,
+                "a master that shares its job log needs a data directory".to_owned(),
+            )
+            .hint("give --data-dir: without it, this master would have a new identity at every start"));
         }
         let node = MasterNode::start(MasterNodeConfig {
             gossip: parts.gossip,
@@ -405,10 +409,12 @@ impl MasterArgs {
                     tokens.set(new.http_tokens(&cluster_id));
                     session_keys.set(new.session_keys(&cluster_id));
                     secret.set(new);
-                    tracing::warn!("secret changed: its bearer tokens count now; gossip and links need a restart");
+                    tracing::warn!(
+                        "secret changed: its bearer tokens are now in effect; gossip and links need a restart"
+                    );
                 }
                 Ok(_) => {}
-                Err(error) => tracing::error!(%error, "secret not read again; the one before counts"),
+                Err(error) => tracing::error!(%error, "secret not reloaded; the previous one stays in effect"),
             });
         }
         let apply = move |config: &Config| tuner.apply(&config.limits, &config.scheduler, &config.namespaces);
@@ -437,7 +443,7 @@ fn make_room_for_connections(connections: usize) {
         tracing::warn!(
             files = hard.min(wanted),
             connections,
-            "fewer files may be open than connections are allowed; raise LimitNOFILE, or lower limits.connections_max"
+            "the open file limit is below the connection limit; raise LimitNOFILE, or lower limits.connections_max"
         );
     }
 }

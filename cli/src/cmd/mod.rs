@@ -247,7 +247,7 @@ impl Context {
     fn require_cluster(&self) -> Result<(), Failure> {
         match self.config().client.cluster {
             Some(_) => Ok(()),
-            None => Err(Failure::usage("no cluster is given, and the one inside this process ends with its command")
+            None => Err(Failure::usage("no cluster is given, and the embedded cluster exits with its command")
                 .hint("give --cluster URL, choose one with `quipu context use`, or start one with `quipu up`")),
         }
     }
@@ -461,7 +461,7 @@ pub(crate) fn main() -> ExitCode {
     let ui = Terminal::detect(&cli.globals);
     if cli.command.is_node() && init::is_first_process() {
         return init::run_in_child().unwrap_or_else(|error| {
-            let failure = Failure::new(Exit::Internal, format!("start the node in a process of its own: {error}"));
+            let failure = Failure::new(Exit::Internal, format!("start the node in a separate process: {error}"));
             failure::print(&failure, &mut io::stderr(), ui.colour);
             ExitCode::from(failure.exit as u8)
         });

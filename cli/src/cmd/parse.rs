@@ -38,7 +38,7 @@ pub(crate) fn named_formula(text: &str) -> Result<(String, String), String> {
     let (name, formula) = text.split_once('=').ok_or("write it as NAME=FORMULA, such as 'total=price * qty'")?;
     match (name.trim(), formula.trim()) {
         ("", _) => Err("there is no name before the =".into()),
-        (_, "") => Err("there is no formula behind the =".into()),
+        (_, "") => Err("there is no formula after the =".into()),
         (name, formula) => Ok((name.to_owned(), formula.to_owned())),
     }
 }
@@ -166,7 +166,7 @@ pub(crate) fn types(text: &str) -> Result<Types, String> {
 pub(crate) fn column_type(text: &str) -> Result<ColumnType, String> {
     let name = if text == "bool" { "boolean" } else { text };
     ColumnType::named(name).ok_or_else(|| {
-        format!("{text:?} is no type; use int, float, boolean, string, date, timestamp, decimal or decimal(2)")
+        format!("{text:?} is not a type; use int, float, boolean, string, date, timestamp, decimal or decimal(2)")
     })
 }
 
@@ -238,7 +238,7 @@ fn variable(text: &str) -> Result<String, String> {
     if starts && name.chars().all(|c| c.is_alphanumeric() || c == '_') {
         Ok(name.to_owned())
     } else {
-        Err(format!("{name:?} is no name that a formula can use; write letters, digits and _"))
+        Err(format!("{name:?} is not a valid variable name; use letters, digits and _"))
     }
 }
 
@@ -246,7 +246,7 @@ fn variable(text: &str) -> Result<String, String> {
 pub(crate) fn count(text: &str) -> Result<u64, String> {
     let digits = text.replace('_', "");
     match digits.parse::<u64>() {
-        Ok(0) | Err(_) => Err("write a whole number from 1 on, such as 1_000_000".into()),
+        Ok(0) | Err(_) => Err("write a positive integer, such as 1_000_000".into()),
         Ok(n) => Ok(n),
     }
 }

@@ -131,7 +131,7 @@ impl QueueArgs {
     /// read it anew, where they can.
     pub(crate) fn check_file(&self, file: Option<&Path>, remedy: &str) -> Result<(), Failure> {
         let Some(file) = file.filter(|_| self.cron.is_some() && !self.frozen) else { return Ok(()) };
-        let message = format!("every run would compute {} as it is now, whatever becomes of it", file.display());
+        let message = format!("every run would use the current contents of {}, even if it changes", file.display());
         Err(Failure::usage(message).hint(format!("{remedy}if that is what you want, add --frozen")))
     }
 
@@ -167,7 +167,7 @@ impl QueueArgs {
         let now_ms = now_ms();
         queue.not_before_ms = self.not_before(now_ms)?;
         if let Some(at_ms) = queue.not_before_ms.filter(|at_ms| *at_ms < now_ms) {
-            session.ui.warn(&format!("{} has passed: the job runs at once", rfc3339(at_ms)));
+            session.ui.warn(&format!("{} has passed: the job runs immediately", rfc3339(at_ms)));
         }
         queue.retries = self.retries;
         queue.verify_permille = self.verify;

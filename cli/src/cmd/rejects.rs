@@ -27,7 +27,7 @@ pub(crate) struct RejectArgs {
 impl RejectArgs {
     pub(crate) fn check(&self, on_error: OnError) -> Result<(), Failure> {
         match (&self.rejects, on_error) {
-            (Some(_), OnError::Fail) => Err(Failure::usage("--rejects is for jobs that go on past a row that fails")
+            (Some(_), OnError::Fail) => Err(Failure::usage("--rejects is for jobs that continue after a row fails")
                 .hint("add --on-error skip, or --on-error null")),
             _ => Ok(()),
         }

@@ -114,11 +114,11 @@ impl Follower {
 
     fn read(&mut self, is_asked: bool, apply: &impl Fn(&Config)) {
         if is_asked && let Err(error) = telemetry::reopen_file() {
-            tracing::error!(%error, "log file not opened again, the old one is written");
+            tracing::error!(%error, "log file not reopened; still writing to the old one");
         }
         let news = self.look(is_asked);
         if let (News::Changes(changes), true) = (&news, is_asked) {
-            tracing::info!(changes = changes.len(), "configuration read again, as asked by SIGHUP");
+            tracing::info!(changes = changes.len(), "configuration reloaded on SIGHUP");
         }
         self.tell(news, apply);
         self.read_watched(is_asked);
@@ -144,7 +144,7 @@ impl Follower {
         let changes = match news {
             News::Nothing => return,
             News::Refused(error) => {
-                tracing::error!(%error, "configuration is wrong, and stays as it was");
+                tracing::error!(%error, "configuration is invalid; keeping the previous one");
                 return;
             }
             News::Changes(changes) => changes,

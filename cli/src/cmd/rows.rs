@@ -45,7 +45,9 @@ impl RowsPlan {
             format = format.for_text("reductions")?;
         }
         if format.rows().is_columnar() && output.file().is_none() && context.ui.stdout_terminal {
-            return Err(Failure::usage("a file in columns is not for a terminal").hint("name a file with --output"));
+            return Err(
+                Failure::usage("a columnar file can't be written to a terminal").hint("name a file with --output")
+            );
         }
         Ok(Self { format, output, has_rows: !reduced, staged: None })
     }
@@ -93,7 +95,7 @@ impl RowsPlan {
         let reduced = spec.reduces() && spec.by.is_empty();
         if staged.as_ref().is_some_and(StagedOutput::takes_results) {
             if output.codec().is_some() && format != Format::Parquet {
-                return Err(Failure::usage("--compression of a folder is for Parquet"));
+                return Err(Failure::usage("--compression of a directory applies only to Parquet"));
             }
             encoder = Box::new(Verbatim);
         }

@@ -160,11 +160,12 @@ async fn interrupt(session: &Session, job: JobId, on_interrupt: OnInterrupt) -> 
     if on_interrupt == OnInterrupt::Leave {
         return Err(RunTrouble::Job(interrupted()));
     }
-    session.note(format_args!("cancelling job {job}; press Ctrl-C again to leave at once"));
+    session.note(format_args!("cancelling job {job}; press Ctrl-C again to exit immediately"));
     match tokio::time::timeout(INTERRUPT_TIMEOUT, session.service.cancel(job)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(ServiceError { kind: ErrorKind::Unreachable, .. })) | Err(_) => {
-            let message = format!("interrupted; the master does not answer, so job {job} is not cancelled and goes on");
+            let message =
+                format!("interrupted; the master does not answer, so job {job} is not cancelled and keeps running");
             let failure = Failure::new(Exit::Interrupted, message);
             Err(RunTrouble::Job(failure.hint(format!("once the master is back: quipu job cancel {job}"))))
         }

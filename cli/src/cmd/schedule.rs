@@ -213,7 +213,7 @@ fn read_spec(file: &Path) -> Result<ScheduleSpec, Failure> {
     let text = text.map_err(|error| Failure::read(&error, &file.display()))?;
     serde_json::from_str(&text).map_err(|error| {
         Failure::new(Exit::Data, format!("{}: {error}", file.display()))
-            .hint("it is the member `spec` of quipu schedule show -O json")
+            .hint("it is the field `spec` of quipu schedule show -O json")
     })
 }
 
@@ -273,15 +273,15 @@ fn show(format: Format, view: &ScheduleView, out: &mut dyn Write) -> io::Result<
         Format::Json => write_pretty_json(out, view),
         Format::Table => {
             let missed = match (view.spec.missed, view.spec.missed_within_ms) {
-                (MissedRuns::Skip, _) => "left out".to_owned(),
-                (MissedRuns::Run, None) => "made up for".to_owned(),
-                (MissedRuns::Run, Some(ms)) => format!("made up for if they are at most {} s late", ms / 1000),
+                (MissedRuns::Skip, _) => "skipped".to_owned(),
+                (MissedRuns::Run, None) => "caught up".to_owned(),
+                (MissedRuns::Run, Some(ms)) => format!("caught up if they are at most {} s late", ms / 1000),
             };
             let overlap = match view.spec.overlap {
-                Overlap::Skip => "a run is left out while an earlier one goes on",
+                Overlap::Skip => "a run is skipped while an earlier one is running",
                 Overlap::Queue => "a run waits for the earlier one",
                 Overlap::Replace => "a run cancels the earlier one",
-                Overlap::Allow => "runs go on beside each other",
+                Overlap::Allow => "runs may overlap",
             };
             let failed = view.last_end.as_ref().and_then(|end| {
                 let error = end.error.as_ref()?;
@@ -302,7 +302,7 @@ fn show(format: Format, view: &ScheduleView, out: &mut dyn Write) -> io::Result<
                 ("last job", view.last_job.map(|job| job.to_string()).unwrap_or_default()),
                 ("outcome", outcome(view)),
                 ("runs", view.runs.to_string()),
-                ("left out", format!("{}; missed runs are {missed}", view.missed)),
+                ("skipped", format!("{}; missed runs are {missed}", view.missed)),
                 ("overlap", overlap.to_owned()),
             ];
             for (name, value) in lines.into_iter().chain(failed).chain(refused) {
@@ -380,7 +380,7 @@ mod tests {
         show(Format::Table, &view(), &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         assert!(text.contains("last       2027-01-14T08:00:00Z\n"), "{text}");
-        assert!(text.contains("left out   1; missed runs are left out\n") && !text.contains("refused"), "{text}");
+        assert!(text.contains("skipped    1; missed runs are skipped\n") && !text.contains("refused"), "{text}");
         let error = ServiceError::new(Code::NamespaceJobs, "too many jobs");
         let last_end = Some(EndedRun {
             job: JobId(16),

@@ -60,10 +60,9 @@ pub(crate) async fn numbered(
 
 /// A state of a job on the command line.
 fn state(text: &str) -> Result<JobState, String> {
-    JobState::ALL
-        .into_iter()
-        .find(|state| state.name() == text)
-        .ok_or_else(|| format!("{text:?} is no state; there are {}", JobState::ALL.map(JobState::name).join(", ")))
+    JobState::ALL.into_iter().find(|state| state.name() == text).ok_or_else(|| {
+        format!("{text:?} is not a state; the states are {}", JobState::ALL.map(JobState::name).join(", "))
+    })
 }
 
 /// Filters that narrow a selection.

@@ -99,11 +99,13 @@ async fn advertised(config: &Config, bind: SocketAddr) -> Result<Option<SocketAd
     let world = vec![SocketAddr::from(([192, 0, 2, 1], 9)), SocketAddr::from(([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1], 9))];
     match found.or_else(|| source(world)) {
         Some(ip) => {
-            tracing::info!(%ip, "others reach this node at the address of its route to them");
+            tracing::info!(%ip, "advertising the address of this node's route to the other nodes");
             Ok(Some(SocketAddr::new(ip, 0)))
         }
-        None => Err(Failure::new(Exit::Config, "--advertise auto: this machine has no route to others".to_owned())
-            .hint("give the address at which others reach this node")),
+        None => {
+            Err(Failure::new(Exit::Config, "--advertise auto: this machine has no route to other nodes".to_owned())
+                .hint("give the address at which other nodes reach this one"))
+        }
     }
 }
 
@@ -182,9 +184,9 @@ fn secret(config: &ClusterConfig) -> Result<ClusterSecret, Failure> {
             let folder = state_folder(config)?;
             // What a master has there beside it is closed when its store is opened.
             own_folder(&folder, |name| name == SECRET)
-                .map_err(|error| Failure::new(Exit::Config, format!("make the state folder: {error}")))?;
+                .map_err(|error| Failure::new(Exit::Config, format!("make the state directory: {error}")))?;
             let path = folder.join(SECRET);
-            tracing::info!(path = %path.display(), "no cluster.secret_file is given, this one is used");
+            tracing::info!(path = %path.display(), "no cluster.secret_file is given; using the default file");
             ClusterSecret::load_or_create(&path)
         }
     };
@@ -220,7 +222,7 @@ pub(crate) fn state_folder(config: &ClusterConfig) -> Result<PathBuf, Failure> {
         .or_else(|| Some(variable("XDG_STATE_HOME")?.join("quipu")))
         .or_else(|| Some(variable("HOME")?.join(".local/state/quipu")))
         .ok_or_else(|| {
-            Failure::new(Exit::Config, "there is no home folder for a secret; give --secret-file".to_owned())
+            Failure::new(Exit::Config, "there is no home directory for a secret; give --secret-file".to_owned())
         })
 }
 
@@ -305,7 +307,7 @@ pub(crate) fn shutdown(lifeline: &Lifeline) -> Result<impl Future<Output = ()> +
         // Without a receiver the node has stopped by itself.
         let _ = stop.send(());
         requests.next().await;
-        tracing::warn!("second signal, stopping at once");
+        tracing::warn!("second signal, stopping immediately");
         std::process::exit(i32::from(Exit::Interrupted as u8));
     });
     Ok(async move {

@@ -4,7 +4,7 @@ use sd_notify::NotifyState;
 
 fn tell(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "service manager not told");
+        tracing::warn!(%error, "service manager not notified");
     }
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn ready(status: &str) {
 
 /// It was told to end, and finishes what it has.
 pub(crate) fn stopping() {
-    tell(&[NotifyState::Stopping, NotifyState::Status("stopping: what is under way is finished first")]);
+    tell(&[NotifyState::Stopping, NotifyState::Status("stopping: finishing work in progress first")]);
 }
 
 /// Reads its configuration again.

@@ -118,7 +118,7 @@ fn count(cluster: String, nodes: &[NodeView], JobTally { total: jobs, namespaces
 
 fn print(format: Format, s: &Status, out: &mut dyn Write) -> io::Result<()> {
     if matches!(format, Format::Parquet | Format::Arrow | Format::Chart | Format::Svg) {
-        return Err(io::Error::other("a status is not written in columns or drawn; give -O json"));
+        return Err(io::Error::other("a status can't be written in a columnar format or as a chart; give -O json"));
     }
     if format != Format::Table && format != Format::Plain {
         return write_json_line(out, s);
@@ -134,7 +134,7 @@ fn print(format: Format, s: &Status, out: &mut dyn Write) -> io::Result<()> {
     if s.masters > 1 {
         match &s.leader {
             Some(leader) => write!(out, ", {leader} leads")?,
-            None => write!(out, ", and none leads")?,
+            None => write!(out, ", and there is no leader")?,
         }
     }
     writeln!(out)?;
@@ -164,7 +164,7 @@ fn print(format: Format, s: &Status, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "paused   {}", paused.join(", "))?;
     }
     if let Some(free) = s.disk_free_bytes {
-        let held = if s.jobs_held > 0 { format!("; {} jobs wait for room", s.jobs_held) } else { String::new() };
+        let held = if s.jobs_held > 0 { format!("; {} jobs wait for disk space", s.jobs_held) } else { String::new() };
         let (free, stored) = (rate(free as f64), rate(s.stored_bytes as f64));
         writeln!(out, "disk     {free}B free, {stored}B of results and uploads{held}")?;
     }
@@ -188,6 +188,6 @@ mod tests {
             String::from_utf8(out).unwrap()
         };
         assert!(told(Some("m2")).contains("masters  3, m2 leads\n"));
-        assert!(told(None).contains("masters  3, and none leads\n"));
+        assert!(told(None).contains("masters  3, and there is no leader\n"));
     }
 }

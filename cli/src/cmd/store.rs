@@ -129,7 +129,7 @@ impl StoreCommand {
             return Err(Failure::usage("a store is shown as table or json").hint("give -O json"));
         }
         let data_dir = context.config().cluster.data_dir.clone().ok_or_else(|| {
-            Failure::usage("no data folder is given")
+            Failure::usage("no data directory is given")
                 .hint("give --data-dir DIR, as to the master, or set QUIPU_DATA_DIR")
         })?;
         match self {
@@ -137,7 +137,7 @@ impl StoreCommand {
                 let report = verify(&data_dir, args.accept_loss).map_err(|error| failure(&error))?;
                 print(format, &report, lines(&report))?;
                 if args.accept_loss && report.lost > 0 {
-                    context.ui.warn(&format!("{} acknowledged commands are given up", report.lost));
+                    context.ui.warn(&format!("{} acknowledged commands are discarded", report.lost));
                 }
                 match report.problem_count {
                     0 => Ok(()),

@@ -136,8 +136,8 @@ pub(crate) enum AnswerForm {
 impl AnswerArgs {
     fn check(&self) -> Result<(), Failure> {
         if self.on_end.is_set() && !self.wait {
-            return Err(Failure::usage("--on-end runs its command here, and so needs --wait")
-                .hint("--notify URL has the master tell of the job's end"));
+            return Err(Failure::usage("--on-end runs its command locally, and so needs --wait")
+                .hint("--notify URL makes the master call a webhook when the job ends"));
         }
         Ok(())
     }
@@ -197,7 +197,7 @@ impl SubmitCommand {
                 args.queue.check()?;
                 args.queue.check_file(
                     args.job.copied_input(),
-                    "with --shared each run reads the file that then stands there; ",
+                    "with --shared each run reads the current file at that path; ",
                 )?;
                 args.answer.check()?;
                 let session = Session::open(context).await?;

@@ -121,7 +121,7 @@ fn read_lines(lines: &mut dyn BufRead, mut number: u64) -> io::Result<Lines> {
         number += 1;
         bytes += read;
         if read > LINE_BYTES_MAX {
-            let message = format!("line {number} is longer than {LINE_BYTES_MAX} bytes; write one job a line");
+            let message = format!("line {number} is longer than {LINE_BYTES_MAX} bytes; write one job per line");
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         if !line.trim_ascii().is_empty() {

@@ -107,7 +107,7 @@ impl TokenCommand {
                 };
                 let issued = session.service.add_token(new).await?;
                 session.note(format_args!(
-                    "token {} is made; it is printed this once, and `quipu token revoke {}` ends it",
+                    "token {} created; it is shown only once, and `quipu token revoke {}` revokes it",
                     issued.token.id, issued.token.id
                 ));
                 print(&issued.secret)
@@ -116,8 +116,8 @@ impl TokenCommand {
                 let expires_in_ms = u64::try_from(expires.as_millis()).unwrap_or(u64::MAX);
                 let issued = session.service.add_join_token(NewJoinToken { zone, uses, expires_in_ms }).await?;
                 session.note(format_args!(
-                    "join token {} is made, for {uses} {role}s until {}; it is printed this once, and `quipu token revoke {}` \
-                     ends it",
+                    "join token {} created, for {uses} {role}s until {}; it is shown only once, and `quipu token \
+                     revoke {}` revokes it",
                     issued.id,
                     rfc3339(issued.expires_at_ms),
                     issued.id

@@ -178,7 +178,7 @@ impl UpArgs {
             peers: None,
         };
         let mut workers = self.workers_here(config.worker.slots, master.gossip.ip());
-        let failed = |error: io::Error| Failure::new(Exit::Internal, format!("prepare several masters: {error}"));
+        let failed = |error: io::Error| Failure::new(Exit::Internal, format!("prepare the masters: {error}"));
         let (masters, temporary) = match self.masters {
             None => (vec![master], None),
             Some(count) => several(master, count).map_err(failed)?,
@@ -190,7 +190,7 @@ impl UpArgs {
             None => LogTarget::Stderr { json },
             Some(folder) => {
                 std::fs::create_dir_all(folder)
-                    .map_err(|error| Failure::usage(format!("create log folder {}: {error}", folder.display())))?;
+                    .map_err(|error| Failure::usage(format!("create log directory {}: {error}", folder.display())))?;
                 LogTarget::Folder(folder.clone())
             }
         };
@@ -228,7 +228,7 @@ impl UpArgs {
 
     async fn workers_of(&self, path: &Path, master: IpAddr) -> Result<Vec<WorkerSpec>, Failure> {
         let ssh = split_ssh(&self.ssh).ok_or_else(|| {
-            Failure::usage(format!("--ssh {:?} is no command", self.ssh)).hint("such as --ssh 'ssh -i key'")
+            Failure::usage(format!("--ssh {:?} is not a command", self.ssh)).hint("such as --ssh 'ssh -i key'")
         })?;
         let hosts = hosts::parse(&read_hosts(path)?).map_err(|error| {
             Failure::new(Exit::Config, format!("{}:{}: {}", path.display(), error.line, error.problem))
@@ -237,7 +237,7 @@ impl UpArgs {
         for (number, host) in (1..).zip(hosts) {
             let advertise = address_of(&host, master).await.map_err(|problem| {
                 Failure::new(Exit::Config, format!("{}:{}: {problem}", path.display(), host.line))
-                    .hint("say where others reach it: advertise=IP")
+                    .hint("give the address at which other nodes reach it: advertise=IP")
             })?;
             workers.push(WorkerSpec {
                 node_id: node_id_of(&host, number),
@@ -335,7 +335,7 @@ fn secret_file(context: &Context) -> Result<PathBuf, Failure> {
     if let Some(path) = &context.config().cluster.secret_file {
         if path == Path::new("-") {
             return Err(Failure::usage("the secret of `quipu up` can't come from standard input")
-                .hint("give --secret-file FILE; it is made if it is missing"));
+                .hint("give --secret-file FILE; it is created if it is missing"));
         }
         return Ok(path.clone());
     }
@@ -344,8 +344,8 @@ fn secret_file(context: &Context) -> Result<PathBuf, Failure> {
         .or_else(|| folder("HOME").map(|home| home.join(".local/state")))
         .map(|state| state.join("quipu").join("secret"))
         .ok_or_else(|| {
-            Failure::new(Exit::Config, "there is no folder for the secret: neither XDG_STATE_HOME nor HOME is set")
-                .hint("give --secret-file FILE; it is made if it is missing")
+            Failure::new(Exit::Config, "there is no directory for the secret: neither XDG_STATE_HOME nor HOME is set")
+                .hint("give --secret-file FILE; it is created if it is missing")
         })
 }
 

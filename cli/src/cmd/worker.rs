@@ -166,7 +166,10 @@ impl WorkerArgs {
                 if config.worker.masters.is_empty() {
                     if config.gossip.seeds.is_empty() {
                         return Err(Failure::new(Exit::Config, "this worker has no way to find a master".to_owned())
-                            .hint("give --seed HOST:7400, any node's gossip, or --master HOST:7401, a master's link"));
+                            .hint(
+                                "give --seed HOST:7400 (any node's gossip address) or --master HOST:7401 (a master's \
+                                 RPC address)",
+                            ));
                     }
                     check_reach(&parts.gossip).await?;
                     masters = MasterSearch::Gossip(Box::new(parts.gossip));

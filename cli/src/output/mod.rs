@@ -63,8 +63,8 @@ impl Format {
             "txt" => Ok(Self::Plain),
             "parquet" | "pq" => Ok(Self::Parquet),
             "arrow" | "ipc" | "feather" => Ok(Self::Arrow),
-            _ => Err(Failure::usage(format!("the ending of {} does not say in which form to write", path.display()))
-                .hint("give -O with a form, or an ending out of .csv .ndjson .json .txt .parquet .arrow .svg")),
+            _ => Err(Failure::usage(format!("the extension of {} does not identify an output format", path.display()))
+                .hint("give -O FORMAT, or use one of the extensions .csv .ndjson .json .txt .parquet .arrow .svg")),
         }
     }
 
@@ -86,7 +86,7 @@ impl Format {
     /// Refuses formats that exist for rows only.
     pub(crate) fn for_text(self, what: &str) -> Result<Self, Failure> {
         match self {
-            Self::Parquet | Self::Arrow => Err(Failure::usage(format!("{what} can't be written in columns"))
+            Self::Parquet | Self::Arrow => Err(Failure::usage(format!("{what} can't be written in a columnar format"))
                 .hint("rows of map, sweep and sample can; give -O json or csv")),
             Self::Chart | Self::Svg => Err(Failure::usage(format!("{what} can't be drawn"))
                 .hint("results of map, sweep and sample can; give -O json or csv")),

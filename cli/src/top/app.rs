@@ -146,7 +146,7 @@ impl App {
         let is_old = self.seen_at.is_none_or(|at| self.now.saturating_sub(at) >= AWAY_AFTER);
         match &self.trouble {
             Some(trouble) => Some(trouble),
-            None if is_old => Some("no news of the master"),
+            None if is_old => Some("no updates from the master"),
             None => None,
         }
     }
@@ -324,7 +324,7 @@ impl App {
             Some(node) if node.role == Role::Worker && node.state == NodeState::Up => {
                 self.overlay = Overlay::Confirm(Request::Drain(node.id.clone()));
             }
-            Some(node) => self.say(format!("{} is no worker that could be drained now", node.id)),
+            Some(node) => self.say(format!("{} is not a worker that can be drained now", node.id)),
             None => self.say("choose a worker to drain (tab switches to the nodes)".to_owned()),
         }
         None

@@ -42,10 +42,8 @@ pub(super) async fn follow(service: Arc<dyn JobService>, inputs: mpsc::Sender<Ap
 /// Carries out a request of the user, and reports its outcome.
 pub(super) async fn carry_out(service: Arc<dyn JobService>, order: Request, inputs: mpsc::Sender<AppInput>) {
     let told = match order {
-        Request::Cancel(job) => notice(service.cancel(job).await, format!("job {job} is asked to end")),
-        Request::Drain(node) => {
-            notice(service.drain(node.clone()).await, format!("{node} finishes what it has and leaves"))
-        }
+        Request::Cancel(job) => notice(service.cancel(job).await, format!("job {job} is being cancelled")),
+        Request::Drain(node) => notice(service.drain(node.clone()).await, format!("{node} is draining")),
         Request::Explain(job) => match service.explain(job).await {
             Ok(lines) => AppInput::Explained(job, lines),
             Err(error) => AppInput::Explained(job, vec![error.message]),

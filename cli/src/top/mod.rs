@@ -61,7 +61,7 @@ pub(crate) async fn run(service: Arc<dyn JobService>, cluster: String, colour: b
 
     let (inputs, mut received) = mpsc::channel(INPUTS_MAX);
     let feed = tokio::spawn(feed::follow(Arc::clone(&service), inputs.clone()));
-    let mut screen = Screen::take().map_err(trouble("take the terminal"))?;
+    let mut screen = Screen::take().map_err(trouble("set up the terminal"))?;
     keys::read(inputs.clone());
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -203,17 +203,17 @@ fn a_job_is_cancelled_only_after_a_yes() {
     let mut user = User::at(80, 24);
     user.press(Key::Down);
     assert_eq!(user.press(Key::Char('c')), None);
-    assert!(user.sees("cancel job 3? y does it"));
+    assert!(user.sees("cancel job 3? y confirms"));
     assert_eq!(user.press(Key::Char('n')), None);
     assert!(!user.sees("cancel job 3?"));
     user.press(Key::Char('c'));
     assert_eq!(user.press(Key::Char('y')), Some(Request::Cancel(JobId(3))));
-    user.later(AppInput::Notice("job 3 is asked to end".into()));
-    assert!(user.sees("job 3 is asked to end"));
+    user.later(AppInput::Notice("job 3 is being cancelled".into()));
+    assert!(user.sees("job 3 is being cancelled"));
     for _ in 0..6 {
         user.later(AppInput::Seen(Box::new(seen())));
     }
-    assert!(!user.sees("job 3 is asked to end"), "a notice goes by itself");
+    assert!(!user.sees("job 3 is being cancelled"), "a notice goes by itself");
     user.press(Key::End);
     assert_eq!(user.press(Key::Char('c')), None);
     assert!(user.sees("job 1 has ended: succeeded"), "an ended job can't be cancelled");
@@ -227,7 +227,7 @@ fn a_worker_is_drained_only_after_a_yes() {
     user.press(Key::Tab);
     assert_eq!(user.app.pane, Pane::Nodes);
     user.press(Key::Char('d'));
-    assert!(user.sees("master-1 is no worker that could be drained now"));
+    assert!(user.sees("master-1 is not a worker that can be drained now"));
     user.press(Key::Char('j'));
     user.press(Key::Char('d'));
     assert!(user.sees("drain worker-1?"));

@@ -332,7 +332,7 @@ fn draw_foot(frame: &mut Frame<'_>, app: &App, area: Rect) {
                 Request::Drain(node) => format!("drain {}?", sanitise(node.as_str())),
                 Request::Explain(_) | Request::Quit => String::new(),
             };
-            Line::styled(format!("{question} y does it, any other key does not"), strong(app, Color::Yellow))
+            Line::styled(format!("{question} y confirms, any other key does not"), strong(app, Color::Yellow))
         }
         Overlay::Details => foot(app, "esc back  j/k next  c cancel  d drain  ? help  q quit"),
         Overlay::None | Overlay::Help => {

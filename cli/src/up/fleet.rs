@@ -72,7 +72,7 @@ pub(crate) enum FleetError {
     #[error(transparent)]
     Quote(#[from] QuoteError),
     /// The master listens on all addresses, and workers would not know which one to use.
-    #[error("the master gossips on {0}, which says not where others reach it; give --advertise IP")]
+    #[error("the master gossips on {0}, which is not an address that other nodes can reach; give --advertise IP")]
     NoSeed(SocketAddr),
     /// A node will not be started again.
     #[error("{node} {why}{}", said(.tail))]
@@ -82,7 +82,7 @@ pub(crate) enum FleetError {
 }
 
 fn said(tail: &[String]) -> String {
-    if tail.is_empty() { "; it said nothing".into() } else { format!("; its last lines:\n  {}", tail.join("\n  ")) }
+    if tail.is_empty() { "; it printed nothing".into() } else { format!("; its last lines:\n  {}", tail.join("\n  ")) }
 }
 
 fn last_death(death: Option<&str>) -> String {
@@ -119,7 +119,7 @@ pub(crate) async fn run(
     let mut fleet = Fleet::new(&plan).await?;
     let outcome = fleet.operate(&plan, &mut interrupts, on_up).await;
     if let Err(error) = &outcome {
-        tracing::error!(%error, "taking everything down");
+        tracing::error!(%error, "stopping all nodes");
     }
     let killed = fleet.take_down(&mut interrupts).await;
     outcome.map(|end| if killed { FleetEnd::Killed } else { end })
@@ -289,7 +289,7 @@ impl Fleet {
                         Some(Err(error)) => tracing::error!(%error, "the task of a node failed"),
                     },
                     () = interrupted(interrupts), if !killed => {
-                        tracing::warn!("asked once more, killing the nodes");
+                        tracing::warn!("second signal, killing the nodes");
                         killed = true;
                         orders.send_replace(NodeOrder::Kill);
                     }

@@ -47,13 +47,13 @@ pub(crate) enum HostsProblem {
     #[error("{0:?} is not [user@]host: letters, digits, '.', '_', '-' (not first), or an IPv6 address")]
     Name(String),
     /// A word after the host is no option.
-    #[error("{0:?} is no option; there are slots=N, zone=Z, port=P and advertise=IP")]
+    #[error("{0:?} is not an option; the options are slots=N, zone=Z, port=P and advertise=IP")]
     Option(String),
-    #[error("{0} stands twice")]
+    #[error("{0} appears twice")]
     Repeated(String),
     #[error("{option}={value:?} is not {expected}")]
     Value { option: &'static str, value: String, expected: &'static str },
-    #[error("{name} stands on line {first} already; one worker uses all of a machine, slots=N says how much of it")]
+    #[error("{name} is already on line {first}; one worker uses a whole machine, and slots=N sets its concurrency")]
     Duplicate { name: String, first: usize },
     #[error("more than {HOSTS_MAX} hosts; start that many workers by a service manager (scripts/systemd)")]
     TooMany,
@@ -189,13 +189,13 @@ mod tests {
     fn refusals_name_the_line_and_the_fix() {
         assert_eq!(problem("a\nb slots=0").0, 2);
         assert_eq!(problem("a slots=0").1, "slots=\"0\" is not a number from 1 to 1024");
-        assert_eq!(problem("a slots=2 slots=3").1, "slots stands twice");
-        assert!(problem("a cores=2").1.contains("there are slots=N"));
-        assert!(problem("a b").1.contains("\"b\" is no option"));
+        assert_eq!(problem("a slots=2 slots=3").1, "slots appears twice");
+        assert!(problem("a cores=2").1.contains("the options are slots=N"));
+        assert!(problem("a b").1.contains("\"b\" is not an option"));
         assert!(problem("a port=0").1.contains("1 to 65535"));
         assert!(problem("a zone=").1.contains("letters"));
         assert!(problem("a advertise=0.0.0.0").1.contains("an IP address"));
-        assert!(problem("a\n\nA").1.starts_with("A stands on line 1 already"));
+        assert!(problem("a\n\nA").1.starts_with("A is already on line 1"));
         assert_eq!(problem("# nobody\n\n"), (2, "the file names no host".into()));
         assert_eq!(problem(""), (1, "the file names no host".into()));
     }

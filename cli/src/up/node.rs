@@ -145,7 +145,7 @@ impl SupervisedNode {
         };
         match (class, verdict) {
             (ExitClass::Requested, _) => {
-                tracing::info!(node = name, pid, "node has left, it is not started again");
+                tracing::info!(node = name, pid, "node has left and will not be restarted");
                 (NodeEvent::Left { node }, None)
             }
             (ExitClass::Fatal(_), _) => {
@@ -287,7 +287,7 @@ impl SupervisedNode {
                 _ = process.child.wait() => return,
                 () = sleep(self.stop_patience) => {
                     let patience_ms = u64::try_from(self.stop_patience.as_millis()).unwrap_or(u64::MAX);
-                    tracing::warn!(node = self.name, pid = process.pid, patience_ms, "node does not leave, killing it");
+                    tracing::warn!(node = self.name, pid = process.pid, patience_ms, "node did not exit, killing it");
                 }
                 () = at_least(orders, NodeOrder::Kill) => {}
             }

@@ -131,14 +131,14 @@ pub(crate) fn classify_exit(death: &Death, of: Circumstances) -> ExitClass {
         NOT_FOUND if of.over_ssh => ExitClass::Fatal("there is no such program on that host: give --remote-quipu PATH"),
         NOT_EXECUTABLE if of.over_ssh => ExitClass::Fatal("that host can't run the program: check --remote-quipu"),
         SSH_FAILED if of.over_ssh && of.was_ready => {
-            ExitClass::Transient(Some("the connection is lost, or a signal ended the process over there"))
+            ExitClass::Transient(Some("the connection was lost, or a signal ended the remote process"))
         }
         SSH_FAILED if of.over_ssh => {
             ExitClass::Transient(Some("ssh could not connect or log in: try the same ssh command by hand, with -v"))
         }
         // Wrong options, a port that is taken, a directory that can't be written: people should see that now and not after
         // ten restarts. Once the node has run, the same code may be transient.
-        _ if !of.ever_ready => ExitClass::Fatal("it has never been ready: see what it says"),
+        _ if !of.ever_ready => ExitClass::Fatal("it never became ready: see its output"),
         _ => ExitClass::Transient(None),
     }
 }

@@ -35,9 +35,11 @@ pub enum CalendarError {
     #[error("the cron pattern {pattern:?} does not parse: {problem}; such as '30 6 * * MON-FRI', at 06:30 on workdays")]
     Pattern { pattern: String, problem: String },
     /// The pattern names no day that exists.
-    #[error("the cron pattern {pattern:?} names no day that there is; look at its day and month")]
+    #[error("the cron pattern {pattern:?} never matches; check its day and month")]
     Never { pattern: String },
-    #[error("{text:?} is no time; write 2026-12-01T06:00:00Z, or '2026-12-01 06:00' or 06:00 in the time zone of --tz")]
+    #[error(
+        "{text:?} is not a time; write 2026-12-01T06:00:00Z, or '2026-12-01 06:00' or 06:00 in the time zone of --tz"
+    )]
     Time { text: String },
     #[error("{text:?} is out of range; give a time from 1970 on")]
     Range { text: String },
@@ -113,7 +115,7 @@ fn six_fields(pattern: &str) -> Result<String, CalendarError> {
             "@daily" | "@midnight" => "0 0 0 * * *",
             "@hourly" => "0 0 * * * *",
             _ => {
-                let problem = "there are @hourly, @daily, @weekly, @monthly and @yearly".to_owned();
+                let problem = "the shorthands are @hourly, @daily, @weekly, @monthly and @yearly".to_owned();
                 return Err(CalendarError::Pattern { pattern: pattern.to_owned(), problem });
             }
         };

@@ -19,7 +19,7 @@ pub fn store_error(cause: StoreError) -> ServiceError {
 
 /// Returns the error for a job that does not exist or that the caller may not see.
 pub fn unknown_job(job: JobId) -> ServiceError {
-    let message = format!("there is no job {job}; `quipu job list` shows those there are");
+    let message = format!("there is no job {job}; `quipu job list` lists the jobs");
     ServiceError::new(Code::UnknownJob, message)
 }
 
@@ -30,7 +30,8 @@ pub fn unknown_upload(digest: &str) -> ServiceError {
 
 /// Returns the error for repeating a job whose workers write a dataset.
 pub fn repeated_sink() -> ServiceError {
-    let message = "a job whose workers write a dataset is not repeated, since nobody would commit its files; run its command again";
+    let message = "a job whose workers write a dataset can't be repeated, because no client would commit its \
+                   files; run its command again";
     ServiceError::new(Code::BadField, message)
 }
 

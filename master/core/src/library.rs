@@ -124,7 +124,7 @@ impl LibraryTable {
             return Err(ServiceError::new(Code::BadField, message));
         }
         if definitions.is_empty() {
-            return Err(ServiceError::new(Code::BadField, "definitions: there is none"));
+            return Err(ServiceError::new(Code::BadField, "definitions: none is given"));
         }
         let _one = self.changing.lock().await;
         let mut texts = self.texts(&namespace);
@@ -179,7 +179,7 @@ impl LibraryTable {
         let mut texts = self.texts(namespace);
         texts.remove(name);
         if let Err(refused) = self.check(texts, &limits.formula).await {
-            let message = format!("others call {name}: {}", refused.message);
+            let message = format!("other functions call {name}: {}", refused.message);
             return Err(ServiceError::new(Code::FunctionInUse, message));
         }
         let command = Command::RemoveFunction { namespace: namespace.clone(), name: name.to_owned() };
@@ -211,18 +211,20 @@ impl LibraryTable {
         let (count_max, bytes_max) = (limits.library_functions_max, limits.library_bytes_max);
         if count > count_max {
             return refuse(format!(
-                "there would be {count} functions, and {count_max} may be (limits.library_functions_max)"
+                "there would be {count} functions, and the limit is {count_max} (limits.library_functions_max)"
             ));
         }
         let (own, own_max) = (texts.len(), count_max.div_ceil(NAMESPACE_PART));
         if own > own_max {
             return refuse(format!(
-                "the namespace would have {own} functions, and {own_max} may be (half of limits.library_functions_max)"
+                "the namespace would have {own} functions, and the limit is {own_max} (half of \
+                 limits.library_functions_max)"
             ));
         }
         if bytes > bytes_max {
             return refuse(format!(
-                "the functions of all namespaces would take {bytes} bytes, and {bytes_max} may be (limits.library_bytes_max)"
+                "the functions of all namespaces would take {bytes} bytes, and the limit is {bytes_max} \
+                 (limits.library_bytes_max)"
             ));
         }
         Ok(())
@@ -240,7 +242,7 @@ impl LibraryTable {
             let odd = texts.keys().find(|name| !parsed.names().any(|known| known == *name));
             odd.map_or(Ok(()), |name| {
                 let message = format!(
-                    "{name:?} is no name of a function: write name(a, b) = formula, without comments before the ="
+                    "{name:?} is not a valid function name: write name(a, b) = formula, without comments before the ="
                 );
                 Err(refuse(Code::BadFunction, message))
             })
@@ -256,8 +258,7 @@ fn view_of(record: &FunctionRecord) -> FunctionView {
 }
 
 pub fn unknown_function(namespace: &Namespace, name: &str) -> ServiceError {
-    let message =
-        format!("namespace {namespace} has no function {name:.80?}; `quipu function list` shows those there are");
+    let message = format!("namespace {namespace} has no function {name:.80?}; `quipu function list` lists them");
     ServiceError::new(Code::UnknownLibraryFunction, message)
 }
 

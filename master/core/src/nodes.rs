@@ -109,7 +109,7 @@ impl NodeTable {
                 Err(ServiceError::new(Code::NodeIsThere, message))
             }
             None => {
-                let message = format!("there is no node {id}; `quipu node list` shows those that there are");
+                let message = format!("there is no node {id}; `quipu node list` lists the nodes");
                 Err(ServiceError::new(Code::UnknownNode, message))
             }
         }
@@ -213,7 +213,7 @@ impl NodeTable {
             node.breaker = state;
             node.note = match state {
                 BreakerState::Closed => None,
-                BreakerState::Open => Some(format!("its attempts keep failing: it gets nothing for {open_ms} ms")),
+                BreakerState::Open => Some(format!("its attempts keep failing: it is quarantined for {open_ms} ms")),
                 BreakerState::HalfOpen => Some("its attempts kept failing: it is tried with one shard".into()),
             };
         });

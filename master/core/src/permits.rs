@@ -50,7 +50,8 @@ impl NamespacePermit {
             let _permit = self;
             work()
         });
-        done.await.map_err(|panic| ServiceError::new(Code::Panic, format!("the request met a defect: {panic}")))
+        done.await
+            .map_err(|panic| ServiceError::new(Code::Panic, format!("the request hit an internal error: {panic}")))
     }
 }
 

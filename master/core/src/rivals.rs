@@ -37,8 +37,8 @@ impl Rival {
     /// The warning for an operator, with its remedy.
     pub fn warning(&self) -> String {
         format!(
-            "master {self} is in this cluster too, with a store of its own: each has its own jobs and its own workers. \
-             Stop the one that is not wanted; its workers come over to the other"
+            "master {self} is also in this cluster, with a separate store: the two share neither jobs nor workers. \
+             Stop one of them; its workers then move to the other"
         )
     }
 }
@@ -91,10 +91,10 @@ impl Lookout {
             let now = if leadership.is_here() { self.rivals() } else { BTreeSet::new() };
             let sure: BTreeSet<Rival> = now.intersection(&before).cloned().collect();
             for rival in sure.difference(&told) {
-                tracing::error!(warning = rival.warning(), "the cluster has another master with a store of its own");
+                tracing::error!(warning = rival.warning(), "the cluster has another master with a separate store");
             }
             for rival in told.difference(&sure) {
-                tracing::info!(node_id = %rival.node_id, "the master with another store has gone");
+                tracing::info!(node_id = %rival.node_id, "the master with a separate store has left");
             }
             if sure != told {
                 nodes.set_rivals(sure.iter().cloned().collect());

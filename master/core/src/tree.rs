@@ -76,7 +76,7 @@ impl TreeKeeper {
         let tree = match self.stop.run_until_cancelled(start).await {
             Some(Ok(tree)) => tree,
             Some(Err(error)) => {
-                tracing::debug!(term, %error, "this master does not begin to lead yet");
+                tracing::debug!(term, %error, "this master is not ready to lead yet");
                 return true;
             }
             None => return false,

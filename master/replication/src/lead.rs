@@ -90,7 +90,7 @@ pub async fn follow(
                 Lead::Here { term } => tracing::info!(term, "this master leads"),
                 Lead::Elsewhere(leader) => tracing::info!(node_id = %leader.node_id, "another master leads"),
                 Lead::Nobody => {
-                    tracing::warn!("no master leads that this one can reach; nothing new is accepted meanwhile");
+                    tracing::warn!("no leader is reachable; new work is rejected until one is");
                 }
             }
         }

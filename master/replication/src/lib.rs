@@ -75,8 +75,8 @@ pub enum PeersError {
     #[error("listen for other masters on {address}: {source}")]
     Listen { address: SocketAddr, source: std::io::Error },
     #[error(
-        "this master has jobs of its own, and can't join others with them; give it an empty data folder (--data-dir), or start \
-         it without --join"
+        "this master already has jobs, and can't join another cluster with them; give it an empty data directory \
+         (--data-dir), or start it without --join"
     )]
     HasJobs,
 }
@@ -210,8 +210,8 @@ impl SharedLog {
             tasks.push(tokio::spawn(async move { join(&member, &network, &directory, &me).await }));
         } else if self.is_removed {
             tracing::error!(
-                "this master was removed from those that share its job log, and only passes on what clients want; stop it, or let \
-                 it join again with an empty data folder"
+                "this master was removed from the cluster, and only forwards client requests; stop it, or let it join \
+                 again with an empty data directory"
             );
         }
         tasks

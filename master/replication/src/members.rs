@@ -54,17 +54,17 @@ pub enum ChangeError {
     #[error("no master of this log is called {0}; `quipu master list` names them")]
     Unknown(String),
     #[error(
-        "a master called {0} votes already, with another data folder; to take its place start this one with `--replace {0}` too, \
-         or else with another --node-id"
+        "a voting master called {0} already exists, with another data directory; to replace it, start this one with \
+         `--replace {0}` too, or else use another --node-id"
     )]
     NameTaken(String),
     #[error("{0} is the only master that votes; stop it instead")]
     Last(String),
     #[error("{0} does not vote yet, and can't lead")]
     NoVoter(String),
-    #[error("{0} is away; see `quipu master status`")]
+    #[error("{0} is unreachable; see `quipu master status`")]
     Away(String),
-    #[error("most of the masters that would be left are away, so that none could lead; start or replace those first")]
+    #[error("the remaining masters would have no quorum; start or replace the unreachable ones first")]
     NoQuorum,
     #[error("{0} has not caught up: {1}")]
     Behind(String, io::Error),
@@ -110,7 +110,7 @@ impl MasterGroup for Members {
 
     async fn fetch_missing(&self) -> Result<(), ServiceError> {
         self.repair.pass().await.map(drop).map_err(|error| {
-            ServiceError::new(Code::TooFewCopies, format!("fetch what this master lacks: {error}")).retry_after(1)
+            ServiceError::new(Code::TooFewCopies, format!("fetch this master's missing files: {error}")).retry_after(1)
         })
     }
 }
@@ -268,7 +268,7 @@ impl Members {
         }
         let change = if gone.votes { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
         self.raft().change_membership(change, false).await.map_err(refused)?;
-        tracing::info!(name, "the master belongs to the log no more");
+        tracing::info!(name, "master removed from the job log");
         Ok(())
     }
 
@@ -323,7 +323,7 @@ impl Members {
     pub fn own_health(&self) -> MasterHealth {
         let now_ms = unix_ms();
         let trouble = if self.repair.replicas.local.ledger.disk().promise(0, 0).is_err() {
-            Some("its disk has no room for results (limits.disk_free_min_bytes)")
+            Some("its disk has no space for results (limits.disk_free_min_bytes)")
         } else {
             self.health.is_clock_off(now_ms).then_some("its clock differs from those of the others")
         };
@@ -356,7 +356,7 @@ impl Members {
                 if let Some(trouble) = self.own_health().trouble
                     && self.hand_over().await.is_ok()
                 {
-                    tracing::warn!(trouble, "this master has let another one lead");
+                    tracing::warn!(trouble, "this master has transferred leadership");
                 }
                 // What is not decided in time is tried again.
                 let _ = timeout(health::PERIOD, self.update_members(&me)).await;

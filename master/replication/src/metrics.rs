@@ -23,7 +23,7 @@ impl Collector for MastersCollector {
         let states = [("well", well), ("troubled", troubled), ("away", away)];
         let states = states.map(|(state, count)| ([("state", state)], count as f64));
         gauges(&mut encoder, "quipu_masters", "Masters of the job log, by state", states)?;
-        gauge(&mut encoder, "quipu_leader_term", "Rises with each election", term as f64)?;
+        gauge(&mut encoder, "quipu_leader_term", "Raft term, which increases with each election", term as f64)?;
         gauge(&mut encoder, "quipu_copies_missing", "Outputs and uploads that this master lacks", missing as f64)
     }
 }

@@ -173,7 +173,7 @@ async fn answer(members: &Members, request: Request<Incoming>) -> Result<Body, R
         LogCall::HasBlobs => reply(replicas.has(read(body).await?).await),
         LogCall::GetBlob => {
             let bytes = replicas.read(read(body).await?).await.map_err(failed)?;
-            bytes.ok_or_else(|| Refused(StatusCode::GONE, "this master has no sound copy".into()))
+            bytes.ok_or_else(|| Refused(StatusCode::GONE, "this master has no intact copy".into()))
         }
         LogCall::Vote => reply(raft.vote(read(body).await?).await),
         LogCall::PreVote => reply(raft.pre_vote(read(body).await?).await),
@@ -192,7 +192,7 @@ async fn answer(members: &Members, request: Request<Incoming>) -> Result<Body, R
 async fn append(members: &Members, request: AppendEntriesRequest<Types>) -> Result<Body, Refused> {
     // A write that finds no room would end this master. So it falls behind, and catches up when there is room.
     if !request.entries.is_empty() && !members.repair.replicas.local.ledger.disk().has_log_room() {
-        return Err(failed("the disk of its data folder is full"));
+        return Err(failed("the disk of its data directory is full"));
     }
     let answer = members.raft().append_entries(request).await;
     if answer.as_ref().is_ok_and(|answer| !matches!(answer, AppendEntriesResponse::HigherVote(_))) {
@@ -253,7 +253,7 @@ pub async fn read_head<T: DeserializeOwned>(body: Body) -> io::Result<(T, Body)>
         let rest = stream::iter([Ok(Bytes::copy_from_slice(rest))]).chain(body);
         return Ok((postcard::from_bytes(head).map_err(io::Error::other)?, Body::from_stream(rest)));
     }
-    Err(io::Error::other("its head is cut, or too long"))
+    Err(io::Error::other("its header is truncated or too long"))
 }
 
 /// A body for a reader that blocks.

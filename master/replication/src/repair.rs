@@ -152,7 +152,7 @@ impl Repair {
                     Some(holder) if self.replicas.fetch_from(holder, blob).await.is_ok() => Ok(true),
                     Some(_) => self.replicas.fetch(blob.clone()).await.map_err(io::Error::other),
                     None if holders.is_sure => Ok(false),
-                    None => Err(io::Error::other("most masters do not answer")),
+                    None => Err(io::Error::other("a quorum of masters is unreachable")),
                 };
                 match is_fetched {
                     Ok(true) => {

@@ -66,7 +66,7 @@ impl LocalBlobs {
             Blob::Upload { digest, .. } => (range.digest()?.to_hex().as_str() == digest, true),
         };
         if !is_sound {
-            tracing::warn!(path = %range.path.display(), "a file is damaged; another master's copy takes its place");
+            tracing::warn!(path = %range.path.display(), "a file is damaged; replacing it with another master's copy");
             if is_own_file {
                 std::fs::remove_file(&range.path)?;
             }
@@ -87,7 +87,7 @@ impl LocalBlobs {
                 let upload = self.uploads.receive(owner, bytes).await.map_err(io::Error::other)?;
                 match upload.digest == *digest {
                     true => Ok(()),
-                    false => Err(io::Error::other("the bytes do not have their digest")),
+                    false => Err(io::Error::other("the bytes do not match their digest")),
                 }
             }
         }
@@ -204,17 +204,18 @@ impl Replicas {
 impl BlobReplicas for Replicas {
     async fn replicate(&self, blob: Blob) -> Result<(), ServiceError> {
         let range = self.local.locate(&blob).ok_or_else(|| too_few("the file to be copied has gone".into()))?;
-        let term = self.log.leading_term().ok_or_else(|| too_few("this master leads no more".into()))?;
+        let term = self.log.leading_term().ok_or_else(|| too_few("this master is no longer the leader".into()))?;
         let mut sending = JoinSet::new();
         for member in self.log.others() {
             sending.spawn(self.clone().insist(member, BlobHead { term, blob: blob.clone() }, range.clone()));
         }
-        let (mut holders, mut problem) = (BTreeSet::from([self.log.id]), "the masters are being changed".to_owned());
+        let (mut holders, mut problem) =
+            (BTreeSet::from([self.log.id]), "a membership change is in progress".to_owned());
         while !self.log.is_quorum(&holders) {
             match sending.join_next().await.map(|sent| sent?) {
                 Some(Ok(member)) => drop(holders.insert(member)),
                 Some(Err(error)) => problem = error.to_string(),
-                None => return Err(too_few(format!("most masters have not taken a copy: {problem}"))),
+                None => return Err(too_few(format!("a quorum of masters has not stored a copy: {problem}"))),
             }
         }
         tokio::spawn(timeout(STRAGGLER_PATIENCE, async move { while sending.join_next().await.is_some() {} }));

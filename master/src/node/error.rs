@@ -21,14 +21,15 @@ pub enum MasterNodeError {
     Spawn(#[from] ractor::SpawnErr),
     /// Two masters with separate stores would compete for the same workers.
     #[error(
-        "master {0} runs in this cluster, with a store of its own. To share that, give this one an empty data folder and \
-         --join; to replace it, stop it first; to run beside it, give this one another --cluster-id and no seed of that cluster"
+        "master {0} already runs in this cluster, with a separate store. To join it, give this one an empty data \
+         directory and --join; to replace it, stop it first; to run a separate cluster, give this one another \
+         --cluster-id and no seed of that cluster"
     )]
     Rival(Rival),
     #[error(transparent)]
     Peers(PeersError),
     /// This master cannot follow the replicated log.
-    #[error("this master takes part in the job log no more: {0}")]
+    #[error("this master no longer takes part in the job log: {0}")]
     LogEnded(String),
     /// The supervisor has exhausted its restarts.
     #[error("the master's supervisor gave up; the log says why")]

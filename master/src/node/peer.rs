@@ -44,14 +44,14 @@ impl CertifiedPeer {
     /// its slots and weight are capped at the largest valid values.
     fn check_hello(&self, mut hello: Hello) -> Result<Hello, String> {
         if node_name(Role::Worker, &hello.node_id, hello.boot_id) != self.name {
-            return Err(format!("it says that it is {}, and is {}", hello.node_id, self.name));
+            return Err(format!("it claims to be {}, but is {}", hello.node_id, self.name));
         }
         if hello.version.len().max(hello.zone.len()) > LABEL_BYTES_MAX {
             return Err(format!("its version or zone is longer than {LABEL_BYTES_MAX} bytes"));
         }
         if let Some(joined) = &self.joined {
             if hello.node_id != joined.node_id {
-                return Err(format!("it says that it is {}, and is {}", hello.node_id, joined.node_id));
+                return Err(format!("it claims to be {}, but is {}", hello.node_id, joined.node_id));
             }
             hello.zone.clone_from(&joined.zone);
             hello.slots = hello.slots.min(SLOTS_MAX);

@@ -75,7 +75,7 @@ impl StorageStage {
         charge_results(&layout.results(), &tables.jobs, &ledger);
         charge_schedules(&store, &ledger)?;
         let uploads = Uploads::open(layout.uploads(), limits.upload_bytes_max, Arc::clone(&ledger))
-            .map_err(|error| StoreError::io("open the folder of uploads", layout.uploads(), error))?;
+            .map_err(|error| StoreError::io("open the directory of uploads", layout.uploads(), error))?;
         let uploads = Arc::new(uploads);
         let audit = AuditLog::open(&layout.audit(), limits.audit_bytes_max)
             .map_err(|error| StoreError::io("open the audit log", layout.audit(), error))?;

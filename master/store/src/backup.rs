@@ -235,7 +235,7 @@ pub fn import(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError>
 /// Imports into a staging folder, and then moves everything to its place: the store last, since without it there is no
 /// data folder.
 fn import_locked(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError> {
-    let failed = |error: io::Error| StoreError::io("make a data folder", data_dir, error);
+    let failed = |error: io::Error| StoreError::io("make a data directory", data_dir, error);
     let folders = |data_dir: &Path| {
         let layout = Layout::new(data_dir);
         [layout.results(), layout.uploads(), layout.store()]
@@ -243,7 +243,7 @@ fn import_locked(source: &Path, data_dir: &Path) -> Result<Transferred, StoreErr
     for folder in folders(data_dir) {
         match fs::read_dir(&folder).map(|mut files| files.next().is_none()) {
             Ok(true) => {}
-            Ok(false) => return Err(StoreError::Exists { path: folder, fix: "import into a new data folder" }),
+            Ok(false) => return Err(StoreError::Exists { path: folder, fix: "import into a new data directory" }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed(error)),
         }
@@ -296,7 +296,7 @@ fn import_into(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError
             }
             _ => {
                 if !is_file_name(&name) {
-                    return Err(bad(format!("it has a file {name:.80}, which is none of a store")));
+                    return Err(bad(format!("it has a file {name:.80}, which does not belong to a store")));
                 }
                 let target = data_dir.join(&name);
                 let folder = target.parent().unwrap_or(data_dir);
@@ -316,7 +316,7 @@ fn import_into(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError
         return Err(bad("its end is missing".into()));
     };
     if found != expected || done.records != manifest.records {
-        return Err(bad("what is in it does not have the digests that it names".into()));
+        return Err(bad("its contents do not match their digests".into()));
     }
     let bytes = opened.kv().get(Table::Meta, META_KEY)?;
     // A store without any command has no head.

@@ -63,7 +63,7 @@ pub fn wait_for<T: Send + 'static>(
     let (sender, done) = std::sync::mpsc::sync_channel(1);
     // A task ends with its runtime, whereas the timers of a future that is polled here would panic then.
     tokio::spawn(async move { drop(sender.send(work.await)) });
-    done.recv().unwrap_or_else(|_| Err(ServiceError::new(Code::TooFewCopies, "the master stops")))
+    done.recv().unwrap_or_else(|_| Err(ServiceError::new(Code::TooFewCopies, "the master is stopping")))
 }
 
 /// Bytes of a file.
@@ -159,7 +159,7 @@ pub fn write(results: &Path, blob: &OutputBlob, bytes: impl Read) -> io::Result<
     let mut bytes = super::files::Hashing::new(bytes.take(blob.len));
     io::copy(&mut BufReader::with_capacity(PIECE_BYTES, &mut bytes), part.as_file_mut())?;
     if bytes.digest() != blob.digest {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the bytes do not have their digest"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the bytes do not match their digest"));
     }
     if !cfg!(feature = "unsafe-no-sync") {
         part.as_file().sync_data()?;

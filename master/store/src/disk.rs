@@ -93,7 +93,7 @@ impl DiskKv {
     /// Opens the tables in `folder`, which is created where it is missing. The caller holds the data folder's lock.
     /// Fails where the folder can't be used, or was written by another version.
     pub fn open(folder: &Path) -> Result<Self, StoreError> {
-        fs::create_dir_all(folder).map_err(|error| StoreError::io("make the store's folder", folder, error))?;
+        fs::create_dir_all(folder).map_err(|error| StoreError::io("make the store's directory", folder, error))?;
         check_format(folder)?;
         let failed = |error: fjall::Error| open_error(folder, &error);
         let database = Database::builder(folder.join("tables"))
@@ -230,7 +230,7 @@ impl Drop for DiskState {
         // Whoever still reads them has their files until then.
         let over = self.keyspaces.generation;
         if let Err(error) = remove_generations(&self.kv.database, |found| found == over) {
-            tracing::warn!(error = %problem(&error), "remove a state that is over; the next start does it");
+            tracing::warn!(error = %problem(&error), "remove an obsolete state; the next start will retry");
         }
     }
 }
@@ -311,7 +311,8 @@ fn remove_generations(database: &Database, is_over: impl Fn(u64) -> bool) -> fja
 /// fjall syncs the contents of its folders, but not the names of the folders that it makes for its keyspaces.
 fn sync_names(folder: &Path) -> Result<(), StoreError> {
     for made in [folder.join("tables/keyspaces"), folder.join("tables")] {
-        super::files::sync_folder(&made).map_err(|error| StoreError::io("sync a folder of the store", &made, error))?;
+        super::files::sync_folder(&made)
+            .map_err(|error| StoreError::io("sync a directory of the store", &made, error))?;
     }
     Ok(())
 }
@@ -390,11 +391,11 @@ impl FolderLock {
             .truncate(false)
             .write(true)
             .open(&path)
-            .map_err(|error| StoreError::io("open the data folder's lock", &path, error))?;
+            .map_err(|error| StoreError::io("open the data directory's lock", &path, error))?;
         match file.try_lock() {
             Ok(()) => Ok(Self { _file: file }),
             Err(fs::TryLockError::WouldBlock) => Err(StoreError::Locked { path: data_dir.to_owned() }),
-            Err(fs::TryLockError::Error(error)) => Err(StoreError::io("lock the data folder", path, error)),
+            Err(fs::TryLockError::Error(error)) => Err(StoreError::io("lock the data directory", path, error)),
         }
     }
 }

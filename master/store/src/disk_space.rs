@@ -76,8 +76,8 @@ impl DiskWatch {
         // If the file system gives no figure, writing will show whether it is full.
         match self.room() {
             Some(room) if room.free_bytes < room.free_min_bytes / RECORDS_PART => Err(full(
-                "the disk of the master has less room than must stay free for what it has taken on \
-                 (limits.disk_free_min_bytes); nothing new is taken on until there is more",
+                "the master's free disk space is below the reserve for accepted jobs (limits.disk_free_min_bytes); \
+                 new work is rejected until space is freed",
             )),
             _ => Ok(()),
         }
@@ -97,14 +97,13 @@ impl DiskWatch {
             let taken = promised.saturating_add(free_min_bytes).saturating_add(bytes);
             let Some(left) = free_bytes.checked_sub(taken) else {
                 return Err(full(
-                    "the disk of the master has no room for more results and uploads \
-                                 (limits.disk_free_min_bytes)",
+                    "the master's disk has no space for more results and uploads (limits.disk_free_min_bytes)",
                 ));
             };
             if free_min_bytes > 0 && held.saturating_add(bytes) > left.saturating_mul(NAMESPACE_SHARE) {
                 return Err(full(
-                    "the results and uploads of the namespace take as much of the master's disk as they \
-                                 may; the rest is for others",
+                    "the namespace's results and uploads have reached its share of the master's disk; the rest is \
+                                 reserved for other namespaces",
                 ));
             }
         }

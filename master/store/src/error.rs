@@ -6,12 +6,13 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
     #[error(
-        "the data folder {} is in use by another master; stop that one, or give this one a folder of its own (--data-dir)",
+        "the data directory {} is in use by another master; stop that one, or give this one a different directory \
+         (--data-dir)",
         path.display()
     )]
     Locked { path: PathBuf },
     /// Other users can access the directory, and its permissions cannot be changed.
-    #[error("the data folder {}: {problem}", path.display())]
+    #[error("the data directory {}: {problem}", path.display())]
     Open { path: PathBuf, problem: String },
     #[error(
         "the store in {} has format {found}, and this quipu reads format {}; run the version that wrote it, and take its \
@@ -23,17 +24,17 @@ pub enum StoreError {
     Entry(String),
     /// Acknowledged commands are missing.
     #[error(
-        "the store in {} has lost acknowledged commands: the last one is {found}, and {acknowledged} were acknowledged. \
-         Its journal was cut, or files are missing. Restore a backup (`quipu store import`), or accept the loss with \
-         `quipu store verify --accept-loss`",
+        "the store in {} has lost acknowledged commands: the last one is {found}, and {acknowledged} were \
+         acknowledged. Its journal was truncated, or files are missing. Restore a backup (`quipu store import`), or \
+         accept the loss with `quipu store verify --accept-loss`",
         path.display()
     )]
     Truncated { path: PathBuf, found: u64, acknowledged: u64 },
     /// Votes or entries that other masters rely on are missing.
     #[error(
-        "the store in {} has lost what this master has promised the others: it has {found} promises, and {promised} were \
-         given. Its journal was cut, or files are missing. It must not vote any more: give it an empty data folder, and let \
-         it join as a new master",
+        "the store in {} has lost what this master has promised the others: it has {found} promises, and {promised} \
+         were given. Its journal was truncated, or files are missing. It must not vote any more: give it an empty \
+         data directory, and let it join as a new master",
         path.display()
     )]
     Forgotten { path: PathBuf, found: u64, promised: u64 },
@@ -41,8 +42,8 @@ pub enum StoreError {
     Snapshot(String),
     /// Starting alone would diverge from the other replicas.
     #[error(
-        "the store in {} belongs to a job log that several masters share; start this master with --peers ADDR, or \
-         `quipu up` with --masters N, so that it takes part again; to go on alone, `quipu master remove` the others first",
+        "the store in {} belongs to a replicated job log; start this master with --peers ADDR, or `quipu up` with \
+         --masters N, so that it takes part again; to run it alone, `quipu master remove` the others first",
         path.display()
     )]
     Shared { path: PathBuf },
@@ -55,19 +56,19 @@ pub enum StoreError {
     /// Nothing was proposed.
     #[error(
         "this master does not lead{}; try again",
-        leader.as_ref().map_or_else(|| ", and none does now".to_owned(), |leader| format!(", {leader} does"))
+        leader.as_ref().map_or_else(|| ", and there is no leader now".to_owned(), |leader| format!(", {leader} does"))
     )]
     NotLeader { leader: Option<String> },
     #[error(
         "another master leads now, and it is not known whether this was done; send it again with the same idempotency key"
     )]
     Undecided,
-    #[error("there is no store in {}; give the data folder of a master (--data-dir)", path.display())]
+    #[error("there is no store in {}; give the data directory of a master (--data-dir)", path.display())]
     Missing { path: PathBuf },
-    #[error("{} is there already; {fix}", path.display())]
+    #[error("{} already exists; {fix}", path.display())]
     Exists { path: PathBuf, fix: &'static str },
     /// The backup differs from the export.
-    #[error("the backup {} is damaged or none: {problem}; nothing was imported, take another one", path.display())]
+    #[error("the backup {} is damaged or is not a backup: {problem}; nothing was imported, use another one", path.display())]
     Backup { path: PathBuf, problem: String },
     #[error(
         "the store is damaged, table {table}: {problem}; `quipu store verify` says more, `quipu store import` restores a backup"
@@ -76,7 +77,7 @@ pub enum StoreError {
     #[error("{doing} ({}): {problem}", path.display())]
     Io { doing: &'static str, path: PathBuf, problem: String },
     /// An earlier write failed. It may or may not be on disk, so the store accepts no more writes.
-    #[error("the store has stopped after {0}; make room or mend the disk, then start the master again")]
+    #[error("the store has stopped after {0}; free disk space or repair the disk, then restart the master")]
     Stopped(String),
     /// Too many bytes wait to be written.
     #[error("the store has {bytes} bytes waiting to be written, the limit; try again")]

@@ -31,7 +31,7 @@ pub fn read_frame(reader: &mut impl Read) -> Result<Option<Frame>, String> {
         // Read with `take`, so that a false length cannot allocate memory for bytes that do not exist.
         let mut bytes = Vec::new();
         reader.take(u64::from(len)).read_to_end(&mut bytes).map_err(text)?;
-        if bytes.len() == len as usize { Ok(bytes) } else { Err("a record is cut".to_owned()) }
+        if bytes.len() == len as usize { Ok(bytes) } else { Err("a record is truncated".to_owned()) }
     };
     Ok(Some((table, part(number(&head[1..5]))?, part(number(&head[5..9]))?)))
 }

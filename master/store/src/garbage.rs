@@ -54,7 +54,7 @@ impl TableGarbage {
         self.removed.store(0, Ordering::Relaxed);
         let work = move || {
             if let Err(error) = compact(&keyspace) {
-                tracing::warn!(?error, table = %keyspace.name(), "win back the room of what was removed");
+                tracing::warn!(?error, table = %keyspace.name(), "reclaim the space of deleted data");
             }
         };
         std::thread::Builder::new().name("store-garbage".into()).spawn(work).ok()

@@ -184,14 +184,14 @@ impl Opened {
             .map_err(|error| StoreError::io("remove what a backup has left", data_dir, error))?;
         for folder in [layout.store(), layout.results(), layout.uploads()] {
             std::fs::create_dir_all(&folder)
-                .map_err(|error| StoreError::io("make a folder of the data folder", folder, error))?;
+                .map_err(|error| StoreError::io("create a subdirectory of the data directory", folder, error))?;
         }
         let disk = Arc::new(DiskKv::open(&layout.store())?);
         let (mark, acknowledged) = HighWater::open(layout.mark())?;
         // A commit is lost if the name of its folder is not durable.
         for folder in [&layout.store(), data_dir, data_dir.parent().unwrap_or(data_dir)] {
             let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
-            files::sync_folder(folder).map_err(|error| StoreError::io("sync a folder", folder, error))?;
+            files::sync_folder(folder).map_err(|error| StoreError::io("sync a directory", folder, error))?;
         }
         let meta = match disk.get(Table::Meta, META_KEY)? {
             Some(bytes) => record::decode(Table::Meta, &bytes)?,

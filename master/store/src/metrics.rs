@@ -20,9 +20,9 @@ impl StoreMetrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "quipu_store_commit_seconds",
-            "Time of a commit of the job log, until it is on the disk",
+            "Time to commit to the job log, including the sync to disk",
             self.commit.clone(),
         );
-        registry.register("quipu_store_commit_commands", "Commands that share a commit", self.commit_commands.clone());
+        registry.register("quipu_store_commit_commands", "Commands per commit", self.commit_commands.clone());
     }
 }

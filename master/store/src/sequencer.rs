@@ -195,7 +195,7 @@ fn run(shared: &CommitQueue, mut state: State) {
         }
         wait_for_room(shared, &state.disk);
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| state.decide(commands)))
-            .unwrap_or_else(|_| Err(StoreError::Stopped("a defect, which the log names".into())));
+            .unwrap_or_else(|_| Err(StoreError::Stopped("an internal error; see the log".into())));
         match outcome {
             Ok(outcomes) => {
                 shared.lock().bytes -= bytes;
@@ -225,12 +225,12 @@ fn wait_for_room(shared: &CommitQueue, disk: &DiskWatch) {
     if disk.has_log_room() {
         return;
     }
-    tracing::error!("the disk of the data folder is full: the job log waits for room");
+    tracing::error!("the disk of the data directory is full: the job log waits for space");
     let mut queue = shared.lock();
     while !queue.closed && !disk.has_log_room() {
         (queue, _) = shared.changed.wait_timeout(queue, ROOM_PERIOD).unwrap_or_else(PoisonError::into_inner);
     }
-    tracing::info!("the job log goes on");
+    tracing::info!("the job log has resumed");
 }
 
 type CommitGroup = Vec<(Vec<Command>, usize, Decided)>;

@@ -204,7 +204,7 @@ fn check_job(
     match opened.spec(job)? {
         Some(json) => {
             if let Err(error) = serde_json::from_slice::<JobSpec>(&json) {
-                report.problem(format!("job {job}: its spec does not read: {error}"));
+                report.problem(format!("job {job}: its spec can't be decoded: {error}"));
             }
         }
         None => report.problem(format!("job {job} has no spec")),
@@ -223,7 +223,7 @@ fn check_job(
     let wanted =
         progress.runs.iter().flat_map(|runs| ShardKey::pieces(runs.present.pieces.start..runs.coming.pieces.end));
     if !pieces.iter().map(|(position, _)| ShardKey::at(*position)).eq(wanted) {
-        report.problem(format!("job {job}: the pieces of its groups are not those that should be there"));
+        report.problem(format!("job {job}: the chunks of its groups are not the expected ones"));
     }
     let results = Layout::new(data_dir).results();
     let mut end_row = 0;
@@ -237,7 +237,8 @@ fn check_job(
             Some(Ok(digest)) if digest == blob.digest => {}
             Some(Ok(_)) => report.problem(format!("job {job}: the results from row {first_row} on are damaged")),
             Some(Err(error)) => report.problem(format!("job {job}: results from row {first_row} on: {error}")),
-            None => report.problem(format!("job {job}: results from row {first_row} on: their file is missing or cut")),
+            None => report
+                .problem(format!("job {job}: results from row {first_row} on: their file is missing or truncated")),
         }
     }
     if !record.state.is_final() {
@@ -256,7 +257,7 @@ fn check_job(
             Some(ResultHead::Document(_)) => {}
             Some(ResultHead::Pieces(pieces)) => {
                 if !pieces.iter().map(|piece| &piece.output).eq(shards.iter().map(|(_, shard)| &shard.output)) {
-                    report.problem(format!("job {job}: the pieces of its result are not those that should be there"));
+                    report.problem(format!("job {job}: the chunks of its result are not the expected ones"));
                 }
             }
             Some(ResultHead::Rows { rows, .. }) => {
@@ -293,7 +294,7 @@ fn check_tables(
         match decode::<ScheduleRecord>(Table::Schedules, value) {
             Ok(record) => {
                 if let Err(error) = serde_json::from_slice::<ScheduleSpec>(&record.spec) {
-                    report.problem(format!("schedule {schedule}: its spec does not read: {error}"));
+                    report.problem(format!("schedule {schedule}: its spec can't be decoded: {error}"));
                 }
                 schedules.insert(schedule, record);
             }

@@ -48,7 +48,7 @@ impl LogEntry {
 
     /// Fails with [`StoreError::Entry`] where another version wrote it, or it is damaged.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, StoreError> {
-        let refuse = |error: postcard::Error| StoreError::Entry(format!("it does not read: {error}"));
+        let refuse = |error: postcard::Error| StoreError::Entry(format!("it can't be decoded: {error}"));
         let rest = match bytes.split_first() {
             Some((&ENTRY_VERSION, rest)) => rest,
             Some((version, _)) => return Err(StoreError::Entry(format!("it has version {version}"))),

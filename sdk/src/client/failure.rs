@@ -40,7 +40,7 @@ impl RequestFailure {
 
     pub(super) fn timed_out(base: &Url, after: Duration) -> Self {
         let message =
-            format!("reach the cluster at {base}: no answer within {} ms; is the master well?", after.as_millis());
+            format!("reach the cluster at {base}: no answer within {} ms; is the master healthy?", after.as_millis());
         Self { error: ServiceError::new(Code::NoAnswer, message), may_retry: true }
     }
 }
@@ -66,7 +66,7 @@ fn tls_fix(error: &rustls::Error) -> &'static str {
             _ => "its certificate is not usable",
         },
         rustls::Error::InvalidMessage(_) => "does the server speak TLS? http:// is for loopback without it",
-        _ => "TLS could not be agreed on",
+        _ => "the TLS handshake failed",
     }
 }
 

@@ -104,7 +104,7 @@ fn parse_url(text: &str) -> Result<Url, ServiceError> {
     let bad = |what: &str| ServiceError::new(Code::BadUrl, format!("the cluster's URL {what}; give https://HOST:PORT"));
     let mut url = Url::parse(text).map_err(|error| bad(&format!("does not parse ({error})")))?;
     if !url.username().is_empty() || url.password().is_some() {
-        return Err(bad("has a user name or a password in it; a token is given apart"));
+        return Err(bad("has a user name or a password in it; give a token separately"));
     }
     if url.query().is_some() || url.fragment().is_some() {
         return Err(bad("has a query or a fragment"));

@@ -246,7 +246,7 @@ impl HttpClient {
         let body = Zeroizing::new(read_answer(self.base(), answered(self.base(), sent).await?).await?.to_vec());
         serde_json::from_slice(&body).map_err(|_| {
             // Do not quote the answer in the message: it may contain the new token.
-            let message = format!("the answer of {} does not read as a token", self.base());
+            let message = format!("the response of {} is not a token", self.base());
             ServiceError::new(Code::BadAnswer, message)
         })
     }
@@ -299,7 +299,7 @@ impl HttpClient {
                 is_told = true;
                 on_away(self.following);
             }
-            tracing::debug!(tries, error = %failure.error, "request tried again");
+            tracing::debug!(tries, error = %failure.error, "request retried");
             // The next master is asked at once, until all were.
             if tries % masters == 0 {
                 self.back_off(tries / masters).await;

@@ -112,8 +112,9 @@ impl Results {
             }
         }
         let cause = root_cause(error);
-        let message =
-            format!("the results of job {job} broke off ({cause}), but the job did not fail: ask for them again");
+        let message = format!(
+            "the results of job {job} were interrupted ({cause}), but the job did not fail: request them again"
+        );
         ServiceError::new(Code::ResultsInterrupted, message)
     }
 }

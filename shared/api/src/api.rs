@@ -91,7 +91,7 @@ pub struct TokenList {
     pub tokens: Vec<quipu_spec::access::TokenView>,
 }
 
-/// The join tokens that are still good.
+/// The join tokens that are still valid.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct JoinTokenList {
     /// By id.
@@ -107,13 +107,13 @@ pub struct JobPage {
     pub next: Option<quipu_spec::ids::JobId>,
 }
 
-/// Outcome of one line of a batch: either member is there, in the order of the lines that are not blank.
+/// Outcome of one non-blank line of a batch, in request order. Exactly one of `job` and `error` is present.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct BatchLine {
     /// The accepted job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<quipu_spec::ids::JobId>,
-    /// Why there is none.
+    /// Why the job was rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Problem>,
     /// Seconds after which to try this line again, where that helps.
@@ -145,10 +145,10 @@ impl BatchLine {
     }
 }
 
-/// Why a job stands where it stands.
+/// An explanation of a job's state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Explanation {
-    /// For people.
+    /// Human-readable lines.
     pub lines: Vec<String>,
 }
 
@@ -169,7 +169,7 @@ pub struct NodeList {
 /// The masters that share the job log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct MasterList {
-    /// None where one has it for itself.
+    /// Empty if the job log is not replicated.
     pub masters: Vec<MasterView>,
 }
 
@@ -206,12 +206,12 @@ pub struct Problem {
     pub title: String,
     /// The HTTP status.
     pub status: u16,
-    /// This problem: names the input, the place and the fix.
+    /// This occurrence: the input, the position and the fix.
     pub detail: String,
     /// Stable code, such as `unknown_variable`.
     #[schema(value_type = String)]
     pub code: CodeText,
-    /// The sort as programs read it: some share a status.
+    /// Machine-readable kind; some kinds share a status.
     pub kind: ErrorKind,
     /// Formula, line and column, where there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]

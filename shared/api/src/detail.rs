@@ -17,33 +17,33 @@ pub const FORMULAS_TOLD_MAX: usize = 100;
 /// The job as it was submitted, and how it is evaluated.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct JobDetail {
-    /// As it was submitted; but of an `eval` the first [`FORMULAS_TOLD_MAX`] formulas.
+    /// The submitted spec; for an `eval`, only the first [`FORMULAS_TOLD_MAX`] formulas.
     pub spec: JobSpec,
     /// Formulas of an `eval` in all; 1 for every other job.
     pub formulas: u64,
-    /// How the formula is evaluated; none for several of them.
+    /// How the formula is evaluated; absent if the job has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub form: Option<FormulaForm>,
 }
 
-/// How a formula is evaluated, as `quipu explain` says it.
+/// How a formula is evaluated, as `quipu explain` shows it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct FormulaForm {
     /// Type of its value; none where that depends on the row.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub value_type: Option<String>,
-    /// Estimated nanoseconds a row on one core.
+    /// Estimated nanoseconds per row on one core.
     pub cost_ns: f64,
-    /// The columns that it reads, by the numbers that the typed form gives them, with their types.
+    /// The columns that it reads, with their types, numbered as in the intermediate representation.
     pub columns: Vec<String>,
-    /// The typed form, one instruction a line; empty where there is none.
+    /// The intermediate representation, one instruction per line; empty if there is none.
     pub lines: Vec<String>,
-    /// Why there is none.
+    /// Why there is no intermediate representation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub because: Option<String>,
 }
 
-/// A job's rows in equal parts, and how far each of them is.
+/// A job's rows in equal parts, with the progress of each.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ShardMap {
     /// Rows in all, or those that are known so far.
@@ -54,7 +54,7 @@ pub struct ShardMap {
     pub cells: Vec<ShardCell>,
 }
 
-/// One part of a job's rows. What is in none of its counts is not cut into shards yet.
+/// One part of a job's rows. Rows in none of its counts are not in a shard yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct ShardCell {
@@ -84,19 +84,19 @@ pub enum AttemptOutcome {
     Running,
     /// Its output is the shard's.
     Completed,
-    /// Another attempt of its shard was first.
+    /// Another attempt of its shard completed first.
     Superseded,
-    /// Its executor died, or its input went away.
+    /// Its executor died, or its input became unavailable.
     Failed,
     /// Its worker was lost.
     Lost,
-    /// There was no news of it for too long, or the job's time was over.
+    /// Its lease expired, or the job's deadline passed.
     Expired,
-    /// Its worker did not take it.
+    /// Its worker rejected it.
     Rejected,
-    /// Its worker leaves, and had not begun it.
+    /// Its worker is draining and had not started it.
     Returned,
-    /// The job was over.
+    /// The job had already ended.
     Stopped,
 }
 
@@ -143,7 +143,7 @@ pub struct AttemptView {
     pub ended_at_ms: Option<u64>,
     /// Its outcome.
     pub outcome: AttemptOutcome,
-    /// Message of its worker about that.
+    /// The worker's message about the outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }
@@ -183,18 +183,18 @@ pub const NODES_TOLD_MAX: usize = 500;
 pub struct ClusterView {
     /// By id; at most [`NODES_TOLD_MAX`].
     pub nodes: Vec<NodeView>,
-    /// How many there are.
+    /// The total number of nodes.
     pub nodes_total: u64,
     /// Jobs that run, oldest first; at most [`RUNNING_TOLD_MAX`].
     pub jobs: Vec<RunningJob>,
-    /// How many there are.
+    /// The total number of running jobs.
     pub jobs_running: u64,
-    /// Jobs that have not ended, those included.
+    /// Unfinished jobs, including running ones.
     pub jobs_pending: u64,
     /// What is paused.
     #[serde(default)]
     pub paused: PausedView,
-    /// Bytes that the master stores; nothing to who sees one namespace.
+    /// Bytes that the master stores; absent for a token that is scoped to a namespace.
     #[serde(default)]
     pub storage: StorageView,
     /// Warnings for an operator, in sentences without a final stop.
@@ -205,7 +205,7 @@ pub struct ClusterView {
 /// Namespaces in a [`JobTally`].
 pub const NAMESPACES_TOLD_MAX: usize = 100;
 
-/// How many jobs there are.
+/// Job counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JobTally {
     /// Of all namespaces that the caller may see.
@@ -217,33 +217,33 @@ pub struct JobTally {
     pub paused: PausedView,
 }
 
-/// The work that waits until somebody resumes it.
+/// Paused work.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PausedView {
     /// Whether the whole queue is paused.
     pub queue: bool,
     /// Paused namespaces.
     pub namespaces: Vec<Namespace>,
-    /// Jobs that were paused by themselves.
+    /// Jobs that were paused individually.
     pub jobs: u64,
 }
 
 /// Jobs by state; ended ones for as long as they are kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StateCounts {
-    /// They wait for their time.
+    /// Waiting for their start time.
     pub scheduled: u64,
-    /// They wait for other jobs.
+    /// Waiting for other jobs.
     pub waiting: u64,
-    /// They wait for their turn.
+    /// Waiting in the queue.
     pub queued: u64,
-    /// Something of them was leased.
+    /// At least one shard was leased.
     pub running: u64,
-    /// They have their results.
+    /// Finished with a result.
     pub succeeded: u64,
-    /// They ended without.
+    /// Finished with an error.
     pub failed: u64,
-    /// They were ended on request.
+    /// Cancelled on request.
     pub cancelled: u64,
 }
 
@@ -290,7 +290,7 @@ pub struct StorageView {
     pub result_bytes: u64,
     /// Bytes of uploads, counted for each namespace that has sent them.
     pub upload_bytes: u64,
-    /// Jobs that are held until their results have room.
+    /// Jobs waiting for disk space for their results.
     pub jobs_held: u64,
 }
 
@@ -300,7 +300,7 @@ pub struct RunningJob {
     /// The job.
     #[serde(rename = "job")]
     pub view: JobView,
-    /// Rows a second over the last seconds.
+    /// Rows per second over the last few seconds.
     pub rows_per_s: f64,
 }
 

@@ -4,36 +4,36 @@ use quipu_spec::access::Namespace;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Functions to be added to the library of a namespace. One that is there already gets a new version.
+/// Functions to add to a namespace. An existing function gets a new version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewFunctions {
-    /// Their definitions, as `bmi(kg, m) = kg / (m * m)`. They may call each other and those that are there.
+    /// Their definitions, as `bmi(kg, m) = kg / (m * m)`. They may call each other and existing functions.
     pub definitions: Vec<String>,
-    /// For people: where they come from, or who has reviewed them.
+    /// A free-text note, such as their origin or reviewer.
     #[serde(default)]
     pub note: String,
-    /// Whose formulas may call them. A token that is kept to a namespace means its own.
+    /// The namespace whose formulas may call them; by default the one that the token is scoped to.
     #[serde(default)]
     pub namespace: Namespace,
 }
 
-/// A function of a namespace's library.
+/// A user-defined function of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FunctionView {
     /// Its name in formulas.
     pub name: String,
-    /// Whose formulas may call it.
+    /// The namespace whose formulas may call it.
     pub namespace: Namespace,
-    /// 1 when it is new, and one more with each other definition. Jobs keep the version that they began with.
+    /// Starts at 1 and increases with each new definition. Jobs keep the version that they started with.
     pub version: u64,
     /// Its definition.
     pub definition: String,
-    /// For people.
+    /// A free-text note.
     pub note: String,
-    /// The name of the token that this version came with.
+    /// The name of the token that added this version.
     pub added_by: String,
-    /// Unix time at which it came.
+    /// Unix time at which it was added.
     pub added_at_ms: u64,
 }
 

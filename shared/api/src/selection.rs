@@ -33,7 +33,7 @@ impl JobSelector {
     /// Reads a list such as `17,3-9,last:5`.
     pub fn list(text: &str) -> Result<Vec<Self>, String> {
         let parts = text.split(',').map(str::trim);
-        parts.map(|part| Self::read(part).ok_or_else(|| format!("{part:?} is no job; {FORM}"))).collect()
+        parts.map(|part| Self::read(part).ok_or_else(|| format!("{part:?} is not a job; {FORM}"))).collect()
     }
 
     /// The job that is named by its number.
@@ -75,7 +75,7 @@ impl fmt::Display for JobSelector {
     }
 }
 
-/// Some jobs. A filter that is left out lets every job through.
+/// A selection of jobs. An omitted filter matches every job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JobSelection {
@@ -169,7 +169,7 @@ pub struct ChangedJobs {
 pub struct RefusedChange {
     /// The job.
     pub job: JobId,
-    /// Why.
+    /// The error.
     pub error: ServiceError,
 }
 

@@ -210,7 +210,7 @@ pub trait JobService: Send + Sync + 'static {
     }
     /// Gives a master a vote, takes it out of them, or lets it lead.
     async fn change_master(&self, _master: String, _change: MasterChange) -> Result<(), ServiceError> {
-        Err(ServiceError::new(Code::MastersStay, "the only master of this cluster shares its job log with nobody"))
+        Err(ServiceError::new(Code::MastersStay, "this cluster has a single master, whose job log is not replicated"))
     }
     /// Expels a worker that has joined so, at once.
     async fn revoke_node(&self, _node: NodeId) -> Result<(), ServiceError> {
@@ -275,7 +275,7 @@ pub struct ScheduleView {
     pub last_job: Option<JobId>,
     /// Jobs submitted so far.
     pub runs: u64,
-    /// Runs left out so far.
+    /// Runs skipped so far.
     pub missed: u64,
     /// The last run that was refused, until a later one is submitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -302,7 +302,7 @@ pub struct EndedRun {
     pub error: Option<ServiceError>,
 }
 
-/// A run of a schedule that was not submitted. The schedule goes on with the next one.
+/// A run of a schedule that was not submitted. The schedule continues with the next one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RefusedRun {
     /// Unix time at which it was due.
@@ -320,10 +320,10 @@ pub struct SubmitRequest {
     /// W3C trace context of the caller.
     #[serde(default)]
     pub traceparent: Option<String>,
-    /// Chosen by the client before its first try and kept over retries; the same key with another spec is refused.
+    /// Chosen by the client and reused for retries; the same key with a different spec is rejected.
     #[serde(default)]
     pub idempotency_key: Option<String>,
-    /// The token that it came with. The server says so, and no request can.
+    /// The token that submitted it. Set by the server, never by a request.
     #[serde(skip)]
     pub token: Option<TokenId>,
 }
@@ -333,7 +333,7 @@ pub struct SubmitRequest {
 pub struct Upload {
     /// BLAKE3 of the bytes, in hexadecimal.
     pub digest: String,
-    /// How many.
+    /// Its size in bytes.
     pub bytes: u64,
 }
 
@@ -341,17 +341,17 @@ pub struct Upload {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum JobState {
-    /// Waits for its time.
+    /// Waiting for its start time.
     Scheduled,
-    /// Waits for other jobs.
+    /// Waiting for other jobs.
     Waiting,
-    /// Waits for its turn: nothing is leased yet.
+    /// Waiting in the queue: no shard is leased yet.
     Queued,
-    /// Something was leased.
+    /// At least one shard was leased.
     Running,
-    /// Every row is done, and none failed but those that `on_error` allows to.
+    /// Every row is done, and any failed rows are allowed by `on_error`.
     Succeeded,
-    /// Ended without its result; an `eval` whose formulas failed has it.
+    /// Ended with an error. An `eval` whose formulas failed still has its result.
     Failed,
     /// Ended on request.
     Cancelled,
@@ -399,9 +399,9 @@ pub struct JobView {
     /// The namespace that it belongs to.
     #[serde(default)]
     pub namespace: Namespace,
-    /// The form of its results: [`JobSpec::result_format`].
+    /// The format of its results: [`JobSpec::result_format`].
     pub format: ResultFormat,
-    /// Where it stands.
+    /// Its state.
     pub state: JobState,
     /// Unix time of its acceptance.
     pub submitted_at_ms: u64,
@@ -421,13 +421,13 @@ pub struct JobView {
     pub error: Option<ServiceError>,
     /// W3C trace context that it runs under.
     pub traceparent: Option<String>,
-    /// Pairs that were given with it.
+    /// Its key-value labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// Jobs of a higher priority are served first.
     #[serde(default)]
     pub priority: i8,
-    /// Whether nothing more of it is leased until somebody resumes it, its namespace or the queue.
+    /// Whether the job, its namespace or the queue is paused, so that no more shards are leased.
     #[serde(default)]
     pub paused: bool,
     /// Jobs that it waits for, or has waited for.
@@ -439,7 +439,7 @@ pub struct JobView {
     /// Unix time of its end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at_ms: Option<u64>,
-    /// Times that it was tried again after trouble that was not its own.
+    /// Times that it was retried after an infrastructure failure.
     #[serde(default)]
     pub retries: u32,
     /// The job whose spec it repeats.
@@ -499,13 +499,13 @@ impl JobView {
 pub enum NodeState {
     /// Seen in gossip, not (yet) connected.
     Known,
-    /// Connected and in the schedule.
+    /// Connected and schedulable.
     Up,
-    /// Finishing what it has.
+    /// Finishing its running shards.
     Draining,
-    /// Gone as it was asked to: a worker after its drain, a master after its stop.
+    /// Left gracefully: a worker after draining, a master after stopping.
     Left,
-    /// Gone without a word.
+    /// Disappeared without leaving gracefully.
     Lost,
 }
 
@@ -535,7 +535,7 @@ pub struct MasterView {
     pub leader: bool,
     /// Whether it has a vote; one that joins gets it once it has caught up.
     pub votes: bool,
-    /// Whether it answers. One that is away belongs to the others until somebody removes it.
+    /// Whether it is reachable. An unreachable master remains a member until it is removed.
     pub up: bool,
     /// Entries of the log that it still lacks, as far as the leader knows.
     pub behind: Option<u64>,
@@ -556,7 +556,7 @@ impl MasterView {
         let id = &self.id;
         match &self.trouble {
             _ if !self.up => {
-                Some(format!("master {id} is away: start it, or another one with `--join --replace {id}`"))
+                Some(format!("master {id} is unreachable: start it, or another one with `--join --replace {id}`"))
             }
             trouble => trouble.as_ref().map(|trouble| format!("master {id}: {trouble}")),
         }
@@ -564,7 +564,7 @@ impl MasterView {
 }
 
 pub fn no_backup() -> ServiceError {
-    ServiceError::new(Code::NoBackup, "this cluster has no data folder to make a backup of")
+    ServiceError::new(Code::NoBackup, "this cluster has no data directory to make a backup of")
 }
 
 /// A change to one of several masters.
@@ -592,9 +592,9 @@ impl MasterChange {
 pub struct NodeView {
     /// Its id.
     pub id: NodeId,
-    /// Part that it plays.
+    /// Its role.
     pub role: Role,
-    /// Where it stands.
+    /// Its state.
     pub state: NodeState,
     /// Unix time since which it is in this state.
     #[serde(default)]
@@ -609,11 +609,11 @@ pub struct NodeView {
     pub version: String,
     /// Address of its gossip.
     pub gossip: Option<String>,
-    /// Rows a second, measured over its last shards; 0 while it has none.
+    /// Rows per second, measured over its recent shards; 0 before its first shard.
     pub rows_per_s: f64,
     /// Shards that it has completed.
     pub shards_done: u64,
-    /// Why it is not in the schedule, or gets nothing.
+    /// Why it is not given shards.
     pub note: Option<String>,
     /// Whether it is the master that leads.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -621,13 +621,13 @@ pub struct NodeView {
     /// Whether it is in quarantine because its attempts keep failing.
     #[serde(default)]
     pub breaker: BreakerState,
-    /// Percent of the time in which something on its host waited for a processor.
+    /// Percent of time in which tasks on its host waited for CPU.
     #[serde(default)]
     pub cpu_pressure: Option<u8>,
-    /// Percent of the time in which something on its host waited for memory.
+    /// Percent of time in which tasks on its host waited for memory.
     #[serde(default)]
     pub memory_pressure: Option<u8>,
-    /// Bytes of memory that are to be had on its host.
+    /// Bytes of memory available on its host.
     #[serde(default)]
     pub memory_available_bytes: Option<u64>,
 }

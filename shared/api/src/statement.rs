@@ -24,11 +24,11 @@ pub struct Statement {
     pub program: String,
     /// Digests of the uploaded tables that it read.
     pub inputs: Vec<String>,
-    /// Digest of its whole result, as `quipu job result` gives it in the job's own form.
+    /// Digest of its whole result, as `quipu job result` gives it in the job's own format.
     pub result: String,
-    /// Bytes of that.
+    /// Size of the result in bytes.
     pub result_bytes: u64,
-    /// The version of its numerics: with the same one, the same program gives the same bits.
+    /// The numerics version: with the same version, the same program gives bit-identical results.
     pub numerics: u32,
     /// What was verified, and when.
     pub verified: VerifiedShards,
@@ -42,11 +42,11 @@ pub struct VerifiedShards {
     pub at_ms: u64,
     /// Shards that were executed again.
     pub shards: u64,
-    /// Of so many; a job with reductions counts as one.
+    /// Total shards; a job with reductions counts as one.
     pub shards_total: u64,
     /// Rows of the shards that were executed again.
     pub rows: u64,
-    /// Shards that the same worker has made both times: that shows broken memory, and no lie.
+    /// Shards that the same worker computed both times. That detects faulty memory, but not a dishonest worker.
     pub alone: u64,
     /// Shards whose results differ.
     pub differ: u64,
@@ -60,7 +60,7 @@ pub struct VerifiedShards {
 pub struct DifferingRows {
     /// The first of them.
     pub first_row: u64,
-    /// How many they are.
+    /// The number of rows.
     pub rows: u64,
     /// The worker whose result the job has, where that is known.
     pub made_by: Option<NodeId>,

@@ -33,7 +33,7 @@ pub struct WorkbookRequest {
     /// The results to make: `rows`, `reduce`, names of groups. Without them, those that have a file, or else the main one.
     #[serde(default)]
     pub results: Vec<String>,
-    /// The form of the result `rows`; JSON lines unless it is said, as groups always are.
+    /// The format of the result `rows`; JSON lines by default. Groups are always JSON lines.
     #[serde(default)]
     pub format: Option<RowFormat>,
     /// The namespace of its jobs.
@@ -45,7 +45,7 @@ pub struct WorkbookRequest {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WorkbookInput {
-    /// Its types and form.
+    /// Its types and format.
     pub schema: TableSchema,
     /// Where its bytes are.
     pub input: TableInput,

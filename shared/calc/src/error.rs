@@ -51,7 +51,7 @@ pub enum RunError {
     #[error(transparent)]
     Compile(#[from] CompileError),
     /// It needs more memory than there is.
-    #[error("rows {first} and on need more memory than a worker has: {over}")]
+    #[error("rows {first} and later need more memory than a worker has: {over}")]
     Memory {
         /// First row of the shard, from 1.
         first: u64,

@@ -83,7 +83,7 @@ impl DatasetFolder {
     /// If `location` is empty.
     pub fn new(location: &str, limits: &LimitsConfig) -> Result<Self, DatasetError> {
         if location.is_empty() {
-            return Err(DatasetError::options("the name of the folder is empty"));
+            return Err(DatasetError::options("the name of the directory is empty"));
         }
         let root = format!("{}/", location.trim_end_matches('/'));
         Ok(Self { root, stores: Arc::new(ObjectStores::of_user(limits)) })
@@ -153,7 +153,7 @@ impl DatasetFolder {
                 read => (read.map_err(|error| DatasetError::read(&whole, error))?, None),
             },
         };
-        let damaged = |error| DatasetError::data(format!("{whole} is no manifest: {error}"));
+        let damaged = |error| DatasetError::data(format!("{whole} is not a manifest: {error}"));
         Ok(Some((serde_json::from_slice(&bytes).map_err(damaged)?, version)))
     }
 
@@ -182,8 +182,8 @@ impl DatasetFolder {
             return Ok(());
         }
         Err(DatasetError::InvalidData {
-            message: format!("the store of {} ignores conditions on writes", self.root),
-            hint: Some("of two runs at the same time one could be lost; if there is only one, give --unsafe-commit"),
+            message: format!("the object storage of {} ignores conditional writes", self.root),
+            hint: Some("one of two concurrent runs could be lost; if there is only one, give --unsafe-commit"),
         })
     }
 

@@ -355,7 +355,7 @@ pub(super) fn substring(info: &FunctionInfo, argument: &Value, _: &Meter) -> Out
     part.map(|part| Value::String(part.into())).ok_or_else(|| {
         let to = end.map_or_else(|| subject.len().to_string(), |end| end.to_string());
         let message = format!(
-            "{}: bytes {start} to {to} are no part of a string of {} bytes, or cut a character in two",
+            "{}: bytes {start} to {to} are outside a string of {} bytes, or split a character",
             info.name,
             subject.len()
         );

@@ -50,7 +50,8 @@ pub enum CustomFunctionError {
     BuiltIn(String),
     /// The name is none that a formula can call.
     #[error(
-        "{0:?} is no name of a function: use letters, digits and _, with :: between parts, at most {NAME_BYTES_MAX} bytes"
+        "{0:?} is not a valid function name: use letters, digits and _, with :: between parts, at most \
+         {NAME_BYTES_MAX} bytes"
     )]
     BadName(String),
 }

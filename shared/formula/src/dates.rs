@@ -90,7 +90,7 @@ pub(super) fn read_as(other: &Value, text: &str) -> Outcome {
         ),
     };
     found.ok_or_else(|| {
-        let message = format!("\"{}\" is compared with {example}, but is none", echo(text));
+        let message = format!("\"{}\" is compared with {example}, but is not one", echo(text));
         ValueFailure::new(ErrorCode::UnreadableText, message)
     })
 }

@@ -347,7 +347,7 @@ impl Definition {
         let begin = tokens[at + 1].end;
         let tokens = tokens.split_off(at + 2);
         if tokens.is_empty() {
-            return Err(bad_function(format!("the function {name} has no formula behind its =")));
+            return Err(bad_function(format!("the function {name} has no formula after its =")));
         }
         let names = grammar::check(text, &tokens, limits)
             .and_then(|()| build_tree(text, &text[begin..], &tokens, limits))
@@ -566,7 +566,7 @@ impl Writer<'_> {
         ];
         if let Some((_, max, code, what, key)) = over.into_iter().find(|(count, max, ..)| count > max) {
             let message = format!(
-                "the formula has more than {max} {what} ({key}) where the functions that it calls are written out: split it"
+                "the formula has more than {max} {what} ({key}) once the functions that it calls are inlined: split it"
             );
             let place = FormulaToken { inside: None, ..placed };
             return Err(self.definitions.placed(FormulaError::new(code, message), self.text, &place));

@@ -62,9 +62,7 @@ impl Walk<'_> {
                 self.value_may_begin(at)?;
                 self.prefix_run += 1;
                 if self.prefix_run > self.limits.run_max {
-                    return Err(
-                        self.run_too_long(at, "unary operators or functions without parentheses stand in a row")
-                    );
+                    return Err(self.run_too_long(at, "consecutive unary operators or functions without parentheses"));
                 }
                 self.wants = Wants::Value;
                 return Ok(());
@@ -161,8 +159,8 @@ impl Walk<'_> {
         if target != Some(Kind::Target) || !begins {
             let sign = &self.text[self.tokens[at].start..self.tokens[at].end];
             let message = format!(
-                "left of {sign} stands something other than a single name: write name {sign} value, in parentheses \
-                 within an expression, and == to compare"
+                "the left side of {sign} is not a single name: write name {sign} value, in parentheses within an \
+                 expression, and == to compare"
             );
             return Err(self.error(at, ErrorCode::InvalidAssignment, message));
         }
@@ -174,7 +172,7 @@ impl Walk<'_> {
             None => 0,
         };
         if run > self.limits.run_max {
-            return Err(self.run_too_long(at, "assignments stand in one expression"));
+            return Err(self.run_too_long(at, "assignments in one expression"));
         }
         Ok(())
     }

@@ -13,9 +13,9 @@ pub struct FunctionHelp {
     pub usage: String,
     /// Its description.
     pub summary: String,
-    /// A call whose value `example_value` is.
+    /// An example call, whose value is `example_value`.
     pub example: String,
-    /// As a formula has it: strings stand in quotes.
+    /// The example's value as a literal: strings are quoted.
     pub example_value: String,
     /// Whether the set `math` of allowed functions has it.
     pub math: bool,
@@ -23,7 +23,7 @@ pub struct FunctionHelp {
     pub nulls: String,
     /// Codes of its errors, beside those of arguments that are too many, too few or of another type.
     pub errors: Vec<String>,
-    /// Units of the last place within which its result is of the exact one; none where it is exact or rounded once.
+    /// Maximum error in units in the last place; absent if the result is exact or correctly rounded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub within_ulps: Option<f64>,
 }

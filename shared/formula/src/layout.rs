@@ -33,7 +33,7 @@ pub(super) fn format(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Ou
             continue;
         }
         let Some(end) = rest.find('}').filter(|end| *end > 0) else {
-            return Err(out_of_range(info, "has a { or } without its partner: write {{ or }} for one that is text"));
+            return Err(out_of_range(info, "has an unmatched { or }: write {{ or }} for a literal brace"));
         };
         let place = &rest[..=end];
         let (index, form) = rest[1..end].split_once(':').unwrap_or((&rest[1..end], ""));

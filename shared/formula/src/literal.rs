@@ -54,7 +54,8 @@ pub fn parse_literal(text: &str) -> Result<Scalar, FormulaError> {
 
 fn not_a_literal(text: &str, formula: &Formula, token: Option<usize>) -> FormulaError {
     let message = format!(
-        "{:?} is no literal: write a number, true, false, \"text\" in double quotes, or a tuple of those in parentheses",
+        "{:?} is not a literal: write a number, true, false, \"text\" in double quotes, or a tuple of those in \
+         parentheses",
         echo(text)
     );
     formula.error_at(token, ErrorCode::NotALiteral, message)

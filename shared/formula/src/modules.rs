@@ -56,7 +56,7 @@ pub(super) fn function_of(definition: &str) -> Result<CustomFunction, FormulaErr
     let name = defined_name(definition);
     let refuse = |message: String| FormulaError::new(ErrorCode::BadFunction, message).in_function(name);
     let (signature, body) = parts(definition).unwrap_or_default();
-    let form = || refuse(format!("{} is no signature: write name(int, float) -> boolean", echo(signature)));
+    let form = || refuse(format!("{} is not a signature: write name(int, float) -> boolean", echo(signature)));
     let (head, result) = signature.rsplit_once("->").ok_or_else(form)?;
     let types = head.trim().strip_prefix(name).and_then(|rest| rest.trim().strip_prefix('(')?.strip_suffix(')'));
     let type_named = |text: &str| ColumnType::named(text.trim());
@@ -70,7 +70,7 @@ pub(super) fn function_of(definition: &str) -> Result<CustomFunction, FormulaErr
     let text: String = body.strip_prefix(MARK).unwrap_or_default().split_whitespace().collect();
     let module = STANDARD.decode(text).ok().filter(|module| !module.is_empty());
     let module =
-        module.ok_or_else(|| refuse("behind the = stands no module: name its file, as \"geo.wasm\"".into()))?;
+        module.ok_or_else(|| refuse("there is no module after the =: name its file, as \"geo.wasm\"".into()))?;
     make(name, &module, &types, result).map_err(refuse)
 }
 

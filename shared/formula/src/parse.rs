@@ -473,7 +473,7 @@ fn check_nodes(text: &str, tokens: &[FormulaToken], tree: &Tree, limits: &Formul
             assignments += usize::from(target(node).is_some());
             if target(node).is_none() {
                 found.get_or_insert_with(|| {
-                    error(ErrorCode::InvalidAssignment, "left of this assignment stands no single name".into())
+                    error(ErrorCode::InvalidAssignment, "the left side of this assignment is not a single name".into())
                 });
             }
         }
@@ -491,7 +491,7 @@ fn check_nodes(text: &str, tokens: &[FormulaToken], tree: &Tree, limits: &Formul
         }
     });
     if found.is_none() && targets != assignments {
-        let message = "an assignment does not stand by itself: put it in parentheses".into();
+        let message = "an assignment is part of a larger expression: put it in parentheses".into();
         found = Some(FormulaError::new(ErrorCode::InvalidAssignment, message));
     }
     found.map_or(Ok(()), Err)

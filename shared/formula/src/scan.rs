@@ -143,7 +143,7 @@ fn pieces(text: &str) -> Result<Vec<Placed>, FormulaError> {
             _ if character.is_control() => {
                 return Err(FormulaError::at(
                     ErrorCode::UnexpectedCharacter,
-                    format!("the control character U+{:04X} stands outside a string: remove it", u32::from(character)),
+                    format!("the control character U+{:04X} is outside a string: remove it", u32::from(character)),
                     text,
                     start,
                 ));
@@ -171,7 +171,10 @@ fn string_end(text: &str, start: usize) -> Result<usize, FormulaError> {
                 Some((_, other)) => {
                     return Err(FormulaError::at(
                         ErrorCode::IllegalEscape,
-                        format!("\\{} is no escape: strings know \\\" and \\\\ only", echo(&other.to_string())),
+                        format!(
+                            "\\{} is not a valid escape: strings support only \\\" and \\\\",
+                            echo(&other.to_string())
+                        ),
                         text,
                         start + 1 + at,
                     ));
@@ -239,7 +242,7 @@ fn join(text: &str, pieces: &[Placed], limits: &FormulaLimits) -> Result<Vec<For
                 None => {
                     return Err(FormulaError::at(
                         ErrorCode::UnexpectedCharacter,
-                        format!("a single {first_sign} is no operator: write {first_sign}{first_sign}"),
+                        format!("a single {first_sign} is not an operator: write {first_sign}{first_sign}"),
                         text,
                         first.start,
                     ));

@@ -56,7 +56,7 @@ pub(super) fn interpolate(info: &FunctionInfo, argument: &Value, _: &Meter) -> O
     }
     if let Some(pair) = line.windows(2).find(|pair| !rises(pair[0].0, pair[1].0)) {
         let (before, next) = (describe(&Value::Float(pair[0].0)), describe(&Value::Float(pair[1].0)));
-        let message = format!("{} takes points from the left to the right, not {next} behind {before}", info.name);
+        let message = format!("{} takes points in ascending order, not {next} after {before}", info.name);
         return Err(ValueFailure::new(ErrorCode::ArgumentOutOfRange, message));
     }
     let ([(first, _), ..], [.., (last, level)]) = (&line[..], &line[..]) else {

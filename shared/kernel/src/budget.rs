@@ -17,7 +17,7 @@ pub struct ByteBudget {
 
 /// The error for a charge that does not fit its budget. Nothing was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{wanted} more bytes do not fit: {used} of {max} are taken ({limit})")]
+#[error("{wanted} more bytes do not fit: {used} of {max} are in use ({limit})")]
 pub struct OverBudget {
     /// The configuration key of the budget that is full.
     pub limit: &'static str,

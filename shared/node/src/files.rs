@@ -22,15 +22,17 @@ pub enum SharedFolders {
 #[derive(Debug, thiserror::Error)]
 pub enum SharedFileError {
     /// No folder is shared with whoever asks.
-    #[error("no folder is shared (cluster.shared_paths), so {path} can't be opened by its path")]
+    #[error("no directory is shared (cluster.shared_paths), so {path} can't be opened by its path")]
     Off { path: String },
     /// The file is in none of the folders.
-    #[error("{path} is in no folder whose tables may be opened by their paths; there are {folders}")]
+    #[error("{path} is not in a shared directory; the shared directories are {folders}")]
     Outside { path: String, folders: String },
     /// A part of the path is a link to somewhere else.
-    #[error("{path} leaves {folder} by a link; links in a shared folder are relative and stay within it")]
+    #[error(
+        "{path} leaves {folder} through a symbolic link; links in a shared directory must be relative and stay within it"
+    )]
     Link { path: String, folder: String },
-    #[error("{path} is no file")]
+    #[error("{path} is not a file")]
     NoFile { path: String },
     #[error("open {path}: {error}")]
     Io { path: String, error: io::Error },

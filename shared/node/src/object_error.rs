@@ -5,23 +5,23 @@
 pub enum ObjectError {
     #[error("the URL {0}")]
     BadUrl(&'static str),
-    #[error("{url} is below none of the prefixes that an operator has listed ({key})")]
+    #[error("{url} is not under any allowed prefix ({key})")]
     NotAllowed { url: String, key: &'static str },
     #[error("{0}")]
     PrivateHost(String),
     #[error("there is no such object or bucket")]
     NotFound,
-    #[error("the store denies access; look at the credentials in the environment, and at this machine's clock")]
+    #[error("object storage denies access; check the credentials in the environment, and this machine's clock")]
     Denied,
     #[error(
         "the environment has no credentials, and this machine gives none; a public bucket needs AWS_SKIP_SIGNATURE=true"
     )]
     NoCredentials,
     /// A condition of the request does not hold.
-    #[error("the object was written to meanwhile")]
+    #[error("the object was written to concurrently")]
     Changed,
-    #[error("the server sends whole files only")]
+    #[error("the server does not support range requests")]
     NoRanges,
-    #[error("the store does not answer as it should: {0}")]
+    #[error("unexpected response from object storage: {0}")]
     Unavailable(String),
 }

@@ -33,11 +33,11 @@ pub fn own_folder(folder: &Path, is_ours: impl Fn(&str) -> bool) -> io::Result<(
     }
     match restrict(folder, &metadata) {
         Ok(()) => {
-            tracing::warn!(path = %folder.display(), mode = octal(&metadata), "others could get at this folder, and can't any more");
+            tracing::warn!(path = %folder.display(), mode = octal(&metadata), "this directory was accessible to other users; its permissions are now restricted");
         }
         // The root of a volume often belongs to somebody else. What is in it is closed by now; its names are not.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            tracing::warn!(%error, "others see the names in this folder");
+            tracing::warn!(%error, "other users can list this directory");
         }
         Err(error) => return Err(error),
     }
@@ -81,7 +81,10 @@ fn restrict(path: &Path, metadata: &Metadata) -> io::Result<()> {
         let (path, mode) = (path.display(), octal(metadata));
         io::Error::new(
             error.kind(),
-            format!("{path} has mode {mode}, so that others can get at it, and can't be closed ({error}): run `chmod -R go= {path}`"),
+            format!(
+                "{path} has mode {mode}, so that others can access it, and its mode can't be changed ({error}): run \
+                 `chmod -R go= {path}`"
+            ),
         )
     })
 }

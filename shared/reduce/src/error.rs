@@ -10,7 +10,7 @@ pub enum ReduceError {
     #[error("no reduction given; write for example sum,mean")]
     Empty,
     /// Too many reductions.
-    #[error("{0} reductions in one job; at most {REDUCTIONS_MAX} are taken")]
+    #[error("{0} reductions in one job; at most {REDUCTIONS_MAX} are allowed")]
     TooMany(usize),
     /// A name that is no reduction's.
     #[error("unknown reduction {name:?}{hint}; known are {known}")]
@@ -42,7 +42,7 @@ pub enum ReduceError {
     #[error("{0} is asked for twice; each result of a job has one name, so leave one out")]
     Repeated(String),
     /// Too many bins.
-    #[error("histogram: {0} bins; at most {BINS_MAX} are taken")]
+    #[error("histogram: {0} bins; at most {BINS_MAX} are allowed")]
     TooManyBins(u64),
     /// More different values than are counted exactly, where that was asked for.
     #[error(
@@ -74,7 +74,7 @@ pub enum ReduceError {
     #[error("the {0} needs more than 38 digits; round the formula's value to the decimal places that count")]
     DecimalOverflow(&'static str),
     /// Decimals in some rows and floats in others, whose sum would be neither.
-    #[error("the {0} is one of decimals and floats; write dec(..) or float(..) around the formula")]
+    #[error("the {0} mixes decimals and floats; write dec(..) or float(..) around the formula")]
     DecimalsAndFloats(&'static str),
     /// More groups than a job may have.
     #[error("there are more than {0} groups (limits.formula.groups_max); group by something that has fewer values")]
@@ -111,7 +111,7 @@ pub enum ReduceError {
         known: u8,
     },
     /// Too many bytes.
-    #[error("the reductions of a column keep {0} bytes; at most {PARTIAL_BYTES_MAX} are taken")]
+    #[error("the reductions of a column keep {0} bytes; at most {PARTIAL_BYTES_MAX} are allowed")]
     TooLarge(usize),
 }
 

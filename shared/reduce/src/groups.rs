@@ -61,8 +61,9 @@ impl GroupPlan {
             return Err(ReduceError::TooMany(self.results.len()));
         }
         for result @ NamedResult { reduction, column, .. } in &self.results {
-            let refuse =
-                |fix: &str| parse::argument(parse::base_name(reduction), format!("there is none by group; {fix}"));
+            let refuse = |fix: &str| {
+                parse::argument(parse::base_name(reduction), format!("it is not available by group; {fix}"))
+            };
             match reduction {
                 Argmin | Argmax => return Err(refuse("top(1, ..) and bottom(1, ..) give the row")),
                 Histogram { .. } | AutoHistogram { .. } => {

@@ -53,7 +53,7 @@ pub(super) fn check(lo: f64, hi: f64, bins: u32) -> Result<(), ReduceError> {
     for i in 1..=bins {
         let next = edge(lo, hi, bins, i);
         if next <= previous {
-            return refuse(format!("{bins} bins between {lo} and {hi} are narrower than floats can tell; take fewer"));
+            return refuse(format!("{bins} bins between {lo} and {hi} are narrower than float precision; use fewer"));
         }
         previous = next;
     }

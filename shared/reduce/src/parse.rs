@@ -54,7 +54,7 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
     let arguments = match inner {
         None => Vec::new(),
         Some(inner) => {
-            let problem = || format!("{part:?} goes on after its )");
+            let problem = || format!("{part:?} has text after its )");
             let inner = inner
                 .strip_suffix(')')
                 .ok_or_else(|| ReduceError::Syntax { text: text.to_owned(), problem: problem() })?;
@@ -266,7 +266,7 @@ fn parse_one(part: &str, text: &str) -> Result<Reduction, ReduceError> {
             let Some(inner) = rest.strip_suffix(')') else {
                 return Err(ReduceError::Syntax {
                     text: text.to_owned(),
-                    problem: format!("{part:?} goes on after its )"),
+                    problem: format!("{part:?} has text after its )"),
                 });
             };
             (name.trim_end(), Some(inner.split(',').map(str::trim).collect::<Vec<_>>()))
@@ -353,8 +353,12 @@ fn quantile_of(p: f64, options: &[&str]) -> Result<Reduction, ReduceError> {
         [method, "exact"] | ["exact", method] => (method_of(method), true),
         _ => (None, false),
     };
-    let problem =
-        || format!("{:?} is no option; there are exact and one of linear, lower, higher, nearest", options.join(","));
+    let problem = || {
+        format!(
+            "{:?} is not an option; the options are exact and one of linear, lower, higher, nearest",
+            options.join(",")
+        )
+    };
     method.map(|method| Reduction::QuantileBy { p, method, exact }).ok_or_else(|| argument("quantile", problem()))
 }
 
@@ -416,7 +420,7 @@ mod tests {
             ("quantile(0.5", "can't read the reductions \"quantile(0.5\": a ( is not closed"),
             ("quantile)0.5(", "can't read the reductions \"quantile)0.5(\": a ) has no ("),
             ("quantile((0.5))", "can't read the reductions \"quantile((0.5))\": parentheses do not nest"),
-            ("sum(1)x", "can't read the reductions \"sum(1)x\": \"sum(1)x\" goes on after its )"),
+            ("sum(1)x", "can't read the reductions \"sum(1)x\": \"sum(1)x\" has text after its )"),
             ("sum(1)", "sum: it takes no arguments"),
             ("quantile", "quantile: it takes one number from 0 to 1, as in quantile(0.5)"),
             ("quantile(1.5)", "quantile: 1.5 is not from 0 to 1"),
@@ -428,8 +432,8 @@ mod tests {
             ),
             ("histogram(0,1)", "histogram: it takes two edges, or auto, and a number of bins, as in histogram(0,1,10)"),
             ("histogram(0,1,0)", "histogram: there must be at least one bin"),
-            ("histogram(0,1,5000000000)", "histogram: 5000000000 bins; at most 100000 are taken"),
-            ("histogram(0,1,200000)", "histogram: 200000 bins; at most 100000 are taken"),
+            ("histogram(0,1,5000000000)", "histogram: 5000000000 bins; at most 100000 are allowed"),
+            ("histogram(0,1,200000)", "histogram: 200000 bins; at most 100000 are allowed"),
             ("histogram(1,0,5)", "histogram: the lower edge 1 is not below the upper edge 0"),
         ];
         for (text, message) in cases {

@@ -139,7 +139,7 @@ impl ReducerSet {
         let (form, left): (PartialForm, _) = postcard::take_from_bytes(rest).map_err(|_| ReduceError::DAMAGED)?;
         let mut decimals = None;
         if !left.is_empty() {
-            let beyond = ReduceError::Corrupt("it goes on after its end");
+            let beyond = ReduceError::Corrupt("it has trailing bytes");
             match postcard::take_from_bytes::<DecimalsForm>(left) {
                 Ok((form, [])) if form.count > 0 || form.lowest.is_some() || form.highest.is_some() => {
                     decimals = Some(form);

@@ -18,7 +18,7 @@ pub const DEFAULT_NAMESPACE: &str = "default";
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum AccessRole {
-    /// Look at jobs, results and nodes.
+    /// View jobs, results and nodes.
     Read,
     /// Submit, cancel and forget jobs, too; evaluate formulas.
     Submit,
@@ -35,11 +35,11 @@ impl FromStr for AccessRole {
         Self::ALL
             .into_iter()
             .find(|role| role.name() == text)
-            .ok_or_else(|| format!("{text:?} is no role; there are read, submit and operate"))
+            .ok_or_else(|| format!("{text:?} is not a role; the roles are read, submit and operate"))
     }
 }
 
-/// A part of the cluster that sees nothing of the others: jobs, schedules and tokens belong to one, and quotas are its own.
+/// An isolated tenant of the cluster, with its own jobs, schedules, tokens and quotas.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(try_from = "String", into = "String")]
@@ -98,8 +98,8 @@ impl FromStr for Namespace {
         }
         let shown: String = text.chars().take(NAMESPACE_BYTES_MAX + 1).collect();
         Err(format!(
-            "{shown:?} is no namespace: it takes 1 to {NAMESPACE_BYTES_MAX} lower-case letters, digits and hyphens, with no \
-             hyphen at its ends"
+            "{shown:?} is not a valid namespace: it takes 1 to {NAMESPACE_BYTES_MAX} lower-case letters, digits and \
+             hyphens, with no hyphen at its ends"
         ))
     }
 }
@@ -129,53 +129,53 @@ impl Caller {
     }
 }
 
-/// A token to be made.
+/// A token to create.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewToken {
-    /// For people, and for the audit log.
+    /// A descriptive name, also used in the audit log.
     pub name: String,
     /// Its rights.
     pub role: AccessRole,
-    /// The namespace that it is kept to; none for all of them.
+    /// The namespace that it is scoped to; absent for all namespaces.
     #[serde(default)]
     pub namespace: Option<Namespace>,
-    /// Milliseconds until it is worth nothing; none for a token without end.
+    /// Milliseconds until it expires; absent for a token that never expires.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 3_153_600_000_000_i64))]
     pub expires_in_ms: Option<u64>,
-    /// Requests a second that it is good for; none for what the master's configuration says.
+    /// Its rate limit in requests per second; by default the master's configured limit.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub requests_per_s: Option<u32>,
 }
 
-/// A token as it can be looked at: its text is not kept.
+/// A token's metadata. Its secret is not stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TokenView {
     /// Its id.
     pub id: TokenId,
-    /// For people, and for the audit log.
+    /// A descriptive name, also used in the audit log.
     pub name: String,
     /// Its rights.
     pub role: AccessRole,
-    /// The namespace that it is kept to; none for all of them.
+    /// The namespace that it is scoped to; absent for all namespaces.
     pub namespace: Option<Namespace>,
     /// Unix time at which it was made.
     pub created_at_ms: u64,
-    /// Unix time from which on it is worth nothing.
+    /// Unix time at which it expires.
     pub expires_at_ms: Option<u64>,
-    /// Requests a second that it is good for, where that is its own.
+    /// Its rate limit in requests per second, if it has its own.
     pub requests_per_s: Option<u32>,
 }
 
-/// A token that was just made, with its text, which is shown this once.
+/// A new token with its secret, which is shown only once.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct IssuedToken {
-    /// The token without its secret, as it can be looked at later.
+    /// The token's metadata.
     pub token: TokenView,
     /// The bearer token.
     pub secret: String,
@@ -198,18 +198,18 @@ pub const JOIN_TOKEN_USES_MAX: u32 = 1_000;
 /// Longest life of a join token: 30 days.
 pub const JOIN_TOKEN_EXPIRES_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
-/// A token to be made with which workers join that do not hold the cluster's secret.
+/// A join token to create, with which workers join without the cluster's secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewJoinToken {
-    /// Where those stand who join with it.
+    /// The zone of workers that join with it.
     #[serde(default)]
     pub zone: String,
     /// How many may join with it.
     #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 1000))]
     pub uses: u32,
-    /// Milliseconds until it is worth nothing.
+    /// Milliseconds until it expires.
     #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 2_592_000_000_i64))]
     pub expires_in_ms: u64,
 }
@@ -220,27 +220,27 @@ pub struct NewJoinToken {
 pub struct JoinTokenView {
     /// Its id, by which it can be revoked like any token.
     pub id: TokenId,
-    /// Where those stand who join with it.
+    /// The zone of workers that join with it.
     pub zone: String,
     /// How many may still join with it.
     pub uses_left: u32,
     /// Unix time at which it was made.
     pub created_at_ms: u64,
-    /// Unix time from which on it is worth nothing.
+    /// Unix time at which it expires.
     pub expires_at_ms: u64,
 }
 
-/// A join token that was just made, with its text, which is shown this once.
+/// A new join token with its secret, which is shown only once.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct IssuedJoinToken {
     /// Its id, by which it can be revoked like any token.
     pub id: TokenId,
-    /// Where those stand who join with it.
+    /// The zone of workers that join with it.
     pub zone: String,
     /// How many may join with it.
     pub uses: u32,
-    /// Unix time from which on it is worth nothing.
+    /// Unix time at which it expires.
     pub expires_at_ms: u64,
     /// Text that a worker takes with `--join`.
     pub secret: String,

@@ -147,7 +147,7 @@ pub struct RowError {
     /// Stable code, such as `int_overflow`.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub code: CodeText,
-    /// For people: names the input and the fix.
+    /// Human-readable message that names the input and the fix.
     pub message: String,
 }
 

@@ -10,14 +10,14 @@ pub const NO_VALUE: &str = "__HIVE_DEFAULT_PARTITION__";
 /// Rows after which the files of a dataset end unless something else is said; those that workers write have no more.
 pub const FILE_ROWS: u64 = 1 << 20;
 
-/// Files of one form whose rows follow each other. Their columns are found by name; one that a part lacks is null.
+/// Files of one format whose rows are concatenated. Columns are matched by name; one that a part lacks is null.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Dataset {
     /// In the order of their rows; at most `limits.table_files_max`.
     pub parts: Vec<TablePart>,
-    /// Digest of the upload that holds the uploaded parts, one behind the other.
+    /// Digest of the upload that holds the uploaded parts, concatenated.
     #[serde(default)]
     pub upload: Option<String>,
 }
@@ -54,16 +54,16 @@ pub enum PartPlace {
     },
     /// Bytes of the dataset's upload.
     Uploaded {
-        /// The first of them.
+        /// Offset of the first byte.
         offset: u64,
-        /// How many.
+        /// Length in bytes.
         bytes: u64,
     },
-    /// An object that nodes read from its store.
+    /// An object that nodes read from object storage.
     Object(PinnedObject),
 }
 
-/// One version of an object in a store. No other one is read.
+/// One version of an object in object storage. No other version is read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -76,17 +76,18 @@ pub struct PinnedObject {
     pub etag: String,
 }
 
-/// A folder in an object store into which workers write the rows of a job, each shard as files of its own. The job's result is
-/// then a line of JSON for each shard that names its files. They count once somebody has put them into the folder's manifest.
+/// A directory in object storage into which workers write a job's rows, in separate files for each shard. The job's
+/// result is then one line of JSON per shard that names its files. They are committed once a client adds them to the
+/// directory's manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DatasetSink {
-    /// Its URL, with a slash at its end; an operator allows its prefix.
+    /// Its URL, with a trailing slash; an operator must allow its prefix.
     pub folder: String,
     /// 32 hexadecimal digits that the names of the files have, and those of no other job.
     pub run: String,
-    /// Columns of the output by whose values rows go into folders `NAME=VALUE`.
+    /// Output columns that partition the rows into directories `NAME=VALUE`.
     #[serde(default)]
     pub partition_by: Vec<String>,
     /// Rows of the input in each shard, rounded up to whole blocks or row groups; at most 1,048,576. Without it, rows that are

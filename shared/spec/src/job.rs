@@ -15,7 +15,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
 
-/// A submitted piece of work, as the client describes it.
+/// A job, as the client describes it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -34,26 +34,26 @@ pub struct JobSpec {
     /// Reductions to compute in one pass; empty means that rows go to the sink.
     #[serde(default)]
     pub reductions: Vec<Reduction>,
-    /// Whether sums, means, variances and standard deviations are the floats next to the true ones, rounded once.
+    /// Whether sums, means, variances and standard deviations are correctly rounded from their exact values.
     #[serde(default)]
     pub exact: bool,
-    /// The form of rows in the sink; not used with reductions, and always [`RowFormat::Ndjson`] for `eval`.
+    /// The format of rows in the sink; not used with reductions, and always [`RowFormat::Ndjson`] for `eval`.
     #[serde(default)]
     pub format: RowFormat,
     /// How long the job may run, counted from its submission.
     #[serde(default)]
     pub deadline_ms: Option<u64>,
-    /// A name for people; at most 128 bytes.
+    /// A descriptive name; at most 128 bytes.
     #[serde(default)]
     pub name: Option<String>,
-    /// When the job is run, and what becomes of it afterwards. Always written: on the wire nothing says that it is not.
+    /// Scheduling and retention options. Always serialized, because the wire format can't omit a field.
     #[serde(default)]
     pub queue: QueueOptions,
     /// Formulas of the computed columns, by name, in place of the one formula of a `map`, `sweep` or `sample`. They may read
     /// columns, variables and each other.
     #[serde(default)]
     pub set: BTreeMap<String, String>,
-    /// Formulas that the others may read, by name; they are no columns of the output.
+    /// Formulas that the others may read, by name; they are not columns of the output.
     #[serde(default, rename = "let")]
     pub lets: BTreeMap<String, String>,
     /// Small tables by name, whose columns formulas read as `NAME.column`.
@@ -68,7 +68,7 @@ pub struct JobSpec {
     /// The columns of the output, in this order; empty for all, the computed ones last and by name.
     #[serde(default)]
     pub select: Vec<String>,
-    /// Reductions that say what they reduce, behind those of `reductions`.
+    /// Reductions of named formulas, which follow those of `reductions`.
     #[serde(default)]
     pub aggregates: Vec<Aggregate>,
     /// Formulas, such as names of columns, by whose values rows are grouped: the result has a row for each group.
@@ -111,14 +111,14 @@ impl Aggregate {
     }
 }
 
-/// When a job is run relative to time and to other jobs, and what becomes of it afterwards.
+/// When a job runs relative to time and to other jobs, and what happens after it ends.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct QueueOptions {
-    /// The part of the cluster that the job belongs to; a client whose token is kept to one need not name it.
+    /// The job's namespace; by default the one that the token is scoped to.
     pub namespace: Namespace,
-    /// Pairs for people and for selecting jobs; at most `limits.labels_max` (16), of at most 128 bytes each.
+    /// Key-value pairs for describing and selecting jobs; at most `limits.labels_max` (16), of at most 128 bytes each.
     pub labels: std::collections::BTreeMap<String, String>,
     /// Jobs of a higher priority are served first, jobs of one priority get equal shares; -100 to 100.
     #[cfg_attr(feature = "openapi", schema(minimum = -100, maximum = 100))]
@@ -127,20 +127,20 @@ pub struct QueueOptions {
     pub after: Vec<Dependency>,
     /// Unix time before which it does not run.
     pub not_before_ms: Option<u64>,
-    /// How often the job is tried again after trouble that is not its own: a shard that died too often, a full disk.
+    /// How often the job is retried after an infrastructure failure, such as a shard that crashed too often or a full
+    /// disk.
     #[cfg_attr(feature = "openapi", schema(maximum = 100))]
     pub retries: u32,
-    /// How long an ended job is kept; without it as long as the master's configuration says, and never longer than it
-    /// allows.
+    /// How long a finished job is kept. The master's configuration sets the default and the maximum.
     pub retention_ms: Option<u64>,
-    /// How many shards of a thousand are executed a second time on another worker, to compare their results.
+    /// Shards per thousand that are executed a second time on another worker, to compare their results.
     #[cfg_attr(feature = "openapi", schema(maximum = 1000))]
     pub verify_permille: u32,
     /// Whether workers that have a cache keep the outputs of its shards there, and take those that they find. Not while it is
     /// verified.
     pub cache: bool,
-    /// By name, such as `license`: how many jobs of the namespace that have the name may be served at once; 0 holds
-    /// them all. At most `limits.labels_max` names.
+    /// Named concurrency limits, such as `license`: how many of the namespace's jobs with that limit may run
+    /// concurrently; 0 holds them all. At most `limits.labels_max` names.
     pub limits: std::collections::BTreeMap<String, u32>,
     /// URL that is called when the job has ended; an operator allows its host.
     pub notify: Option<String>,
@@ -153,20 +153,20 @@ pub struct QueueOptions {
 pub struct Dependency {
     /// The job; it was submitted before, so that there are no cycles.
     pub job: JobId,
-    /// Which of its ends counts.
+    /// Which outcome of that job is required.
     #[serde(default)]
     pub on: DependencyEnd,
 }
 
-/// Which end of a job lets another one run.
+/// Which outcome of a job lets a dependent job run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum DependencyEnd {
-    /// Success; with any other end the waiting job fails.
+    /// Success; with any other outcome the dependent job fails.
     #[default]
     Success,
-    /// Any end.
+    /// Any outcome.
     Any,
 }
 
@@ -183,10 +183,10 @@ pub struct ScheduleSpec {
     /// Policy for runs that were due while no master ran.
     #[serde(default)]
     pub missed: MissedRuns,
-    /// With `run`: how late a run may be, to be made up for. Older ones are left out.
+    /// With `run`: the maximum lateness of a run that is caught up. Older runs are skipped.
     #[serde(default)]
     pub missed_within_ms: Option<u64>,
-    /// What a run does that is due while an earlier one has not ended.
+    /// Policy for a run that is due while an earlier one is unfinished.
     #[serde(default)]
     pub overlap: Overlap,
     /// The job that is submitted at each run.
@@ -202,26 +202,26 @@ fn utc() -> String {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum MissedRuns {
-    /// They are left out; the next one is the next one due.
+    /// They are skipped, and the schedule continues with the next run that is due.
     #[default]
     Skip,
     /// Each of them is submitted, oldest first, up to a limit of the master.
     Run,
 }
 
-/// What a run of a schedule does that is due while an earlier one has not ended.
+/// Policy for a run of a schedule that is due while an earlier one is unfinished.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Overlap {
-    /// It is left out.
+    /// It is skipped.
     #[default]
     Skip,
     /// It waits for the earlier ones.
     Queue,
     /// It is submitted, and the earlier ones are cancelled.
     Replace,
-    /// It runs beside them.
+    /// It runs concurrently with them.
     Allow,
 }
 
@@ -328,7 +328,7 @@ pub enum JobKind {
         /// Name of the computed column.
         #[serde(default = "result")]
         name: String,
-        /// Types and form of the input.
+        /// Types and format of the input.
         schema: TableSchema,
         /// Where the bytes are.
         input: TableInput,
@@ -516,7 +516,7 @@ pub struct SymbolPolicy {
     /// Which functions may be called (`--functions`).
     #[serde(default)]
     pub functions: FunctionSet,
-    /// Functions of one's own beside the built-in ones, as `bmi(kg, m) = kg / (m * m)` (`--define`). What they call must be
+    /// User-defined functions, such as `bmi(kg, m) = kg / (m * m)` (`--define`). The functions that they call must be
     /// allowed too.
     #[serde(default)]
     pub definitions: Vec<String>,
@@ -536,7 +536,7 @@ pub enum FunctionSet {
     All,
 }
 
-/// Policy for rows that fail. Of an `eval` every formula has its own outcome all the same.
+/// Policy for rows that fail. In an `eval`, every formula has its own outcome regardless.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
@@ -667,14 +667,14 @@ impl<'de> Deserialize<'de> for ColumnType {
     }
 }
 
-/// Form of a table's bytes.
+/// File format of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum TableFormat {
     /// Comma-separated values with a header row (RFC 4180, and what the `csv` crate accepts beyond it).
     Csv,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Ndjson,
     /// An Apache Parquet file.
     Parquet,
@@ -692,18 +692,18 @@ impl TableFormat {
     }
 }
 
-/// Form of a table's bytes; fixed when the job is submitted.
+/// The format and columns of a table; fixed when the job is submitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TableSchema {
-    /// Form of the bytes.
+    /// The file format.
     pub format: TableFormat,
     /// Separator of a CSV file.
     pub delimiter: u8,
     /// Every column in file order, or those seen while inferring (JSON-lines).
     pub columns: Vec<TableColumn>,
-    /// For a table in columns, their types in the file: an Arrow schema as `ARROW:schema` of Parquet has it, that is
-    /// the base64 form of an encapsulated IPC message. Dictionaries are resolved.
+    /// For a columnar table, the column types in the file: an Arrow schema encoded like Parquet's `ARROW:schema`, as a
+    /// base64 encapsulated IPC message. Dictionaries are resolved.
     #[serde(default)]
     pub arrow: Option<String>,
 }
@@ -745,7 +745,7 @@ pub struct FileVersion {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum TableInput {
-    /// A file that every executor can open by this path (embedded, or a shared folder).
+    /// A file that every executor can open by this path (embedded, or a shared directory).
     Shared {
         /// Absolute path.
         path: String,
@@ -758,7 +758,7 @@ pub enum TableInput {
         /// BLAKE3 of the bytes, in hexadecimal.
         digest: String,
     },
-    /// Many files, or objects of a store.
+    /// Multiple files, or objects in object storage.
     Dataset(Dataset),
 }
 
@@ -849,8 +849,8 @@ pub struct Draw {
     /// Where the distribution is truncated: the greatest value.
     #[serde(default)]
     pub hi: Option<f64>,
-    /// What the variable is made of: a formula of its own name, which there stands for what is drawn from the distribution,
-    /// and of other variables. Without one it is what is drawn.
+    /// A formula that transforms the draw. In it, the variable's own name is the value drawn from the distribution; it
+    /// may also read other variables. By default, the drawn value.
     #[serde(default)]
     pub formula: Option<String>,
 }
@@ -872,11 +872,11 @@ pub struct RowDraws {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Correlation {
-    /// One of both.
+    /// The first variable.
     pub first: String,
-    /// The other one.
+    /// The second variable.
     pub second: String,
-    /// Between -1 and 1: the correlation of the normal variables behind them.
+    /// Between -1 and 1: the correlation parameter of a Gaussian copula.
     pub r: f64,
 }
 
@@ -937,11 +937,11 @@ pub enum Distribution {
     },
     /// The number of the first trial that succeeds, from 1, by the probability of success.
     Geometric(f64),
-    /// An integer from 0 on, as likely as the weight in its place.
+    /// An integer from 0, with probability proportional to the weight at that index.
     Discrete(Vec<f64>),
 }
 
-/// A law that merges shards' partials to one value.
+/// An aggregate that merges the partials of shards into one value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
@@ -1043,12 +1043,13 @@ impl Reduction {
     }
 }
 
-/// What a quantile is whose place, `p * (n - 1)`, lies between two values. The names are those of numpy.
+/// How a quantile is interpolated when its position, `p * (n - 1)`, lies between two values. The names are those of
+/// numpy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum QuantileMethod {
-    /// On the line between both.
+    /// Linear interpolation.
     #[default]
     Linear,
     /// The lower one.
@@ -1067,9 +1068,9 @@ pub enum RowFormat {
     /// Comma-separated values; the stream begins with a header row.
     #[default]
     Csv,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Ndjson,
-    /// The computed value alone, one a line.
+    /// The computed value alone, one per line.
     Plain,
     /// Row groups of Apache Parquet.
     Parquet,
@@ -1087,18 +1088,18 @@ impl RowFormat {
     }
 }
 
-/// The form of a results stream.
+/// The format of a results stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ResultFormat {
     /// Rows as comma-separated values.
     Csv,
-    /// Rows as one JSON object a line.
+    /// Rows as one JSON object per line.
     Ndjson,
-    /// The computed values, one a line.
+    /// The computed values, one per line.
     Plain,
-    /// Small Parquet files, each with its length in front: one without rows, then one a row group.
+    /// Small Parquet files, each prefixed with its length: one without rows, then one per row group.
     Parquet,
     /// A stream of Arrow IPC messages, without its end mark.
     Arrow,

@@ -19,11 +19,11 @@ pub struct JobLookup {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LookupTable {
-    /// Types and form of the table.
+    /// Types and format of the table.
     pub schema: TableSchema,
     /// BLAKE3 of the bytes, in hexadecimal, as an upload answers it.
     pub digest: String,
-    /// How many there are.
+    /// Size in bytes.
     pub bytes: u64,
     /// The absolute path by which the master opens the file; without it the table is an upload.
     #[serde(default)]
@@ -43,7 +43,7 @@ pub struct LookupJoin {
     pub to: Option<String>,
     /// The columns that formulas may read; empty for all but those above.
     pub columns: Vec<String>,
-    /// What becomes of a row that finds none.
+    /// What happens to a row that has no match.
     pub missing: OnMissing,
 }
 

@@ -46,17 +46,17 @@ pub struct HostLoad {
     pub memory_available_bytes: Option<u64>,
 }
 
-/// Where the circuit breaker of a worker stands.
+/// The state of a worker's circuit breaker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum BreakerState {
-    /// It works like any other.
+    /// The worker is scheduled normally.
     #[default]
     Closed,
-    /// Its attempts kept failing: it gets nothing for a while.
+    /// Its attempts kept failing: it is quarantined for a while.
     Open,
-    /// That time is over: it gets one shard at a time, until one succeeds or fails.
+    /// The quarantine has elapsed: it gets one shard at a time, until one succeeds or fails.
     HalfOpen,
 }
 

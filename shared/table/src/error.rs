@@ -20,7 +20,7 @@ pub enum TableError {
         first: String,
     },
     /// No record of JSON-lines.
-    #[error("the table is empty; JSON-lines has one object a line")]
+    #[error("the table is empty; JSON-lines has one object per line")]
     NoRecords,
     /// UTF-16 or another encoding.
     #[error("the table's header is not UTF-8{hint}; convert the file first, for example with iconv")]
@@ -63,7 +63,7 @@ pub enum TableError {
         max: u64,
     },
     /// No line of the sample is a JSON object.
-    #[error("line {line} is no JSON object: {reason}; JSON-lines has one object a line")]
+    #[error("line {line} is not a JSON object: {reason}; JSON-lines has one object per line")]
     NotJsonLines {
         /// The first such line, from 1.
         line: u64,
@@ -84,8 +84,8 @@ pub enum TableError {
     },
     /// A type that does not exist.
     #[error(
-        "--types: {ty:?} of column {column:?} is no type; there are int, float, boolean, string, date, timestamp, decimal, and decimal(2) \
-         with two decimal places"
+        "--types: {ty:?} of column {column:?} is not a type; the types are int, float, boolean, string, date, \
+         timestamp, decimal, and decimal(2) with two decimal places"
     )]
     UnknownType {
         /// The column.
@@ -124,13 +124,13 @@ pub enum TableError {
         reason: &'static str,
     },
     /// A file in columns was given to what reads text.
-    #[error("{format} is no text, and has no records one after the other")]
+    #[error("{format} is not a text format, and has no sequential records")]
     NotText {
         /// The form.
         format: &'static str,
     },
     /// A file in columns that is not what it says, or is over a limit.
-    #[error("the table is no valid {format}: {reason}")]
+    #[error("the table is not valid {format}: {reason}")]
     Columnar {
         /// The form that it should have.
         format: &'static str,
@@ -174,7 +174,7 @@ pub enum TableError {
     #[error("the file was written to after the job was submitted, and its result would mix both versions")]
     Changed,
     /// A CSV file has other columns than the job was made for.
-    #[error("the file has the columns {found}, and not those that the job was made for; submit it anew")]
+    #[error("the file has the columns {found}, and not those that the job was made for; submit it again")]
     OtherColumns {
         /// Its columns.
         found: String,

@@ -222,7 +222,7 @@ impl Seen {
         let (numbers, filled) = (self.ints + self.long_ints + self.floats, self.filled());
         if self.nested > 0 {
             return Some(format!(
-                "column {name:?} holds objects or arrays, which a formula can't read but as {name}.KEY or {name}.0"
+                "column {name:?} holds objects or arrays, which a formula can read only as {name}.KEY or {name}.0"
             ));
         }
         match self.ty() {
@@ -430,7 +430,7 @@ fn infer_json(bytes: &[u8], complete: bool) -> Result<Inferred, TableError> {
             let line = memchr::memchr_iter(b'\n', &bytes[..start]).count() as u64 + 1;
             return Err(TableError::NotJsonLines { line, reason });
         }
-        notes.push(format!("row {row} is no JSON object: {reason}; such rows fail"));
+        notes.push(format!("row {row} is not a JSON object: {reason}; such rows fail"));
     } else if rows == 0 {
         return Err(TableError::NoRecords);
     }

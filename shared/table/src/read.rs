@@ -191,7 +191,8 @@ fn csv_fault(record: &super::csv_record::CsvRecord, columns: usize) -> Option<Ro
 /// The fault of a record that is no text.
 fn text_fault(record: &[u8]) -> Option<RowFault> {
     let valid = std::str::from_utf8(record).err()?.valid_up_to();
-    let message = format!("it holds {}, which is not UTF-8; --encoding says what it is", shorten(&record[valid..]));
+    let message =
+        format!("it holds {}, which is not UTF-8; set the encoding with --encoding", shorten(&record[valid..]));
     Some(RowFault { code: Code::InvalidUtf8, message })
 }
 
@@ -371,8 +372,10 @@ fn check_text<'c>(column: &TableColumn, cell: &'c [u8]) -> Result<&'c str, RowFa
         return Err(RowFault { code: Code::CellTooLong, message });
     }
     std::str::from_utf8(cell).map_err(|_| {
-        let message =
-            format!("column {variable:?} holds {}, which is not UTF-8; --encoding says what it is", shorten(cell));
+        let message = format!(
+            "column {variable:?} holds {}, which is not UTF-8; set the encoding with --encoding",
+            shorten(cell)
+        );
         RowFault { code: Code::InvalidUtf8, message }
     })
 }
@@ -397,7 +400,7 @@ fn cell_fault(column: &TableColumn, cell: &[u8]) -> RowFault {
     }
     let reads = type_that_reads(cell, *ty).name();
     let message = format!(
-        "column {variable:?} holds {}, which is no {}; --types {variable}={reads} reads it{}",
+        "column {variable:?} holds {}, which is not a valid {}; --types {variable}={reads} reads it{}",
         shorten(cell),
         ty.name(),
         null_hint(cell)
@@ -443,7 +446,7 @@ impl<'a> Keys<'a> {
         self.refused = None;
         if let Err(reason) = scan_object(record, self) {
             self.values.fill(None);
-            return Some(RowFault { code: Code::BadRecord, message: format!("it is no JSON object: {reason}") });
+            return Some(RowFault { code: Code::BadRecord, message: format!("it is not a JSON object: {reason}") });
         }
         self.nested.fill(record, &mut self.values);
         let (code, key) = self.refused.take()?;

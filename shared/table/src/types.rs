@@ -126,7 +126,7 @@ pub fn check_schema(schema: &TableSchema) -> Result<(), TableError> {
     let (mut seen, mut keys) = (HashSet::new(), HashSet::new());
     for TableColumn { name, variable, .. } in &schema.columns {
         if !is_identifier(variable) {
-            return Err(TableError::BadSchema { reason: format!("{variable:?} is no identifier") });
+            return Err(TableError::BadSchema { reason: format!("{variable:?} is not an identifier") });
         }
         if !seen.insert(variable) {
             return Err(TableError::BadSchema { reason: format!("two columns have the variable {variable:?}") });
@@ -171,7 +171,7 @@ mod tests {
         );
         assert_eq!(message("zzz=int"), "--types: the table has no column \"zzz\"; it has quantity, price");
         assert_eq!(message("price"), "--types: \"price\" is not NAME=TYPE");
-        assert!(message("price=money").contains("\"money\" of column \"price\" is no type"));
+        assert!(message("price=money").contains("\"money\" of column \"price\" is not a type"));
         assert!(message("price=int,price=float").contains("given twice"));
     }
 

@@ -335,7 +335,7 @@ impl Arena {
             }
             Action::RenewToken => self.renew_token().then_some("token renewed"),
             Action::FillDisk(room) => {
-                self.reasons.insert("the job log waits for room".into());
+                self.reasons.insert("the job log waits for space".into());
                 self.leave_on_disk(Some(room)).then_some("disk filled")
             }
             Action::Jump(minutes) => {

@@ -147,7 +147,7 @@ fn pages_that_are_broken_end_the_job_with_their_reason() {
     bytes[8..200].fill(0xa5);
     fs::write(folder.path().join("t.parquet"), &bytes).unwrap();
     let (out, err) = run(&["map", "id + 1", "t.parquet", "--as", "r"]).ends(65);
-    assert!(out.is_empty() && err.contains("t.parquet: the table is no valid Parquet"), "{err}");
+    assert!(out.is_empty() && err.contains("t.parquet: the table is not valid Parquet"), "{err}");
 }
 
 #[test]

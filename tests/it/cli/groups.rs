@@ -47,7 +47,7 @@ fn groups_are_rows_in_the_order_of_their_keys() {
     );
     for (options, part) in [
         (&["--reduce", "sum(region)", "--by", "month"][..], "sum: in sum(region) it gets string"),
-        (&["--reduce", "argmax(price)", "--by", "month"], "there is none by group"),
+        (&["--reduce", "argmax(price)", "--by", "month"], "it is not available by group"),
         (&["--set", "a=price", "--set", "b=price", "--reduce", "sum"], "sum of what?"),
     ] {
         let error = map(options).fails(2);

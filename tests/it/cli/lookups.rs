@@ -64,7 +64,7 @@ fn what_is_wrong_with_a_lookup_is_named() {
         ("rates.csv:currency --on-missing error", 1, "sales.csv:5: lookup r: its table has no row for \"ISK\""),
         ("rates.csv:code", 2, "no column code, only currency, rate"),
         ("rates.csv:currency=price", 2, "its column currency is string, but price is float"),
-        ("bands.csv:from..to=v", 2, "in a circle"),
+        ("bands.csv:from..to=v", 2, "in a cycle"),
         ("rates.csv:currency --lookup-types r.rate=int", 65, "--lookup-types r.rate=float"),
         ("rates.csv:currency --lookup-types r.none=int", 2, "--lookup-types: the table has no column"),
         ("rates.csv", 2, "NAME=FILE:KEY"),

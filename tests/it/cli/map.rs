@@ -196,5 +196,5 @@ fn ids_and_bytes_are_never_changed_silently() {
     assert!(refused.contains("row 2") && refused.contains("--types id=string keeps it"), "{refused}");
     assert_eq!(run_with(&["map", "id", "-", "-O", "plain", "--types", "id=string"], ids).ok().lines().count(), 2);
     let bytes = run_with(&["map", "a", "-", "-O", "ndjson"], *b"a,s\n1,caf\xe9\n").fails(1);
-    assert!(bytes.contains("not UTF-8; --encoding says what it is"), "{bytes}");
+    assert!(bytes.contains("not UTF-8; set the encoding with --encoding"), "{bytes}");
 }

@@ -105,8 +105,8 @@ fn a_backup_restores_jobs_results_and_schedules() {
     let backup = cluster.folder.path().join("backup.tar");
     let file = backup.to_str().expect("a path").to_owned();
     assert!(store_ok(&["export", &file], &data).contains("records"));
-    refused(&store(&["export", &file], &data), 2, ["backup.tar", "is there already", "give a new file"]);
-    refused(&store(&["import", &file], &data), 2, ["is there already", "import into a new data folder", ""]);
+    refused(&store(&["export", &file], &data), 2, ["backup.tar", "already exists", "give a new file"]);
+    refused(&store(&["import", &file], &data), 2, ["already exists", "import into a new data directory", ""]);
 
     let bytes = fs::read(&backup).expect("read");
     let bad = cluster.folder.path().join("bad.tar");
@@ -206,7 +206,7 @@ fn a_cut_journal_needs_a_decision() {
     refused(&looked, 65, ["has 1 problem", "", ""]);
     assert!(String::from_utf8_lossy(&looked.stdout).contains("--accept-loss"), "{looked:?}");
     let accepted = store(&["verify", "--accept-loss"], &data);
-    refused(&accepted, 0, ["acknowledged commands are given up", "", ""]);
+    refused(&accepted, 0, ["acknowledged commands are discarded", "", ""]);
     cluster.master = Node::start(master_on(&cluster, &data), cluster.folder.path().join("second.log"));
     assert!(cluster.jobs().len() < 4);
     let next = submit(&cluster, &["eval", "5"]);
@@ -219,7 +219,7 @@ fn a_store_command_needs_a_store() {
     for command in [&["verify"][..], &["stats"], &["compact"], &["export", "backup.tar"]] {
         refused(&store(command, folder.path()), 66, ["there is no store in", "--data-dir", ""]);
         let without = quipu().arg("store").args(command).env("HOME", folder.path()).output().expect("runs");
-        refused(&without, 2, ["no data folder is given", "QUIPU_DATA_DIR", ""]);
+        refused(&without, 2, ["no data directory is given", "QUIPU_DATA_DIR", ""]);
     }
     refused(&store(&["verify", "-O", "csv"], folder.path()), 2, ["table or json", "", ""]);
     assert_eq!(fs::read_dir(folder.path()).expect("folder").count(), 0, "nothing is made");

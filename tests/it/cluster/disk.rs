@@ -49,7 +49,7 @@ fn a_nearly_full_disk_takes_nothing_new_until_there_is_room() {
     let refused = submit(&cluster);
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert_eq!(refused.status.code(), Some(75), "{text}");
-    assert!(text.contains("limits.disk_free_min_bytes") && text.contains("nothing new is taken on"), "{text}");
+    assert!(text.contains("limits.disk_free_min_bytes") && text.contains("new work is rejected"), "{text}");
     let (status, answer) = readiness(&cluster);
     assert!(status == 503 && answer.contains("limits.disk_free_min_bytes"), "{answer}");
     assert_eq!(cluster.jobs().len(), 1, "what is there can be read");
@@ -166,7 +166,7 @@ fn the_job_log_waits_while_others_fill_the_disk_and_goes_on() {
     assert_eq!(full.expect_err("the disk is full").kind(), std::io::ErrorKind::StorageFull);
     let mut forget = cluster.client(&["job", "forget", "1"]).spawn().expect("runs");
     wait_for("the job log to wait", START_PATIENCE, || {
-        cluster.master.logged().contains("the job log waits for room").then_some(())
+        cluster.master.logged().contains("the job log waits for space").then_some(())
     });
     let (status, answer) = readiness(&cluster);
     assert!(status == 503 && answer.contains("limits.disk_free_min_bytes"), "{answer}");
@@ -211,9 +211,9 @@ fn a_full_disk_stops_the_master_and_loses_nothing() {
         String::from_utf8_lossy(&filled.stdout).lines().filter_map(|line| line.parse().ok()).collect();
     let said = String::from_utf8_lossy(&filled.stderr).into_owned();
     assert!(!filled.status.success() && !acknowledged.is_empty(), "{said}");
-    assert!(said.contains("the store has stopped") && said.contains("make room"), "{said}");
+    assert!(said.contains("the store has stopped") && said.contains("free disk space"), "{said}");
     let (status, answer) = readiness(&cluster);
-    assert!(status == 503 && answer.contains("make room"), "{answer}");
+    assert!(status == 503 && answer.contains("free disk space"), "{answer}");
     assert!(!cluster.jobs().is_empty(), "what is there can be read");
     disk.remount("size=400m");
     cluster.restart_master_with(on(&disk, "0"));

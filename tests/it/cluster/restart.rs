@@ -12,7 +12,7 @@ use std::time::Duration;
 const ROWS: &str = "x=0.0:1.0/3000000";
 /// Terms of its formula.
 const TERMS: usize = 200;
-const AWAY: &str = "the master is away; waiting for it (the job goes on)";
+const AWAY: &str = "the master is unreachable; waiting for it (the job continues)";
 /// Ten times what the work takes.
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -77,7 +77,7 @@ fn follows_over_a_restart(args: &[&str]) {
     lose_master(&mut cluster, &mut command);
     cluster.restart_master();
     assert!(command.wait().success(), "{}", command.said());
-    assert_eq!(command.said().matches("is away").count(), 1, "it is said once: {}", command.said());
+    assert_eq!(command.said().matches("is unreachable").count(), 1, "it is said once: {}", command.said());
     embedded(args, &expected);
     assert!(fs::read(&out).expect("output") == fs::read(&expected).expect("output"), "other bytes");
     assert_eq!(cluster.jobs().len(), 1, "no second job was made");
@@ -102,7 +102,7 @@ fn an_interrupt_ends_the_wait_for_a_master() {
     lose_master(&mut cluster, &mut command);
     kill(Pid::from_raw(i32::try_from(command.child.id()).expect("a process id")), Signal::SIGINT).expect("is there");
     assert_eq!(command.wait().code(), Some(130), "{}", command.said());
-    assert!(command.said().contains("job 1 is not cancelled and goes on"), "{}", command.said());
+    assert!(command.said().contains("job 1 is not cancelled and keeps running"), "{}", command.said());
     assert!(command.said().contains("quipu job cancel 1"), "{}", command.said());
     let left: Vec<_> =
         fs::read_dir(cluster.folder.path()).expect("folder").map(|file| file.expect("entry").file_name()).collect();

@@ -209,7 +209,7 @@ fn sigterm_takes_everything_down_with_success() {
     assert_eq!(up.node.wait(PATIENCE).code(), Some(0), "{}", up.node.logged());
     assert_eq!(up.all_pids().len(), 3, "nothing was started again");
     assert!(up.all_pids().iter().all(|pid| !lives(*pid)), "{}", up.node.logged());
-    assert!(!up.events().iter().any(|event| event["message"] == "node does not leave, killing it"));
+    assert!(!up.events().iter().any(|event| event["message"] == "node did not exit, killing it"));
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn drained_worker_stays_away_and_the_rest_stays_up() {
     up.wait_for_workers(2);
     let output = up.client(&["node", "drain", "worker-1"]).output().expect("client runs");
     assert!(output.status.success(), "{output:?}");
-    up.wait_for_message("node has left, it is not started again");
+    up.wait_for_message("node has left and will not be restarted");
     up.wait_for_workers(1);
     up.assert_computes();
     assert_eq!(up.starts("worker-1").len(), 1);

@@ -179,7 +179,7 @@ fn worker_over_ssh_computes_comes_back_and_leaves() {
     up.signal(Signal::SIGTERM);
     assert_eq!(up.wait(PATIENCE).code(), Some(0), "{}", up.logged());
     wait_for_end(&[second]);
-    assert!(!events(&up).iter().any(|event| event["message"] == "node does not leave, killing it"), "{}", up.logged());
+    assert!(!events(&up).iter().any(|event| event["message"] == "node did not exit, killing it"), "{}", up.logged());
 }
 
 #[test]

@@ -74,7 +74,7 @@ impl LookupCache {
             return Ok(());
         }
         Err(format!(
-            "the files of the job's lookups have {bytes} bytes, and a worker has room for {max} (a quarter of \
+            "the files of the job's lookups have {bytes} bytes, and a worker's limit is {max} (a quarter of \
              worker.memory_bytes_max)"
         ))
     }

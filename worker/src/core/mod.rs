@@ -416,7 +416,7 @@ impl WorkerCore {
         } else if self.running().any(|running| running.lease == lease) {
             WorkerEvent::ShardAccepted(lease)
         } else {
-            WorkerEvent::ShardRejected { lease, reason: "what was to be adopted is not here any more".into() }
+            WorkerEvent::ShardRejected { lease, reason: "the attempt to adopt is no longer on this worker".into() }
         };
         self.send(answer, effects);
     }
@@ -624,7 +624,7 @@ impl WorkerCore {
         let idle = now.saturating_duration_since(*self.busy_at.get_or_insert(now));
         let reason = match self.retirement {
             Retirement { at: Some(at), .. } if now >= at => "its lifetime is over (worker.lifetime_ms)",
-            Retirement { idle: Some(most), .. } if idle >= most => "it has had nothing to do (worker.idle_timeout_ms)",
+            Retirement { idle: Some(most), .. } if idle >= most => "it has been idle (worker.idle_timeout_ms)",
             _ => return,
         };
         tracing::info!(node_id = %self.identity.node_id, reason, "draining");

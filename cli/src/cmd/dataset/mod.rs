@@ -12,10 +12,10 @@ use quipu_dataset::DatasetFolder;
 use std::io::Write;
 use std::time::Duration;
 
-/// Look after folders of files that -o FOLDER/ has written
+/// Maintain datasets written with -o DIR/
 #[derive(Debug, Subcommand)]
 pub(crate) enum DatasetCommand {
-    /// Remove the files that runs have left which never ended, and print their names
+    /// Remove the files left by unfinished runs, and print their names
     ///
     /// Only files that Quipu has written and that no manifest names are removed.
     #[command(after_long_help = "\
@@ -30,15 +30,15 @@ pub(crate) struct CleanArgs {
     /// The dataset: a path or a URL
     folder: String,
 
-    /// Leave younger files alone; it must be longer than any run that is under way
+    /// Keep files newer than this; must be longer than any run in progress
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse::duration)]
     older_than: Duration,
 
-    /// Clean a folder in which no run was ever committed: all files of runs are removed
+    /// Clean a directory in which no run was ever committed, removing the files of all runs
     #[arg(long)]
     without_manifest: bool,
 
-    /// Print the names, and remove nothing
+    /// Print the names without removing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -51,9 +51,9 @@ impl DatasetCommand {
             // It may be a part of a dataset, or a copy of one.
             return Err(Failure::new(
                 Exit::NoInput,
-                format!("{} has no manifest that says which files count", folder.root),
+                format!("{} has no manifest that lists its committed files", folder.root),
             )
-            .hint("if none does, give --without-manifest"));
+            .hint("to remove the files of all runs, give --without-manifest"));
         }
         let mut out = Destination::open(None)?;
         for path in folder.abandoned_files(older_than)? {

@@ -14,34 +14,34 @@ use std::io;
 use std::path::Path;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-/// How rows are written to a folder.
+/// How rows are written to a directory.
 #[derive(Clone, Debug, Default, PartialEq, Args)]
-#[command(next_help_heading = "Output to a folder (-o FOLDER/ or -o s3://BUCKET/FOLDER/)")]
+#[command(next_help_heading = "Output to a directory (-o DIR/ or -o s3://BUCKET/DIR/)")]
 pub(crate) struct DatasetArgs {
-    /// Put rows into folders NAME=VALUE by these columns of the output
+    /// Partition rows into directories NAME=VALUE by these output columns
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     partition_by: Vec<String>,
 
-    /// Begin new files after so many rows, in Parquet at the end of their row group [default: 1048576]
+    /// Start new files after N rows; for Parquet, at the end of the row group [default: 1048576]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     file_rows: Option<u64>,
 
-    /// Replace the dataset that is there
+    /// Replace an existing dataset
     #[arg(long, conflicts_with = "append")]
     overwrite: bool,
 
-    /// Add to the dataset that is there
+    /// Append to an existing dataset
     #[arg(long)]
     append: bool,
 
-    /// Have the workers write the files into the store, and not this command
+    /// Have the workers write the files directly to object storage
     ///
-    /// The cluster allows that for the prefixes of cluster.output_urls. Each shard becomes files of its own, so --file-rows counts
-    /// rows of the input [default: as many as are expected to take 16 MiB].
+    /// The output must be under a prefix listed in cluster.output_urls. Each shard is written to separate files, so
+    /// --file-rows counts input rows [default: as many as are expected to take 16 MiB].
     #[arg(long, conflicts_with = "idempotency_key")]
     direct: bool,
 
-    /// Write also to a store that ignores conditions, where one of two runs at the same time can be lost
+    /// Allow object storage that ignores conditional writes, where one of two concurrent runs can be lost
     #[arg(long)]
     unsafe_commit: bool,
 }
@@ -76,12 +76,14 @@ impl StagedOutput {
         let is_folder = is_folder(target.as_ref());
         if !is_folder && args != DatasetArgs::default() {
             return Err(Failure::usage(
-                "--partition-by, --file-rows, --overwrite, --append, --direct and --unsafe-commit are for a folder",
+                "--partition-by, --file-rows, --overwrite, --append, --direct and --unsafe-commit are for a directory",
             )
-            .hint("name one with a slash at its end: -o FOLDER/"));
+            .hint("end the path with a slash: -o DIR/"));
         }
         if is_folder && !matches!(rows, Some(Format::Parquet | Format::Csv | Format::Ndjson)) {
-            return Err(Failure::usage("a folder takes rows as parquet, csv or ndjson").hint("give -O, or name a file"));
+            return Err(
+                Failure::usage("a directory takes rows as parquet, csv or ndjson").hint("give -O, or name a file")
+            );
         }
         if !is_folder && !is_url(target) {
             return Ok(None);

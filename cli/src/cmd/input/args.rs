@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Input")]
 pub(crate) struct InputArgs {
-    /// The table: files, folders, patterns such as 'sales/**/*.parquet', or URLs; - is standard input
+    /// The input table: files, directories, patterns such as 'sales/**/*.parquet', or URLs; - is standard input
     ///
-    /// CSV, JSON, Parquet, Arrow IPC, xlsx or ods; text may be compressed (gzip, zstd, bzip2, xz). URLs begin with s3, gs, az,
-    /// http or https. Files follow each other in the order of their names, and folders such as year=2024 are columns.
+    /// CSV, JSON, Parquet, Arrow IPC, xlsx or ods; text may be compressed (gzip, zstd, bzip2, xz). URLs begin with s3,
+    /// gs, az, http or https. Files are read in name order, and directories such as year=2024 become columns.
     #[arg(value_name = "INPUT")]
     pub(crate) paths: Vec<PathBuf>,
 
@@ -22,23 +22,23 @@ pub(crate) struct InputArgs {
     #[arg(long, value_name = "NAME")]
     file_column: Option<String>,
 
-    /// Don't take folders such as year=2024 as columns
+    /// Don't turn directories such as year=2024 into columns
     #[arg(long)]
     no_partitions: bool,
 
-    /// Sheet of a workbook, by its name or its number [default: the first]
+    /// Sheet of a spreadsheet, by name or number [default: the first]
     #[arg(long, value_name = "NAME")]
     sheet: Option<String>,
 
-    /// Form of the table; without it, its ending or its first character tells
-    #[arg(long, value_name = "FORM")]
+    /// Input format; by default, detected from the file extension or the first character
+    #[arg(long, value_name = "FORMAT")]
     input_format: Option<InputFormat>,
 
-    /// Separator of a CSV table, such as ';' or tab [default: what its first rows have of , ; tab and |]
+    /// CSV delimiter, such as ';' or tab [default: detected among , ; tab and |]
     #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
     delimiter: Option<u8>,
 
-    /// Set types of columns: int, float, boolean, string, date or timestamp; repeats
+    /// Set column types: int, float, boolean, string, date, timestamp or decimal; repeatable
     #[arg(long, value_name = "NAME=TYPE,..")]
     pub(super) types: Vec<String>,
 
@@ -47,11 +47,11 @@ pub(crate) struct InputArgs {
 
     /// Don't upload: every node of the cluster can open INPUT by its path
     ///
-    /// The cluster allows that for the folders of cluster.shared_paths.
+    /// INPUT must be in a directory listed in cluster.shared_paths.
     #[arg(long)]
     pub(super) shared: bool,
 
-    /// Show types and notes even where standard error is no terminal
+    /// Show the inferred types even if standard error is not a terminal
     #[arg(long)]
     pub(crate) verbose: bool,
 }
@@ -95,12 +95,12 @@ impl InputArgs {
     }
 }
 
-/// Forms of a table.
+/// Input formats.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum InputFormat {
     /// Comma-separated values with a header
     Csv,
-    /// One JSON object a line
+    /// One JSON object per line
     Ndjson,
     /// Apache Parquet
     Parquet,
@@ -119,7 +119,7 @@ impl From<InputFormat> for TableFormat {
     }
 }
 
-/// How a table is written, where it is not as the cluster reads it.
+/// Options for text tables that differ from the default CSV dialect.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Input")]
 struct DialectArgs {
@@ -131,36 +131,36 @@ struct DialectArgs {
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     names: Vec<String>,
 
-    /// Leave out so many lines at the start
+    /// Skip the first N lines
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     skip_lines: u64,
 
-    /// Leave out lines of a CSV table that begin with this character
+    /// Skip CSV lines that begin with this character
     #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
     comment: Option<u8>,
 
-    /// What stands around cells of a CSV table; none where quotes are text [default: "]
+    /// CSV quote character; none treats quotes as text [default: "]
     #[arg(long, value_name = "CHARACTER", value_parser = quote)]
     quote: Option<Quote>,
 
-    /// Take cells that a row of a CSV table lacks at its end as empty
+    /// Treat missing cells at the end of a CSV row as empty
     #[arg(long)]
     pad: bool,
 
-    /// Take these cells of a CSV table, and of its lookups, as empty, such as NA,NULL
+    /// Treat these values as null in a CSV table and its lookups, such as NA,NULL
     #[arg(long, value_name = "TEXT,..", value_delimiter = ',')]
     null: Vec<String>,
 
-    /// What stands before the fraction of a number in a CSV table, as the comma in 1.234,5
+    /// Decimal separator in a CSV table, such as the comma in 1.234,5
     #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
     decimal: Option<u8>,
 
-    /// What stands between thousands in a CSV table [default: a point where --decimal is a comma]
+    /// Thousands separator in a CSV table [default: a point if --decimal is a comma]
     #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
     thousands: Option<u8>,
 
-    /// Encoding of the text, such as windows-1252; auto takes that one for what is not UTF-8 [default: UTF-8, or UTF-16 where
-    /// its first bytes say so]
+    /// Text encoding, such as windows-1252; auto uses windows-1252 for text that is not UTF-8 [default: UTF-8, or
+    /// UTF-16 if the first bytes indicate it]
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     encoding: Option<TextEncoding>,
 }
@@ -179,9 +179,7 @@ fn quote(text: &str) -> Result<Quote, String> {
 
 fn encoding(name: &str) -> Result<TextEncoding, String> {
     TextEncoding::for_label(name).ok_or_else(|| {
-        format!(
-            "{name:?} is no encoding that is known here; write auto, latin1, windows-1252, utf-16le, shift_jis or the like"
-        )
+        format!("{name:?} is not a known encoding; use one such as auto, latin1, windows-1252, utf-16le or shift_jis")
     })
 }
 

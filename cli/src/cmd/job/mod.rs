@@ -455,7 +455,7 @@ async fn result(session: &Session, args: &ResultArgs) -> Result<(), Failure> {
                 form_name(as_rendered),
                 form_name(format)
             ))
-            .hint("rows as ndjson can be written as ndjson, json or table; other forms stay what they are"));
+            .hint("rows as ndjson can be written as ndjson, json or table; other formats can't be converted"));
         }
     };
     let mut encoder = compressed(encoder, format, args.output.codec())?;

@@ -70,7 +70,7 @@ pub(crate) fn print_list<T: serde::Serialize>(
             table.finish(out)
         }
         Format::Parquet | Format::Arrow | Format::Chart | Format::Svg => {
-            Err(io::Error::other("a list is not written in columns or drawn; give -O json or csv"))
+            Err(io::Error::other("a list can't be written in a columnar format or as a chart; give -O json or csv"))
         }
     }
 }

@@ -70,10 +70,11 @@ impl VerifyJobArgs {
     pub(super) fn check(&self, config: &Config, path: &Path) -> Result<(), Failure> {
         self.check_format()?;
         let text = std::fs::read(path).map_err(|error| Failure::read(&error, &path.display()))?;
-        let signed: SignedStatement = serde_json::from_slice(&text)
-            .map_err(|error| Failure::new(Exit::Data, format!("{} is no statement: {error}", path.display())))?;
+        let signed: SignedStatement = serde_json::from_slice(&text).map_err(|error| {
+            Failure::new(Exit::Data, format!("{} is not a valid statement: {error}", path.display()))
+        })?;
         let authorities = cluster::authorities(config)?.ok_or_else(|| {
-            Failure::usage("no authority is given to check the signature with")
+            Failure::usage("no certificate authority is given to check the signature with")
                 .hint("give --ca-file; `quipu secret ca` prints it")
         })?;
         let signature = signed.signature_bytes().unwrap_or_default();
@@ -107,9 +108,10 @@ fn judge(statement: &Statement) -> Result<(), Failure> {
     match statement.verified.differ {
         0 => Ok(()),
         differ => {
-            let message = format!("{differ} shards of job {} have another result when they run again", statement.job);
+            let message =
+                format!("{differ} shards of job {} gave a different result when they were run again", statement.job);
             Err(Failure::new(Exit::Internal, message)
-                .hint("one of the workers that made them has broken memory, or lies"))
+                .hint("one of the workers that computed them has faulty memory or is compromised"))
         }
     }
 }
@@ -140,6 +142,6 @@ fn lines(signed: &SignedStatement) -> Vec<(&'static str, String)> {
 }
 
 fn differing(DifferingRows { first_row, rows, made_by, again_by }: &DifferingRows) -> String {
-    let node = |node: &Option<NodeId>| node.as_ref().map_or_else(|| "a worker not known".into(), ToString::to_string);
+    let node = |node: &Option<NodeId>| node.as_ref().map_or_else(|| "an unknown worker".into(), ToString::to_string);
     format!("rows {first_row} to {}: {}, and {} now", first_row + rows.max(&1) - 1, node(made_by), node(again_by))
 }

@@ -15,7 +15,7 @@ fn type_name(cell: &BookCell) -> &'static str {
 
 /// The cells, each behind those that it reads, and the passes.
 pub(crate) fn as_table(plan: &BookPlan, out: &mut dyn Write) -> io::Result<()> {
-    let mut cells = TextTable::new(["cell", "kind", "type", "ns a row", "passes", "reads"]);
+    let mut cells = TextTable::new(["cell", "kind", "type", "ns / row", "passes", "reads"]);
     for cell in &plan.cells {
         let (kind, ty, cost) = (cell.kind.to_string(), type_name(cell).to_owned(), format!("{:.1}", cell.cost_ns));
         cells.row(vec![cell.name.clone(), kind, ty, cost, list(&cell.passes), list(&cell.reads)], out)?;
@@ -26,7 +26,7 @@ pub(crate) fn as_table(plan: &BookPlan, out: &mut dyn Write) -> io::Result<()> {
         1 => writeln!(out, "\nThe table is read once.")?,
         count => writeln!(out, "\nThe table is read {count} times.")?,
     }
-    let mut passes = TextTable::new(["pass", "result", "after", "ns a row", "makes"]);
+    let mut passes = TextTable::new(["pass", "result", "after", "ns / row", "makes"]);
     for pass in &plan.passes {
         let (number, cost) = (pass.number.to_string(), format!("{:.1}", pass.cost_ns));
         passes.row(vec![number, pass.result.clone(), list(&pass.after), cost, list(&pass.makes)], out)?;

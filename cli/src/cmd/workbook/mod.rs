@@ -39,7 +39,7 @@ impl BookFolder {
         match there.canonicalize() {
             // A file of this name is not standard input.
             Ok(real) if real.starts_with(&folder) => Ok(if path == "-" { whole } else { self.0.join(path) }),
-            _ => Err(format!("a link leads {path} out of the folder of the workbook")),
+            _ => Err(format!("{path} follows a symbolic link that leads out of the workbook's directory")),
         }
     }
 
@@ -53,7 +53,7 @@ impl BookFolder {
 /// The text of a file, or enough of it to show that it is too long.
 fn read_text(path: &Path, limits: &FormulaLimits) -> io::Result<String> {
     if !path.metadata()?.is_file() {
-        return Err(io::Error::other("it is no file"));
+        return Err(io::Error::other("it is not a file"));
     }
     let (mut bytes, max) = (Vec::new(), limits.effective().workbook_bytes_max);
     if File::open(path)?.take(max as u64 + 1).read_to_end(&mut bytes)? > max {

@@ -20,10 +20,10 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Instant;
 
-/// Run a workbook: formulas, lookups, totals and groups that name each other, in a file of TOML
+/// Run a workbook: a TOML file of formulas, lookups, totals and groups that refer to each other
 ///
-/// Its results are `rows`, `reduce` and each group. Those that have a file under `[output]` are written there, once all
-/// passes have succeeded; without any, or with --show, -o or -O, one result is written as `quipu map` would.
+/// Its results are `rows`, `reduce` and each group. Those with a file under `[output]` are written there once all
+/// passes have succeeded. If there is none, or with --show, -o or -O, one result is written as by `quipu map`.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -40,19 +40,19 @@ pub(crate) struct WorkbookArgs {
     /// The workbook
     book: PathBuf,
 
-    /// The table, in place of the workbook's own
+    /// A table to use instead of the workbook's input
     #[arg(value_name = "INPUT")]
     inputs: Vec<PathBuf>,
 
-    /// Give a variable of the workbook another value; repeats
+    /// Override a variable of the workbook; repeatable
     #[arg(short = 'v', long = "var", value_name = "NAME=VALUE", value_parser = parse::binding)]
     vars: Vec<(String, Scalar)>,
 
-    /// Make this result alone: rows, reduce, or the name of a group
+    /// Compute only this result: rows, reduce, or the name of a group
     #[arg(long, value_name = "RESULT")]
     show: Option<String>,
 
-    /// Run the tests of the workbook instead (exit code 1 where one fails)
+    /// Run the workbook's tests instead (exit code 1 if one fails)
     #[arg(long, conflicts_with_all = ["inputs", "show", "output", "format"])]
     test: bool,
 

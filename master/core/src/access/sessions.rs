@@ -65,7 +65,7 @@ impl Sessions {
         match self.store.as_ref().map_or(Ok(false), |store| store.has_logged_out(session.id)) {
             Ok(has_ended) => (!has_ended).then_some(session),
             Err(error) => {
-                tracing::error!(%error, "read who has logged out");
+                tracing::error!(%error, "read the closed sessions");
                 None
             }
         }

@@ -196,7 +196,7 @@ impl TokenTable {
         if new.requests_per_s == Some(0) {
             return Err(ServiceError::new(
                 Code::BadTokenRate,
-                "a token that is good for 0 requests a second is good for nothing",
+                "a token's rate limit must be above 0 requests per second",
             ));
         }
         if new.expires_in_ms.is_some_and(|ms| ms == 0 || ms > EXPIRES_MAX_MS) {
@@ -236,7 +236,7 @@ impl TokenTable {
         let outcome = store.decide(vec![Command::RevokeToken(id)]).await.map_err(store_error)?;
         match (was_there, &outcome[..]) {
             (false, [CommandOutcome::Unknown]) => {
-                let message = format!("there is no token {id}; `quipu token list` shows those there are");
+                let message = format!("there is no token {id}; `quipu token list` lists them");
                 Err(ServiceError::new(Code::UnknownToken, message))
             }
             _ => Ok(()),

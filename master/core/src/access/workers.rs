@@ -44,7 +44,8 @@ impl JoinedWorkers {
     /// Makes a join token; it is good once it is durable.
     pub(crate) async fn issue(&self, new: NewJoinToken) -> Result<IssuedJoinToken, ServiceError> {
         let Some(authority) = self.authority else {
-            let message = "this cluster has certificates of an authority of yours: that one signs for workers, too";
+            let message =
+                "this cluster uses an external certificate authority, which must also sign the workers' certificates";
             return Err(ServiceError::new(Code::NoJoining, message));
         };
         let refuse = |message: String| Err(ServiceError::new(Code::BadJoinToken, message));
@@ -106,8 +107,8 @@ impl JoinedWorkers {
             }
             _ => {
                 let message = format!(
-                    "{node} has not joined with a token: there is nothing to revoke. A node that holds the cluster's \
-                     secret is kept out by a new secret"
+                    "{node} has not joined with a token: there is nothing to revoke. To exclude a node that holds the \
+                     cluster's secret, rotate the secret"
                 );
                 Err(ServiceError::new(Code::NotJoined, message))
             }
@@ -166,7 +167,7 @@ impl WorkerRegistry for JoinedWorkers {
         match self.store.joined_worker(&worker.node_id) {
             Ok(record) => record.is_some_and(|record| record.number == worker.number),
             Err(error) => {
-                tracing::error!(%error, node_id = %worker.node_id, "read who has joined");
+                tracing::error!(%error, node_id = %worker.node_id, "read the joined workers");
                 false
             }
         }

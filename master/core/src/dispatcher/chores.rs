@@ -122,12 +122,12 @@ impl DueRuns {
 
     fn leave_out(&mut self, schedule: ScheduleId, up_to_ms: u64, runs: u64, reason: LeftOut) {
         match &reason {
-            LeftOut::Missed => tracing::warn!(schedule_id = %schedule, runs, "missed runs of a schedule left out"),
+            LeftOut::Missed => tracing::warn!(schedule_id = %schedule, runs, "missed runs of a schedule skipped"),
             LeftOut::Overlap => {
-                tracing::info!(schedule_id = %schedule, "run of a schedule left out beside an earlier one");
+                tracing::info!(schedule_id = %schedule, "run of a schedule skipped: an earlier one is still running");
             }
             LeftOut::Refused(error) => {
-                tracing::warn!(schedule_id = %schedule, error = error.message, "run of a schedule refused, and left out");
+                tracing::warn!(schedule_id = %schedule, error = error.message, "run of a schedule rejected and skipped");
             }
         }
         self.commands.push(Command::SkipRuns { schedule, up_to_ms, runs, reason });

@@ -57,9 +57,9 @@ impl Ending {
             JobOutcome::Disputed { first_row, rows, workers, wrong } => {
                 let verdict = match wrong {
                     Some(wrong) => {
-                        format!("a third one agrees with the other, so that worker {} is wrong", node(wrong))
+                        format!("a third worker agrees with the other one, so worker {} is wrong", node(wrong))
                     }
-                    None => "no third one could settle which is wrong".to_owned(),
+                    None => "no third worker could decide which is wrong".to_owned(),
                 };
                 let message = format!(
                     "rows {first_row} to {} of job {job} have different results on worker {} and worker {}; {verdict}",
@@ -222,7 +222,7 @@ fn row_failed(entry: &JobEntry, row: u64) -> ServiceError {
         code: known.map_or_else(|| Code::RowFailed.into(), |error| error.code.clone()),
         message: known.map_or_else(
             || format!("row {} failed", row + 1),
-            |error| format!("{error}; use --on-error null or skip to go on past such rows"),
+            |error| format!("{error}; use --on-error null or skip to continue past such rows"),
         ),
         place: None,
         retry_after_s: None,

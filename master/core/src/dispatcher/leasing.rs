@@ -38,7 +38,7 @@ impl Leasing<'_> {
         let RowRange { first_row, rows } = range;
         let input = self
             .input_of(entry, range)
-            .ok_or_else(|| ServiceError::new(Code::NoInput, format!("rows {first_row}.. have no known place")))?;
+            .ok_or_else(|| ServiceError::new(Code::NoInput, format!("rows {first_row}.. have no known offset")))?;
         if speculative {
             tracing::debug!(job_id = %lease.job, shard_id = %lease.shard, attempt = %lease.attempt, worker_id = %worker, "speculative attempt");
         } else {

@@ -124,7 +124,7 @@ fn again(next: JobReducers) -> Result<PassEnd, ServiceError> {
     let start = next.to_bytes();
     if start.len() > START_BYTES_MAX {
         let message = format!(
-            "what a further pass has to look for takes more than {START_BYTES_MAX} bytes; ask for fewer exact quantiles or \
+            "the state for the next pass takes more than {START_BYTES_MAX} bytes; ask for fewer exact quantiles or \
              bins in one job"
         );
         return Err(ServiceError::new(Code::JobMemory, message));

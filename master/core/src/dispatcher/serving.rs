@@ -94,7 +94,7 @@ impl Serving {
             return None;
         };
         let since = self.without_room.entry(job).or_insert_with(|| {
-            tracing::warn!(job_id = %job, error = error.message, "job waits until its groups have room");
+            tracing::warn!(job_id = %job, error = error.message, "job waits for memory for its groups");
             Instant::now()
         });
         Some(since.elapsed())

@@ -343,8 +343,8 @@ async fn receive(
         }
         let (offset, chunk) = match timeout(CHUNK_TIMEOUT, chunks.recv()).await {
             Ok(Some(chunk)) => chunk,
-            Ok(None) => return broken("more chunks came than were asked for".into()),
-            Err(_) => return broken(format!("nothing came for {} s", CHUNK_TIMEOUT.as_secs())),
+            Ok(None) => return broken("more chunks arrived than were requested".into()),
+            Err(_) => return broken(format!("no data arrived for {} s", CHUNK_TIMEOUT.as_secs())),
         };
         let expected = bytes.len() as u64;
         if offset != expected || chunk.is_empty() || expected + chunk.len() as u64 > len {

@@ -215,7 +215,7 @@ impl EvalEngine {
     ) -> Result<T, ServiceError> {
         let deadline = Instant::now() + Duration::from_millis(self.config.limits.eval_deadline_ms);
         let permit = timeout_at(deadline.into(), self.permits.take(Some(namespace))).await;
-        let permit = permit.map_err(|_| self.busy("the requests ahead of this one took all of its time".into()))?;
+        let permit = permit.map_err(|_| self.busy("the request's deadline passed while it was queued".into()))?;
         let token = payer.find();
         let charged = move || {
             let begun = Instant::now();
@@ -477,7 +477,9 @@ impl EvalEngine {
         self.pool.run(payer.find(), Box::new(task));
         match timeout_at((deadline + GRACE).into(), answer).await {
             Ok(Ok(done)) => done,
-            Ok(Err(_)) => Err(ServiceError::new(Code::Panic, "the evaluation hit a defect; the log has more")),
+            Ok(Err(_)) => {
+                Err(ServiceError::new(Code::Panic, "the evaluation hit an internal error; see the master's log"))
+            }
             Err(_) => Err(deadline_passed()),
         }
     }
@@ -520,7 +522,7 @@ where
     fn run(&mut self, until: Instant) -> bool {
         let Some(reply) = self.reply.as_ref().filter(|reply| !reply.is_closed()) else { return true };
         let done = if !self.has_begun && Instant::now() >= self.deadline {
-            Err(self.engine.busy("the formulas ahead of this one took all of its time".into()))
+            Err(self.engine.busy("earlier formulas used up the request's time".into()))
         } else {
             self.has_begun = true;
             let is_first = Cell::new(true);
@@ -548,7 +550,7 @@ where
     fn refuse(mut self: Box<Self>) {
         let max = self.engine.config.limits.eval_queue_max;
         let message =
-            format!("{max} requests wait for a thread already, most of them with this token (limits.eval_queue_max)");
+            format!("{max} requests are already queued, most of them with this token (limits.eval_queue_max)");
         let refusal = self.engine.busy(message);
         if let Some(reply) = self.reply.take() {
             let _ = reply.send(Err(refusal));
@@ -594,7 +596,7 @@ fn all_scalars(variables: &[(String, Scalar)]) -> bool {
 }
 
 fn deadline_passed() -> ServiceError {
-    let message = "the formulas take longer than a request may (limits.eval_deadline_ms): submit them as a job";
+    let message = "the formulas exceed the request deadline (limits.eval_deadline_ms): submit them as a job";
     ServiceError::new(Code::DeadlinePassed, message)
 }
 
@@ -602,7 +604,7 @@ fn deadline_passed() -> ServiceError {
 fn too_late() -> EvalFailure {
     EvalFailure {
         code: Code::DeadlinePassed.into(),
-        message: "the request's time was over before this formula's turn (limits.eval_deadline_ms): split the request"
+        message: "the request's deadline passed before this formula was evaluated (limits.eval_deadline_ms): split the request"
             .into(),
         line: None,
         column: None,
@@ -613,7 +615,7 @@ fn too_late() -> EvalFailure {
 fn too_long() -> EvalFailure {
     EvalFailure {
         code: Code::BatchTooLarge.into(),
-        message: "the values before this one fill the answer (limits.eval_bytes_max): split the request".into(),
+        message: "earlier values fill the response (limits.eval_bytes_max): split the request".into(),
         line: None,
         column: None,
     }

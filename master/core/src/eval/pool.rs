@@ -99,7 +99,7 @@ impl Shared {
             let begun = Instant::now();
             // The panic's message is on stderr; whoever waits for the task sees its reply gone.
             let is_done = catch_unwind(AssertUnwindSafe(|| charged.task.run(begun + SLICE))).unwrap_or_else(|_| {
-                tracing::error!("an evaluation hit a defect");
+                tracing::error!("an evaluation hit an internal error");
                 true
             });
             let cost = begun.elapsed();

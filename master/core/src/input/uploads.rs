@@ -90,7 +90,9 @@ struct Announcement<'a> {
 
 impl Drop for Announcement<'_> {
     fn drop(&mut self) {
-        self.upload.end.get_or_init(|| Err(ServiceError::new(Code::UploadBroken, "the upload of the table broke off")));
+        self.upload
+            .end
+            .get_or_init(|| Err(ServiceError::new(Code::UploadBroken, "the upload of the table was interrupted")));
         self.uploads.arriving().remove(&self.key);
     }
 }
@@ -275,7 +277,7 @@ impl Uploads {
         let mut charge = self.ledger.room(namespace, StoredKind::Uploads, 0)?.written();
         while let Some(chunk) = bytes.next().await {
             let chunk = chunk.map_err(|error| {
-                ServiceError::new(Code::UploadBroken, format!("the upload broke off after {len} bytes: {error}"))
+                ServiceError::new(Code::UploadBroken, format!("the upload was interrupted after {len} bytes: {error}"))
             })?;
             len += chunk.len() as u64;
             if len > self.bytes_max {
@@ -296,8 +298,7 @@ impl Uploads {
         file.sync_all().await.map_err(|error| disk("sync the upload", part.path(), &error))?;
         let digest = hasher.finalize().to_hex().to_string();
         if announced.is_some_and(|announced| announced != digest) {
-            let message =
-                format!("the upload has the digest {digest}, and not the one that was named; has its file changed?");
+            let message = format!("the upload's digest is {digest}, not the declared one; has the file changed?");
             return Err(ServiceError::new(Code::UploadBroken, message));
         }
         let target = self.folder.join(&digest);
@@ -313,7 +314,7 @@ impl Uploads {
         let synced = tokio::task::spawn_blocking(move || files::sync_folder(&folder)).await;
         synced
             .unwrap_or_else(|panic| Err(std::io::Error::other(panic)))
-            .map_err(|error| disk("sync the folder of uploads", &self.folder, &error))?;
+            .map_err(|error| disk("sync the directory of uploads", &self.folder, &error))?;
         Ok(Upload { digest, bytes: len })
     }
 }

@@ -152,15 +152,12 @@ impl Admission {
             ));
         }
         if queue.verify_permille > 1_000 {
-            return Err(ServiceError::new(
-                Code::BadVerify,
-                "at most all shards of a job can be verified: 1000 of a thousand",
-            ));
+            return Err(ServiceError::new(Code::BadVerify, "at most 1000 per mille of a job's shards can be verified"));
         }
         if queue.retries > RETRIES_MAX {
             return Err(ServiceError::new(
                 Code::TooManyRetries,
-                format!("a job is tried again at most {RETRIES_MAX} times"),
+                format!("a job is retried at most {RETRIES_MAX} times"),
             ));
         }
         Ok(())
@@ -233,7 +230,7 @@ impl Admission {
         let problem = if !has_rows || !matches!(spec.format, RowFormat::Parquet | RowFormat::Csv | RowFormat::Ndjson) {
             "takes the rows of a map, sweep or sample as parquet, csv or ndjson, and no reductions".into()
         } else if !sink.folder.ends_with('/') || sink.folder.starts_with("http") {
-            "is a folder in an object store, with a slash at its end".into()
+            "is a directory in object storage, with a trailing slash".into()
         } else if sink.run.len() != 32 || !sink.run.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             "has a run of 32 hexadecimal digits".into()
         } else if sink.file_rows.is_some_and(|rows| !(1..=FILE_ROWS).contains(&rows)) {
@@ -311,10 +308,13 @@ impl Admission {
     fn check_room(&self, jobs: &Index, more: usize) -> Result<(), ServiceError> {
         let (pending, bytes) = (jobs.pending_count(), jobs.pending_bytes());
         let message = if pending + jobs.arriving_count() + more > self.limits.jobs_pending_max {
-            format!("{pending} jobs have not ended, and {} may (limits.jobs_pending_max)", self.limits.jobs_pending_max)
+            format!(
+                "{pending} jobs are pending, and the limit is {} (limits.jobs_pending_max)",
+                self.limits.jobs_pending_max
+            )
         } else if bytes > self.limits.pending_bytes_max {
             format!(
-                "the specs of jobs that have not ended take {bytes} bytes, and {} may be (limits.pending_bytes_max)",
+                "the specs of pending jobs take {bytes} bytes, and the limit is {} (limits.pending_bytes_max)",
                 self.limits.pending_bytes_max
             )
         } else {
@@ -342,8 +342,8 @@ impl Admission {
             let of_all = (all, self.limits.namespaces_max, "limits.namespaces_max");
             if let Some((count, _, limit)) = [of_token, of_all].into_iter().find(|(count, max, _)| count >= max) {
                 let message = format!(
-                    "{count} namespaces that no operator has named have jobs already ({limit}), and {namespace} is new; \
-                     an operator names it in the configuration, or with a token that is kept to it"
+                    "{count} undeclared namespaces already have jobs ({limit}), and {namespace} is new; an operator \
+                     can declare it in the configuration, or by creating a token scoped to it"
                 );
                 return Err(ServiceError::new(Code::TooManyNamespaces, message).retry_after(1));
             }
@@ -353,7 +353,7 @@ impl Admission {
             && usage.pending + arriving + more > max
         {
             let message = format!(
-                "{} jobs of namespace {namespace} have not ended, and {max} may \
+                "{} jobs of namespace {namespace} are pending, and the limit is {max} \
                  (namespaces.{namespace}.jobs_pending_max)",
                 usage.pending
             );
@@ -363,7 +363,7 @@ impl Admission {
             && usage.pending_bytes > max
         {
             let message = format!(
-                "the specs of jobs of namespace {namespace} that have not ended take {} bytes, and {max} may be \
+                "the specs of pending jobs of namespace {namespace} take {} bytes, and the limit is {max} \
                  (namespaces.{namespace}.pending_bytes_max)",
                 usage.pending_bytes
             );

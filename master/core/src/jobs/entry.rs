@@ -256,8 +256,7 @@ impl JobEntry {
         });
         charged.map_err(|over| {
             let message = format!(
-                "the master would keep {bytes} bytes of the job in memory; {} of the {} that its namespace may take are \
-                 taken ({})",
+                "the job needs {bytes} bytes of the master's memory; its namespace already uses {} of {} ({})",
                 over.used, over.max, over.limit
             );
             ServiceError::new(Code::JobMemory, message)

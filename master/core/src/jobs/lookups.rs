@@ -53,7 +53,7 @@ impl LookupFiles {
         for (name, file) in spec.lookups.keys().zip(&files.0) {
             if !file.open()?.metadata().is_ok_and(|found| found.len() == file.bytes) {
                 let message =
-                    format!("lookup {name}: its table does not have the {} bytes that the job says", file.bytes);
+                    format!("lookup {name}: its table does not have the {} bytes that the job declares", file.bytes);
                 return Err(ServiceError::new(Code::TableChanged, message));
             }
         }

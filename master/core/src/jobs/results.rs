@@ -325,7 +325,7 @@ impl ResultLog {
         if self.rewind()
             && let Some(Err(error)) = file.map(|file| file.set_len(0))
         {
-            tracing::warn!(%error, "cut the file of a result");
+            tracing::warn!(%error, "truncate a result file");
         }
         bytes
     }
@@ -603,7 +603,7 @@ impl DiskResults {
         let too_few = |message| ServiceError::new(Code::TooFewCopies, message);
         blobs::write(self.folder(), &blob, bytes)
             .map_err(|error| too_few(format!("write {} bytes of results: {}", blob.len, error.kind())))?;
-        let replicas = self.store.replicas().ok_or_else(|| too_few("the master stops".to_owned()))?;
+        let replicas = self.store.replicas().ok_or_else(|| too_few("the master is stopping".to_owned()))?;
         blobs::wait_for(async move { replicas.replicate(Blob::Output(blob)).await })
     }
 
@@ -759,7 +759,7 @@ impl Reader {
 }
 
 fn beyond_end(bytes: u64) -> ServiceError {
-    let message = format!("the offset is {bytes} bytes behind the end of the results");
+    let message = format!("the offset is {bytes} bytes past the end of the results");
     ServiceError::new(Code::OffsetBeyondEnd, message)
 }
 

@@ -37,11 +37,11 @@ impl Collector for NodesCollector {
             *by_state.entry((role_name(node.role), node.state.name())).or_default() += 1;
         }
         let by_state = by_state.into_iter().map(|((role, state), count)| ([("role", role), ("state", state)], count));
-        gauges(encoder, "quipu_nodes", "Nodes that are there, by role and state", by_state)?;
+        gauges(encoder, "quipu_nodes", "Nodes, by role and state", by_state)?;
         let rivals = i64::try_from(self.nodes.rivals().len()).unwrap_or(i64::MAX);
-        gauge(encoder, "quipu_rival_masters", "Masters of this cluster that lead another store", rivals)?;
+        gauge(encoder, "quipu_rival_masters", "Masters with this cluster id that lead a different job log", rivals)?;
         let has_leader = i64::from(self.nodes.has_leader());
-        gauge(encoder, "quipu_leader_known", "Whether a master leads that this one can reach", has_leader)?;
+        gauge(encoder, "quipu_leader_known", "Whether this master can reach a leader", has_leader)?;
         let workers: Vec<&NodeView> = nodes
             .iter()
             .filter(|node| node.role == Role::Worker && matches!(node.state, NodeState::Up | NodeState::Draining))
@@ -56,11 +56,11 @@ impl Collector for NodesCollector {
             ];
             (labels, 1_i64)
         });
-        gauges(encoder, "quipu_node_info", "A worker that is linked", info)?;
+        gauges(encoder, "quipu_node_info", "A connected worker", info)?;
         let each = |value: fn(&NodeView) -> f64| {
             workers.iter().map(move |node| ([("node_id", node.id.as_str())], value(node))).collect::<Vec<_>>()
         };
-        gauges(encoder, "quipu_node_slots", "Executors of a worker", each(|node| f64::from(node.slots)))?;
+        gauges(encoder, "quipu_node_slots", "Slots of a worker", each(|node| f64::from(node.slots)))?;
         gauges(
             encoder,
             "quipu_node_leased",
@@ -70,7 +70,8 @@ impl Collector for NodesCollector {
         gauges(
             encoder,
             "quipu_node_rows_per_second",
-            "Rows a second that a worker makes when all its executors are busy, measured over its last shards; 0 while it has none",
+            "Rows per second of a worker with all slots busy, measured over its recent shards; 0 before its first \
+             shard",
             each(|node| node.rows_per_s),
         )?;
         let known = |value: fn(&NodeView) -> Option<f64>| {
@@ -80,25 +81,25 @@ impl Collector for NodesCollector {
         gauges(
             encoder,
             "quipu_node_cpu_pressure_ratio",
-            "Part of the time in which something on a worker's host waited for a processor",
+            "Fraction of time in which tasks on a worker's host waited for CPU",
             known(|node| node.cpu_pressure.map(|percent| f64::from(percent) / 100.0)),
         )?;
         gauges(
             encoder,
             "quipu_node_memory_pressure_ratio",
-            "Part of the time in which something on a worker's host waited for memory",
+            "Fraction of time in which tasks on a worker's host waited for memory",
             known(|node| node.memory_pressure.map(|percent| f64::from(percent) / 100.0)),
         )?;
         gauges(
             encoder,
             "quipu_node_memory_available_bytes",
-            "Memory that is to be had on a worker's host",
+            "Available memory on a worker's host",
             known(|node| node.memory_available_bytes.map(|bytes| bytes as f64)),
         )?;
         gauges(
             encoder,
             "quipu_node_quarantined",
-            "1 for a worker that gets nothing, or one shard at a time, because its attempts kept failing",
+            "1 if a worker is quarantined because its attempts kept failing",
             each(|node| f64::from(u8::from(node.breaker != BreakerState::Closed))),
         )?;
         counters(
@@ -133,9 +134,9 @@ impl Collector for LinkCollector {
         let encoder = &mut encoder;
         let Some(link) = self.link.upgrade() else { return Ok(()) };
         let stats = link.stats();
-        gauge(encoder, "quipu_link_peers", "Workers that are linked", stats.peers as i64)?;
+        gauge(encoder, "quipu_link_peers", "Connected workers", stats.peers as i64)?;
         let queued = stats.outbound_bytes as f64;
-        gauge(encoder, "quipu_link_queued_bytes", "Bytes of messages that are not yet written to a worker", queued)?;
+        gauge(encoder, "quipu_link_queued_bytes", "Bytes of messages queued for a worker", queued)?;
         let by_direction = |sent, received| [([("direction", "sent")], sent), ([("direction", "received")], received)];
         counters(
             encoder,
@@ -146,7 +147,7 @@ impl Collector for LinkCollector {
         counters(
             encoder,
             "quipu_link_bytes",
-            "Bytes of these messages, before TLS and framing",
+            "Bytes of link messages, before TLS and framing",
             by_direction(stats.bytes_sent, stats.bytes_received),
         )?;
         let rejected = [
@@ -158,7 +159,7 @@ impl Collector for LinkCollector {
             ("impostor", stats.impostors),
         ];
         let rejected = rejected.map(|(reason, count)| ([("reason", reason)], count));
-        counters(encoder, "quipu_link_rejected", "Messages and connections that were not taken, by reason", rejected)
+        counters(encoder, "quipu_link_rejected", "Rejected messages and connections, by reason", rejected)
     }
 }
 
@@ -178,7 +179,7 @@ impl Collector for CertificateCollector {
             let source = if life.is_own { "file" } else { "cluster" };
             ([("certificate", life.certificate), ("source", source)], life.days_left * 86_400.0)
         });
-        let help = "Time until a certificate of this master expires; the cluster's own are renewed by themselves";
+        let help = "Time until a certificate of this master expires; those issued by the cluster renew automatically";
         gauges(&mut encoder, "quipu_certificate_left_seconds", help, lives)
     }
 }
@@ -202,15 +203,15 @@ impl Collector for GossipCollector {
         let by_state = by_state.map(|(state, count)| ([("state", state)], count as i64));
         gauges(encoder, "quipu_gossip_members", "Other nodes as gossip sees them, by state", by_state)?;
         let by_direction = [([("direction", "sent")], sent), ([("direction", "received")], received)];
-        counters(encoder, "quipu_gossip_datagrams", "Datagrams of gossip, good and bad", by_direction)?;
+        counters(encoder, "quipu_gossip_datagrams", "Gossip datagrams, valid and invalid", by_direction)?;
         counter(
             encoder,
             "quipu_gossip_sent_bytes",
-            "Bytes of datagrams sent, without headers of UDP and IP",
+            "Bytes of datagrams sent, excluding UDP and IP headers",
             sent_bytes,
         )?;
         let errors = [([("direction", "sent")], send_errors), ([("direction", "received")], receive_errors)];
-        counters(encoder, "quipu_gossip_socket_errors", "Times that the system did not send or receive", errors)?;
+        counters(encoder, "quipu_gossip_socket_errors", "Socket errors while sending or receiving", errors)?;
         let seal = driver.seal;
         let rejected = [
             ("bad_format", seal.bad_format),
@@ -227,9 +228,9 @@ impl Collector for GossipCollector {
         counter(
             encoder,
             "quipu_gossip_renewals",
-            "Times that this node came back after others had declared it down",
+            "Times this node rejoined after other nodes declared it down",
             driver.renewals,
         )?;
-        counter(encoder, "quipu_gossip_pauses", "Pauses of this process that were noticed", driver.pauses)
+        counter(encoder, "quipu_gossip_pauses", "Detected pauses of this process", driver.pauses)
     }
 }

@@ -92,23 +92,27 @@ impl DispatchMetrics {
         registry.register("quipu_attempts_granted", "Leases of shards to workers", self.granted.clone());
         registry.register(
             "quipu_attempts_adopted",
-            "Attempts that workers brought over a restart of the master",
+            "Attempts adopted from workers after a master restart",
             self.adopted.clone(),
         );
-        registry.register("quipu_attempts_retried", "Attempts beyond their shard's first", self.retried.clone());
-        registry.register("quipu_attempts_speculative", "Duplicates of stragglers", self.speculative.clone());
+        registry.register("quipu_attempts_retried", "Attempts after a shard's first", self.retried.clone());
+        registry.register(
+            "quipu_attempts_speculative",
+            "Speculative attempts for stragglers",
+            self.speculative.clone(),
+        );
         registry.register("quipu_attempts_ended", "Attempts by how their lease ended", self.outcomes.clone());
         registry.register("quipu_shards_completed", "Shards whose output is recorded", self.shards_completed.clone());
         registry.register("quipu_rows", "Rows whose values are recorded", self.rows.clone());
-        registry.register("quipu_rows_failed", "Rows of these that failed", self.rows_failed.clone());
+        registry.register("quipu_rows_failed", "Recorded rows that failed", self.rows_failed.clone());
         registry.register(
             "quipu_evaluated_rows",
-            "Rows that workers evaluated, duplicates included, by who evaluated most of their shard",
+            "Rows that workers evaluated, duplicates included, by the execution tier of most of their shard",
             self.tier_rows.clone(),
         );
         registry.register(
             "quipu_shard_execution_seconds",
-            "Time that a shard took on its worker, by who evaluated most of its rows",
+            "Time that a shard took on its worker, by the execution tier of most of its rows",
             self.execution.clone(),
         );
         registry.register(
@@ -123,7 +127,7 @@ impl DispatchMetrics {
         );
         registry.register(
             "quipu_link_round_trip_seconds",
-            "Time from the sending of a lease to the word that its worker has it, mailboxes included",
+            "Time from sending a lease to the worker's acknowledgement, including queueing",
             self.round_trip.clone(),
         );
         registry.register(

@@ -36,18 +36,13 @@ impl Collector for EvalCollector {
         } = engine.stats();
         let outcomes = [("value", evaluations.saturating_sub(failed)), ("failed", failed)];
         let outcomes = outcomes.map(|(outcome, count)| ([("outcome", outcome)], count));
-        counters(
-            encoder,
-            "quipu_eval_formulas",
-            "Formulas that were evaluated at once, by what came of them",
-            outcomes,
-        )?;
+        counters(encoder, "quipu_eval_formulas", "Formulas evaluated synchronously, by outcome", outcomes)?;
         let places = [("inline", inline), ("pool", pooled)].map(|(place, count)| ([("place", place)], count));
-        counters(encoder, "quipu_eval_requests", "Requests for evaluations at once, by where they were done", places)?;
+        counters(encoder, "quipu_eval_requests", "Synchronous evaluation requests, by where they ran", places)?;
         counter(
             encoder,
             "quipu_eval_refused",
-            "Requests for evaluations at once that found the queue full, or whose deadline passed in it",
+            "Synchronous evaluation requests that found the queue full or timed out in it",
             refused,
         )?;
         let lookups = [
@@ -57,6 +52,6 @@ impl Collector for EvalCollector {
             ("value", "miss", value_misses),
         ];
         let lookups = lookups.map(|(cache, result, count)| ([("cache", cache), ("result", result)], count));
-        counters(encoder, "quipu_eval_cache_lookups", "Look-ups in the caches of formulas and of values", lookups)
+        counters(encoder, "quipu_eval_cache_lookups", "Lookups in the formula and value caches", lookups)
     }
 }

@@ -38,7 +38,12 @@ impl Collector for JobsCollector {
         let states = by_namespace.iter().flat_map(|(namespace, counts)| {
             JobState::ALL.map(|state| (labels(namespace, state), counts.states[state as usize] as i64))
         });
-        gauges(encoder, "quipu_jobs", "Jobs by namespace and state; ended ones for as long as they are kept", states)?;
+        gauges(
+            encoder,
+            "quipu_jobs",
+            "Jobs by namespace and state, including finished jobs that are retained",
+            states,
+        )?;
         let submitted =
             by_namespace.iter().map(|(namespace, counts)| ([("namespace", namespace.as_str())], counts.submitted));
         counters(encoder, "quipu_jobs_submitted", "Jobs that were accepted", submitted)?;
@@ -46,16 +51,16 @@ impl Collector for JobsCollector {
             let finals = JobState::ALL.into_iter().filter(|state| state.is_final());
             finals.map(move |state| (labels(namespace, state), counts.ended[state as usize]))
         });
-        counters(encoder, "quipu_jobs_ended", "Jobs that have ended, by how", ended)?;
-        gauge(encoder, "quipu_jobs_pending", "Jobs that have not ended", pending as i64)?;
+        counters(encoder, "quipu_jobs_ended", "Finished jobs, by outcome", ended)?;
+        gauge(encoder, "quipu_jobs_pending", "Unfinished jobs", pending as i64)?;
         let max = i64::try_from(self.admission.get().limits.jobs_pending_max).unwrap_or(i64::MAX);
-        gauge(encoder, "quipu_jobs_pending_limit", "Jobs that may be pending (limits.jobs_pending_max)", max)?;
-        gauge(encoder, "quipu_jobs_served", "Jobs that are being served: shards of them may be leased", active as i64)?;
+        gauge(encoder, "quipu_jobs_pending_limit", "Limit on pending jobs (limits.jobs_pending_max)", max)?;
+        gauge(encoder, "quipu_jobs_served", "Active jobs, whose shards may be leased", active as i64)?;
         let held = running.jobs_held as i64;
-        gauge(encoder, "quipu_jobs_held", "Jobs that are held until their results have room on the disk", held)?;
+        gauge(encoder, "quipu_jobs_held", "Jobs waiting for disk space for their results", held)?;
         let shards = [("queued", running.shards_queued), ("leased", running.shards_leased)];
         let shards = shards.map(|(state, count)| ([("state", state)], count as i64));
-        gauges(encoder, "quipu_shards", "Shards of served jobs that were cut and are not done", shards)
+        gauges(encoder, "quipu_shards", "Unfinished shards of active jobs", shards)
     }
 }
 

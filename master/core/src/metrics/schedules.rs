@@ -43,7 +43,7 @@ impl Collector for SchedulesCollector {
                 ([schedule, namespace, ("outcome", outcome.to_owned())], count)
             })
         });
-        counters(&mut encoder, "quipu_schedule_runs", "Runs of schedules that have ended or were left out", runs)?;
+        counters(&mut encoder, "quipu_schedule_runs", "Scheduled runs that finished or were skipped", runs)?;
         let failures = lines.iter().map(|line| (of(line), line.failures_in_a_row as i64));
         let help = "Runs of a schedule that failed or were refused since the last success";
         gauges(&mut encoder, "quipu_schedule_failures_in_a_row", help, failures)

@@ -34,11 +34,11 @@ impl Collector for StoreCollector {
         gauge(
             encoder,
             "quipu_store_waiting_bytes",
-            "Bytes of commands that are not decided yet",
+            "Bytes of commands that are not yet committed",
             store.waiting_bytes() as f64,
         )?;
         let stopped = i64::from(store.failure().is_some());
-        gauge(encoder, "quipu_store_stopped", "1 where the job log has failed and accepts nothing more", stopped)?;
+        gauge(encoder, "quipu_store_stopped", "1 if the job log has failed and accepts no more writes", stopped)?;
         if let Some(disk) = store.disk_use() {
             let bytes = |bytes: u64| bytes as f64;
             gauge(
@@ -50,7 +50,7 @@ impl Collector for StoreCollector {
             gauge(
                 encoder,
                 "quipu_store_journal_bytes",
-                "Bytes of its journals, which a start replays",
+                "Bytes of the job log's journals, which are replayed at startup",
                 bytes(disk.journal_bytes),
             )?;
         }
@@ -65,13 +65,13 @@ impl Collector for StoreCollector {
             gauge(
                 encoder,
                 "quipu_disk_free_bytes",
-                "Bytes that are free on the disk of the data folder",
+                "Free bytes on the disk of the data directory",
                 room.free_bytes as f64,
             )?;
             gauge(
                 encoder,
                 "quipu_disk_reserved_bytes",
-                "Bytes that results and uploads leave free there (limits.disk_free_min_bytes)",
+                "Bytes of that disk that results and uploads must leave free (limits.disk_free_min_bytes)",
                 room.free_min_bytes as f64,
             )?;
         }

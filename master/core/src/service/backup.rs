@@ -33,7 +33,7 @@ impl MasterService {
     pub(super) async fn stream_backup(&self) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
         let ResultStorage::Disk { folder, .. } = &self.opener.results else { return Err(no_backup()) };
         let data_dir = folder.parent().ok_or_else(no_backup)?.to_owned();
-        let busy = |_| ServiceError::new(Code::TooManyRequests, "two backups are being made already").retry_after(5);
+        let busy = |_| ServiceError::new(Code::TooManyRequests, "two backups are already in progress").retry_after(5);
         let turn = BACKUPS.try_acquire().map_err(busy)?;
         let begin = move |service: &Self| LiveBackup::begin(service.store(), &data_dir).map_err(store_error);
         let backup = self.on_blocking_thread(begin).await?;

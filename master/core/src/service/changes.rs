@@ -191,11 +191,11 @@ impl MasterService {
         tokio::select! {
             () = ended => {}
             _ = restarts.changed() => {
-                let message = "the master's dispatcher was started again before all jobs had ended";
+                let message = "the master's dispatcher restarted before all jobs had ended";
                 return Err(ServiceError::new(Code::Restarting, message).retry_after(1));
             }
             () = tokio::time::sleep(ENDED_WITHIN) => {
-                let message = "the jobs were told to end, and the disk has not taken it yet; see `quipu job list`";
+                let message = "the jobs are being cancelled, but that is not yet durable; see `quipu job list`";
                 return Err(self.store().failure().map_or_else(|| ServiceError::new(Code::StoreBusy, message), store_error));
             }
         }

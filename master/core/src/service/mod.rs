@@ -153,7 +153,9 @@ impl MasterService {
     ) -> Result<T, ServiceError> {
         let service = self.clone();
         let done = tokio::task::spawn_blocking(move || work(&service)).await;
-        done.unwrap_or_else(|panic| Err(ServiceError::new(Code::Panic, format!("the request met a defect: {panic}"))))
+        done.unwrap_or_else(|panic| {
+            Err(ServiceError::new(Code::Panic, format!("the request hit an internal error: {panic}")))
+        })
     }
 
     /// Submits many, with one wait for the disk; gives what was accepted.
@@ -368,7 +370,7 @@ fn accepted(outcome: CommandOutcome) -> Result<JobId, ServiceError> {
         )),
         CommandOutcome::Unknown => Err(ServiceError::new(
             Code::UnknownDependency,
-            "a job that this one is to wait for is not there; `quipu job list` shows those there are",
+            "a job that this one depends on does not exist; `quipu job list` lists the jobs",
         )),
         CommandOutcome::TooManyDependents(job) => Err(ServiceError::new(
             Code::TooManyDependents,
@@ -400,7 +402,9 @@ async fn to_its_end<T: Send + 'static>(
     work: impl Future<Output = Result<T, ServiceError>> + Send + 'static,
 ) -> Result<T, ServiceError> {
     let done = tokio::spawn(work).await;
-    done.unwrap_or_else(|panic| Err(ServiceError::new(Code::Panic, format!("the request met a defect: {panic}"))))
+    done.unwrap_or_else(|panic| {
+        Err(ServiceError::new(Code::Panic, format!("the request hit an internal error: {panic}")))
+    })
 }
 
 fn undecided() -> ServiceError {
@@ -416,7 +420,7 @@ impl JobService for MasterService {
         }
         if !self.nodes.rivals().is_empty() && !self.nodes.has_worker() {
             // Anybody may ask this, so it names nobody.
-            let message = "it has no worker, and the cluster has another master with a store of its own";
+            let message = "it has no worker, and the cluster has another master with a separate store";
             return Err(ServiceError::new(Code::NotReady, message));
         }
         self.dispatcher().map(drop)
@@ -486,7 +490,10 @@ impl JobService for MasterService {
         }
         let record = self.store().job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         if record.state != JobState::Succeeded {
-            return refuse(format!("job {job} is {}; only what has succeeded can be verified", record.state.name()));
+            return refuse(format!(
+                "job {job} is {}; only a job that has succeeded can be verified",
+                record.state.name()
+            ));
         }
         if record.recheck().is_some() {
             return refuse(format!("job {job} is a verification itself"));
@@ -779,7 +786,7 @@ impl JobService for MasterService {
         let Some(members) = self.masters.clone() else {
             return Err(ServiceError::new(
                 Code::MastersStay,
-                "the only master of this cluster shares its job log with nobody",
+                "this cluster has a single master, whose job log is not replicated",
             ));
         };
         to_its_end(async move { members.change(&master, change).await }).await

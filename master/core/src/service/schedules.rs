@@ -75,11 +75,11 @@ fn check(service: &MasterService, spec: &ScheduleSpec) -> Result<Vec<u8>, Servic
         return Err(crate::errors::repeated_sink());
     }
     if spec.job.queue.not_before_ms.is_some() || !spec.job.queue.after.is_empty() {
-        let message = "a recurring job runs by its pattern; it can't wait for a time or for jobs as well";
+        let message = "a recurring job runs on its cron pattern; it can't also wait for a time or for other jobs";
         return Err(ServiceError::new(Code::BadSchedule, message));
     }
     if spec.missed_within_ms.is_some() && spec.missed == MissedRuns::Skip {
-        let message = "missed_within_ms says which missed runs are made up for, and so needs \"missed\":\"run\"";
+        let message = "missed_within_ms selects which missed runs are caught up, and so needs \"missed\":\"run\"";
         return Err(ServiceError::new(Code::BadSchedule, message));
     }
     serde_json::to_vec(spec).map_err(|cause| ServiceError::new(Code::BadSpec, format!("write the schedule: {cause}")))
@@ -120,8 +120,9 @@ fn room(service: &MasterService, namespace: &Namespace, bytes: u64) -> Result<St
     let limits = &service.opener.admission.get().limits;
     let (own, own_max) = (ledger.schedules(Some(namespace)).len(), limits.namespace_schedules_max);
     if own >= own_max {
-        let message =
-            format!("namespace {namespace} has {own} schedules, and {own_max} may be (limits.namespace_schedules_max)");
+        let message = format!(
+            "namespace {namespace} has {own} schedules, and the limit is {own_max} (limits.namespace_schedules_max)"
+        );
         return Err(ServiceError::new(Code::TooManySchedules, message));
     }
     if ledger.schedules(None).len() >= limits.schedules_max {
@@ -133,8 +134,8 @@ fn room(service: &MasterService, namespace: &Namespace, bytes: u64) -> Result<St
 fn too_many(limits: &LimitsConfig) -> ServiceError {
     let (count_max, bytes_max) = (limits.schedules_max, limits.schedule_bytes_max);
     let message = format!(
-        "there are as many schedules as may be: {count_max} (limits.schedules_max), or {bytes_max} bytes of their specs \
-         (limits.schedule_bytes_max)"
+        "a limit on schedules is reached: {count_max} schedules (limits.schedules_max), or {bytes_max} bytes of their \
+         specs (limits.schedule_bytes_max)"
     );
     ServiceError::new(Code::TooManySchedules, message)
 }
@@ -224,6 +225,6 @@ fn view_of(id: ScheduleId, record: &ScheduleRecord) -> Result<ScheduleView, Serv
 }
 
 pub fn unknown_schedule(id: ScheduleId) -> ServiceError {
-    let message = format!("there is no schedule {id}; `quipu schedule list` shows those there are");
+    let message = format!("there is no schedule {id}; `quipu schedule list` lists them");
     ServiceError::new(Code::UnknownSchedule, message)
 }

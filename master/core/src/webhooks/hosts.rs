@@ -84,7 +84,7 @@ impl Resolve for WebhookHosts {
             match (good.is_empty(), found.first()) {
                 (true, Some(private)) => {
                     let (name, private) = (name.as_str(), private.ip());
-                    Err(format!("{name} leads to {private}, which is not public and not in master.webhook_hosts")
+                    Err(format!("{name} resolves to {private}, which is not public and not in master.webhook_hosts")
                         .into())
                 }
                 _ => Ok(Box::new(good.into_iter()) as Addrs),

@@ -124,7 +124,7 @@ impl Notifier {
                 Some(call) = calls.join_next() => match call {
                     Ok(call) => self.settle(&mut notices, call),
                     // Its row is still there for the next start.
-                    Err(error) => tracing::error!(%error, "call of a webhook broke off"),
+                    Err(error) => tracing::error!(%error, "webhook call interrupted"),
                 },
             }
             while calls.len() < self.limits.webhooks_in_flight_max
@@ -217,11 +217,11 @@ impl Notifier {
                 let now_ms = unix_ms();
                 count(&self.counts.failed);
                 if now_ms.saturating_sub(ended_at_ms) < self.limits.webhook_retry_ms {
-                    tracing::debug!(job_id = %job, tries, error = problem, "webhook failed, and is called again");
+                    tracing::debug!(job_id = %job, tries, error = problem, "webhook failed, retrying");
                     return notices.again(job, tries, now_ms, rand::random());
                 }
                 count(&self.counts.given_up);
-                tracing::warn!(job_id = %job, tries, error = problem, "webhook given up");
+                tracing::warn!(job_id = %job, tries, error = problem, "webhook abandoned");
             }
         }
         self.drop_row(job);
@@ -247,9 +247,9 @@ impl Collector for NoticeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let NoticeCounts { waiting, delivered, failed, given_up } = &*self.0;
         let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        gauge(&mut encoder, "quipu_webhooks_waiting", "Jobs whose end will be told to a URL", of(waiting) as i64)?;
+        gauge(&mut encoder, "quipu_webhooks_waiting", "Jobs with a pending webhook notification", of(waiting) as i64)?;
         let calls = [("delivered", delivered), ("failed", failed), ("given_up", given_up)];
         let calls = calls.map(|(outcome, count)| ([("outcome", outcome)], of(count)));
-        counters(&mut encoder, "quipu_webhook_calls", "Calls that told of a job's end, by outcome", calls)
+        counters(&mut encoder, "quipu_webhook_calls", "Webhook calls, by outcome", calls)
     }
 }

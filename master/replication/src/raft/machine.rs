@@ -104,7 +104,8 @@ impl Machine {
     fn install(&mut self, applied: AppliedRecord, data: SnapshotData) -> Result<(), StoreError> {
         if self.applied.last.is_none() && self.head.last_applied > 0 {
             return Err(StoreError::Stopped(
-                "another cluster's state came to a master that has jobs of its own; a master joins with an empty data folder"
+                "another cluster's state came to a master that has jobs of its own; a master joins with an empty data \
+                 directory"
                     .into(),
             ));
         }

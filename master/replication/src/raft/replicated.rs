@@ -110,7 +110,7 @@ impl Replicated {
             .name("raft".into())
             .spawn(move || runtime.block_on(run))
             .map_err(|error| StoreError::io("start the log's thread", "", error))?;
-        let raft = starting.recv().unwrap_or_else(|_| Err(stopped("a defect, which the log names")))?;
+        let raft = starting.recv().unwrap_or_else(|_| Err(stopped("an internal error; see the log")))?;
         Ok((
             Self {
                 raft: raft.clone(),

@@ -129,7 +129,7 @@ impl<R: Read> Read for Incoming<R> {
                 let mut digest = [0; 32];
                 self.inner.read_exact(&mut digest)?;
                 if *self.hasher.finalize().as_bytes() != digest {
-                    return Err(io::Error::other("the snapshot is not what was sent"));
+                    return Err(io::Error::other("the received snapshot differs from the one sent"));
                 }
             }
         }

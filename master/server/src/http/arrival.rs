@@ -50,7 +50,7 @@ impl Arrival {
         if let Some((deadline, patience)) = self.deadline
             && now >= deadline
         {
-            let message = format!("the body was not whole after {} ms", patience.as_millis());
+            let message = format!("the body was incomplete after {} ms", patience.as_millis());
             return Err(Refusal::new(Code::BodyStalled, message));
         }
         if now < self.window_ends {
@@ -59,7 +59,8 @@ impl Arrival {
         if self.window_bytes < self.window_bytes_min {
             let (came, window_ms) = (self.window_bytes, self.window.as_millis());
             let message = format!(
-                "{came} bytes of the body came within {window_ms} ms, and {} are the least (limits.body_bytes_per_s_min)",
+                "{came} bytes of the body arrived within {window_ms} ms, and the minimum is {} \
+                 (limits.body_bytes_per_s_min)",
                 self.window_bytes_min
             );
             return Err(Refusal::new(Code::BodyStalled, message));

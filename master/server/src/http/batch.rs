@@ -27,14 +27,14 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
         .schema(Some(string()))
         .example(Some(json!("{\"spec\":{\"kind\":{\"eval\":{\"formulas\":[\"1+2\"]}}}}\n")))
         .build();
-    let takes = "Takes a line a job, with its `spec` and, where wanted, its `idempotency_key` and `traceparent`; a line \
-                 that can't be used fails alone.";
-    let gives = "A line each, in their order: `{\"job\": 17}` or `{\"error\": ..}`.";
+    let takes = "Takes one job per line, with its `spec` and optionally its `idempotency_key` and `traceparent`. An \
+                 invalid line does not affect the others.";
+    let gives = "One line per job, in request order: `{\"job\": 17}` or `{\"error\": ..}`.";
     vec![
         Endpoint::post(BATCH_PATH, Access::SUBMIT, submit)
             .entry("submit_jobs", tags::JOBS, "Submit many jobs")
             .text(takes)
-            .takes_content(NDJSON_MEDIA_TYPE, batch, "One `{\"spec\": ..}` a line.", Required::True)
+            .takes_content(NDJSON_MEDIA_TYPE, batch, "One `{\"spec\": ..}` per line.", Required::True)
             .gives_content(202, gives, [(NDJSON_MEDIA_TYPE, text())]),
     ]
 }
@@ -74,7 +74,7 @@ async fn submit(
     let asked = requests.len();
     let mut answers = if asked == 0 { Vec::new() } else { api.service.submit_batch(requests).await? }.into_iter();
     if answers.len() != asked {
-        let message = format!("{asked} jobs were handed over, and {} answers came", answers.len());
+        let message = format!("{asked} jobs were submitted, but {} responses arrived", answers.len());
         return Err(Refusal::new(Code::BatchAnswers, message));
     }
     let mut out = Vec::with_capacity(count * ANSWER_BYTES);

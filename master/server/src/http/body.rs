@@ -113,7 +113,7 @@ pub(super) async fn parse_apart<T: Send + 'static>(
         return parse();
     }
     let parsed = tokio::task::spawn_blocking(parse).await;
-    parsed.unwrap_or_else(|panic| Err(Refusal::new(Code::Panic, format!("the request met a defect: {panic}"))))
+    parsed.unwrap_or_else(|panic| Err(Refusal::new(Code::Panic, format!("the request hit an internal error: {panic}"))))
 }
 
 pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {

@@ -28,13 +28,12 @@ pub(super) fn authenticate(api: &Api, method: &Method, headers: &HeaderMap) -> R
             return counted(holder);
         }
         if let Some(id) = (api.relatives)(token.trim()) {
-            let message =
-                format!("the token is one for another cluster id; this cluster's is {id:?}: --cluster-id {id}");
+            let message = format!("the token is for another cluster id; this cluster's is {id:?}: --cluster-id {id}");
             return refuse(Code::OtherClusterId, &message);
         }
         return refuse(
             Code::WrongToken,
-            "the bearer token is not one of this cluster's, or is no longer good; `quipu secret token` prints the \
+            "the bearer token is not one of this cluster's, or is no longer valid; `quipu secret token` prints the \
              cluster's own",
         );
     }
@@ -60,7 +59,7 @@ pub(super) fn authenticate(api: &Api, method: &Method, headers: &HeaderMap) -> R
     };
     match holder {
         Some(holder) => counted(holder),
-        None => refuse(Code::WrongToken, "the token that this session was opened with is no longer good"),
+        None => refuse(Code::WrongToken, "the token that this session was opened with is no longer valid"),
     }
 }
 
@@ -97,7 +96,7 @@ fn counted(holder: Holder) -> Result<Caller, Refusal> {
 
 fn too_fast(token: &Token, wait: Duration) -> Refusal {
     let message = format!(
-        "the token {:?} is good for fewer requests a second; wait, or have one made with a higher rate \
+        "the token {:?} has exceeded its rate limit; wait, or use a token with a higher rate \
          (limits.token_requests_per_s_max, quipu token new --requests-per-second)",
         token.caller.name
     );
@@ -109,7 +108,7 @@ pub(super) fn place(caller: &Caller, namespace: &mut Namespace) -> Result<(), Re
     match &caller.namespace {
         Some(own) if namespace.is_default() => *namespace = own.clone(),
         Some(own) if own != namespace => {
-            let message = format!("this token is kept to namespace {own}, and the request names {namespace}");
+            let message = format!("this token is scoped to namespace {own}, and the request names {namespace}");
             return Err(Refusal::new(Code::OtherNamespace, message));
         }
         _ => {}

@@ -90,7 +90,7 @@ impl Clocks {
         if inner.active == 0 {
             let idle = now.duration_since(inner.idle_since);
             return match inner.asked {
-                false if idle >= protocol.head_timeout => Liveness::Dead("it asks nothing"),
+                false if idle >= protocol.head_timeout => Liveness::Dead("it sends no request"),
                 true if idle >= idle_timeout => Liveness::Idle,
                 _ => Liveness::Well,
             };
@@ -102,7 +102,7 @@ impl Clocks {
             since_ms => now_ms.saturating_sub(since_ms) >= stall_ms,
         };
         if inner.requests.iter().filter_map(Weak::upgrade).any(stalls) {
-            return Liveness::Dead("the client does not take an answer");
+            return Liveness::Dead("the client does not read the response");
         }
         Liveness::Well
     }
@@ -171,7 +171,7 @@ mod tests {
         let clocks = Arc::new(Clocks::new());
         let at = |seconds| clocks.begun + Duration::from_secs(seconds);
         assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(29)), Liveness::Well);
-        assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(30)), Liveness::Dead("it asks nothing"));
+        assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(30)), Liveness::Dead("it sends no request"));
         let clock = clocks.begin();
         assert_eq!(
             clocks.look(&protocol, protocol.h2_idle_timeout, at(10_000)),
@@ -182,7 +182,7 @@ mod tests {
         assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(600)), Liveness::Well);
         assert_eq!(
             clocks.look(&protocol, protocol.h2_idle_timeout, at(601)),
-            Liveness::Dead("the client does not take an answer")
+            Liveness::Dead("the client does not read the response")
         );
         drop(clock);
         assert_eq!(clocks.look(&protocol, protocol.h2_idle_timeout, at(299)), Liveness::Well);

@@ -28,7 +28,7 @@ use utoipa::openapi::{ArrayBuilder, ObjectBuilder};
 
 /// Generators of clients know no `application/x-tar`.
 const TAR: &str = "application/octet-stream";
-const PAUSED: &str = "The namespace; without one it is all of them.";
+const PAUSED: &str = "The namespace; all namespaces if omitted.";
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     let probes = tags::PROBES;
@@ -37,74 +37,80 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     vec![
         Endpoint::get(NODES_PATH, Access::READ, nodes)
             .entry("list_nodes", tags::CLUSTER, "List nodes")
-            .text("Those that have left or were lost are listed for a while, too (`limits.nodes_gone_ms`).")
+            .text("Nodes that have left or were lost stay listed for `limits.nodes_gone_ms`.")
             .query("state", "Only nodes in one of these states.", ArrayBuilder::new().items(states.build()).build())
             .stale()
             .gives::<NodeList>(200, "The nodes, by id."),
         // Draining a node affects all namespaces, so a caller that is limited to one namespace may not do it.
         Endpoint::post("/v1/nodes/{node}:drain", Access::OPERATE, drain)
             .entry("drain_node", tags::CLUSTER, "Drain a worker")
-            .text("It finishes what it has, and leaves.")
+            .text("The worker finishes its running shards and leaves.")
             .id("node", "The worker's id.", NodeId::schema())
             .gives_content(204, "It drains.", [])
             .refuses(&[404]),
         Endpoint::post("/v1/nodes/{node}:forget", Access::OPERATE, forget)
             .entry("forget_node", tags::CLUSTER, "Forget a node that has left or was lost")
             .id("node", "The node's id.", NodeId::schema())
-            .gives_content(204, "It is not listed any more.", [])
+            .gives_content(204, "The node is no longer listed.", [])
             .refuses(&[404, 409]),
         Endpoint::post("/v1/nodes/{node}:revoke", Access::OPERATE, revoke)
             .entry("revoke_node", tags::CLUSTER, "Expel a worker")
-            .text("One that has joined with a token: its certificate is worth nothing from now on, and its shards run elsewhere.")
+            .text(
+                "For a worker that joined with a token: its certificate is no longer accepted, and its shards run \
+                 elsewhere.",
+            )
             .id("node", "The worker's id.", NodeId::schema())
-            .gives_content(204, "It is out.", [])
+            .gives_content(204, "The worker is revoked.", [])
             .refuses(&[404]),
         Endpoint::post("/v1/nodes/{node}", Access::OPERATE, no_action).refusal(),
         Endpoint::get(MASTERS_PATH, Access::READ, masters)
             .entry("list_masters", tags::CLUSTER, "List the masters that share the job log")
             .stale()
-            .gives::<MasterList>(200, "The masters; none where one has the log for itself."),
+            .gives::<MasterList>(200, "The masters; empty if the job log is not replicated."),
         Endpoint::post(BACKUP_PATH, Access::OPERATE, backup)
-            .entry("backup", tags::CLUSTER, "Make a backup")
-            .text("Jobs, results, uploads, schedules, functions and tokens as of one moment, while the cluster goes on.")
-            .gives_content(200, "What `quipu store import` takes.", [(TAR, binary())])
+            .entry("backup", tags::CLUSTER, "Create a backup")
+            .text(
+                "A consistent snapshot of jobs, results, uploads, schedules, functions and tokens, taken while the \
+                 cluster runs.",
+            )
+            .gives_content(200, "An archive for `quipu store import`.", [(TAR, binary())])
             .refuses(&[409]),
         Endpoint::post("/v1/masters/{master}:add", Access::OPERATE, add_master)
-            .entry("add_master", tags::CLUSTER, "Give a vote to a master that stands by")
+            .entry("add_master", tags::CLUSTER, "Promote a standby master to a voter")
             .id("master", "The master's node.", NodeId::schema())
-            .gives_content(204, "It has caught up, and votes.", [])
+            .gives_content(204, "The master has caught up, and votes.", [])
             .refuses(&[404, 409]),
         Endpoint::post("/v1/masters/{master}:remove", Access::OPERATE, remove_master)
-            .entry("remove_master", tags::CLUSTER, "Take a master out of those that share the job log")
-            .text("Dead or alive; its data folder is of no more use to the others.")
+            .entry("remove_master", tags::CLUSTER, "Remove a master from the cluster")
+            .text("Works whether or not the master is running. Its data directory can't be used to rejoin.")
             .id("master", "The master's node.", NodeId::schema())
-            .gives_content(204, "It is out.", [])
+            .gives_content(204, "The worker is revoked.", [])
             .refuses(&[404, 409]),
         Endpoint::post("/v1/masters/{master}:lead", Access::OPERATE, let_lead)
-            .entry("let_master_lead", tags::CLUSTER, "Let another master lead")
+            .entry("let_master_lead", tags::CLUSTER, "Transfer leadership to another master")
             .id("master", "The master's node.", NodeId::schema())
-            .gives_content(204, "It was asked to.", [])
+            .gives_content(204, "The transfer was requested.", [])
             .refuses(&[404, 409]),
         Endpoint::post(&format!("{QUEUE_PATH}:pause"), Access::OPERATE, pause)
             .entry("pause_queue", tags::JOBS, "Pause the queue, or a namespace")
-            .text("What runs finishes its shards; nothing more is leased. Jobs can be submitted meanwhile.")
+            .text("Running shards finish, and no new ones are leased. Jobs can still be submitted.")
             .query("namespace", PAUSED, Namespace::schema())
-            .gives_content(204, "It is paused.", []),
+            .gives_content(204, "Paused.", []),
         Endpoint::post(&format!("{QUEUE_PATH}:resume"), Access::OPERATE, resume)
             .entry("resume_queue", tags::JOBS, "Resume the queue, or a namespace")
             .query("namespace", PAUSED, Namespace::schema())
-            .gives_content(204, "It goes on.", []),
+            .gives_content(204, "Resumed.", []),
         Endpoint::get(VERSION_PATH, Access::READ, version)
             .anywhere()
-            .entry("version", tags::CLUSTER, "Say what the master runs")
+            .entry("version", tags::CLUSTER, "Show the master's version")
             .gives::<VersionView>(200, "Versions of the product, its protocol and its numerics."),
         Endpoint::get(HEALTH_PATH, Access::Probe, health)
             .anywhere()
-            .entry("health", probes, "Whether the process lives")
+            .entry("health", probes, "Liveness: whether the process is running")
             .gives_content(200, "It does.", [("text/plain", text())]),
         Endpoint::get(READY_PATH, Access::Probe, ready)
             .anywhere()
-            .entry("ready", probes, "Whether jobs are taken")
+            .entry("ready", probes, "Readiness: whether jobs are accepted")
             .gives_content(200, "They are.", [("text/plain", text())])
             .refuses(&[503]),
     ]
@@ -121,7 +127,7 @@ async fn nodes(State(api): ApiState, query: ListQuery) -> Result<Json<NodeList>,
             let state = NodeState::ALL.into_iter().find(|state| state.name() == name);
             states.push(state.ok_or_else(|| {
                 let known = NodeState::ALL.map(NodeState::name).join(", ");
-                bad_query(format!("state={name:?} is no state of a node; there are {known}"))
+                bad_query(format!("state={name:?} is not a node state; the states are {known}"))
             })?);
         }
     }

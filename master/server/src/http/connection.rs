@@ -83,7 +83,7 @@ pub(super) async fn serve_connection(
     let evicted = usage.evicted().clone();
     tokio::select! {
         biased;
-        () = evicted.cancelled() => tracing::debug!(%peer, "silent connection made room for another"),
+        () = evicted.cancelled() => tracing::debug!(%peer, "idle connection closed to admit another"),
         () = serve_stream(stream, peer, is_overflow, usage, context) => {}
     }
 }
@@ -207,7 +207,7 @@ async fn serve_http(
                 told_to_end = Some(Instant::now());
             }
             (_, Some(since)) if since.elapsed() >= GOAWAY_TIMEOUT && clocks.is_idle() => {
-                return tracing::debug!("connection cut that was told to end");
+                return tracing::debug!("connection closed forcibly after its grace period");
             }
             _ => {}
         }

@@ -24,13 +24,13 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
         Endpoint::get(CPU_PROFILE_PATH, Access::OPERATE, cpu_profile)
             .anywhere()
             .entry("cpu_profile", tags::INSIGHT, "Take a CPU profile")
-            .text("Takes as long as it is asked to; one at a time.")
+            .text("Blocks for the requested duration. One profile runs at a time.")
             .query("seconds", "How long.", integer_to(PROFILE_SECONDS_MAX))
-            .query("frequency", "Samples a second.", integer_to(FREQUENCY_HZ_MAX.into()))
-            .gives_content(200, "A profile in the form of pprof.", [("application/octet-stream", binary())]),
+            .query("frequency", "Samples per second.", integer_to(FREQUENCY_HZ_MAX.into()))
+            .gives_content(200, "A profile in pprof format.", [("application/octet-stream", binary())]),
         Endpoint::get(HEAP_PATH, Access::OPERATE, heap)
             .anywhere()
-            .entry("heap", tags::INSIGHT, "Say what the memory is taken by")
+            .entry("heap", tags::INSIGHT, "Show memory usage")
             .gives::<HeapReport>(200, "Memory of the process, in bytes."),
         Endpoint::get(THREADS_PATH, Access::OPERATE, threads)
             .anywhere()
@@ -46,7 +46,7 @@ async fn cpu_profile(State(api): ApiState, query: ListQuery) -> Result<Response,
     let made = tokio::select! {
         made = api.profiler.cpu(Duration::from_secs(seconds), frequency_hz) => made,
         () = api.stop.cancelled() => {
-            return Err(Refusal::new(Code::Stopping, "the master stops"));
+            return Err(Refusal::new(Code::Stopping, "the master is stopping"));
         }
     };
     match made {

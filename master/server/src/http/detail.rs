@@ -16,20 +16,26 @@ use utoipa::PartialSchema as _;
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     vec![
         Endpoint::get("/v1/jobs/{job}/detail", Access::READ, detail)
-            .entry("job_detail", tags::JOBS, "Show what a job was asked for")
-            .text("Its spec, but of an `eval` the first hundred formulas, and the typed form of its formula.")
+            .entry("job_detail", tags::JOBS, "Show a job's specification")
+            .text(
+                "The job's spec (for an `eval` job, only the first hundred formulas) and the intermediate \
+                 representation of its formula.",
+            )
             .number("job", tags::JOB_ID)
-            .gives::<JobDetail>(200, "What was asked for, and how it is evaluated.")
+            .gives::<JobDetail>(200, "The specification, and how it is evaluated.")
             .refuses(&[404]),
         Endpoint::get("/v1/jobs/{job}/shards", Access::READ, shards)
-            .entry("job_shards", tags::JOBS, "Show how far each part of a job is")
+            .entry("job_shards", tags::JOBS, "Show the progress of each part of a job")
             .text("The job's rows in at most 320 equal parts, whose rows are counted by the state of their shards.")
             .number("job", tags::JOB_ID)
             .gives::<ShardMap>(200, "The parts, in row order.")
             .refuses(&[404]),
         Endpoint::get("/v1/jobs/{job}/attempts", Access::READ, attempts)
             .entry("job_attempts", tags::JOBS, "List a job's attempts")
-            .text("All that run, and the last that have ended since the master was started: where, when, how.")
+            .text(
+                "All running attempts, and the most recent finished ones since the master started, with worker, times \
+                 and outcome.",
+            )
             .number("job", tags::JOB_ID)
             .gives::<AttemptList>(200, "The attempts, by start.")
             .refuses(&[404]),

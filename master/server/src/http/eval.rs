@@ -23,9 +23,9 @@ const OUTCOME_BYTES: usize = 48;
 /// Neither changes anything, so the audit log leaves them out.
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     let tag = tags::EVALUATE;
-    let evaluated = "One formula gives its value, or a problem with its place. Rows of columns and several formulas give a \
-                     list, in which they fail one by one. Nothing is stored: the values are those of an `eval` job, bit \
-                     for bit.";
+    let evaluated = "One formula returns its value, or an error with its position. Columns and multiple formulas \
+                     return a list whose entries fail independently. Nothing is stored. The values are bit-identical \
+                     to those of an `eval` job.";
     vec![
         Endpoint::post(EVAL_PATH, Access::SUBMIT, evaluate)
             .anywhere()
@@ -41,16 +41,16 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .not_audited()
             .limited(BodyLimit::Eval)
             .entry("check", tag, "Check a formula")
-            .text("Its type, its cost, its columns, and what is wrong with it, while it is being typed.")
+            .text("Returns the formula's type, cost, columns and errors. Suitable for checking as the user types.")
             .takes_json::<CheckRequest>(
                 json!({ "formula": "a * x + b", "types": { "a": "int" }, "variables": { "b": 2.5 } }),
             )
-            .gives::<CheckAnswer>(200, "What is known of the formula, which may be that it is refused."),
+            .gives::<CheckAnswer>(200, "The analysis of the formula, including any errors."),
         Endpoint::get(FUNCTIONS_PATH, Access::READ, functions)
             .anywhere()
             .entry("functions", tag, "List the functions of formulas")
-            .text("How each is called, what it gives, its errors and an example: for editors and their completion.")
-            .gives::<FunctionList>(200, "Those that the token's namespace may call, by subject."),
+            .text("The signature, result, errors and an example of each function, for editors and completion.")
+            .gives::<FunctionList>(200, "The functions that the token's namespace may call, by category."),
     ]
 }
 

@@ -14,16 +14,16 @@ use quipu_api::detail::ClusterView;
 use quipu_spec::access::Caller;
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
-    let watched = "Server-sent events: the cluster now and at each change, at most twice a second, as `ClusterView`. The \
-                   more watch, the rarer they are; of an idle cluster there are comments only.";
+    let watched = "Server-sent events: a `ClusterView` now and at each change, at most twice per second. Events \
+                   become less frequent as more clients watch. An idle cluster sends only comments.";
     vec![
         Endpoint::get(CLUSTER_PATH, Access::READ, cluster)
             .entry("show_cluster", tags::CLUSTER, "Show the cluster")
-            .gives::<ClusterView>(200, "Its nodes and the jobs that run, at this moment."),
+            .gives::<ClusterView>(200, "The current nodes and running jobs."),
         Endpoint::get(EVENTS_PATH, Access::READ, events)
             .entry("watch_cluster", tags::CLUSTER, "Watch the cluster")
             .text(watched)
-            .gives_content(200, "The cluster, again and again.", [("text/event-stream", text())]),
+            .gives_content(200, "A stream of cluster states.", [("text/event-stream", text())]),
     ]
 }
 

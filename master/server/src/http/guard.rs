@@ -74,7 +74,7 @@ pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage)
                 };
                 let answer = answer.unwrap_or_else(|_| {
                     // The panic's message is on stderr already; it may contain facts that clients must not learn.
-                    let message = "the request hit a defect; the master's log has more";
+                    let message = "the request hit an internal error; see the master's log";
                     Refusal::new(Code::Panic, message).into_response()
                 });
                 in_use_until_sent(answer, in_use)
@@ -258,19 +258,22 @@ fn rules_all(caller: &Caller) -> bool {
 }
 
 fn crowded_out() -> Refusal {
-    let message = "as many requests without a token are under way as may be (limits.anonymous_requests_max)";
+    let message = "too many requests without a token are in flight (limits.anonymous_requests_max)";
     Refusal::new(Code::TooManyRequests, message).retry_after_s(BUSY_RETRY_AFTER_S)
 }
 
 fn check_role(caller: &Caller, access: Access) -> Result<(), Refusal> {
     let role = if let Access::Role(role) = access { role } else { AccessRole::Operate };
     if caller.role < role {
-        let message = format!("the token {:?} has the role {}, and this takes {role}", caller.name, caller.role);
+        let message =
+            format!("the token {:?} has the role {}, and this request needs {role}", caller.name, caller.role);
         return Err(Refusal::new(Code::Role, message));
     }
     if let (Access::OPERATE, Some(namespace)) = (access, &caller.namespace) {
-        let message =
-            format!("the token {:?} is kept to namespace {namespace}, and this concerns all of them", caller.name);
+        let message = format!(
+            "the token {:?} is scoped to namespace {namespace}, and this request affects all namespaces",
+            caller.name
+        );
         return Err(Refusal::new(Code::OtherNamespace, message));
     }
     Ok(())

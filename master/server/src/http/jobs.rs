@@ -47,14 +47,14 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .idempotent()
             .traced()
             .takes_json::<JobSpec>(json!({ "kind": { "eval": { "formulas": ["10 + 2 * 3"] } } }))
-            .makes::<JobView>(202, "The job, which waits for its turn.")
+            .makes::<JobView>(202, "The queued job.")
             .refuses(&[404]),
         Endpoint::get(JOBS_PATH, Access::READ, list)
             .entry("list_jobs", tags::JOBS, "List jobs")
-            .text("A page at a time: `next` of one is `after` of the next.")
+            .text("Paginated: pass `next` of one page as `after` to get the next.")
             .query("after", "Only jobs after this one, in the order of the answer.", integer())
-            .query("limit", "Jobs of a page.", integer_to(PAGE_JOBS_MAX as u64))
-            .query("order", "Oldest first unless it is said.", words(&["newest", "oldest"]))
+            .query("limit", "Jobs per page.", integer_to(PAGE_JOBS_MAX as u64))
+            .query("order", "Oldest first by default.", words(&["newest", "oldest"]))
             .query("state", "Only jobs in one of these states.", ArrayBuilder::new().items(words(&states)).build())
             .query(
                 "label",
@@ -66,7 +66,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .query("schedule", "Only jobs that this schedule has submitted.", integer())
             .query(
                 "dependents_of",
-                "Only jobs that wait or waited for this one, directly or not; of those tried again, the last tries.",
+                "Only jobs that depend on this one, directly or indirectly; of retried jobs, only the latest.",
                 integer(),
             )
             .stale()
@@ -77,55 +77,55 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .text("By state and namespace.")
             .query("namespace", "Only jobs of this namespace.", Namespace::schema())
             .stale()
-            .gives::<JobTally>(200, "How many there are."),
+            .gives::<JobTally>(200, "The job counts."),
         of_selected(JobChange::Cancel, "Cancel many jobs")
-            .text("Answers once their ends are durable. One that has ended stays as it is."),
+            .text("Responds once the cancellations are durable. Finished jobs are unchanged."),
         of_selected(JobChange::Forget, "Forget many ended jobs and their results"),
-        of_selected(JobChange::Pause, "Pause many jobs").text("What runs finishes its shards; nothing more is leased."),
+        of_selected(JobChange::Pause, "Pause many jobs").text("Running shards finish, and no new ones are leased."),
         of_selected(JobChange::Resume, "Resume many jobs"),
         Endpoint::post("/v1/jobs:set", Access::SUBMIT, set_selected)
-            .entry("set_jobs", tags::JOBS, "Give many jobs another priority")
+            .entry("set_jobs", tags::JOBS, "Set the priority of many jobs")
             .query("priority", PRIORITY, priority())
             .selects(),
         Endpoint::get(JOB_PATH, Access::READ, show)
             .entry("show_job", tags::JOBS, "Show a job")
             .number("job", tags::JOB_ID)
             .stale()
-            .gives::<JobView>(200, "The job as it is.")
+            .gives::<JobView>(200, "The job.")
             .refuses(&[404]),
         Endpoint::delete(JOB_PATH, Access::SUBMIT, forget)
             .entry("forget_job", tags::JOBS, "Forget an ended job and its results")
             .number("job", tags::JOB_ID)
-            .gives_content(204, "It is forgotten.", [])
+            .gives_content(204, "The job is deleted.", [])
             .refuses(&[404, 409]),
         Endpoint::post("/v1/jobs/{job}:cancel", Access::SUBMIT, cancel)
             .entry("cancel_job", tags::JOBS, "Cancel a job")
-            .text("No error where it has ended.")
+            .text("Also succeeds if the job has already finished.")
             .number("job", tags::JOB_ID)
-            .gives::<JobView>(202, "The job as it is now.")
+            .gives::<JobView>(202, "The updated job.")
             .refuses(&[404]),
-        of_one(JobChange::Pause, "Pause a job").text("What runs finishes its shards; nothing more is leased."),
+        of_one(JobChange::Pause, "Pause a job").text("Running shards finish, and no new ones are leased."),
         of_one(JobChange::Resume, "Resume a job"),
         Endpoint::post("/v1/jobs/{job}:set", Access::SUBMIT, set)
-            .entry("set_job", tags::JOBS, "Give a job another priority")
+            .entry("set_job", tags::JOBS, "Set a job's priority")
             .number("job", tags::JOB_ID)
             .query("priority", PRIORITY, priority())
-            .gives::<JobView>(200, "The job as it is now.")
+            .gives::<JobView>(200, "The updated job.")
             .refuses(&[404, 409, 422]),
         Endpoint::post("/v1/jobs/{job}:retry", Access::SUBMIT, retry)
-            .entry("retry_job", tags::JOBS, "Submit the job of an ended one again")
-            .text("It waits for the last tries of what that one waited for.")
+            .entry("retry_job", tags::JOBS, "Retry a finished job")
+            .text("The new job depends on the latest retries of the original's dependencies.")
             .number("job", "The ended job's id.")
             .idempotent()
             .makes::<JobView>(202, "The new job.")
             .refuses(&[404, 413, 422]),
         Endpoint::post("/v1/jobs/{job}:verify", Access::SUBMIT, verify)
-            .entry("verify_job", tags::JOBS, "Execute shards of a job that has succeeded again")
+            .entry("verify_job", tags::JOBS, "Verify a successful job by running shards again")
             .text("As a new job, whose result is a `SignedStatement`: how much was verified, and which rows differ.")
             .number("job", "The job's id.")
             .query(
                 "permille",
-                "How many shards of a thousand; all of a small job unless it is said.",
+                "Shards to verify per thousand; by default, all shards of a small job.",
                 integer_to(1_000),
             )
             .idempotent()
@@ -133,9 +133,9 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .refuses(&[404, 409]),
         Endpoint::post(JOB_PATH, Access::SUBMIT, no_action).refusal(),
         Endpoint::get("/v1/jobs/{job}/explain", Access::READ, explain)
-            .entry("explain_job", tags::JOBS, "Say why a job stands where it stands")
+            .entry("explain_job", tags::JOBS, "Explain a job's state")
             .number("job", tags::JOB_ID)
-            .gives::<Explanation>(200, "Lines for people.")
+            .gives::<Explanation>(200, "Human-readable lines.")
             .refuses(&[404]),
     ]
 }
@@ -162,7 +162,7 @@ pub(super) fn accepted(job: JobView) -> Result<Response, Refusal> {
 /// The value of a `Location` header.
 pub(super) fn location(path: &str, id: u64) -> Result<HeaderValue, Refusal> {
     HeaderValue::try_from(format!("{path}/{id}"))
-        .map_err(|error| Refusal::new(Code::BadLocation, format!("name the place of {id}: {error}")))
+        .map_err(|error| Refusal::new(Code::BadLocation, format!("build the location of {id}: {error}")))
 }
 
 async fn list(
@@ -201,7 +201,7 @@ fn parse_query(members: &[(String, String)]) -> Result<JobQuery, Refusal> {
     for (name, value) in members {
         if matches!(name.as_str(), "after" | "limit" | "order" | "name" | "namespace" | "schedule" | "dependents_of") {
             if once.contains(&name) {
-                return Err(bad_query(format!("`{name}` stands more than once in the query")));
+                return Err(bad_query(format!("`{name}` appears more than once in the query")));
             }
             once.push(name);
         }
@@ -235,7 +235,7 @@ fn parse_query(members: &[(String, String)]) -> Result<JobQuery, Refusal> {
                 for name in value.split(',') {
                     let Some(state) = JobState::ALL.into_iter().find(|state| state.name() == name) else {
                         let known = JobState::ALL.map(JobState::name).join(", ");
-                        return Err(bad_query(format!("state={name:?} is no state of a job; there are {known}")));
+                        return Err(bad_query(format!("state={name:?} is not a job state; the states are {known}")));
                     };
                     if !query.states.contains(&state) {
                         query.states.push(state);
@@ -287,7 +287,7 @@ fn of_one(change: JobChange, summary: &str) -> Endpoint<HttpState> {
     Endpoint::post(&format!("{JOB_PATH}:{}", change.name()), Access::SUBMIT, handler)
         .entry(&format!("{}_job", change.name()), tags::JOBS, summary)
         .number("job", tags::JOB_ID)
-        .gives::<JobView>(200, "The job as it is now.")
+        .gives::<JobView>(200, "The updated job.")
         .refuses(&[404, 409])
 }
 
@@ -295,7 +295,7 @@ impl Endpoint<HttpState> {
     fn selects(self) -> Self {
         self.takes_json::<JobSelection>(json!({ "jobs": "all", "labels": { "team": "pricing" } }))
             .limited(BodyLimit::Bytes(SELECTION_BYTES_MAX))
-            .gives::<ChangedJobs>(200, "How many were changed.")
+            .gives::<ChangedJobs>(200, "The number of jobs changed.")
     }
 }
 

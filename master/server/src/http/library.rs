@@ -18,33 +18,34 @@ use utoipa::PartialSchema;
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     let (tag, path, name) = (tags::FUNCTIONS, "/v1/library/{function}", "The function's name.");
-    let (scope, schema) = ("Whose function; by default the token's namespace, or `default`.", Namespace::schema);
+    let (scope, schema) =
+        ("The function's namespace; by default the token's namespace, or `default`.", Namespace::schema);
     vec![
         Endpoint::get(LIBRARY_PATH, Access::READ, list)
             .entry("list_library", tag, "List functions of namespaces")
-            .text("Formulas of a namespace may call its functions without more ado.")
+            .text("Formulas in a namespace can call its functions without defining them.")
             .query("namespace", "Only functions of this namespace.", schema())
             .gives::<LibraryList>(200, "By namespace and name."),
         Endpoint::post(LIBRARY_PATH, Access::OperateNamespace, add)
             .entry("add_functions", tag, "Add functions to a namespace")
             .text(
-                "All of them, or none. A function that is there gets a new version, unless it is the same: so the request can be \
-                 repeated. Jobs keep the version that they began with.",
+                "Atomic and idempotent: an existing function gets a new version only if its definition differs. Jobs \
+                 keep the version that they started with.",
             )
             .takes_json::<NewFunctions>(json!({ "definitions": ["bmi(kg, m) = kg / (m * m)"] }))
-            .gives::<LibraryList>(200, "The functions as they are now."),
+            .gives::<LibraryList>(200, "The updated functions."),
         Endpoint::get(path, Access::READ, show)
             .entry("show_function", tag, "Show a function of a namespace")
             .id("function", name, string())
             .query("namespace", scope, schema())
-            .gives::<FunctionView>(200, "The function as it is.")
+            .gives::<FunctionView>(200, "The function.")
             .refuses(&[404]),
         Endpoint::delete(path, Access::OperateNamespace, remove)
             .entry("remove_function", tag, "Remove a function of a namespace")
-            .text("Jobs that have begun keep it.")
+            .text("Jobs that have started keep it.")
             .id("function", name, string())
             .query("namespace", scope, schema())
-            .gives::<FunctionView>(200, "The function as it was.")
+            .gives::<FunctionView>(200, "The removed function.")
             .refuses(&[404, 409]),
     ]
 }

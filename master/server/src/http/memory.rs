@@ -29,7 +29,7 @@ pub(super) fn budget(api: &Api, caller: Option<&Caller>) -> Arc<ByteBudget> {
 
 pub(super) fn no_memory(over: OverBudget) -> Refusal {
     let message = format!(
-        "the bodies of requests and answers take {} bytes of memory, and {} may be ({})",
+        "request and response bodies take {} bytes of memory, and the limit is {} ({})",
         over.used, over.max, over.limit
     );
     Refusal::new(Code::BodyMemory, message).retry_after_s(BUSY_RETRY_AFTER_S)

@@ -18,9 +18,9 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     vec![
         Endpoint::get(METRICS_PATH, Access::READ, scrape)
             .anywhere()
-            .entry("metrics", tags::INSIGHT, "Read the master's figures")
-            .text("OpenMetrics, or the older text of Prometheus for those who do not take that.")
-            .gives_content(200, "The figures.", [("application/openmetrics-text", text()), ("text/plain", text())]),
+            .entry("metrics", tags::INSIGHT, "Read the master's metrics")
+            .text("OpenMetrics, or the Prometheus text format for clients that do not accept it.")
+            .gives_content(200, "The metrics.", [("application/openmetrics-text", text()), ("text/plain", text())]),
     ]
 }
 
@@ -31,7 +31,7 @@ async fn scrape(
     headers: HeaderMap,
 ) -> Result<Response, Refusal> {
     if let Some(namespace) = &caller.namespace {
-        let message = format!("this token is kept to namespace {namespace}, and the metrics are of all of them");
+        let message = format!("this token is scoped to namespace {namespace}, and the metrics cover all namespaces");
         return Err(Refusal::new(Code::OtherNamespace, message));
     }
     let exposition = exposition(&headers);

@@ -158,7 +158,7 @@ pub(super) fn take_stale(request: &mut Request) -> Result<bool, Refusal> {
     let (asked, rest): (Vec<&str>, Vec<&str>) =
         pairs.partition(|pair| pair.split('=').next().is_some_and(|name| name == "stale"));
     if let Some(other) = asked.iter().find(|pair| **pair != STALE) {
-        return Err(bad_query(format!("{other:?}: `stale` is 1, or left out")));
+        return Err(bad_query(format!("{other:?}: `stale` must be 1, or omitted")));
     }
     if asked.is_empty() {
         return Ok(false);
@@ -223,8 +223,8 @@ impl Page {
     }
 }
 
-pub(super) const NO_LEADER: &str =
-    "no master leads now: most of them are away, or are about to elect one (`quipu master status` says which to start)";
+pub(super) const NO_LEADER: &str = "there is no leader: a quorum of masters is unreachable, or an election is in \
+    progress (`quipu master status` says which to start)";
 
 fn no_leader(why: &str) -> Refusal {
     Refusal::new(Code::NoLeader, format!("{why}; nothing was done")).retry_after_s(BUSY_RETRY_AFTER_S)
@@ -286,7 +286,7 @@ impl Relay {
         };
         match response {
             Some(response) => self.while_leading(response, lead),
-            None if is_read => no_leader("this master leads no more").into_response(),
+            None if is_read => no_leader("this master is no longer the leader").into_response(),
             None => Refusal::from(store_error(StoreError::Undecided)).into_response(),
         }
     }
@@ -313,7 +313,7 @@ impl Relay {
             };
             tokio::select! {
                 () = leadership.over(&lead) => "another master leads now",
-                () = evicted => "it was silent, and another client needs its place",
+                () = evicted => "it was idle, and another client needs the connection",
             }
         }
         .boxed()
@@ -328,7 +328,7 @@ impl Relay {
             streams::check_version(request.version())?;
         }
         let Some(place) = self.places.acquire(&connection.peer.map(client_of), &(), Claim::Share) else {
-            let message = "as many requests as may be are passed on to the leader (limits.passed_on_max)";
+            let message = "too many requests are being forwarded to the leader (limits.passed_on_max)";
             return Err(Refusal::new(Code::TooManyRequests, message).retry_after_s(BUSY_RETRY_AFTER_S));
         };
         let request = self.addressed(request, &connection)?;
@@ -366,11 +366,11 @@ impl Relay {
         let hops = head.headers.get(HOPS_HEADER).filter(|_| connection.is_master);
         let hops = hops.and_then(|hops| hops.to_str().ok()?.parse::<u64>().ok()).unwrap_or(0);
         if hops >= HOPS_MAX {
-            return Err(no_leader("the masters do not agree yet who leads"));
+            return Err(no_leader("the masters have not yet agreed on a leader"));
         }
         let path = head.uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
         let uri = Uri::builder().scheme(Scheme::HTTPS).authority(host).path_and_query(path).build();
-        head.uri = uri.map_err(|error| Refusal::new(Code::BadPath, format!("the path can't be passed on: {error}")))?;
+        head.uri = uri.map_err(|error| Refusal::new(Code::BadPath, format!("the path can't be forwarded: {error}")))?;
         (head.version, head.extensions) = (Version::HTTP_2, Extensions::new());
         strip(&mut head.headers);
         let forwarded = forwarded(connection, self.is_secure || connection.is_secure);

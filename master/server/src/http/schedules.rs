@@ -36,24 +36,24 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .entry("show_schedule", tag, "Show a schedule")
             .number("schedule", id)
             .stale()
-            .gives::<ScheduleView>(200, "The schedule as it is.")
+            .gives::<ScheduleView>(200, "The schedule.")
             .refuses(&[404]),
         Endpoint::delete(path, Access::SUBMIT, remove)
             .entry("remove_schedule", tag, "Remove a schedule")
-            .text("Jobs that it has submitted stay.")
+            .text("Jobs that it has submitted are kept.")
             .number("schedule", id)
-            .gives::<ScheduleView>(200, "The schedule as it was.")
+            .gives::<ScheduleView>(200, "The removed schedule.")
             .refuses(&[404]),
         Endpoint::put(path, Access::SUBMIT, edit)
-            .entry("edit_schedule", tag, "Replace what a schedule says")
-            .text("With another pattern its runs begin anew. Jobs that it has submitted stay as they are.")
+            .entry("edit_schedule", tag, "Replace a schedule")
+            .text("Changing the pattern restarts the sequence of runs. Jobs already submitted are unchanged.")
             .number("schedule", id)
             .takes_json::<ScheduleSpec>(example)
-            .gives::<ScheduleView>(200, "The schedule as it is now.")
+            .gives::<ScheduleView>(200, "The updated schedule.")
             .refuses(&[404]),
         Endpoint::post("/v1/schedules/{schedule}:run", Access::SUBMIT, run)
             .entry("run_schedule", tag, "Submit the job of a schedule now")
-            .text("It runs whatever else of the schedule runs, and the schedule goes on as before.")
+            .text("The job runs regardless of the overlap policy, and later runs are unaffected.")
             .number("schedule", id)
             .idempotent()
             .makes::<JobView>(202, "The job.")
@@ -61,12 +61,12 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
         Endpoint::post("/v1/schedules/{schedule}:pause", Access::SUBMIT, pause)
             .entry("pause_schedule", tag, "Pause a schedule")
             .number("schedule", id)
-            .gives::<ScheduleView>(200, "The schedule as it is now.")
+            .gives::<ScheduleView>(200, "The updated schedule.")
             .refuses(&[404]),
         Endpoint::post("/v1/schedules/{schedule}:resume", Access::SUBMIT, resume)
             .entry("resume_schedule", tag, "Resume a schedule")
             .number("schedule", id)
-            .gives::<ScheduleView>(200, "The schedule as it is now.")
+            .gives::<ScheduleView>(200, "The updated schedule.")
             .refuses(&[404]),
         Endpoint::post(path, Access::SUBMIT, no_action).refusal(),
     ]

@@ -55,7 +55,7 @@ pub enum HttpError {
     #[error("will not serve HTTP on {0} without TLS: give it a certificate, or bind 127.0.0.1")]
     PlainBeyondLoopback(SocketAddr),
     /// The path that a proxy serves it under can't be told from one of its own.
-    #[error("master.base_path is {0}, and the master has paths of its own there: choose another, such as /quipu")]
+    #[error("master.base_path is {0}, which conflicts with the master's own routes: choose another, such as /quipu")]
     BasePath(String),
     #[error("bind HTTP to {bind}: {cause}")]
     Bind { bind: SocketAddr, cause: io::Error },
@@ -230,7 +230,7 @@ async fn accept(
     let drained =
         timeout(context.protocol.drain_timeout, async { while connections.join_next().await.is_some() {} }).await;
     if drained.is_err() {
-        tracing::info!(connections = connections.len(), "connections cut at shutdown");
+        tracing::info!(connections = connections.len(), "connections closed at shutdown");
         connections.shutdown().await;
     }
 }

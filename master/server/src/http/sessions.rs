@@ -37,17 +37,17 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     vec![
         Endpoint::get(LOGIN_PATH, Access::Anonymous, form)
             .anywhere()
-            .entry("login_page", tags::ACCESS, "The page that asks a person for a token")
+            .entry("login_page", tags::ACCESS, "Show the login page")
             .gives_content(200, "A page.", [("text/html", text())]),
         Endpoint::post(LOGIN_PATH, Access::Anonymous, log_in)
             .limited(BodyLimit::Bytes(FORM_BYTES_MAX))
             .entry("log_in", tags::ACCESS, "Open a browser's session")
             .takes_content(FORM, fields, "", Required::True)
-            .gives_content(303, "The session is open; its cookie comes with this.", [])
-            .gives_content(401, "The token is a wrong one.", [("text/html", text())]),
+            .gives_content(303, "The session is open; the response sets its cookie.", [])
+            .gives_content(401, "The token is invalid.", [("text/html", text())]),
         Endpoint::post(LOGOUT_PATH, Access::READ, log_out)
             .entry("log_out", tags::ACCESS, "End a browser's session")
-            .gives_content(303, "It is closed.", []),
+            .gives_content(303, "The session is closed.", []),
     ]
 }
 
@@ -69,7 +69,7 @@ async fn log_in(
     let (form, _memory) = read_within(&api, &headers, body, FORM_BYTES_MAX, patience, &budget).await?;
     let token = form_urlencoded::parse(&form).find(|(name, _)| name == "token").map(|(_, value)| value);
     let Some(holder) = token.and_then(|token| holder_of(&api, token.trim())) else {
-        let error = "That token is not one of this cluster's, or is no longer good.";
+        let error = "That token is not one of this cluster's, or is no longer valid.";
         return Ok(login::response(StatusCode::UNAUTHORIZED, Some(error)));
     };
     api.logins.count(LoginKey::Credential(holder.credential()))?;

@@ -44,11 +44,11 @@ const TURN_BYTES: usize = 16 << 10;
 const FINAL_EVENT_SUFFIX: &str = "-final";
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
-    let watched = "Server-sent events: the job now and at each change, at most ten a second, as `JobView`; the last one has \
-                   an id that ends in `-final`, and a stream that ends without it breaks off. A client that comes back with \
-                   `Last-Event-ID` gets the job as it then is.";
-    let read = "In row order, as they come, in the form that the job's spec says; the stream waits for a job that runs. It \
-                breaks off where the job fails on the way, and the job then says why, or where the master stops.";
+    let watched = "Server-sent events: a `JobView` now and at each change, at most ten per second. The id of the last \
+                   event ends in `-final`; a stream that ends without it was interrupted. A client that reconnects \
+                   with `Last-Event-ID` gets the job's current state.";
+    let read = "Streams results in row order as they become available, in the format of the job's spec. The stream is \
+                aborted if the job fails (the job then holds the error) or the master stops.";
     let forms = [
         (ResultFormat::Csv, text()),
         (ResultFormat::Ndjson, text()),
@@ -63,7 +63,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .text(watched)
             .number("job", tags::JOB_ID)
             .header("Last-Event-ID", "The id of the last event that was seen.", string())
-            .gives_content(200, "The job, again and again.", [("text/event-stream", event())])
+            .gives_content(200, "A stream of job states.", [("text/event-stream", event())])
             .gives_content(204, "`Last-Event-ID` was the last event.", [])
             .refuses(&[404]),
         Endpoint::get(RESULTS_PATH, Access::READ, results)
@@ -81,15 +81,18 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .limited(BodyLimit::Upload)
             .entry("upload", tags::JOBS, "Upload a table")
             .text("Its digest names it in the spec of a `map` job of the same namespace.")
-            .query("namespace", "Whose jobs may read it.", Namespace::schema())
+            .query("namespace", "The namespace whose jobs may read the upload.", Namespace::schema())
             .query(
                 "digest",
-                "The BLAKE3 digest that the bytes must have. With it, a single master lets one `map` of text begin while they come.",
-                Schema::Object(ObjectBuilder::new().schema_type(Type::String).pattern(Some("^[0-9a-fA-F]{64}$")).build()),
+                "The expected BLAKE3 digest. With it, a single master lets one `map` job on a text table start while \
+                 the upload is in progress.",
+                Schema::Object(
+                    ObjectBuilder::new().schema_type(Type::String).pattern(Some("^[0-9a-fA-F]{64}$")).build(),
+                ),
             )
             // An upload without a body is valid: it is an empty table.
             .takes_content("application/octet-stream", binary(), "The table's bytes.", Required::False)
-            .gives::<Upload>(200, "The digest of what came."),
+            .gives::<Upload>(200, "The digest of the uploaded bytes."),
     ]
 }
 
@@ -148,7 +151,7 @@ pub(super) async fn changes(
                 (Ok(view), rest)
             }
             None => {
-                let message = format!("no more is heard of job {job}, which had not ended; ask again");
+                let message = format!("updates of job {job} stopped before it ended; try again");
                 (Err(ServiceError::new(Code::WatchLost, message)), None)
             }
         })
@@ -187,8 +190,9 @@ async fn results(
     check_version(version)?;
     let media_type = result_media_type(view.format);
     if !accepts(&headers, media_type) {
-        let message =
-            format!("the results of job {job} are {media_type}, as its spec says, and Accept has no place for that");
+        let message = format!(
+            "the results of job {job} are {media_type}, as its spec says, and the Accept header does not allow that"
+        );
         let refusal = Refusal::new(Code::NotAcceptable, message);
         return Err(refusal);
     }
@@ -301,7 +305,7 @@ async fn upload(
 
 fn upload_too_large(api: &Api) -> Refusal {
     let message = format!(
-        "the upload is larger than {} bytes; put the file into a folder that every worker can read",
+        "the upload is larger than {} bytes; put the file into a directory that every worker can read",
         api.limits.upload_bytes_max
     );
     Refusal::new(Code::UploadTooLarge, message)
@@ -344,6 +348,6 @@ impl Incoming {
 
     fn fail(&self, refusal: Refusal) -> io::Error {
         self.fault.set(refusal);
-        io::Error::other("the upload broke off")
+        io::Error::other("the upload was interrupted")
     }
 }

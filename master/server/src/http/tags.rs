@@ -15,13 +15,13 @@ pub(super) const JOB_ID: &str = "The job's id.";
 
 /// Every tag with its description, in the order of the document.
 pub(super) const ALL: [(&str, &str); 9] = [
-    (EVALUATE, "Formulas that are answered without a job."),
-    (JOBS, "Work over many rows: submitted, watched, read, cancelled."),
-    (SCHEDULES, "Jobs that recur."),
-    (FUNCTIONS, "What the formulas of a namespace may call beside the built-in functions."),
+    (EVALUATE, "Evaluate formulas without a job."),
+    (JOBS, "Submit, watch, read and cancel jobs over many rows."),
+    (SCHEDULES, "Recurring jobs."),
+    (FUNCTIONS, "User-defined functions of a namespace."),
     (CLUSTER, "Nodes and versions."),
     (ACCESS, "Tokens and sessions."),
-    (INSIGHT, "Figures and profiles of the master."),
-    (PROBES, "For whoever looks after the process."),
+    (INSIGHT, "Metrics and profiles of the master."),
+    (PROBES, "Probes for process supervisors and load balancers."),
     (DOCUMENTATION, "This document."),
 ];

@@ -20,23 +20,23 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     vec![
         Endpoint::get(TOKENS_PATH, Access::OPERATE, list)
             .entry("list_tokens", tags::ACCESS, "List tokens")
-            .gives::<TokenList>(200, "Every token, by id; their texts are not kept."),
+            .gives::<TokenList>(200, "Every token, by id. Their secret values are not stored."),
         Endpoint::post(TOKENS_PATH, Access::OPERATE, add)
-            .entry("make_token", tags::ACCESS, "Make a token")
+            .entry("make_token", tags::ACCESS, "Create a token")
             .takes_json::<NewToken>(json!({ "name": "reports", "role": "submit" }))
-            .makes::<IssuedToken>(201, "The token, with its text, which is shown this once."),
+            .makes::<IssuedToken>(201, "The token with its secret value, which is shown only once."),
         Endpoint::get(JOIN_TOKENS_PATH, Access::OPERATE, list_for_workers)
-            .entry("list_join_tokens", tags::ACCESS, "List the tokens with which workers may still join")
-            .gives::<JoinTokenList>(200, "Those that are neither used up nor expired, by id."),
+            .entry("list_join_tokens", tags::ACCESS, "List the valid join tokens")
+            .gives::<JoinTokenList>(200, "Join tokens that are neither used up nor expired, by id."),
         Endpoint::post(JOIN_TOKENS_PATH, Access::OPERATE, add_for_workers)
-            .entry("make_join_token", tags::ACCESS, "Make a token with which workers join")
-            .text("They need no secret of the cluster then. It is revoked like any other token.")
+            .entry("make_join_token", tags::ACCESS, "Create a join token")
+            .text("Workers that join with it do not need the cluster secret. It is revoked like any other token.")
             .takes_json::<NewJoinToken>(json!({ "uses": 1, "expires_in_ms": 3_600_000 }))
-            .makes::<IssuedJoinToken>(201, "The token, with its text, which is shown this once."),
+            .makes::<IssuedJoinToken>(201, "The token with its secret value, which is shown only once."),
         Endpoint::delete("/v1/tokens/{token}", Access::OPERATE, revoke)
             .entry("revoke_token", tags::ACCESS, "Revoke a token")
             .number("token", "The token's id.")
-            .gives_content(204, "It is worth nothing from now on.", [])
+            .gives_content(204, "The token is revoked.", [])
             .refuses(&[404]),
     ]
 }

@@ -35,15 +35,15 @@ const CELL_BYTES: usize = 512;
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     let workbook = "input.paths = 'a.csv'\nset.share = 'x / total'\nreduce.total = 'sum(x)'";
     let example = json!({ "workbook": workbook, "files": { "a.csv": "x\n1.0\n3.0\n" } });
-    let run = "Server-sent events, each a JSON object with one member: `plan`; `pass` with its `number` and its `job`, at each \
-               change; at last `done` with the job of each result, or `error`. When the client leaves, no further pass is \
-               submitted; the same request with the same key goes on where it was.";
+    let run = "Server-sent events, each a JSON object with one field: `plan`; `pass` with its `number` and `job`, at \
+               each change; finally `done` with the job of each result, or `error`. If the client disconnects, no \
+               further pass is submitted; repeating the request with the same key resumes the run.";
     vec![
         Endpoint::post("/v1/workbooks:check", Access::SUBMIT, check)
             .entry("check_workbook", TAG, "Check a workbook")
-            .text("All of its errors with their places, its cells with types and costs, and its passes.")
+            .text("Returns all errors with their positions, the cells with their types and costs, and the passes.")
             .takes_json::<WorkbookRequest>(example.clone())
-            .gives::<BookPlan>(200, "What is known of the workbook, which may be that it is refused."),
+            .gives::<BookPlan>(200, "The analysis of the workbook, including any errors."),
         Endpoint::post("/v1/workbooks:run", Access::SUBMIT, follow)
             .entry("run_workbook", TAG, "Run a workbook")
             .text(run)

@@ -117,15 +117,15 @@ impl HttpMetrics {
         registry.register("quipu_http_requests", "HTTP requests by route, method and status", self.requests.clone());
         registry.register(
             "quipu_http_request_duration_seconds",
-            "Time from the head of a request to the head of its answer",
+            "Time from the request headers to the response headers",
             self.latency.clone(),
         );
         registry.register(
             "quipu_http_requests_in_flight",
-            "HTTP requests whose answer has not begun",
+            "HTTP requests whose response has not started",
             self.in_flight.clone(),
         );
-        registry.register("quipu_http_connections", "Connections of clients", self.connections.clone());
+        registry.register("quipu_http_connections", "Client connections", self.connections.clone());
         registry.register("quipu_http_event_streams", "Open streams of server-sent events", self.event_streams.clone());
         registry.register("quipu_http_result_streams", "Open streams of results", self.result_streams.clone());
     }
@@ -142,6 +142,6 @@ impl Collector for StreamsCollector {
             [StreamKind::Events, StreamKind::Results, StreamKind::Watch].map(|kind| self.0.count(kind) as i64);
         let streams = events + results;
         gauge(encoder, "quipu_http_streams", "Open streams of a job or of gRPC", streams)?;
-        gauge(encoder, "quipu_http_watchers", "Open streams of who watches the cluster", watchers)
+        gauge(encoder, "quipu_http_watchers", "Open streams that watch the cluster", watchers)
     }
 }

@@ -56,7 +56,7 @@ impl Default for Metrics {
                 ("protocol", quipu_net::PROTOCOL_VERSION.to_string()),
                 ("numerics", quipu_calc::NUMERICS_VERSION.to_string()),
             ];
-            registry.register("quipu_build", "What this master is", Info::new(build.to_vec()));
+            registry.register("quipu_build", "Build information of this master", Info::new(build.to_vec()));
             metrics.dispatch.register(&mut registry);
             metrics.store.register(&mut registry);
             metrics.http.register(&mut registry);

@@ -38,7 +38,7 @@ impl Collector for ProcessCollector {
         if let Ok(limits) = process.limits()
             && let LimitValue::Value(max) = limits.max_open_files.soft_limit
         {
-            gauge(encoder, "process_max_fds", "File descriptors that the master may have", max as f64)?;
+            gauge(encoder, "process_max_fds", "Limit on the master's open file descriptors", max as f64)?;
         }
         Ok(())
     }

@@ -5,24 +5,24 @@ use procfs::process::{MMapPath, Process};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// Memory as the kernel and the allocator account for it, in bytes. A figure that this system does not give is null.
+/// Memory as the kernel and the allocator account for it, in bytes. A value that this system does not report is null.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 pub struct HeapReport {
-    /// Version of this report's form.
+    /// Version of this report's format.
     pub version: u32,
     /// Resident, as the kernel counts it.
     pub resident_bytes: Option<u64>,
-    /// Most that was ever resident.
+    /// Peak resident memory.
     pub resident_peak_bytes: Option<u64>,
-    /// Resident, shared pages divided by who shares them.
+    /// Proportional set size: shared pages are divided among their processes.
     pub proportional_bytes: Option<u64>,
-    /// Resident and backed by no file: heaps, stacks, machine code.
+    /// Resident and backed by no file: heaps, stacks, JIT code.
     pub anonymous_bytes: Option<u64>,
     /// Resident and backed by files.
     pub file_bytes: Option<u64>,
     /// In swap.
     pub swap_bytes: Option<u64>,
-    /// The allocator's own figures.
+    /// The allocator's own statistics.
     pub allocator: Option<AllocatorReport>,
 }
 
@@ -35,7 +35,7 @@ pub struct AllocatorReport {
     pub in_use_bytes: u64,
     /// Held for later use.
     pub free_bytes: u64,
-    /// Free bytes that could be given back to the system at once.
+    /// Free bytes that could be returned to the system immediately.
     pub releasable_bytes: u64,
     /// Taken from the system for arenas.
     pub arena_bytes: u64,

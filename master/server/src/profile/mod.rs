@@ -33,7 +33,7 @@ const NOT_SAMPLED: [&str; 4] = ["libgcc", "ld-linux", "pthread", "vdso"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProfileError {
-    #[error("another CPU profile is being made; one runs at a time")]
+    #[error("another CPU profile is in progress; one runs at a time")]
     Busy,
     #[error("sample this process: {0}")]
     Sample(pprof::Error),

@@ -10,9 +10,9 @@ const THREADS_MAX: usize = 1_000;
 /// The threads of this process.
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 pub struct ThreadReport {
-    /// Version of this report's form.
+    /// Version of this report's format.
     pub version: u32,
-    /// How many there are.
+    /// The number of threads.
     pub count: u64,
     /// The first of them, by id; those of a name are counted up by their owner.
     pub threads: Vec<ThreadView>,

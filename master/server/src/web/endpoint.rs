@@ -158,8 +158,8 @@ impl<S> Endpoint<S> {
     /// For reads that a client may have from the master at hand.
     pub(crate) fn stale(mut self) -> Self {
         self.may_be_stale = true;
-        let text = "With 1, the master at hand answers from what it has of the job log, and says in `Quipu-Applied` how far \
-                    that is. Without it, the leader answers.";
+        let text = "With 1, the master that receives the request answers from its own copy of the job log, and \
+                    reports its position in `Quipu-Applied`. Otherwise the leader answers.";
         self.query("stale", text, integer_to(1))
     }
 
@@ -227,8 +227,8 @@ impl<S> Endpoint<S> {
             .min_length(Some(1))
             .max_length(Some(IDEMPOTENCY_KEY_BYTES_MAX))
             .pattern(Some("^[!-~]+$"));
-        let text = "Names the attempt: repeated with the same body it finds what the first one made, with another body it is \
-                    refused.";
+        let text = "Makes the request idempotent: a repeat with the same body returns the original result, and one \
+                    with a different body is rejected.";
         self.refuses(&[409]).header("Idempotency-Key", text, schema)
     }
 
@@ -261,7 +261,8 @@ impl<S> Endpoint<S> {
     /// Answers JSON, with the location of the new object.
     pub(crate) fn makes<T: ToSchema>(mut self, status: u16, text: &str) -> Self {
         let schema = self.entry.as_mut().map(Entry::name::<T>);
-        let location = HeaderBuilder::new().schema(Some(string())).description(Some("Where it is.")).build();
+        let location =
+            HeaderBuilder::new().schema(Some(string())).description(Some("The URL of the resource.")).build();
         let content = ContentBuilder::new().schema(schema).build();
         let response = ResponseBuilder::new().description(text).content(JSON, content).header("Location", location);
         self.edit(|entry| entry.change(|builder| builder.response(status.to_string(), response.build())))
@@ -358,20 +359,20 @@ fn problem(status: u16) -> ResponseBuilder {
 fn reason(status: u16) -> &'static str {
     match status {
         400 => "The request is malformed.",
-        401 => "There is no token, or a wrong one.",
-        403 => "The token's role is not enough, or Host or Origin is another one.",
-        404 => "There is no such thing.",
-        406 => "What there is, is of none of the media types in `Accept`.",
-        408 => "The body does not come.",
-        409 => "It conflicts with what is there.",
-        413 => "It is larger than a limit allows.",
-        415 => "The body is of another media type.",
-        422 => "A formula or its data is refused, has no value, or took longer than it may.",
+        401 => "The token is missing or invalid.",
+        403 => "The token's role is insufficient, or the Host or Origin is not allowed.",
+        404 => "Not found.",
+        406 => "No media type in `Accept` is available.",
+        408 => "The request body timed out.",
+        409 => "The request conflicts with the current state.",
+        413 => "The request exceeds a size limit.",
+        415 => "The body's media type is not supported.",
+        422 => "A formula or its data is invalid, or its evaluation failed or timed out.",
         429 => "Over a limit: try again.",
         500 => "The service failed.",
-        503 => "The master takes nothing now.",
+        503 => "The master is unavailable.",
         505 => "Another version of HTTP is needed.",
-        _ => "It was not done.",
+        _ => "The request failed.",
     }
 }
 

@@ -52,7 +52,7 @@ pub(crate) fn streamed(
 ) -> Response {
     let pieces = pieces.then(|piece| async move {
         if let Err(error) = &piece {
-            tracing::debug!(code = error.code.as_str(), %error, "stream broken off");
+            tracing::debug!(code = error.code.as_str(), %error, "stream interrupted");
             // An error drops bytes that the connection has not sent yet; it sends them while the body is pending. If
             // there is a compressor, the first wait is for its remaining bytes.
             tokio::task::yield_now().await;

@@ -21,7 +21,7 @@ pub(crate) fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Op
     let mut values = headers.get_all(name).iter();
     let (first, second) = (values.next(), values.next());
     if second.is_some() {
-        return Err(bad_header(name, "stands more than once"));
+        return Err(bad_header(name, "appears more than once"));
     }
     match first.map(HeaderValue::to_str) {
         None => Ok(None),

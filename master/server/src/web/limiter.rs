@@ -165,8 +165,9 @@ impl StreamLimiter {
         let is_cluster_operator = caller.role == AccessRole::Operate && caller.namespace.is_none();
         let claim = if is_cluster_operator { Claim::Operator } else { Claim::Share };
         let Some(slot) = permits.acquire(&Tenant::from_caller(caller), &connection.peer.map(client_of), claim) else {
-            let message =
-                format!("as many streams are open as may be, and nobody has more than you ({key}); close one");
+            let message = format!(
+                "the limit on open streams is reached, and no other client has more than you ({key}); close one"
+            );
             return Err(Refusal::new(code, message).retry_after_s(BUSY_RETRY_AFTER_S));
         };
         let mut revoked = None;
@@ -185,11 +186,14 @@ pub(crate) fn stopped(stop: &CancellationToken) -> BoxFuture<'static, ServiceErr
 }
 
 pub(crate) fn stopping() -> ServiceError {
-    ServiceError::new(Code::Stopping, "the master is being stopped, and this is not all; ask again when it is back")
+    ServiceError::new(
+        Code::Stopping,
+        "the master is stopping, and this response is incomplete; try again when it is back",
+    )
 }
 
 fn token_ended() -> ServiceError {
-    ServiceError::new(Code::WrongToken, "the token of this stream is no longer good")
+    ServiceError::new(Code::WrongToken, "the token of this stream is no longer valid")
 }
 
 /// The right to keep one stream open. Dropping it releases the permit.
@@ -209,7 +213,7 @@ impl StreamPermit {
             let expired = expires_in.map_or_else(|| pending().boxed(), |left| tokio::time::sleep(left).boxed());
             tokio::select! {
                 () = evicted.cancelled() => {
-                    let message = "all places for streams are taken, and this one was silent while another had none";
+                    let message = "the limit on open streams is reached, and this idle one was closed for another client";
                     ServiceError { retry_after_s: Some(BUSY_RETRY_AFTER_S), ..ServiceError::new(code, message) }
                 }
                 () = revoked.cancelled() => token_ended(),

@@ -91,7 +91,7 @@ fn without(text: &str, data_dir: &str) -> String {
     let mut hidden = pieces.next().unwrap_or_default().to_owned();
     for piece in pieces {
         let rest = piece.find(|c: char| c.is_whitespace() || "(),;:'\"".contains(c)).unwrap_or(piece.len());
-        hidden.push_str("the data folder");
+        hidden.push_str("the data directory");
         hidden.push_str(&piece[rest..]);
     }
     hidden
@@ -120,7 +120,7 @@ pub(crate) fn bad_query(message: String) -> Refusal {
 }
 
 pub(crate) fn body_broken(error: &axum::Error) -> Refusal {
-    Refusal::new(Code::BodyBroken, format!("the body broke off: {error}"))
+    Refusal::new(Code::BodyBroken, format!("the body was interrupted: {error}"))
 }
 
 #[cfg(test)]
@@ -131,7 +131,7 @@ mod tests {
     fn paths_are_left_out_and_the_rest_stays() {
         let told =
             "write the upload (/var/lib/quipu/uploads/.part-x): no space; the disk of /var/lib/quipu has 7 bytes";
-        let hidden = "write the upload (the data folder): no space; the disk of the data folder has 7 bytes";
+        let hidden = "write the upload (the data directory): no space; the disk of the data directory has 7 bytes";
         assert_eq!(without(told, "/var/lib/quipu"), hidden);
         assert_eq!(without("nothing", "/var/lib/quipu"), "nothing");
     }

@@ -123,11 +123,11 @@ fn each_damage_is_told() {
         (&bad_results, "job 1: the results from row 1 on are damaged"),
         (
             &|dir| fs::remove_file(Layout::new(dir).results().join("1")).expect("removed"),
-            "job 1: results from row 0 on: their file is missing or cut",
+            "job 1: results from row 0 on: their file is missing or truncated",
         ),
         (
             &|dir| fs::write(Layout::new(dir).results().join("1"), b"1\n").expect("cut"),
-            "job 1: results from row 0 on: their file is missing or cut",
+            "job 1: results from row 0 on: their file is missing or truncated",
         ),
         (
             &|dir| {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// A formula to look at.
+/// A formula to check.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CheckRequest {
@@ -26,21 +26,21 @@ pub struct CheckRequest {
     /// Names that the formula may use.
     #[serde(default)]
     pub symbols: SymbolPolicy,
-    /// The type that its value must have, as a condition's must be boolean; none for any. A formula that can't give it is
-    /// refused.
+    /// The required result type, such as boolean for a condition. A formula of another type is rejected. By default,
+    /// any type.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub must_be: Option<ColumnType>,
-    /// The namespace whose rules it stands under, as that of a job.
+    /// The namespace whose rules apply, as for a job.
     #[serde(default, skip_serializing_if = "Namespace::is_default")]
     pub namespace: Namespace,
 }
 
-/// Facts about a formula. Where there are errors, the formula is refused, and only what it names is told besides.
+/// The analysis of a formula. If there are errors, only they and the names that it uses are reported.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct CheckAnswer {
-    /// Whether it parses and keeps to what it may name.
+    /// Whether it parses and uses only allowed names.
     pub valid: bool,
-    /// Why not, in the order of the text: all that can be told at once.
+    /// All errors that can be found in one pass, in source order.
     #[serde(default)]
     pub errors: Vec<CheckedError>,
     /// The first of `errors`.
@@ -49,25 +49,25 @@ pub struct CheckAnswer {
     /// The type of its value, where that does not depend on the row.
     #[serde(rename = "type")]
     pub ty: Option<ColumnType>,
-    /// Why it has no typed form: evalexpr evaluates it row by row then.
+    /// Why it has no intermediate representation, and is evaluated row by row by evalexpr.
     pub because: Option<String>,
-    /// Estimated nanoseconds a row on one core, in a long run.
+    /// Estimated nanoseconds per row on one core, in a long run.
     pub cost_ns_per_row: Option<f64>,
-    /// Variables that it reads and that have no one value for all rows.
+    /// Variables that it reads and that vary by row.
     pub columns: Vec<CheckedColumn>,
-    /// The typed form, one instruction a line.
+    /// The intermediate representation, one instruction per line.
     pub typed_form: Option<Vec<String>>,
-    /// Notes on parts of it that surprise people.
+    /// Notes on behaviour that may be surprising.
     pub notes: Vec<String>,
 }
 
-/// Something that is wrong with a formula.
+/// An error in a formula.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CheckedError {
     /// Stable code, such as `unknown_variable`.
     #[schema(value_type = String)]
     pub code: CodeText,
-    /// For people.
+    /// Human-readable message.
     pub message: String,
     /// Line in the formula, from 1, where known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -75,7 +75,7 @@ pub struct CheckedError {
     /// Column in characters, from 1, where known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub column: Option<u32>,
-    /// How many characters it is about, from there on; 0 at the end of the text.
+    /// Length of the span in characters; 0 at the end of the text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub length: Option<u32>,
 }
@@ -98,7 +98,7 @@ impl CheckedError {
 pub struct CheckedColumn {
     /// The variable.
     pub name: String,
-    /// Its type, as given or taken for granted.
+    /// Its type, as given or assumed.
     #[serde(rename = "type")]
     pub ty: ColumnType,
 }

@@ -22,8 +22,8 @@ impl PartialSchema for PlainValue {
         let element = forms(array(any.into()));
         forms(array(element.description(Some("An element of a tuple.")).into()))
             .description(Some(
-                "A value that comes in: a number without point and exponent is an int, any other a float; an array is a \
-                 tuple, null is empty. The tagged form says what JSON can't.",
+                "An input value. A number without a point or exponent is an int, any other number a float; an array \
+                 is a tuple, and null is empty. Tagged values express the types that JSON lacks.",
             ))
             .into()
     }
@@ -88,10 +88,10 @@ struct EvalOne {
     /// Names that it may use.
     #[serde(default)]
     symbols: SymbolPolicy,
-    /// Whether its value may be kept.
+    /// Whether its value may be cached.
     #[serde(default)]
     cache: bool,
-    /// The namespace whose rules it stands under; that of the token, unless it is said.
+    /// The namespace whose rules apply; by default the token's.
     #[serde(default)]
     namespace: Namespace,
 }
@@ -117,22 +117,22 @@ struct EvalRows {
     /// Names that it may use.
     #[serde(default)]
     symbols: SymbolPolicy,
-    /// Whether values may be kept.
+    /// Whether values may be cached.
     #[serde(default)]
     cache: bool,
-    /// The namespace whose rules it stands under; that of the token, unless it is said.
+    /// The namespace whose rules apply; by default the token's.
     #[serde(default)]
     namespace: Namespace,
 }
 
-/// Formulas, each for itself: the answer is a list.
+/// Independent formulas: the answer is a list.
 #[derive(ToSchema)]
 #[serde(deny_unknown_fields)]
 #[allow(dead_code, reason = "its schema alone is of use")]
 struct EvalMany {
     /// The formulas with their variables.
     evaluations: Vec<Evaluation>,
-    /// Variables of all of them; their own hide these.
+    /// Variables shared by all formulas; a formula's own variables take precedence.
     #[serde(default)]
     variables: Variables,
     /// Types of variables: an int is converted to a float, anything else of another type is refused.
@@ -144,15 +144,15 @@ struct EvalMany {
     /// Names that they may use.
     #[serde(default)]
     symbols: SymbolPolicy,
-    /// Whether values may be kept.
+    /// Whether values may be cached.
     #[serde(default)]
     cache: bool,
-    /// The namespace whose rules it stands under; that of the token, unless it is said.
+    /// The namespace whose rules apply; by default the token's.
     #[serde(default)]
     namespace: Namespace,
 }
 
-/// Formulas to evaluate at once.
+/// Formulas to evaluate synchronously.
 #[derive(ToSchema)]
 #[serde(untagged)]
 #[allow(dead_code, reason = "its schema alone is of use")]
@@ -208,7 +208,7 @@ struct EvalOutcomeValue {
 struct EvalOutcomeError {
     /// Which formula or row, from 0.
     index: u64,
-    /// Why.
+    /// The error.
     error: EvalFailure,
 }
 

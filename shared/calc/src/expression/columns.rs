@@ -176,7 +176,7 @@ pub enum ColumnError {
     #[error("the values have several types or are tuples, which no Arrow array holds: convert them, as with str::from")]
     Mixed,
     /// A decimal has too many digits for a column of the places that others have.
-    #[error("the decimals have no common form of 38 digits: {0}")]
+    #[error("the decimals have no common scale within 38 digits: {0}")]
     Decimals(String),
 }
 

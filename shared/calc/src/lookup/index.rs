@@ -128,7 +128,7 @@ impl LookupIndex {
             };
             let from = value(&self.table, from, row);
             if order(&from, &from).is_none() {
-                return Err(unreadable(format!("row {}: the value from which it counts is empty or NaN", row + 1)));
+                return Err(unreadable(format!("row {}: its start value is empty or NaN", row + 1)));
             }
             if let Scalar::String(text) = &from {
                 self.memory_bytes += text.len() as u64;

@@ -61,7 +61,7 @@ impl OpenFile {
                 return Ok(("the table", ColumnarReader::of_parts(parts, schema, request, memory)?));
             }
             ProgramInput::Generated | ProgramInput::Formulas(_) => {
-                return Err(RunError::Input("a shard of a table in columns came without its file".into()).into());
+                return Err(RunError::Input("a shard of a columnar table arrived without its file".into()).into());
             }
         };
         // A record batch of an uploaded table keeps the whole input of its shard alive.

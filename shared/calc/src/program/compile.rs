@@ -281,7 +281,7 @@ impl JobProgram {
             return check_output_name(schema, name).map_err(|error| refuse(Code::BadName)(&error));
         }
         if self.variables.iter().any(|(variable, _)| variable == name) {
-            let message = format!("{name} is a variable already; name the result otherwise (--as)");
+            let message = format!("{name} is a variable already; give the result another name (--as)");
             return Err(refuse(Code::BadName)(&message));
         }
         Ok(())

@@ -24,9 +24,9 @@ use quipu_spec::block::ERRORS_KEPT_MAX;
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
 use quipu_spec::evaluation::EvalTier;
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar};
+use quipu_table::TableReader;
 use quipu_table::columnar::{PIECE_BYTES, part_of_block};
 use quipu_table::render::{MapRenderer, RESULT_BYTES_GUESS, RowRenderer};
-use quipu_table::TableReader;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -72,7 +72,7 @@ impl JobProgram {
                 run_shard(&task, self).map_err(|error| match error {
                     // Without a code, so that the shard is tried again.
                     StepError::Memory(over) if !has_all => {
-                        RunError::Input(format!("outputs that are not fetched take the memory: {over}")).into()
+                        RunError::Input(format!("unfetched outputs use up the memory: {over}")).into()
                     }
                     error => error,
                 })

@@ -176,7 +176,7 @@ impl JobProgram {
             check_name(name).map_err(|error| refuse(Code::BadName)(&error))?;
             self.check_result_name(name)?;
             if spec.bindings.iter().any(|(bound, _)| bound == name) {
-                let message = format!("{name} is a formula and bound with -v too; rename one of both");
+                let message = format!("{name} is a formula and bound with -v too; rename one of them");
                 return Err(refuse(Code::BoundTwice)(&message));
             }
         }
@@ -309,8 +309,8 @@ impl JobProgram {
         }
         let untyped = |name: &str| {
             let message = format!(
-                "the type of {name} depends on the row, so that there are no groups of it or by it; write 0.0 for 0 beside \
-                 floats, or float(..) or str(..) around it"
+                "the type of {name} depends on the row, so it can't be a group key or be reduced by group; write 0.0 \
+                 for 0 beside floats, or float(..) or str(..) around it"
             );
             refuse(Code::WrongType)(&message)
         };
@@ -504,11 +504,11 @@ fn cycle(formulas: &[Parsed<'_>], waiting: &[usize], first: usize) -> CompileErr
         [one] => format!("{} reads itself; a formula may read other formulas only", name(one)),
         [first, ..] if circle.len() <= NAMES_SHOWN_MAX => {
             let names: Vec<&str> = circle.iter().chain([first]).map(name).collect();
-            format!("formulas read each other in a circle: {}", names.join(" reads "))
+            format!("formulas read each other in a cycle: {}", names.join(" reads "))
         }
         _ => {
             let names: Vec<&str> = circle.iter().take(NAMES_SHOWN_MAX).map(name).collect();
-            format!("{} formulas read each other in a circle: {} reads ..", circle.len(), names.join(" reads "))
+            format!("{} formulas read each other in a cycle: {} reads ..", circle.len(), names.join(" reads "))
         }
     };
     refuse(Code::FormulaCycle)(&message)

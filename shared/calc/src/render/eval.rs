@@ -17,7 +17,7 @@ pub struct EvalFailure {
     /// Stable code, such as `unknown_variable`.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub code: CodeText,
-    /// For people.
+    /// Human-readable message.
     pub message: String,
     /// Line in the formula, from 1, where known.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -34,7 +34,7 @@ pub struct BookCell {
     pub formula: String,
     /// Names of the cells that it reads.
     pub reads: Vec<String>,
-    /// Estimated nanoseconds of its formulas a row, each by itself.
+    /// Estimated nanoseconds per row of its formulas, each counted separately.
     pub cost_ns: f64,
     /// The passes that compute or read it, from 1.
     pub passes: Vec<usize>,
@@ -49,7 +49,7 @@ pub enum BookCellKind {
     Input,
     /// A variable.
     Var,
-    /// A formula that is no column.
+    /// A formula that is not an output column.
     Let,
     /// A computed column.
     Set,
@@ -154,7 +154,7 @@ impl<'b> CellGraph<'b> {
         let first = *self.by_name.entry(name.to_owned()).or_insert(place);
         if first != place {
             let other = self.nodes[first].cell.kind.name();
-            self.refuse(at, Code::BadName, format!("{name} is a name of [{other}] already; rename one of both"));
+            self.refuse(at, Code::BadName, format!("{name} is a name of [{other}] already; rename one of them"));
         }
         let formula = texts.iter().map(|text| text.text.trim()).collect::<Vec<_>>().join(", ");
         let (name, reads, passes) = (name.to_owned(), Vec::new(), Vec::new());
@@ -306,7 +306,7 @@ impl<'b> CellGraph<'b> {
         let name = |(place, _): &(usize, usize)| self.nodes[*place].cell.name.as_str();
         let names: Vec<&str> = circle.iter().take(CIRCLE_SHOWN_MAX).map(name).collect();
         let end = if circle.len() > names.len() { ".." } else { names[0] };
-        let message = format!("cells read each other in a circle: {} reads {end}", names.join(" reads "));
+        let message = format!("cells read each other in a cycle: {} reads {end}", names.join(" reads "));
         self.refuse(&self.nodes[circle[0].0].at.clone(), Code::FormulaCycle, message);
     }
 

@@ -129,7 +129,7 @@ pub struct BookSchemas {
     pub lookups: BTreeMap<String, TableSchema>,
 }
 
-/// Something that is wrong in a workbook.
+/// An error in a workbook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[error("{file}:{line}:{column}: {message}")]
@@ -140,10 +140,10 @@ pub struct BookError {
     pub line: usize,
     /// In characters, from 1.
     pub column: usize,
-    /// For programs.
+    /// Stable error code.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub code: CodeText,
-    /// For people.
+    /// Human-readable message.
     pub message: String,
     /// The bytes of the file that it is about.
     #[serde(skip)]

@@ -20,13 +20,13 @@ const PASSES_MAX: usize = crate::lookup::LOOKUPS_MAX;
 /// The jobs of all passes may take so many times the bytes of a workbook: each has its own functions and schemas.
 const JOBS_FACTOR: usize = 32;
 
-/// What a workbook comes to.
+/// The plan of a workbook.
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BookPlan {
-    /// What is wrong with it, in the order of its text; at most 100.
+    /// Its errors, in source order; at most 100.
     pub errors: Vec<BookError>,
-    /// Its cells, each behind those that it reads.
+    /// Its cells, each after those that it reads.
     pub cells: Vec<BookCell>,
     /// Its passes over the table, in order; none where it has errors or a table is not known.
     pub passes: Vec<BookPass>,
@@ -48,7 +48,7 @@ pub struct BookPass {
     pub makes: Vec<String>,
     /// The passes whose values it reads.
     pub after: Vec<usize>,
-    /// Estimated nanoseconds of its formulas a row, where what they share counts once.
+    /// Estimated nanoseconds per row of its formulas, with shared subexpressions counted once.
     pub cost_ns: f64,
     /// The columns of its output as a table, where it reduces.
     #[serde(skip)]

@@ -114,7 +114,7 @@ impl BookReader<'_> {
             }
             "lookup" => self.lookup(entry),
             "group" if [ROWS, REDUCE, "select"].contains(&entry.key) => {
-                self.refuse(&entry.at, format!("{name} has a meaning under [output]; name the group otherwise"));
+                self.refuse(&entry.at, format!("{name} is reserved under [output]; give the group another name"));
             }
             "group" => self.group(entry),
             _ => {
@@ -130,7 +130,7 @@ impl BookReader<'_> {
             Some(file) if self.open.contains(&file) => {
                 let circle = self.open.iter().skip_while(|open| **open != file);
                 let names: Vec<&str> = circle.map(|file| self.book.files[*file].0.as_str()).collect();
-                format!("files include each other in a circle: {} includes {path}", names.join(" includes "))
+                format!("files include each other in a cycle: {} includes {path}", names.join(" includes "))
             }
             // Two files may both include a third one.
             Some(_) => return,
@@ -281,7 +281,7 @@ impl BookReader<'_> {
         }
         let path = (is_within && !parts.is_empty()).then(|| parts.join("/"));
         if path.is_none() {
-            self.refuse(&written.at, format!("{:.200} is not in the folder of the workbook", written.text));
+            self.refuse(&written.at, format!("{:.200} is not in the directory of the workbook", written.text));
         }
         path
     }
@@ -289,7 +289,7 @@ impl BookReader<'_> {
     fn is_name(&mut self, entry: &TomlEntry<'_>) -> bool {
         let name = entry.key;
         let problem = match name {
-            "where" => "`where` must stand above the first [section]",
+            "where" => "`where` must come before the first [section]",
             _ if !is_identifier(name) || name.contains('.') || name.starts_with('_') => {
                 "a name begins with a letter, and has letters, digits and underscores"
             }

@@ -54,24 +54,24 @@ pub fn json_schema() -> Value {
     let lookup = table(json!({
         "file": text("The table."),
         "key": texts("Columns that must be equal: COLUMN, or COLUMN = FORMULA."),
-        "as_of": text("COLUMN = FORMULA: the row whose column is greatest and not above the formula."),
+        "as_of": text("COLUMN = FORMULA: matches the greatest column value that does not exceed the formula."),
         "from": text("COLUMN = FORMULA: the column at which ranges begin, and the value that must be in one."),
         "to": text("The column before which ranges end."),
         "columns": texts("The columns that formulas may read."),
-        "missing": { "enum": ["null", "error"], "description": "What a row does that finds nothing." },
+        "missing": { "enum": ["null", "error"], "description": "What happens to a row that has no match." },
     }));
     let test = json!({
         "input": text("Rows as CSV, in place of the input."),
         "lookup": named(text("Rows as CSV, in place of the lookup's file.")),
         "vars": variables,
         "expect": named(text("Columns of rows, reduce or a group, as CSV.")),
-        "tolerance": { "type": "number", "description": "The relative difference that floats may have." },
+        "tolerance": { "type": "number", "description": "The relative tolerance for floats." },
     });
     let keys = json!({
         "include": texts("Files whose entries belong to this workbook."),
         "where": text("Rows for which this formula is not true are left out of every result."),
         "define": texts("Functions, such as net(x) = x / 1.24."),
-        "on_error": { "enum": ["fail", "null", "skip"], "description": "What a failed row does." },
+        "on_error": { "enum": ["fail", "null", "skip"], "description": "What happens when a row fails." },
         "exact": { "type": "boolean", "description": "Round sums and means once, from exact values." },
         "vars": variables,
         "input": table(json!({ "paths": texts("The files of the table.") })),

@@ -190,7 +190,7 @@ impl Dialect {
                 || head.starts_with(&[0xff; 4])
             {
                 let options = "--no-header, --names, --comment, --quote, --pad, --null, --decimal and --thousands";
-                return Err(io::Error::other(format!("it is no CSV table, and {options} are for those")));
+                return Err(io::Error::other(format!("it is not a CSV table, and {options} apply only to CSV")));
             }
             let sample = Sample { head: self.without_comments(&head), is_whole: head.len() < HEAD_BYTES };
             let decimal = self.decimal.filter(|sign| *sign == b',');
@@ -278,8 +278,8 @@ impl Dialect {
             } else if let Some((name, _)) = column.filter(|(_, numbers)| numbers.is_misread(cell)) {
                 let cell = String::from_utf8_lossy(cell);
                 return Err(io::Error::other(format!(
-                    "row {row}: column {name:?} holds {cell:?}, which is no number as --decimal and --thousands say; \
-                     --types {name}=string keeps the column as it is"
+                    "row {row}: column {name:?} holds {cell:?}, which is not a number according to --decimal and \
+                     --thousands; --types {name}=string keeps the column as it is"
                 )));
             } else {
                 write_field(line, place, cell, delimiter);
@@ -447,7 +447,7 @@ impl<R: Read> Read for Readable<R> {
                 if *byte == REPLACED[self.matched] { self.matched + 1 } else { usize::from(*byte == REPLACED[0]) };
             if self.matched == REPLACED.len() {
                 return Err(io::Error::other(format!(
-                    "some of its bytes are no {}; --encoding says what it is",
+                    "some of its bytes are not valid {}; set the encoding with --encoding",
                     encoding.name()
                 )));
             }
@@ -489,7 +489,7 @@ fn array_to_lines(source: impl BufRead, out: &mut impl Write) -> io::Result<()> 
                 byte
             }
             b' ' | b'\t' | b'\n' | b'\r' => continue,
-            _ if is_over => return Err(io::Error::other("the JSON array ends, and the file goes on")),
+            _ if is_over => return Err(io::Error::other("the file has data after the end of the JSON array")),
             b'[' if depth == 0 => {
                 depth = 1;
                 continue;
@@ -585,7 +585,7 @@ mod tests {
         assert_eq!(copied("--names a,b", b"1\n").unwrap_err(), "--names has 2 names, but the first row has 1 cells");
         let mixed = copied("--decimal ,", b"a;b\n1.234;1\n1.5;2\n").unwrap_err();
         assert!(mixed.starts_with("row 2: column \"a\" holds \"1.5\""), "{mixed}");
-        assert!(copied("--null NA", b"{\"a\":1}\n").unwrap_err().contains("no CSV table"));
+        assert!(copied("--null NA", b"{\"a\":1}\n").unwrap_err().contains("not a CSV table"));
     }
 
     #[test]
@@ -596,7 +596,7 @@ mod tests {
         };
         assert_eq!(last("1.234;2,5;1.234\n").as_deref(), Ok("1234;2.5;1.234\n"));
         assert_eq!(last("1e3;NaN;\n").as_deref(), Ok("1e3;NaN;\n"));
-        assert!(last("1.5;;\n").unwrap_err().contains("no number as --decimal"));
+        assert!(last("1.5;;\n").unwrap_err().contains("not a number according to --decimal"));
     }
 
     #[test]
@@ -611,7 +611,7 @@ mod tests {
         assert_eq!(copied("--encoding latin1", b"caf\xe9\n").as_deref(), Ok("café\n"));
         let utf_16: Vec<u8> = "\u{feff}é\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(copied("", &utf_16).as_deref(), Ok("é\n"), "its first bytes say so");
-        assert!(copied("--encoding shift_jis", b"a\xff\xfe,1\n").unwrap_err().contains("no Shift_JIS"));
+        assert!(copied("--encoding shift_jis", b"a\xff\xfe,1\n").unwrap_err().contains("not valid Shift_JIS"));
         assert_eq!(TextEncoding::for_label("klingon"), None);
     }
 
@@ -664,7 +664,7 @@ mod tests {
         let array = " [ {\"a\": [1, {\"b\": \"],\\\" }\"}]},\n{\"a\" : 2} , 3 ]\n";
         assert_eq!(lines(array).as_deref(), Ok("{\"a\":[1,{\"b\":\"],\\\" }\"}]}\n{\"a\":2}\n3\n"));
         assert!(lines("[{\"a\":1}").unwrap_err().contains("cut off"));
-        assert!(lines("[{\"a\":1}] {}").unwrap_err().contains("goes on"));
+        assert!(lines("[{\"a\":1}] {}").unwrap_err().contains("data after the end"));
         assert!(!is_json_array(b"[1,2]\n") && !is_json_array(b"{}\n"));
     }
 }

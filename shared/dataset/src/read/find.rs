@@ -74,7 +74,8 @@ impl FilePattern {
         let Some(wildcard) = text.find(WILDCARDS) else { return Ok(Self::folder(text)) };
         let (folder, rest) = text.split_at(text[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
         let glob = GlobBuilder::new(rest.trim_end_matches('/')).literal_separator(true).build();
-        let glob = glob.map_err(|error| DatasetError::options(format!("{text} is no pattern: {}", error.kind())))?;
+        let glob =
+            glob.map_err(|error| DatasetError::options(format!("{text} is not a valid pattern: {}", error.kind())))?;
         Ok(Self { folder: folder.to_owned(), glob: Some(glob.compile_matcher()) })
     }
 
@@ -146,7 +147,7 @@ fn committed(input: &Path, found: Vec<FoundFile>, stores: &Arc<ObjectStores>) ->
     let mut manifests = CommittedFiles::new(stores);
     for file in of_runs {
         let unfinished = || DatasetError::InvalidData {
-            message: format!("{} is of a dataset without a manifest: its run has not ended", file.name),
+            message: format!("{} belongs to a dataset without a manifest: its run has not ended", file.name),
             hint: Some(
                 "wait for it, or name the files one by one; `quipu dataset clean --without-manifest` removes them",
             ),
@@ -215,7 +216,7 @@ pub(super) fn find(
         if found.is_empty() {
             return Err(DatasetError::NotFound {
                 message: format!("no file is in or matches {}", input.display()),
-                hint: Some("* stays within a folder and ** goes into all; names that begin with . or _ are left out"),
+                hint: Some("* matches within a directory and ** recursively; names that begin with . or _ are skipped"),
             });
         }
         is_one &= is_named;

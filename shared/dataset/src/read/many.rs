@@ -142,9 +142,11 @@ fn check_own_columns(file: &FoundFile, own: &Inferred, keys: &[PathColumn]) -> R
     let Some(key) = keys.iter().map(|key| &key.0.name).find(|key| is_own(key) && !file.is_below(key)) else {
         return Ok(());
     };
-    let message = format!("{} has a column {key:?}, which other files get from their folders {key}=..", file.name);
+    let message = format!("{} has a column {key:?}, which other files get from their directories {key}=..", file.name);
     Err(DatasetError::InvalidData {
         message,
-        hint: Some("move its rows into such folders, or read it apart; --no-partitions takes no column from folders"),
+        hint: Some(
+            "move its rows into such directories, or read it separately; --no-partitions takes no column from directories",
+        ),
     })
 }

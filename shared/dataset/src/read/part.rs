@@ -36,19 +36,19 @@ const ZIP: &[u8] = b"PK\x03\x04";
 /// Unsupported file types: the offset and bytes of the signature, and advice.
 const OTHER_KINDS: [(usize, &[u8], &str); 14] = [
     (0, ZIP, "a ZIP archive within a compressed file; unpack it"),
-    (0, b"\xd0\xcf\x11\xe0", "an xls workbook, or one with a password; save it as xlsx without one"),
-    (0, b"SQLite format 3\0", "a database of SQLite; export the table as CSV"),
-    (8, b"DUCK\x40\0", "a database of DuckDB; export the table as Parquet"),
+    (0, b"\xd0\xcf\x11\xe0", "an xls or password-protected spreadsheet; save it as xlsx without a password"),
+    (0, b"SQLite format 3\0", "an SQLite database; export the table as CSV"),
+    (8, b"DUCK\x40\0", "a DuckDB database; export the table as Parquet"),
     (0, b"Obj\x01", "an Avro file; convert it to Parquet"),
     (0, b"\x89HDF", "an HDF5 file; convert it to Parquet"),
-    (0, b"\x93NUMPY", "an array of NumPy; convert it to Parquet"),
+    (0, b"\x93NUMPY", "a NumPy array; convert it to Parquet"),
     (0, b"\x04\x22\x4d\x18", "compressed with LZ4; pipe it from lz4cat"),
     (0, b"7z\xbc\xaf", "a 7z archive; unpack it"),
-    (257, b"ustar\0", "a tar archive; unpack it, and give its folder"),
-    (257, b"ustar  \0", "a tar archive; unpack it, and give its folder"),
-    (0, b"%PDF-", "a PDF document, and no table"),
-    (0, b"<?xml", "an XML document, and no table"),
-    (0, b"<!doctype html", "a web page, and no table; has a download failed?"),
+    (257, b"ustar\0", "a tar archive; unpack it, and give its directory"),
+    (257, b"ustar  \0", "a tar archive; unpack it, and give its directory"),
+    (0, b"%PDF-", "a PDF document, not a table"),
+    (0, b"<?xml", "an XML document, not a table"),
+    (0, b"<!doctype html", "a web page, not a table; has a download failed?"),
 ];
 
 /// A file in a format that workers read.
@@ -164,7 +164,9 @@ impl PartReader<'_> {
         let (head, rest, place) = self.begin(&file.origin).map_err(read)?;
         let is_workbook = head.starts_with(ZIP);
         if self.options.sheet.is_some() && !is_workbook {
-            return Err(DatasetError::options(format!("{name} is no workbook (xlsx, ods), and --sheet is for those")));
+            return Err(DatasetError::options(format!(
+                "{name} is not a spreadsheet (xlsx, ods), and --sheet applies only to spreadsheets"
+            )));
         }
         if let Some(place) = place.filter(|_| !(is_workbook || self.options.dialect.wants_copy(&head))) {
             let options = self.form(&name, &head, self.options.delimiter)?;
@@ -232,9 +234,10 @@ impl PartReader<'_> {
         io::copy(&mut workbook, &mut BoundedCopy { file: &archive, reader: self })?;
         let (archive, out) = (BufReader::new(archive), BufWriter::new(BoundedCopy { file: &text, reader: self }));
         let convert = || sheet_to_csv(archive, self.options.sheet.as_deref(), self.options.limits.sheet_bytes_max, out);
-        remarks.push("it is a workbook".into());
-        remarks
-            .extend(catch_unwind(AssertUnwindSafe(convert)).map_err(|_| io::Error::other("the workbook is damaged"))??);
+        remarks.push("it is a spreadsheet".into());
+        remarks.extend(
+            catch_unwind(AssertUnwindSafe(convert)).map_err(|_| io::Error::other("the spreadsheet is damaged"))??,
+        );
         text.rewind()?;
         Ok(text)
     }
@@ -306,6 +309,7 @@ fn other_kind(head: &[u8]) -> Option<&'static str> {
     let has = |at: usize, mark: &[u8]| head.get(at..at + mark.len()).is_some_and(|own| own.eq_ignore_ascii_case(mark));
     let known = OTHER_KINDS.iter().find(|(at, mark, _)| has(*at, mark)).map(|(.., kind)| *kind);
     let is_binary = || head.iter().take_while(|byte| **byte != b'\n').any(|byte| *byte == 0);
-    known
-        .or_else(|| is_binary().then_some("no text and no table in columns; if it is UTF-16, give --encoding utf-16le"))
+    known.or_else(|| {
+        is_binary().then_some("neither text nor a columnar file; if it is UTF-16, give --encoding utf-16le")
+    })
 }

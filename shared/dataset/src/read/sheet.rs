@@ -17,7 +17,7 @@ const SECONDS_A_DAY: f64 = 86_400.0;
 type CellSink<'s> = &'s mut dyn FnMut(u32, u32, &Data) -> io::Result<()>;
 
 fn damaged(error: impl std::fmt::Display) -> io::Error {
-    io::Error::other(format!("it is a ZIP archive, as workbooks are, but damaged: {error}"))
+    io::Error::other(format!("it is a ZIP archive, like a spreadsheet, but damaged: {error}"))
 }
 
 /// Writes the sheet with this name or number, or else the first. Returns a note if it chose the first of several.
@@ -59,7 +59,9 @@ fn check_archive(file: impl Read + Seek, bytes_max: u64) -> io::Result<bool> {
     let mut archive = ZipArchive::new(file).map_err(damaged)?;
     let [is_ods, is_xlsx] = ["content.xml", "xl/workbook.xml"].map(|name| archive.index_for_name(name).is_some());
     if !(is_ods || is_xlsx) {
-        return Err(io::Error::other("it is a ZIP archive, and no workbook (xlsx, ods); unpack it, or save it as one"));
+        return Err(io::Error::other(
+            "it is a ZIP archive, not a spreadsheet (xlsx, ods); unpack it, or save it as a spreadsheet",
+        ));
     }
     let too_large =
         || io::Error::other(format!("unpacked it takes more than {bytes_max} bytes (limits.sheet_bytes_max)"));
@@ -134,7 +136,7 @@ fn write_cells(mut out: impl Write, mut each: impl FnMut(CellSink<'_>) -> io::Re
     each(&mut |row, column, _| {
         let fits = row < ROWS_MAX && column < COLUMNS_MAX && last < Some((row, column));
         (left, right, last) = (left.min(column), right.max(column), Some((row, column)));
-        if fits { Ok(()) } else { Err(damaged("a cell is out of its place")) }
+        if fits { Ok(()) } else { Err(damaged("a cell is out of order")) }
     })?;
     let commas = |from: u32, to: u32| ",".repeat((to - from) as usize);
     let mut at: Option<(u32, u32)> = None;

@@ -78,14 +78,14 @@ impl OutputTarget {
             && ObjectUrl::parse(location).map_err(|error| DatasetError::object(location, error))?.is_web()
         {
             return Err(DatasetError::InvalidOptions {
-                message: "web servers are only read from".into(),
+                message: "http and https URLs are read-only".into(),
                 hint: Some("write to s3://, gs:// or az://"),
             });
         }
         if options.direct && !is_url(location) {
             return Err(DatasetError::InvalidOptions {
-                message: "--direct is for a folder in an object store".into(),
-                hint: Some("give -o s3://BUCKET/FOLDER/"),
+                message: "--direct is for a directory in object storage".into(),
+                hint: Some("give -o s3://BUCKET/DIR/"),
             });
         }
         if options.file_rows == Some(0) {
@@ -113,10 +113,10 @@ impl OutputTarget {
     /// If the target is not a directory, the format cannot be split into files, or the existing dataset does not allow the run.
     pub fn begin_run(self, spec: JobSpec, codec: Option<Codec>) -> Result<RunWriter, DatasetError> {
         if !is_folder(self.location.as_ref()) {
-            return Err(DatasetError::options(format!("{} names no folder: end it with a slash", self.location)));
+            return Err(DatasetError::options(format!("{} is not a directory: end it with a slash", self.location)));
         }
         if !matches!(spec.format, RowFormat::Parquet | RowFormat::Csv | RowFormat::Ndjson) {
-            return Err(DatasetError::options("a folder takes rows as parquet, csv or ndjson"));
+            return Err(DatasetError::options("a directory takes rows as parquet, csv or ndjson"));
         }
         let writer = RunWriter::new(self, spec, codec.unwrap_or(Codec::Snappy));
         writer.check()?;
@@ -247,7 +247,7 @@ impl RunWriter {
         for shard in serde_json::Deserializer::from_reader(BufReader::new(results)).into_iter() {
             let ShardFiles { files, mut types } = shard.map_err(|error| DatasetError::FileList(error.to_string()))?;
             if let Some(foreign) = files.iter().find(|file| !self.is_own(&file.path)) {
-                return Err(DatasetError::FileList(format!("{:?} is no file of this run", foreign.path)));
+                return Err(DatasetError::FileList(format!("{:?} is not a file of this run", foreign.path)));
             }
             self.run.files.extend(files);
             self.run.types.append(&mut types);

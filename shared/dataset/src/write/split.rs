@@ -294,6 +294,6 @@ fn key_text(array: &dyn Array, row: usize) -> io::Result<Vec<u8>> {
             write_plain(&mut text, &if is_date { Scalar::Date(days) } else { Scalar::Int(days) });
             text
         }
-        other => return Err(io::Error::other(format!("--partition-by takes ints, texts, booleans and dates, and no {other}")))
+        other => return Err(io::Error::other(format!("--partition-by takes ints, strings, booleans and dates, not {other}")))
     ))
 }

@@ -128,7 +128,7 @@ fn find_isa() -> Result<OwnedTargetIsa, String> {
         return Err("it has no SSE 4.2".into());
     }
     if !cfg!(any(target_arch = "x86_64", target_arch = "aarch64")) {
-        return Err("only x86-64 and 64-bit ARM are tried".into());
+        return Err("only x86-64 and 64-bit ARM are supported".into());
     }
     let mut flags = settings::builder();
     for (name, value) in [

@@ -68,8 +68,8 @@ pub enum Checks {
 pub enum JitError {
     /// Compiling would take too long.
     #[error(
-        "the formula is too long for machine code: its operations count {work} where {COMPILED_WORK_MAX} are allowed \
-         (one on ints that may overflow counts {})", 1 + CHECK_WORK
+        "the formula is too long for the JIT: its operations count {work} where {COMPILED_WORK_MAX} are allowed (one \
+         on ints that may overflow counts {})", 1 + CHECK_WORK
     )]
     TooLong {
         /// The formula's work.
@@ -79,7 +79,7 @@ pub enum JitError {
     #[error("gcd, lcm, binomial and factorial are interpreted")]
     IntFunction,
     /// No code is made for this machine.
-    #[error("no machine code for this processor: {0}")]
+    #[error("the JIT does not support this processor: {0}")]
     Processor(String),
     /// The system refuses memory for code, as a hardened one may.
     #[error("get executable memory: {0}; allow it to this process or switch the compiler off")]

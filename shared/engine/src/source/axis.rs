@@ -48,7 +48,7 @@ fn values(text: &str) -> Result<AxisValues, String> {
             };
             let count = match number(count)? {
                 Scalar::Int(count) if count > 0 => count as u64,
-                _ => return Err(format!("{count:?} is no number of points; write a positive integer")),
+                _ => return Err(format!("{count:?} is not a number of points; write a positive integer")),
             };
             Ok(AxisValues::Linspace { start: as_float(number(start)?)?, stop: as_float(number(stop)?)?, count })
         }
@@ -76,7 +76,7 @@ fn number(text: &str) -> Result<Scalar, String> {
 fn as_float(number: Scalar) -> Result<Scalar, String> {
     match number {
         Scalar::Int(x) if x as f64 as i128 != i128::from(x) => {
-            Err(format!("{x} stands beside floats, but is no float itself: {} is the nearest", x as f64))
+            Err(format!("{x} is mixed with floats, but has no exact float value: {} is the nearest", x as f64))
         }
         Scalar::Int(x) => Ok(Scalar::Float(x as f64)),
         other => Ok(other),
@@ -125,7 +125,7 @@ impl Points {
             }
         };
         if points.len > AXIS_POINTS_MAX {
-            return Err(format!("it has {} points; at most {AXIS_POINTS_MAX} are taken", points.len));
+            return Err(format!("it has {} points; at most {AXIS_POINTS_MAX} are allowed", points.len));
         }
         Ok(points)
     }

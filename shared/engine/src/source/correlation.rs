@@ -28,7 +28,7 @@ pub fn parse_correlation(text: &str) -> Result<Correlation, SourceError> {
     let r = match literal(r) {
         Ok(Scalar::Int(r)) => r as f64,
         Ok(Scalar::Float(r)) => r,
-        _ => return Err(fail(format!("{r:?} is no number"))),
+        _ => return Err(fail(format!("{r:?} is not a number"))),
     };
     let correlation = Correlation { first, second, r };
     check(&correlation).map_err(fail)?;
@@ -43,7 +43,7 @@ pub fn correlation_text(correlation: &Correlation) -> String {
 fn check(correlation: &Correlation) -> Result<(), String> {
     let Correlation { first, second, r } = correlation;
     if first == second {
-        return Err(format!("{first} stands twice; name two variables"));
+        return Err(format!("{first} appears twice; name two variables"));
     }
     if !(-1.0 < *r && *r < 1.0) {
         return Err(format!(

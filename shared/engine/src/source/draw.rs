@@ -65,7 +65,7 @@ fn truncated(text: &str) -> Result<(Distribution, Option<f64>, Option<f64>), Str
 
 fn distribution(text: &str) -> Result<Distribution, String> {
     let Some((name, arguments)) = text.strip_suffix(')').and_then(|text| text.split_once('(')) else {
-        return Err(format!("{text:?} is no distribution; known are {KNOWN}"));
+        return Err(format!("{text:?} is not a distribution; known are {KNOWN}"));
     };
     let name = name.trim();
     let arguments = split(arguments, ',');
@@ -98,7 +98,7 @@ fn distribution(text: &str) -> Result<Distribution, String> {
         ("poisson", [mean]) => Ok(Distribution::Poisson(float(mean)?)),
         ("poisson", _) => wrong("a mean, as in poisson(3)"),
         ("binomial", [n, p]) => {
-            let n = u64::try_from(int(n)?).map_err(|_| format!("{n} trials are less than none"))?;
+            let n = u64::try_from(int(n)?).map_err(|_| format!("{n} is a negative number of trials"))?;
             Ok(Distribution::Binomial { n, p: float(p)? })
         }
         ("binomial", _) => wrong("a number of trials and a probability, as in binomial(10,0.5)"),
@@ -251,7 +251,7 @@ pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, String> {
         Quantile::new(distribution, Bounds::NONE)
             .into_iter()
             .for_each(|quantile| quantile.over(&Tail::ENDS, &mut ends));
-        refuse(!ends.iter().all(|end| end.is_finite()), "its greatest values are beyond all floats")?;
+        refuse(!ends.iter().all(|end| end.is_finite()), "its greatest values overflow a float")?;
         Ok(ty)
     };
     match distribution {
@@ -260,7 +260,7 @@ pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, String> {
                 return Err(format!("uniform({a},{b}) is empty; the lower bound must be below the upper one"));
             }
             if !(b - a).is_finite() {
-                return Err(format!("uniform({a},{b}) is wider than a float can tell"));
+                return Err(format!("the width of uniform({a},{b}) overflows a float"));
             }
             Ok(ColumnType::Float)
         }
@@ -326,7 +326,7 @@ pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, String> {
             Ok(ColumnType::Int)
         }
         Distribution::Binomial { n, p } => {
-            refuse(*n > TRIALS_MAX, "at most 1e12 trials are taken")?;
+            refuse(*n > TRIALS_MAX, "at most 1e12 trials are allowed")?;
             refuse(!(0.0..=1.0).contains(p), "the probability must be from 0 to 1")?;
             let is_wide = *n as f64 * p * (1.0 - p) > COUNT_VARIANCE_MAX;
             refuse(is_wide, "the variance n p (1 - p) is above 1,000,000; a normal distribution is as good")?;
@@ -337,7 +337,7 @@ pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, String> {
             Ok(ColumnType::Int)
         }
         Distribution::Discrete(weights) => {
-            refuse(weights.len() > LIST_LEN_MAX, "at most 100,000 weights are taken")?;
+            refuse(weights.len() > LIST_LEN_MAX, "at most 100,000 weights are allowed")?;
             let is_valid = weights.iter().all(|weight| *weight >= 0.0);
             let sum: f64 = weights.iter().sum();
             refuse(!(is_valid && is_above_0(&sum)), "weights must be 0 or more, and one of them above 0")?;

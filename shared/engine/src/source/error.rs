@@ -53,7 +53,7 @@ pub enum SourceError {
     #[error("no {0} is given; at least one is needed")]
     Missing(&'static str),
     /// Too many of something.
-    #[error("{found} {what}; at most {max} are taken")]
+    #[error("{found} {what}; at most {max} are allowed")]
     TooMany {
         /// The kind of things that are too many.
         what: &'static str,

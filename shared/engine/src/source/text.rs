@@ -51,7 +51,9 @@ pub(super) fn list(parts: &[&str]) -> Result<Vec<Scalar>, String> {
             if let Scalar::Int(x) = *value {
                 let float = x as f64;
                 if float as i128 != i128::from(x) {
-                    return Err(format!("{x} stands beside floats, but is no float itself: {float} is the nearest"));
+                    return Err(format!(
+                        "{x} is mixed with floats, but has no exact float value: {float} is the nearest"
+                    ));
                 }
                 *value = Scalar::Float(float);
             }
@@ -63,7 +65,7 @@ pub(super) fn list(parts: &[&str]) -> Result<Vec<Scalar>, String> {
 
 pub(super) fn list_type(values: &[Scalar]) -> Result<ColumnType, String> {
     if values.len() > LIST_LEN_MAX {
-        return Err(format!("the list has {} values; at most {LIST_LEN_MAX} are taken", values.len()));
+        return Err(format!("the list has {} values; at most {LIST_LEN_MAX} are allowed", values.len()));
     }
     let of = |value: &Scalar| match value {
         Scalar::Int(_) => Ok(ColumnType::Int),
@@ -88,7 +90,7 @@ pub(super) fn list_type(values: &[Scalar]) -> Result<ColumnType, String> {
         }
     }
     if bytes > LIST_BYTES_MAX {
-        return Err(format!("the list's strings have {bytes} bytes; at most {LIST_BYTES_MAX} are taken"));
+        return Err(format!("the list's strings have {bytes} bytes; at most {LIST_BYTES_MAX} are allowed"));
     }
     first.ok_or_else(|| "the list has no values".to_owned())
 }
@@ -99,15 +101,15 @@ pub(super) fn check_name(name: &str) -> Result<(), SourceError> {
         return Ok(());
     }
     let problem = if name.is_empty() {
-        "a name must stand before the =".into()
+        "a name must come before the =".into()
     } else if name.len() > VARIABLE_BYTES_MAX {
-        format!("it has {} bytes; at most {VARIABLE_BYTES_MAX} are taken", name.len())
+        format!("it has {} bytes; at most {VARIABLE_BYTES_MAX} are allowed", name.len())
     } else if name.parse::<f64>().is_ok() || name.parse::<bool>().is_ok() {
         "formulas read it as a literal".into()
     } else if name.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
         "a name begins with a letter or _".into()
     } else {
-        "a name has no blanks, quotes or operators; take letters, digits and _".into()
+        "a name has no spaces, quotes or operators; use letters, digits and _".into()
     };
     Err(SourceError::Name { name: name.to_owned(), problem })
 }

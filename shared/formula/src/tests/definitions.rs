@@ -153,7 +153,7 @@ fn limits_hold_for_what_is_written_out() {
     assert_eq!(parse("b(1)", &wide).map(|_| ()), Ok(()));
     let error = parse(&["c(1)"; 9].join("+"), &wide).unwrap_err();
     assert_eq!(error.code, ErrorCode::TooManyTokens);
-    assert!(error.message.contains("written out"), "{error}");
+    assert!(error.message.contains("are inlined"), "{error}");
     let long = format!("f(x) = \"{}\"", "a".repeat(3_000));
     assert_eq!(parse("f(1) + f(2) + f(3)", &[&long]).unwrap_err().code, ErrorCode::FormulaTooLong);
     // As deep as may be, on the stack of a test.

@@ -81,13 +81,14 @@ impl<'a> ModuleSurvey<'a> {
 
     fn section(&mut self, wasm: &'a [u8], payload: Payload<'a>) -> Surveyed<()> {
         match payload {
-            Payload::StartSection { .. } => return Err("it has a start function, and none may be".into()),
+            Payload::StartSection { .. } => return Err("it has a start function, which is not allowed".into()),
             Payload::ImportSection(imports) => {
                 if let Some(import) = imports.into_imports().next().transpose()? {
                     let (module, name) = (import.module, import.name);
-                    return Err(
-                        format!("it imports {module}.{name}, and none may be: link what it needs into it").into()
-                    );
+                    return Err(format!(
+                        "it imports {module}.{name}, and imports are not allowed: link its dependencies into it"
+                    )
+                    .into());
                 }
             }
             Payload::TypeSection(types) => {
@@ -220,7 +221,7 @@ impl<'a> ModuleSurvey<'a> {
 }
 
 fn at_most(count: u64, max: u64, what: &str) -> Surveyed<()> {
-    if count <= max { Ok(()) } else { Err(format!("it has {count} {what}, and {max} may be").into()) }
+    if count <= max { Ok(()) } else { Err(format!("it has {count} {what}, and the limit is {max}").into()) }
 }
 
 fn value_type(ty: ColumnType) -> Result<ValType, String> {
@@ -228,6 +229,6 @@ fn value_type(ty: ColumnType) -> Result<ValType, String> {
         ColumnType::Int => Ok(ValType::I64),
         ColumnType::Float => Ok(ValType::F64),
         ColumnType::Boolean => Ok(ValType::I32),
-        other => Err(format!("a function of a module takes and gives int, float and boolean, and no {}", other.name())),
+        other => Err(format!("a module's function takes and returns int, float and boolean, not {}", other.name())),
     }
 }

@@ -20,7 +20,7 @@ fn check(pattern: &str) -> Result<(), String> {
         let flags = |c: char| "_-^#:.".contains(c) || c.is_ascii_digit();
         let mut after = specifier.trim_start_matches(flags).chars();
         if let Some(local @ ('c' | 'r' | 'x' | 'X')) = after.next() {
-            return Err(format!("%{local} differs from country to country: say it in parts, as %Y-%m-%d %H:%M:%S"));
+            return Err(format!("%{local} depends on the locale: spell out the fields, as in %Y-%m-%d %H:%M:%S"));
         }
         rest = after.as_str();
     }

@@ -289,7 +289,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedWrite<S> {
             self.stalled = true;
             self.alarm.as_mut().reset(Instant::now() + self.stall);
         }
-        if self.alarm.as_mut().poll(cx).is_ready() { self.gate.fail("the peer takes nothing") } else { Poll::Pending }
+        if self.alarm.as_mut().poll(cx).is_ready() { self.gate.fail("the peer does not read") } else { Poll::Pending }
     }
 
     fn poll_open(&self, cx: &Context<'_>) -> Result<()> {

@@ -251,7 +251,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
             // This session was opened through ractor_cluster and not by our handshake. Its frames would be refused
             // anyway; close it.
             bump(&self.counters.impostors);
-            tracing::warn!(peer_addr = %event.peer_addr, "closed a session that came by another way than the link");
+            tracing::warn!(peer_addr = %event.peer_addr, "closed a session that did not arrive over the link");
             event.actor.stop(Some("not a link".to_owned()));
             return;
         };
@@ -487,7 +487,7 @@ impl<In: WireMessage, Out: WireMessage> Inbox for Hub<In, Out> {
 
     fn malformed(&self) {
         bump(&self.counters.frames_undecodable);
-        tracing::warn!("dropped something that is no message of the link");
+        tracing::warn!("dropped data that is not a link message");
     }
 }
 

@@ -77,7 +77,7 @@ pub enum JoinRefusal {
     BadToken,
     #[error("there is a worker {0} already; choose another --node-id, or revoke that one with `quipu node revoke {0}`")]
     NodeTaken(NodeId),
-    #[error("worker {0} was revoked, or its certificate has ended; it needs a new join token")]
+    #[error("worker {0} was revoked, or its certificate has expired; it needs a new join token")]
     NotMember(NodeId),
     #[error("there are {0} joined workers already (limits.joined_workers_max)")]
     Full(u32),
@@ -268,7 +268,7 @@ pub async fn keep_joined(
 ) -> JoinRefusal {
     let refusal = keep_renewed(&trust, credentials, file, &masters, is_linked).await;
     if let Err(error) = std::fs::remove_file(file) {
-        tracing::warn!(path = %file.display(), %error, "remove a certificate that is worth nothing");
+        tracing::warn!(path = %file.display(), %error, "remove an invalid certificate");
     }
     refusal
 }

@@ -27,8 +27,8 @@ impl fmt::Display for SeedFinding {
         match self {
             Self::Unresolved(problem) => write!(f, "its name does not resolve ({problem})"),
             Self::NotGossip => f.write_str(
-                "it takes connections (TCP) and no gossip (UDP): give the port of --gossip, by default 7400; for that of \
-                 a master's link there is --master",
+                "it accepts TCP connections but not gossip (UDP): give the port of --gossip, by default 7400; for a \
+                 master's RPC port use --master",
             ),
             Self::Closed => f.write_str("nothing listens on that UDP port, or a firewall refuses it"),
             Self::Silent => f.write_str(

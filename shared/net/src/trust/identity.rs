@@ -41,8 +41,8 @@ pub enum TrustError {
     #[error("read {what} from {path}: {problem}")]
     Pem { what: &'static str, path: PathBuf, problem: String },
     #[error(
-        "the certificate {path} has expired: renew it, or set cluster.accept_expired = true, with which clients are shown it \
-         all the same"
+        "the certificate {path} has expired: renew it, or set cluster.accept_expired = true, which serves it to \
+         clients anyway"
     )]
     Expired { path: PathBuf },
     /// Key and certificate do not match, or the TLS library refuses them.
@@ -468,7 +468,7 @@ impl NodeTrust {
             for CertificateLife { certificate, days_left, .. } in self.ends_soon(SystemTime::now()) {
                 let days_left = days_left.floor();
                 if told.insert(certificate, days_left) != Some(days_left) {
-                    tracing::warn!(certificate, days_left, "certificate ends soon; write a new one into its file");
+                    tracing::warn!(certificate, days_left, "certificate expires soon; write a new one to its file");
                 }
             }
             until_next_check(SystemTime::now).await;
@@ -481,7 +481,7 @@ impl NodeTrust {
         match self.renew_if_due(SystemTime::now()) {
             Ok(true) => tracing::info!(node_name = %self.name, "renewed the node's certificates"),
             Ok(false) => {}
-            Err(error) => tracing::error!(%error, "certificate not renewed; the one before is still shown"),
+            Err(error) => tracing::error!(%error, "certificate not renewed; the previous one is still in use"),
         }
     }
 

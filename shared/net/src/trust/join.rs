@@ -61,7 +61,7 @@ impl FromStr for Fingerprint {
 
 /// Text that is no join token. Says nothing of the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is no join token, as `quipu token join` prints it")]
+#[error("this is not a join token from `quipu token join`")]
 pub struct JoinTokenError;
 
 /// The right to join as a worker: `qpj.ID.FINGERPRINT.SECRET`.
@@ -197,7 +197,7 @@ impl WorkerCredentials {
             problem: problem.to_owned(),
         };
         let worker = JoinedWorker::of(&certificate).ok_or_else(|| fail("it names no joined worker"))?;
-        let (_, parsed) = X509Certificate::from_der(&certificate).map_err(|_| fail("it does not read"))?;
+        let (_, parsed) = X509Certificate::from_der(&certificate).map_err(|_| fail("it can't be parsed"))?;
         let at = |time: x509_parser::time::ASN1Time| {
             UNIX_EPOCH + Duration::from_secs(u64::try_from(time.timestamp()).unwrap_or(0))
         };

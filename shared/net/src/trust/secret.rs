@@ -59,7 +59,7 @@ pub(super) const BASE64URL: GeneralPurpose = GeneralPurpose::new(
 pub enum SecretError {
     #[error("{doing} secret file {path}: {source}")]
     Io { doing: &'static str, path: PathBuf, source: io::Error },
-    #[error("secret file {path} has mode {mode:04o}, so that others can get at it: run `chmod 600 {path}`")]
+    #[error("secret file {path} has mode {mode:04o}, so that others can access it: run `chmod 600 {path}`")]
     ModeTooWide { path: PathBuf, mode: u32 },
     #[error(
         "{path}, line {line}: not a secret of {SECRET_BYTES} bytes in base64url (43 characters, as \

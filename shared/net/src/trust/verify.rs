@@ -38,7 +38,7 @@ pub struct NodeName {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} is no node name of the form role-id-<boot uuid>")]
+#[error("{0:?} is not a node name of the form role-id-<boot uuid>")]
 pub struct NodeNameError(String);
 
 impl NodeName {

@@ -15,7 +15,7 @@ pub fn parse_ip(text: &str) -> Option<IpAddr> {
 /// `IP:PORT`, or an `IP` with its usual port. The error says what is right.
 pub fn parse_address(text: &str, usual_port: u16) -> Result<SocketAddr, String> {
     let address = text.parse().ok().or_else(|| Some(SocketAddr::new(parse_ip(text)?, usual_port)));
-    address.ok_or_else(|| format!("{text:?} is no address such as 10.0.0.7:{usual_port} or [::1]:{usual_port}"))
+    address.ok_or_else(|| format!("{text:?} is not an address such as 10.0.0.7:{usual_port} or [::1]:{usual_port}"))
 }
 
 pub(super) fn listen_address<'de, D: Deserializer<'de>, const PORT: u16>(from: D) -> Result<SocketAddr, D::Error> {

@@ -87,7 +87,7 @@ pub enum ConfigError {
         nearest: Option<String>,
     },
     /// A value of the wrong type or outside its range.
-    #[error("{place}: {key} is wrong: {problem}")]
+    #[error("{place}: {key} is invalid: {problem}")]
     BadValue {
         key: String,
         /// The file, variable or flag.
@@ -104,7 +104,7 @@ pub enum ConfigError {
         known: Vec<String>,
     },
     #[error("{place}: there is no context {name:?}; {}", if known.is_empty() {
-        "`quipu context add` makes one, and `quipu context use --none` does without".into()
+        "`quipu context add` creates one, and `quipu context use --none` selects none".into()
     } else {
         format!("there are {}; `quipu context use` chooses another one, or --none", known.join(", "))
     })]

@@ -207,7 +207,7 @@ fn unknown_key_is_refused_with_the_file_and_the_nearest() {
     let error = Place::new().file("user/quipu/quipu.toml", "[wurker]\nslots = 3").error();
     assert!(error.contains("unknown key wurker; did you mean worker?"), "{error}");
     let error = Place::new().file("user/quipu/quipu.toml", "worker = 3").error();
-    assert!(error.contains("worker is wrong: it is a section"), "{error}");
+    assert!(error.contains("worker is invalid: it is a section"), "{error}");
     let error = Place::new().variable("QUIPU_WORKER__SLOTZ", "3").error();
     assert!(error.contains("QUIPU_WORKER__SLOTZ") && error.contains("did you mean worker.slots?"), "{error}");
     let mut overrides = Overrides::new();
@@ -276,7 +276,7 @@ fn wrong_values_name_key_place_and_remedy() {
         }
     }
     let error = Place::new().variable("QUIPU_SLOTS", "many").error();
-    assert_eq!(error, "QUIPU_SLOTS: worker.slots is wrong: \"many\" is not a whole number");
+    assert_eq!(error, "QUIPU_SLOTS: worker.slots is invalid: \"many\" is not a whole number");
 }
 
 #[test]

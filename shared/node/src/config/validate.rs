@@ -59,21 +59,21 @@ impl Config {
             "needs worker.masters (--master HOST:PORT), the masters to join".into()
         })?;
         require(self.worker.slots <= SLOTS_MAX, "worker.slots", || {
-            format!("must be at most {SLOTS_MAX}, or 0 for one a core")
+            format!("must be at most {SLOTS_MAX}, or 0 for one per core")
         })?;
         require(self.worker.zone.len() <= LABEL_BYTES_MAX, "worker.zone", || {
             format!("must be at most {LABEL_BYTES_MAX} bytes")
         })?;
         require((1..=WEIGHT_MAX).contains(&self.worker.weight), "worker.weight", || {
-            format!("must be 1 to {WEIGHT_MAX}; a worker that is to get nothing is better drained")
+            format!("must be 1 to {WEIGHT_MAX}; to give a worker no shards, drain it")
         })?;
         let memory = self.worker.memory_bytes_max;
         require(memory == 0 || memory >= WORKER_MEMORY_MIN, "worker.memory_bytes_max", || {
-            format!("must be at least {WORKER_MEMORY_MIN}, or 0 for what suits the slots")
+            format!("must be at least {WORKER_MEMORY_MIN}, or 0 to derive it from the slots")
         })?;
         require(is_base_path(&self.master.base_path), "master.base_path", || {
             format!(
-                "{:?} is no path such as /quipu: it begins with a slash and ends without one",
+                "{:?} is not a path such as /quipu: it begins with a slash and ends without one",
                 self.master.base_path
             )
         })?;
@@ -112,7 +112,7 @@ impl Config {
             let is_plain =
                 parts.next() == Some(Component::RootDir) && parts.all(|part| matches!(part, Component::Normal(_)));
             require(is_plain && folder.parent().is_some(), key, || {
-                format!("{folder:?} is no absolute path of a folder without .., such as /srv/tables")
+                format!("{folder:?} is not an absolute directory path without .., such as /srv/tables")
             })?;
             let met = own.into_iter().flatten().find(|own| own.starts_with(folder) || folder.starts_with(own));
             met.map_or(Ok(()), |met| {
@@ -147,7 +147,8 @@ impl Config {
             })
         };
         if let Some(bad) = self.master.cors_origins.iter().find(|origin| !is_origin(origin)) {
-            let problem = format!("{bad:?} is no origin such as https://app.example: scheme and host, no path, no *");
+            let problem =
+                format!("{bad:?} is not an origin such as https://app.example: scheme and host, no path, no *");
             return Err(("master.cors_origins".into(), problem));
         }
         let is_host = |host: &str| {
@@ -156,7 +157,7 @@ impl Config {
             is_name || host.parse::<super::Network>().is_ok()
         };
         if let Some(bad) = self.master.webhook_hosts.iter().find(|host| !is_host(host)) {
-            let problem = format!("{bad:?} is no host such as hooks.example.com, *.example.com or 10.0.0.0/8");
+            let problem = format!("{bad:?} is not a host such as hooks.example.com, *.example.com or 10.0.0.0/8");
             return Err(("master.webhook_hosts".into(), problem));
         }
         let both = self.master.http_cert.is_some() == self.master.http_key.is_some();
@@ -201,12 +202,10 @@ fn check_limits(limits: &LimitsConfig) -> Checked {
         let Some(number) = value.as_u64() else { continue };
         let key = format!("limits.{name}");
         if let Some(most) = name.strip_prefix("formula.").and_then(|name| ceilings.get(name)?.as_u64()) {
-            require((1..=most).contains(&number), &key, || {
-                format!("must be 1 to {most}: the product was measured up to there")
-            })?;
+            require((1..=most).contains(&number), &key, || format!("must be 1 to {most}, the largest tested value"))?;
         }
         require(number >= 1 || LIMITS_ZERO.contains(&&*name), &key, || {
-            "must be at least 1: with 0 nothing would be taken".into()
+            "must be at least 1: with 0 nothing would be accepted".into()
         })?;
     }
     require(limits.worker_certificate_ms <= CERTIFICATE_CEILING_MS, "limits.worker_certificate_ms", || {

@@ -215,7 +215,7 @@ fn wait<T: Send + 'static>(
     let (sender, answer) = mpsc::sync_channel(1);
     runtime.spawn(async move { drop(sender.send(request.await)) });
     let answered = answer.recv_timeout(WAIT_TOLD_AFTER).or_else(|_| {
-        tracing::warn!(url, "waiting for an object store that is slow, throttles or is away");
+        tracing::warn!(url, "waiting for object storage that is slow, throttling or unreachable");
         answer.recv()
     });
     answered.map_err(|_| ObjectError::Unavailable("the request was given up".into()))?

@@ -88,7 +88,7 @@ impl OpenObject {
                 let Some(chunk) = stream.next().await else { break };
                 bytes.extend_from_slice(&chunk?);
             }
-            let wrong = || ObjectError::Unavailable("it sends other bytes than it is asked for".into());
+            let wrong = || ObjectError::Unavailable("it sent a different byte range than was requested".into());
             (bytes.len() == len).then_some(bytes).ok_or_else(wrong)
         });
         fetched.inspect_err(|error| *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.clone()))

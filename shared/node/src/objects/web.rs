@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub(super) struct GuardedWeb(pub(super) Vec<Network>);
 
 #[derive(Debug, thiserror::Error)]
-#[error("{0} leads to no address that is public or in cluster.shared_networks")]
+#[error("{0} resolves to no address that is public or in cluster.shared_networks")]
 pub(super) struct PrivateHost(String);
 
 impl GuardedWeb {

@@ -145,9 +145,11 @@ impl opentelemetry_sdk::trace::SpanExporter for WatchedExporter {
         let spans = batch.len();
         let exported = self.exporter.export(batch).await;
         match &exported {
-            Ok(()) if self.failing.swap(false, Ordering::Relaxed) => tracing::info!("the collector takes spans again"),
+            Ok(()) if self.failing.swap(false, Ordering::Relaxed) => {
+                tracing::info!("the collector accepts spans again")
+            }
             Err(error) if !self.failing.swap(true, Ordering::Relaxed) => {
-                tracing::warn!(%error, spans, "spans not exported; told once until they are again");
+                tracing::warn!(%error, spans, "spans not exported; not logged again until the export recovers");
             }
             _ => {}
         }

@@ -23,7 +23,7 @@ impl LogFile {
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
         // File systems without locks are no reason not to log.
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
-            return Err(io::Error::other("another process logs to it; each node needs a file of its own"));
+            return Err(io::Error::other("another process logs to it; each node needs its own file"));
         }
         Ok(Self { path: path.to_owned(), bytes: file.metadata()?.len(), file, bytes_max })
     }

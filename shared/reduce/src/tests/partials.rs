@@ -58,7 +58,7 @@ fn each_sort_of_garbage_has_its_error() {
     );
     let mut bytes = reduced("sum", &[ints(&[1])]).to_bytes();
     bytes.push(0);
-    assert_eq!(ReducerSet::from_bytes(&bytes).unwrap_err(), ReduceError::Corrupt("it goes on after its end"));
+    assert_eq!(ReducerSet::from_bytes(&bytes).unwrap_err(), ReduceError::Corrupt("it has trailing bytes"));
     // A million reductions of a byte each would take 32 MB.
     let many = [vec![2, 0xc0, 0x84, 0x3d], vec![0; 1_000_000]].concat();
     assert_eq!(ReducerSet::from_bytes(&many).unwrap_err(), ReduceError::Corrupt("it is cut short or damaged"));

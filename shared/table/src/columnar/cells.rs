@@ -203,8 +203,8 @@ impl Cells<'_> {
             if value.is_none() && !self.is_null(row) {
                 let (variable, ty) = (&self.column.variable, self.column.ty.name());
                 let message = format!(
-                    "column {variable:?} holds a number that is no {ty} of at most {DIGITS_MAX} digits; --types \
-                     {variable}=float reads it"
+                    "column {variable:?} holds a number that is not a valid {ty} of at most {DIGITS_MAX} digits; \
+                     --types {variable}=float reads it"
                 );
                 faults.push((row, self.fault(row, Code::CellType, message)));
             }

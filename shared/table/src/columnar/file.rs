@@ -52,7 +52,7 @@ impl ColumnarFile {
         let form = match format {
             TableFormat::Parquet => ColumnarFormat::Parquet(ParquetFile::open(source)?),
             TableFormat::Arrow => ColumnarFormat::Arrow(Arc::new(IpcFile::open(source)?)),
-            other => return Err(invalid(other, "it is no table in columns")),
+            other => return Err(invalid(other, "it is not a columnar file")),
         };
         Ok(Self { form })
     }

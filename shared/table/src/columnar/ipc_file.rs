@@ -402,8 +402,8 @@ fn unpacked_bytes(source: &Source, block: &Block) -> Result<u64, String> {
 /// The number of rows that a record batch's header tells.
 fn rows_of_block(source: &Source, block: &Block) -> Result<u64, String> {
     let head = head_of(source, block)?;
-    let batch = message_of(&head)?.header_as_record_batch().ok_or("a message is no record batch")?;
-    u64::try_from(batch.length()).map_err(|_| "a record batch has less than no rows".into())
+    let batch = message_of(&head)?.header_as_record_batch().ok_or("a message is not a record batch")?;
+    u64::try_from(batch.length()).map_err(|_| "a record batch has a negative row count".into())
 }
 
 /// Whether a type has a dictionary in a place where it is not resolved: within another type, or of nested values.

@@ -319,7 +319,7 @@ fn check_size(metadata: &ParquetMetaData, data_end: u64) -> Result<Vec<u64>, Tab
     let mut next = 0_u64;
     for (number, group) in metadata.row_groups().iter().enumerate() {
         let bad = |reason: String| invalid(FORMAT, format!("row group {number}: {reason}"));
-        let rows = u64::try_from(group.num_rows()).map_err(|_| bad("it has less than no rows".into()))?;
+        let rows = u64::try_from(group.num_rows()).map_err(|_| bad("it has a negative row count".into()))?;
         next = next.checked_add(rows).ok_or_else(|| bad("there are too many rows".into()))?;
         if group.columns().len() != columns {
             return Err(bad(format!("it has {} of {columns} columns", group.columns().len())));

@@ -391,7 +391,7 @@ fn what_is_no_parquet_is_said_to_be_none() {
         infer_columnar(TableFormat::Parquet, source).unwrap_err().to_string()
     };
     assert!(said(b"").contains("too short"));
-    assert!(said(b"a,b\n1,2\n3,4\n").contains("no valid Parquet"));
+    assert!(said(b"a,b\n1,2\n3,4\n").contains("not valid Parquet"));
     assert!(said(b"PAR1\xff\xff\xff\xffPAR1").contains("over"));
     assert!(said(b"PAR1\xff\xff\0\0PAR1").contains("more than the file"));
     assert!(said(b"PAR1\0\0\0\0PAR1").contains("cut off"));

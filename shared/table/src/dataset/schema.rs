@@ -160,7 +160,7 @@ fn check_same_form((first, one): (&str, &TableSchema), (second, two): (&str, &Ta
         return Ok(());
     }
     let (one, two) = (form(one), form(two));
-    let remedy = "files of one table have one form, and a pattern such as 'FOLDER/**/*.csv' chooses among them";
+    let remedy = "all files of a table must have one format; a pattern such as 'DIR/**/*.csv' selects among them";
     Err(TableError::Parts(format!("{first} is {one} and {second} is {two}; {remedy}")))
 }
 

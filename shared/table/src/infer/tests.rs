@@ -136,7 +136,7 @@ fn what_is_no_table_is_refused() {
     assert!(matches!(error(many.as_bytes(), TableFormat::Csv), TableError::TooManyColumns { .. }));
     assert_eq!(csv(&many[1..]).notes.len(), NOTES_MAX + 1);
     let csv_as_json = error(b"\na,b\n1,2\n", TableFormat::Ndjson).to_string();
-    assert!(csv_as_json.starts_with("line 2 is no JSON object: expected value at byte 1"), "{csv_as_json}");
+    assert!(csv_as_json.starts_with("line 2 is not a JSON object: expected value at byte 1"), "{csv_as_json}");
     let broken = std::io::Error::other("disk on fire");
     struct Broken(Option<std::io::Error>);
     impl std::io::Read for Broken {
@@ -175,7 +175,7 @@ fn broken_objects_are_noted_and_leave_no_keys() {
     let inferred = json("{\"a\":1}\n{\"b\":2,\"c\n{\"a\":3}\n");
     assert_eq!(columns(&inferred), "a:int");
     assert_eq!(inferred.notes.len(), 1);
-    assert!(inferred.notes[0].starts_with("row 2 is no JSON object: "), "{}", inferred.notes[0]);
+    assert!(inferred.notes[0].starts_with("row 2 is not a JSON object: "), "{}", inferred.notes[0]);
 }
 
 #[test]

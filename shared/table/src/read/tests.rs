@@ -65,11 +65,11 @@ fn cells_that_do_not_fit_name_row_column_and_types() {
     assert_eq!(
         messages(&block),
         [
-            "column \"i\" holds \"1.5\", which is no int; --types i=float reads it",
-            "column \"i\" holds \"007\", which is no int; --types i=string reads it",
-            "column \"i\" holds \"abc\", which is no int; --types i=string reads it",
-            "column \"f\" holds \"1e400\", which is no float; --types f=string reads it",
-            "column \"b\" holds \"2\", which is no boolean; --types b=string reads it",
+            "column \"i\" holds \"1.5\", which is not a valid int; --types i=float reads it",
+            "column \"i\" holds \"007\", which is not a valid int; --types i=string reads it",
+            "column \"i\" holds \"abc\", which is not a valid int; --types i=string reads it",
+            "column \"f\" holds \"1e400\", which is not a valid float; --types f=string reads it",
+            "column \"b\" holds \"2\", which is not a valid boolean; --types b=string reads it",
         ]
     );
     assert!(faults(&block).iter().all(|(_, code)| *code == "cell_type"));
@@ -108,7 +108,7 @@ fn text_must_be_utf8_and_short_where_it_is_read() {
     assert_eq!(
         messages(&block),
         [
-            "column \"a\" holds \"caf\u{fffd}\", which is not UTF-8; --encoding says what it is",
+            "column \"a\" holds \"caf\u{fffd}\", which is not UTF-8; set the encoding with --encoding",
             "column \"a\" holds 32769 bytes of text; a formula reads at most 32768",
         ]
     );
@@ -191,16 +191,16 @@ fn json_that_does_not_fit_is_named() {
     assert_eq!(
         messages(&block)[..6],
         [
-            "column \"i\" holds \"1.0\", which is no int; --types i=float reads it",
-            "column \"i\" holds \"true\", which is no int; --types i=string reads it",
-            "column \"i\" holds \"\", which is no int; --types i=string reads it",
+            "column \"i\" holds \"1.0\", which is not a valid int; --types i=float reads it",
+            "column \"i\" holds \"true\", which is not a valid int; --types i=string reads it",
+            "column \"i\" holds \"\", which is not a valid int; --types i=string reads it",
             "column \"i\" holds an array, which a formula can't read",
             "column \"s\" holds an object, which a formula can't read",
             "column \"s\" holds text with half a surrogate pair",
         ]
     );
     assert_eq!(faults(&block)[6..], [(6, "bad_record"), (7, "bad_record"), (8, "bad_record")]);
-    assert_eq!(messages(&block)[6], "it is no JSON object: EOF while parsing an object at byte 6");
+    assert_eq!(messages(&block)[6], "it is not a JSON object: EOF while parsing an object at byte 6");
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn bytes_that_are_no_text_are_no_json() {
         reader.for_output(format, &["result".into()]).next_block(&mut block, &mut Vec::new()).unwrap();
         messages(&block).join("\n")
     };
-    assert_eq!(read(RowFormat::Ndjson), "it holds \"\u{fffd}\", which is not UTF-8; --encoding says what it is");
+    assert_eq!(read(RowFormat::Ndjson), "it holds \"\u{fffd}\", which is not UTF-8; set the encoding with --encoding");
     assert_eq!(read(RowFormat::Csv), "", "bytes stay as they are");
 }
 

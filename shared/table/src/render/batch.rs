@@ -174,7 +174,8 @@ fn exact_float(value: i64) -> Result<f64, ArrowError> {
         return Ok(value as f64);
     }
     Err(ArrowError::CastError(format!(
-        "the formula gives floats, and {value}, which no float is; float(..) around it rounds, str(..) keeps all digits"
+        "the formula gives floats, and {value}, which has no exact float value; float(..) around it rounds, str(..) \
+         keeps all digits"
     )))
 }
 

@@ -131,7 +131,7 @@ impl DispatcherState {
         let is_first = self.core.wants(&lease) && self.phases.last_failure(job).is_none();
         // Warn once per job, however many shards it has.
         if is_first {
-            tracing::warn!(job_id = %job, shard_id = %shard, attempt = %attempt, node_id = self.name_of(worker), error = reason, "attempt died, the shard runs again; further ones of this job are told at debug");
+            tracing::warn!(job_id = %job, shard_id = %shard, attempt = %attempt, node_id = self.name_of(worker), error = reason, "attempt failed, retrying the shard; further failures of this job are logged at debug level");
         } else {
             tracing::debug!(job_id = %job, shard_id = %shard, attempt = %attempt, worker_id = %worker, error = reason, "attempt died");
         }

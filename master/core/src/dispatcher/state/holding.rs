@@ -25,7 +25,7 @@ impl DispatcherState {
             return;
         }
         if self.phases.hold(job, wanted, error.clone(), Instant::now()) {
-            tracing::warn!(job_id = %job, bytes = wanted, error = error.message, "job is held until its results have room");
+            tracing::warn!(job_id = %job, bytes = wanted, error = error.message, "job is waiting for disk space for its results");
             self.stop_attempts(job);
             self.step(SchedulerEvent::JobCancelled { job });
             if let Some(entry) = self.ctx.job(job) {

@@ -157,6 +157,6 @@ impl DispatcherState {
 }
 
 fn stopped() -> ServiceError {
-    let message = "the master stopped before the job was done; a durable job goes on when it is started again";
+    let message = "the master stopped before the job was done; a durable job resumes when the master restarts";
     ServiceError::new(Code::MasterStopped, message)
 }

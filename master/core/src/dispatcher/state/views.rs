@@ -24,7 +24,7 @@ impl DispatcherState {
                 tracing::warn!(node_id = %node, open_ms, "worker quarantined: its attempts keep failing");
             }
             BreakerState::HalfOpen => tracing::info!(node_id = %node, "quarantined worker tried with one shard"),
-            BreakerState::Closed => tracing::info!(node_id = %node, "worker out of quarantine"),
+            BreakerState::Closed => tracing::info!(node_id = %node, "worker released from quarantine"),
         }
         self.ctx.args.nodes.breaker(node, state, open_ms);
     }

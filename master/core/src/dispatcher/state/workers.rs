@@ -26,7 +26,7 @@ impl DispatcherState {
             // A correct worker never does this. Its own shards run elsewhere, and the other node's continue.
             tracing::warn!(
                 node_id = self.name_of(worker), job_id = %foreign.job, shard_id = %foreign.shard, attempt = %foreign.attempt,
-                "worker speaks of an attempt that another node was given, its connection is closed"
+                "worker reported an attempt leased to another node; closing its connection"
             );
             return self.part(worker, NodeState::Lost);
         }
@@ -167,11 +167,11 @@ impl DispatcherState {
     /// was lost rejoin once its old connection times out.
     fn let_wait(&mut self, worker: WorkerId, hello: Hello) {
         let reason = format!(
-            "another worker is connected as {}: give each worker a --node-id of its own, or none; this one is taken when \
-             that one has gone",
+            "another worker is connected as {}: give each worker a unique --node-id, or none; this one is accepted \
+             once the other disconnects",
             hello.node_id
         );
-        tracing::warn!(node_id = %hello.node_id, boot_id = %hello.boot_id, "a second worker of this id waits until the first has gone");
+        tracing::warn!(node_id = %hello.node_id, boot_id = %hello.boot_id, "a second worker with this id waits until the first disconnects");
         self.ctx.args.nodes.contested(&hello.node_id);
         self.peers.send(worker, WorkerCommand::Refuse { reason });
         if let Some(peer) = self.peers.get_mut(worker) {
@@ -252,7 +252,7 @@ impl DispatcherState {
                 Ok(())
             }
             None => {
-                let message = format!("no worker {node} is connected; `quipu node list` shows those that are");
+                let message = format!("no worker {node} is connected; `quipu node list` lists the nodes");
                 Err(ServiceError::new(Code::UnknownNode, message))
             }
         }

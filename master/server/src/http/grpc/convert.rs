@@ -322,7 +322,7 @@ fn scalar(value: Value, depth: usize) -> Result<Scalar, Refusal> {
             refused(quipu_api::service::Code::UnreadableText, message)
         })?),
         Some(value::Kind::Tuple(_)) if depth == VALUE_DEPTH_MAX => {
-            let message = format!("a variable's value has more than {VALUE_DEPTH_MAX} tuples within each other");
+            let message = format!("a variable's value has more than {VALUE_DEPTH_MAX} levels of nested tuples");
             return Err(refused(quipu_api::service::Code::ValueTooDeep, message));
         }
         Some(value::Kind::Tuple(Tuple { values })) => {

@@ -233,7 +233,7 @@ impl Pace {
         let Some(id) = self.token else { return Ok(()) };
         loop {
             let Some(token) = self.api.token_table.get(id) else {
-                let message = "the token of this stream is no longer good";
+                let message = "the token of this stream is no longer valid";
                 return Err(refused(Refusal::new(service::Code::WrongToken, message)));
             };
             match token.count_request() {

@@ -13,11 +13,11 @@ use utoipa::openapi::{ComponentsBuilder, InfoBuilder, LicenseBuilder, OpenApi, O
 
 const TITLE: &str = "Quipu";
 const DESCRIPTION: &str = "\
-Evaluates formulas, one at once or many over the rows of a table, a sweep or a sample, on a cluster.
+Evaluates formulas on a cluster: synchronously, or as jobs over the rows of a table, a sweep or a sample.
 
-Every request but those of `/healthz`, `/readyz` and `/login` needs a token: `Authorization: Bearer ...`, as `quipu token \
-new` or `quipu secret token` print it, or the cookie of a browser that has logged in. Errors are problem+json (RFC 9457) \
-with a stable `code` and, where a formula is wrong, its place. 429 comes with `Retry-After`.";
+Every request except those to `/healthz`, `/readyz` and `/login` needs a token: either `Authorization: Bearer ...`, as \
+printed by `quipu token new` or `quipu secret token`, or the cookie of a browser that has logged in. Errors are \
+problem+json (RFC 9457) with a stable `code` and, for an invalid formula, the position. 429 comes with `Retry-After`.";
 
 pub(super) fn document_json(endpoints: Vec<Endpoint<HttpState>>) -> Value {
     // A test makes sure that the document can be serialised.
@@ -38,7 +38,7 @@ fn build(endpoints: Vec<Endpoint<HttpState>>) -> OpenApi {
     }
     let bearer = HttpBuilder::new()
         .scheme(HttpAuthScheme::Bearer)
-        .description(Some("A token of the cluster, or one that `quipu token new` has made."))
+        .description(Some("The cluster token, or one created by `quipu token new`."))
         .build();
     let cookie = ApiKeyValue::with_description("quipu_session", "The session of a browser that has logged in.");
     let components = ComponentsBuilder::new()

@@ -150,7 +150,7 @@ fn what_is_wrong_is_named() {
     let (code, message) = refused(&[("a", "b + 1"), ("b", "c"), ("c", "a * 2"), ("d", "a")], "");
     assert_eq!(
         (code, message.as_str()),
-        (Code::FormulaCycle, "formulas read each other in a circle: a reads b reads c reads a")
+        (Code::FormulaCycle, "formulas read each other in a cycle: a reads b reads c reads a")
     );
     assert_eq!(refused(&[("a", "a + 1")], "").0, Code::FormulaCycle);
     let (code, message) = refused(&[("total", "x + 1.0"), ("y", "totl * 2")], "");

@@ -156,10 +156,10 @@ fn modules_that_could_do_more_are_refused_by_name() {
         (format!("(module (memory 65536) {export})"), "memory"),
         (format!("(module (table 1000000000 funcref) {export})"), "table"),
         (format!("(module {many} {export})"), "functions"),
-        (format!("(module {} {export})", "(func)".repeat(100_000)), "may be"),
+        (format!("(module {} {export})", "(func)".repeat(100_000)), "the limit is"),
         ("(module (func (export \"g\")))".into(), "exports no function \"f\", but g"),
         ("(module (func (export \"f\") (param i32) (result i64) (i64.const 0)))".into(), "an int is i64"),
-        (format!("(module (memory 1) (data (i32.const 0) \"{}\") {export})", "x".repeat(300_000)), "may be"),
+        (format!("(module (memory 1) (data (i32.const 0) \"{}\") {export})", "x".repeat(300_000)), "the limit is"),
     ] {
         let error = parsed("f(1)", &[define("f(int) -> int", &module)]).expect_err(why);
         assert!(error.code.as_str() == "bad_function" && error.message.contains(why), "{why}: {error}");
@@ -168,10 +168,10 @@ fn modules_that_could_do_more_are_refused_by_name() {
         ("f(int) -> int = \"geo.wasm\"", "names a file"),
         ("f(int) -> int = wasm", "no module"),
         ("f(int) -> int = wasm AAAA", "refused"),
-        ("f(word) -> int = wasm AAAA", "no signature"),
-        ("f(int) -> = wasm AAAA", "no signature"),
+        ("f(word) -> int = wasm AAAA", "not a signature"),
+        ("f(int) -> = wasm AAAA", "not a signature"),
         ("f(string) -> int = wasm AGFzbQEAAAA=", "exports no function"),
-        ("sqrt -> int = wasm AAAA", "no signature"),
+        ("sqrt -> int = wasm AAAA", "not a signature"),
     ] {
         let error = parsed("1", &[definition.to_owned()]).expect_err(why);
         assert!(error.message.contains(why), "{definition}: {error}");

@@ -44,7 +44,7 @@ fn formulas_are_compiled_up_to_the_cap() {
     let formula = typed(&long(COMPILED_WORK_MAX + 100));
     let refused = Compiled::new(&formula, Checks::Checked).map(|_| ()).map_err(|error| error.to_string());
     let message = format!(
-        "the formula is too long for machine code: its operations count {} where {COMPILED_WORK_MAX} are allowed (one on \
+        "the formula is too long for the JIT: its operations count {} where {COMPILED_WORK_MAX} are allowed (one on \
          ints that may overflow counts 5)",
         formula.instructions().len()
     );

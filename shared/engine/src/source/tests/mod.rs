@@ -85,8 +85,8 @@ fn refused_axes_name_the_fix() {
         ("x=0:10:-1", "it has no points: the step goes down, but 10 does not lie there; write a positive step"),
         ("x=10:0:0.5", "it has no points: the step goes up, but 0 does not lie there; write a negative step"),
         ("x=5:5:1", "it has no points: it stops at 5, before its first; write 5 for one point"),
-        ("x=0:1/0", "\"0\" is no number of points; write a positive integer"),
-        ("x=0:1/2.0", "\"2.0\" is no number of points; write a positive integer"),
+        ("x=0:1/0", "\"0\" is not a number of points; write a positive integer"),
+        ("x=0:1/2.0", "\"2.0\" is not a number of points; write a positive integer"),
         ("x=0:nan:1", "\"nan\" is not a finite number"),
         ("x=0:inf:1", "\"inf\" is not a finite number"),
         ("x=0::1", "a part of the range is empty; it has no defaults"),
@@ -97,7 +97,7 @@ fn refused_axes_name_the_fix() {
         ),
         (
             "x=-9223372036854775808:9223372036854775807:1",
-            "it has 18446744073709551615 points; at most 1000000000000000 are taken",
+            "it has 18446744073709551615 points; at most 1000000000000000 are allowed",
         ),
         ("x=0.0:1e300:1", "it has more than 1000000000000000 points, which is the limit; take a larger step"),
         (
@@ -108,7 +108,7 @@ fn refused_axes_name_the_fix() {
         ("x=1,true", "value 2 of the list is of another type than the first; a list has values of one type"),
         (
             "x=9007199254740993,0.5",
-            "9007199254740993 stands beside floats, but is no float itself: 9007199254740992 is the nearest",
+            "9007199254740993 is mixed with floats, but has no exact float value: 9007199254740992 is the nearest",
         ),
         ("x=-1e308:1e308/3", "the distance"),
     ];
@@ -147,7 +147,7 @@ fn names_must_be_variables_of_the_language() {
 fn too_many_rows_are_refused_with_the_lengths() {
     let axes = [axis("a=0:1000000:1"), axis("b=0:1000000:1"), axis("c=0:1001:1")];
     let error = SweepSource::new(&axes).unwrap_err();
-    assert_eq!(error.to_string(), "1000000 x 1000000 x 1001 rows; at most 1000000000000000 are taken");
+    assert_eq!(error.to_string(), "1000000 x 1000000 x 1001 rows; at most 1000000000000000 are allowed");
     assert_eq!(SweepSource::new(&axes[..2]).unwrap().rows(), 1_000_000_000_000);
 }
 
@@ -281,9 +281,9 @@ fn samples_have_up_to_a_thousand_variables() {
     let source = SampleSource::new(&draws(1000, "uniform(0,1)"), 8, 7).unwrap().spread(SampleMethod::Sobol);
     assert_eq!(rows(&source, 0, 8).len(), 1000);
     let error = SampleSource::new(&draws(1001, "uniform(0,1)"), 8, 7).unwrap_err().to_string();
-    assert_eq!(error, "1001 variables; at most 1000 are taken");
+    assert_eq!(error, "1001 variables; at most 1000 are allowed");
     let error = SampleSource::new(&draws(1000, "poisson(1e6)"), 8, 7).unwrap_err().to_string();
-    assert!(error.contains("different counts of all draws; at most 6400000 are taken"), "{error}");
+    assert!(error.contains("different counts of all draws; at most 6400000 are allowed"), "{error}");
 }
 
 #[test]
@@ -348,7 +348,7 @@ fn draws_are_read() {
         ("u=uniform(0)", "uniform takes a lower and an upper bound, as in uniform(0,1)"),
         ("u=uniform(0,inf)", "\"inf\" is not a finite number"),
         ("u=unform(0,1)", "unknown distribution \"unform\"; did you mean uniform?; known are uniform(a,b) normal"),
-        ("u=0.5", "\"0.5\" is no distribution; known are uniform(a,b)"),
+        ("u=0.5", "\"0.5\" is not a distribution; known are uniform(a,b)"),
         ("n=normal(0,-1)", "normal(0,-1): the standard deviation must be 0 or more, and both within range"),
         ("t=exponential(0)", "exponential(0): the rate must be above 0, and within range"),
         ("b=bernoulli(1.5)", "bernoulli(1.5): the probability must be from 0 to 1"),
@@ -356,15 +356,15 @@ fn draws_are_read() {
         ("k=integer(0.5,1)", "\"0.5\" is not an int (64 bits)"),
         ("c=choice()", "value 1 of the list is empty"),
         ("x=lognormal(0,-1)", "lognormal(0, -1): the standard deviation of the logarithm must be 0 or more"),
-        ("x=lognormal(0,100)", "lognormal(0, 100): its greatest values are beyond all floats"),
+        ("x=lognormal(0,100)", "lognormal(0, 100): its greatest values overflow a float"),
         ("x=triangular(0,5,4)", "triangular(0, 5, 4): write the least, the likeliest and the greatest value"),
         ("x=pert(1,1,1)", "pert(1, 1, 1): write the least"),
         ("x=beta(0,1)", "beta(0, 1): shapes must be from 0.05 to 1e9"),
         ("x=gamma(1,0)", "gamma(1, 0): the scale must be above 0"),
-        ("x=weibull(0.001,1)", "weibull(0.001, 1): its greatest values are beyond all floats"),
+        ("x=weibull(0.001,1)", "weibull(0.001, 1): its greatest values overflow a float"),
         ("x=student(0.02)", "student(0.02): the degrees of freedom must be from 0.1 to 2e9"),
         ("k=poisson(-1)", "poisson(-1): the mean must be from 0 to 1,000,000"),
-        ("k=binomial(-1,0.5)", "-1 trials are less than none"),
+        ("k=binomial(-1,0.5)", "-1 is a negative number of trials"),
         ("k=binomial(1e3,0.5)", "\"1e3\" is not an int"),
         ("k=binomial(100000000,0.5)", "binomial(100000000, 0.5): the variance n p (1 - p) is above 1,000,000"),
         ("k=geometric(0)", "geometric(0): the probability must be from 1e-14 to 1"),

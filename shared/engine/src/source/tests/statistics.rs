@@ -299,9 +299,9 @@ fn refused_correlations_name_the_fix() {
     };
     for (texts, message) in [
         (&["a=0.5"][..], "correlation \"a=0.5\": write two variables, = and a number, as in x,y=0.7"),
-        (&["a,a=0.5"], "correlation \"a,a=0.5\": a stands twice; name two variables"),
+        (&["a,a=0.5"], "correlation \"a,a=0.5\": a appears twice; name two variables"),
         (&["a,b=1"], "correlation \"a,b=1\": 1 is not between -1 and 1; a variable that follows from another one"),
-        (&["a,b=x"], "correlation \"a,b=x\": \"x\" is no number"),
+        (&["a,b=x"], "correlation \"a,b=x\": \"x\" is not a number"),
         (&["a,z=0.5"], "correlation \"a,z = 0.5\": no draw is called z; add it, or correct it"),
         (&["a,b=0.5", "b,a=0.4"], "correlation \"b,a = 0.4\": the pair is given twice; leave one out"),
         (

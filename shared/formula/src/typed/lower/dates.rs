@@ -243,7 +243,7 @@ impl Lowerer<'_> {
         };
         match found {
             Some(value) => Ok(Term { register: self.constant(value.cast_unsigned(), ty)?, null: None }),
-            None => untyped(format!("a text that is no {} is compared with one", ty.name())),
+            None => untyped(format!("a string that is not a valid {} is compared with one", ty.name())),
         }
     }
 }

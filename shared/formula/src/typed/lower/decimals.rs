@@ -172,7 +172,7 @@ impl Lowerer<'_> {
         self.all(&[places], RegisterType::Int, "the number of decimal places")?;
         match self.bits(places).map(u64::cast_signed) {
             Some(places) if (least..=i64::from(DIGITS_MAX)).contains(&places) => Ok(places as i8),
-            Some(_) => untyped("so many decimal places fail in every row"),
+            Some(_) => untyped("this number of decimal places fails in every row"),
             None => untyped("it has decimal places that depend on the row"),
         }
     }

@@ -49,7 +49,7 @@ impl Lowerer<'_> {
         self.all(&[places], RegisterType::Int, name)?;
         match self.bits(places).map(|bits| bits as i64) {
             Some(constant) if (-PLACES_MAX..=PLACES_MAX).contains(&constant) => self.pair(function, name, a, places),
-            Some(_) => untyped(format!("{name} to so many decimal places fails in every row")),
+            Some(_) => untyped(format!("{name} to this number of decimal places fails in every row")),
             None => {
                 let least = self.constant((-PLACES_MAX).cast_unsigned(), RegisterType::Int)?;
                 let most = self.constant(PLACES_MAX.cast_unsigned(), RegisterType::Int)?;

@@ -42,7 +42,7 @@ impl Lowerer<'_> {
                 (Lowering::Interpolate, [None, pairs @ ..], [x, points @ ..]) if is_pairs(pairs, 2) => {
                     this.interpolate(*x, points.as_chunks().0)
                 }
-                _ => untyped(format!("{name} has an argument that is no table, or the wrong number of them")),
+                _ => untyped(format!("{name} has an argument that is not a table, or the wrong number of them")),
             }
         })
     }

@@ -93,7 +93,7 @@ async fn write_stall_closes_both_halves() {
     let error = write.write_all(&[0; 1000]).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::TimedOut);
     assert_eq!(start.elapsed().as_secs(), 7);
-    assert_eq!(gate.reason(), Some("the peer takes nothing"));
+    assert_eq!(gate.reason(), Some("the peer does not read"));
     assert_eq!(read.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionAborted);
 }
 
