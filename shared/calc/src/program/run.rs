@@ -72,7 +72,7 @@ impl JobProgram {
                 run_shard(&task, self).map_err(|error| match error {
                     // Without a code, so that the shard is tried again.
                     StepError::Memory(over) if !has_all => {
-                        RunError::Input(format!("outputs that are not fetched take the memory: {over}")).into()
+                        RunError::Input(format!("unfetched outputs use up the memory: {over}")).into()
                     }
                     error => error,
                 })
