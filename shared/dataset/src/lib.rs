@@ -28,4 +28,4 @@ pub use read::{
     open, words_of,
 };
 pub use storage::SharedStorage;
-pub use write::{OutputTarget, PendingCommit, RunWriter, WriteOptions, encode, is_folder, split};
+pub use write::{DatasetWriter, OutputTarget, PendingCommit, WriteOptions, encode, is_folder, split};

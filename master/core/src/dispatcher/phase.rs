@@ -22,7 +22,7 @@
 //! - [`TrackedJob`] has the facts that span several phases of a served job.
 //! - Compactions and checkpoints run in the background in any phase; [`super::merging`] tracks them.
 //! - A queued job stays in the queue until its end is durable, so its turn can come while it is `Concluding`. That
-//!   opening is part of the [`Conclusion`].
+//!   opening is part of the [`PendingEnd`].
 
 use super::ending::Ending;
 use crate::permits::NamespacePermit;
@@ -47,7 +47,7 @@ pub(super) enum JobPhase {
     /// The job's results cannot be stored, for this reason. It has no attempts.
     Held(ServiceError),
     /// The job's end, or its postponement for a retry, is being written to the store.
-    Concluding(Box<Conclusion>),
+    Concluding(Box<PendingEnd>),
 }
 
 /// An opening that is in progress.
@@ -58,7 +58,7 @@ pub(super) struct Opening {
 }
 
 /// An end whose record is being written.
-pub(super) struct Conclusion {
+pub(super) struct PendingEnd {
     pub ending: Ending,
     /// Whether the job was cancelled after the write began. This matters only if the job is to be retried.
     pub is_cancelled: bool,
@@ -241,12 +241,12 @@ impl JobPhases {
     /// Marks a job's end as being written, and drops the facts of the served job.
     pub fn conclude(&mut self, job: JobId, ending: Ending) {
         let opening = self.jobs.get(&job).and_then(TrackedJob::opening);
-        let conclusion = Conclusion { ending, is_cancelled: false, permit: None, opening };
+        let conclusion = PendingEnd { ending, is_cancelled: false, permit: None, opening };
         self.insert(job, JobPhase::Concluding(Box::new(conclusion)));
     }
 
     /// Returns the conclusion if the job was concluding. An opening in progress becomes the job's phase.
-    pub fn end_concluding(&mut self, job: JobId) -> Option<Conclusion> {
+    pub fn end_concluding(&mut self, job: JobId) -> Option<PendingEnd> {
         if !self.is_concluding(job) {
             return None;
         }

@@ -111,21 +111,21 @@ impl OutputTarget {
     ///
     /// # Errors
     /// If the target is not a directory, the format cannot be split into files, or the existing dataset does not allow the run.
-    pub fn begin_run(self, spec: JobSpec, codec: Option<Codec>) -> Result<RunWriter, DatasetError> {
+    pub fn begin_run(self, spec: JobSpec, codec: Option<Codec>) -> Result<DatasetWriter, DatasetError> {
         if !is_folder(self.location.as_ref()) {
             return Err(DatasetError::options(format!("{} is not a directory: end it with a slash", self.location)));
         }
         if !matches!(spec.format, RowFormat::Parquet | RowFormat::Csv | RowFormat::Ndjson) {
             return Err(DatasetError::options("a directory takes rows as parquet, csv or ndjson"));
         }
-        let writer = RunWriter::new(self, spec, codec.unwrap_or(Codec::Snappy));
+        let writer = DatasetWriter::new(self, spec, codec.unwrap_or(Codec::Snappy));
         writer.check()?;
         Ok(writer)
     }
 }
 
 /// Writes one run of a dataset. Dropping it before the commit removes its files.
-pub struct RunWriter {
+pub struct DatasetWriter {
     folder: DatasetFolder,
     options: WriteOptions,
     spec: JobSpec,
@@ -137,7 +137,7 @@ pub struct RunWriter {
     has_workers_writing: bool,
 }
 
-impl RunWriter {
+impl DatasetWriter {
     fn new(OutputTarget { location, options, stores, limits }: OutputTarget, spec: JobSpec, codec: Codec) -> Self {
         let (partition_by, file_rows) = (options.partition_by.clone(), options.file_rows.unwrap_or(FILE_ROWS));
         let splitter =
@@ -301,7 +301,7 @@ fn are_read_together(one: &str, other: &str) -> bool {
         || one.parse().ok().zip(other.parse().ok()).is_some_and(|(one, other)| common_type(&one, &other).is_some())
 }
 
-impl Drop for RunWriter {
+impl Drop for DatasetWriter {
     fn drop(&mut self) {
         if self.may_count {
             return;

@@ -3,7 +3,7 @@
 use super::DispatcherState;
 use crate::dispatcher::DispatcherMessage;
 use crate::dispatcher::ending::{Ending, cancelled};
-use crate::dispatcher::phase::{Conclusion, JobPhase};
+use crate::dispatcher::phase::{JobPhase, PendingEnd};
 use crate::dispatcher::reducing;
 use crate::jobs::entry::JobEntry;
 use quipu_api::service::ServiceError;
@@ -130,7 +130,7 @@ impl DispatcherState {
 
     /// Publishes a job's end once it is durable.
     pub fn job_concluded(&mut self, job: JobId, outcome: Result<CommandOutcome, StoreError>) {
-        let Some(Conclusion { ending, is_cancelled, permit, .. }) = self.phases.end_concluding(job) else { return };
+        let Some(PendingEnd { ending, is_cancelled, permit, .. }) = self.phases.end_concluding(job) else { return };
         drop(permit);
         match outcome {
             Ok(CommandOutcome::Done) => {}

@@ -24,7 +24,7 @@ pub(super) struct Locals {
 }
 
 /// The length of the undo log at the start of a branch.
-pub(super) struct Checkpoint(usize);
+pub(super) struct UndoMark(usize);
 
 impl Locals {
     pub(super) fn get(&self, name: &str) -> Option<Assigned> {
@@ -42,13 +42,13 @@ impl Locals {
         }
     }
 
-    pub(super) fn begin_branch(&mut self) -> Checkpoint {
+    pub(super) fn begin_branch(&mut self) -> UndoMark {
         self.open_branches += 1;
-        Checkpoint(self.undo.len())
+        UndoMark(self.undo.len())
     }
 
     /// Rolls back the assignments since `checkpoint`. Returns the last value that the branch gave each variable.
-    pub(super) fn end_branch(&mut self, checkpoint: Checkpoint) -> BranchAssignments {
+    pub(super) fn end_branch(&mut self, checkpoint: UndoMark) -> BranchAssignments {
         self.open_branches -= 1;
         let mut assignments = BranchAssignments::new();
         for (name, before) in self.undo.split_off(checkpoint.0).into_iter().rev() {
