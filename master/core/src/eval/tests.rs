@@ -356,6 +356,7 @@ fn expensive(rows: usize) -> EvalRequest {
 }
 
 #[tokio::test]
+#[cfg_attr(debug_assertions, ignore = "bounds a latency; scripts/nightly runs it on optimised code")]
 async fn a_bystander_is_served_while_others_evaluate_the_most_expensive_formulas() {
     let engine = EvalEngine::new(EvalConfig { threads: 1, ..EvalConfig::default() });
     let tokens = Arc::new(tokens(33, 1_000_000));

@@ -92,7 +92,7 @@ fn run_seeds(seeds: u64, run: impl Fn(u64) -> (Counts, Measures) + Sync) -> (Cou
     });
     if let Some(seed) = failure.into_inner().unwrap_or_else(PoisonError::into_inner) {
         panic!(
-            "seed {seed} failed (see above); replay it: QUIPU_SIM_SEED={seed} cargo nextest run -p quipu-master sim_"
+            "seed {seed} failed (see above); replay it: QUIPU_SIM_SEED={seed} cargo nextest run -p quipu-scheduler sim_"
         );
     }
     let (total, measures) = total.into_inner().unwrap_or_else(PoisonError::into_inner);

@@ -41,8 +41,8 @@ impl LogTypes for SimTypes {}
 
 type Raft = openraft::Raft<SimTypes, Machine>;
 
-/// Seeds where the environment names no number.
-const SEEDS_DEFAULT: u64 = 40;
+/// Seeds unless the environment sets a number. Each takes seconds unoptimised; `scripts/nightly` runs 40.
+const SEEDS_DEFAULT: u64 = 8;
 /// Seeds of the scheduler's simulator for each one of this.
 const SEEDS_FOR_ONE: u64 = 500;
 /// A check plays the same seeds each time; `QUIPU_SIM_FIRST` chooses others.
@@ -339,7 +339,7 @@ fn sim_masters_keep_what_they_acknowledge() {
     let failures = failures.into_inner().expect("alone");
     assert!(
         failures.is_empty(),
-        "{failures:?}; replay one: QUIPU_SIM_SEED=N cargo nextest run -p quipu-master sim_masters"
+        "{failures:?}; replay one: QUIPU_SIM_SEED=N cargo nextest run -p quipu-master-replication sim_masters"
     );
     eprintln!("{seeds} seeds from {first} on: {} commands were acknowledged", acknowledged.into_inner());
 }
