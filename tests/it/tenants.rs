@@ -32,8 +32,8 @@ fn token(cluster: &Cluster, name: &str) -> String {
     cluster.output(&["token", "new", name, "--role", "submit", "--in", name]).trim_end().to_owned()
 }
 
-/// What changes while a job runs.
-const PROGRESS: [&str; 5] = ["state", "shards", "rows_done", "rows_failed", "row_errors"];
+/// What changes while a job runs. The rows of a table are counted after its job is accepted.
+const PROGRESS: [&str; 6] = ["state", "shards", "rows_total", "rows_done", "rows_failed", "row_errors"];
 
 /// Numbers that look random and are the same in each run.
 struct Dice(u64);

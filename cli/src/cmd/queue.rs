@@ -131,8 +131,8 @@ impl QueueArgs {
     /// read it anew, where they can.
     pub(crate) fn check_file(&self, file: Option<&Path>, remedy: &str) -> Result<(), Failure> {
         let Some(file) = file.filter(|_| self.cron.is_some() && !self.frozen) else { return Ok(()) };
-        let message = format!("every run would use the current contents of {}, even if it changes", file.display());
-        Err(Failure::usage(message).hint(format!("{remedy}if that is what you want, add --frozen")))
+        let message = format!("every run would use today's copy of {}, even after the file changes", file.display());
+        Err(Failure::usage(message).hint(format!("{remedy}to use that copy, add --frozen")))
     }
 
     fn zone(&self) -> Result<String, Failure> {
@@ -262,7 +262,7 @@ mod tests {
             checked.map_err(|failure| (failure.exit, failure.hint.unwrap_or_default()))
         };
         let (exit, hint) = check(&["--cron", "@daily"], "sales.csv").unwrap_err();
-        assert_eq!((exit, hint.as_str()), (Exit::Usage, "read it anew; if that is what you want, add --frozen"));
+        assert_eq!((exit, hint.as_str()), (Exit::Usage, "read it anew; to use that copy, add --frozen"));
         assert_eq!(check(&["--cron", "@daily", "--frozen"], "sales.csv"), Ok(()));
         assert_eq!(check(&[], "sales.csv"), Ok(()), "a job that runs once has no later file");
     }

@@ -195,10 +195,7 @@ impl SubmitCommand {
                 args.job.settle_arguments()?;
                 args.job.common.check()?;
                 args.queue.check()?;
-                args.queue.check_file(
-                    args.job.copied_input(),
-                    "with --shared each run reads the current file at that path; ",
-                )?;
+                args.queue.check_file(args.job.copied_input(), "to read the file again in each run, add --shared; ")?;
                 args.answer.check()?;
                 let session = Session::open(context).await?;
                 let (spec, _table) = args.job.spec(context, &session, args.rows_as.into()).await?;

@@ -256,9 +256,8 @@ fn logs_go_to_a_file_a_node_if_asked_to() {
         let log = fs::read_to_string(up.folder.path().join(format!("logs/{node}.log"))).expect("a log");
         assert!(log.lines().count() > 0 && log.lines().all(|line| line.starts_with('{')), "{log}");
     }
-    assert!(
-        !up.events().iter().any(|event| event["target"].as_str().is_some_and(|target| target.starts_with("quipu_")))
-    );
+    let is_of_a_node = |target: &str| target.starts_with("quipu_") && !target.starts_with("quipu_cli::");
+    assert!(!up.events().iter().any(|event| event["target"].as_str().is_some_and(is_of_a_node)));
 }
 
 #[test]

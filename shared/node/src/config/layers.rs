@@ -106,7 +106,7 @@ pub enum ConfigError {
     #[error("{place}: there is no context {name:?}; {}", if known.is_empty() {
         "`quipu context add` creates one, and `quipu context use --none` selects none".into()
     } else {
-        format!("there are {}; `quipu context use` chooses another one, or --none", known.join(", "))
+        format!("the contexts are: {}; `quipu context use` chooses another one, or --none", known.join(", "))
     })]
     UnknownContext {
         name: String,

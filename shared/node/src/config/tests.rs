@@ -484,7 +484,7 @@ fn a_context_brings_nothing_of_another_cluster_along() {
     let error = place.load_with(Overrides::new().context(ContextUse::Chosen, Some("b".into()))).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "--context: there is no context \"b\"; there are a; `quipu context use` chooses another one, or --none"
+        "--context: there is no context \"b\"; the contexts are: a; `quipu context use` chooses another one, or --none"
     );
 }
 

@@ -156,7 +156,7 @@ fn json_keys_are_united_in_order_of_appearance() {
     assert_eq!(columns(&inferred), "b:float a:string c:float d:boolean e:string f:string g_g:string h:string");
     assert_eq!(inferred.rows_seen, 5);
     let notes = inferred.notes.join("\n");
-    assert!(notes.contains("\"e\" holds objects or arrays, which a formula can't read"), "{notes}");
+    assert!(notes.contains("\"e\" holds objects or arrays, which a formula can read only as e.KEY"), "{notes}");
     assert!(notes.contains("formulas call it g_g"), "{notes}");
     assert!(notes.contains("\"h\" is taken as string: 1 of 2 cells are numbers, but row 5 holds"), "{notes}");
 }

@@ -160,7 +160,7 @@ async fn without_a_leader_a_master_says_so_and_answers_what_it_can() {
     );
     let page = follower.server.ask("GET", "/jobs", &[("Accept", "text/html")], "").await;
     assert_eq!((page.status, page.header("refresh")), (503, Some("1")));
-    assert!(page.text().contains("No master leads now"), "{page:?}");
+    assert!(page.text().contains("There is no leader"), "{page:?}");
     assert_eq!(follower.server.get("/readyz").await.problem(), "not_ready");
     for path in ["/healthz", "/v1/version", "/v1/functions", "/metrics", "/docs", "/openapi.json"] {
         assert_eq!(follower.server.get(path).await.status, 200, "{path}");

@@ -344,7 +344,7 @@ fn draws_are_read() {
     let refused = [
         ("u=uniform(1,0)", "uniform(1,0) is empty; the lower bound must be below the upper one"),
         ("u=uniform(1,1)", "uniform(1,1) is empty; the lower bound must be below the upper one"),
-        ("u=uniform(-1e308,1e308)", "uniform("),
+        ("u=uniform(-1e308,1e308)", "the width of uniform("),
         ("u=uniform(0)", "uniform takes a lower and an upper bound, as in uniform(0,1)"),
         ("u=uniform(0,inf)", "\"inf\" is not a finite number"),
         ("u=unform(0,1)", "unknown distribution \"unform\"; did you mean uniform?; known are uniform(a,b) normal"),
