@@ -1,6 +1,6 @@
 //! The tree-walking evaluator, for a single evaluation, one row, or blocks of rows.
 //!
-//! It can evaluate every formula. The faster tiers of [`quipu_engine`] run only the intermediate representation, and
+//! It can evaluate every formula. The faster tiers of `quipu-engine` run only the intermediate representation, and
 //! fall back to this evaluator for the exact error of a row that fails.
 
 use super::custom::ValueRef;

@@ -1,5 +1,5 @@
 //! The command that records a checkpoint of merged groups, piece by piece. See
-//! [`StoredRuns`](crate::progress::StoredRuns).
+//! [`StoredRuns`].
 
 use super::Applier;
 use crate::StoreError;

@@ -46,7 +46,7 @@ pub enum RegisterType {
     Date,
     /// i64, as timestamps count.
     Timestamp,
-    /// A decimal: more than 64 bits, so that only [`quipu_engine`]'s interpreter has registers for it.
+    /// A decimal: more than 64 bits, so that only `quipu-engine`'s interpreter has registers for it.
     Decimal,
 }
 
