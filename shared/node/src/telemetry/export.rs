@@ -146,7 +146,7 @@ impl opentelemetry_sdk::trace::SpanExporter for WatchedExporter {
         let exported = self.exporter.export(batch).await;
         match &exported {
             Ok(()) if self.failing.swap(false, Ordering::Relaxed) => {
-                tracing::info!("the collector accepts spans again")
+                tracing::info!("the collector accepts spans again");
             }
             Err(error) if !self.failing.swap(true, Ordering::Relaxed) => {
                 tracing::warn!(%error, spans, "spans not exported; not logged again until the export recovers");
