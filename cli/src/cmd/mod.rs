@@ -31,6 +31,7 @@ mod master;
 mod node;
 mod notes;
 mod on_end;
+mod output_args;
 mod parse;
 mod patience;
 mod pause;

@@ -1,0 +1,185 @@
+//! The schema of a table: its format, and the names and types of its columns.
+
+use crate::decimal::DIGITS_MAX;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// Type of a column, as inferred or given with `--types`. In JSON it is its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
+pub enum ColumnType {
+    /// i64.
+    Int,
+    /// f64.
+    Float,
+    /// true or false.
+    Boolean,
+    /// UTF-8 text.
+    String,
+    /// Days of the calendar.
+    Date,
+    /// Moments, to the microsecond.
+    Timestamp,
+    /// Decimals, with so many decimal places, or each with its own.
+    Decimal(Option<u8>),
+}
+
+/// Names of decimals by their places.
+const DECIMALS: [&str; DIGITS_MAX as usize + 1] = [
+    "decimal(0)",
+    "decimal(1)",
+    "decimal(2)",
+    "decimal(3)",
+    "decimal(4)",
+    "decimal(5)",
+    "decimal(6)",
+    "decimal(7)",
+    "decimal(8)",
+    "decimal(9)",
+    "decimal(10)",
+    "decimal(11)",
+    "decimal(12)",
+    "decimal(13)",
+    "decimal(14)",
+    "decimal(15)",
+    "decimal(16)",
+    "decimal(17)",
+    "decimal(18)",
+    "decimal(19)",
+    "decimal(20)",
+    "decimal(21)",
+    "decimal(22)",
+    "decimal(23)",
+    "decimal(24)",
+    "decimal(25)",
+    "decimal(26)",
+    "decimal(27)",
+    "decimal(28)",
+    "decimal(29)",
+    "decimal(30)",
+    "decimal(31)",
+    "decimal(32)",
+    "decimal(33)",
+    "decimal(34)",
+    "decimal(35)",
+    "decimal(36)",
+    "decimal(37)",
+    "decimal(38)",
+];
+
+impl ColumnType {
+    /// Every type; of decimals the one whose values have places of their own.
+    pub const ALL: [Self; 7] =
+        [Self::Int, Self::Float, Self::Boolean, Self::String, Self::Date, Self::Timestamp, Self::Decimal(None)];
+
+    /// Its name, as `--types` takes it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Int => "int",
+            Self::Float => "float",
+            Self::Boolean => "boolean",
+            Self::String => "string",
+            Self::Date => "date",
+            Self::Timestamp => "timestamp",
+            Self::Decimal(places) => {
+                places.and_then(|places| DECIMALS.get(usize::from(places))).copied().unwrap_or("decimal")
+            }
+        }
+    }
+
+    /// The type of this name.
+    pub fn named(name: &str) -> Option<Self> {
+        let places = || DECIMALS.iter().position(|known| *known == name).and_then(|places| u8::try_from(places).ok());
+        let known = Self::ALL.into_iter().find(|ty| ty.name() == name);
+        known.or_else(|| places().map(|places| Self::Decimal(Some(places))))
+    }
+
+    /// Whether a value of another type may stand where this one is wanted: decimals with any places, if none are told.
+    pub fn takes(self, given: Self) -> bool {
+        self == given || matches!((self, given), (Self::Decimal(None), Self::Decimal(_)))
+    }
+}
+
+impl Serialize for ColumnType {
+    fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
+        if s.is_human_readable() { s.serialize_str(self.name()) } else { Self::serialize(self, s) }
+    }
+}
+
+impl<'de> Deserialize<'de> for ColumnType {
+    fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
+        let ty = if d.is_human_readable() {
+            Self::named(&String::deserialize(d)?)
+        } else {
+            Some(Self::deserialize(d)?).filter(|ty| !matches!(ty, Self::Decimal(Some(places)) if *places > DIGITS_MAX))
+        };
+        ty.ok_or_else(|| {
+            D::Error::custom(
+                "a type is int, float, boolean, string, date, timestamp, decimal, or decimal(2) with 0 to 38 decimal places",
+            )
+        })
+    }
+}
+
+/// File format of a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum TableFormat {
+    /// Comma-separated values with a header row (RFC 4180, and what the `csv` crate accepts beyond it).
+    Csv,
+    /// One JSON object per line.
+    Ndjson,
+    /// An Apache Parquet file.
+    Parquet,
+    /// An Arrow IPC file, in the file format.
+    Arrow,
+}
+
+impl TableFormat {
+    /// Whether the file says itself what and where its columns are, and is not read as a stream of records.
+    pub fn is_columnar(self) -> bool {
+        match self {
+            Self::Csv | Self::Ndjson => false,
+            Self::Parquet | Self::Arrow => true,
+        }
+    }
+}
+
+/// The format and columns of a table; fixed when the job is submitted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct TableSchema {
+    /// The file format.
+    pub format: TableFormat,
+    /// Separator of a CSV file.
+    pub delimiter: u8,
+    /// Every column in file order, or those seen while inferring (JSON-lines).
+    pub columns: Vec<TableColumn>,
+    /// For a columnar table, the column types in the file: an Arrow schema encoded like Parquet's `ARROW:schema`, as a
+    /// base64 encapsulated IPC message. Dictionaries are resolved.
+    #[serde(default)]
+    pub arrow: Option<String>,
+}
+
+/// One column of a table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct TableColumn {
+    /// The header as the file has it.
+    pub name: String,
+    /// The name that a formula uses: the header where that is an identifier, else its replacement.
+    pub variable: String,
+    /// Its type.
+    pub ty: ColumnType,
+    /// For timestamps in text: whether a time without an offset fails its row. Otherwise it is one of UTC.
+    #[serde(default)]
+    pub needs_offset: bool,
+}
+
+impl TableColumn {
+    /// A column that takes every cell of its type.
+    pub fn new(name: impl Into<String>, variable: impl Into<String>, ty: ColumnType) -> Self {
+        Self { name: name.into(), variable: variable.into(), ty, needs_offset: false }
+    }
+}
