@@ -19,4 +19,4 @@ pub mod trust;
 pub mod wire;
 
 /// Version of the messages in [`wire`]; nodes of other versions are refused with a message that names both.
-pub const PROTOCOL_VERSION: u32 = 16;
+pub const PROTOCOL_VERSION: u32 = 17;

@@ -96,6 +96,7 @@ pub enum WorkerCommand {
     OpenJob {
         job: JobId,
         /// The spec; the `formulas` of an `eval` are left out and come with each shard.
+        #[serde(with = "as_json")]
         spec: Arc<JobSpec>,
         /// The master's limits on its formulas.
         limits: FormulaLimits,
@@ -136,6 +137,20 @@ pub enum WorkerCommand {
     DeliverLookup { lease: Lease, offset: u64, bytes: Bytes },
     /// Follows [`Self::OpenJob`] where the job's rows go to a store. Files that are only compared are made, but not written.
     WriteFiles { job: JobId, sink: Box<DatasetSink>, only_compares: bool },
+}
+
+/// A spec travels as JSON, as it is stored: it omits the options that are not set, which postcard cannot represent.
+mod as_json {
+    use super::{Arc, JobSpec};
+    use serde::{Deserialize, Deserializer, Serializer, de, ser};
+
+    pub(super) fn serialize<S: Serializer>(spec: &JobSpec, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&serde_json::to_string(spec).map_err(ser::Error::custom)?)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<JobSpec>, D::Error> {
+        serde_json::from_str(&String::deserialize(deserializer)?).map_err(de::Error::custom)
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -48,20 +48,9 @@ fn lookup() -> JobLookup {
 
 fn spec(kind: JobKind) -> JobSpec {
     JobSpec {
-        kind,
-        bindings: Vec::new(),
-        symbols: SymbolPolicy::default(),
-        on_error: OnError::Fail,
-        reductions: Vec::new(),
-        exact: false,
-        format: RowFormat::Csv,
-        deadline_ms: None,
-        name: None,
-        queue: QueueOptions::default(),
         set: [("s".to_owned(), "1".to_owned())].into(),
         lets: [("l".to_owned(), "2".to_owned())].into(),
         lookups: [("t".to_owned(), lookup())].into(),
-        over: Vec::new(),
         draws: Some(quipu_spec::job::RowDraws { seed: 7, variables: Vec::new() }),
         select: vec!["s".into()],
         aggregates: vec![Aggregate {
@@ -71,7 +60,7 @@ fn spec(kind: JobKind) -> JobSpec {
             name: Some("t".into()),
         }],
         by: vec!["k".into()],
-        sink: None,
+        ..JobSpec::new(kind)
     }
 }
 
@@ -192,18 +181,18 @@ fn specs() -> Vec<JobSpec> {
     [eval, sweep].into_iter().chain(samples).chain(maps).collect()
 }
 
+fn open_job(spec: JobSpec) -> WorkerCommand {
+    let (limits, traceparent) = (FormulaLimits::default(), Some("00-trace".into()));
+    WorkerCommand::OpenJob { job: JobId(300), spec: Arc::new(spec), limits, traceparent }
+}
+
 fn commands() -> Vec<WorkerCommand> {
     let mut commands = vec![
         WorkerCommand::Welcome { epoch: Epoch(1), lease_ttl_ms: 10_000, store: STORE },
         WorkerCommand::AdoptShard { held: LEASE, lease: Lease { epoch: Epoch(2), ..LEASE } },
         WorkerCommand::Refuse { reason: "old".into() },
     ];
-    commands.extend(specs().into_iter().map(|spec| WorkerCommand::OpenJob {
-        job: JobId(300),
-        spec: Arc::new(spec),
-        limits: FormulaLimits::default(),
-        traceparent: Some("00-trace".into()),
-    }));
+    commands.push(open_job(JobSpec::new(JobKind::Eval { formulas: Vec::new() })));
     commands.push(WorkerCommand::CloseJob { job: JobId(300) });
     let inputs = [
         ShardInput::Generated,
@@ -286,6 +275,15 @@ fn events() -> Vec<WorkerEvent> {
         WorkerEvent::DrainStarted { returned: vec![LEASE] },
         WorkerEvent::LookupWanted { lease: LEASE, offset: 300 },
     ]
+}
+
+#[test]
+fn specs_arrive_unchanged() {
+    for sent in specs() {
+        let arrived = Wire::<WorkerCommand>::from_bytes(Wire::new(open_job(sent.clone())).into_bytes()).0;
+        let Ok(WorkerCommand::OpenJob { spec, .. }) = arrived else { panic!("{sent:?} does not decode") };
+        assert_eq!(*spec, sent);
+    }
 }
 
 #[test]
