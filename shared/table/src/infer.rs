@@ -45,6 +45,15 @@ impl Default for InferOptions {
     }
 }
 
+/// A property of a table that may make a result differ from what the user means.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TableWarning {
+    /// The header of a column: the warning applies only to jobs that read it. `None` for the whole table.
+    pub column: Option<String>,
+    /// The cause and the remedy.
+    pub text: String,
+}
+
 /// A schema, and what there is to say about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inferred {
@@ -58,6 +67,8 @@ pub struct Inferred {
     pub empty: Vec<usize>,
     /// For people: replaced names, columns whose type may surprise. At most [`NOTES_MAX`] and one.
     pub notes: Vec<String>,
+    /// Reasons why a result may not be what the user means.
+    pub warnings: Vec<TableWarning>,
     /// How the columns of one text write their dates or times, by their places.
     pub(super) moments: Vec<Option<MomentKind>>,
     /// The names of its columns of ints that have one which no float is, each with its digits.
@@ -469,7 +480,7 @@ fn finish(
     let empty = seen.iter().enumerate().filter(|(_, seen)| seen.filled() == 0).map(|(place, _)| place).collect();
     let moments = seen.iter().map(|seen| seen.moments.filter(|kind| kind.column_type() == seen.ty())).collect();
     let schema = TableSchema { format, delimiter, columns, arrow: None };
-    Inferred { schema, rows_seen, is_whole, empty, notes, moments, inexact }
+    Inferred { schema, rows_seen, is_whole, empty, notes, warnings: Vec::new(), moments, inexact }
 }
 
 #[cfg(test)]

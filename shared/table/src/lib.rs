@@ -33,7 +33,7 @@ pub use columnar::{arrow_schema, check_formula_inputs, check_text_output, infer_
 pub use error::TableError;
 pub use file::TableFile;
 pub use index::{RecordIndex, RecordIndexer};
-pub use infer::{InferOptions, Inferred, delimiter_of, infer, infer_bytes, read_sample, warns_of};
+pub use infer::{InferOptions, Inferred, TableWarning, delimiter_of, infer, infer_bytes, read_sample, warns_of};
 pub use names::words;
 pub use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};
 pub use read::TableReader;

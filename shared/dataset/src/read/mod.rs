@@ -85,7 +85,12 @@ impl OpenDataset {
         let is_used = |variable: &&str| usage.types_all || usage.words.contains(*variable);
         let guessed = || table::variables(&schema).filter(is_used).filter(|word| given_type(&types, word).is_none());
         let warns = |note: &&String| note.starts_with(NOT_UTF8) || guessed().any(|word| table::warns_of(note, word));
-        let warnings = notes.iter().filter(warns).cloned().collect();
+        let mut warnings: Vec<String> = notes.iter().filter(warns).cloned().collect();
+        let is_read = |name: &String| schema.columns.iter().any(|of| of.name == *name && is_used(&&*of.variable));
+        for warning in inferred.warnings.into_iter().filter(|warning| warning.column.as_ref().is_none_or(is_read)) {
+            notes.push(warning.text.clone());
+            warnings.push(warning.text);
+        }
         let mut empty = inferred.empty;
         empty.retain(|place| given_type(&types, &schema.columns[*place].name).is_none());
         let advice = ready.iter().find_map(|ready| ready.advice.clone());

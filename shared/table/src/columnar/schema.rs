@@ -68,6 +68,7 @@ pub(crate) fn infer_file(format: TableFormat, file: &ColumnarFile) -> Result<Inf
         is_whole: true,
         empty: Vec::new(),
         notes,
+        warnings: Vec::new(),
         moments: Vec::new(),
         inexact: Vec::new(),
     })

@@ -238,6 +238,7 @@ pub fn unite(parts: &[(&str, &Inferred)], of_paths: &[PathColumn], types: &str) 
         is_whole: parts.iter().all(|(_, part)| part.is_whole),
         empty: (0..of_files).filter(|place| united[*place].typed_by.is_none()).collect(),
         notes,
+        warnings: Vec::from_iter(parts.iter().flat_map(|(_, part)| part.warnings.clone()).collect::<BTreeSet<_>>()),
         moments: Vec::new(),
         inexact: Vec::new(),
     };
