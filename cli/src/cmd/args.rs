@@ -8,9 +8,9 @@ use crate::cmd::{Context, parse};
 use crate::failure::Failure;
 use clap::{Args, ValueEnum};
 use quipu_calc::formula::{FunctionLibrary, add_needed, defined_name};
-use quipu_calc::reduce::plain_reductions;
+use quipu_calc::result_list::{ResultEntry, set_results};
 use quipu_spec::job::{
-    Aggregate, FunctionSet, JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SymbolPolicy,
+    Aggregate, Division, FunctionSet, JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SortKey, SymbolPolicy,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,6 +32,12 @@ pub(crate) struct FormulaArgs {
     /// Allow only these functions
     #[arg(long, value_name = "SET", default_value = "all")]
     functions: FunctionsArg,
+
+    /// What / gives for two ints: 7 / 2 is the int 3 or the float 3.5
+    ///
+    /// The default is int, with a warning.
+    #[arg(long, value_name = "TYPE", value_parser = ["int", "float"])]
+    division: Option<String>,
 
     /// Define a function for formulas to call, such as 'bmi(kg, m) = kg / (m * m)'; repeatable
     ///
@@ -118,6 +124,7 @@ impl FormulaArgs {
         add_needed(&mut definitions, &[&FunctionLibrary::read(&context.config().functions.define)], formulas);
         SymbolPolicy {
             definitions,
+            division: self.division.as_deref().map(|ty| if ty == "float" { Division::Float } else { Division::Int }),
             vars_only: self.vars_only.as_ref().map(|list| list.to_vec()),
             functions: match self.functions {
                 FunctionsArg::None => FunctionSet::None,
@@ -193,13 +200,9 @@ impl RowJobArgs {
     /// The spec of the job over these rows, rendered in this format.
     pub(crate) fn spec(&self, context: &Context, kind: JobKind, format: RowFormat) -> Result<JobSpec, Failure> {
         let (set, lets) = self.columns.named(&self.rows.column)?;
-        let (reductions, aggregates) = plain_reductions(self.rows.aggregates());
         let mut spec = JobSpec {
             bindings: self.formula.bindings()?,
-            symbols: SymbolPolicy::default(),
-            kind,
             on_error: self.rows.on_error(),
-            reductions,
             exact: self.rows.exact,
             format,
             deadline_ms: self.job.deadline_ms(),
@@ -207,14 +210,12 @@ impl RowJobArgs {
             queue: self.job.queue()?,
             set,
             lets,
-            lookups: Default::default(),
-            over: Vec::new(),
-            draws: None,
             select: self.columns.select.clone(),
-            aggregates,
             by: self.rows.by(),
-            sink: None,
+            sort: self.rows.sort(),
+            ..JobSpec::new(kind)
         };
+        set_results(&mut spec, &self.rows.results());
         spec.symbols = self.formula.symbols(context, spec.formulas().chain(self.lookups.formulas()));
         Ok(spec)
     }
@@ -230,7 +231,8 @@ pub(crate) struct ColumnArgs {
     /// Compute a named column instead of FORMULA; repeatable
     ///
     /// Formulas can refer to columns, variables and each other by name, in any order. Computed columns come last in the
-    /// output, sorted by name. Common subexpressions are computed once.
+    /// output, sorted by name. One with the name of an input column replaces it, and only its own formula reads the
+    /// input. Common subexpressions are computed once.
     #[arg(long, value_name = "NAME=FORMULA", value_parser = parse::named_formula)]
     set: Vec<(String, String)>,
 
@@ -297,14 +299,21 @@ pub(crate) struct RowArgs {
     /// Each can take a formula and a name: sum(price * qty),share=mean(paid)
     /// histogram(X,LO,HI,BINS) quantile(X,P) quantile(X,P,lower|higher|nearest) top(K,X)
     /// With two formulas: mean(X,WEIGHT) cov(Y,X) corr(Y,X) slope(Y,X) intercept(Y,X)
+    /// Formulas over them: sum(a) / count(*),avg=round(mean(a), 2)
     #[arg(long, value_name = "LIST", value_parser = parse::reductions, verbatim_doc_comment)]
     reduce: Vec<Reductions>,
 
     /// Group by a list of columns or formulas, such as region,year(date); repeatable
     ///
     /// The output has one row per group, sorted by key. Null keys form the last group.
-    #[arg(long, value_name = "KEY,..", value_parser = parse::formulas, requires = "reduce")]
+    #[arg(long, alias = "group-by", value_name = "KEY,..", value_parser = parse::formulas, requires = "reduce")]
     by: Vec<Formulas>,
+
+    /// Sort groups, or the rows of --limit, by columns of the output, such as total:desc,region; repeatable
+    ///
+    /// Nulls come last. Ties keep the order of their keys or rows.
+    #[arg(long, alias = "order-by", value_name = "COLUMN[:desc],..", value_parser = parse::formulas)]
+    sort: Vec<Formulas>,
 
     /// Compute sum, mean, variance and stddev exactly, and round only the result
     ///
@@ -333,8 +342,16 @@ enum OnErrorArg {
 }
 
 impl RowArgs {
-    pub(crate) fn aggregates(&self) -> Vec<Aggregate> {
+    fn results(&self) -> Vec<ResultEntry> {
         self.reduce.iter().flat_map(|list| list.iter().cloned()).collect()
+    }
+
+    pub(crate) fn aggregates(&self) -> Vec<Aggregate> {
+        self.results().into_iter().flat_map(|entry| entry.aggregates).collect()
+    }
+
+    pub(crate) fn sort(&self) -> Vec<SortKey> {
+        self.sort.iter().flat_map(|list| list.iter()).map(|key| SortKey::parse(key)).collect()
     }
 
     pub(crate) fn by(&self) -> Vec<String> {

@@ -31,7 +31,8 @@ pub(crate) fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root:
             None | Some("") => true,
             Some(rest) => match rest.strip_prefix('-') {
                 Some(long) => long.starts_with(|c: char| c.is_ascii_lowercase()),
-                None => rest.starts_with(is_short) && !is_call(rest),
+                // `-o` is no option of `submit`, but nobody means the formula.
+                None => (rest.starts_with(is_short) && !is_call(rest)) || (rest == "o" && outer.is_some()),
             },
         };
         if !option {
@@ -45,6 +46,11 @@ pub(crate) fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root:
 fn is_call(text: &str) -> bool {
     let name = text.split('(').next().unwrap_or_default();
     name.len() < text.len() && name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | ':'))
+}
+
+/// Returns an argument that was taken for a formula although it stands where none can: an unknown option.
+pub(crate) fn misplaced(argument: &str) -> Option<&str> {
+    argument.strip_prefix(MARK)
 }
 
 pub(crate) fn formula(text: &str) -> Result<String, std::convert::Infallible> {

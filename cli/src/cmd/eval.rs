@@ -3,7 +3,7 @@
 use crate::cmd::args::{FormulaArgs, JobArgs, OutputArgs};
 use crate::cmd::formulas::FormulaReader;
 use crate::cmd::runner::{self, Submission};
-use crate::cmd::{Context, Session, argv, notes};
+use crate::cmd::{Context, Session, argv, warnings};
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::output::destination::Destination;
@@ -129,24 +129,11 @@ impl EvalJob {
         Ok(JobSpec {
             bindings: self.formula.bindings()?,
             symbols: self.formula.symbols(context, kind.formulas()),
-            kind,
-            // Each formula has its own outcome all the same.
-            on_error: OnError::Fail,
-            reductions: Vec::new(),
-            exact: false,
             format: RowFormat::Ndjson,
             deadline_ms: self.job.deadline_ms(),
             name: self.job.name(),
             queue: self.job.queue()?,
-            set: Default::default(),
-            lets: Default::default(),
-            lookups: Default::default(),
-            over: Vec::new(),
-            draws: None,
-            select: Vec::new(),
-            aggregates: Vec::new(),
-            by: Vec::new(),
-            sink: None,
+            ..JobSpec::new(kind)
         })
     }
 }
@@ -175,7 +162,7 @@ impl EvalRunner for EvalOutput<'_> {
     }
 
     fn accept(&mut self, spec: &JobSpec, outcomes: Vec<Outcome>) -> Result<(), Failure> {
-        notes::tell(self.session, spec);
+        warnings::review(self.session, &mut spec.clone())?;
         // The encoder reads the format of a job's results.
         let mut lines = Vec::new();
         for (index, outcome) in (0..).zip(&outcomes) {

@@ -81,6 +81,7 @@ pub(crate) fn view(id: JobId) -> JobView {
 pub(crate) fn session(cluster: Arc<Fake>) -> (watch::Sender<bool>, Session) {
     let (interrupt, signals) = Signals::silent();
     let ui = Terminal {
+        warnings: super::warnings::Warnings::leaked(false),
         stdout_terminal: false,
         stderr_terminal: false,
         colour: false,

@@ -5,10 +5,12 @@ use crate::cmd::dataset::DatasetArgs;
 use crate::cmd::input::{InputArgs, InputTable, TableUse, names_files};
 use crate::cmd::rejects::RejectArgs;
 use crate::cmd::rows::RowsPlan;
-use crate::cmd::{Context, Session, argv, parse};
+use crate::cmd::{Context, Session, argv, parse, totals};
 use crate::failure::Failure;
 use clap::Args;
+use quipu_calc::formula::Conjuncts;
 use quipu_calc::program::JobProgram;
+use quipu_calc::totals::unbound_total;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{
     ColumnType, Draw, JobKind, JobSpec, Reduction, RowDraws, RowFormat, Scalar, TableFormat, TableInput, TableSchema,
@@ -52,7 +54,7 @@ pub(crate) struct MapArgs {
 /// What is mapped.
 #[derive(Debug, Args)]
 pub(crate) struct MapJob {
-    /// The formula for each row; omit it with --set, or if --reduce names its own formulas
+    /// The formula for each row; omit it with --set or --reduce, or to filter or convert the table
     #[arg(value_parser = argv::formula, required = true)]
     formula: Option<String>,
 
@@ -94,21 +96,40 @@ impl MapJob {
     /// Takes the first argument as an input where the job has no formula of its own.
     pub(crate) fn settle_arguments(&mut self) -> Result<(), Failure> {
         let (has_columns, reduced) = (self.common.columns.names().next().is_some(), self.common.rows.aggregates());
-        let mut words = self.input.paths.iter().filter_map(|path| path.to_str());
+        let words = || self.input.paths.iter().filter_map(|path| path.to_str());
+        if let Some(option) = words().find_map(argv::misplaced) {
+            return Err(
+                Failure::usage(format!("unexpected argument '{option}'")).hint("quipu map --help lists the options")
+            );
+        }
+        let is_table = |word: &str| names_files(word) && word.split('.').skip(1).any(is_table_extension);
+        let starts_with_table = self.formula.as_deref().is_some_and(is_table);
         // With its star, a formula behind the table would be taken for a pattern.
-        if let Some(word) = words.find(|word| has_columns && word.contains(' ') && !names_files(word)) {
-            return Err(Failure::usage(format!("{word} names no file, and a formula cannot be used with --set")));
+        let is_formula = |word: &&str| !names_files(word) && (word.contains(' ') || !word.contains(['.', '/']));
+        match words().find(is_formula) {
+            Some(word) if has_columns && word.contains(' ') => {
+                return Err(Failure::usage(format!("{word} names no file, and a formula cannot be used with --set")));
+            }
+            Some(word) if starts_with_table && !has_columns => {
+                return Err(Failure::usage(format!("{word} names no file"))
+                    .hint("the formula comes first: map FORMULA INPUT.."));
+            }
+            _ => {}
         }
         let is_only = self.input.paths.is_empty();
         let say_what = reduced.iter().all(|one| one.of.is_some() || one.reduction == Reduction::Count);
         let needs_none = has_columns
+            || starts_with_table
+            || (is_only && self.formula.as_deref().is_some_and(|word| word == "-" || names_files(word)))
             || self.common.columns.may_stand_alone(is_only)
             || (!reduced.is_empty() && (say_what || is_only));
         match self.formula.take_if(|first| needs_none && (is_only || names_files(first))) {
             Some(first) => self.input.paths.insert(0, first.into()),
             None if is_only => {
-                let failure = Failure::usage("a formula and a table are required: map FORMULA INPUT..");
-                return Err(failure.hint("without a formula, --select says which columns are written"));
+                let first = self.formula.as_deref().unwrap_or_default();
+                return Err(Failure::usage(format!(
+                    "a table is required, and {first} names no file: map [FORMULA] INPUT.."
+                )));
             }
             None if has_columns => {
                 let first = self.formula.as_deref().unwrap_or_default();
@@ -143,10 +164,6 @@ impl MapJob {
         is_pipelined: bool,
     ) -> Result<(JobSpec, Vec<InputTable>), Failure> {
         let column = &self.common.rows.column;
-        let names = match self.formula {
-            Some(_) => vec![column.clone()],
-            None => self.common.columns.names().cloned().collect(),
-        };
         let kind = JobKind::Map {
             formula: self.formula.clone().unwrap_or_default(),
             condition: self.condition.clone(),
@@ -160,13 +177,21 @@ impl MapJob {
         spec.draws = (!self.draws.is_empty()).then(|| RowDraws { seed: self.seed, variables: self.draws.clone() });
         let mut tables = self.common.lookups.attach(session, &mut spec, Some(&self.input)).await?;
         let (limits, replaced_nulls) = (&context.config().limits, self.null_as.iter().map(|(name, _)| name.clone()));
-        let usage =
-            TableUse { computed: names, replaced_nulls: replaced_nulls.collect(), ..TableUse::of(&spec, limits) };
+        let computed = self.formula.iter().map(|_| column.clone()).collect();
+        let mut usage = TableUse { computed, replaced_nulls: replaced_nulls.collect(), ..TableUse::of(&spec, limits) };
+        let has_totals = unbound_total(&spec, &limits.formula).is_some();
+        let reads_computed =
+            |text: &String| spec.set.keys().any(|name| text.to_lowercase().contains(&name.to_lowercase()));
+        if has_totals || self.condition.as_ref().is_some_and(reads_computed) {
+            // A total may need every file, and a computed column may replace the values of a partition.
+            usage.condition = Conjuncts::default();
+        }
         let table = InputTable::open_for(&session.signals, limits, self.input.clone(), usage).await?;
         table.tell(session, self.input.verbose);
         if let JobKind::Map { schema, .. } = &mut spec.kind {
             schema.clone_from(&table.schema);
         }
+        name_replaced_columns(&mut spec, &table.schema)?;
         let is_column = |name: &str| table.schema.columns.iter().any(|column| column.variable == name);
         if let Some((name, _)) = spec.bindings.iter().find(|(name, _)| is_column(name)) {
             return Err(Failure::usage(format!("{name} is a column of the table and given with -v too"))
@@ -179,12 +204,34 @@ impl MapJob {
         spec.bindings.extend(self.null_as.iter().cloned());
         fit_empty_columns(&mut spec, &table.empty, &session.formula_limits);
         if let JobKind::Map { input, .. } = &mut spec.kind {
-            *input =
-                if is_pipelined { table.begin_hand_over(session).await? } else { table.hand_over(session).await? };
+            *input = if is_pipelined && !has_totals {
+                table.begin_hand_over(session).await?
+            } else {
+                table.hand_over(session).await?
+            };
         }
+        totals::bind(session, &mut spec, &self.common.job).await?;
         tables.insert(0, table);
         Ok((spec, tables))
     }
+}
+
+fn is_table_extension(extension: &str) -> bool {
+    let extension = extension.to_ascii_lowercase();
+    quipu_dataset::format_of_extension(&extension).is_some() || matches!(&*extension, "xlsx" | "xls" | "ods")
+}
+
+/// Lets `--set` name the column that it replaces by its header.
+fn name_replaced_columns(spec: &mut JobSpec, schema: &TableSchema) -> Result<(), Failure> {
+    for (name, formula) in std::mem::take(&mut spec.set) {
+        let header = quipu_calc::syntax::unquoted(&name).unwrap_or(name);
+        let column = schema.columns.iter().find(|column| column.name.trim() == header.trim());
+        let name = column.map_or(header, |column| column.variable.clone());
+        if spec.set.insert(name.clone(), formula).is_some() {
+            return Err(Failure::usage(format!("the name {name} is given to two formulas")));
+        }
+    }
+    Ok(())
 }
 
 /// Columns without a value so far are taken as strings; where the formulas don't take these, they are numbers.

@@ -29,7 +29,6 @@ mod lsp;
 mod map;
 mod master;
 mod node;
-mod notes;
 mod on_end;
 mod output_args;
 mod parse;
@@ -57,8 +56,10 @@ mod sweep;
 mod token;
 #[cfg(feature = "top")]
 mod top;
+mod totals;
 mod up;
 mod waiting;
+mod warnings;
 mod workbook;
 mod worker;
 
@@ -171,6 +172,10 @@ pub(crate) struct Globals {
     /// Print only errors on standard error
     #[arg(short, long, global = true)]
     quiet: bool,
+
+    /// Fail with exit code 65 on a warning about a result, such as an integer division or a guess about a file
+    #[arg(long, global = true)]
+    strict: bool,
 
     /// Log to standard error: off, error, warn, info, debug, trace [env: QUIPU_LOG_LEVEL]
     #[arg(long, global = true, value_name = "LEVEL")]
@@ -479,7 +484,7 @@ pub(crate) fn main() -> ExitCode {
 fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
     let (sources, loaded) = cli.globals.load(&cli.command)?;
     for warning in &loaded.warnings {
-        ui.warn(warning);
+        ui.alert(warning);
     }
     let has_file = cli.command.is_node() && !matches!(cli.command, Command::Up(_));
     start_log(&loaded, cli.command.is_node(), has_file, ui)?;
@@ -506,7 +511,7 @@ fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
     let trace =
         span.context().unwrap_or_else(|| quipu_node::telemetry::new_trace(loaded.config.telemetry.sample_ratio));
     let context = Context { loaded, sources, ui, config_file: cli.globals.config.clone(), trace };
-    let result = runtime.block_on(cli.command.run(&context));
+    let result = runtime.block_on(cli.command.run(&context)).and_then(|()| ui.check_strict());
     command::end(&mut span, &result);
     drop(span);
     telemetry::export::stop();
@@ -539,6 +544,7 @@ pub(crate) struct Terminal {
     stderr_terminal: bool,
     colour: bool,
     quiet: bool,
+    warnings: &'static warnings::Warnings,
     progress: ProgressMode,
 }
 
@@ -550,6 +556,7 @@ impl Terminal {
             stderr_terminal,
             colour: stderr_terminal && wants_colour(),
             quiet: globals.quiet,
+            warnings: warnings::Warnings::leaked(globals.strict),
             progress: globals.progress,
         }
     }
@@ -568,11 +575,6 @@ impl Terminal {
         if self.takes_notes() {
             self.say(text);
         }
-    }
-
-    /// Prints a warning on standard error.
-    fn warn(&self, text: &str) {
-        self.say_unless_quiet(format_args!("warning: {text}"));
     }
 
     fn say_unless_quiet(&self, text: Arguments<'_>) {

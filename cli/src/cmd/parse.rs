@@ -4,9 +4,10 @@
 use crate::cmd::argv;
 use crate::failure::Failure;
 use quipu_calc::formula::{self, ErrorCode, define_module, module_file, split_definitions};
+use quipu_calc::result_list::{ResultEntry, parse_results};
 use quipu_node::config::{parse_address, parse_ip};
 use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::job::{Aggregate, Axis, ColumnType, Correlation, Draw, Scalar};
+use quipu_spec::job::{Axis, ColumnType, Correlation, Draw, Scalar};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -20,7 +21,7 @@ pub(crate) type Definitions = Arc<[String]>;
 pub(crate) type VarsOnly = Arc<[(String, Option<ColumnType>)]>;
 
 /// One `--reduce`, as one value for clap.
-pub(crate) type Reductions = Arc<[Aggregate]>;
+pub(crate) type Reductions = Arc<[ResultEntry]>;
 
 /// One `--by`, as one value for clap.
 pub(crate) type Formulas = Arc<[String]>;
@@ -94,7 +95,7 @@ pub(crate) fn correlation(text: &str) -> Result<Correlation, String> {
 
 /// `sum,mean,quantile(0.5)`.
 pub(crate) fn reductions(text: &str) -> Result<Reductions, String> {
-    quipu_calc::reduce::parse_aggregates(text).map(Arc::from).map_err(|error| error.to_string())
+    parse_results(text).map(Arc::from).map_err(|error| error.to_string())
 }
 
 /// `region,year(date)`.
@@ -245,10 +246,13 @@ fn variable(text: &str) -> Result<String, String> {
 /// Rows: `1000000` or `1_000_000`.
 pub(crate) fn count(text: &str) -> Result<u64, String> {
     let digits = text.replace('_', "");
-    match digits.parse::<u64>() {
-        Ok(0) | Err(_) => Err("write a positive integer, such as 1_000_000".into()),
-        Ok(n) => Ok(n),
-    }
+    let scientific = || {
+        let number: f64 = digits.parse().ok().filter(|_| digits.contains(['e', 'E']))?;
+        // Up to here, every whole float is exactly the number that was written.
+        (number.fract() == 0.0 && number <= 1e15).then_some(number as u64)
+    };
+    let count = digits.parse().ok().or_else(scientific).filter(|count| *count > 0);
+    count.ok_or_else(|| "write a positive integer, such as 1_000_000 or 1e6".into())
 }
 
 /// `500ms`, `90s`, `5m`, `1h30m`, `2d`; a number alone is seconds.
@@ -326,7 +330,8 @@ mod tests {
     #[test]
     fn counts_may_be_grouped() {
         assert_eq!(count("1_000_000"), Ok(1_000_000));
-        for text in ["0", "", "-1", "1e6", "1.5", "99999999999999999999"] {
+        assert_eq!(count("2.5e6"), Ok(2_500_000));
+        for text in ["0", "", "-1", "1e-1", "-1e3", "1.5", "99999999999999999999"] {
             assert!(count(text).is_err(), "{text}");
         }
     }

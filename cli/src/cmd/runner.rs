@@ -4,13 +4,14 @@
 use crate::cmd::patience::Patience;
 use crate::cmd::profile_hint::hint_at_release;
 use crate::cmd::waiting::warn_without_workers;
-use crate::cmd::{Session, notes};
+use crate::cmd::{Session, warnings};
 use crate::failure::{Exit, Failure};
 use crate::output::destination::Destination;
 use crate::output::encoder::Encoder;
 use crate::output::progress::ProgressDisplay;
 use futures_util::StreamExt;
 use quipu_api::service::{ErrorKind, JobService, JobState, JobView, ServiceError, SubmitRequest};
+use quipu_calc::estimates::estimate_warnings;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::JobSpec;
 use std::io::{self, Write};
@@ -40,20 +41,53 @@ impl Submission {
 /// Submits a job, writes its results through `encoder` and returns its final view.
 pub(crate) async fn run(
     session: &Session,
-    submission: Submission,
+    mut submission: Submission,
     encoder: &mut dyn Encoder,
     out: &mut Destination,
     progress: ProgressDisplay,
 ) -> Result<JobView, Failure> {
-    notes::tell(session, &submission.spec);
+    warnings::review(session, &mut submission.spec)?;
     let mut patience = Patience::new(session, submission.no_wait);
-    let may_estimate = notes::may_estimate(&submission.spec);
+    let reduced = submission.spec.reduces().then(|| submission.spec.clone());
     let job = patience.submit(submission.request(session)).await?.id;
-    let view = follow(session, job, encoder, out, progress, OnInterrupt::Cancel).await?;
-    if may_estimate {
-        notes::tell_of_estimates(session, view.rows_done);
+    let mut document = Vec::new();
+    let has_document = reduced.as_ref().is_some_and(|spec| spec.by.is_empty());
+    let mut encoder = Copying { copy: has_document.then_some(&mut document), encoder: Some(encoder) };
+    let view = follow(session, job, &mut encoder, out, progress, OnInterrupt::Cancel).await?;
+    for warning in reduced.iter().flat_map(|spec| estimate_warnings(spec, view.rows_done, Some(&document))) {
+        session.ui.warn(&warning);
     }
-    Ok(view)
+    if view.rows_failed > 0 && view.state == JobState::Succeeded {
+        session.ui.warn(&failed_rows(&view));
+    }
+    // Before the caller commits the output.
+    session.ui.check_strict().map(|()| view)
+}
+
+/// Runs a job whose output is small, and returns that output.
+pub(crate) async fn collect(session: &Session, submission: Submission) -> Result<Vec<u8>, Failure> {
+    let job = Patience::new(session, submission.no_wait).submit(submission.request(session)).await?.id;
+    let (mut output, mut unused) = (Vec::new(), Destination::open(None)?);
+    let mut encoder = Copying { copy: Some(&mut output), encoder: None };
+    follow(session, job, &mut encoder, &mut unused, session.ui.progress(false), OnInterrupt::Cancel).await?;
+    Ok(output)
+}
+
+/// Keeps a copy of the results, passes them on to an encoder, or both.
+struct Copying<'a> {
+    copy: Option<&'a mut Vec<u8>>,
+    encoder: Option<&'a mut dyn Encoder>,
+}
+
+impl Encoder for Copying<'_> {
+    fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        self.copy.iter_mut().for_each(|copy| copy.extend_from_slice(bytes));
+        self.encoder.iter_mut().try_for_each(|encoder| encoder.push(bytes, out))
+    }
+
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        self.encoder.iter_mut().try_for_each(|encoder| encoder.finish(out))
+    }
 }
 
 /// The job's fate after an interrupt, or when the reader of the output has gone.

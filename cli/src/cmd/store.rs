@@ -137,7 +137,7 @@ impl StoreCommand {
                 let report = verify(&data_dir, args.accept_loss).map_err(|error| failure(&error))?;
                 print(format, &report, lines(&report))?;
                 if args.accept_loss && report.lost > 0 {
-                    context.ui.warn(&format!("{} acknowledged commands are discarded", report.lost));
+                    context.ui.alert(&format!("{} acknowledged commands are discarded", report.lost));
                 }
                 match report.problem_count {
                     0 => Ok(()),

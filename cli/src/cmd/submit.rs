@@ -10,13 +10,14 @@ use crate::cmd::runner::{self, Submission};
 use crate::cmd::sample::SampleJob;
 use crate::cmd::submit_many::{self, BatchArgs};
 use crate::cmd::sweep::SweepJob;
-use crate::cmd::{Context, Session, job, notes};
+use crate::cmd::{Context, Session, job, warnings};
 use crate::failure::{Exit, Failure};
 use crate::output::eval::Item;
 use crate::output::harmless::write_json_line;
 use clap::{Args, Subcommand, ValueEnum};
 use quipu_api::service::JobView;
 use quipu_calc::formula::FunctionLibrary;
+use quipu_calc::totals::bound_total;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobSpec, RowFormat};
 use serde::Serialize;
@@ -269,6 +270,11 @@ async fn submit_one(
     let spec = match queue.schedule(spec)? {
         Err(spec) => *spec,
         Ok(mut schedule) => {
+            if let Some(total) = bound_total(&schedule.job).filter(|_| schedule.job.reads_shared_file()) {
+                let message = format!("{total} reads the table once more, which a scheduled job cannot do in each run");
+                return Err(Failure::usage(message).hint("submit the job from your own scheduler, or without --shared"));
+            }
+            warnings::review(session, &mut schedule.job)?;
             queue.complete(session, &mut schedule.job.queue).await?;
             let key = args.key(1);
             let mut patience = Patience::new(session, args.no_wait);
@@ -290,7 +296,7 @@ async fn submit(
     queue: &QueueArgs,
 ) -> Result<JobView, Failure> {
     queue.complete(session, &mut spec.queue).await?;
-    notes::tell(session, &spec);
+    warnings::review(session, &mut spec)?;
     let submission = Submission { spec, key, no_wait: args.no_wait };
     Patience::new(session, submission.no_wait).submit(submission.request(session)).await
 }

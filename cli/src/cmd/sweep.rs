@@ -5,7 +5,7 @@ use crate::cmd::dataset::DatasetArgs;
 use crate::cmd::input::InputTable;
 use crate::cmd::input::TableUse;
 use crate::cmd::rows::RowsPlan;
-use crate::cmd::{Context, Session, argv, lookup, parse};
+use crate::cmd::{Context, Session, argv, lookup, parse, totals};
 use crate::failure::Failure;
 use clap::Args;
 use quipu_spec::job::{Axis, JobKind, JobSpec, RowFormat};
@@ -45,9 +45,10 @@ pub(crate) struct SweepJob {
     /// x=START:STOP:STEP   START, START+STEP, .. below STOP; integers if all three are
     /// x=START:STOP        integers with a step of 1
     /// x=START:STOP/COUNT  COUNT evenly spaced floats, including both ends
+    /// x=log:START:STOP/COUNT  the same on a logarithmic scale
     /// x=a,b,c             these values, all of one type
     ///
-    /// Points are computed in decimal: x=0:1:0.1 contains exactly the literal 0.3.
+    /// Numbers can use constants: x=0:2*pi/100. Points are computed in decimal: x=0:1:0.1 contains exactly 0.3.
     #[arg(long = "over", value_name = "AXIS", required_unless_present = "from", value_parser = parse::axis, verbatim_doc_comment)]
     axes: Vec<Axis>,
 
@@ -94,6 +95,7 @@ impl SweepJob {
         let mut spec = self.common.spec(context, kind, format)?;
         let mut tables = self.common.lookups.attach(session, &mut spec, None).await?;
         tables.extend(points);
+        totals::bind(session, &mut spec, &self.common.job).await?;
         Ok((spec, tables))
     }
 }

@@ -30,7 +30,7 @@ pub(crate) async fn warn_without_workers(session: &Session, job: JobId) -> Infal
         // Who follows the job reports a master that is away.
         let Ok(lines) = session.service.explain(job).await else { continue };
         if looks.take(lines.iter().any(|line| line == NO_WORKER)) {
-            session.ui.warn(&format!(
+            session.ui.alert(&format!(
                 "job {job} waits: {NO_WORKER} to the master (quipu node list names those that it knows; quipu worker starts \
                  one)"
             ));

@@ -4,10 +4,11 @@
 use crate::library::cluster::{Cluster, Running};
 use crate::library::error::Error;
 use crate::library::output::Output;
-use quipu_calc::reduce::plain_reductions;
+use quipu_api::driver::bind_totals;
+use quipu_calc::result_list::{ResultEntry, parse_results, set_results};
 use quipu_spec::job::{
-    Aggregate, Axis, Correlation, Draw, FunctionSet, JobKind, JobSpec, OnError, RowFormat, SampleMethod, Scalar,
-    SymbolPolicy,
+    Axis, Correlation, Division, Draw, FunctionSet, JobKind, JobSpec, OnError, RowFormat, SampleMethod, Scalar,
+    SortKey, SymbolPolicy,
 };
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -28,7 +29,8 @@ pub struct Job<Rows> {
     bindings: Vec<(String, Scalar)>,
     symbols: SymbolPolicy,
     on_error: OnError,
-    aggregates: Vec<Aggregate>,
+    results: Vec<ResultEntry>,
+    sort: Vec<SortKey>,
     by: Vec<String>,
     exact: bool,
     deadline: Option<Duration>,
@@ -148,7 +150,8 @@ impl<R> Job<R> {
             bindings: Vec::new(),
             symbols: SymbolPolicy::default(),
             on_error: OnError::default(),
-            aggregates: Vec::new(),
+            results: Vec::new(),
+            sort: Vec::new(),
             by: Vec::new(),
             exact: false,
             deadline: None,
@@ -195,16 +198,28 @@ impl<R> Job<R> {
         self
     }
 
-    /// Adds reductions, in the form of `--reduce`: `sum,mean,quantile(0.5)`, `sum(price * qty)`.
+    /// Adds reductions, in the form of `--reduce`: `sum,mean,quantile(0.5)`, `sum(price * qty) / count`.
     pub fn reduce(mut self, reductions: impl AsRef<str>) -> Self {
-        let parsed = self.read("reductions", reductions.as_ref(), quipu_calc::reduce::parse_aggregates);
-        self.aggregates.extend(parsed.into_iter().flatten());
+        let parsed = self.read("reductions", reductions.as_ref(), parse_results);
+        self.results.extend(parsed.into_iter().flatten());
         self
     }
 
     /// Reduces by group: rows with equal values of this formula, such as a name, make a row of the result.
     pub fn by(mut self, key: impl Into<String>) -> Self {
         self.by.push(key.into());
+        self
+    }
+
+    /// Sorts groups by a column, in the form of `--sort`: `total:desc`. Later calls break ties.
+    pub fn sort(mut self, key: impl AsRef<str>) -> Self {
+        self.sort.push(SortKey::parse(key.as_ref()));
+        self
+    }
+
+    /// Sets what `/` gives for two ints; by default an int.
+    pub fn division(mut self, division: Division) -> Self {
+        self.symbols.division = Some(division);
         self
     }
 
@@ -264,38 +279,33 @@ impl<R: Rows> Job<R> {
         if let Some((what, text, problem)) = self.trouble {
             return Err(Error::Argument { what, text, problem });
         }
-        let (reductions, aggregates) = plain_reductions(self.aggregates);
-        Ok(JobSpec {
-            kind: self.rows.kind(self.formula, self.column),
+        let mut spec = JobSpec {
             bindings: self.bindings,
             symbols: self.symbols,
             on_error: self.on_error,
-            reductions,
             exact: self.exact,
             format: RowFormat::Ndjson,
             deadline_ms: self.deadline.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
             name: self.name,
-            queue: Default::default(),
             set: self.set,
             lets: self.lets,
-            lookups: Default::default(),
-            over: Vec::new(),
-            draws: None,
             select: self.select,
-            aggregates,
             by: self.by,
-            sink: None,
-        })
+            sort: self.sort,
+            ..JobSpec::new(self.rows.kind(self.formula, self.column))
+        };
+        set_results(&mut spec, &self.results);
+        Ok(spec)
     }
 
-    /// Submits the job and returns at once.
+    /// Submits the job without waiting for it. Totals in its formulas, as in `x / sum(x)`, are computed first.
     pub async fn submit(self, cluster: &Cluster) -> Result<Running, Error> {
-        cluster.submit(self.spec()?).await
+        cluster.submit(bind_totals(&**cluster.service(), self.spec()?).await?).await
     }
 
     /// Runs the job to its end.
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Error> {
-        cluster.run(self.spec()?).await
+        cluster.run(bind_totals(&**cluster.service(), self.spec()?).await?).await
     }
 }
 

@@ -24,6 +24,9 @@ pub struct JobDetail {
     /// How the formula is evaluated; absent if the job has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub form: Option<FormulaForm>,
+    /// Reasons why its result may not be what was meant: those of the client, of its formulas, and estimates.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// How a formula is evaluated, as `quipu explain` shows it.

@@ -443,7 +443,7 @@ impl JobService for Fake {
     async fn job_detail(&self, job: JobId) -> Result<JobDetail, ServiceError> {
         self.find(job)?;
         let spec = self.requests.lock().unwrap().get(job.0 as usize - 1).map_or_else(eval_spec, |r| r.spec.clone());
-        Ok(JobDetail { spec, formulas: 1, form: None })
+        Ok(JobDetail { spec, formulas: 1, form: None, warnings: Vec::new() })
     }
 
     async fn job_shards(&self, job: JobId) -> Result<ShardMap, ServiceError> {

@@ -4,7 +4,7 @@ use quipu_formula::FormulaError;
 use quipu_kernel::budget::OverBudget;
 use quipu_kernel::control::Interrupted;
 use quipu_reduce::ReduceError;
-use quipu_spec::error::Code;
+use quipu_spec::error::{Code, ErrorKind, Place, ServiceError};
 use quipu_table::TableError;
 
 /// Why a spec is no job.
@@ -26,6 +26,17 @@ pub enum CompileError {
         /// For people.
         message: String,
     },
+}
+
+impl From<CompileError> for ServiceError {
+    fn from(error: CompileError) -> Self {
+        let (text, error) = match error {
+            CompileError::Formula { text, error } => (text, error),
+            CompileError::Spec { code, message } => return Self::new(code, message),
+        };
+        let place = error.line.zip(error.column).map(|(line, column)| Place { formula: text, line, column });
+        Self::new(error.code, error.message).of_kind(ErrorKind::Invalid).at(place)
+    }
 }
 
 impl CompileError {

@@ -13,10 +13,14 @@
 #![warn(missing_docs, unnameable_types)]
 
 mod error;
+pub mod estimates;
 mod expression;
 pub mod lookup;
+mod names;
 pub mod program;
 pub mod render;
+pub mod result_list;
+pub mod totals;
 pub mod workbook;
 
 pub use expression::{
@@ -26,12 +30,12 @@ pub use formula::{Arguments, CustomFunction, CustomFunctionError, ErrorCode, For
 pub use math::NUMERICS_VERSION;
 pub use quipu_engine::{self as engine, source};
 pub use quipu_formula as formula;
-pub use quipu_kernel::{budget, calendar, decimal, math, memory};
+pub use quipu_kernel::{budget, calendar, decimal, math, memory, syntax};
 pub use quipu_reduce as reduce;
 pub use quipu_spec::block::{Column, RowError};
 pub use quipu_spec::decimal::Decimal;
 pub use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-pub use quipu_spec::job::{ColumnType, FunctionSet, Scalar, SymbolPolicy};
+pub use quipu_spec::job::{ColumnType, Division, FunctionSet, Scalar, SymbolPolicy};
 pub use quipu_table as table;
 pub use reduce::ReduceError;
 

@@ -4,6 +4,7 @@ use super::custom::CustomFunction;
 use super::error::{ErrorCode, FormulaError, echo};
 use super::functions::{self, Arguments, FunctionInfo};
 use super::help;
+use super::names::viewed_column;
 use super::parse::Formula;
 use super::scan::Kind;
 use super::table::FUNCTIONS;
@@ -12,6 +13,7 @@ use evalexpr::{Node, Operator};
 use quipu_kernel::calendar;
 use quipu_kernel::decimal;
 use quipu_kernel::math;
+use quipu_kernel::syntax::quoted;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, FunctionSet, Scalar, SymbolPolicy};
 use std::cmp::Ordering;
@@ -145,13 +147,15 @@ impl Formula {
             return Ok(true);
         }
         if let Some(allowed) = &symbols.policy.vars_only {
-            let Some((_, wanted)) = allowed.iter().find(|(allowed, _)| allowed == name) else {
+            let Some((_, wanted)) = allowed.iter().find(|(allowed, _)| allowed == viewed_column(name).unwrap_or(name))
+            else {
                 let allowed = list(allowed.iter().map(|(name, _)| name.as_str()));
                 let message = format!("the variable {} is not allowed here, only {allowed}", echo(name));
                 return Err(self.error_at(token, ErrorCode::VariableNotAllowed, message));
             };
             if let (Some(wanted), Some((_, Some(actual)))) = (wanted, known)
                 && !wanted.takes(*actual)
+                && viewed_column(name).is_none()
             {
                 let message =
                     format!("the variable {} must be {}, but is {}", echo(name), wanted.name(), actual.name());
@@ -186,7 +190,8 @@ impl Formula {
         }
         match given {
             Some(given) if !arguments.takes(given) => {
-                Err(self.error_at(token, ErrorCode::WrongArgumentCount, arguments.count_message(name, given)))
+                let hint = help::for_one_argument(name).filter(|_| given == 1).unwrap_or_default();
+                Err(self.error_at(token, ErrorCode::WrongArgumentCount, arguments.count_message(name, given) + hint))
             }
             _ => Ok(()),
         }
@@ -199,6 +204,8 @@ impl Formula {
             "numbers are written as in 1000, 2.5, 1e-3 or 0x1f".into()
         } else if name.starts_with('\'') {
             "strings are written in double quotes".into()
+        } else if let Some(column) = self.definitions().name_table().starting_with(name) {
+            format!("did you mean {}?", echo(&quoted(&column.header)))
         } else if let Some(near) = nearest(name, known.iter().copied()) {
             format!("did you mean {}?", echo(near))
         } else if functions::find(name).is_some() || self.definitions().has(name) {
@@ -216,6 +223,11 @@ impl Formula {
     pub(super) fn unknown_function(&self, token: Option<usize>) -> FormulaError {
         let name = token.and_then(|token| self.tokens().get(token)).map_or("", |token| token.name.as_str());
         let next = token.and_then(|token| self.tokens().get(token + 1)).map_or("", |token| token.name.as_str());
+        if let Some(column) = self.definitions().name_table().starting_with(name) {
+            let message =
+                format!("unknown function {}: to read the column, write {}", echo(name), echo(&quoted(&column.header)));
+            return self.error_at(token, ErrorCode::UnknownFunction, message);
+        }
         let own = self.custom_functions().iter().map(CustomFunction::name).chain(self.definitions().names());
         self.error_at(token, ErrorCode::UnknownFunction, unknown_function(name, next, own))
     }
@@ -227,6 +239,8 @@ pub(super) fn unknown_function<'n>(name: &str, next: &str, own: impl Iterator<It
     let names = FUNCTIONS.iter().map(|info| info.name).chain(own);
     let hint = if let Some((sign, ours)) = [name, next].iter().find_map(|sign| Some((sign, help::for_sign(sign)?))) {
         format!("write {ours} for {sign}")
+    } else if help::reads_other_rows(name) {
+        "Quipu has no functions of neighbouring rows; sum(x) and mean(x) aggregate a whole column".into()
     } else if let Some(near) = help::for_function(name).or_else(|| nearest(name, names)) {
         format!("did you mean {near}?")
     } else if functions::is_number_like(name) {

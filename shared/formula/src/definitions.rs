@@ -10,10 +10,12 @@ use super::error::{ErrorCode, FormulaError, echo};
 use super::functions::{self, Arguments};
 use super::grammar;
 use super::modules::{self, MODULES_BYTES_MAX, MODULES_MAX, is_module};
+use super::names::NameTable;
 use super::parse::{Names, build_tree};
 use super::scan::{self, FormulaToken, Kind, PlaceInFunction};
 use super::stack::with_levels;
 use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::job::{Division, SymbolPolicy};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -24,16 +26,18 @@ const PARAMETERS_MAX: usize = 64;
 /// Stands between the name of a variable and the number of its call. No formula can have it in a name.
 const CALL_MARK: char = '\u{1}';
 
-/// Functions that formulas may call beside the built-in ones, each defined by a formula.
-#[derive(Debug, Default)]
+/// The context in which formulas are parsed: user-defined functions, the meaning of `/`, and the names of the job.
+#[derive(Clone, Debug, Default)]
 pub struct Definitions {
     all: Vec<Definition>,
     by_name: HashMap<String, usize>,
     /// Those in WebAssembly.
     modules: Vec<CustomFunction>,
+    pub(super) division: Option<Division>,
+    table: NameTable,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Definition {
     name: String,
     parameters: Vec<String>,
@@ -188,7 +192,32 @@ impl Definitions {
         Ok(Arc::new(definitions))
     }
 
-    /// Their names.
+    /// Parses the definitions of a policy, and takes its meaning of `/`.
+    ///
+    /// # Errors
+    /// As [`Self::parse`].
+    pub fn of_policy(
+        policy: &SymbolPolicy,
+        limits: &FormulaLimits,
+        functions: &[CustomFunction],
+    ) -> Result<Arc<Self>, FormulaError> {
+        let mut definitions = Self::parse(&policy.definitions, limits, functions)?;
+        Arc::make_mut(&mut definitions).division = policy.division;
+        Ok(definitions)
+    }
+
+    /// Returns the same context with other names.
+    pub fn with_names(&self, table: NameTable) -> Arc<Self> {
+        let (all, by_name, modules) = (self.all.clone(), self.by_name.clone(), self.modules.clone());
+        Arc::new(Self { all, by_name, modules, division: self.division, table })
+    }
+
+    /// The names of the job.
+    pub fn name_table(&self) -> &NameTable {
+        &self.table
+    }
+
+    /// The names of the functions.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.all.iter().map(|definition| definition.name.as_str()).chain(self.modules.iter().map(CustomFunction::name))
     }

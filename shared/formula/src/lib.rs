@@ -5,6 +5,7 @@
 //!
 //! - [`limits`], [`scan`] and [`grammar`] reject unsafe input before the parser sees it.
 //! - [`definitions`] and [`modules`] provide user-defined functions.
+//! - [`resolve`] maps the spellings of a name to the variable in a [`NameTable`].
 //! - [`Formula`] is the parsed and validated tree; [`check`] and [`types`] check it against a symbol table.
 //! - [`table`] defines each built-in function, with the types of [`functions`] and [`lowering`]; [`operators`] defines
 //!   the operators.
@@ -14,6 +15,7 @@
 #![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
+mod call_sites;
 mod calls;
 mod check;
 mod conversions;
@@ -34,6 +36,7 @@ mod literal;
 mod lowering;
 mod meter;
 mod modules;
+mod names;
 mod numbers;
 mod operators;
 mod parse;
@@ -41,6 +44,7 @@ mod patterns;
 mod pretty;
 mod program;
 mod pruning;
+mod resolve;
 mod row;
 mod scan;
 mod stack;
@@ -56,6 +60,7 @@ mod value;
 #[cfg(feature = "wasm")]
 pub mod wasm;
 
+pub use call_sites::{CallSite, call_sites};
 pub use check::ERRORS_EACH_MAX;
 pub use check::{Symbols, become_type, declare, function_named};
 pub use custom::{CustomFunction, CustomFunctionError, ValueRef};
@@ -70,6 +75,7 @@ pub use functions::{Arguments, CONSTANTS, FunctionInfo};
 pub use help::FunctionHelp;
 pub use literal::parse_literal;
 pub use modules::{define_module, module_file, shown_definition};
+pub use names::{NameTable, NamedColumn, text_view, viewed_column};
 pub use parse::Formula;
 pub use pruning::Conjuncts;
 pub use quipu_spec::evaluation::FormulaLimits;

@@ -184,3 +184,8 @@ pub(super) fn of_distribution(
     let value = function.of(numbers);
     Ok(if function.gives_counts() { Value::Int(value as i64) } else { Value::Float(value) })
 }
+
+/// Rounds to a 32-bit float, and returns the number that it prints as.
+pub(super) fn as_float32(x: f64) -> f64 {
+    (x as f32).to_string().parse().unwrap_or(x)
+}

@@ -17,13 +17,17 @@ type Outcome = Result<Value, ValueFailure>;
 /// An operator of two values that are both there.
 pub(super) type BinaryBody = fn(&Value, &Value, &Meter) -> Outcome;
 
-/// The definition of an operator, or of the one that an assignment applies; `None` for `=` and what has other operands.
-pub(super) fn binary(operator: &Operator) -> Option<BinaryBody> {
+/// The definition of an operator, or of the one that an assignment applies; `None` for `=`, logic and unary operators.
+pub(super) fn binary(operator: &Operator, divides_as_floats: bool) -> Option<BinaryBody> {
     use Operator as O;
     Some(match operator {
         O::Add | O::AddAssign => add,
         O::Sub | O::SubAssign => |a, b, _| subtract(a, b),
         O::Mul | O::MulAssign => |a, b, _| arithmetic("*", a, b, i64::checked_mul, |a, b| a * b),
+        O::Div | O::DivAssign if divides_as_floats => |a, b, _| match (a, b) {
+            (Value::Int(a), Value::Int(b)) => Ok(Value::Float(*a as f64 / *b as f64)),
+            _ => arithmetic("/", a, b, i64::checked_div, |a, b| a / b),
+        },
         O::Div | O::DivAssign => |a, b, _| arithmetic("/", a, b, i64::checked_div, |a, b| a / b),
         O::Mod | O::ModAssign => |a, b, _| arithmetic("%", a, b, i64::checked_rem, |a, b| Function2::Rem.of(a, b)),
         O::Exp | O::ExpAssign => |a, b, _| Ok(Value::Float(Function2::Pow.of(number("^", a)?, number("^", b)?))),
@@ -33,8 +37,6 @@ pub(super) fn binary(operator: &Operator) -> Option<BinaryBody> {
         O::Leq => |a, b, _| order("<=", a, b, Ordering::is_le),
         O::Gt => |a, b, _| order(">", a, b, Ordering::is_gt),
         O::Geq => |a, b, _| order(">=", a, b, Ordering::is_ge),
-        O::AndAssign => |a, b, _| Ok(Value::Boolean(boolean("&&", a)? & boolean("&&", b)?)),
-        O::OrAssign => |a, b, _| Ok(Value::Boolean(boolean("||", a)? | boolean("||", b)?)),
         _ => return None,
     })
 }

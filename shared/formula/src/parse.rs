@@ -1,5 +1,6 @@
 //! A parsed formula: its text, its tokens, evalexpr's tree, and the names that it uses.
 
+use super::call_sites::read_as_variables;
 use super::custom::CustomFunction;
 use super::definitions::{Definitions, is_of_call};
 use super::error::{ErrorCode, FormulaError, echo};
@@ -7,11 +8,13 @@ use super::functions::{self, FunctionInfo};
 use super::grammar;
 use super::lowering::SpecialForm;
 use super::program::{Part, Program};
+use super::resolve::resolve;
 use super::scan::{self, FormulaToken, Kind};
 use super::stack::with_levels;
 use super::tree::{Form, Tree, arity, assigns, form, is_null, walk};
 use evalexpr::{EvalexprError, Node, Operator, Value};
 use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::job::Division;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -31,6 +34,8 @@ pub(super) struct ParsedFormula {
     given: Option<Vec<FormulaToken>>,
     tree: Tree,
     names: Names,
+    /// About columns that the formula seems to mean and does not read.
+    name_warnings: Vec<String>,
     functions: Arc<[CustomFunction]>,
     definitions: Arc<Definitions>,
     program: OnceLock<Program>,
@@ -74,13 +79,38 @@ impl Formula {
         functions: Arc<[CustomFunction]>,
         definitions: &Arc<Definitions>,
     ) -> Result<Self, FormulaError> {
+        Self::parse_all(text, limits, functions, definitions, None)
+    }
+
+    /// Parses the formula of the variable `name`. If that replaces a column, the formula itself still reads the column.
+    pub fn parse_named(
+        name: &str,
+        text: &str,
+        limits: &FormulaLimits,
+        definitions: &Arc<Definitions>,
+    ) -> Result<Self, FormulaError> {
+        Self::parse_all(text, limits, Arc::default(), definitions, Some(name))
+    }
+
+    fn parse_all(
+        text: &str,
+        limits: &FormulaLimits,
+        functions: Arc<[CustomFunction]>,
+        definitions: &Arc<Definitions>,
+        name: Option<&str>,
+    ) -> Result<Self, FormulaError> {
         let limits = limits.effective();
-        let tokens = scan::scan(text, &limits)?;
+        let mut tokens = scan::scan(text, &limits)?;
+        read_as_variables(text, &mut tokens, definitions.name_table().calls());
         grammar::check(text, &tokens, &limits)?;
-        let (tree, tokens, given) = match definitions.write_out(text, &tokens, &limits)? {
-            None => (build_tree(text, text, &tokens, &limits)?, tokens, None),
+        let (mut tree, mut tokens, given) = match definitions.write_out(text, &tokens, &limits)? {
+            None => {
+                let source = scan::source_with_quoted_names(text, &tokens);
+                (build_tree(text, source.as_deref().unwrap_or(text), &tokens, &limits)?, tokens, None)
+            }
             Some(written) => (build_tree(text, &written.text, &written.tokens, &limits)?, written.tokens, Some(tokens)),
         };
+        let name_warnings = resolve(text, &mut tree, &mut tokens, definitions.name_table(), name);
         let names = Names::of(&tree, &tokens);
         let functions = match definitions.modules() {
             [] => functions,
@@ -93,6 +123,7 @@ impl Formula {
                 given,
                 tree,
                 names,
+                name_warnings,
                 functions,
                 definitions: Arc::clone(definitions),
                 program: OnceLock::new(),
@@ -162,6 +193,15 @@ impl Formula {
     /// Functions of one's own that the formula may call.
     pub(super) fn definitions(&self) -> &Definitions {
         &self.inner.definitions
+    }
+
+    /// Whether `/` gives a float for two ints.
+    pub(super) fn divides_as_floats(&self) -> bool {
+        self.definitions().division == Some(Division::Float)
+    }
+
+    pub(super) fn name_warnings(&self) -> &[String] {
+        &self.inner.name_warnings
     }
 
     /// How many tokens the formula has.
@@ -245,17 +285,23 @@ impl Names {
             JoinBoth,
             /// After the right side of `&&` or `||`, which may not have been evaluated.
             DropOne,
+            /// Around an operand of `&&` or `||`.
+            BeginOperand,
+            EndOperand,
+            /// After both. The result is null for certain only where both are.
+            JoinOperands,
         }
         let mut names = Self::default();
         // What a variable holds may be asked for later.
         let asks = tokens.iter().any(|token| {
-            matches!(
-                functions::special_form(&token.name),
-                Some(SpecialForm::IsNull | SpecialForm::Coalesce | SpecialForm::Try)
-            )
+            matches!(token.kind, Kind::And | Kind::Or | Kind::AndAssign | Kind::OrAssign)
+                || matches!(
+                    functions::special_form(&token.name),
+                    Some(SpecialForm::IsNull | SpecialForm::Coalesce | SpecialForm::Try)
+                )
         });
         let mut nullable_depth = 0_usize;
-        let mut flow = NullFlow::default();
+        let (mut flow, mut outer_depths, mut operands) = (NullFlow::default(), Vec::new(), Vec::new());
         // Variables that are assigned in every row by now, and where in them each branch begins.
         let mut surely: Vec<&str> = Vec::new();
         let (mut begins, mut ended) = (Vec::new(), Vec::new());
@@ -307,10 +353,17 @@ impl Names {
                             steps.extend(nullable(value));
                             steps.push(Step::Enter(name));
                         }
+                        (Operator::AndAssign | Operator::OrAssign, [name, value], _) => {
+                            steps.extend(nullable(value));
+                            steps.push(Step::Enter(name));
+                        }
+                        // Either operand can decide the result while the other is null.
                         (Operator::And | Operator::Or, [left, right], _) => {
-                            steps.push(Step::DropOne);
-                            steps.extend(branch(right));
-                            steps.push(Step::Enter(left));
+                            let operand = |node| [Step::EndOperand, Step::Enter(node), Step::BeginOperand];
+                            steps.extend([Step::JoinOperands, Step::DropOne, Step::EndBranch]);
+                            steps.extend(operand(right));
+                            steps.push(Step::BeginBranch);
+                            steps.extend(operand(left));
                         }
                         (_, children, _) => steps.extend(children.iter().rev().map(Step::Enter)),
                     }
@@ -319,7 +372,8 @@ impl Names {
                     if let Some(target) = target(node) {
                         if node.operator() != &Operator::Assign {
                             let is_input = names.read(target, &surely);
-                            flow.read(target, is_input, nullable_depth == 0 && !asks);
+                            let is_logical = matches!(node.operator(), Operator::AndAssign | Operator::OrAssign);
+                            flow.read(target, is_input, nullable_depth == 0 && !asks && !is_logical);
                         }
                         flow.assign(target);
                         note(&mut names.assigned, target);
@@ -343,6 +397,19 @@ impl Names {
                     surely.extend(yes.into_iter().filter(|name| no.contains(name)));
                 }
                 Step::DropOne => drop(ended.pop()),
+                Step::BeginOperand => {
+                    outer_depths.push(std::mem::take(&mut nullable_depth));
+                    flow.open.push(BTreeSet::new());
+                }
+                Step::EndOperand => {
+                    nullable_depth = outer_depths.pop().unwrap_or_default();
+                    operands.extend(flow.open.pop());
+                }
+                Step::JoinOperands => {
+                    let (right, left) = (operands.pop().unwrap_or_default(), operands.pop().unwrap_or_default());
+                    let both = left.intersection(&right).filter(|_| nullable_depth == 0);
+                    flow.open.last_mut().unwrap_or(&mut flow.strict).extend(both);
+                }
             }
         }
         names.strict = flow.strict.into_iter().map(str::to_owned).collect();
@@ -374,7 +441,7 @@ impl Names {
 struct NullFlow<'t> {
     /// The inputs whose null makes the row null.
     strict: BTreeSet<&'t str>,
-    /// The same for the value of each assignment that has begun.
+    /// The same for the value of each assignment or logical operand that has begun.
     open: Vec<BTreeSet<&'t str>>,
     /// The same for each variable.
     carried: HashMap<&'t str, BTreeSet<&'t str>>,

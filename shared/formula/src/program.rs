@@ -27,6 +27,8 @@ pub(super) enum Part {
     Binary(BinaryBody, [PartId; 2], TokenPlace),
     And([PartId; 2], TokenPlace),
     Or([PartId; 2], TokenPlace),
+    /// The value of `&&=` (true) or `||=` (false), which evaluate their right side first and do not short-circuit.
+    LogicAssigned(bool, [PartId; 2], TokenPlace),
     /// Condition, and the two of which one is evaluated.
     If([PartId; 3], TokenPlace),
     IsNull(PartId),
@@ -153,13 +155,20 @@ impl Compiler<'_> {
             (_, [left, right]) => match left.operator() {
                 Operator::VariableIdentifierWrite { identifier } => {
                     let place = self.places.take(operator);
-                    Part::Assign(self.slot(identifier), operators::binary(operator), self.part(right, false), place)
+                    let (slot, mut value) = (self.slot(identifier), self.part(right, false));
+                    if matches!(operator, Operator::AndAssign | Operator::OrAssign) {
+                        let operands = [self.parts.len(), value];
+                        self.parts.push(Part::Read(slot));
+                        self.parts.push(Part::LogicAssigned(*operator == Operator::AndAssign, operands, place));
+                        value = self.parts.len() - 1;
+                    }
+                    Part::Assign(slot, operators::binary(operator, self.formula.divides_as_floats()), value, place)
                 }
                 _ => {
                     let left = self.part(left, false);
                     let place = self.places.take(operator);
                     let operands = [left, self.part(right, false)];
-                    match (operator, operators::binary(operator)) {
+                    match (operator, operators::binary(operator, self.formula.divides_as_floats())) {
                         (_, Some(body)) => Part::Binary(body, operands, place),
                         (Operator::And, None) => Part::And(operands, place),
                         _ => Part::Or(operands, place),

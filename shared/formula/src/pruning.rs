@@ -19,7 +19,7 @@ pub struct Conjuncts {
 impl Conjuncts {
     /// Those of a condition. One that does not parse has none: its job says what is wrong with it.
     pub fn of(condition: &str, symbols: &SymbolPolicy, limits: &FormulaLimits) -> Self {
-        let Ok(definitions) = Definitions::parse(&symbols.definitions, limits, &[]) else { return Self::default() };
+        let Ok(definitions) = Definitions::of_policy(symbols, limits, &[]) else { return Self::default() };
         let parse = |text: &str| Formula::parse_with(text, limits, &definitions).ok();
         let (mut pending, mut formulas) = (Vec::from_iter(parse(condition)), Vec::new());
         while let Some(formula) = pending.pop() {
@@ -44,7 +44,7 @@ impl Conjuncts {
 
 impl Formula {
     /// The comparisons of a variable with a value that a condition begins with, between `&&`. The values are literals, or those
-    /// of `bindings`. Where one of these comparisons is not true, nothing behind it is evaluated.
+    /// of `bindings`. Where one of these comparisons is not true, neither is the condition.
     pub fn leading_comparisons(&self, bindings: &[(String, Scalar)]) -> Vec<(&str, Comparison, Scalar)> {
         let (mut pending, mut found) = (vec![self.tree().root()], Vec::new());
         while let Some(node) = pending.pop().map(unwrapped) {

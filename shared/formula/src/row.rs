@@ -1,6 +1,7 @@
 //! Evaluates one row: walks a program with variable slots and a meter.
 //!
-//! Null is the absence of a value. It propagates through every operation except the functions that handle nulls.
+//! Null is the absence of a value. It propagates through every operation except `&&`, `||` and the functions that handle
+//! nulls.
 
 use super::calls::describe;
 use super::custom::CustomFunction;
@@ -45,6 +46,12 @@ fn at<T>(place: TokenPlace, result: Result<T, ValueFailure>) -> Result<T, Stop> 
     result.map_err(|failure| Stop::Failed(failure, place))
 }
 
+/// `&&` or `||` as in SQL: an operand that decides the result does so even if the other is null.
+fn three_valued(is_and: bool, left: Option<bool>, right: Option<bool>) -> Option<Value> {
+    let is_decided = [left, right].contains(&Some(!is_and));
+    (if is_decided { Some(!is_and) } else { left.and(right) }).map(Value::Boolean)
+}
+
 impl Row {
     pub(super) fn new(slots: Vec<VariableValue>, limits: &FormulaLimits, functions: &Arc<[CustomFunction]>) -> Self {
         Self { slots, meter: Meter::new(limits), functions: Arc::clone(functions) }
@@ -65,6 +72,7 @@ impl Row {
             Part::Binary(body, operands, place) => self.binary(program, *body, *operands, *place),
             Part::And(operands, place) => self.logic(program, "&&", true, *operands, *place),
             Part::Or(operands, place) => self.logic(program, "||", false, *operands, *place),
+            Part::LogicAssigned(is_and, operands, place) => self.logic_assigned(program, *is_and, *operands, *place),
             Part::If(parts, place) => self.choice(program, *parts, *place),
             Part::IsNull(operand) => self.is_null(program, *operand),
             Part::Coalesce(parts) => self.coalesce(program, parts),
@@ -102,7 +110,7 @@ impl Row {
         }
     }
 
-    /// `&&` and `||`: the right side is evaluated where the left one is `undecided`.
+    /// `&&` and `||`: the right side is evaluated where the left one is null or `undecided`.
     fn logic(
         &mut self,
         program: &Program,
@@ -111,11 +119,21 @@ impl Row {
         [left, right]: [PartId; 2],
         place: TokenPlace,
     ) -> Step {
-        let mut value = self.condition(program, left, sign, place)?;
-        if value == Some(undecided) {
-            value = self.condition(program, right, sign, place)?;
-        }
-        Ok(value.map(Value::Boolean))
+        let left = self.condition(program, left, sign, place)?;
+        let right = if left == Some(!undecided) { None } else { self.condition(program, right, sign, place)? };
+        Ok(three_valued(undecided, left, right))
+    }
+
+    fn logic_assigned(
+        &mut self,
+        program: &Program,
+        is_and: bool,
+        [left, right]: [PartId; 2],
+        place: TokenPlace,
+    ) -> Step {
+        let sign = if is_and { "&&" } else { "||" };
+        let right = self.condition(program, right, sign, place)?;
+        Ok(three_valued(is_and, self.condition(program, left, sign, place)?, right))
     }
 
     fn choice(&mut self, program: &Program, [condition, yes, no]: [PartId; 3], place: TokenPlace) -> Step {

@@ -4,7 +4,31 @@
 
 use super::error::{ErrorCode, FormulaError, echo};
 use super::tree::NULL;
+use quipu_kernel::syntax::leading_quoted;
 use quipu_spec::evaluation::FormulaLimits;
+
+/// Begins the escaped form of a name in backticks. No formula can have it outside a string.
+const QUOTED_MARK: char = '\u{2}';
+
+/// Returns an identifier that stands for any name, until [`resolve`](super::resolve) puts the name back.
+pub(super) fn escaped_name(name: &str) -> String {
+    std::iter::once(QUOTED_MARK.to_string())
+        .chain(name.chars().map(|letter| format!("{}_", u32::from(letter))))
+        .collect()
+}
+
+/// Returns the name that an identifier of [`escaped_name`] stands for.
+pub(super) fn quoted_name(identifier: &str) -> Option<String> {
+    let codes = identifier.strip_prefix(QUOTED_MARK)?.split_terminator('_');
+    codes.map(|code| char::from_u32(code.parse().ok()?)).collect()
+}
+
+/// Returns the text that evalexpr parses for `tokens`, if it differs from `text` because a name is quoted.
+pub(super) fn source_with_quoted_names(text: &str, tokens: &[FormulaToken]) -> Option<String> {
+    let words =
+        tokens.iter().map(|token| if token.name.is_empty() { &text[token.start..token.end] } else { &token.name });
+    tokens.iter().any(|token| token.name.starts_with(QUOTED_MARK)).then(|| words.collect::<Vec<_>>().join(" "))
+}
 
 /// Kinds of tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +129,8 @@ enum Piece {
     White,
     Text,
     Word(String),
+    /// A name that is in backticks, or whose last part is.
+    Quoted(String),
     Sign(char),
 }
 
@@ -132,6 +158,17 @@ fn pieces(text: &str) -> Result<Vec<Placed>, FormulaError> {
                 while rest.next_if(|&(at, _)| at < end).is_some() {}
                 found.push(Placed { piece: Piece::Text, start, end });
             }
+            '`' if !matches!(found.last(), Some(Placed { piece: Piece::Word(word), .. }) if !word.ends_with('.')) => {
+                let (mut name, end) = name_in_backticks(text, start)?;
+                while rest.next_if(|&(at, _)| at < end).is_some() {}
+                let mut start = start;
+                if let Some(Placed { piece: Piece::Word(table), start: first, .. }) =
+                    found.pop_if(|last| matches!(last.piece, Piece::Word(_)))
+                {
+                    (name, start) = (table + &name, first);
+                }
+                found.push(Placed { piece: Piece::Quoted(name), start, end });
+            }
             '/' if matches!(rest.peek(), Some((_, '/' | '*'))) => {
                 let end = comment_end(text, start)?;
                 while rest.next_if(|&(at, _)| at < end).is_some() {}
@@ -158,6 +195,18 @@ fn pieces(text: &str) -> Result<Vec<Placed>, FormulaError> {
         }
     }
     Ok(found)
+}
+
+/// Returns the name whose opening backtick is at `start`, and the byte after its closing one.
+fn name_in_backticks(text: &str, start: usize) -> Result<(String, usize), FormulaError> {
+    let (code, problem) = match leading_quoted(&text[start..]) {
+        None => (ErrorCode::UnmatchedQuote, "the name that begins here does not end: close it with `"),
+        Some((name, _)) if name.contains(|letter: char| letter.is_control() && !letter.is_whitespace()) => {
+            (ErrorCode::UnexpectedCharacter, "the name that begins here has a control character: remove it")
+        }
+        Some((name, bytes)) => return Ok((name, start + bytes)),
+    };
+    Err(FormulaError::at(code, problem.into(), text, start))
 }
 
 /// The byte after the string that begins at `start`.
@@ -224,6 +273,10 @@ fn join(text: &str, pieces: &[Placed], limits: &FormulaLimits) -> Result<Vec<For
                 continue;
             }
             Piece::Text => (Kind::Text, 1),
+            Piece::Quoted(quoted) => {
+                name = escaped_name(quoted);
+                (Kind::Name, 1)
+            }
             Piece::Word(word) => {
                 if is_literal(word) {
                     (Kind::Literal, 1)

@@ -233,6 +233,14 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     )
     .fails(&[UnreadableText]),
     function(
+        "float32",
+        "x: number -> float",
+        Lowering::TreeOnly,
+        FunctionBody::Float(numbers::as_float32),
+        "rounds to single precision, and gives the shortest decimal number of that value",
+        ("float32(19.989999771118164)", "19.99"),
+    ),
+    function(
         "bool",
         "x: any -> boolean",
         Lowering::ToBool,

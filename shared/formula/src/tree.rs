@@ -29,6 +29,15 @@ impl Tree {
         &self.root
     }
 
+    /// Visits every node, in no particular order. `visit` must not change the children of a node.
+    pub(super) fn for_each_mut(&mut self, mut visit: impl FnMut(&mut Node)) {
+        let mut pending = vec![&mut self.root];
+        while let Some(node) = pending.pop() {
+            visit(node);
+            pending.extend(node.children_mut());
+        }
+    }
+
     pub(super) fn depth(&self) -> usize {
         self.depth
     }

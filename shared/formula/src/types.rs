@@ -135,21 +135,16 @@ impl BitOr for Types {
 }
 
 impl Formula {
-    /// Whether one of [`Formula::notes`] says that a formula is empty or cut, which hardly anybody means.
-    pub fn is_warning(note: &str) -> bool {
-        [COMMENT_NOTE, COMMA_NOTE, SEMICOLON_NOTE, ASSIGNMENT_NOTE].iter().any(|warning| note.ends_with(warning))
-    }
-
-    /// A few lines for people about what the formula does and may not be meant to: integer division, chained `^`,
-    /// columns that a literal hides.
+    /// Returns a few warnings about what the formula does and may not be meant to, such as integer division, chained `^`,
+    /// or a literal that hides a column.
     pub fn notes(&self, symbols: &Symbols) -> Vec<String> {
         let mut findings = Findings::new(self, symbols);
+        self.name_warnings().iter().for_each(|warning| findings.note(warning.clone()));
         for (name, _) in &symbols.variables {
             if scan::is_literal(name) && self.mentions_literal(name) {
                 let name = echo(name);
-                findings.note(format!(
-                    "{name} in the formula is a literal, not the variable of that name: rename the variable"
-                ));
+                findings
+                    .note(format!("{name} in the formula is a literal, not the variable of that name: write `{name}`"));
             }
         }
         if self.divides_by_comment(symbols) {
@@ -316,6 +311,16 @@ impl<'a> Findings<'a> {
         self.note(format!("^{place} works from the left: 2^3^2 is (2^3)^2, which is 64"));
     }
 
+    fn note_division(&mut self, left: Types, right: Types, token: Option<usize>) {
+        let may_be_int = |types: Types| types == Types::INT || types == Types::INT | Types::FLOAT;
+        if may_be_int(left) && may_be_int(right) && self.formula.definitions().division.is_none() {
+            let place = self.place(token);
+            self.note(format!(
+                "/{place} divides two ints and drops the fraction: to keep it, write 1.0 * a / b or give --division float"
+            ));
+        }
+    }
+
     /// Fails if none of the types is wanted.
     fn want(&mut self, what: &str, wanted: Types, given: Types, token: Option<usize>) {
         if given.is_never(wanted) {
@@ -398,6 +403,12 @@ impl<'a> Findings<'a> {
                     if operator == &Operator::Exp && left.operator() == &Operator::Exp {
                         self.note_chained_power(token);
                     }
+                    let is_exact = int_literal(left)
+                        .zip(int_literal(right))
+                        .is_some_and(|(a, b)| a.checked_rem(b).is_none_or(|rest| rest == 0));
+                    if *operator == Operator::Div && !is_exact {
+                        self.note_division(first, second, token);
+                    }
                     self.check_texts([(left, second), (right, first)], token);
                     self.binary(operator, first, second, token)
                 }
@@ -448,6 +459,9 @@ impl<'a> Findings<'a> {
 
     fn assign(&mut self, name: &'a str, operator: &Operator, right: Types, token: Option<usize>) {
         let held = self.held(name);
+        if *operator == Operator::DivAssign {
+            self.note_division(held.unwrap_or(Types::ANY), right, token);
+        }
         let value = match operator {
             Operator::Assign => right,
             _ => self.binary(operator, held.unwrap_or(Types::ANY), right, token),
@@ -489,7 +503,9 @@ impl<'a> Findings<'a> {
                 {
                     let hint = moment_hint(left, right, is_sum);
                     let (left, right) = (left.describe(), right.describe());
-                    self.fail(token, format!("{sign} takes two numbers or two strings, not {left} and {right}{hint}"));
+                    let wanted =
+                        if is_sum { "two numbers or two strings" } else { "two numbers, strings, dates or timestamps" };
+                    self.fail(token, format!("{sign} takes {wanted}, not {left} and {right}{hint}"));
                     return Types::ANY;
                 }
                 if is_sum {
@@ -512,16 +528,12 @@ impl<'a> Findings<'a> {
                 self.want(sign, Types::NUMBER, right, token);
                 match operator {
                     O::Exp | O::ExpAssign => Types::FLOAT,
-                    O::Div if (left, right) == (Types::INT, Types::INT) => {
-                        let place = self.place(token);
-                        self.note(format!(
-                            "/{place} divides two ints and drops the fraction: write 2.0 for 2 to keep it"
-                        ));
-                        Types::INT
-                    }
                     O::Div | O::DivAssign if left == Types::DECIMAL || right == Types::DECIMAL => {
                         self.fail(token, decimals::DIVISION.into());
                         Types::ANY
+                    }
+                    O::Div | O::DivAssign if self.formula.divides_as_floats() && number(left, right) != Types::NONE => {
+                        Types::FLOAT
                     }
                     _ => number(left, right),
                 }
@@ -582,6 +594,14 @@ impl<'a> Findings<'a> {
             // A tuple may be all arguments.
             if given & (Types::TUPLE | Types::EMPTY) == Types::NONE {
                 self.want(name, wanted(0), given, token);
+                let combines =
+                    info.is_some_and(|info| matches!(info.lowering, Lowering::Sum | Lowering::Mean | Lowering::Median));
+                if combines && !matches!(argument.operator(), Operator::Const { .. }) {
+                    let place = self.place(token);
+                    self.note(format!(
+                        "{name}{place} gets one value and returns it: a column is aggregated only in a job's own formulas"
+                    ));
+                }
             }
         }
         let first = first.unwrap_or(given);
@@ -613,8 +633,14 @@ impl<'a> Findings<'a> {
     }
 }
 
+fn int_literal(node: &Node) -> Option<i64> {
+    let node = unwrapped(node);
+    let operand = if *node.operator() == Operator::Neg { unwrapped(node.children().first()?) } else { node };
+    if let Operator::Const { value: Value::Int(int) } = operand.operator() { Some(*int) } else { None }
+}
+
 /// The text that a node is.
-fn literal_text(node: &Node) -> Option<&str> {
+pub(super) fn literal_text(node: &Node) -> Option<&str> {
     match unwrapped(node).operator() {
         Operator::Const { value: Value::String(text) } => Some(text),
         _ => None,

@@ -24,16 +24,42 @@ pub fn is_identifier(text: &str) -> bool {
         && !is_literal(text)
 }
 
-/// Splits at commas that are neither in parentheses nor in quotes. The error describes what is malformed.
+/// Returns `name` in backticks, as a formula can write any name.
+pub fn quoted(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}
+
+/// If `text` begins with a name in backticks, returns the name and the length of its quoted form in bytes. Within the
+/// backticks, two of them stand for one.
+pub fn leading_quoted(text: &str) -> Option<(String, usize)> {
+    let (mut name, mut rest) = (String::new(), text.strip_prefix('`')?);
+    loop {
+        let (part, after) = rest.split_once('`')?;
+        name.push_str(part);
+        let Some(more) = after.strip_prefix('`') else { return Some((name, text.len() - after.len())) };
+        name.push('`');
+        rest = more;
+    }
+}
+
+/// Returns the name that `text` quotes, if it is one name in backticks.
+pub fn unquoted(text: &str) -> Option<String> {
+    leading_quoted(text).filter(|(_, bytes)| *bytes == text.len()).map(|(name, _)| name)
+}
+
+/// Splits at commas that are not in parentheses, quotes or backticks. The error describes what is malformed.
 pub fn split_at_commas(text: &str) -> Result<Vec<&str>, &'static str> {
     let (mut parts, mut start, mut open) = (Vec::new(), 0, 0_usize);
     let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut name_end = 0;
     for (at, letter) in text.char_indices() {
         match letter {
+            _ if at < name_end => {}
             _ if is_escaped => is_escaped = false,
             '\\' if is_quoted => is_escaped = true,
             '"' => is_quoted = !is_quoted,
             _ if is_quoted => {}
+            '`' => name_end = at + leading_quoted(&text[at..]).map_or(0, |(_, bytes)| bytes),
             '(' => open += 1,
             ')' => open = open.checked_sub(1).ok_or("a ) has no (")?,
             ',' if open == 0 => {

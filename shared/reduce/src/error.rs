@@ -90,6 +90,14 @@ pub enum ReduceError {
         /// For people.
         message: String,
     },
+    /// A formula over aggregates fails.
+    #[error("{message}")]
+    Formula {
+        /// The code of the formula's error.
+        code: Code,
+        /// The result's name and the error.
+        message: String,
+    },
     /// Partials of different reductions or inputs.
     #[error("a partial of other reductions or inputs can't be merged")]
     Mismatch,
@@ -130,7 +138,7 @@ impl ReduceError {
             Self::NeverExact | Self::NeedsPasses(_) => Code::NeverExact,
             Self::ResultTooLarge(_) | Self::TooLarge(_) => Code::JobMemory,
             Self::TooManyGroups(_) => Code::TooManyGroups,
-            Self::Storage { code, .. } => *code,
+            Self::Storage { code, .. } | Self::Formula { code, .. } => *code,
             Self::Write(_) => Code::ColumnWithoutForm,
             Self::Unknown { .. } => Code::UnknownReduction,
             Self::Repeated(_) => Code::RepeatedReduction,

@@ -9,6 +9,7 @@ mod rows;
 mod runs;
 mod table;
 
+pub use rows::column_of_values;
 pub use runs::{RunFile, RunStorage};
 
 use super::aggregators::{Accumulators, PassNeed};
@@ -420,6 +421,18 @@ impl GroupReducers {
     /// That of `out`, [`ReduceError::ResultTooLarge`], [`ReduceError::TooManyGroups`], and that of a reduction.
     pub fn write_rows(&self, bytes_max: u64, out: RowsSink<'_>) -> Result<(), ReduceError> {
         rows::GroupRows::new(&self.plan, bytes_max).write(&self.all_runs()?, out)
+    }
+
+    /// Gives the same rows to `take` as blocks of [`GroupPlan::output_columns`], whose sizes depend on the shards.
+    ///
+    /// # Errors
+    /// As [`Self::write_rows`].
+    pub fn for_each_block(
+        &self,
+        bytes_max: u64,
+        take: &mut dyn FnMut(Block) -> Result<(), ReduceError>,
+    ) -> Result<(), ReduceError> {
+        rows::GroupRows::new(&self.plan, bytes_max).for_each_block(&self.all_runs()?, take)
     }
 }
 

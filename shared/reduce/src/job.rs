@@ -77,13 +77,13 @@ struct ColumnsForm {
 }
 
 impl ColumnReducers {
-    /// No rows yet. `columns` is how many columns are reduced.
+    /// No rows yet. `columns` has the type of each column that is reduced, where it is known.
     ///
     /// # Errors
     /// Refuses what [`ReducerSet::new`] does, of each column.
     pub fn new(
         results: Vec<NamedResult>,
-        columns: usize,
+        columns: &[Option<ColumnType>],
         input_names: &[String],
         exact: bool,
     ) -> Result<Self, ReduceError> {
@@ -92,8 +92,10 @@ impl ColumnReducers {
             let own = results.iter().filter(|result| result.column == column);
             let mut reductions: Vec<Reduction> = Vec::new();
             for reduction in own.map(|result| &result.reduction) {
-                if !reductions.contains(reduction) {
-                    reductions.push(reduction.clone());
+                let is_text = columns[column] == Some(ColumnType::String);
+                let reduction = if is_text { super::for_strings(reduction) } else { reduction.clone() };
+                if !reductions.contains(&reduction) {
+                    reductions.push(reduction);
                 }
             }
             if reductions.is_empty() {
@@ -102,7 +104,7 @@ impl ColumnReducers {
             }
             ReducerSet::new(&reductions, input_names, exact)
         };
-        let sets = (0..columns).map(set).collect::<Result<_, _>>()?;
+        let sets = (0..columns.len()).map(set).collect::<Result<_, _>>()?;
         Ok(Self { sets, results })
     }
 

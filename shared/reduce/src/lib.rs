@@ -41,14 +41,16 @@ mod tests;
 
 pub use aggregators::VALUES_KEPT_MAX;
 pub use error::ReduceError;
-pub use groups::{CompactedRuns, GroupPlan, GroupReducers, RowsSink, RunFile, RunStorage, result_type};
+pub use groups::{
+    CompactedRuns, GroupPlan, GroupReducers, RowsSink, RunFile, RunStorage, column_of_values, result_type,
+};
 pub use job::{ColumnReducers, FurtherPass, JobReducers, NamedResult};
 pub use key_column::KeyColumn;
 pub use limits::{BINS_MAX, DISTINCT_EXACT_MAX, PARTIAL_BYTES_MAX, REDUCTIONS_MAX};
 pub use parse::{
     RANKED_ROWS_MAX, aggregate_name, parse_aggregates, parse_reductions, plain_reductions, reduction_name, split_list,
 };
-pub use parse::{check_aggregates, ranked_rows};
+pub use parse::{check_aggregates, is_reduction, ranked_rows, split_name};
 
 use aggregators::{Accumulators, AggregateResult, PassNeed};
 use decimals::DecimalSums;
@@ -88,6 +90,8 @@ pub struct ReducerSet {
     wants_numbers: bool,
     /// Whether dates do where numbers are wanted: they have an order, but no sum.
     takes_dates: bool,
+    /// The same for strings, which only `top` and `bottom` keep here.
+    takes_strings: bool,
     wants_booleans: bool,
     /// Whether booleans do where numbers are wanted: 0 and 1 have a sum and a mean.
     takes_booleans: bool,
@@ -145,6 +149,9 @@ impl ReducerSet {
             wants_inputs: has(&[Reduction::Argmin, Reduction::Argmax]),
             wants_numbers: reductions.iter().any(wants_numbers),
             takes_dates: all_take(ColumnType::Date),
+            takes_strings: reductions
+                .iter()
+                .all(|reduction| !wants_numbers(reduction) || ranked_rows(reduction).is_some()),
             wants_booleans,
             takes_booleans: all_take(ColumnType::Boolean),
             scratch: Scratch::default(),
@@ -219,13 +226,16 @@ impl ReducerSet {
             // Their squares are not summed exactly.
             let decimal = matches!(value, Scalar::Decimal(_)) && self.squares.is_none();
             let number = decimal || matches!(value, Scalar::Int(_) | Scalar::Float(_)) || (date && self.takes_dates);
+            let number = number || (matches!(value, Scalar::String(_)) && self.takes_strings);
             let boolean = matches!(value, Scalar::Boolean(_));
             (number || !self.wants_numbers || (boolean && self.takes_booleans)) && (boolean || !self.wants_booleans)
         };
         let mut rows = (0..values.states.len()).filter(|&i| values.states[i] == RowState::Valid);
         let found = match &values.column {
             Column::Mixed(mixed) => rows.find(|&i| {
-                !fits(&mixed[i]) || (self.wants_numbers && matches!(mixed[i], Scalar::Date(_) | Scalar::Timestamp(_)))
+                !fits(&mixed[i])
+                    || (self.wants_numbers
+                        && matches!(mixed[i], Scalar::Date(_) | Scalar::Timestamp(_) | Scalar::String(_)))
             }),
             // All values are of one type, so the first one speaks for them.
             column => rows.next().filter(|&i| !fits(&column.get(i))),
@@ -535,6 +545,9 @@ impl ReducerSet {
                     .into(),
             },
             Reduction::Mean => optional(self.sums.as_ref().and_then(Sums::mean)),
+            Reduction::Min | Reduction::Max if !self.reductions.contains(reduction) => {
+                self.value(&for_strings(reduction))?[0]["value"].clone()
+            }
             Reduction::Min => self.extreme_value(self.lowest.as_ref()),
             Reduction::Max => self.extreme_value(self.highest.as_ref()),
             Reduction::Argmin => self.extreme_row(self.lowest.as_ref()),
@@ -551,6 +564,9 @@ impl ReducerSet {
             Reduction::All => (self.truth.falsehoods == 0).into(),
             Reduction::Histogram { .. } => self.histogram.as_ref().map_or(Value::Null, Histogram::to_json),
             _ => match self.others.result(0, self.others.place(reduction).ok_or(ReduceError::Mismatch)?)? {
+                AggregateResult::Scalar(Scalar::Int(estimate)) if *reduction == Reduction::Distinct => {
+                    estimate.cast_unsigned().min(self.count).into()
+                }
                 AggregateResult::Scalar(value) => cell_json(&value.into()),
                 AggregateResult::Json(value) => value,
             },
@@ -573,6 +589,23 @@ fn row_json(value: Value, row: u64, names: &[String], cells: &[InputCell]) -> Va
     serde_json::json!({ "value": value, "row": row, "inputs": inputs })
 }
 
+/// Returns the reduction by which a reducer set computes `reduction` of strings: its extremes hold only numbers.
+fn for_strings(reduction: &Reduction) -> Reduction {
+    match reduction {
+        Reduction::Min => Reduction::Bottom { rows: 1 },
+        Reduction::Max => Reduction::Top { rows: 1 },
+        other => other.clone(),
+    }
+}
+
+/// Returns a value as a result document has it.
+pub fn scalar_json(value: Scalar) -> Value {
+    match value {
+        Scalar::Tuple(elements) => elements.into_iter().map(scalar_json).collect(),
+        value => cell_json(&value.into()),
+    }
+}
+
 /// Whether a reducer set has an aggregator for it that takes whole blocks.
 fn has_block_aggregator(reduction: &Reduction) -> bool {
     use Reduction::{All, Any, Argmax, Argmin, Count, Histogram, Max, Mean, Min, Stddev, Sum, Variance};
@@ -593,12 +626,13 @@ fn takes(reduction: &Reduction, ty: ColumnType) -> bool {
         (_, ColumnType::Date | ColumnType::Timestamp) => {
             matches!(reduction, R::Min | R::Max | R::Argmin | R::Argmax | R::Top { .. } | R::Bottom { .. })
         }
-        _ => false,
+        (_, ColumnType::String) => matches!(reduction, R::Min | R::Max | R::Top { .. } | R::Bottom { .. }),
     }
 }
 
 fn wants_numbers(reduction: &Reduction) -> bool {
-    takes(reduction, ColumnType::Float) && !takes(reduction, ColumnType::String)
+    use Reduction as R;
+    !matches!(reduction, R::Count | R::First | R::Last | R::Distinct | R::Any | R::All)
 }
 
 /// How many rows have a value. Counted in bytes, piece by piece, since that is what vectorises.

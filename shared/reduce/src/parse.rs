@@ -11,6 +11,15 @@ pub const RANKED_ROWS_MAX: u32 = 1_000;
 
 const KNOWN: &str = "count sum mean min max argmin argmax variance stddev any all histogram(lo,hi,bins) quantile(p) median \
                      first last distinct product geomean cov(y,x) corr(y,x) slope(y,x) intercept(y,x) top(k) bottom(k)";
+const ALIASES: [(&str, &str); 7] = [
+    ("avg", "mean"),
+    ("average", "mean"),
+    ("std", "stddev"),
+    ("stdev", "stddev"),
+    ("var", "variance"),
+    ("nunique", "distinct"),
+    ("count_distinct", "distinct"),
+];
 const METHODS: [(&str, QuantileMethod); 4] = [
     ("linear", QuantileMethod::Linear),
     ("lower", QuantileMethod::Lower),
@@ -45,12 +54,31 @@ pub fn plain_reductions(aggregates: Vec<Aggregate>) -> (Vec<Reduction>, Vec<Aggr
     (aggregates.into_iter().map(|aggregate| aggregate.reduction).collect(), Vec::new())
 }
 
-fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
-    let (name, part) = match part.split_once('=') {
-        Some((name, rest)) if !name.contains(['(', '"']) && !rest.starts_with('=') => (Some(name.trim()), rest.trim()),
+/// Splits `name=rest`. An `=` that is part of a comparison, or comes after a parenthesis or quote, names nothing.
+pub fn split_name(part: &str) -> (Option<&str>, &str) {
+    match part.split_once('=') {
+        Some((name, rest)) if !name.contains(['(', '"', '`', '<', '>', '!']) && !rest.starts_with('=') => {
+            (Some(name.trim()), rest.trim())
+        }
         _ => (None, part),
-    };
+    }
+}
+
+/// Returns our name for a reduction, which may be written in any letter case or as in other tools.
+fn canonical(name: &str) -> Option<&'static str> {
+    let known = KNOWN.split_whitespace().filter_map(|known| known.split('(').next()).map(|known| (known, known));
+    known.chain(ALIASES).find(|(spelling, _)| spelling.eq_ignore_ascii_case(name)).map(|(_, ours)| ours)
+}
+
+/// Whether `name` is a reduction.
+pub fn is_reduction(name: &str) -> bool {
+    canonical(name).is_some()
+}
+
+fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
+    let (name, part) = split_name(part);
     let (reduction, inner) = part.split_once('(').map_or((part, None), |(name, rest)| (name.trim_end(), Some(rest)));
+    let (spelling, reduction) = (reduction, canonical(reduction).unwrap_or(reduction));
     let arguments = match inner {
         None => Vec::new(),
         Some(inner) => {
@@ -70,8 +98,11 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
         ("histogram" | "quantile" | "median", _) => arguments.split_at(0),
         _ => arguments.split_at(arguments.len()),
     };
-    let is_own_name = reduction == "median" && !own.is_empty();
-    let name = name.map(str::to_owned).or_else(|| is_own_name.then(|| format!("median({})", arguments.join(","))));
+    // Such results are named as they are written.
+    let is_own_name = spelling != reduction || (reduction == "median" && !own.is_empty());
+    let written =
+        || if arguments.is_empty() { spelling.to_owned() } else { format!("{spelling}({})", arguments.join(",")) };
+    let name = name.map(str::to_owned).or_else(|| is_own_name.then(written));
     let reduction = match reduction_of(reduction, own)? {
         Reduction::Mean if formulas.len() > 1 => Reduction::WeightedMean,
         reduction => reduction,
@@ -115,7 +146,7 @@ fn check_formulas(reduction: &Reduction, count: usize) -> Result<(), ReduceError
 
 /// The name of a result: as given, else as the reduction is written.
 pub fn aggregate_name(aggregate: &Aggregate) -> String {
-    let formulas: Vec<String> = aggregate.formulas().cloned().collect();
+    let formulas: Vec<String> = aggregate.of.iter().chain(&aggregate.with).cloned().collect();
     aggregate.name.clone().unwrap_or_else(|| written(&aggregate.reduction, formulas))
 }
 
@@ -272,7 +303,7 @@ fn parse_one(part: &str, text: &str) -> Result<Reduction, ReduceError> {
             (name.trim_end(), Some(inner.split(',').map(str::trim).collect::<Vec<_>>()))
         }
     };
-    reduction_of(name, &arguments.unwrap_or_default())
+    reduction_of(canonical(name).unwrap_or(name), &arguments.unwrap_or_default())
 }
 
 /// A reduction by its name and those of its arguments that are no formulas.

@@ -207,6 +207,7 @@ impl ReducerSet {
             wants_inputs: empty.wants_inputs,
             wants_numbers: empty.wants_numbers,
             takes_dates: empty.takes_dates,
+            takes_strings: empty.takes_strings,
             wants_booleans: empty.wants_booleans,
             takes_booleans: empty.takes_booleans,
             scratch: empty.scratch,

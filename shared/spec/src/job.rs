@@ -18,6 +18,11 @@ use crate::lookup::JobLookup;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// Warnings that a spec can carry.
+pub const WARNINGS_MAX: usize = 50;
+/// Bytes of each of them.
+pub const WARNING_BYTES_MAX: usize = 2_000;
+
 /// A job, as the client describes it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -80,6 +85,57 @@ pub struct JobSpec {
     /// Where workers write the rows, if these are not the job's result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sink: Option<DatasetSink>,
+    /// The results of a job with `aggregates`, in order; empty for one result per aggregate.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub results: Vec<ResultFormula>,
+    /// The order of groups; ties, and all groups if this is empty, are in the order of their keys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sort: Vec<SortKey>,
+    /// Only this many groups are written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit: Option<u64>,
+    /// Rows from this number on, counted from 0, are left out without being evaluated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end_row: Option<u64>,
+    /// What the client has warned about, such as a guess about a file; at most 50 texts of 2,000 bytes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+/// One result of a job that aggregates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ResultFormula {
+    /// Its name. Without a formula, the result is the aggregate of this name.
+    pub name: String,
+    /// A formula over the aggregates, the keys and earlier results, each by its name: `sum(a) / sum(b)`.
+    #[serde(default)]
+    pub formula: Option<String>,
+}
+
+/// A column by which results are sorted. Nulls come last in both directions, and NaN is the greatest number.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct SortKey {
+    /// The name of a column of the output.
+    pub column: String,
+    /// Whether the greatest value comes first.
+    #[serde(default)]
+    pub descending: bool,
+}
+
+impl SortKey {
+    /// Reads `COLUMN`, `COLUMN:asc` or `COLUMN:desc`.
+    pub fn parse(text: &str) -> Self {
+        let (column, descending) = match text.rsplit_once(':') {
+            Some((column, order)) if order.trim().eq_ignore_ascii_case("desc") => (column, true),
+            Some((column, order)) if order.trim().eq_ignore_ascii_case("asc") => (column, false),
+            _ => (text, false),
+        };
+        Self { column: column.trim().to_owned(), descending }
+    }
 }
 
 /// A reduction of a column or formula.
@@ -90,7 +146,7 @@ pub struct Aggregate {
     /// How values are reduced.
     pub reduction: Reduction,
     /// What is reduced: a formula that may name columns and other formulas. Without it, the job's one computed column; with
-    /// several, `count` counts rows.
+    /// several, `count` counts rows. So does `count` of `*`.
     #[serde(default)]
     pub of: Option<String>,
     /// The second formula of a reduction that has two, such as the weights of a mean.
@@ -102,9 +158,14 @@ pub struct Aggregate {
 }
 
 impl Aggregate {
+    /// Whether it is `count(*)`.
+    pub fn counts_rows(&self) -> bool {
+        self.reduction == Reduction::Count && self.of.as_deref() == Some("*")
+    }
+
     /// The formulas that it reduces.
     pub fn formulas(&self) -> impl Iterator<Item = &String> {
-        self.of.iter().chain(&self.with)
+        self.of.iter().filter(|_| !self.counts_rows()).chain(&self.with)
     }
 }
 
@@ -250,6 +311,11 @@ impl JobSpec {
             aggregates: Vec::new(),
             by: Vec::new(),
             sink: None,
+            results: Vec::new(),
+            sort: Vec::new(),
+            limit: None,
+            end_row: None,
+            warnings: Vec::new(),
         }
     }
 
@@ -273,7 +339,8 @@ impl JobSpec {
         let keys = self.lookups.values().flat_map(|lookup| lookup.join.compared()).map(|key| &key.on);
         let drawn = self.draws.iter().flat_map(|draws| &draws.variables).filter_map(|draw| draw.formula.as_ref());
         let named = self.set.values().chain(self.lets.values()).chain(&self.by).chain(keys).chain(drawn);
-        let reduced = self.aggregates.iter().flat_map(Aggregate::formulas);
+        let results = self.results.iter().filter_map(|result| result.formula.as_ref());
+        let reduced = self.aggregates.iter().flat_map(Aggregate::formulas).chain(results);
         self.kind.formulas().chain(named.chain(reduced).map(String::as_str))
     }
 
@@ -517,6 +584,20 @@ pub struct SymbolPolicy {
     /// allowed too.
     #[serde(default)]
     pub definitions: Vec<String>,
+    /// What `/` gives for two ints (`--division`). If not given, an int, with a warning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub division: Option<Division>,
+}
+
+/// The meaning of `/` for two ints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum Division {
+    /// An int, truncated towards zero: `7 / 2` is 3.
+    Int,
+    /// A float: `7 / 2` is 3.5.
+    Float,
 }
 
 /// Sets of functions that a formula may call.

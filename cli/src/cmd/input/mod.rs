@@ -91,19 +91,16 @@ impl InputTable {
             columns.push(format!("and {} more", self.schema.columns.len() - COLUMNS_SHOWN_MAX));
         }
         say(format_args!("columns: {}", columns.join(", ")));
-        for note in &self.notes {
-            match self.warnings.contains(note) && !session.ui.quiet {
-                true => session.ui.say(format_args!("note: {note}")),
-                false => say(format_args!("note: {note}")),
-            }
-        }
+        self.notes
+            .iter()
+            .filter(|note| !self.warnings.contains(note))
+            .for_each(|note| say(format_args!("note: {note}")));
+        self.warnings.iter().for_each(|warning| session.ui.warn(warning));
     }
 
     /// Prints only the warnings, for a table other than the job's input.
     pub(crate) fn warn(&self, session: &Session) {
-        for warning in self.warnings.iter().filter(|_| !session.ui.quiet) {
-            session.ui.say(format_args!("note: {}: {warning}", self.name));
-        }
+        self.warnings.iter().for_each(|warning| session.ui.warn(&format!("{}: {warning}", self.name)));
     }
 
     /// Makes the table readable for the cluster.

@@ -181,7 +181,7 @@ fn finish_results(entry: &JobEntry) -> Result<ResultHead, ServiceError> {
         }
         return Ok(ResultHead::Rows { header: entry.results.header().clone(), rows });
     };
-    let document = reducers.finish(rows, failed).map_err(super::reducing::job_error)?;
+    let document = entry.admitted.shape.finish(reducers, rows, failed, u64::MAX).map_err(super::reducing::job_error)?;
     match &entry.recheck {
         Some(recheck) => recheck.finish(Some(blake3::hash(&document))).map(ResultHead::Document),
         None => Ok(ResultHead::Document(document.into())),

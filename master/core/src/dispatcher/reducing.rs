@@ -82,14 +82,14 @@ fn result(
     let head = match reducers.groups() {
         Some(groups) if entry.recheck.is_some() => {
             let mut hasher = blake3::Hasher::new();
-            groups.write_rows(limit.bytes_max, &mut |bytes| {
+            entry.admitted.shape.write_groups(groups, limit.bytes_max, &mut |bytes| {
                 hasher.update(bytes);
                 Ok(())
             })?;
             return Ok(PassEnd::Digest(hasher.finalize()));
         }
         Some(groups) if limit.takes_pieces => in_pieces(entry, groups, limit.bytes_max)?,
-        _ => ResultHead::Document(reducers.finish_within(rows, failed, limit.bytes_max)?.into()),
+        _ => ResultHead::Document(entry.admitted.shape.finish(reducers, rows, failed, limit.bytes_max)?.into()),
     };
     Ok(match &head {
         ResultHead::Document(document) if entry.recheck.is_some() => PassEnd::Digest(blake3::hash(document)),
@@ -103,7 +103,7 @@ fn result(
 fn in_pieces(entry: &JobEntry, groups: &GroupReducers, bytes_max: u64) -> Result<ResultHead, ReduceError> {
     let put = |piece: Vec<u8>| entry.results.put_piece(piece.into()).map_err(storage_error);
     let (mut pieces, mut last) = (Vec::new(), Vec::new());
-    groups.write_rows(bytes_max, &mut |mut bytes| {
+    entry.admitted.shape.write_groups(groups, bytes_max, &mut |mut bytes| {
         while let Some(filling) = bytes.split_off(..PIECE_BYTES - last.len()) {
             last.extend_from_slice(filling);
             pieces.push(put(std::mem::replace(&mut last, Vec::with_capacity(PIECE_BYTES)))?);

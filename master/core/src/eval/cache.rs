@@ -69,7 +69,11 @@ impl Digest {
     fn new(text: &str, policy: &SymbolPolicy) -> Self {
         let mut digest = Self(blake3::Hasher::new());
         digest.text(text);
-        digest.0.update(&[policy.functions as u8, u8::from(policy.vars_only.is_some())]);
+        digest.0.update(&[
+            policy.functions as u8,
+            u8::from(policy.vars_only.is_some()),
+            policy.division.map_or(0, |division| 1 + division as u8),
+        ]);
         let allowed = policy.vars_only.as_deref().unwrap_or_default();
         digest.length(allowed.len());
         for (name, ty) in allowed {

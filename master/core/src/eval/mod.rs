@@ -455,7 +455,7 @@ impl EvalEngine {
     fn parse(&self, text: &str, names: Names<'_>, request: &PreparedRequest, key: FormulaKey) -> Parsed {
         add(&self.counters.formula_misses, 1);
         let (limits, symbols) = (&self.config.limits.formula, &request.symbols);
-        let definitions = request.definitions.get_or_init(|| Definitions::parse(&symbols.definitions, limits, &[]));
+        let definitions = request.definitions.get_or_init(|| Definitions::of_policy(symbols, limits, &[]));
         let formula = Formula::parse_with(text, limits, definitions.as_ref().map_err(Clone::clone)?)?;
         let variables = names.iter().map(|(name, ty)| (name.to_owned(), ty)).collect();
         let policy = SymbolPolicy { definitions: Vec::new(), ..symbols.clone() };

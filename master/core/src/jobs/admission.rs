@@ -7,10 +7,12 @@ use crate::library::LibraryTable;
 use crate::webhooks::WebhookHosts;
 use quipu_api::eval::VARIABLES_MAX;
 use quipu_api::service::{Code, ErrorKind, Place, ServiceError};
+use quipu_calc::program::ResultShape;
 use quipu_calc::program::{CompileError, JobProgram};
 use quipu_calc::reduce::JobReducers;
 use quipu_calc::table::columnar::Codec;
 use quipu_calc::table::dataset::check_dataset;
+use quipu_calc::totals::unbound_total;
 use quipu_node::config::{LimitsConfig, NamespaceQuota};
 use quipu_node::files::SharedFolders;
 use quipu_node::objects::{ObjectStores, SharedUrls};
@@ -22,6 +24,7 @@ use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{
     FunctionSet, JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SymbolPolicy, TableInput,
 };
+use quipu_spec::job::{WARNING_BYTES_MAX, WARNINGS_MAX};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -90,6 +93,8 @@ pub struct AdmittedJob {
     pub plan: JobPlan,
     /// An empty set, where the job has reductions.
     pub reducers: Option<JobReducers>,
+    /// How its results are made of the reducers of all rows.
+    pub shape: Arc<ResultShape>,
     /// The first bytes of the results.
     pub header: Vec<u8>,
     /// Bytes of results that a row is expected to make.
@@ -174,7 +179,18 @@ impl Admission {
                 format!("a job's name has at most {NAME_BYTES_MAX} bytes"),
             ));
         }
+        if spec.warnings.len() > WARNINGS_MAX || spec.warnings.iter().any(|text| text.len() > WARNING_BYTES_MAX) {
+            let message = format!("a job has at most {WARNINGS_MAX} warnings of {WARNING_BYTES_MAX} bytes each");
+            return Err(ServiceError::new(Code::BadField, message));
+        }
         check_variables(spec)?;
+        if let Some(total) = unbound_total(spec, &self.limits.formula) {
+            let message = format!(
+                "{total:.80} aggregates a whole column, which takes a pass before this job; send a workbook, or compute it \
+                 first and bind its value to a variable of that name"
+            );
+            return Err(ServiceError::new(Code::BadReduction, message));
+        }
         if let JobKind::Map { input: TableInput::Shared { path, .. }, .. } = &spec.kind {
             self.folder_of(&spec.queue.namespace, path)?;
         }
@@ -183,13 +199,14 @@ impl Admission {
             self.check_parts(&spec.queue.namespace, dataset)?;
         }
         spec.sink.iter().try_for_each(|sink| self.check_sink(spec, sink))?;
-        let program = JobProgram::compile(spec, &self.limits.formula, TierChoice::Auto).map_err(refused)?;
+        let program = JobProgram::compile(spec, &self.limits.formula, TierChoice::Auto)?;
         self.check_rows(spec, program.rows())?;
         Ok(AdmittedJob {
             spec: Arc::new(spec.clone()),
             lean_spec: Arc::clone(program.spec()),
             plan: plan(&program, spec),
             reducers: program.reducers().cloned(),
+            shape: Arc::clone(program.result_shape()),
             header: if spec.sink.is_some() { Vec::new() } else { program.header().to_vec() },
             row_bytes: program.row_bytes(),
             shared_input: spec.reads_shared_file(),
@@ -503,15 +520,6 @@ fn affinity(spec: &JobSpec) -> u64 {
     let mut first = [0; 8];
     first.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
     u64::from_le_bytes(first)
-}
-
-fn refused(error: CompileError) -> ServiceError {
-    let (text, error) = match error {
-        CompileError::Formula { text, error } => (text, error),
-        CompileError::Spec { code, message } => return ServiceError::new(code, message),
-    };
-    let place = error.line.zip(error.column).map(|(line, column)| Place { formula: text, line, column });
-    ServiceError::new(error.code, error.message).of_kind(ErrorKind::Invalid).at(place)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use quipu_api::detail::{
     PausedView, RUNNING_TOLD_MAX, RunningJob, ShardMap, StateCounts, StorageView,
 };
 use quipu_api::service::{JobService as _, JobState, JobView, ServiceError};
+use quipu_calc::estimates::estimate_warnings;
 use quipu_calc::program::JobProgram;
 use quipu_master_store::ledger::StoredKind;
 use quipu_master_store::reads::Reads;
@@ -21,9 +22,13 @@ use std::collections::BTreeMap;
 const NODE_ATTEMPTS_MAX: usize = 50;
 
 impl MasterService {
-    pub(super) fn detail_of(&self, job: JobId) -> Result<JobDetail, ServiceError> {
+    pub(super) fn detail_of(&self, job: JobId, rows_done: u64) -> Result<JobDetail, ServiceError> {
         let mut spec = self.spec(job)?;
-        let form = form(&spec, &self.opener.admission.get().limits.formula);
+        let program = JobProgram::compile(&spec, &self.opener.admission.get().limits.formula, TierChoice::Auto).ok();
+        let form = program.as_ref().and_then(form);
+        let mut warnings = spec.warnings.clone();
+        warnings.extend(program.iter().flat_map(JobProgram::notes).filter(|warning| !spec.warnings.contains(warning)));
+        warnings.extend(estimate_warnings(&spec, rows_done, None));
         let formulas = match &mut spec.kind {
             JobKind::Eval { formulas } => {
                 let count = formulas.len() as u64;
@@ -32,7 +37,7 @@ impl MasterService {
             }
             _ => 1,
         };
-        Ok(JobDetail { spec, formulas, form })
+        Ok(JobDetail { spec, formulas, form, warnings })
     }
 
     pub(super) fn shard_map(&self, job: JobId) -> Result<ShardMap, ServiceError> {
@@ -137,11 +142,8 @@ fn running(views: impl Iterator<Item = JobView>) -> (Vec<RunningJob>, u64) {
 }
 
 /// How a job's only formula is evaluated; `None` for several formulas, or if it is no longer accepted.
-fn form(spec: &JobSpec, limits: &FormulaLimits) -> Option<FormulaForm> {
-    if matches!(&spec.kind, JobKind::Eval { formulas } if formulas.len() != 1) {
-        return None;
-    }
-    let (form, columns) = JobProgram::compile(spec, limits, TierChoice::Auto).ok()?.form()?;
+fn form(program: &JobProgram) -> Option<FormulaForm> {
+    let (form, columns) = program.form()?;
     Some(FormulaForm {
         value_type: form.result_type.map(|ty| ty.name().to_owned()),
         cost_ns: form.cost_ns,

@@ -551,7 +551,8 @@ impl JobService for MasterService {
 
     async fn job_detail(&self, job: JobId) -> Result<JobDetail, ServiceError> {
         let _memory = self.charge_spec(job)?;
-        self.on_blocking_thread(move |service| service.detail_of(job)).await
+        let rows_done = self.job(job).await?.rows_done;
+        self.on_blocking_thread(move |service| service.detail_of(job, rows_done)).await
     }
 
     async fn job_shards(&self, job: JobId) -> Result<ShardMap, ServiceError> {

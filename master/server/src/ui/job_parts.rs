@@ -28,6 +28,7 @@ pub(super) fn detail(view: &JobView, detail: &JobDetail) -> Markup {
                 }
                 JobKind::Sweep { formula, .. } | JobKind::Sample { formula, .. } => { (named(spec, formula)) }
             }
+            @for warning in &detail.warnings { p.note { strong { "Warning: " } (warning) } }
             @if let Some(form) = &detail.form { (typed(form, has_several_formulas(spec))) }
             (settings(view, spec))
         }

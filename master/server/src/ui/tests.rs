@@ -126,7 +126,7 @@ fn what_users_wrote_is_text_on_the_page_of_their_job() {
         let spec: JobSpec = serde_json::from_value(serde_json::json!({ "kind": kind, "bindings": [[HOSTILE, scalar]],
                 "symbols": { "definitions": [HOSTILE] } }))
         .unwrap();
-        let detail = JobDetail { spec, formulas: 2, form: None };
+        let detail = JobDetail { spec, formulas: 2, form: None, warnings: vec![HOSTILE.into()] };
         assert_harmless(&job_parts::detail(&job(HOSTILE), &detail).into_string());
     }
     let attempt = AttemptView {

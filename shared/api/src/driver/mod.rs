@@ -11,8 +11,10 @@
 
 mod eval;
 mod results;
+mod totals;
 mod workbook;
 
 pub use eval::{EvalRunner, SYNCHRONOUS_FORMULAS_MAX, evaluate, evaluate_synchronously};
 pub use results::collect_results;
+pub use totals::bind_totals;
 pub use workbook::{PassRunner, WorkbookRun};

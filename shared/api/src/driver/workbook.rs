@@ -4,8 +4,10 @@ use crate::service::{Code, JobService, ServiceError};
 use crate::workbook::WorkbookTables;
 use futures_util::{StreamExt, stream};
 use quipu_calc::lookup::describe_table;
+use quipu_calc::totals::TotalsPass;
 use quipu_calc::workbook::{BookPass, BookPlan};
 use quipu_spec::access::Namespace;
+use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{JobSpec, TableInput, TableSchema};
 use quipu_spec::lookup::LookupTable;
 use std::collections::BTreeMap;
@@ -88,7 +90,13 @@ impl WorkbookRun {
         let mut results = Vec::new();
         for pass in passes {
             runner.starting(pass);
-            let spec = self.job(pass);
+            let mut spec = self.job(pass);
+            // The cluster applies its own limits to each job.
+            let limits = FormulaLimits::CEILING;
+            while let Some(totals) = TotalsPass::next(&spec, &limits).map_err(ServiceError::from)? {
+                let (output, _) = runner.collect(pass, totals.job.clone()).await?;
+                totals.bind(&mut spec, &output, &limits).map_err(ServiceError::from)?;
+            }
             // The planner makes a pass only if it is read or requested.
             let output = if pass.is_read {
                 let (bytes, collected) = runner.collect(pass, spec).await?;

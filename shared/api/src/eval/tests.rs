@@ -55,7 +55,7 @@ fn members_say_what_is_asked_for() {
         (r#"{"formula":"1","columns":{}}"#, "no column"),
         (r#"{"formula":"1","columns":{"a":[1],"b":[]}}"#, "one length"),
         (r#"{"formula":"1","variables":{"a":1,"b":2,"a":3}}"#, "\"a\" is given twice"),
-        (r#"{"formula":"1","variables":{"a":{"flot":3}}}"#, "flot"),
+        (r#"{"formula":"1","variables":{"a":{"b":3},"a.b":4}}"#, "twice"),
         (r#"{"formula":"1","variables":[]}"#, "an object of names and values"),
         (r#"{"formula":"1","formulas":[]}"#, "formulas"),
     ] {
@@ -217,4 +217,17 @@ fn check_repeats_the_first_error() {
     let answer = serde_json::to_value(check(r#"{"formula":"flor(1) + celi(2)"}"#)).unwrap();
     assert_eq!(answer["error"]["code"], "unknown_function");
     assert_eq!(answer["error"], answer["errors"][0]);
+}
+
+#[test]
+fn objects_give_nested_variables() {
+    let text = r#"{"order":{"qty":3,"date":"x","ship":{"on":{"date":"1970-01-02"}}},"n":{"float":2}}"#;
+    let Variables(read) = serde_json::from_str(text).unwrap();
+    let expected = [
+        ("order.qty", Scalar::Int(3)),
+        ("order.date", "x".into()),
+        ("order.ship.on", Scalar::Date(1)),
+        ("n", 2.0.into()),
+    ];
+    assert_eq!(read, expected.map(|(name, value)| (name.to_owned(), value)));
 }

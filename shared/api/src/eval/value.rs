@@ -1,6 +1,7 @@
 //! Values and variables in requests: plain JSON, or tagged where JSON can't express them.
 
 use super::{VARIABLES_MAX, Variables};
+use quipu_calc::table::VARIABLE_BYTES_MAX;
 use quipu_spec::job::Scalar;
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
 use serde::ser::{SerializeMap, SerializeSeq};
@@ -26,14 +27,78 @@ impl<'de, T: FromPlain> Visitor<'de> for Named<T> {
             }
             named.push((name, map.next_value_seed(Plain(PhantomData))?));
         }
-        if named.len() > 1 {
-            let mut names: Vec<&str> = named.iter().map(|(name, _)| name.as_str()).collect();
-            names.sort_unstable();
-            if let Some(twice) = names.windows(2).find(|pair| pair[0] == pair[1]) {
-                return Err(A::Error::custom(format_args!("{:?} is given twice", twice[0])));
-            }
+        check_names(&named).map(|()| named)
+    }
+}
+
+fn check_names<T, E: Error>(named: &[(String, T)]) -> Result<(), E> {
+    if named.len() < 2 {
+        return Ok(());
+    }
+    let mut names: Vec<&str> = named.iter().map(|(name, _)| name.as_str()).collect();
+    names.sort_unstable();
+    match names.windows(2).find(|pair| pair[0] == pair[1]) {
+        Some(twice) => Err(E::custom(format_args!("{:?} is given twice", twice[0]))),
+        None => Ok(()),
+    }
+}
+
+/// The value of a variable, or an object: a tagged value, or several variables.
+enum Variable {
+    Value(Scalar),
+    Object(serde_json::Map<String, serde_json::Value>),
+}
+
+/// Adds the variables in `value`. The members of an object are `name.member`, unless its only member is a type's tag.
+fn flatten(name: String, value: serde_json::Value, flat: &mut Vec<(String, Scalar)>) -> Result<(), serde_json::Error> {
+    const TAGS: [&str; 8] = ["int", "float", "boolean", "string", "tuple", "date", "timestamp", "decimal"];
+    if flat.len() == VARIABLES_MAX || name.len() > VARIABLE_BYTES_MAX {
+        return Err(Error::custom(format_args!(
+            "more than {VARIABLES_MAX} names, or one of over {VARIABLE_BYTES_MAX} bytes"
+        )));
+    }
+    match value {
+        serde_json::Value::Object(members)
+            if members.len() != 1 || !TAGS.iter().any(|tag| members.contains_key(*tag)) =>
+        {
+            members.into_iter().try_for_each(|(member, value)| flatten(format!("{name}.{member}"), value, flat))
         }
-        Ok(named)
+        value => Scalar::from_plain(value).map(|value| flat.push((name, value))),
+    }
+}
+
+impl FromPlain for Variable {
+    fn from_plain<'de, D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
+        d.deserialize_any(VariableVisitor)
+    }
+}
+
+struct VariableVisitor;
+
+/// Methods of [`VariableVisitor`] that read a value as [`ScalarVisitor`] does.
+macro_rules! as_scalar {
+    ($($method:ident($($value:ident: $type:ty)?)),+) => {
+        $(fn $method<E: Error>(self $(, $value: $type)?) -> Result<Variable, E> {
+            ScalarVisitor.$method($($value)?).map(Variable::Value)
+        })+
+    };
+}
+
+impl<'de> Visitor<'de> for VariableVisitor {
+    type Value = Variable;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a number, boolean, string, array, null or object")
+    }
+
+    as_scalar!(visit_bool(x: bool), visit_i64(x: i64), visit_u64(x: u64), visit_f64(x: f64), visit_str(x: &str), visit_unit());
+
+    fn visit_seq<A: SeqAccess<'de>>(self, seq: A) -> Result<Variable, A::Error> {
+        ScalarVisitor.visit_seq(seq).map(Variable::Value)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Variable, A::Error> {
+        Deserialize::deserialize(serde::de::value::MapAccessDeserializer::new(map)).map(Variable::Object)
     }
 }
 
@@ -160,7 +225,17 @@ impl Serialize for WrittenList<'_> {
 
 impl<'de> Deserialize<'de> for Variables {
     fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
-        d.deserialize_map(Named(PhantomData)).map(Self)
+        let mut flat = Vec::new();
+        for (name, variable) in d.deserialize_map(Named::<Variable>(PhantomData))? {
+            match variable {
+                Variable::Value(value) => flat.push((name, value)),
+                Variable::Object(object) => flatten(name, object.into(), &mut flat).map_err(D::Error::custom)?,
+            }
+        }
+        if flat.iter().any(|(name, _)| name.contains('.')) {
+            check_names(&flat)?;
+        }
+        Ok(Self(flat))
     }
 }
 

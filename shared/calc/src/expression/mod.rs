@@ -108,6 +108,13 @@ impl Compiler {
         self
     }
 
+    /// Sets what `/` gives for two ints; by default an int. [`Self::policy`] replaces this setting.
+    #[must_use]
+    pub fn division(mut self, division: quipu_spec::job::Division) -> Self {
+        self.policy.division = Some(division);
+        self
+    }
+
     /// Sets who evaluates columns. The values are the same, the speed is not.
     #[must_use]
     pub fn tier(mut self, tier: TierChoice) -> Self {
@@ -122,7 +129,8 @@ impl Compiler {
     /// error; in one that parses, every name and call is checked.
     pub fn compile(&self, text: &str) -> Result<Expression, CompileErrors> {
         let definitions = [self.definitions.as_slice(), &self.policy.definitions].concat();
-        let formula = Definitions::parse(&definitions, &self.limits, &self.functions)
+        let policy = SymbolPolicy { definitions, division: self.policy.division, ..SymbolPolicy::default() };
+        let formula = Definitions::of_policy(&policy, &self.limits, &self.functions)
             .and_then(|definitions| {
                 Formula::parse_calling(text, &self.limits, self.functions.as_slice().into(), &definitions)
             })

@@ -1,7 +1,7 @@
 //! The rows of a lookup in memory: a hash table of their keys, and the rows of each key in order.
 
 use super::keys::{is_null, shown, value, write_key};
-use super::{JoinColumns, check_size};
+use super::{GROUP_KEY, JoinColumns, check_size};
 use crate::error::{CompileError, RunError, StepError};
 use bytes::Bytes;
 use quipu_kernel::budget::Charge;
@@ -35,6 +35,8 @@ pub(crate) struct LookupIndex {
     by_key: HashMap<Box<[u8]>, usize>,
     /// For each key its rows, each with the value from which it counts, ascending.
     sorted: Option<Vec<Vec<(Scalar, usize)>>>,
+    /// Whether null is a key like any other. It is so only among the groups of a workbook.
+    has_null_keys: bool,
     memory_bytes: u64,
     /// Follows `memory_bytes` block by block.
     charge: Charge,
@@ -62,7 +64,8 @@ impl LookupIndex {
         };
         let sorted = lookup.join.as_of.as_ref().map(|_| Vec::new());
         let (by_key, charge) = (HashMap::new(), memory.charge(0)?);
-        let mut index = Self { table, columns, by_key, sorted, memory_bytes: 0, charge };
+        let has_null_keys = lookup.join.keys.iter().any(|key| key.column.starts_with(GROUP_KEY));
+        let mut index = Self { table, columns, by_key, sorted, has_null_keys, memory_bytes: 0, charge };
         let account = |index: &mut Self| -> Result<(), StepError> {
             control.check()?;
             check_size(index.memory_bytes, bytes_max).map_err(RunError::Lookup)?;
@@ -117,6 +120,9 @@ impl LookupIndex {
         let (keys, from) = self.split(&compared);
         let mut key = Vec::new();
         for row in rows {
+            if !self.has_null_keys && keys.iter().any(|column| is_null(&self.table, *column, row)) {
+                continue;
+            }
             write_key(&mut key, &self.table, keys, row);
             self.memory_bytes += key.len() as u64;
             check_size(self.memory_bytes, bytes_max)?;

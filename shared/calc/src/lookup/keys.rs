@@ -1,8 +1,10 @@
 //! Equality and order of keys. Numbers are compared by their values, whatever their types.
 
+use quipu_kernel::calendar::{date_text, parse_date};
 use quipu_kernel::math;
+use quipu_reduce::column_of_values;
 use quipu_spec::block::{Block, Column};
-use quipu_spec::job::Scalar;
+use quipu_spec::job::{ColumnType, Scalar};
 use std::cmp::Ordering;
 
 /// The first byte of a value in a key.
@@ -21,6 +23,49 @@ pub(super) fn is_null(block: &Block, column: usize, row: usize) -> bool {
 
 pub(super) fn value(block: &Block, column: usize, row: usize) -> Scalar {
     if is_null(block, column, row) { Scalar::Empty } else { block.columns[column].get(row) }
+}
+
+const DAY_MICROSECONDS: i64 = 86_400_000_000;
+
+/// Whether a key of type `given` is converted to find a row by a column of type `wanted`. Inference can give the same codes
+/// or days different types in two files.
+pub(super) fn is_converted(given: ColumnType, wanted: ColumnType, by_order: bool) -> bool {
+    use ColumnType::{Date, Int, String, Timestamp};
+    match (given, wanted) {
+        (Date, Timestamp) | (Timestamp, Date) | (String, Date) => true,
+        // Text is not in the order of its numbers.
+        (Int | Date, String) | (String, Int) => !by_order,
+        _ => false,
+    }
+}
+
+/// Returns the `compared` columns of a block in the `wanted` types, if any has to be converted. A timestamp stands for its
+/// day in UTC, and a text that is no value of the type for null.
+pub(crate) fn converted_keys(block: &Block, compared: &[usize], wanted: &[ColumnType]) -> Option<Block> {
+    let needs_conversion = |(column, wanted): (&usize, &ColumnType)| {
+        let given = (block.len > 0).then(|| block.columns[*column].get(0).column_type()).flatten();
+        given.is_some_and(|given| is_converted(given, *wanted, false))
+    };
+    compared.iter().zip(wanted).any(needs_conversion).then_some(())?;
+    let convert = |(column, ty): (&usize, &ColumnType)| {
+        if !needs_conversion((column, ty)) {
+            return (block.columns[*column].clone(), block.nulls.get(*column).cloned().flatten());
+        }
+        let converted = |row| match (value(block, *column, row), ty) {
+            (Scalar::Int(int), _) => Scalar::String(int.to_string()),
+            (Scalar::Date(days), ColumnType::String) => Scalar::String(date_text(days)),
+            (Scalar::Date(days), _) => Scalar::Timestamp(days.saturating_mul(DAY_MICROSECONDS)),
+            (Scalar::Timestamp(moment), _) => Scalar::Date(moment.div_euclid(DAY_MICROSECONDS)),
+            (Scalar::String(text), ColumnType::Date) => {
+                parse_date(text.trim().as_bytes()).map_or(Scalar::Empty, Scalar::Date)
+            }
+            (Scalar::String(text), _) => text.trim().parse().map_or(Scalar::Empty, Scalar::Int),
+            _ => Scalar::Empty,
+        };
+        column_of_values(*ty, &mut (0..block.len).map(converted))
+    };
+    let (columns, nulls) = compared.iter().zip(wanted).map(convert).unzip();
+    Some(Block { first_row: block.first_row, len: block.len, columns, nulls, bad_rows: Vec::new() })
 }
 
 /// Makes `key` bytes that are the same for equal values of these columns. As in groups, nulls are equal, and so are NaNs.

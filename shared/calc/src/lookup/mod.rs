@@ -6,9 +6,12 @@ mod keys;
 mod tests;
 
 pub(crate) use index::LookupIndex;
+pub(crate) use keys::converted_keys;
 
 use crate::error::{CompileError, RunError, StepError};
+use crate::names::add_columns;
 use bytes::Bytes;
+use quipu_formula::NameTable;
 use quipu_kernel::budget::ByteBudget;
 use quipu_kernel::control::RunControl;
 use quipu_kernel::memory::{KeptMemory, RunMemory};
@@ -21,6 +24,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Lookups of one job, and keys of one lookup.
 pub const LOOKUPS_MAX: usize = 64;
+/// Begins the names of the key columns in the output of a workbook's pass.
+pub(crate) const GROUP_KEY: &str = "_key";
 /// The key of the configuration that bounds the lookups of a job.
 const LIMIT: &str = "limits.formula.lookup_bytes_max";
 
@@ -156,9 +161,10 @@ impl JoinColumns {
         if join.to.is_some() && join.as_of.is_none() {
             return Err(refused("its ranges have a column for their end, but none for their start"));
         }
+        let mut names = NameTable::default();
+        add_columns(&mut names, "", schema);
         let place = |name: &String| {
-            let header = || schema.columns.iter().position(|column| column.name == *name);
-            column_of(schema, name).or_else(header).ok_or_else(|| {
+            names.column_named(name).and_then(|column| column_of(schema, &column.variable)).ok_or_else(|| {
                 let known: Vec<&str> = quipu_table::variables(schema).take(LOOKUPS_MAX).collect();
                 refused(format!("its table has no column {name:.80}, only {}", known.join(", ")))
             })
@@ -206,10 +212,11 @@ impl JoinColumns {
 /// Refuses keys that could find no row: `columns` are the types in the table, `given` those of the formulas.
 pub(crate) fn check_keys(join: &LookupJoin, columns: &[ColumnType], given: &[ColumnType]) -> Result<(), CompileError> {
     for (place, (key, (column, given))) in join.compared().zip(columns.iter().zip(given)).enumerate() {
-        if !is_comparable(*given, *column, place == join.keys.len()) {
+        let by_order = place == join.keys.len();
+        if !is_comparable(*given, *column, by_order) && !keys::is_converted(*given, *column, by_order) {
             let (column, given) = (column.name(), given.name());
             return Err(refused(format!(
-                "its column {} is {column}, but {} is {given}; convert one",
+                "its column {} is {column}, but {} is {given}; set its type with --lookup-types, or convert the key with int(..), float(..), date(..) or str(..)",
                 key.column, key.on
             )));
         }

@@ -2,7 +2,9 @@
 
 use super::columnar::OpenFile;
 use super::formulas::{FormulaSet, Reduced};
+use super::results::ResultShape;
 use crate::error::CompileError;
+use crate::names::{name_table, text_views};
 use quipu_engine::source::{RowSource, SampleSource, SweepSource, SweptSample};
 use quipu_engine::{FormulaFacts, Plan};
 use quipu_formula::FormulaType;
@@ -13,7 +15,9 @@ use quipu_formula::{
 use quipu_reduce::{JobReducers, ReduceError, ReducerSet};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{ColumnType, Draw, JobKind, JobSpec, QueueOptions, RowFormat, Scalar, SymbolPolicy, TableInput};
+use quipu_spec::job::{
+    ColumnType, Draw, JobKind, JobSpec, QueueOptions, Reduction, RowFormat, Scalar, SymbolPolicy, TableInput,
+};
 use quipu_table::columnar::{ColumnBound, Decode, RowsRequest, default_type, nested_variables};
 use quipu_table::render::{
     MapRenderer, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, ResultColumn, RowRenderer, columnar_header,
@@ -42,6 +46,10 @@ fn check_fields(spec: &JobSpec) -> Result<(), CompileError> {
         "eval" if !spec.lookups.is_empty() => "eval has no rows; lookups are for map, sweep and sample",
         kind if kind != "sample" && !spec.over.is_empty() => "only a sample is swept with over",
         kind if kind != "map" && spec.draws.is_some() => "only a map has draws beside its rows",
+        _ if spec.by.is_empty() && (spec.limit.is_some() || !spec.sort.is_empty()) => {
+            "a job sorts and limits only groups (--by)"
+        }
+        _ if spec.aggregates.is_empty() && !spec.results.is_empty() => "results are made of aggregates",
         _ => return Ok(()),
     };
     Err(refuse(Code::BadField)(&message))
@@ -77,10 +85,10 @@ pub struct JobProgram {
     pub(super) columns: Vec<(String, ColumnType)>,
     /// For a table: the indexes of these columns.
     pub(super) wanted: Vec<usize>,
-    /// For each of the last variables, which name values within columns of a table: that column.
+    /// For each of the last variables, which name values within columns of a table or their text: that column.
     nested: Vec<usize>,
     /// The column of the table that each wanted variable is read from.
-    wanted_columns: Vec<usize>,
+    pub(super) wanted_columns: Vec<usize>,
     /// What rows of a table in columns must fulfil to be of interest.
     bounds: Vec<ColumnBound>,
     /// For an output in columns: its columns.
@@ -91,6 +99,7 @@ pub struct JobProgram {
     pub(super) variables: Vec<(String, ColumnType)>,
     header: Vec<u8>,
     pub(super) reducers: Option<JobReducers>,
+    pub(super) shape: Arc<ResultShape>,
     /// Formulas of an `eval`: how many, and the first of them.
     batch: (u64, Vec<String>),
 }
@@ -110,10 +119,12 @@ impl JobProgram {
     /// The first thing that is wrong with the spec.
     pub fn compile(spec: &JobSpec, limits: &FormulaLimits, tier: TierChoice) -> Result<Self, CompileError> {
         check_fields(spec)?;
-        let definitions = Definitions::parse(&spec.symbols.definitions, limits, &[])
-            .map_err(|error| refuse(error.code)(&error.message))?;
+        let definitions =
+            Definitions::of_policy(&spec.symbols, limits, &[]).map_err(|error| refuse(error.code)(&error.message))?;
+        let lean = lean(spec);
+        let definitions = definitions.with_names(name_table(&lean));
         let mut job = Self {
-            spec: Arc::new(lean(spec)),
+            spec: Arc::new(lean),
             limits: limits.clone(),
             definitions,
             formulas: None,
@@ -132,6 +143,7 @@ impl JobProgram {
             variables: Vec::new(),
             header: Vec::new(),
             reducers: None,
+            shape: Arc::default(),
             batch: (0, Vec::new()),
         };
         match &spec.kind {
@@ -169,6 +181,10 @@ impl JobProgram {
                 let is_formula = |name: &str| spec.set.contains_key(name) || spec.lets.contains_key(name);
                 for (name, (column, ty)) in nested.into_iter().filter(|(name, _)| !is_formula(name)) {
                     job.variables.push((name.to_owned(), ty));
+                    job.nested.push(column);
+                }
+                for (name, column) in text_views(&job.spec, schema, &job.definitions, limits) {
+                    job.variables.push((name, ColumnType::String));
                     job.nested.push(column);
                 }
                 job.take_formulas(formula, name, condition.as_deref(), tier)?;
@@ -249,13 +265,18 @@ impl JobProgram {
         let spec = Arc::clone(&self.spec);
         self.check_bindings()?;
         let is_one = spec.set.is_empty() && spec.lets.is_empty() && spec.select.is_empty();
-        let is_plain = spec.aggregates.is_empty() && spec.by.is_empty() && !(text.is_empty() && spec.reduces());
+        let needs_no_formula = spec.reduces() || self.source.is_none();
+        let is_plain = spec.aggregates.is_empty() && spec.by.is_empty() && !(text.is_empty() && needs_no_formula);
         let is_plain = is_plain && spec.lookups.is_empty() && spec.draws.is_none();
         if !(is_one && is_plain) || spec.reductions.iter().any(|reduction| reduction.takes_two()) {
             return self.take_sheet((name, text), condition, tier);
         }
         self.check_result_name(name)?;
         let formula = self.parse(text)?;
+        let has_extremes = spec.reductions.contains(&Reduction::Min) || spec.reductions.contains(&Reduction::Max);
+        if has_extremes && formula.value_type(&self.symbols()) == FormulaType::One(ColumnType::String) {
+            return self.take_sheet((name, text), condition, tier);
+        }
         let condition = condition.map(|condition| self.parse(condition)).transpose()?;
         let is_read = |variable: &String| {
             let others = condition.as_ref().map_or(&[][..], Formula::variables);
@@ -457,6 +478,11 @@ impl JobProgram {
         self.reducers.as_ref()
     }
 
+    /// How its results are made of its aggregates.
+    pub fn result_shape(&self) -> &Arc<ResultShape> {
+        &self.shape
+    }
+
     /// The program of a further pass, whose shards begin with this partial ([`JobReducers::next_pass`]).
     ///
     /// # Errors
@@ -513,20 +539,24 @@ impl JobProgram {
         Some((plan.form(), columns))
     }
 
-    /// Notes on surprising parts of its formulas; for an `eval`, of the first formula that has a warning, or any.
+    /// Warnings about parts of its formulas that may not mean what they seem to; for an `eval`, those of one formula.
     pub fn notes(&self) -> Vec<String> {
         let Some(formulas) = &self.formulas else {
             let symbols = self.symbols();
             let parse = |text: &String| Formula::parse_with(text, &self.limits, &self.definitions).ok();
-            let parsed = self.batch.1.iter().filter_map(parse);
-            let noted = parsed.map(|formula| formula.notes(&symbols)).filter(|notes| !notes.is_empty());
-            return noted.min_by_key(|notes| !notes.iter().any(|note| Formula::is_warning(note))).unwrap_or_default();
+            let mut warnings = self.batch.1.iter().filter_map(parse).map(|formula| formula.notes(&symbols));
+            return warnings.find(|warnings| !warnings.is_empty()).unwrap_or_default();
         };
-        if let Some(plan) = formulas.only() {
-            return plan.formula().notes(&self.symbols());
-        }
         let unused = self.unused.iter().map(|name| format!("no formula reads {name}, so it is not computed"));
-        unused.chain(formulas.notes(&self.spec.bindings)).take(NOTES_MAX).collect()
+        let is_hidden = |name: &&String| {
+            let is_column = self.variables.iter().any(|(variable, _)| variable == *name);
+            is_column && !self.spec.formulas().any(|text| text.contains(&format!("{name}.")))
+        };
+        let hidden = self.spec.lookups.keys().filter(is_hidden).map(|name| {
+            format!("{name} is a column of the table and hides the lookup; write {name}.COLUMN, or rename the lookup")
+        });
+        let own = formulas.notes(&self.columns, &self.spec.bindings);
+        hidden.chain(own).chain(self.shape.warnings.iter().cloned()).chain(unused).take(NOTES_MAX).collect()
     }
 }
 
@@ -593,7 +623,7 @@ impl FormulaProgram {
     ) -> Result<Self, RefusedFormula> {
         let mut bindings = surroundings.bindings.to_vec();
         declare(&mut bindings, surroundings.symbols);
-        let formula = Definitions::parse(&surroundings.symbols.definitions, limits, &[])
+        let formula = Definitions::of_policy(surroundings.symbols, limits, &[])
             .and_then(|definitions| Formula::parse_with(text, limits, &definitions))
             .map_err(|error| RefusedFormula { errors: vec![error], columns: Vec::new() })?;
         let columns = surroundings.columns(&formula);
@@ -670,6 +700,11 @@ fn lean(spec: &JobSpec) -> JobSpec {
         aggregates: spec.aggregates.clone(),
         by: spec.by.clone(),
         sink: None,
+        results: spec.results.clone(),
+        sort: spec.sort.clone(),
+        limit: spec.limit,
+        end_row: spec.end_row,
+        warnings: Vec::new(),
     }
 }
 

@@ -96,6 +96,7 @@ struct Joined {
 struct Condition {
     plan: Arc<Plan>,
     reads: Reads,
+    variables: Vec<(String, ColumnType)>,
     stage: usize,
 }
 
@@ -107,7 +108,12 @@ impl FormulaSet {
         Self {
             formulas: vec![formula],
             stages: vec![Stage { formulas: 0..1, joined: None }],
-            condition: condition.map(|plan| Condition { plan: Arc::new(plan), reads: Reads::Block, stage: 0 }),
+            condition: condition.map(|plan| Condition {
+                plan: Arc::new(plan),
+                reads: Reads::Block,
+                variables: Vec::new(),
+                stage: 0,
+            }),
         }
     }
 
@@ -153,6 +159,7 @@ impl FormulaSet {
         let condition = condition.map(|condition| Condition {
             plan: Arc::clone(&condition.plan),
             reads: Reads::Chosen(reads(&condition.reads)),
+            variables: condition.variables.clone(),
             stage,
         });
         let mut ranges = Vec::with_capacity(groups.len());
@@ -236,15 +243,24 @@ impl FormulaSet {
         FormulaFacts { result_type: None, cost_ns: self.cost_ns(), instructions: Some(lines), because: None }
     }
 
-    /// Notes on surprising parts of the formulas.
-    pub(super) fn notes<'s>(&'s self, bindings: &'s [(String, Scalar)]) -> impl Iterator<Item = String> + 's {
-        self.formulas.iter().flat_map(|formula| {
-            let read = formula.plan.formula().variables();
+    /// Warnings about the formulas and the condition. `columns` are those of a block.
+    pub(super) fn notes(&self, columns: &[(String, ColumnType)], bindings: &[(String, Scalar)]) -> Vec<String> {
+        let named = self
+            .formulas
+            .iter()
+            .map(|formula| (formula.name.as_deref(), &formula.plan, &formula.reads, &formula.variables));
+        let tested = self.condition.iter().map(|test| (Some("--where"), &test.plan, &test.reads, &test.variables));
+        let mut notes = Vec::new();
+        for (name, plan, reads, variables) in named.chain(tested) {
+            let read = plan.formula().variables();
             let bound: Vec<_> = bindings.iter().filter(|(name, _)| read.contains(name)).cloned().collect();
-            let symbols = Symbols::new(&formula.variables, &bound, &SymbolPolicy::default());
-            let name = formula.name.clone().unwrap_or_default();
-            formula.plan.formula().notes(&symbols).into_iter().map(move |note| format!("{name}: {note}"))
-        })
+            let variables = if matches!(reads, Reads::Block) { columns } else { variables };
+            let own = plan.formula().notes(&Symbols::new(variables, &bound, &SymbolPolicy::default()));
+            notes.extend(
+                own.into_iter().map(|note| name.map_or_else(|| note.clone(), |name| format!("{name}: {note}"))),
+            );
+        }
+        notes
     }
 }
 
@@ -406,17 +422,19 @@ impl<'a> FormulaRun<'a> {
     }
 
     /// Evaluates a block into one set of values for each formula; those that only others of their stage read may be missing.
-    /// The block is as before afterwards.
+    /// Rows from `end_row` on are left out. The block is as before afterwards.
     pub(super) fn evaluate(
         &mut self,
         block: &mut Block,
+        end_row: Option<u64>,
         on_error: OnError,
         values: &mut Vec<Values>,
     ) -> Result<(), StepError> {
         let set = self.set;
         values.resize_with(set.formulas.len(), Values::default);
         self.errors.clear();
-        self.selected = None;
+        let rows = block.first_row..block.first_row + block.len as u64;
+        self.selected = end_row.filter(|end| *end < rows.end).map(|end| rows.map(|row| row < end).collect());
         let tested_at = set.condition.as_ref().map(|condition| condition.stage);
         let mut failed_in_condition = Vec::new();
         for (stage, formulas) in set.stages.iter().enumerate() {

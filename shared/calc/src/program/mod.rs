@@ -5,14 +5,18 @@ mod compile;
 mod fingerprint;
 mod formulas;
 mod output;
+mod results;
 mod run;
 mod sheet;
+mod sorted_rows;
 mod supplied;
 
 pub use crate::error::{CompileError, RunError};
 pub use compile::{FormulaProgram, FormulaSurroundings, JobProgram, RefusedFormula};
 pub use fingerprint::Fingerprints;
 pub use quipu_kernel::control::RunControl;
+pub(crate) use results::scalar_of_json;
+pub use results::{ResultShape, sort_column};
 
 use bytes::Bytes;
 use quipu_kernel::budget::Charge;

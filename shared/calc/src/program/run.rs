@@ -342,15 +342,18 @@ impl<'a> Shard<'a> {
         let mut block = Block::default();
         let mut values: Vec<Values> = Vec::new();
         let mut rows_left = 0;
-        let on_error = self.spec.on_error;
+        let JobSpec { on_error, end_row, .. } = *self.spec;
         while rows.next(&mut block)? {
-            self.formulas.evaluate(&mut block, on_error, &mut values)?;
+            if end_row.is_some() && rows.repeats().is_some() {
+                rows.unfold(&mut block)?;
+            }
+            self.formulas.evaluate(&mut block, end_row, on_error, &mut values)?;
             let mut len = block.len as u64;
-            if let Some(repeats) = rows.repeats() {
+            if let Some(repeats) = rows.repeats().filter(|_| end_row.is_none()) {
                 len = repeats.len() as u64;
                 if !self.formulas.errors.is_empty() || !values.iter_mut().all(|values| unfold(values, repeats)) {
                     rows.unfold(&mut block)?;
-                    self.formulas.evaluate(&mut block, on_error, &mut values)?;
+                    self.formulas.evaluate(&mut block, end_row, on_error, &mut values)?;
                 }
             }
             // The values are incomplete if the run was over before their last row.

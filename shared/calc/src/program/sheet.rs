@@ -6,12 +6,14 @@ use super::supplied::{Supplied, Supplies, drawn_name};
 use super::{CompileError, JobProgram};
 use quipu_engine::Plan;
 use quipu_formula::{Definitions, Formula, FormulaError, FormulaLimits, Symbols, constant};
+use quipu_kernel::syntax::unquoted;
 use quipu_reduce::{
     ColumnReducers, GroupPlan, GroupReducers, JobReducers, NamedResult, ReduceError, aggregate_name, check_aggregates,
+    result_type,
 };
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{Aggregate, ColumnType, JobKind, JobSpec, Reduction, Scalar, SymbolPolicy};
+use quipu_spec::job::{Aggregate, ColumnType, FunctionSet, JobSpec, Reduction, RowFormat, Scalar, SymbolPolicy};
 use quipu_table::check_name;
 use quipu_table::render::{OutputCell, OutputLayout};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -64,10 +66,19 @@ impl SheetSurroundings<'_> {
     }
 }
 
-/// The place of what the formula `reader` reads. In the formula of a draw, its own name is what is drawn.
-fn place_of(formulas: &HashMap<String, usize>, reader: &str, read: &str) -> Option<usize> {
-    let drawn = if reader == read { formulas.get(&drawn_name(read)) } else { None };
-    drawn.or_else(|| formulas.get(read)).copied()
+/// The place of what the formula `reader` reads. In the formula of a draw, its own name is what is drawn; in one that
+/// replaces a column, it is that column.
+fn place_of(
+    formulas: &HashMap<String, usize>,
+    around: &SheetSurroundings<'_>,
+    reader: &str,
+    read: &str,
+) -> Option<usize> {
+    if reader != read {
+        return formulas.get(read).copied();
+    }
+    let own = formulas.get(read).filter(|_| around.definitions.name_table().column(read).is_none());
+    formulas.get(&drawn_name(read)).or(own).copied()
 }
 
 /// The formulas of a job, by place.
@@ -101,7 +112,7 @@ impl Sheet {
         let mut nodes = 0;
         let mut parsed = Vec::with_capacity(formulas.len());
         for (name, text) in formulas {
-            let formula = Formula::parse_with(text, around.limits, around.definitions)
+            let formula = Formula::parse_named(name, text, around.limits, around.definitions)
                 .map_err(|error| of_formula(name, text, error))?;
             nodes += formula.nodes();
             let max = around.limits.effective().job_nodes_max;
@@ -110,7 +121,8 @@ impl Sheet {
                     format!("the formulas of the job have more than {max} nodes (limits.formula.job_nodes_max)");
                 return Err(refuse(Code::TooManyNodes)(&message));
             }
-            let needs = around.reads(name, &formula).iter().filter_map(|read| place_of(&by_name, name, read)).collect();
+            let needs =
+                around.reads(name, &formula).iter().filter_map(|read| place_of(&by_name, around, name, read)).collect();
             parsed.push(Parsed { name, formula, needs });
         }
         let order = order_of(&parsed)?;
@@ -174,6 +186,9 @@ impl JobProgram {
         formulas.extend(spec.lets.iter().map(|(name, text)| (&**name, &**text)));
         for (name, _) in &formulas {
             check_name(name).map_err(|error| refuse(Code::BadName)(&error))?;
+            if spec.set.contains_key(*name) && self.definitions.name_table().column(name).is_some() {
+                continue;
+            }
             self.check_result_name(name)?;
             if spec.bindings.iter().any(|(bound, _)| bound == name) {
                 let message = format!("{name} is a formula and bound with -v too; rename one of them");
@@ -188,12 +203,12 @@ impl JobProgram {
         // What is reduced, and by what, are formulas of their own, unless they are names of others.
         let aggregates = self.aggregates()?;
         let known: HashSet<&str> = formulas.iter().map(|(name, _)| *name).collect();
-        let is_input = |text: &str| self.variables.iter().any(|(name, _)| name == text);
-        let reduced = aggregates.iter().flat_map(Aggregate::formulas).map(String::as_str);
-        let keys = spec.by.iter().map(String::as_str).filter(|text| !is_input(text.trim()));
-        let own = reduced.chain(keys).filter(|text| !known.contains(text.trim()));
-        let own: BTreeMap<String, &str> = own.map(|text| (own_name(text), text)).collect();
-        formulas.extend(own.iter().map(|(name, text)| (name.as_str(), *text)));
+        let is_input = |text: &String| self.variables.iter().any(|(name, _)| name == text);
+        let reduced = aggregates.iter().flat_map(Aggregate::formulas).map(|text| self.argument(text));
+        let keys = spec.by.iter().map(|text| self.key(text)).filter(|text| !is_input(text));
+        let own = reduced.chain(keys).filter(|text| !known.contains(text.as_str()));
+        let own: BTreeMap<String, String> = own.map(|text| (own_name(&text), text)).collect();
+        formulas.extend(own.iter().map(|(name, text)| (name.as_str(), text.as_str())));
         formulas.sort_unstable();
         let around = SheetSurroundings {
             inputs: &self.variables,
@@ -250,11 +265,26 @@ impl JobProgram {
                 keys: reduction.keys.iter().map(|(_, source, _)| key(source)).collect(),
                 witness: sheet.place(WITNESS.0).map_or(0, place),
             };
+            self.shape = Arc::new(self.shape_of(reduction.output_columns(), reduction.keys.len())?);
             let reducers = reduction.reducers(&self.spec, &self.limits, &self.column_names());
             self.reducers = Some(reducers.map_err(|error| refuse(error.code())(&error))?);
         }
         self.formulas = Some(formulas);
         Ok(())
+    }
+
+    /// Returns the formula that an argument of an aggregate or a lookup stands for. A header as it stands is that column.
+    pub(super) fn argument(&self, text: &str) -> String {
+        self.definitions.name_table().column_named(text).map_or(text.trim(), |column| &column.variable).to_owned()
+    }
+
+    /// The same for a key of groups. Keys of 32-bit floats are the numbers that they print as.
+    fn key(&self, text: &str) -> String {
+        let is_plain = self.spec.symbols.functions == FunctionSet::None || self.spec.set.contains_key(text.trim());
+        match self.definitions.name_table().column_named(text).filter(|column| column.is_float32 && !is_plain) {
+            Some(column) => format!("float32({})", column.variable),
+            None => self.argument(text),
+        }
     }
 
     /// Every reduction of the job.
@@ -276,12 +306,16 @@ impl JobProgram {
         aggregates: &[Aggregate],
         computed: &[usize],
     ) -> Result<SheetReduction, CompileError> {
-        let place = |text: &str| sheet.place(text.trim()).or_else(|| sheet.place(&own_name(text)));
+        let formula_of = |text: &str| sheet.place(text).or_else(|| sheet.place(&own_name(text)));
+        let place = |text: &str| formula_of(&self.argument(text));
+        let is_key = |formula: usize| self.spec.by.iter().any(|key| place(key) == Some(formula));
         let (mut columns, mut results) = (Vec::<usize>::new(), Vec::new());
         for aggregate in aggregates {
             let name = aggregate_name(aggregate);
             let formula = match (&aggregate.of, computed) {
+                _ if aggregate.counts_rows() => sheet.place(WITNESS.0),
                 (Some(text), _) => place(text),
+                (None, [only]) if aggregate.reduction == Reduction::Count && is_key(*only) => sheet.place(WITNESS.0),
                 (None, [only]) => Some(*only),
                 (None, _) if aggregate.reduction == Reduction::Count => sheet.place(WITNESS.0),
                 (None, _) => {
@@ -316,17 +350,18 @@ impl JobProgram {
         };
         let mut keys: Vec<(String, ValueSource, ColumnType)> = Vec::new();
         for text in &self.spec.by {
-            let name = text.trim();
+            let (key, header) = (self.key(text), unquoted(text.trim()));
+            let name = header.as_deref().unwrap_or(text.trim());
             if keys.iter().any(|(known, ..)| known == name) || results.iter().any(|result| result.name == name) {
                 return Err(refuse(Code::RepeatedVariable)(&format!(
                     "two columns of the groups are {name}; rename one"
                 )));
             }
-            let input = self.variables.iter().position(|(variable, _)| variable == name);
-            keys.push(match input {
+            let input = self.variables.iter().position(|(variable, _)| *variable == key);
+            keys.push(match input.filter(|_| sheet.place(&key).is_none()) {
                 Some(input) => (name.to_owned(), ValueSource::Input(input), self.variables[input].1),
                 None => {
-                    let formula = place(name).unwrap_or_default();
+                    let formula = formula_of(&key).unwrap_or_default();
                     (
                         name.to_owned(),
                         ValueSource::Formula(formula),
@@ -336,11 +371,9 @@ impl JobProgram {
             });
         }
         let mut types = Vec::new();
-        if !keys.is_empty() {
-            for formula in &columns {
-                let SheetFormula { name, plan, ty, .. } = &sheet.formulas[*formula];
-                types.push(ty.or(plan.value_type().in_groups()).ok_or_else(|| untyped(name))?);
-            }
+        for SheetFormula { name, plan, ty, .. } in columns.iter().map(|formula| &sheet.formulas[*formula]) {
+            let in_groups = || ty.or(plan.value_type().in_groups()).ok_or_else(|| untyped(name));
+            types.push(if keys.is_empty() { *ty } else { Some(in_groups()?) });
         }
         Ok(SheetReduction { columns, types, results, keys })
     }
@@ -348,36 +381,44 @@ impl JobProgram {
     /// The output's columns, formulas by their places in the sheet: the selected ones, or all inputs and `set` by name.
     fn layout_of(&self, sheet: &Sheet, set: &[(&str, &str)]) -> Result<OutputLayout, CompileError> {
         let witness = sheet.place(WITNESS.0).unwrap_or_default();
-        if self.spec.select.is_empty() {
-            let mut computed: Vec<(usize, String)> =
-                set.iter().filter_map(|(name, _)| Some((sheet.place(name)?, (*name).to_owned()))).collect();
-            // Formulas of a sheet are in the order of their names.
-            computed.sort_unstable();
-            return Ok(OutputLayout::all(self.own_columns(), computed));
+        let (table, inputs) = (self.definitions.name_table(), &self.variables[..self.own_columns()]);
+        let mut computed: Vec<(usize, String)> =
+            set.iter().filter_map(|(name, _)| Some((sheet.place(name)?, (*name).to_owned()))).collect();
+        // Formulas of a sheet are in the order of their names.
+        computed.sort_unstable();
+        let mut select = self.spec.select.clone();
+        if select.is_empty() {
+            let added: Vec<&String> =
+                computed.iter().map(|(_, name)| name).filter(|name| table.column(name).is_none()).collect();
+            let only_copies = computed.is_empty() && self.spec.format == RowFormat::Plain;
+            if added.len() == computed.len() && !only_copies || self.spec.reduces() {
+                return Ok(OutputLayout::all(self.own_columns(), computed));
+            }
+            select.extend(inputs.iter().map(|(variable, _)| variable).chain(added).cloned());
         }
-        let headers: Vec<&str> = match &self.spec.kind {
-            JobKind::Map { schema, .. } => schema.columns.iter().map(|column| column.name.as_str()).collect(),
-            _ => Vec::new(),
-        };
-        let (mut cells, mut names) = (Vec::with_capacity(self.spec.select.len()), Vec::new());
+        let indexes: HashMap<&str, usize> = inputs.iter().map(|(variable, _)| variable.as_str()).zip(0..).collect();
+        let (mut cells, mut names) = (Vec::with_capacity(select.len()), Vec::new());
         let mut seen = HashSet::new();
-        for name in &self.spec.select {
-            let formula = sheet.place(name).filter(|_| !name.is_empty());
-            let input = || self.variables[..self.own_columns()].iter().position(|(variable, _)| variable == name);
-            let header = || headers.iter().position(|header| header == name);
-            let cell = match formula {
+        for name in &select {
+            let column = table.column_named(name);
+            let variable = column.map_or(name, |column| &column.variable);
+            let input = indexes.get(variable.as_str());
+            let cell = match sheet.place(variable).filter(|_| !name.is_empty()) {
                 Some(formula) => {
-                    names.push(name.clone());
+                    // A column that is replaced keeps its header.
+                    names.push(column.filter(|_| input.is_some()).map_or(variable, |column| &column.header).clone());
                     OutputCell::Computed(formula)
                 }
-                None => OutputCell::Input(input().or_else(header).ok_or_else(|| self.no_column(name, sheet))?),
+                None => OutputCell::Input(*input.ok_or_else(|| self.no_column(name, sheet))?),
             };
             if !seen.insert(cell) {
                 return Err(refuse(Code::RepeatedVariable)(&format!("{name} is selected twice; leave one out")));
             }
             cells.push(cell);
         }
-        let witness = names.first().and_then(|name| sheet.place(name)).unwrap_or(witness);
+        let first =
+            cells.iter().find_map(|cell| if let OutputCell::Computed(formula) = cell { Some(*formula) } else { None });
+        let witness = first.unwrap_or(witness);
         Ok(OutputLayout::chosen(cells, names, witness))
     }
 
@@ -397,8 +438,8 @@ impl JobProgram {
 /// A reduction of a job, formulas by their places in the sheet.
 struct SheetReduction {
     columns: Vec<usize>,
-    /// Their types, where there are groups.
-    types: Vec<ColumnType>,
+    /// Their types. Only without groups may a type depend on the row.
+    types: Vec<Option<ColumnType>>,
     results: Vec<NamedResult>,
     keys: Vec<(String, ValueSource, ColumnType)>,
 }
@@ -418,14 +459,21 @@ impl SheetReduction {
         })
     }
 
+    /// The names and types of the keys and of the aggregates.
+    fn output_columns(&self) -> Vec<(String, Option<ColumnType>)> {
+        let keys = self.keys.iter().map(|(name, _, ty)| (name.clone(), Some(*ty)));
+        let ty = |result: &NamedResult| self.types[result.column].map(|ty| result_type(&result.reduction, ty));
+        keys.chain(self.results.iter().map(|result| (result.name.clone(), ty(result)))).collect()
+    }
+
     fn reducers(self, spec: &JobSpec, limits: &FormulaLimits, inputs: &[String]) -> Result<JobReducers, ReduceError> {
-        let Self { columns, types, results, keys } = self;
+        let Self { types, results, keys, .. } = self;
         if keys.is_empty() {
-            return ColumnReducers::new(results, columns.len(), inputs, spec.exact).map(JobReducers::Several);
+            return ColumnReducers::new(results, &types, inputs, spec.exact).map(JobReducers::Several);
         }
         let plan = GroupPlan {
             keys: keys.into_iter().map(|(name, _, ty)| (name, ty)).collect(),
-            columns: types,
+            columns: types.into_iter().flatten().collect(),
             results,
             format: spec.format,
             groups_max: limits.effective().groups_max as u64,
@@ -530,10 +578,11 @@ fn check(
     let (mut reads, mut variables) = (Vec::new(), Vec::new());
     let mut is_known = true;
     for variable in read {
-        if let Some(place) = inputs.get(variable.as_str()) {
+        let computed = place_of(formulas, around, name, variable);
+        if let Some(place) = inputs.get(variable.as_str()).filter(|_| computed.is_none()) {
             reads.push(ValueSource::Input(*place));
             variables.push((variable.clone(), around.inputs[*place].1));
-        } else if let Some(place) = place_of(formulas, name, variable) {
+        } else if let Some(place) = computed {
             let Some(ty) = type_of(place) else {
                 let message = format!(
                     "{}{variable} can't be read by another formula: its type depends on the row; write float(..), int(..) or \
@@ -572,7 +621,7 @@ fn policy_for(variables: &[(String, ColumnType)], reads: &[ValueSource], policy:
         allowed.iter().cloned().chain(formulas.map(|((name, _), _)| (name.clone(), None))).collect()
     });
     // Definitions were written out by the parser.
-    SymbolPolicy { vars_only, functions: policy.functions, definitions: Vec::new() }
+    SymbolPolicy { vars_only, functions: policy.functions, ..SymbolPolicy::default() }
 }
 
 #[cfg(test)]

@@ -7,7 +7,9 @@ use super::compile::refuse;
 use super::sheet::own_name;
 use super::{CompileError, JobProgram, RunControl};
 use crate::error::{RunError, StepError};
-use crate::lookup::{JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, check_keys, check_size, of_lookup};
+use crate::lookup::{
+    JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, check_keys, check_size, converted_keys, of_lookup,
+};
 use quipu_engine::source::{ROWS_MAX, RowSource, SampleSource};
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
@@ -72,7 +74,9 @@ impl Supplies {
         let mut supplies = Self::default();
         supplies.add_draws(job)?;
         for (place, (name, lookup)) in spec.lookups.iter().enumerate() {
-            supplies.add_lookup(place, name, lookup, &is_known, &is_taken).map_err(|error| of_lookup(name, &error))?;
+            supplies
+                .add_lookup(job, place, (name, lookup), &is_known, &is_taken)
+                .map_err(|error| of_lookup(name, &error))?;
         }
         match supplies.formulas.keys().find(|name| is_taken(name)) {
             None => Ok(supplies),
@@ -104,9 +108,9 @@ impl Supplies {
 
     fn add_lookup(
         &mut self,
+        job: &JobProgram,
         lookup: usize,
-        name: &str,
-        JobLookup { table, join }: &JobLookup,
+        (name, JobLookup { table, join }): (&str, &JobLookup),
         is_known: &impl Fn(&str) -> bool,
         is_taken: &impl Fn(&str) -> bool,
     ) -> Result<(), CompileError> {
@@ -116,10 +120,10 @@ impl Supplies {
         let columns = JoinColumns::new(&table.schema, join)?;
         let (mut reads, mut compared) = (Vec::new(), Vec::new());
         for key in join.compared() {
-            let mut read = key.on.trim().to_owned();
+            let mut read = job.argument(&key.on);
             if !is_known(&read) {
-                read = format!("key {}", own_name(&key.on));
-                self.formulas.insert(read.clone(), key.on.clone());
+                let name = format!("key {}", own_name(&read));
+                self.formulas.insert(name.clone(), std::mem::replace(&mut read, name));
             }
             compared.push(reads.iter().position(|known| *known == read).unwrap_or_else(|| {
                 reads.push(read);
@@ -188,8 +192,11 @@ impl<'a> SupplyRun<'a> {
         out: &mut Values,
     ) -> Result<(), StepError> {
         match &supplied.source {
-            Supplier::Row { lookup, compared, join, .. } => {
-                let rows = self.indexes[*lookup].find(read, compared, out);
+            Supplier::Row { lookup, compared, wanted, join } => {
+                let rows = match converted_keys(read, compared, wanted) {
+                    Some(keys) => self.indexes[*lookup].find(&keys, &Vec::from_iter(0..compared.len()), out),
+                    None => self.indexes[*lookup].find(read, compared, out),
+                };
                 if join.missing == OnMissing::Error {
                     fail_rows(&rows, read, compared, on_error, out);
                 }

@@ -2,8 +2,9 @@
 
 use super::{BookError, BookSchemas, BookSpan, BookText, ERRORS_MAX, REDUCE, Workbook};
 use crate::lookup::{JoinColumns, check_keys};
+use crate::names::add_columns;
 use quipu_engine::Plan;
-use quipu_formula::{Definitions, Formula, FormulaError, Symbols, constant};
+use quipu_formula::{Definitions, Formula, FormulaError, NameTable, Symbols, constant, viewed_column};
 use quipu_reduce::result_type;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
@@ -235,16 +236,33 @@ impl<'b> CellGraph<'b> {
         }
     }
 
+    fn name_table(&self) -> NameTable {
+        let mut table = NameTable::default();
+        self.schemas.input.iter().for_each(|schema| add_columns(&mut table, "", schema));
+        self.schemas.lookups.iter().for_each(|(name, schema)| add_columns(&mut table, &format!("{name}."), schema));
+        for BookCell { name, .. } in self.nodes.iter().map(|node| &node.cell) {
+            if table.column(name).is_none() && !name.starts_with('(') {
+                table.add_variable(name);
+            }
+        }
+        table
+    }
+
     /// Parses all formulas and finds what they read. False where nothing more can be said of them.
     fn parse(&mut self) -> bool {
         let book = self.book;
-        let definitions = Definitions::parse(&book.symbols.definitions, self.limits, &[]);
+        let definitions = Definitions::of_policy(&book.symbols, self.limits, &[]);
         let refused = |error: FormulaError| self.refuse(&book.defined_at, error.code, error.message);
         let Ok(definitions) = definitions.map_err(refused) else { return false };
+        let definitions = definitions.with_names(self.name_table());
         let mut size = 0;
         for place in 0..self.nodes.len() {
             for text in std::mem::take(&mut self.nodes[place].texts) {
-                match Formula::parse_with(&text.text, self.limits, &definitions) {
+                let is_row_formula =
+                    matches!(self.nodes[place].cell.kind, BookCellKind::Let | BookCellKind::Set | BookCellKind::Where);
+                let header = definitions.name_table().column_named(&text.text).filter(|_| !is_row_formula);
+                let source = header.map_or(&text.text, |column| &column.variable);
+                match Formula::parse_with(source, self.limits, &definitions) {
                     Ok(formula) => {
                         let bound = formula.variables().iter().filter_map(|name| book.variables.get(name));
                         // Each formula keeps a copy of the variables that it reads.
@@ -255,7 +273,12 @@ impl<'b> CellGraph<'b> {
                             return false;
                         }
                         let node = &mut self.nodes[place];
-                        node.reads.extend(formula.variables().iter().filter_map(|name| self.by_name.get(name)));
+                        node.reads.extend(
+                            formula
+                                .variables()
+                                .iter()
+                                .filter_map(|name| self.by_name.get(viewed_column(name).unwrap_or(name))),
+                        );
                         node.formulas.push(formula);
                         node.texts.push(text);
                     }
@@ -370,6 +393,7 @@ impl<'b> CellGraph<'b> {
                     self.refuse(&text.at, Code::WrongType, message);
                     return None;
                 }
+                (_, None) if viewed_column(name).is_some() => columns.push((name.clone(), ColumnType::String)),
                 (_, None) if constant(name).is_some() => {}
                 (_, None) if !self.may_exist(name) => has_unknown = true,
                 _ => unsure.push((name.clone(), None)),
@@ -403,7 +427,8 @@ impl<'b> CellGraph<'b> {
 
 /// The type of a reduction of values of a type; none for one that is more than a value.
 fn reduced_type(aggregate: &Aggregate, of: Option<ColumnType>) -> Option<ColumnType> {
-    let (reduction, of) = (&aggregate.reduction, if aggregate.of.is_none() { ColumnType::Int } else { of? });
+    let (reduction, of) =
+        (&aggregate.reduction, if aggregate.formulas().next().is_none() { ColumnType::Int } else { of? });
     // Those are JSON, which is text whatever was reduced.
     (result_type(reduction, ColumnType::Int) != ColumnType::String).then(|| result_type(reduction, of))
 }

@@ -7,6 +7,7 @@
 use super::cells::{CellGraph, WHERE, keys_name, value_name};
 use super::{BookCell, BookCellKind, BookError, BookSchemas, BookSpan, REDUCE, ROWS, Workbook};
 use crate::program::JobProgram;
+use quipu_kernel::syntax::unquoted;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, RowFormat, TableColumn, TableFormat, TableInput, TableSchema};
@@ -320,7 +321,12 @@ impl CellGraph<'_> {
     /// The keys and values of a pass that reduces.
     fn output_schema(&self, result: &str, spec: &JobSpec, draft: &PassDraft) -> TableSchema {
         let types = self.by_name.get(&keys_name(result)).map_or(&[][..], |place| &self.nodes[*place].types);
-        let keys = spec.by.iter().zip(types).enumerate().map(|(at, (name, ty))| (name, format!("_key{at}"), *ty));
+        let headers: Vec<String> = spec.by.iter().map(|key| unquoted(key).unwrap_or_else(|| key.clone())).collect();
+        let keys = headers
+            .iter()
+            .zip(types)
+            .enumerate()
+            .map(|(at, (name, ty))| (name, format!("{}{at}", crate::lookup::GROUP_KEY), *ty));
         let names = spec.aggregates.iter().filter_map(|aggregate| aggregate.name.as_ref());
         let values = names.zip(&draft.makes).map(|(name, place)| (name, name.clone(), self.nodes[*place].cell.ty));
         let columns = keys

@@ -7,7 +7,7 @@ use quipu_kernel::calendar;
 use quipu_reduce::parse_aggregates;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::job::{Aggregate, ColumnType, OnError, Reduction, Scalar};
+use quipu_spec::job::{Aggregate, ColumnType, Division, OnError, Reduction, Scalar};
 use quipu_spec::lookup::{LookupKey, OnMissing};
 use quipu_table::is_identifier;
 use std::collections::HashMap;
@@ -69,7 +69,7 @@ impl BookReader<'_> {
     }
 
     fn top(&mut self, entry: &TomlEntry<'_>) {
-        if matches!(entry.key, "where" | "on_error" | "exact" | "input" | "output") {
+        if matches!(entry.key, "where" | "on_error" | "division" | "exact" | "input" | "output") {
             self.once("", entry);
         }
         match entry.key {
@@ -84,6 +84,10 @@ impl BookReader<'_> {
                 let choices = [("fail", OnError::Fail), ("null", OnError::Null), ("skip", OnError::Skip)];
                 self.book.on_error = self.choice(entry, &choices);
             }
+            "division" => {
+                let choices = [("int", Some(Division::Int)), ("float", Some(Division::Float))];
+                self.book.symbols.division = self.choice(entry, &choices);
+            }
             "exact" => self.book.exact = self.expect(entry, entry.item.as_bool(), "true or false").unwrap_or_default(),
             "input" => self.input(entry),
             "output" => self.entries(entry).iter().for_each(|entry| self.output(entry)),
@@ -93,7 +97,7 @@ impl BookReader<'_> {
             }
             _ => self.unknown(
                 entry,
-                "include, where, define, on_error, exact, vars, input, lookup, let, set, reduce, group, output, test",
+                "include, where, define, on_error, division, exact, vars, input, lookup, let, set, reduce, group, output, test",
             ),
         }
     }
@@ -380,7 +384,7 @@ fn scalar(value: &Value) -> Option<Scalar> {
 fn aggregate(name: &str, text: &str) -> Result<Aggregate, String> {
     const USAGE: &str = "write one reduction of a formula, such as sum(price * qty), and compute with it under [let]";
     match &parse_aggregates(text).map_err(|error| format!("{name}: {error}"))?[..] {
-        // A name with a parenthesis is none that was given: `median(x,exact)` is named as it is written.
+        // A name with a parenthesis is none that was given: `avg(x)` is named as it is written.
         [one]
             if one.name.as_ref().is_none_or(|name| name.contains('('))
                 && (one.of.is_some() || one.reduction == Reduction::Count) =>

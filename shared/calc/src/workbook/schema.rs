@@ -72,6 +72,7 @@ pub fn json_schema() -> Value {
         "where": text("Rows for which this formula is not true are left out of every result."),
         "define": texts("Functions, such as net(x) = x / 1.24."),
         "on_error": { "enum": ["fail", "null", "skip"], "description": "What happens when a row fails." },
+        "division": { "enum": ["int", "float"], "description": "What `/` gives for two ints." },
         "exact": { "type": "boolean", "description": "Round sums and means once, from exact values." },
         "vars": variables,
         "input": table(json!({ "paths": texts("The files of the table.") })),

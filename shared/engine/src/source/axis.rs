@@ -1,9 +1,10 @@
-//! Axes: `x=START:STOP:STEP`, `x=START:STOP/COUNT` and `x=a,b,c`.
+//! Axes: `x=START:STOP:STEP`, `x=START:STOP/COUNT`, `x=log:START:STOP/COUNT` and `x=a,b,c`.
 
 use super::error::SourceError;
-use super::text::{check_name, list, list_type, literal, split, split_name};
+use super::text::{LIST_LEN_MAX, check_name, constant_float, list, list_type, literal, split, split_name};
 use super::{ROWS_MAX, list_column};
 use quipu_kernel::decimal::shortest;
+use quipu_kernel::math::{Function1, Function2};
 use quipu_spec::block::Column;
 use quipu_spec::job::{Axis, AxisValues, ColumnType, Scalar};
 
@@ -27,7 +28,14 @@ pub fn parse_axis(text: &str) -> Result<Axis, SourceError> {
 
 fn values(text: &str) -> Result<AxisValues, String> {
     match split(text, ':')[..] {
+        [only] if !only.contains('"') && only.contains("..") => {
+            Err(format!("write a range as START:STOP, as in {}; STOP is not included", only.replacen("..", ":", 1)))
+        }
         [_] => Ok(AxisValues::List(list(&split(text, ','))?)),
+        ["log", start, rest] => match values(&format!("{start}:{rest}")) {
+            Ok(AxisValues::Linspace { start, stop, count }) => logarithmic(finite(&start)?, finite(&stop)?, count),
+            _ => Err("write a logarithmic axis as log:START:STOP/COUNT, as in log:0.001:1000/7".into()),
+        },
         [start, stop, step] => match (number(start)?, number(stop)?, number(step)?) {
             (Scalar::Int(start), Scalar::Int(stop), Scalar::Int(step)) => {
                 Ok(AxisValues::IntRange { start, stop, step })
@@ -40,7 +48,7 @@ fn values(text: &str) -> Result<AxisValues, String> {
             values(&format!("{text}:1"))
         }
         [start, rest] => {
-            let [stop, count] = split(rest, '/')[..] else {
+            let Some((stop, count)) = rest.rsplit_once('/').map(|(stop, count)| (stop.trim(), count.trim())) else {
                 return Err(format!(
                     "{text:?} has no step and no count; write {text}:STEP for START + i*STEP below STOP, or {text}/COUNT \
                      for COUNT points with both ends"
@@ -48,6 +56,9 @@ fn values(text: &str) -> Result<AxisValues, String> {
             };
             let count = match number(count)? {
                 Scalar::Int(count) if count > 0 => count as u64,
+                Scalar::Float(points) if count.contains(['e', 'E']) && points >= 1.0 && points.fract() == 0.0 => {
+                    points as u64
+                }
                 _ => return Err(format!("{count:?} is not a number of points; write a positive integer")),
             };
             Ok(AxisValues::Linspace { start: as_float(number(start)?)?, stop: as_float(number(stop)?)?, count })
@@ -56,11 +67,31 @@ fn values(text: &str) -> Result<AxisValues, String> {
     }
 }
 
+/// Returns `count` points with equal ratios, including both ends. Whole powers of ten are exactly their literals.
+fn logarithmic(start: f64, stop: f64, count: u64) -> Result<AxisValues, String> {
+    if start <= 0.0 || stop <= 0.0 {
+        return Err("both ends of a logarithmic axis must be above 0".into());
+    }
+    if count > LIST_LEN_MAX as u64 {
+        return Err(format!("a logarithmic axis has at most {LIST_LEN_MAX} points"));
+    }
+    let (first, last) = (Function1::Log10.of(start), Function1::Log10.of(stop));
+    let point = |index: u64| {
+        let exponent = first + (last - first) * index as f64 / (count - 1) as f64;
+        match index {
+            0 => start,
+            _ if index == count - 1 => stop,
+            _ => format!("1e{exponent}").parse().unwrap_or_else(|_| Function2::Pow.of(10.0, exponent)),
+        }
+    };
+    Ok(AxisValues::List((0..count).map(point).map(Scalar::Float).collect()))
+}
+
 fn number(text: &str) -> Result<Scalar, String> {
     if text.is_empty() {
         return Err("a part of the range is empty; it has no defaults".into());
     }
-    match literal(text) {
+    match literal(text).or_else(|error| constant_float(text).ok_or(error)) {
         Ok(int @ Scalar::Int(_)) => Ok(int),
         Ok(Scalar::Float(x)) if x.is_finite() => {
             if text.trim_start_matches(['-', '+']).bytes().all(|b| b.is_ascii_digit()) {

@@ -1,9 +1,9 @@
 //! The common text forms of axes and draws: `name=...`, lists of literals, names.
 
 use super::error::SourceError;
-use quipu_formula::parse_literal;
+use quipu_formula::{Definitions, Evaluator, Formula, FormulaLimits, Symbols, parse_literal};
 use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};
-use quipu_spec::job::{ColumnType, Scalar};
+use quipu_spec::job::{ColumnType, Division, Scalar, SymbolPolicy};
 use std::collections::HashSet;
 
 /// Listed values of one variable; they travel in the job's record.
@@ -40,12 +40,24 @@ pub(super) fn literal(text: &str) -> Result<Scalar, String> {
     parse_literal(text).map_err(|error| error.message)
 }
 
+/// Evaluates a formula of constants that gives a float, such as `2*pi`. Its `/` keeps fractions.
+pub(super) fn constant_float(text: &str) -> Option<Scalar> {
+    let (limits, policy) =
+        (FormulaLimits::default(), SymbolPolicy { division: Some(Division::Float), ..SymbolPolicy::default() });
+    let formula = Formula::parse_with(text, &limits, &Definitions::of_policy(&policy, &limits, &[]).ok()?).ok()?;
+    formula.check(&Symbols::default()).ok()?;
+    Evaluator::new(&formula, &[], &[], &limits).evaluate_once().ok().filter(|value| matches!(value, Scalar::Float(_)))
+}
+
 /// Reads a list of literals of one type. Integers beside floats become floats, as long as that loses nothing.
 pub(super) fn list(parts: &[&str]) -> Result<Vec<Scalar>, String> {
     if let Some(i) = parts.iter().position(|part| part.is_empty()) {
         return Err(format!("value {} of the list is empty", i + 1));
     }
-    let mut values = parts.iter().map(|part| literal(part)).collect::<Result<Vec<_>, _>>()?;
+    let mut values = parts
+        .iter()
+        .map(|part| literal(part).or_else(|error| constant_float(part).ok_or(error)))
+        .collect::<Result<Vec<_>, _>>()?;
     if values.iter().any(|value| matches!(value, Scalar::Float(_))) {
         for value in &mut values {
             if let Scalar::Int(x) = *value {

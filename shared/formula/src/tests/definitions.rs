@@ -167,7 +167,12 @@ fn limits_hold_for_what_is_written_out() {
 #[test]
 fn notes_name_the_function() {
     let notes = parse("share(1, 4)", &LIBRARY).unwrap().notes(&Symbols::default());
-    assert_eq!(notes, ["/ in the function share divides two ints and drops the fraction: write 2.0 for 2 to keep it"]);
+    assert_eq!(
+        notes,
+        [
+            "/ in the function share divides two ints and drops the fraction: to keep it, write 1.0 * a / b or give --division float"
+        ]
+    );
 }
 
 #[test]

@@ -81,6 +81,7 @@ fn specs() -> Vec<JobSpec> {
             vars_only: Some([None].into_iter().chain(types.map(Some)).map(|ty| ("a".to_owned(), ty)).collect()),
             functions: FunctionSet::None,
             definitions: vec!["f(x) = x".into()],
+            division: Some(quipu_spec::job::Division::Float),
         },
         deadline_ms: Some(300),
         name: Some("name".into()),

@@ -252,7 +252,7 @@ impl AggregatorKind {
             (R::QuantileBy { exact: own, .. }, _) => Self::Quantiles { exact: exact || *own },
             (R::AutoHistogram { bins }, _) => Self::Bins(*bins),
             (R::First | R::Last, _) => Self::Edge { last: *reduction == R::Last },
-            (R::Min | R::Max, None | Some(ColumnType::Decimal(_))) => {
+            (R::Min | R::Max, None | Some(ColumnType::Decimal(_) | ColumnType::String)) => {
                 Self::Ranked { highest: *reduction == R::Max, rows: None }
             }
             (R::Min | R::Max, Some(ty)) => Self::Bound { highest: *reduction == R::Max, ty },
@@ -372,7 +372,16 @@ impl Accumulators {
 
     pub(super) fn result(&self, group: usize, place: usize) -> Result<AggregateResult, ReduceError> {
         let (aggregator, reduction) = &self.results[place];
-        self.aggregators[*aggregator].2.result(group, reduction)
+        let (column, kind, states) = &self.aggregators[*aggregator];
+        let result = states.result(group, reduction)?;
+        if let (AggregatorKind::Distinct, AggregateResult::Scalar(Scalar::Int(estimate))) = (kind, &result)
+            && let Some((.., counts)) =
+                self.aggregators.iter().find(|other| (other.0, other.1) == (*column, AggregatorKind::Count))
+            && let AggregateResult::Scalar(Scalar::Int(count)) = counts.result(group, &Reduction::Count)?
+        {
+            return Ok(AggregateResult::Scalar(Scalar::Int(count.min(*estimate))));
+        }
+        Ok(result)
     }
 
     pub(super) fn memory_bytes(&self) -> usize {

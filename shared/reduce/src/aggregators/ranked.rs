@@ -112,7 +112,7 @@ impl Aggregator for BoundAggregator {
     }
 }
 
-/// The exact order of numbers of any types; NaN is the greatest.
+/// The order of strings, and the exact order of numbers of any types; NaN is the greatest.
 #[inline]
 fn order(a: &InputCell, b: &InputCell) -> Ordering {
     use InputCell::{Date, Decimal as Dec, Float, Int, Timestamp};
@@ -122,6 +122,7 @@ fn order(a: &InputCell, b: &InputCell) -> Ordering {
             Some(a.cmp(&b))
         }
         (Int(a), Int(b)) | (Date(a), Date(b)) | (Timestamp(a), Timestamp(b)) => Some(a.cmp(b)),
+        (InputCell::String(a), InputCell::String(b)) => Some(a.cmp(b)),
         (Dec(a), Dec(b)) => Some(decimal::order(*a, *b)),
         (Int(a), Float(b)) => math::order(*a, f64::from_bits(*b)),
         (Dec(a), Float(b)) => decimal::order_float(*a, f64::from_bits(*b)),

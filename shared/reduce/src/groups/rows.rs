@@ -99,11 +99,7 @@ impl<'a> GroupRows<'a> {
             }
             out(&std::mem::take(&mut bytes))
         };
-        let compute = |groups: RangeGroups<'_, '_>| {
-            let mut held = 0;
-            let pieces = std::iter::from_fn(|| self.next_columns(groups, &mut held).transpose());
-            Ok((pieces.collect::<Result<Vec<_>, _>>()?, held))
-        };
+        let compute = |groups: RangeGroups<'_, '_>| self.all_columns(groups);
         for_ranges(runs, self.sizes(), compute, |(pieces, held)| {
             pending_bytes += held;
             for piece in pieces {
@@ -121,6 +117,31 @@ impl<'a> GroupRows<'a> {
         }
         writer.finish(&mut bytes).map_err(ReduceError::Write)?;
         out(&bytes)
+    }
+
+    pub(super) fn for_each_block(
+        &self,
+        runs: &[Arc<SortedRun>],
+        take: &mut dyn FnMut(Block) -> Result<(), ReduceError>,
+    ) -> Result<(), ReduceError> {
+        let mut count = 0;
+        let compute = |groups: RangeGroups<'_, '_>| self.all_columns(groups);
+        for_ranges(runs, self.sizes(), compute, |(pieces, held)| {
+            for columns in pieces {
+                count += rows_of(&columns);
+                self.plan.check_count(count)?;
+                take(block_of(columns, 0).0)?;
+            }
+            self.held_bytes.fetch_sub(held, Ordering::Relaxed);
+            Ok(())
+        })
+    }
+
+    /// Returns the columns of a range of groups, block by block, and the bytes that were counted for them.
+    fn all_columns(&self, groups: RangeGroups<'_, '_>) -> Result<(Vec<Vec<ColumnBuilder>>, usize), ReduceError> {
+        let mut held = 0;
+        let blocks = std::iter::from_fn(|| self.next_columns(groups, &mut held).transpose());
+        Ok((blocks.collect::<Result<Vec<_>, _>>()?, held))
     }
 
     fn check(&self, bytes: u64) -> Result<(), ReduceError> {
@@ -184,6 +205,18 @@ fn block_of(columns: Vec<ColumnBuilder>, first_row: u64) -> (Block, [Values; 1])
     let (columns, nulls) = columns.into_iter().map(parts).unzip();
     let witness = Values { first_row, states: vec![RowState::Valid; len], ..Values::default() };
     (Block { first_row, len, columns, nulls, bad_rows: Vec::new() }, [witness])
+}
+
+/// Returns a column of type `ty` with its nulls, if it has any. Ints become floats in a column of floats.
+pub fn column_of_values(ty: ColumnType, values: &mut dyn Iterator<Item = Scalar>) -> (Column, Option<Vec<bool>>) {
+    let mut built = ColumnBuilder { column: Column::of_type(ty), nulls: Vec::new() };
+    for value in values {
+        built.push(match (value, ty) {
+            (Scalar::Int(int), ColumnType::Float) => Scalar::Float(int as f64),
+            (value, _) => value,
+        });
+    }
+    (built.column, built.nulls.contains(&true).then_some(built.nulls))
 }
 
 /// A column of results while it is made.

@@ -252,7 +252,9 @@ fn column_type_message(ty: Option<ColumnType>) -> proto::ColumnType {
 
 /// The allowed symbols. A set of functions that this version does not know allows none.
 fn symbols(symbols: Option<proto::Symbols>) -> SymbolPolicy {
-    let Some(proto::Symbols { functions, vars_only, definitions }) = symbols else { return SymbolPolicy::default() };
+    let Some(proto::Symbols { functions, vars_only, definitions, float_division }) = symbols else {
+        return SymbolPolicy::default();
+    };
     let functions = match proto::FunctionSet::try_from(functions) {
         Ok(proto::FunctionSet::All) => FunctionSet::All,
         Ok(proto::FunctionSet::Math) => FunctionSet::Math,
@@ -262,7 +264,8 @@ fn symbols(symbols: Option<proto::Symbols>) -> SymbolPolicy {
         let types = allowed.types.into_iter().map(|(name, ty)| (name, column_type(ty)));
         types.collect()
     });
-    SymbolPolicy { vars_only, functions, definitions }
+    let division = float_division.then_some(quipu_spec::job::Division::Float);
+    SymbolPolicy { vars_only, functions, definitions, division }
 }
 
 fn variables(variables: BTreeMap<String, Value>) -> Result<Variables, Refusal> {

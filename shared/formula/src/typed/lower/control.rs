@@ -21,19 +21,38 @@ impl Lowerer<'_> {
         Ok(Term { null: self.any_null(&[condition, chosen])?, ..chosen })
     }
 
-    /// Lowers `&&` and `||`, which short-circuit.
+    /// Lowers `&&` and `||`, which skip their right side where the left one decides.
     pub(super) fn logic(&mut self, operator: &Operator, a: Term, right: &Node) -> Lowered<Term> {
-        let (sign, operation) =
-            if *operator == Operator::And { ("&&", BinaryOperation::And) } else { ("||", BinaryOperation::Or) };
-        self.all(&[a.register], RegisterType::Boolean, sign)?;
-        let undecided = if *operator == Operator::And { a.register } else { self.not(a.register)? };
-        let (b, assigned) = self.branch_of(a, undecided, right)?;
-        self.join(Term { register: undecided, ..a }, &assigned, &BTreeMap::new())?;
-        let Some(b) = b else { return untyped(format!("{sign} has null on its right")) };
-        self.all(&[b.register], RegisterType::Boolean, sign)?;
-        let null_of_b = b.null.map(|null| self.both(undecided, null)).transpose()?;
-        let null = self.any_null(&[a, Term { null: null_of_b, ..b }])?;
-        Ok(Term { register: self.binary(operation, a.register, b.register, RegisterType::Boolean)?, null })
+        let is_and = *operator == Operator::And;
+        let left = self.null_as(a, is_and)?;
+        let undecided = if is_and { left } else { self.not(left)? };
+        let (b, assigned) = self.branch(undecided, right)?;
+        self.join(Term { register: undecided, null: None }, &assigned, &BTreeMap::new())?;
+        let b = b.map_or_else(|| self.null(RegisterType::Boolean), Ok)?;
+        self.three_valued(is_and, a, b)
+    }
+
+    /// Combines the operands of `&&` or `||`. The result is null only where neither operand decides it.
+    pub(super) fn three_valued(&mut self, is_and: bool, a: Term, b: Term) -> Lowered<Term> {
+        let operation = if is_and { BinaryOperation::And } else { BinaryOperation::Or };
+        let (left, right) = (self.null_as(a, is_and)?, self.null_as(b, is_and)?);
+        let register = self.binary(operation, left, right, RegisterType::Boolean)?;
+        let Some(has_null) = self.any_null(&[a, b])? else { return Ok(Term { register, null: None }) };
+        let undecided = if is_and { register } else { self.not(register)? };
+        Ok(Term { register, null: Some(self.both(undecided, has_null)?) })
+    }
+
+    /// Returns an operand of `&&` with true in place of null, or one of `||` with false.
+    fn null_as(&mut self, operand: Term, is_and: bool) -> Lowered<Register> {
+        self.all(&[operand.register], RegisterType::Boolean, if is_and { "&&" } else { "||" })?;
+        match operand.null {
+            None => Ok(operand.register),
+            Some(null) if is_and => self.either(operand.register, null),
+            Some(null) => {
+                let there = self.not(null)?;
+                self.both(operand.register, there)
+            }
+        }
     }
 
     /// Lowers `try`. Assignments in the first argument take effect only in rows where it succeeds.

@@ -1,4 +1,4 @@
-//! Lowers arithmetic, logical and comparison operators, once their operands are in registers.
+//! Lowers arithmetic and comparison operators, once their operands are in registers.
 
 use super::{Lowered, Lowerer, untyped};
 use crate::typed::{BinaryOperation, Comparison, Register, RegisterType};
@@ -20,14 +20,13 @@ impl Lowerer<'_> {
             Operator::Add => self.arithmetic("+", B::AddInt, B::AddFloat, a, b),
             Operator::Sub => self.arithmetic("-", B::SubInt, B::SubFloat, a, b),
             Operator::Mul => self.arithmetic("*", B::MulInt, B::MulFloat, a, b),
+            Operator::Div if self.formula.divides_as_floats() => {
+                let (a, b) = (self.float(a, "/")?, self.float(b, "/")?);
+                self.binary(B::DivFloat, a, b, RegisterType::Float)
+            }
             Operator::Div => self.arithmetic("/", B::DivInt, B::DivFloat, a, b),
             Operator::Mod => self.arithmetic("%", B::RemInt, B::Math(Function2::Rem), a, b),
             Operator::Exp => self.pair(Function2::Pow, "^", a, b),
-            Operator::And | Operator::Or => {
-                let (operation, sign) = if *operator == Operator::And { (B::And, "&&") } else { (B::Or, "||") };
-                self.all(&[a, b], RegisterType::Boolean, sign)?;
-                self.binary(operation, a, b, RegisterType::Boolean)
-            }
             _ => match crate::typed::comparison_of(operator) {
                 Some(comparison) => self.comparison(comparison, a, b),
                 None => untyped("it has an operator that is not for numbers"),

@@ -101,6 +101,10 @@ impl Lowerer<'_> {
         let right = self.value(right)?;
         let value = match assigned_operator(operator).flatten() {
             None => right,
+            Some(applied @ (Operator::And | Operator::Or)) => {
+                let current = self.read(name)?;
+                self.three_valued(applied == Operator::And, current, right)?
+            }
             Some(applied) => {
                 let current = self.read(name)?;
                 self.strictly(&[current, right], |this, registers| this.operator(&applied, registers[0], registers[1]))?

@@ -1,0 +1,86 @@
+//! The names that the formulas of a job can see.
+
+use quipu_formula::{Definitions, Formula, FormulaLimits, NameTable, NamedColumn, viewed_column};
+use quipu_spec::job::{Aggregate, ColumnType, JobKind, JobSpec, TableSchema};
+use quipu_table::{arrow_schema, column_of};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Returns the columns of a job's table and lookups, and its other variables.
+pub(crate) fn name_table(spec: &JobSpec) -> NameTable {
+    let mut table = NameTable::default();
+    if let JobKind::Map { schema, .. } = &spec.kind {
+        add_columns(&mut table, "", schema);
+    }
+    for (name, lookup) in &spec.lookups {
+        add_columns(&mut table, &format!("{name}."), &lookup.table.schema);
+    }
+    let drawn = spec.draws.iter().flat_map(|draws| &draws.variables).map(|draw| draw.name.as_str());
+    let named = named_formulas(spec).map(|(name, _)| name);
+    drawn.chain(named).for_each(|name| table.add_variable(name));
+    for name in spec.lookups.keys() {
+        // A column hides the short name of a lookup.
+        if table.column(name).is_none() {
+            table.add_variable(name);
+        }
+    }
+    spec.bindings.iter().for_each(|(name, value)| table.add_binding(name, value));
+    table
+}
+
+/// Adds the columns of a table: the job's own without a `prefix`, or those of a lookup.
+pub(crate) fn add_columns(table: &mut NameTable, prefix: &str, schema: &TableSchema) {
+    let stored = arrow_schema(schema).ok().flatten();
+    for (index, column) in schema.columns.iter().enumerate() {
+        let field = stored.as_ref().and_then(|stored| stored.fields().get(index));
+        let is_float32 = field.is_some_and(|field| *field.data_type() == arrow_schema::DataType::Float32);
+        table.add_column(NamedColumn {
+            header: format!("{prefix}{}", column.name),
+            variable: format!("{prefix}{}", column.variable),
+            ty: column.ty,
+            has_text: prefix.is_empty() && !schema.format.is_columnar() && column.ty != ColumnType::String,
+            is_float32: is_float32 && column.ty == ColumnType::Float,
+        });
+    }
+}
+
+/// Returns the formulas of a job that others can read, with their names.
+pub(crate) fn named_formulas(spec: &JobSpec) -> impl Iterator<Item = (&str, &str)> {
+    let own = match &spec.kind {
+        JobKind::Map { formula, name, .. }
+        | JobKind::Sweep { formula, name, .. }
+        | JobKind::Sample { formula, name, .. } => Some((name, formula)).filter(|_| !formula.is_empty()),
+        JobKind::Eval { .. } => None,
+    };
+    own.into_iter().chain(&spec.set).chain(&spec.lets).map(|(name, text)| (name.as_str(), text.as_str()))
+}
+
+/// Returns the formulas that are evaluated for each row and have no name, except the condition and the keys of lookups.
+pub(crate) fn reduced_formulas(spec: &JobSpec) -> impl Iterator<Item = &str> {
+    spec.by.iter().chain(spec.aggregates.iter().flat_map(Aggregate::formulas)).map(String::as_str)
+}
+
+/// Returns the variables by which the formulas of a job read the original text of a column, each with that column's index.
+pub(crate) fn text_views(
+    spec: &JobSpec,
+    schema: &TableSchema,
+    definitions: &Arc<Definitions>,
+    limits: &FormulaLimits,
+) -> BTreeMap<String, usize> {
+    let (mut views, mut nodes) = (BTreeMap::new(), 0);
+    if schema.format.is_columnar() {
+        return views;
+    }
+    let replacing = named_formulas(spec).filter(|(name, _)| definitions.name_table().column(name).is_some());
+    for (name, text) in spec.formulas().map(|text| ("", text)).chain(replacing) {
+        // Errors are reported when the formulas are checked.
+        let Ok(formula) = Formula::parse_named(name, text, limits, definitions) else { continue };
+        let viewed = |name: &String| Some((name.clone(), column_of(schema, viewed_column(name)?)?));
+        views.extend(formula.variables().iter().filter_map(viewed));
+        nodes += formula.nodes();
+        if nodes > 2 * limits.effective().job_nodes_max {
+            break;
+        }
+    }
+    views
+}

@@ -1,0 +1,171 @@
+//! Sorts and limits blocks of results, and writes them in a job's format.
+
+use super::columnar::column_bytes;
+use quipu_kernel::decimal;
+use quipu_reduce::{ReduceError, RowsSink};
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::{Block, Column, RowState, Values};
+use quipu_spec::job::{ColumnType, RowFormat};
+use quipu_table::render::{
+    ColumnarWriter, OutputCell, OutputColumns, OutputLayout, RowRenderer, RowText, columnar_header,
+};
+use std::cmp::Ordering;
+
+/// A row group of Parquet ends once it has so many bytes.
+const ROW_GROUP_BYTES: u64 = 32 << 20;
+const BLOCK: usize = BLOCK_ROWS as usize;
+
+/// A column to sort by.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SortColumn {
+    pub(super) index: usize,
+    pub(super) descending: bool,
+}
+
+/// Takes rows in blocks of any size. Writes them in whole blocks, so that the bytes do not depend on how they came.
+pub(super) struct SortedRows<'a> {
+    sort: &'a [SortColumn],
+    /// Rows that may still be written.
+    rows_left: usize,
+    bytes_max: u64,
+    pending: Block,
+    pending_bytes: u64,
+    written: u64,
+    renderer: RowRenderer,
+    writer: Option<ColumnarWriter>,
+    out: RowsSink<'a>,
+}
+
+impl<'a> SortedRows<'a> {
+    pub(super) fn new(
+        columns: &[(String, ColumnType)],
+        format: RowFormat,
+        sort: &'a [SortColumn],
+        limit: Option<u64>,
+        bytes_max: u64,
+        out: RowsSink<'a>,
+    ) -> Result<Self, ReduceError> {
+        let layout = OutputLayout::chosen((0..columns.len()).map(OutputCell::Input).collect(), Vec::new(), 0);
+        let names: Vec<String> = columns.iter().map(|(name, _)| name.clone()).collect();
+        let renderer = RowRenderer::new(&names, &layout, format);
+        let mut writer = None;
+        if format.is_columnar() {
+            let output = OutputColumns::of_inputs(columns, &layout, Vec::new());
+            out(&columnar_header(format, &output).map_err(ReduceError::Write)?)?;
+            writer = ColumnarWriter::new(format, output).map_err(ReduceError::Write)?;
+        } else {
+            out(&renderer.header().unwrap_or_default())?;
+        }
+        let empty = columns.iter().map(|(_, ty)| Column::of_type(*ty)).collect();
+        let pending = Block { columns: empty, nulls: vec![Some(Vec::new()); columns.len()], ..Block::default() };
+        let rows_left = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+        Ok(Self { sort, rows_left, bytes_max, pending, pending_bytes: 0, written: 0, renderer, writer, out })
+    }
+
+    pub(super) fn push(&mut self, mut block: Block) -> Result<(), ReduceError> {
+        self.pending_bytes += block.columns.iter().map(column_bytes).sum::<u64>();
+        self.pending.len += block.len;
+        self.pending.columns.iter_mut().zip(&mut block.columns).for_each(|(all, more)| all.append(more));
+        for (all, more) in self.pending.nulls.iter_mut().flatten().zip(block.nulls) {
+            all.extend(more.unwrap_or_else(|| vec![false; block.len]));
+        }
+        if self.sort.is_empty() && self.pending.len >= BLOCK {
+            let rows: Vec<usize> = (0..self.pending.len).collect();
+            let (whole, rest) = rows.split_at(rows.len() / BLOCK * BLOCK);
+            self.write(whole)?;
+            self.keep(rest);
+        } else if self.pending.len > self.rows_left.saturating_mul(2).saturating_add(BLOCK) {
+            self.keep(&self.order()[..self.rows_left]);
+        }
+        if self.pending_bytes > self.bytes_max { Err(ReduceError::ResultTooLarge(self.bytes_max)) } else { Ok(()) }
+    }
+
+    pub(super) fn finish(mut self) -> Result<(), ReduceError> {
+        self.write(&self.order())?;
+        let mut bytes = Vec::new();
+        self.writer.iter_mut().try_for_each(|writer| writer.finish(&mut bytes)).map_err(ReduceError::Write)?;
+        (self.out)(&bytes)
+    }
+
+    /// Returns the pending rows in order. The sort is stable.
+    fn order(&self) -> Vec<usize> {
+        let mut rows: Vec<usize> = (0..self.pending.len).collect();
+        let by_keys = |a: &usize, b: &usize| {
+            self.sort
+                .iter()
+                .fold(Ordering::Equal, |order, key| order.then_with(|| compare(&self.pending, *key, *a, *b)))
+        };
+        rows.sort_by(by_keys);
+        rows
+    }
+
+    fn keep(&mut self, rows: &[usize]) {
+        self.pending = rows_of(&self.pending, rows);
+        self.pending_bytes = self.pending.columns.iter().map(column_bytes).sum();
+    }
+
+    fn write(&mut self, rows: &[usize]) -> Result<(), ReduceError> {
+        let rows = &rows[..rows.len().min(self.rows_left)];
+        self.rows_left -= rows.len();
+        for rows in rows.chunks(BLOCK) {
+            let mut block = Block { first_row: self.written, ..rows_of(&self.pending, rows) };
+            block.nulls.iter_mut().for_each(|nulls| drop(nulls.take_if(|nulls| !nulls.contains(&true))));
+            let witness =
+                [Values { first_row: self.written, states: vec![RowState::Valid; block.len], ..Values::default() }];
+            self.written += block.len as u64;
+            let mut bytes = Vec::new();
+            if let Some(writer) = &mut self.writer {
+                writer.write_block(&block, &witness, &mut bytes).map_err(ReduceError::Write)?;
+                if writer.buffered_bytes() >= ROW_GROUP_BYTES {
+                    writer.finish(&mut bytes).map_err(ReduceError::Write)?;
+                }
+            } else {
+                let (mut room, mut text) = (BLOCK, RowText::with_limit(BLOCK));
+                while !self.renderer.render(&block, &witness, &mut text) {
+                    if room as u64 > self.bytes_max {
+                        return Err(ReduceError::ResultTooLarge(self.bytes_max));
+                    }
+                    room *= 4;
+                    text.set_room(room);
+                }
+                bytes = text.into_bytes();
+            }
+            (self.out)(&bytes)?;
+        }
+        Ok(())
+    }
+}
+
+fn compare(block: &Block, key: SortColumn, a: usize, b: usize) -> Ordering {
+    if let Some(nulls) = block.nulls[key.index].as_ref().filter(|nulls| nulls[a] || nulls[b]) {
+        return nulls[a].cmp(&nulls[b]);
+    }
+    let order = match &block.columns[key.index] {
+        Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => all[a].cmp(&all[b]),
+        Column::Float(all) => all[a].partial_cmp(&all[b]).unwrap_or_else(|| all[a].is_nan().cmp(&all[b].is_nan())),
+        Column::Boolean(all) => all[a].cmp(&all[b]),
+        Column::String(all) => all[a].cmp(&all[b]),
+        Column::Decimal(all) => decimal::order(all[a], all[b]),
+        // Columns of results have one type.
+        Column::Mixed(_) => Ordering::Equal,
+    };
+    if key.descending { order.reverse() } else { order }
+}
+
+fn rows_of(block: &Block, rows: &[usize]) -> Block {
+    fn pick<T: Clone>(all: &[T], rows: &[usize]) -> Vec<T> {
+        rows.iter().map(|row| all[*row].clone()).collect()
+    }
+    let column = |column: &Column| match column {
+        Column::Int(all) => Column::Int(pick(all, rows)),
+        Column::Date(all) => Column::Date(pick(all, rows)),
+        Column::Timestamp(all) => Column::Timestamp(pick(all, rows)),
+        Column::Float(all) => Column::Float(pick(all, rows)),
+        Column::Boolean(all) => Column::Boolean(pick(all, rows)),
+        Column::String(all) => Column::String(pick(all, rows)),
+        Column::Decimal(all) => Column::Decimal(pick(all, rows)),
+        Column::Mixed(all) => Column::Mixed(pick(all, rows)),
+    };
+    let nulls = block.nulls.iter().map(|nulls| Some(pick(nulls.as_ref()?, rows))).collect();
+    Block { len: rows.len(), columns: block.columns.iter().map(column).collect(), nulls, ..Block::default() }
+}

@@ -1,0 +1,58 @@
+//! Finds the calls in the text of a formula, so that an aggregate such as `sum(qty)` can stand for a variable.
+
+use super::scan::{self, FormulaToken, Kind};
+use quipu_spec::evaluation::FormulaLimits;
+use std::collections::HashSet;
+use std::ops::Range;
+
+/// A call whose arguments are in parentheses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CallSite {
+    /// The function.
+    pub name: String,
+    /// The bytes of the whole call.
+    pub range: Range<usize>,
+}
+
+/// Returns the first and last token of each call, ordered by the first.
+fn spans(tokens: &[FormulaToken]) -> Vec<(usize, usize)> {
+    let (mut open, mut spans) = (Vec::new(), Vec::new());
+    for (index, token) in tokens.iter().enumerate() {
+        match token.kind {
+            Kind::Open => open.push(index.checked_sub(1).filter(|name| tokens[*name].kind == Kind::Function)),
+            Kind::Close => spans.extend(open.pop().flatten().map(|name| (name, index))),
+            _ => {}
+        }
+    }
+    spans.sort_unstable();
+    spans
+}
+
+/// Returns the calls in `text`, each before those in its arguments. A text that cannot be tokenised has none.
+pub fn call_sites(text: &str, limits: &FormulaLimits) -> Vec<CallSite> {
+    let tokens = scan::scan(text, &limits.effective()).unwrap_or_default();
+    let site = |(first, last): (usize, usize)| CallSite {
+        name: tokens[first].name.clone(),
+        range: tokens[first].start..tokens[last].end,
+    };
+    spans(&tokens).into_iter().map(site).collect()
+}
+
+/// Replaces each call whose text is in `variables` by one token that reads the variable of that name.
+pub(super) fn read_as_variables(text: &str, tokens: &mut Vec<FormulaToken>, variables: &HashSet<String>) {
+    if variables.is_empty() {
+        return;
+    }
+    let (mut kept, mut next) = (Vec::with_capacity(tokens.len()), 0);
+    for (first, last) in spans(tokens) {
+        let (start, end) = (tokens[first].start, tokens[last].end);
+        if first >= next && variables.contains(&text[start..end]) {
+            kept.extend_from_slice(&tokens[next..first]);
+            let name = scan::escaped_name(&text[start..end]);
+            kept.push(FormulaToken { kind: Kind::Name, start, end, name, inside: None });
+            next = last + 1;
+        }
+    }
+    kept.extend_from_slice(&tokens[next..]);
+    *tokens = kept;
+}

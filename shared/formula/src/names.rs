@@ -1,0 +1,141 @@
+//! The names that the formulas of a job can see, and the spellings by which they find a column.
+
+use quipu_spec::job::{ColumnType, Scalar};
+use std::collections::{HashMap, HashSet};
+
+/// Ends the name of the variable that holds a column's cells as they are written.
+const TEXT_VIEW: &str = " as text";
+
+/// A column of a table, as formulas see it.
+#[derive(Clone, Debug)]
+pub struct NamedColumn {
+    /// Its header in the file.
+    pub header: String,
+    /// The identifier that stands for it.
+    pub variable: String,
+    /// Its type.
+    pub ty: ColumnType,
+    /// Whether its values are parsed from text that text functions can read instead.
+    pub has_text: bool,
+    /// Whether the file stores it as 32-bit floats.
+    pub is_float32: bool,
+}
+
+/// The names of a job. A name that is not in the table is left as it is written.
+#[derive(Clone, Debug, Default)]
+pub struct NameTable {
+    columns: Vec<NamedColumn>,
+    by_variable: HashMap<String, usize>,
+    by_header: HashMap<String, usize>,
+    /// `None` where several columns have the same folded name.
+    by_folded: HashMap<String, Option<usize>>,
+    others: HashSet<String>,
+    /// Those of `others` that are the text of a call, such as `sum(qty)`.
+    calls: HashSet<String>,
+    floats: HashMap<String, f64>,
+}
+
+fn folded(name: &str) -> String {
+    name.trim().to_lowercase()
+}
+
+/// Returns the variable that holds the original text of the column `variable`.
+pub fn text_view(variable: &str) -> String {
+    format!("{variable}{TEXT_VIEW}")
+}
+
+/// Returns the column whose original text the variable `name` holds, if it is such a variable.
+pub fn viewed_column(name: &str) -> Option<&str> {
+    name.strip_suffix(TEXT_VIEW)
+}
+
+impl NameTable {
+    /// Adds a column.
+    pub fn add_column(&mut self, column: NamedColumn) {
+        let index = self.columns.len();
+        self.by_variable.insert(column.variable.clone(), index);
+        self.by_header.entry(column.header.clone()).or_insert(index);
+        for name in [&column.header, &column.variable] {
+            let found = self.by_folded.entry(folded(name)).or_insert(Some(index));
+            *found = found.filter(|other| *other == index);
+        }
+        self.columns.push(column);
+    }
+
+    /// Adds a variable that is not a column. If its name is a call, such as `sum(qty)`, that call reads it.
+    pub fn add_variable(&mut self, name: &str) {
+        if name.ends_with(')') {
+            self.calls.insert(name.to_owned());
+        }
+        self.others.insert(name.to_owned());
+    }
+
+    /// Adds a constant. One that has the name of a column replaces that column's nulls.
+    pub fn add_binding(&mut self, name: &str, value: &Scalar) {
+        if let Some(index) = self.by_variable.get(name) {
+            // The value is of the column's type, so it could not replace a missing text.
+            self.columns[*index].has_text = false;
+            return;
+        }
+        if let Scalar::Float(float) = value {
+            self.floats.insert(name.to_owned(), *float);
+        }
+        self.add_variable(name);
+    }
+
+    /// Returns the column that `text` names as a whole: by its header, its variable, either of them in backticks, or either of
+    /// them in another letter case. A variable that is not a column comes first.
+    pub fn column_named(&self, text: &str) -> Option<&NamedColumn> {
+        match quipu_kernel::syntax::unquoted(text.trim()) {
+            Some(name) => self.quoted(&name),
+            None if self.others.contains(text.trim()) => self.column(text.trim()),
+            None if super::functions::constant(text.trim()).is_some() => self.column(text.trim()),
+            None => self.column(text.trim()).or_else(|| self.quoted(text)),
+        }
+    }
+
+    /// Returns the column of a variable.
+    pub fn column(&self, variable: &str) -> Option<&NamedColumn> {
+        self.by_variable.get(variable).map(|index| &self.columns[*index])
+    }
+
+    pub(super) fn with_header(&self, header: &str) -> Option<&NamedColumn> {
+        self.by_header.get(header).map(|index| &self.columns[*index])
+    }
+
+    /// Returns the only column whose name differs from `name` at most in letter case and surrounding blanks.
+    pub(super) fn similar(&self, name: &str) -> Option<&NamedColumn> {
+        self.by_folded.get(&folded(name)).copied().flatten().map(|index| &self.columns[index])
+    }
+
+    /// Returns the column that a name in backticks stands for.
+    pub(super) fn quoted(&self, name: &str) -> Option<&NamedColumn> {
+        let exact = self.with_header(name).or_else(|| self.column(name));
+        exact.or_else(|| self.similar(name).filter(|_| !self.others.contains(name)))
+    }
+
+    /// Returns a column whose header has several words, of which `word` is the first.
+    pub(super) fn starting_with(&self, word: &str) -> Option<&NamedColumn> {
+        let starts = |column: &&NamedColumn| {
+            column.header.trim().split_once([' ', '(']).is_some_and(|(first, _)| first.eq_ignore_ascii_case(word))
+        };
+        self.columns.iter().find(starts)
+    }
+
+    /// Whether `name` is a variable other than a column. It hides a column of that name.
+    pub(super) fn is_other(&self, name: &str) -> bool {
+        self.others.contains(name)
+    }
+
+    pub(super) fn calls(&self) -> &HashSet<String> {
+        &self.calls
+    }
+
+    pub(super) fn float(&self, name: &str) -> Option<f64> {
+        self.floats.get(name).copied()
+    }
+
+    pub(super) fn has_columns(&self) -> bool {
+        !self.columns.is_empty()
+    }
+}

@@ -1,0 +1,248 @@
+//! Resolves the names in a parsed formula to the variables of a [`NameTable`], and adapts reads to how a column is stored.
+
+use super::dates;
+use super::error::echo;
+use super::functions;
+use super::lowering::Lowering;
+use super::names::{NameTable, NamedColumn, text_view};
+use super::scan::{FormulaToken, Kind, quoted_name};
+use super::tree::{Form, NULL, Tree, form, unwrapped, walk};
+use super::typed::comparison_of;
+use super::types::literal_text;
+use super::value;
+use evalexpr::{Node, Operator, Value};
+use quipu_kernel::syntax::quoted;
+use quipu_spec::job::ColumnType;
+use std::collections::{HashMap, HashSet};
+use std::{ptr, slice};
+
+/// Shorter numbers are too common in formulas to be mistaken for headers.
+const NUMERIC_HEADER_BYTES_MIN: usize = 3;
+
+/// A read of a variable, or another node with a name.
+struct NamedNode {
+    token: usize,
+    name: String,
+}
+
+struct Resolver<'a> {
+    table: &'a NameTable,
+    /// The column that the formula replaces. Only this formula still reads it from the table.
+    replaced: Option<&'a str>,
+    /// The variables that the formula assigns.
+    assigned: HashSet<String>,
+    named: HashMap<*const Node, NamedNode>,
+    /// Nodes that become float literals.
+    floats: HashMap<*const Node, f64>,
+    warnings: Vec<String>,
+}
+
+/// Rewrites the names in `tree` and `tokens`. Returns warnings about columns that the formula seems to mean and does not read.
+pub(super) fn resolve(
+    text: &str,
+    tree: &mut Tree,
+    tokens: &mut [FormulaToken],
+    table: &NameTable,
+    replaced: Option<&str>,
+) -> Vec<String> {
+    if !table.has_columns() && tokens.iter().all(|token| quoted_name(&token.name).is_none()) {
+        return Vec::new();
+    }
+    let assigned = tokens.iter().filter(|token| token.kind == Kind::Target).map(|token| token.name.clone()).collect();
+    let (named, floats, warnings) = (HashMap::new(), HashMap::new(), Vec::new());
+    let mut resolver = Resolver { table, replaced, assigned, named, floats, warnings };
+    walk(tree, tokens, |node, token| {
+        if let Some(token) = token.filter(|token| !tokens[*token].name.is_empty()) {
+            let name = resolver.variable_of(&tokens[token]);
+            resolver.named.insert(node, NamedNode { token, name });
+        }
+    });
+    resolver.warn_of_literals(text, tree, tokens);
+    walk(tree, tokens, |node, _| resolver.adapt(node));
+    let Resolver { mut named, floats, warnings, .. } = resolver;
+    tree.for_each_mut(|node| {
+        let address = ptr::from_ref(node);
+        let renamed = named.remove(&address);
+        if let Some(float) = floats.get(&address) {
+            *node.operator_mut() = Operator::Const { value: Value::Float(*float) };
+            if let Some(NamedNode { token, .. }) = renamed {
+                (tokens[token].kind, tokens[token].name) = (Kind::Literal, String::new());
+            }
+        } else if let Some(NamedNode { token, name }) = renamed
+            && let Operator::VariableIdentifierRead { identifier }
+            | Operator::VariableIdentifierWrite { identifier }
+            | Operator::FunctionIdentifier { identifier } = node.operator_mut()
+        {
+            identifier.clone_from(&name);
+            tokens[token].name = name;
+        }
+    });
+    warnings
+}
+
+impl<'a> Resolver<'a> {
+    fn variable_of(&mut self, token: &FormulaToken) -> String {
+        let (table, name) = (self.table, &token.name);
+        if let Some(name) = quoted_name(name) {
+            return match table.quoted(&name) {
+                Some(column) => column.variable.clone(),
+                // Unquoted, it would be the literal.
+                None if name == NULL => quoted(&name),
+                None => name,
+            };
+        }
+        let is_known = table.column(name).is_some() || table.is_other(name) || self.assigned.contains(name);
+        match table.similar(name).filter(|_| token.kind == Kind::Name && !is_known) {
+            Some(column) if functions::constant(name).is_some() => {
+                self.warn(&format!("{name} is a constant"), column);
+                name.clone()
+            }
+            Some(column) => column.variable.clone(),
+            None => name.clone(),
+        }
+    }
+
+    fn warn(&mut self, what: &str, column: &NamedColumn) {
+        let warning = format!("{what} here; to read the column of that name, write {}", echo(&quoted(&column.header)));
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
+    }
+
+    /// Warns about numbers that are spelled like a header, and about such strings where no variable is involved.
+    fn warn_of_literals(&mut self, text: &str, tree: &Tree, tokens: &[FormulaToken]) {
+        let table = self.table;
+        for token in tokens.iter().filter(|token| token.kind == Kind::Literal && token.inside.is_none()) {
+            let literal = text.get(token.start..token.end).unwrap_or_default();
+            let is_rare = literal.len() >= NUMERIC_HEADER_BYTES_MIN || tokens.len() == 1;
+            if let Some(column) = table.with_header(literal).filter(|_| is_rare) {
+                self.warn(&format!("{literal} is a literal"), column);
+            }
+        }
+        let mut operands = vec![tree.root()];
+        walk(tree, tokens, |node, _| {
+            let is_literal = |node: &Node| matches!(unwrapped(node).operator(), Operator::Const { .. });
+            if comparison_of(node.operator()).is_some() && node.children().iter().all(is_literal) {
+                operands.extend(node.children());
+            }
+        });
+        for column in operands.into_iter().filter_map(|node| table.with_header(literal_text(node)?)) {
+            self.warn(&format!("{:?} is a string", echo(&column.header)), column);
+        }
+    }
+
+    /// Returns the column of the table that a node reads.
+    fn column_of(&self, node: &Node) -> Option<&'a NamedColumn> {
+        let node = unwrapped(node);
+        let Operator::VariableIdentifierRead { .. } = node.operator() else { return None };
+        let name = &self.named.get(&ptr::from_ref(node))?.name;
+        let is_hidden = self.table.is_other(name) && self.replaced != Some(name);
+        self.table.column(name).filter(|_| !is_hidden && !self.assigned.contains(name))
+    }
+
+    fn adapt(&mut self, node: &Node) {
+        match (node.operator(), node.children()) {
+            (Operator::FunctionIdentifier { identifier }, [argument]) => self.adapt_call(identifier, argument),
+            (Operator::Add, [left, right]) if self.is_text(left) || self.is_text(right) => {
+                // A sum of two columns is more likely a mistake in the types than a concatenation.
+                if self.column_of(left).is_none() || self.column_of(right).is_none() {
+                    self.read_as_text(left);
+                    self.read_as_text(right);
+                }
+            }
+            (operator, [left, right]) if comparison_of(operator).is_some() => {
+                let is_equality = matches!(operator, Operator::Eq | Operator::Neq);
+                self.adapt_comparison(left, slice::from_ref(right), is_equality);
+                self.adapt_comparison(right, slice::from_ref(left), is_equality);
+            }
+            _ => {}
+        }
+    }
+
+    fn adapt_call(&mut self, name: &str, argument: &Node) {
+        let Some(function) = functions::find(name) else { return };
+        let argument = unwrapped(argument);
+        let is_tuple = |node: &Node| *node.operator() == Operator::Tuple;
+        let arguments = if is_tuple(argument) { argument.children() } else { slice::from_ref(argument) };
+        if let (Lowering::Contains, [elements, value]) = (function.lowering, arguments) {
+            return self.adapt_comparison(value, unwrapped(elements).children(), true);
+        }
+        for (index, argument) in arguments.iter().enumerate() {
+            if function.parameter(index).is_some_and(|(_, types)| matches!(types, "string" | "string or tuple")) {
+                self.read_as_text(argument);
+            }
+        }
+    }
+
+    /// Adapts the comparison of `read`, if it is a column, with each of `others`.
+    fn adapt_comparison(&mut self, read: &Node, others: &[Node], is_equality: bool) {
+        let Some(column) = self.column_of(read) else { return };
+        let is_only_text = |node: &Node| literal_text(node).is_some_and(|text| !is_moment(column.ty, text));
+        if is_equality && !others.is_empty() && others.iter().all(is_only_text) {
+            self.read_as_text(read);
+        }
+        for other in others.iter().filter(|_| column.is_float32) {
+            let mut other = unwrapped(other);
+            if let (Operator::Neg, [operand]) = (other.operator(), other.children()) {
+                other = unwrapped(operand);
+            }
+            let value = match (other.operator(), self.named.get(&ptr::from_ref(other))) {
+                (Operator::Const { value: Value::Float(float) }, _) => Some(*float),
+                (Operator::VariableIdentifierRead { .. }, Some(read)) if !self.assigned.contains(&read.name) => {
+                    self.table.float(&read.name)
+                }
+                _ => None,
+            };
+            if let Some(value) = value.filter(|value| super::numbers::as_float32(*value) == *value) {
+                self.floats.insert(other, f64::from(value as f32));
+            }
+        }
+    }
+
+    /// Whether a node is certainly a string.
+    fn is_text(&self, mut node: &Node) -> bool {
+        loop {
+            node = unwrapped(node);
+            match (node.operator(), node.children()) {
+                // The right operand decides, unless it is a column that is about to be read as text.
+                (Operator::Add, [left, right]) => node = if self.column_of(right).is_some() { left } else { right },
+                (Operator::FunctionIdentifier { identifier }, _) => {
+                    return functions::find(identifier).is_some_and(|info| info.result == Some(ColumnType::String));
+                }
+                _ => {
+                    let is_string = self.column_of(node).is_some_and(|column| column.ty == ColumnType::String);
+                    return is_string || literal_text(node).is_some();
+                }
+            }
+        }
+    }
+
+    /// Makes the columns that give `node` its value give their original text.
+    fn read_as_text(&mut self, node: &Node) {
+        let mut pending = vec![node];
+        while let Some(node) = pending.pop().map(unwrapped) {
+            match form(node) {
+                Some(Form::If([_, yes, no]) | Form::Try([yes, no]) | Form::NullIf([yes, no])) => {
+                    pending.extend([yes, no])
+                }
+                Some(Form::Coalesce(values)) => pending.extend(values),
+                Some(Form::IsNull(_)) => {}
+                None => {
+                    let column = self.column_of(node).filter(|column| column.has_text);
+                    if let Some((column, read)) = column.zip(self.named.get_mut(&ptr::from_ref(node))) {
+                        read.name = text_view(&column.variable);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Whether `text` can be compared with values of type `ty` as a date or timestamp.
+fn is_moment(ty: ColumnType, text: &str) -> bool {
+    match ty {
+        ColumnType::Date => dates::read_as(&value::Value::Date(0), text).is_ok(),
+        ColumnType::Timestamp => dates::read_as(&value::Value::Timestamp(0), text).is_ok(),
+        _ => false,
+    }
+}
