@@ -6,7 +6,7 @@
 use croner::errors::CronError;
 use croner::parser::{CronParser, Seconds, Year};
 use jiff::civil::{DateTime, Time};
-use jiff::tz::TimeZone;
+use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{Timestamp, ToSpan, Zoned};
 
 /// Bytes of a pattern, of a time and of a zone's name at most: real ones are far shorter.
@@ -49,12 +49,11 @@ pub enum CalendarError {
 ///
 /// Five fields (minute, hour, day of the month, month, day of the week), or six with seconds first; or `@hourly`,
 /// `@daily`, `@weekly`, `@monthly`, `@yearly`, `@annually`. Names of months and days, lists, ranges and steps are taken,
-/// and `L`, `W` and `#` for last, nearest workday and n-th. Where day of the month and day of the week are both
-/// given, either is enough, as in Vixie's cron.
+/// and `L`, `W` and `#` for last, nearest workday and n-th.
 ///
-/// Where clocks go forward, a pattern with a fixed time of the day (`30 2 * * *`) that does not exist on that day runs
-/// at the first moment after the gap; one that repeats within the day (`*/15 * * * *`) continues after the gap. Where
-/// clocks go back, a fixed time that occurs twice runs once, the first time; a repeating one runs in both hours.
+/// The rest follows Vixie cron. A day must match both day fields if one of them begins with `*`, and either otherwise. A
+/// pattern has fixed times unless its second, minute or hour begins with `*`. A fixed time that the clocks skip runs at
+/// the end of the gap, and one that they repeat runs the first time only. Other patterns follow elapsed time.
 #[derive(Clone, Debug)]
 pub struct CronPattern {
     /// Six fields, seconds first.
@@ -70,7 +69,7 @@ impl CronPattern {
             return Err(CalendarError::TooLong { what: "cron pattern" });
         }
         let fields = six_fields(pattern)?;
-        parser()
+        parser(false)
             .parse(&format!("{fields} *"))
             .map_err(|error| CalendarError::Pattern { pattern: pattern.to_owned(), problem: problem(&error) })?;
         let read = Self { fields, zone };
@@ -95,13 +94,34 @@ impl CronPattern {
     fn first_after(&self, from: &Zoned, years: i16) -> Option<Zoned> {
         let first = from.year();
         let last = first.saturating_add(years).min(YEAR_MAX);
-        let pattern = parser().parse(&format!("{} {first}-{last}", self.fields)).ok()?;
-        pattern.find_next_occurrence(from, false).ok()
+        let starred: Vec<bool> = self.fields.split(' ').map(|field| field.starts_with(['*', '?'])).collect();
+        let [second, minute, hour, day, _, weekday] = starred[..] else { return None };
+        let pattern = parser(day || weekday).parse(&format!("{} {first}-{last}", self.fields)).ok()?;
+        if second || minute || hour {
+            return pattern.find_next_occurrence(from, false).ok();
+        }
+        // croner treats only a single time of day as fixed, so the search is in local time.
+        let mut local = from.datetime();
+        loop {
+            local = pattern.find_next_occurrence(&local, false).ok()?;
+            let moment = first_moment_from(local, from.time_zone())?;
+            if moment > from.timestamp() {
+                return Some(moment.to_zoned(from.time_zone().clone()));
+            }
+        }
     }
 }
 
-fn parser() -> CronParser {
-    CronParser::builder().seconds(Seconds::Required).year(Year::Required).build()
+/// Returns the first moment at which the clocks of a zone show this time or a later one.
+fn first_moment_from(local: DateTime, zone: &TimeZone) -> Option<Timestamp> {
+    let candidates = zone.to_ambiguous_timestamp(local);
+    let is_skipped = matches!(candidates.offset(), AmbiguousOffset::Gap { .. });
+    let earlier = candidates.earlier().ok()?;
+    if is_skipped { zone.following(earlier).next().map(|change| change.timestamp()) } else { Some(earlier) }
+}
+
+fn parser(needs_both_days: bool) -> CronParser {
+    CronParser::builder().seconds(Seconds::Required).year(Year::Required).dom_and_dow(needs_both_days).build()
 }
 
 /// The pattern with seconds and without nicknames.

@@ -90,6 +90,41 @@ fn fixed_time_that_occurs_twice_runs_once() {
 }
 
 #[test]
+fn lists_and_ranges_of_times_survive_a_gap() {
+    let from = "2026-12-01T00:00:00Z";
+    for (pattern, first, second) in [
+        ("0,30 2 28 3 *", "2027-03-28T01:00:00Z", "2028-03-28T00:00:00Z"),
+        ("30 2,14 28 3 *", "2027-03-28T01:00:00Z", "2027-03-28T12:30:00Z"),
+        ("30 2-3 28 3 *", "2027-03-28T01:00:00Z", "2027-03-28T01:30:00Z"),
+        ("0 2,3,4 28 3 *", "2027-03-28T01:00:00Z", "2027-03-28T02:00:00Z"),
+        ("*/30 2 28 3 *", "2028-03-28T00:00:00Z", "2028-03-28T00:30:00Z"),
+    ] {
+        assert_eq!(runs(pattern, "Europe/Paris", from, 2), [first, second], "{pattern}");
+    }
+}
+
+#[test]
+fn list_of_times_runs_once_in_a_repeated_hour() {
+    assert_eq!(
+        runs("0,30 2 * * *", "Europe/Paris", "2026-10-24T12:00:00Z", 3),
+        ["2026-10-25T00:00:00Z", "2026-10-25T00:30:00Z", "2026-10-26T01:00:00Z"]
+    );
+    assert_eq!(runs("0,30 2 * * *", "Europe/Paris", "2026-10-25T01:10:00Z", 1), ["2026-10-26T01:00:00Z"]);
+}
+
+#[test]
+fn starred_day_field_restricts_the_other() {
+    let from = "2026-12-26T12:00:00Z";
+    for (pattern, first, second) in [
+        ("0 0 1-7 * */7", "2027-01-03T00:00:00Z", "2027-02-07T00:00:00Z"),
+        ("0 0 */2 * MON", "2027-01-11T00:00:00Z", "2027-01-25T00:00:00Z"),
+        ("0 0 1 * SUN", "2026-12-27T00:00:00Z", "2027-01-01T00:00:00Z"),
+    ] {
+        assert_eq!(runs(pattern, "UTC", from, 2), [first, second], "{pattern}");
+    }
+}
+
+#[test]
 fn repeating_pattern_runs_in_both_hours() {
     assert_eq!(
         runs("30 * * * *", "Europe/Paris", "2026-10-24T23:45:00Z", 3),
