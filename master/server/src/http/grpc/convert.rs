@@ -29,6 +29,18 @@ const CODE_KEY: &str = "quipu-code";
 const DOMAIN: &str = "quipu";
 /// Depth of lists in a value; the limits on formulas are far lower.
 const VALUE_DEPTH_MAX: usize = 64;
+/// Bytes of a status's message, and of its formula. Clients accept 8 KiB of metadata by default. That holds the message
+/// percent-encoded, and both texts again in base64.
+const STATUS_TEXT_BYTES_MAX: usize = 1024;
+
+/// Cuts the middle out of a long text. A message ends with its remedy.
+fn shortened(text: &str) -> String {
+    if text.len() <= STATUS_TEXT_BYTES_MAX {
+        return text.to_owned();
+    }
+    let half = STATUS_TEXT_BYTES_MAX / 2;
+    format!("{}...{}", &text[..text.floor_char_boundary(half)], &text[text.ceil_char_boundary(text.len() - half)..])
+}
 
 pub(super) fn status_of(error: &ServiceError) -> Status {
     if error.kind == ErrorKind::Internal {
@@ -37,7 +49,7 @@ pub(super) fn status_of(error: &ServiceError) -> Status {
     let mut facts = HashMap::new();
     if let Some(Place { formula, line, column }) = &error.place {
         facts.extend([
-            ("formula".to_owned(), formula.clone()),
+            ("formula".to_owned(), shortened(formula)),
             ("line".to_owned(), line.to_string()),
             ("column".to_owned(), column.to_string()),
         ]);
@@ -51,7 +63,7 @@ pub(super) fn status_of(error: &ServiceError) -> Status {
     if let Ok(code) = MetadataValue::try_from(error.code.as_str()) {
         metadata.insert(CODE_KEY, code);
     }
-    Status::with_error_details_and_metadata(code_of(error.kind), error.message.clone(), details, metadata)
+    Status::with_error_details_and_metadata(code_of(error.kind), shortened(&error.message), details, metadata)
 }
 
 fn code_of(kind: ErrorKind) -> Code {
@@ -388,6 +400,21 @@ mod tests {
         assert_eq!(code(deep), "value_too_deep");
         let beyond = Some(value::Kind::Date(DATES.end() + 1));
         assert_eq!(code(Value { kind: beyond }), "argument_out_of_range");
+    }
+
+    #[test]
+    fn long_status_fits_into_a_clients_metadata() {
+        let long = "€".repeat(9000);
+        let place = Some(Place { formula: long.clone(), line: 1, column: 3 });
+        let error = ServiceError::new(quipu_api::service::Code::BadField, format!("field {long}; remove it")).at(place);
+        let status = status_of(&error);
+        assert!(status.message().starts_with("field €"));
+        assert!(status.message().ends_with("€; remove it"));
+        let mut headers = axum::http::HeaderMap::new();
+        status.add_header(&mut headers).unwrap();
+        // HTTP/2 counts 32 bytes for each field.
+        let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum();
+        assert!(bytes < 8 * 1024, "{bytes}");
     }
 
     #[test]
