@@ -70,11 +70,18 @@ impl HeapReport {
 
 /// The only `unsafe` code of the master: there is no other way to ask glibc for its use of memory. An allocator with
 /// statistics of its own would be an alternative, but would make every build longer.
+///
+/// `mallinfo2` is looked up at run time, because glibc before 2.33 lacks it.
 #[cfg(target_env = "gnu")]
+#[allow(unsafe_code, reason = "a function of the C library without arguments and conditions")]
 fn allocator() -> Option<AllocatorReport> {
-    // SAFETY: `mallinfo2` takes no argument, returns a plain struct by value, and takes the arenas' locks itself.
-    #[allow(unsafe_code, reason = "a function of the C library without arguments and conditions")]
-    let info = unsafe { libc::mallinfo2() };
+    type Mallinfo2 = unsafe extern "C" fn() -> libc::mallinfo2;
+    // SAFETY: The name is a C string. The symbol is null or a function of this type, which takes no argument, returns a
+    // plain struct by value, and takes the arenas' locks itself.
+    let info = unsafe {
+        let symbol = libc::dlsym(libc::RTLD_DEFAULT, c"mallinfo2".as_ptr());
+        std::mem::transmute::<*mut libc::c_void, Option<Mallinfo2>>(symbol)?()
+    };
     Some(AllocatorReport {
         name: "glibc",
         in_use_bytes: info.uordblks as u64 + info.hblkhd as u64,
