@@ -53,7 +53,7 @@ impl WasmFunction {
     ) -> Result<Self, String> {
         let survey = survey::ModuleSurvey::new(wasm)?;
         let function = survey.export(export, parameters, result)?;
-        runtime::engine()?;
+        runtime::check_address_space(runtime::engine()?)?;
         let module = PreparedModule::shared(instrument::instrumented(&survey, function, parameters, result));
         Ok(Self { module, parameters: parameters.to_vec(), result })
     }

@@ -15,7 +15,8 @@ use std::sync::{Arc, Condvar, LazyLock, Mutex, Once, PoisonError};
 use std::thread;
 use std::time::Duration;
 use wasmtime::{
-    Config, Engine, Instance, Memory, Module, Store, StoreLimits, StoreLimitsBuilder, Trap, TypedFunc, UpdateDeadline,
+    Config, Engine, Instance, Memory, MemoryType, Module, Store, StoreLimits, StoreLimitsBuilder, Trap, TypedFunc,
+    UpdateDeadline,
 };
 
 /// How often a call, or who waits for the compiler, looks whether its run is over.
@@ -33,6 +34,16 @@ const KEPT_BYTES_MAX: usize = 32 << 20;
 const INSTANCES_MAX: usize = 8;
 /// Modules that are compiled at once, each for another owner.
 const COMPILERS_MAX: usize = 2;
+
+/// Unmapped bytes around a memory whose accesses are bounds-checked.
+const GUARD_BYTES: u64 = 64 * 1024;
+
+/// Whether `ulimit -v` applies, as it does under many batch systems.
+static IS_ADDRESS_SPACE_LIMITED: LazyLock<bool> = LazyLock::new(|| {
+    let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
+    let limit = limits.lines().find_map(|line| line.strip_prefix("Max address space"));
+    limit.is_some_and(|limit| !limit.trim_start().starts_with("unlimited"))
+});
 
 /// An instrumented module, which is compiled when it is first needed.
 pub(super) struct PreparedModule {
@@ -110,6 +121,10 @@ fn config() -> Config {
         .wasm_backtrace_max_frames(None)
         // It would keep a file open for each module.
         .memory_init_cow(false);
+    // By default a memory reserves 4 GiB, which makes bounds checks unnecessary. Results are the same either way.
+    if *IS_ADDRESS_SPACE_LIMITED {
+        config.memory_reservation(MEMORY_BYTES_MAX).memory_may_move(false).memory_guard_size(GUARD_BYTES);
+    }
     config
 }
 
@@ -124,6 +139,22 @@ pub(super) fn engine() -> Result<&'static Engine, String> {
     ENGINE.as_ref().map_err(|error| {
         format!("modules need executable memory, which MemoryDenyWriteExecute and the like refuse: {error:#}")
     })
+}
+
+/// Fails if the address space has no room for an instance on each core. Once rows are computed, that cannot be reported
+/// as an error of the job.
+pub(super) fn check_address_space(engine: &Engine) -> Result<(), String> {
+    if !*IS_ADDRESS_SPACE_LIMITED {
+        return Ok(());
+    }
+    let mut store = Store::new(engine, ());
+    // An instance has two memories.
+    for _ in 0..2 * thread::available_parallelism().map_or(1, usize::from) {
+        Memory::new(&mut store, MemoryType::new(0, None)).map_err(|error| {
+            format!("too little address space is left to run a module; raise the limit (`ulimit -v`): {error:#}")
+        })?;
+    }
+    Ok(())
 }
 
 fn is_over(control: Option<&Arc<RunControl>>) -> bool {
@@ -205,7 +236,7 @@ impl PreparedModule {
         let lend = |kept: &mut Vec<(blake3::Hash, ModuleInstance)>| {
             let mut instance = match kept.iter().rposition(|(digest, _)| *digest == self.digest) {
                 Some(at) => kept.remove(at).1,
-                None => ModuleInstance::new(&self.compiled(control)?)?,
+                None => ModuleInstance::new(&self.compiled(control)?, kept)?,
             };
             instance.store.data_mut().control = control.cloned();
             let done = work(&mut instance);
@@ -223,7 +254,17 @@ impl PreparedModule {
 }
 
 impl ModuleInstance {
-    fn new(module: &Module) -> Result<Self, CallFailure> {
+    /// Drops the instances in `kept` if their memory is needed.
+    fn new(module: &Module, kept: &mut Vec<(blake3::Hash, Self)>) -> Result<Self, CallFailure> {
+        let mut created = Self::instantiate(module);
+        if created.as_ref().is_err_and(|error| !error.is::<Trap>()) {
+            kept.clear();
+            created = Self::instantiate(module);
+        }
+        created.map_err(|error| trapped(trap_of(&error)))
+    }
+
+    fn instantiate(module: &Module) -> wasmtime::Result<Self> {
         let limits = StoreLimitsBuilder::new()
             .memory_size(MEMORY_BYTES_MAX as usize)
             .table_elements(TABLE_ELEMENTS_MAX as usize)
@@ -237,7 +278,7 @@ impl ModuleInstance {
                 UpdateDeadline::Continue(1)
             })
         });
-        let instance = Instance::new(&mut store, module, &[]).map_err(|error| trapped(trap_of(&error)))?;
+        let instance = Instance::new(&mut store, module, &[])?;
         let batch = instance.get_typed_func(&mut store, BATCH).expect("the module is instrumented");
         let scratch = instance.get_memory(&mut store, SCRATCH).expect("the module is instrumented");
         Ok(Self { store, batch, scratch, is_interrupted: false })
