@@ -2,7 +2,7 @@
 
 mod groups;
 
-use groups::{GroupMemory, MemoryGroups};
+use groups::{ControlGroups, GroupMemory};
 use procfs::{Current, FromRead};
 use std::fs;
 use std::path::Path;
@@ -13,17 +13,18 @@ pub use quipu_spec::scheduling::HostLoad;
 /// Reads `/proc`: pressure stall information, or if the kernel has none, the load average for the processors (and
 /// for memory only the available bytes). Values that can't be read count as no pressure.
 pub fn measure_load() -> HostLoad {
-    let cpu = procfs::CpuPressure::current().map(|pressure| percent(pressure.some.avg10));
+    let groups = control_groups();
+    let in_container = groups.as_ref().and_then(|groups| groups.cpu_pressure(|path| fs::read_to_string(path).ok()));
+    let cpu = in_container.or_else(|| Some(procfs::CpuPressure::current().ok()?.some.avg10));
     let from_load = || procfs::LoadAverage::current().map_or(0, |load| waiting_percent(load.one, *HOST_CORES));
     let waiting = |pressure: procfs::ProcResult<procfs::MemoryPressure>| {
         pressure.map_or(0, |pressure| percent(pressure.some.avg10))
     };
-    let groups = memory_groups();
-    let own = groups.as_ref().and_then(MemoryGroups::own);
+    let own = groups.as_ref().and_then(ControlGroups::own);
     let in_group = own.map_or(0, |own| waiting(procfs::MemoryPressure::from_file(own.join("memory.pressure"))));
     let available = procfs::Meminfo::current().ok().and_then(|memory| memory.mem_available);
     HostLoad {
-        cpu_pressure: cpu.unwrap_or_else(|_| from_load()),
+        cpu_pressure: cpu.map_or_else(from_load, percent),
         memory_pressure: waiting(procfs::MemoryPressure::current()).max(in_group),
         memory_available_bytes: available.into_iter().chain(group_memory(groups.as_ref()).available_bytes).min(),
     }
@@ -36,15 +37,15 @@ static HOST_CORES: LazyLock<usize> =
 /// Bytes of memory that this process can have: the host's, or what its control groups allow.
 pub fn memory_bytes_max() -> Option<u64> {
     let host = procfs::Meminfo::current().ok().map(|memory| memory.mem_total);
-    host.into_iter().chain(group_memory(memory_groups().as_ref()).limit_bytes).min()
+    host.into_iter().chain(group_memory(control_groups().as_ref()).limit_bytes).min()
 }
 
-fn memory_groups() -> Option<MemoryGroups> {
+fn control_groups() -> Option<ControlGroups> {
     let read = |file: &str| fs::read_to_string(Path::new("/proc/self").join(file)).ok();
-    MemoryGroups::find(&read("cgroup")?, &read("mountinfo")?)
+    ControlGroups::find(&read("cgroup")?, &read("mountinfo")?)
 }
 
-fn group_memory(groups: Option<&MemoryGroups>) -> GroupMemory {
+fn group_memory(groups: Option<&ControlGroups>) -> GroupMemory {
     groups.map(|groups| groups.memory(|path| fs::read_to_string(path).ok())).unwrap_or_default()
 }
 

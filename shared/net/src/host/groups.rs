@@ -1,8 +1,8 @@
-//! What the control groups of a process leave it of its host's memory. A container is such a group; the groups around it
-//! may have limits too. (Processors are counted by `std::thread::available_parallelism`, which does the same with them.)
+//! Reads the memory limits and the CPU pressure of a process's control groups. A container is such a group, and the groups
+//! around it may have limits too. `std::thread::available_parallelism` reads their CPU limits.
 
 use procfs::process::{MountInfo, MountInfos};
-use procfs::{FromBufRead, ProcessCGroup, ProcessCGroups};
+use procfs::{CpuPressure, FromBufRead, ProcessCGroup, ProcessCGroups};
 use std::path::{Component, Path, PathBuf};
 
 /// The files of a version of control groups.
@@ -28,12 +28,12 @@ pub(super) struct GroupMemory {
 }
 
 /// The groups of a process that have a say about its memory, its own first.
-pub(super) struct MemoryGroups {
+pub(super) struct ControlGroups {
     folders: Vec<PathBuf>,
     files: &'static GroupFiles,
 }
 
-impl MemoryGroups {
+impl ControlGroups {
     /// Finds them by the texts of `/proc/self/cgroup` and `/proc/self/mountinfo`.
     pub fn find(groups: &str, mounts: &str) -> Option<Self> {
         let groups = ProcessCGroups::from_buf_read(groups.as_bytes()).ok()?.0;
@@ -61,6 +61,19 @@ impl MemoryGroups {
     /// The process's own group.
     pub fn own(&self) -> Option<&Path> {
         self.folders.first().map(PathBuf::as_path)
+    }
+
+    /// Returns the percentage of time in which the process's own group waits for a CPU, if that group is a container or has
+    /// a CPU quota. Otherwise it competes with the whole host, whose pressure applies.
+    pub fn cpu_pressure(&self, read: impl Fn(&Path) -> Option<String>) -> Option<f32> {
+        let has_quota = |folder: &PathBuf| read(&folder.join("cpu.max")).is_some_and(|max| !max.starts_with("max"));
+        // Of all groups, only the host's root lacks this file. So a mount that has it shows a container.
+        let is_container = read(&self.folders.last()?.join("cgroup.type")).is_some();
+        if !is_container && !self.folders.iter().any(has_quota) {
+            return None;
+        }
+        let text = read(&self.own()?.join("cpu.pressure"))?;
+        CpuPressure::from_buf_read(text.as_bytes()).ok().map(|pressure| pressure.some.avg10)
     }
 
     /// `read` gives the text of a file, if it is there.
@@ -91,7 +104,7 @@ mod tests {
     fn memory(groups: &str, mounts: &str, files: &[(&str, &str)]) -> GroupMemory {
         let read =
             |path: &Path| files.iter().find(|(name, _)| Path::new(name) == path).map(|(_, text)| (*text).to_owned());
-        MemoryGroups::find(groups, mounts).expect("groups").memory(read)
+        ControlGroups::find(groups, mounts).expect("groups").memory(read)
     }
 
     const MIB: u64 = 1 << 20;
@@ -143,10 +156,26 @@ mod tests {
     }
 
     #[test]
+    fn container_has_its_own_cpu_pressure() {
+        const PRESSURE: &str =
+            "some avg10=12.50 avg60=1.00 avg300=0.00 total=7\nfull avg10=0.00 avg60=0.00 avg300=0.00 total=0\n";
+        let pressure = |groups: &str, file: &str, text: &str| {
+            let read = |path: &Path| match path {
+                _ if path.ends_with("cpu.pressure") => Some(PRESSURE.to_owned()),
+                _ => (path == Path::new("/sys/fs/cgroup").join(file)).then(|| text.to_owned()),
+            };
+            ControlGroups::find(groups, MOUNT_2).expect("groups").cpu_pressure(read)
+        };
+        assert_eq!(pressure("0::/\n", "cgroup.type", "domain\n"), Some(12.5));
+        assert_eq!(pressure("0::/pod/worker\n", "pod/cpu.max", "200000 100000\n"), Some(12.5));
+        assert_eq!(pressure("0::/system.slice\n", "system.slice/cpu.max", "max 100000\n"), None);
+    }
+
+    #[test]
     fn strange_texts_mean_no_limit() {
-        assert!(MemoryGroups::find("", MOUNT_2).is_none());
-        assert!(MemoryGroups::find("0::/\n", "").is_none());
-        assert!(MemoryGroups::find("nonsense", "nonsense").is_none());
+        assert!(ControlGroups::find("", MOUNT_2).is_none());
+        assert!(ControlGroups::find("0::/\n", "").is_none());
+        assert!(ControlGroups::find("nonsense", "nonsense").is_none());
         // A process outside of its namespace's groups.
         let files = [("/sys/fs/cgroup/memory.max", "7\n"), ("/sys/fs/cgroup/memory.current", "x\n")];
         let found = memory("0::/../../other\n", MOUNT_2, &files);
