@@ -107,6 +107,7 @@ fn clients_take_the_local_secret_for_loopback_alone() {
     };
     assert!(reads(&["secret", "token"]));
     assert!(reads(&["status", "--cluster", "http://127.0.0.1:1,http://[::1]:1,http://localhost:1"]));
-    assert!(!reads(&["status", "--cluster", "http://127.0.0.1:1,https://192.0.2.1:1"]));
+    // 0.0.0.0 is not a loopback address, but a packet to it stays on this machine.
+    assert!(!reads(&["status", "--cluster", "http://127.0.0.1:1,https://0.0.0.0:1"]));
     assert!(!reads(&["status", "--cluster", "http://127.0.0.1:1", "--token-file", "missing"]));
 }

@@ -13,10 +13,11 @@ fn worker(cluster: &Cluster, args: &[&str]) -> Command {
 fn what_can_find_no_master_is_refused_at_once() {
     let cluster = Cluster::master();
     let link = cluster.master.address("rpc");
+    // 0.0.0.0 is not a loopback address, but a packet to it stays on this machine.
     for (args, hint) in [
         (&[][..], "--seed HOST:7400"),
-        (&["--seed", "192.0.2.1:7400"], "--advertise auto"),
-        (&["--seed", "192.0.2.1:7400", "--gossip", "0.0.0.0"], "--advertise"),
+        (&["--seed", "0.0.0.0:7400"], "--advertise auto"),
+        (&["--seed", "0.0.0.0:7400", "--gossip", "0.0.0.0"], "--advertise"),
         (&["--seed", &link], "give the port of --gossip"),
     ] {
         let output = worker(&cluster, args).output().expect("runs");

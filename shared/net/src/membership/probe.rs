@@ -84,6 +84,7 @@ mod tests {
         let free = gossip.local_addr();
         drop(gossip);
         assert_eq!(of(free).await, SeedFinding::Closed);
-        assert!(matches!(probe_seed("no-such-host.invalid:7400").await, SeedFinding::Unresolved(_)));
+        // A name with a NUL byte fails before it reaches the resolver, so no query is sent.
+        assert!(matches!(probe_seed("no\0host:7400").await, SeedFinding::Unresolved(_)));
     }
 }

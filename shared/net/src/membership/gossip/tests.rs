@@ -269,7 +269,8 @@ async fn bad_configuration_is_refused_by_name() {
 async fn seed_that_does_not_resolve_does_not_stop_the_others() {
     let a = start("a", &[]).await;
     let mut named = config("b", &[a.local_addr()]);
-    named.seeds.insert(0, "no-such-host.invalid:7400".into());
+    // A name with a NUL byte fails before it reaches the resolver, so no query is sent.
+    named.seeds.insert(0, "no\0host:7400".into());
     let b = Gossip::start(named).await.unwrap();
     assert_eq!(up_name(next(&mut b.events()).await), "a");
 }
