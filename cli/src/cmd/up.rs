@@ -137,6 +137,7 @@ impl UpArgs {
         let secret = ClusterSecret::load_or_create(&secret_file).map_err(|error| secret::failure(&error))?;
         let secret_file = std::path::absolute(&secret_file).unwrap_or(secret_file);
         let plan = self.plan(context, &secret).await?;
+        plan.masters.iter().try_for_each(check_ports)?;
         let (masters, workers) = (plan.masters.len(), plan.workers.len());
         // Until the end, so that the name goes with the cluster.
         let mut local = None;
@@ -296,6 +297,21 @@ fn several(first: MasterPlan, count: u16) -> io::Result<(Vec<MasterPlan>, Option
         peers.seeds.clone_from(&all);
     }
     Ok((masters, temporary))
+}
+
+/// Refuses an address that is in use before any node starts, so that the error is not buried in their logs.
+fn check_ports(master: &MasterPlan) -> Result<(), Failure> {
+    for (option, address, bound) in [
+        ("--http", master.http, TcpListener::bind(master.http).map(drop)),
+        ("--rpc", master.rpc, TcpListener::bind(master.rpc).map(drop)),
+        ("--gossip", master.gossip, UdpSocket::bind(master.gossip).map(drop)),
+    ] {
+        if bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
+            let message = format!("{address} is already in use; stop what listens there, or give another {option}");
+            return Err(Failure::new(Exit::Internal, message));
+        }
+    }
+    Ok(())
 }
 
 fn read_hosts(path: &Path) -> Result<String, Failure> {
