@@ -1,7 +1,7 @@
 //! One job is one trace, from the command to the executor, and a collector that does not answer costs nobody anything.
 
 use crate::collector::{Collected, Collector};
-use crate::support::{Cluster, Node, START_PATIENCE, wait_for};
+use crate::support::{Cluster, Node, START_PATIENCE, quipu, wait_for};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -105,6 +105,26 @@ fn one_job_is_one_trace_of_three_processes() {
         line["message"] == "job succeeded" && line["trace_id"] == TRACE
     };
     assert!(cluster.master.logged().lines().any(said), "the log names the same trace:\n{}", cluster.master.logged());
+}
+
+#[test]
+fn standard_variables_name_the_service_and_stop_its_spans() {
+    let collector = Collector::start();
+    for (service, variable, value) in [
+        ("disabled", "OTEL_SDK_DISABLED", "true"),
+        ("no-exporter", "OTEL_TRACES_EXPORTER", "none"),
+        ("unsampled", "OTEL_TRACES_SAMPLER", "always_off"),
+        ("http", "OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf"),
+        ("exported", "OTEL_TRACES_SAMPLER", "parentbased_always_off"),
+    ] {
+        let mut command = quipu();
+        command.args(SWEEP).env(ENDPOINT, &collector.url).env("TRACEPARENT", CALLER);
+        let output = command.env("OTEL_SERVICE_NAME", service).env(variable, value).output().expect("runs");
+        assert!(output.status.success(), "{output:?}");
+    }
+    wait_for("the last command's spans", START_PATIENCE, || collector.spans().pop());
+    let services: BTreeSet<String> = collector.spans().iter().map(|span| span.service().to_owned()).collect();
+    assert_eq!(services, BTreeSet::from(["exported".to_owned()]));
 }
 
 #[test]

@@ -37,12 +37,6 @@ const VARIABLES: [(&str, &str); 14] = [
     ("QUIPU_OTLP_ENDPOINT", "telemetry.otlp_endpoint"),
 ];
 
-/// Variables of OpenTelemetry for some keys; weaker than our own variables, the last one strongest.
-const STANDARD_VARIABLES: [(&str, &str); 2] = [
-    ("OTEL_EXPORTER_OTLP_ENDPOINT", "telemetry.otlp_endpoint"),
-    ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "telemetry.otlp_endpoint"),
-];
-
 /// Secrets must be in files: the environment of a process is visible to its children, in crash reports and in `ps`.
 const SECRET_VARIABLES: [(&str, &str); 2] =
     [("QUIPU_SECRET", "QUIPU_SECRET_FILE"), ("QUIPU_TOKEN", "QUIPU_TOKEN_FILE")];
@@ -206,7 +200,7 @@ impl Surroundings {
     }
 
     /// A variable that is set; an empty one counts as unset.
-    fn variable(&self, name: &str) -> Option<&str> {
+    pub(super) fn variable(&self, name: &str) -> Option<&str> {
         self.environment.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
@@ -341,7 +335,10 @@ impl Config {
         let sources = leaves(&config).into_keys().map(|key| (key.clone(), place(&key))).collect();
         config.validate().map_err(|(key, problem)| ConfigError::BadValue { place: place(&key), key, problem })?;
         let profile = profile.map(str::to_owned);
-        Ok(Loaded { config, sources, warnings, profile, context: context.map(|context| context.name), files })
+        let context = context.map(|context| context.name);
+        let mut loaded = Loaded { config, sources, warnings, profile, context, files };
+        super::otel::apply(surroundings, &mut loaded);
+        Ok(loaded)
     }
 }
 
@@ -504,10 +501,7 @@ fn variables(
             return Err(ConfigError::SecretInEnvironment { variable, instead });
         }
     }
-    let mut found: Vec<(String, String, String)> = STANDARD_VARIABLES
-        .iter()
-        .filter_map(|(name, key)| Some(((*name).into(), (*key).into(), surroundings.variable(name)?.into())))
-        .collect();
+    let mut found: Vec<(String, String, String)> = Vec::new();
     for name in surroundings.environment.keys().filter(|name| {
         name.starts_with(PREFIX) && ![FILE_VARIABLE, PROFILE_VARIABLE, CONTEXT_VARIABLE].contains(&name.as_str())
     }) {

@@ -7,6 +7,7 @@ mod address;
 mod context;
 mod layers;
 mod network;
+mod otel;
 mod profile;
 mod reload;
 mod validate;

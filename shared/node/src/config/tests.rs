@@ -330,6 +330,63 @@ fn standard_variables_are_weaker_than_ours() {
     assert_eq!(place.load().unwrap().config.telemetry.otlp_endpoint.as_deref(), Some("http://ours:1"));
 }
 
+const OTEL_ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
+
+/// Loads a configuration with a usable standard endpoint, and then these variables.
+fn with_collector(variables: &[(&str, &str)]) -> Loaded {
+    let place = Place::new().variable(OTEL_ENDPOINT, "http://all:1");
+    variables.iter().fold(place, |place, (name, value)| place.variable(name, value)).load().unwrap()
+}
+
+#[test]
+fn unsupported_standard_variable_warns_and_exports_nothing() {
+    for (name, value) in [
+        (OTEL_ENDPOINT, "https://all:1"),
+        (OTEL_ENDPOINT, "all:1"),
+        (OTEL_ENDPOINT, "http://a b"),
+        ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://all:1/v1/traces"),
+        ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf"),
+        ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "http/json"),
+        ("OTEL_TRACES_EXPORTER", "zipkin"),
+    ] {
+        let loaded = with_collector(&[(name, value)]);
+        assert_eq!(loaded.config.telemetry.otlp_endpoint, None, "{name}={value}");
+        assert!(matches!(&loaded.warnings[..], [warning] if warning.contains(name)), "{:?}", loaded.warnings);
+    }
+}
+
+#[test]
+fn standard_variables_turn_export_off_silently() {
+    for switch in [("OTEL_SDK_DISABLED", "TRUE"), ("OTEL_TRACES_EXPORTER", "none")] {
+        for url in ["http://all:1", "https://all:1"] {
+            let loaded = with_collector(&[switch, (OTEL_ENDPOINT, url)]);
+            assert_eq!(loaded.config.telemetry.otlp_endpoint, None);
+            assert_eq!(loaded.warnings, [""; 0]);
+        }
+    }
+}
+
+#[test]
+fn insecure_endpoint_needs_no_scheme() {
+    let loaded = with_collector(&[(OTEL_ENDPOINT, "all:1"), ("OTEL_EXPORTER_OTLP_INSECURE", "true")]);
+    assert_eq!(loaded.config.telemetry.otlp_endpoint.as_deref(), Some("http://all:1"));
+}
+
+#[test]
+fn standard_sampler_sets_the_ratio() {
+    for (sampler, argument, ratio, warnings) in [
+        ("always_off", "", 0.0, 0),
+        ("parentbased_always_off", "", 0.0, 0),
+        ("parentbased_traceidratio", "0.25", 0.25, 0),
+        ("traceidratio", "NaN", 1.0, 1),
+        ("xray", "", 1.0, 1),
+    ] {
+        let loaded = with_collector(&[("OTEL_TRACES_SAMPLER", sampler), ("OTEL_TRACES_SAMPLER_ARG", argument)]);
+        assert_eq!(loaded.config.telemetry.sample_ratio, ratio, "{sampler}");
+        assert_eq!(loaded.warnings.len(), warnings, "{sampler}");
+    }
+}
+
 #[test]
 fn secrets_in_the_environment_are_refused_with_the_way_out() {
     for (name, instead) in [("QUIPU_SECRET", "QUIPU_SECRET_FILE"), ("QUIPU_TOKEN", "QUIPU_TOKEN_FILE")] {

@@ -244,11 +244,15 @@ fn check_scheduler(scheduler: &SchedulerSettings) -> Checked {
     })
 }
 
+/// Returns whether a URL names a gRPC port without TLS. TLS is left to a collector beside the node.
+pub(super) fn is_collector_url(url: &str) -> bool {
+    let host = url.strip_prefix("http://").unwrap_or_default().trim_end_matches('/');
+    !host.is_empty() && host.bytes().all(|b| b.is_ascii_graphic() && b != b'/') && reqwest::Url::parse(url).is_ok()
+}
+
 fn check_telemetry(telemetry: &TelemetryConfig) -> Checked {
     if let Some(url) = &telemetry.otlp_endpoint {
-        let host = url.strip_prefix("http://").map(|rest| rest.trim_end_matches('/'));
-        // TLS is for the collector that stands beside the node, and carries spans on.
-        require(host.is_some_and(|host| !host.is_empty() && !host.contains('/')), "telemetry.otlp_endpoint", || {
+        require(is_collector_url(url), "telemetry.otlp_endpoint", || {
             format!("{url:?} is not the URL of a collector's gRPC port, such as http://127.0.0.1:4317")
         })?;
     }

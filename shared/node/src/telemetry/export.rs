@@ -6,8 +6,8 @@
 
 use super::TelemetryError;
 use crate::config::TelemetryConfig;
-use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider;
+use opentelemetry::{Key, KeyValue};
 use opentelemetry_otlp::{RetryPolicy, SpanExporter, WithExportConfig, WithTonicConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
@@ -74,13 +74,21 @@ pub fn start(
     let Some(endpoint) = config.otlp_endpoint.as_deref() else { return Ok(()) };
     // A command does not wait for a collector that is down.
     let retries = if service == Service::Client { RetryPolicy::disabled() } else { RetryPolicy::recommended() };
-    let exporter = SpanExporter::builder()
+    let built = SpanExporter::builder()
         .with_tonic()
         .with_endpoint(endpoint)
         .with_timeout(EXPORT_TIMEOUT)
         .with_retry_policy(retries)
-        .build()
-        .map_err(|error| TelemetryError::Collector { endpoint: endpoint.to_owned(), problem: error.to_string() })?;
+        .build();
+    let exporter = match built {
+        Ok(exporter) => exporter,
+        // The exporter reads these variables itself, and they must not stop a command.
+        Err(error) if std::env::vars_os().any(|(name, _)| name.as_encoded_bytes().starts_with(b"OTEL_")) => {
+            tracing::error!(%error, "traces are not exported; check the OTEL_* variables");
+            return Ok(());
+        }
+        Err(error) => return Err(TelemetryError::Collector { endpoint: endpoint.into(), problem: error.to_string() }),
+    };
     let batches = BatchConfigBuilder::default()
         .with_max_queue_size(config.queue_spans_max)
         .with_max_export_batch_size(BATCH_SPANS_MAX.min(config.queue_spans_max))
@@ -89,9 +97,15 @@ pub fn start(
     let processor = BatchSpanProcessor::builder(WatchedExporter::new(exporter)).with_batch_config(batches).build();
     let mut limits = SpanLimits::default();
     (limits.max_attributes_per_span, limits.max_events_per_span) = (PER_SPAN_MAX, PER_SPAN_MAX);
-    let provider = SdkTracerProvider::builder()
+    let sampler = Sampler::TraceIdRatioBased(config.sample_ratio);
+    let builder = SdkTracerProvider::builder();
+    let builder = if follows_parent() {
+        builder.with_sampler(Sampler::parent_based(sampler))
+    } else {
+        builder.with_sampler(sampler)
+    };
+    let provider = builder
         .with_span_processor(processor)
-        .with_sampler(Sampler::parent_based(Sampler::TraceIdRatioBased(config.sample_ratio)))
         .with_span_limits(limits)
         .with_resource(resource(service, cluster, node_id))
         .build();
@@ -111,6 +125,12 @@ pub fn stop() {
     }
 }
 
+/// Returns whether a span is sampled if its parent is. `OTEL_TRACES_SAMPLER` can name a sampler that decides alone.
+fn follows_parent() -> bool {
+    let sampler = std::env::var("OTEL_TRACES_SAMPLER").unwrap_or_default().trim().to_ascii_lowercase();
+    !["always_on", "always_off", "traceidratio"].contains(&sampler.as_str())
+}
+
 fn resource(service: Service, cluster: &str, node_id: Option<&NodeId>) -> Resource {
     let mut facts = vec![
         KeyValue::new("service.namespace", cluster.to_owned()),
@@ -123,8 +143,11 @@ fn resource(service: Service, cluster: &str, node_id: Option<&NodeId>) -> Resour
     if let Ok(host) = std::fs::read_to_string(HOST_NAME_FILE) {
         facts.push(KeyValue::new("host.name", host.trim().to_owned()));
     }
-    // Also reads OTEL_RESOURCE_ATTRIBUTES.
-    Resource::builder().with_service_name(service.name()).with_attributes(facts).build()
+    // The builder reads OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES, and has a placeholder if neither gives a name.
+    let given = Resource::builder().build().get(&Key::new("service.name"));
+    let given = given.filter(|name| !name.as_str().starts_with("unknown_service"));
+    let name = std::env::var("OTEL_SERVICE_NAME").ok().filter(|name| !name.is_empty()).map(Into::into).or(given);
+    Resource::builder().with_service_name(name.unwrap_or(service.name().into())).with_attributes(facts).build()
 }
 
 /// An exporter that logs once when it fails, and once when it works again.
