@@ -11,12 +11,21 @@ pub enum ObjectError {
     PrivateHost(String),
     #[error("there is no such object or bucket")]
     NotFound,
-    #[error("object storage denies access; check the credentials in the environment, and this machine's clock")]
-    Denied,
+    /// With the store's reason, and a remedy.
+    #[error("access is denied: {0}")]
+    Denied(String),
+    /// With the cause, and a remedy.
+    #[error("no credentials: {0}")]
+    NoCredentials(String),
+    /// The bucket is not in the configured region. With its own, if the store names it.
+    #[error("the bucket is in another region; set AWS_REGION={}", .0.as_deref().unwrap_or("REGION"))]
+    WrongRegion(Option<String>),
+    /// A listing selects a key that cannot be requested.
     #[error(
-        "the environment has no credentials, and this machine gives none; a public bucket needs AWS_SKIP_SIGNATURE=true"
+        "the key {0:?} has a control character, or a part that is empty, . or ..; rename it, or use a pattern that \
+         excludes it"
     )]
-    NoCredentials,
+    UnreadableKey(String),
     /// A condition of the request does not hold.
     #[error("the object was written to concurrently")]
     Changed,

@@ -5,7 +5,7 @@ use crate::error::DatasetError;
 use crate::folder::{CommittedFiles, dataset_folders};
 use globset::{GlobBuilder, GlobMatcher};
 use percent_encoding::percent_decode_str;
-use quipu_node::objects::{ObjectError, ObjectStores, ObjectUrl, is_url};
+use quipu_node::objects::{ListScope, ObjectError, ObjectStores, ObjectUrl, is_url};
 use quipu_spec::dataset::NO_VALUE;
 use quipu_spec::dataset::PinnedObject;
 use std::collections::HashSet;
@@ -124,7 +124,13 @@ impl FilePattern {
     fn list(&self, stores: &ObjectStores, count_max: usize) -> Result<Vec<FoundFile>, ObjectError> {
         let pattern = self.clone();
         let is_wanted = move |url: &str| url.strip_prefix(&pattern.folder).is_some_and(|below| pattern.takes(below));
-        let listed = stores.list(&self.folder, count_max, is_wanted)?.into_iter().map(|listed| listed.object);
+        let scope = self.glob.as_ref().map_or_else(ListScope::default, |glob| {
+            let glob = glob.glob().glob();
+            let stem = glob.split(|c| c == '\\' || WILDCARDS.contains(&c)).next().unwrap_or_default().to_owned();
+            ListScope { stem, is_shallow: !glob.contains('/') && !glob.contains("**") }
+        });
+        let listed = stores.list_within(&self.folder, &scope, count_max, Box::new(is_wanted))?;
+        let listed = listed.into_iter().map(|listed| listed.object);
         // Some programs write empty objects in the place of folders.
         Ok(listed.filter(|object| object.bytes > 0).map(FoundFile::of).collect())
     }
@@ -165,6 +171,30 @@ fn committed(input: &Path, found: Vec<FoundFile>, stores: &Arc<ObjectStores>) ->
     }
 }
 
+/// Like [`files_of`], for a URL. As with a path, it is a pattern only if no object or directory has that name.
+fn objects_of(url: &str, stores: &ObjectStores, count_max: usize) -> Result<(Vec<FoundFile>, bool), DatasetError> {
+    let failure = |error| DatasetError::object(url, error);
+    let is_web = ObjectUrl::parse(url).map_err(failure)?.is_web();
+    let mut may_be_pattern = url.contains(WILDCARDS);
+    if is_web || !(url.ends_with('/') || url.matches('/').count() == 2) {
+        match stores.head(url) {
+            Ok(PinnedObject { bytes: 0, .. }) if !is_web => may_be_pattern = false,
+            Err(ObjectError::NotFound) if !is_web => {}
+            // A policy may allow the keys that a pattern matches, and no others.
+            Err(ObjectError::Denied(_)) if !is_web && may_be_pattern => {}
+            object => return Ok((vec![FoundFile::of(object.map_err(failure)?)], true)),
+        }
+    }
+    let found = match FilePattern::folder(url).list(stores, count_max) {
+        Err(ObjectError::Denied(_)) if may_be_pattern => Vec::new(),
+        found => found.map_err(failure)?,
+    };
+    if found.is_empty() && may_be_pattern {
+        return Ok((FilePattern::parse(url)?.list(stores, count_max).map_err(failure)?, false));
+    }
+    Ok((found, false))
+}
+
 /// Returns the files of one input, and whether the input names a single file directly.
 fn files_of(input: &Path, stores: &ObjectStores, count_max: usize) -> Result<(Vec<FoundFile>, bool), DatasetError> {
     let text = input.to_string_lossy();
@@ -172,15 +202,7 @@ fn files_of(input: &Path, stores: &ObjectStores, count_max: usize) -> Result<(Ve
         return Ok((vec![FoundFile { name: "standard input".into(), origin: FileOrigin::Stdin }], true));
     }
     if is_url(&text) {
-        let failure = |error| DatasetError::object(&text, error);
-        let is_web = ObjectUrl::parse(&text).map_err(failure)?.is_web();
-        if is_web || !(text.contains(WILDCARDS) || text.ends_with('/') || text.matches('/').count() == 2) {
-            match stores.head(&text) {
-                Ok(PinnedObject { bytes: 0, .. }) | Err(ObjectError::NotFound) if !is_web => {}
-                object => return Ok((vec![FoundFile::of(object.map_err(failure)?)], true)),
-            }
-        }
-        return Ok((FilePattern::parse(&text)?.list(stores, count_max).map_err(failure)?, false));
+        return objects_of(&text, stores, count_max);
     }
     let pattern = match fs::metadata(input) {
         Ok(there) if there.is_dir() => FilePattern::folder(&text),

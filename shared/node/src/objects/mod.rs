@@ -1,72 +1,48 @@
 //! Object stores and web servers: S3, Google Cloud Storage, Azure Blob Storage, HTTP.
 //!
-//! Every call blocks: those who read tables do so on threads of their own. Credentials and endpoints come from the environment
-//! of the process, and from nowhere else.
+//! Every call blocks, so callers use their own threads. Credentials and endpoints come from the environment of the process,
+//! its user's files and its machine, and never from a job.
 
+mod aws;
 mod configured;
+mod list;
 mod read;
+mod reason;
+mod transport;
 mod web;
 mod write;
+mod xml;
 
 pub use crate::object_error::ObjectError;
 pub use crate::object_url::{ObjectUrl, SharedUrls, is_url};
+pub use list::{ListScope, ListedObject};
 pub use write::{ObjectVersion, StagedObject};
 
 use crate::config::{LimitsConfig, Network};
-use futures_util::StreamExt;
-use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::http::HttpBuilder;
+use object_store::list::PaginatedListStore;
 use object_store::path::Path;
-use object_store::{BackoffConfig, ClientOptions, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{BackoffConfig, ClientOptions, GetOptions, ObjectMeta, ObjectStore, RetryConfig};
 use quipu_spec::dataset::PinnedObject;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
 use std::{fmt, io};
 use tokio::runtime::Runtime;
+use transport::{Connector, ObjectRead};
 
-/// How long one request may take: as long as the crate gives those to buckets.
+/// How long a server may be silent.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this time without an answer the log says what is waited for.
 const WAIT_TOLD_AFTER: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// Where the machines of clouds give out credentials; they are asked where the environment has none.
-const METADATA_HOSTS: [&str; 2] = ["//169.254.169.254/", "//metadata.google.internal/"];
-/// Characters of a store's error that are passed on.
-const REASON_CHARS_MAX: usize = 300;
 
 /// Carries the requests of the process. It is one of its own, so that threads of any other may wait for it.
 static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("objects").enable_all().build()
 });
-
-impl From<object_store::Error> for ObjectError {
-    fn from(error: object_store::Error) -> Self {
-        use object_store::Error as E;
-        match error {
-            E::NotFound { .. } => Self::NotFound,
-            E::PermissionDenied { .. } | E::Unauthenticated { .. } => Self::Denied,
-            E::Precondition { .. } | E::AlreadyExists { .. } => Self::Changed,
-            E::NotSupported { .. } => Self::NoRanges,
-            error if METADATA_HOSTS.iter().any(|host| error.to_string().contains(host)) => Self::NoCredentials,
-            error => {
-                // The outer ones repeat the request's URL, which may hold a signature, and a body may repeat its headers.
-                let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
-                let cause = causes.last().map(ToString::to_string).unwrap_or_default();
-                let reason: String =
-                    cause.chars().take_while(|c| !"?<{\n".contains(*c)).take(REASON_CHARS_MAX).collect();
-                // Errors of listings come without a kind.
-                match reason.trim_end_matches([':', ' ']) {
-                    reason if reason.contains("403 Forbidden") => Self::Denied,
-                    reason if reason.contains("404 Not Found") => Self::NotFound,
-                    reason => Self::Unavailable(reason.to_owned()),
-                }
-            }
-        }
-    }
-}
 
 impl From<ObjectError> for io::Error {
     fn from(error: ObjectError) -> Self {
@@ -85,7 +61,24 @@ pub struct ObjectStores {
     retry_for: Duration,
     cache_bytes: u64,
     cache: OnceLock<read::BlockCache>,
-    clients: Mutex<HashMap<String, Arc<dyn ObjectStore>>>,
+    clients: Mutex<HashMap<String, Client>>,
+}
+
+/// The client of one bucket or web server.
+#[derive(Clone)]
+struct Client {
+    store: Arc<dyn ObjectStore>,
+    /// `None` for a web server.
+    lister: Option<Arc<dyn PaginatedListStore>>,
+    /// Whether all parts of an upload but the last must have one size.
+    needs_equal_parts: bool,
+}
+
+impl Client {
+    fn of_bucket<S: ObjectStore + PaginatedListStore>(store: S) -> Self {
+        let store = Arc::new(store);
+        Self { lister: Some(Arc::clone(&store) as _), store, needs_equal_parts: false }
+    }
 }
 
 /// Without its clients, which hold credentials.
@@ -100,14 +93,6 @@ impl Default for ObjectStores {
     fn default() -> Self {
         Self::of_node(&LimitsConfig::default(), Default::default(), Vec::new())
     }
-}
-
-/// An object as a listing has it.
-#[derive(Clone, Debug)]
-pub struct ListedObject {
-    pub object: PinnedObject,
-    /// When it was written, in Unix time.
-    pub modified_ms: i64,
 }
 
 fn pinned(url: String, meta: ObjectMeta) -> PinnedObject {
@@ -136,36 +121,46 @@ impl ObjectStores {
         Self { inputs, outputs, networks: Some(networks), ..Self::of_user(limits) }
     }
 
-    fn client(&self, url: &ObjectUrl) -> Result<Arc<dyn ObjectStore>, ObjectError> {
+    fn client(&self, url: &ObjectUrl) -> Result<Client, ObjectError> {
         let clients = || self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(client) = clients().get(&url.root) {
-            return Ok(Arc::clone(client));
+            return Ok(client.clone());
         }
         let client = self.connect(&url.root)?;
-        Ok(Arc::clone(clients().entry(url.root.clone()).or_insert(client)))
+        Ok(clients().entry(url.root.clone()).or_insert(client).clone())
     }
 
-    fn connect(&self, root: &str) -> Result<Arc<dyn ObjectStore>, ObjectError> {
+    fn connect(&self, root: &str) -> Result<Client, ObjectError> {
         quipu_net::trust::install_crypto_provider();
         let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
         let retry = RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: self.retry_for };
         Ok(match root.split_once("://") {
-            Some(("s3", _)) => Arc::new(AmazonS3Builder::from_env().with_url(root).with_retry(retry).build()?),
-            Some(("gs", _)) => {
-                Arc::new(GoogleCloudStorageBuilder::from_env().with_url(root).with_retry(retry).build()?)
+            Some(("s3", _)) => {
+                let builder = aws::builder()?;
+                let is_r2 = aws::endpoint(&builder).is_some_and(|url| url.contains(".r2.cloudflarestorage.com"));
+                let store = builder.with_url(root).with_retry(retry).build()?;
+                Client { needs_equal_parts: is_r2, ..Client::of_bucket(store) }
             }
-            Some(("az", _)) => Arc::new(MicrosoftAzureBuilder::from_env().with_url(root).with_retry(retry).build()?),
+            Some(("gs", _)) => {
+                let builder = GoogleCloudStorageBuilder::from_env().with_http_connector(Connector::default());
+                Client::of_bucket(builder.with_url(root).with_retry(retry).build()?)
+            }
+            Some(("az", _)) => {
+                let builder = MicrosoftAzureBuilder::from_env().with_http_connector(Connector::default());
+                Client::of_bucket(builder.with_url(root).with_retry(retry).build()?)
+            }
             _ => {
-                // A file of a server without ranges comes in one request, however long that takes.
-                let options = ClientOptions::new().with_allow_http(true).with_timeout_disabled();
-                let options = options.with_read_timeout(REQUEST_TIMEOUT);
-                let web = HttpBuilder::new().with_url(root).with_retry(retry).with_client_options(options);
-                let Some(guard) = self.networks.clone().map(web::GuardedWeb) else { return Ok(Arc::new(web.build()?)) };
+                let guard = self.networks.clone().map(web::GuardedWeb);
                 // An address in place of a name is never looked up; names are checked again at each connection.
-                if let Some(found) = reqwest::Url::parse(root).ok().and_then(|url| url.socket_addrs(|| None).ok()) {
+                if let Some(guard) = &guard
+                    && let Some(found) = reqwest::Url::parse(root).ok().and_then(|url| url.socket_addrs(|| None).ok())
+                {
                     guard.reachable(root, found).map_err(|error| ObjectError::PrivateHost(error.to_string()))?;
                 }
-                Arc::new(web.with_http_connector(guard).build()?)
+                let builder = HttpBuilder::new().with_client_options(ClientOptions::new().with_allow_http(true));
+                let store =
+                    builder.with_url(root).with_retry(retry).with_http_connector(Connector { guard }).build()?;
+                Client { store: Arc::new(store), lister: None, needs_equal_parts: false }
             }
         })
     }
@@ -177,34 +172,35 @@ impl ObjectStores {
         request: impl FnOnce(Arc<dyn ObjectStore>, Path) -> F,
     ) -> Result<T, ObjectError> {
         let parsed = ObjectUrl::parse(url)?;
-        wait(url, request(self.client(&parsed)?, parsed.key))
+        wait(url, request(self.client(&parsed)?.store, parsed.key))
     }
 
-    /// The present version of an object. Its tag is empty where the server has none.
+    /// Returns the current version of an object. Its ETag is empty if it must be downloaded in one request.
     pub fn head(&self, url: &str) -> Result<PinnedObject, ObjectError> {
-        Ok(pinned(url.to_owned(), self.ask(url, |store, key| async move { Ok(store.head(&key).await?) })?))
-    }
-
-    /// Up to `count_max` objects below a prefix whose URLs are wanted, in any order.
-    pub fn list(
-        &self,
-        prefix: &str,
-        count_max: usize,
-        is_wanted: impl Fn(&str) -> bool + Send + 'static,
-    ) -> Result<Vec<ListedObject>, ObjectError> {
-        let root = ObjectUrl::parse(prefix)?.root;
-        self.ask(prefix, |store, key| async move {
-            let (mut listing, mut found) = (store.list(Some(&key)), Vec::new());
-            while found.len() < count_max {
-                let Some(meta) = listing.next().await.transpose()? else { break };
-                let (url, modified_ms) = (format!("{root}/{}", meta.location), meta.last_modified.timestamp_millis());
-                if is_wanted(&url) {
-                    found.push(ListedObject { object: pinned(url, meta), modified_ms });
-                }
+        let parsed = ObjectUrl::parse(url)?;
+        let options = read_options(&parsed);
+        let mut meta = self.ask(url, |store, key| async move {
+            match store.get_opts(&key, GetOptions { head: true, ..options.clone() }).await {
+                // The response to HEAD has no body, and so no reason.
+                Err(error) if reason::is_unexplained(&error) => Ok(store.get_opts(&key, options).await?.meta),
+                answer => Ok(answer?.meta),
             }
-            Ok(found)
-        })
+        })?;
+        // No prefix allows such a URL, so nodes cannot read it.
+        meta.e_tag.take_if(|_| !parsed.has_key());
+        Ok(pinned(url.to_owned(), meta))
     }
+}
+
+/// Returns the options with which the object at a URL is read.
+fn read_options(url: &ObjectUrl) -> GetOptions {
+    let mut options = GetOptions::default();
+    if let Some(web) = &url.web {
+        options.extensions.insert(ObjectRead::Web(web.clone()));
+    } else if url.root.starts_with("gs:") {
+        options.extensions.insert(ObjectRead::Google);
+    }
+    options
 }
 
 fn wait<T: Send + 'static>(

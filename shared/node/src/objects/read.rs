@@ -1,11 +1,11 @@
 //! Reads one version of an object, in blocks that are kept: decoders ask for a few bytes at a time, and shards for the same
 //! footer.
 
-use super::{ObjectError, ObjectStores, wait};
+use super::{ObjectError, ObjectStores, ObjectUrl, read_options, wait};
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use object_store::{GetOptions, ObjectStoreExt};
+use object_store::GetOptions;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use quipu_spec::dataset::{ByteRanges, PinnedObject};
@@ -52,7 +52,9 @@ impl ObjectStores {
 
     /// The bytes of an object, one after the other.
     pub fn download(&self, url: &str) -> Result<impl Read + use<>, ObjectError> {
-        let stream = self.ask(url, |store, key| async move { Ok(store.get(&key).await?.into_stream()) })?;
+        let options = read_options(&ObjectUrl::parse(url)?);
+        let stream =
+            self.ask(url, |store, key| async move { Ok(store.get_opts(&key, options).await?.into_stream()) })?;
         Ok(Download { url: url.to_owned(), stream: Some(stream), chunk: Bytes::new() })
     }
 
@@ -73,10 +75,11 @@ struct OpenObject {
 impl OpenObject {
     fn fetch(&self, range: Range<u64>) -> Result<Vec<u8>, ObjectError> {
         let object = Arc::clone(&self.object);
+        let options = read_options(&ObjectUrl::parse(&object.url)?);
         let fetched = self.stores.ask(&self.object.url, |store, key| async move {
             let len = (range.end - range.start) as usize;
             let if_match = Some(object.etag.clone());
-            let answer = store.get_opts(&key, GetOptions { if_match, range: Some(range.into()), ..Default::default() });
+            let answer = store.get_opts(&key, GetOptions { if_match, range: Some(range.into()), ..options });
             let answer = answer.await?;
             // Some stores ignore the condition, and some list tags without their quotes.
             let etag = answer.meta.e_tag.as_deref().unwrap_or_default().trim_matches('"');

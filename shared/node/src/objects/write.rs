@@ -1,12 +1,19 @@
 //! Writes objects: whole, in parts, and on a condition.
 
-use super::{ObjectError, ObjectStores, wait};
+use super::{ObjectError, ObjectStores, ObjectUrl, wait};
 use object_store::{MultipartUpload, ObjectStoreExt, PutMode, UpdateVersion};
 use std::io::{self, Read};
 use std::sync::Arc;
 
-/// Bytes of a part of an upload. Stores take 10,000 parts, so each thousand of them has parts that are larger by this.
-const PART_BYTES: u64 = 8 * 1024 * 1024;
+const SMALL_PART_BYTES: u64 = 8 * 1024 * 1024;
+const LARGE_PART_BYTES: u64 = 80 * 1024 * 1024;
+/// Stores accept 10,000 parts. The first half are small to save memory, and the rest raise the limit to 429 GiB.
+const SMALL_PARTS: u64 = 5000;
+
+/// Returns the size of a part of an upload, by its number from 0.
+fn part_bytes(number: u64, needs_equal_parts: bool) -> u64 {
+    if needs_equal_parts || number >= SMALL_PARTS { LARGE_PART_BYTES } else { SMALL_PART_BYTES }
+}
 
 /// What a store tells one version of an object from the next by.
 #[derive(Clone, Debug)]
@@ -25,10 +32,12 @@ impl ObjectStores {
     /// Sends all that `source` has, with one part in memory at a time.
     pub fn stage(self: &Arc<Self>, url: &str, mut source: impl Read) -> io::Result<StagedObject> {
         let mut staged = StagedObject { stores: Arc::clone(self), url: url.to_owned(), parts: None, whole: Vec::new() };
+        let needs_equal_parts = self.client(&ObjectUrl::parse(url)?)?.needs_equal_parts;
         for number in 0_u64.. {
-            let len = source.by_ref().take(PART_BYTES * (1 + number / 1000)).read_to_end(&mut staged.whole)? as u64;
+            let part_bytes = part_bytes(number, needs_equal_parts);
+            let len = source.by_ref().take(part_bytes).read_to_end(&mut staged.whole)? as u64;
             let parts = match &mut staged.parts {
-                None if len < PART_BYTES => break,
+                None if len < part_bytes => break,
                 Some(_) if len == 0 => break,
                 Some(parts) => parts,
                 none => none.insert(self.ask(url, |store, key| async move { Ok(store.put_multipart(&key).await?) })?),
@@ -97,5 +106,20 @@ impl Drop for StagedObject {
             // What has ended the upload is the error that is told.
             let _ = wait(&self.url, async move { Ok(parts.abort().await?) });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_are_equal_where_the_store_needs_it() {
+        assert!((0..10_000).all(|number| part_bytes(number, true) == part_bytes(0, true)));
+    }
+
+    #[test]
+    fn ten_thousand_parts_hold_429_gib() {
+        assert_eq!((0..10_000).map(|number| part_bytes(number, false)).sum::<u64>() >> 30, 429);
     }
 }

@@ -1,0 +1,164 @@
+//! Lists the objects below a prefix.
+
+use super::{ObjectError, ObjectStores, ObjectUrl, pinned, wait, xml};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::path::Path;
+use quipu_spec::dataset::PinnedObject;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The entries of a listing of S3 or Google, and of Azure: the element, its key, and its size.
+const ENTRIES: [(&str, &str, &str); 4] = [
+    ("Contents", "Key", "Size"),
+    ("CommonPrefixes", "Prefix", "Size"),
+    ("Blob", "Name", "Content-Length"),
+    ("BlobPrefix", "Name", "Content-Length"),
+];
+/// Matching directories that are listed one by one. If more match, one recursive listing takes fewer requests.
+const FOLDERS_MAX: usize = 16;
+
+/// An object as a listing has it.
+#[derive(Clone, Debug)]
+pub struct ListedObject {
+    pub object: PinnedObject,
+    /// When it was written, in Unix time.
+    pub modified_ms: i64,
+}
+
+/// What is known about the wanted objects below a prefix, so that fewer are listed.
+#[derive(Clone, Debug, Default)]
+pub struct ListScope {
+    /// The text that follows the prefix in every wanted key.
+    pub stem: String,
+    /// Whether a subdirectory contains wanted objects only if its own URL is wanted.
+    pub is_shallow: bool,
+}
+
+/// A request extension that collects the keys of a page for which `object_store` would reject the whole page.
+#[derive(Clone, Debug, Default)]
+pub(super) struct UnreadableKeys(Arc<Mutex<Vec<String>>>);
+
+impl UnreadableKeys {
+    /// Returns the page without those keys. Empty objects are markers of directories, and are not collected.
+    pub(super) fn take_from(&self, page: &str) -> String {
+        let mut keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut page = page.to_owned();
+        for (entry, key, size) in ENTRIES {
+            page = xml::retain(&page, entry, &mut |entry| {
+                let Some(key) = xml::text_of(entry, key) else { return true };
+                let is_readable = !key.starts_with('/') && Path::parse(&key).is_ok();
+                if !is_readable && xml::text_of(entry, size).as_deref() != Some("0") {
+                    keys.push(key);
+                }
+                is_readable
+            });
+        }
+        page
+    }
+
+    fn take(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+struct Listing {
+    store: Arc<dyn PaginatedListStore>,
+    /// The scheme and the bucket, as the caller spells them.
+    root: String,
+    count_max: usize,
+    is_wanted: Box<dyn Fn(&str) -> bool + Send>,
+    found: Vec<ListedObject>,
+}
+
+impl Listing {
+    /// Adds the wanted objects whose keys begin with `prefix`. A shallow listing returns the wanted subdirectories
+    /// without entering them, and ends once there are more than [`FOLDERS_MAX`].
+    async fn add(&mut self, prefix: &str, is_shallow: bool) -> Result<Vec<String>, ObjectError> {
+        let unreadable = UnreadableKeys::default();
+        let mut options = PaginatedListOptions { delimiter: is_shallow.then(|| "/".into()), ..Default::default() };
+        options.extensions.insert(unreadable.clone());
+        let mut folders = Vec::new();
+        while self.found.len() < self.count_max && folders.len() <= FOLDERS_MAX {
+            let prefix = Some(prefix).filter(|prefix| !prefix.is_empty());
+            let page = self.store.list_paginated(prefix, options.clone()).await?;
+            let wanted_url = |key: &str| Some(format!("{}/{key}", self.root)).filter(|url| (self.is_wanted)(url));
+            if let Some(key) = unreadable.take().into_iter().find(|key| wanted_url(key).is_some()) {
+                return Err(ObjectError::UnreadableKey(key));
+            }
+            let prefixes = page.result.common_prefixes.iter().filter(|folder| wanted_url(folder.as_ref()).is_some());
+            folders.extend(prefixes.map(|folder| format!("{folder}/")));
+            for meta in page.result.objects {
+                if let Some(url) = wanted_url(meta.location.as_ref()) {
+                    let modified_ms = meta.last_modified.timestamp_millis();
+                    self.found.push(ListedObject { object: pinned(url, meta), modified_ms });
+                }
+            }
+            options.page_token = page.page_token.filter(|token| !token.is_empty());
+            if options.page_token.is_none() {
+                break;
+            }
+        }
+        self.found.truncate(self.count_max);
+        Ok(folders)
+    }
+}
+
+impl ObjectStores {
+    /// Returns up to `count_max` objects below a prefix whose URLs are wanted, in any order.
+    pub fn list(
+        &self,
+        prefix: &str,
+        count_max: usize,
+        is_wanted: impl Fn(&str) -> bool + Send + 'static,
+    ) -> Result<Vec<ListedObject>, ObjectError> {
+        self.list_within(prefix, &ListScope::default(), count_max, Box::new(is_wanted))
+    }
+
+    /// Like [`Self::list`], but requests only the keys within `scope`.
+    pub fn list_within(
+        &self,
+        prefix: &str,
+        scope: &ListScope,
+        count_max: usize,
+        is_wanted: Box<dyn Fn(&str) -> bool + Send>,
+    ) -> Result<Vec<ListedObject>, ObjectError> {
+        let url = ObjectUrl::parse(prefix)?;
+        let store =
+            self.client(&url)?.lister.ok_or(ObjectError::BadUrl("is of a web server, which has no listings"))?;
+        let root = prefix.split('/').take(3).collect::<Vec<_>>().join("/");
+        let mut listing = Listing { store, root, count_max, is_wanted, found: Vec::new() };
+        let separator = if url.key.as_ref().is_empty() { "" } else { "/" };
+        // The client of Azure omits a key that equals the prefix.
+        let mut stem = scope.stem.clone();
+        stem.pop();
+        let start = format!("{}{separator}{stem}", url.key);
+        let is_shallow = scope.is_shallow;
+        wait(prefix, async move {
+            let mut folders = listing.add(&start, is_shallow).await?;
+            if folders.len() > FOLDERS_MAX {
+                listing.found.clear();
+                folders = vec![start];
+            }
+            for folder in folders {
+                listing.add(&folder, false).await?;
+            }
+            Ok(listing.found)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_keys_are_taken_out_of_a_page() {
+        let blob = |name: &str, bytes: u8| {
+            format!("<Blob><Name>{name}</Name><Properties><Content-Length>{bytes}</Content-Length></Properties></Blob>")
+        };
+        let page = [blob("a//b", 1), blob("a&amp;b", 1), blob("a&#x1;", 1), blob("/a", 1), blob("a//", 0)].concat();
+        let unreadable = UnreadableKeys::default();
+        let kept = unreadable.take_from(&format!("<Blobs>{page}</Blobs>"));
+        assert_eq!(kept, format!("<Blobs>{}</Blobs>", blob("a&amp;b", 1)));
+        assert_eq!(unreadable.take(), ["a//b", "a\u{1}", "/a"]);
+    }
+}

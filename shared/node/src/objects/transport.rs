@@ -1,0 +1,185 @@
+//! The HTTP layer below `object_store`: sets timeouts, and adapts requests and responses that it would mishandle.
+
+use super::list::UnreadableKeys;
+use super::reason::{METADATA_PATHS, word_of};
+use super::web::GuardedWeb;
+use super::{REQUEST_TIMEOUT, xml};
+use async_trait::async_trait;
+use futures_util::StreamExt;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
+    ReqwestConnector,
+};
+use object_store::{ClientConfigKey, ClientOptions};
+use reqwest::header::{self, HeaderMap, HeaderValue};
+use reqwest::{Method, StatusCode, Url};
+use std::io;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// The slowest uplink that an upload waits for, in bytes per second. Its progress cannot be observed.
+const UPLINK_RATE_MIN: usize = 16 * 1024;
+/// Bytes of a response that is read whole. A page of a listing has up to 5,000 keys of 1 KiB.
+const BODY_BYTES_MAX: usize = 64 << 20;
+/// Attempts to reach a metadata service that has never answered. Most machines have none.
+const METADATA_ATTEMPTS: usize = 3;
+/// Codes of a `400 Bad Request` that AWS's own clients retry.
+const TRANSIENT_CODES: [&str; 4] = ["RequestTimeout", "RequestTimeoutException", "PriorRequestNotComplete", "SlowDown"];
+
+/// A request extension that marks the read of an object.
+#[derive(Clone, Debug)]
+pub(super) enum ObjectRead {
+    /// From a web server, at exactly this URL.
+    Web(Url),
+    /// From Google, which decompresses an object with `Content-Encoding: gzip` unless the request accepts it.
+    Google,
+}
+
+/// Creates the HTTP clients of one store.
+#[derive(Debug, Default)]
+pub(super) struct Connector {
+    /// Restricts the addresses of a web server.
+    pub(super) guard: Option<GuardedWeb>,
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let timeouts = |options: &ClientOptions| {
+            [ClientConfigKey::Timeout, ClientConfigKey::ReadTimeout].map(|key| options.get_config_value(&key))
+        };
+        let (client, upload_options) = match &self.guard {
+            Some(guard) => (guard.connect(options)?, None),
+            // The user has set `AWS_TIMEOUT` or the like.
+            None if timeouts(options) != timeouts(&ClientOptions::new()) => {
+                (ReqwestConnector::default().connect(options)?, None)
+            }
+            None => {
+                let unlimited = options.clone().with_timeout_disabled();
+                let reading = unlimited.clone().with_read_timeout(REQUEST_TIMEOUT);
+                (ReqwestConnector::default().connect(&reading)?, Some(unlimited))
+            }
+        };
+        let (uploader, has_answered) = Default::default();
+        Ok(HttpClient::new(Transport { client, upload_options, uploader, has_answered }))
+    }
+}
+
+#[derive(Debug)]
+struct Transport {
+    client: HttpClient,
+    /// Options without timeouts: reqwest's read timeout also runs while a request is being sent.
+    upload_options: Option<ClientOptions>,
+    uploader: OnceLock<Option<HttpClient>>,
+    /// Whether the metadata service exists.
+    has_answered: AtomicBool,
+}
+
+#[async_trait]
+impl HttpService for Transport {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let listing = request.extensions().get::<UnreadableKeys>().cloned();
+        match request.extensions().get::<ObjectRead>().cloned() {
+            Some(ObjectRead::Web(url)) => return self.read_web(request, &url).await,
+            Some(ObjectRead::Google) => {
+                request.headers_mut().insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+            }
+            None if METADATA_PATHS.iter().any(|(path, _)| request.uri().path().starts_with(path)) => {
+                return self.ask_metadata(request).await;
+            }
+            None => {}
+        }
+        let (mut head, mut body) = self.send(request).await?.into_parts();
+        drop_unreadable_headers(&mut head.headers);
+        let region = head.headers.get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
+        if head.status == StatusCode::MOVED_PERMANENTLY && !head.headers.contains_key(header::LOCATION) {
+            // `object_store` drops the headers of an error, and the body of a redirect.
+            let region = region.unwrap_or_default();
+            body = format!("<Code>PermanentRedirect</Code><Region>{region}</Region>").into();
+            head.status = StatusCode::BAD_REQUEST;
+        } else if head.status == StatusCode::BAD_REQUEST {
+            let mut text = read_text(body).await?;
+            if word_of(&text, "Code").is_some_and(|code| TRANSIENT_CODES.contains(&code.as_str())) {
+                head.status = StatusCode::REQUEST_TIMEOUT;
+            }
+            if let Some(region) = region.filter(|_| !text.is_empty() && xml::text_of(&text, "Region").is_none()) {
+                text.push_str(&format!("<Region>{region}</Region>"));
+            }
+            body = text.into();
+        } else if let Some(unreadable) = listing.filter(|_| head.status.is_success()) {
+            // Read here, a body that is cut off fails the request, which is then retried.
+            body = unreadable.take_from(&read_text(body).await?).into();
+        }
+        Ok(HttpResponse::from_parts(head, body))
+    }
+}
+
+impl Transport {
+    /// Sends a request. The timeout of an upload grows with its size.
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let seconds = request.body().content_length() / UPLINK_RATE_MIN;
+        let connect = || ReqwestConnector::default().connect(self.upload_options.as_ref()?).ok();
+        let is_upload = seconds > 0 && request.method() == Method::PUT;
+        let uploader = if is_upload { self.uploader.get_or_init(connect).as_ref() } else { None };
+        let Some(uploader) = uploader else { return self.client.execute(request).await };
+        let upload = async {
+            let (head, body) = uploader.execute(request).await?.into_parts();
+            Ok(HttpResponse::from_parts(head, read_text(body).await?.into()))
+        };
+        let sent = tokio::time::timeout(REQUEST_TIMEOUT + Duration::from_secs(seconds as u64), upload).await;
+        sent.map_err(|elapsed| HttpError::new(HttpErrorKind::Timeout, elapsed))?
+    }
+
+    async fn ask_metadata(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        for _ in 0..METADATA_ATTEMPTS {
+            match self.client.execute(request.clone()).await {
+                Err(error) if error.kind() == HttpErrorKind::Connect && !self.has_answered.load(Ordering::Relaxed) => {}
+                response => return response.inspect(|_| self.has_answered.store(true, Ordering::Relaxed)),
+            }
+        }
+        // This kind is not retried.
+        Err(HttpError::new(HttpErrorKind::Unknown, io::Error::from(io::ErrorKind::HostUnreachable)))
+    }
+
+    /// `object_store` expects a WebDAV server, which implements HEAD and sends the length of every response.
+    async fn read_web(&self, mut request: HttpRequest, url: &Url) -> Result<HttpResponse, HttpError> {
+        *request.uri_mut() = url.as_str().parse().map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+        let mut response = self.client.execute(request.clone()).await?;
+        let status = response.status();
+        let is_refused = status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS;
+        if request.method() == Method::HEAD && (is_refused || status == StatusCode::NOT_IMPLEMENTED) {
+            *request.method_mut() = Method::GET;
+            response = self.client.execute(request).await?;
+        }
+        let is_whole = response.status() == StatusCode::OK;
+        let headers = response.headers_mut();
+        drop_unreadable_headers(headers);
+        headers.remove(header::LAST_MODIFIED);
+        if *headers.entry(header::CONTENT_LENGTH).or_insert(HeaderValue::from_static("0")) == "0" && is_whole {
+            // Without an ETag, the file is downloaded in one request, to the end of its body.
+            headers.remove(header::ETAG);
+        }
+        Ok(response)
+    }
+}
+
+/// `object_store` fails on a file name or other metadata that is not ASCII, none of which is needed.
+fn drop_unreadable_headers(headers: &mut HeaderMap) {
+    let unreadable = headers.iter().filter(|(_, value)| value.to_str().is_err());
+    for name in unreadable.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+        headers.remove(name);
+    }
+}
+
+/// Reads a whole body. If it is cut off, the error is of a kind that is retried.
+pub(super) async fn read_text(body: HttpResponseBody) -> Result<String, HttpError> {
+    let mut chunks = body.bytes_stream();
+    let mut bytes = Vec::new();
+    while let Some(chunk) = chunks.next().await {
+        bytes.extend_from_slice(&chunk.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error))?);
+        if bytes.len() > BODY_BYTES_MAX {
+            return Err(HttpError::new(HttpErrorKind::Decode, io::Error::other("the response is too large")));
+        }
+    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
