@@ -147,12 +147,15 @@ fn object_exit(error: &ObjectError) -> Exit {
     match error {
         ObjectError::BadUrl(_) => Exit::Usage,
         ObjectError::NotFound => Exit::NoInput,
-        ObjectError::Denied
+        ObjectError::Denied(_)
         | ObjectError::NotAllowed { .. }
         | ObjectError::PrivateHost(_)
-        | ObjectError::NoCredentials => Exit::NotAllowed,
+        | ObjectError::NoCredentials(_) => Exit::NotAllowed,
         ObjectError::Changed => Exit::Data,
-        ObjectError::NoRanges | ObjectError::Unavailable(_) => Exit::Unavailable,
+        ObjectError::NoRanges
+        | ObjectError::WrongRegion(_)
+        | ObjectError::UnreadableKey(_)
+        | ObjectError::Unavailable(_) => Exit::Unavailable,
     }
 }
 

@@ -269,8 +269,8 @@ fn port_that_is_taken_is_said_at_once() {
     let output = command.output().expect("runs");
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(70), "{said}");
-    assert!(said.contains("error: master ended with exit code") && said.contains("in use"), "{said}");
-    assert_eq!(said.matches("node started").count(), 1, "{said}");
+    assert!(said.contains(&format!("error: {address} is already in use")), "{said}");
+    assert_eq!(said.lines().count(), 1, "{said}");
 }
 
 /// Arguments for one host, with a program instead of ssh that fails as ssh does.
