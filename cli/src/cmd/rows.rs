@@ -8,8 +8,7 @@ use crate::failure::Failure;
 use crate::output::Format;
 use crate::output::chart::ChartEncoder;
 use crate::output::destination::Destination;
-use crate::output::encoder::{Encoder, Verbatim, compressed, for_rows};
-use crate::output::reductions::for_reductions;
+use crate::output::encoder::{Encoder, Verbatim, compressed, for_reductions, for_rows};
 use quipu_api::service::JobView;
 use quipu_spec::job::{JobSpec, RowFormat};
 

@@ -5,23 +5,32 @@ pub(crate) use quipu_dataset::encode::{ByLine, Encoder, LineEncoder, Verbatim};
 use crate::failure::Failure;
 use crate::output::Format;
 use crate::output::chart::ChartEncoder;
-use crate::output::fields::{Fields, text};
-use crate::output::table::TextTable;
 use quipu_calc::table::columnar::Codec;
-use quipu_dataset::encode;
+use quipu_dataset::encode::{self, ReductionFormat};
 use quipu_spec::job::ResultFormat;
-use std::io::{self, Write};
 
 /// The encoder for rows in this format; the service renders them as [`Format::rows`] says.
 pub(crate) fn for_rows(format: Format) -> Box<dyn Encoder> {
     match format {
         Format::Plain | Format::Csv | Format::Ndjson => Box::new(Verbatim),
         Format::Json => encode::json_array(),
-        Format::Table => Box::new(ByLine::new(RowTable { table: None, columns: Vec::new() })),
+        Format::Table => encode::text_table(),
         Format::Chart | Format::Svg => Box::new(ChartEncoder::new(format, ResultFormat::Ndjson)),
         Format::Parquet => encode::parquet(None),
         Format::Arrow => encode::arrow(),
     }
+}
+
+/// The encoder for the JSON document of a job with reductions.
+pub(crate) fn for_reductions(format: Format) -> Box<dyn Encoder> {
+    encode::reductions(match format {
+        Format::Chart | Format::Svg => return Box::new(ChartEncoder::new(format, ResultFormat::Json)),
+        Format::Json | Format::Ndjson => ReductionFormat::Json,
+        Format::Plain => ReductionFormat::Plain,
+        Format::Csv => ReductionFormat::Csv,
+        // Columnar formats were refused before.
+        Format::Table | Format::Parquet | Format::Arrow => ReductionFormat::Table,
+    })
 }
 
 /// The encoder of a format with a codec, in place of the `plain` one.
@@ -41,26 +50,6 @@ pub(crate) fn compressed(
             encode::compressed_text(plain, codec).ok_or_else(|| refuse("text is none, gzip or zstd"))?
         }
     })
-}
-
-/// Makes a table of objects, one on each line; its columns are those of the first object.
-struct RowTable {
-    table: Option<TextTable>,
-    columns: Vec<String>,
-}
-
-impl LineEncoder for RowTable {
-    fn line(&mut self, line: &[u8], out: &mut dyn Write) -> io::Result<()> {
-        let row: Fields = serde_json::from_slice(line)?;
-        if self.table.is_none() {
-            self.columns = row.0.iter().map(|(name, _)| name.clone()).collect();
-        }
-        let table = self.table.get_or_insert_with(|| TextTable::new(self.columns.clone()));
-        table.row(self.columns.iter().map(|name| row.get(name).map(text).unwrap_or_default()).collect(), out)
-    }
-    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
-        self.table.take().map_or(Ok(()), |table| table.finish(out))
-    }
 }
 
 #[cfg(test)]

@@ -1,163 +1,76 @@
-//! Writes the outcomes of `eval`: one for each formula, in input order.
+//! Writes the outcomes of `eval`, and turns failed formulas into messages and an exit code.
+
+pub(crate) use quipu_dataset::encode::EvalItem as Item;
 
 use crate::failure::{self, Exit, Failure};
 use crate::output::Format;
 use crate::output::encoder::LineEncoder;
-use crate::output::table::TextTable;
 use quipu_api::service::Place;
-use quipu_calc::render::{EVAL_CSV_HEADER, EvalFailure, EvalOutcome, EvalResult, csv_of, plain_of};
-use std::collections::VecDeque;
+use quipu_calc::render::EvalFailure;
+use quipu_dataset::encode::{FailedFormula, OutcomeEncoder, OutcomeFormat};
 use std::io::{self, Write};
-
-/// Failed formulas that are printed in full on standard error; the rest are counted.
-const FAILURES_SHOWN_MAX: u64 = 10;
-
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Item {
-    Formula(String),
-    /// The line can't be a formula and fails alone.
-    Unreadable(EvalFailure),
-}
 
 /// Writes outcomes; used for all jobs of a command.
 pub(crate) struct EvalWriter {
-    format: Format,
+    outcomes: OutcomeEncoder,
     /// Whether the command has only one formula.
     alone: bool,
-    /// The formulas of the current job that have no outcome yet.
-    waiting: VecDeque<Item>,
-    written: u64,
-    failed: u64,
-    first: Option<(u64, String, EvalFailure)>,
-    table: Option<TextTable>,
-    errors: Box<dyn Write + Send>,
-    colour: bool,
 }
 
 impl EvalWriter {
     /// Errors of single formulas are written to `errors`.
-    pub(crate) fn new(format: Format, alone: bool, errors: Box<dyn Write + Send>, colour: bool) -> Self {
-        let table = (format == Format::Table).then(|| TextTable::new(["index", "formula", "type", "value"]));
-        Self { format, alone, waiting: VecDeque::new(), written: 0, failed: 0, first: None, table, errors, colour }
+    pub(crate) fn new(format: Format, alone: bool, mut errors: Box<dyn Write + Send>, colour: bool) -> Self {
+        let format = match format {
+            Format::Json => OutcomeFormat::Json,
+            Format::Ndjson => OutcomeFormat::Ndjson,
+            Format::Csv => OutcomeFormat::Csv,
+            Format::Table => OutcomeFormat::Table,
+            // The others are refused before the first formula.
+            Format::Plain | Format::Parquet | Format::Arrow | Format::Chart | Format::Svg => OutcomeFormat::Plain,
+        };
+        let report = move |FailedFormula { index, formula, error }: &FailedFormula| {
+            let message = format!("formula {index}: {}", error.message);
+            let failure = Failure { place: place(formula, error), ..Failure::new(Exit::Evaluation, message) };
+            failure::print(&failure, &mut errors, colour);
+        };
+        Self { outcomes: OutcomeEncoder::new(format, alone, Box::new(report)), alone }
     }
 
     /// The next outcomes belong to these items.
-    pub(crate) fn expect(&mut self, items: impl IntoIterator<Item = Item>) {
-        self.waiting.extend(items);
+    pub(crate) fn expect(&mut self, items: Vec<Item>) {
+        self.outcomes.expect(items);
     }
 
     /// Ends the document after the last job.
     pub(crate) fn end(&mut self, out: &mut dyn Write) -> io::Result<()> {
-        match (self.format, self.written) {
-            (Format::Json, 0) => out.write_all(b"[]\n"),
-            (Format::Json, _) => out.write_all(b"\n]\n"),
-            (Format::Csv, 0) => out.write_all(EVAL_CSV_HEADER.as_bytes()),
-            (Format::Table, _) => self.table.take().map_or(Ok(()), |table| table.finish(out)),
-            _ => Ok(()),
-        }
+        self.outcomes.end(out)
     }
 
     /// The failure of the command, if any formula failed.
     pub(crate) fn verdict(self) -> Result<(), Failure> {
-        let Some((index, formula, error)) = self.first else { return Ok(()) };
+        let Some(FailedFormula { index, formula, error }) = self.outcomes.first_failure().cloned() else {
+            return Ok(());
+        };
         if self.alone {
             let exit = if error.is_refusal() { Exit::Data } else { Exit::Evaluation };
             return Err(Failure { place: place(&formula, &error), ..Failure::new(exit, error.message) });
         }
-        let (failed, written) = (self.failed, self.written);
+        let (written, failed) = self.outcomes.counts();
         let summary = format!(
             "{failed} of {written} formulas failed; first: formula {index}: {} ({})",
             error.message, error.code
         );
         Err(Failure::new(Exit::Evaluation, summary))
     }
-
-    /// Writes the outcomes of unreadable items, which are not part of the job.
-    fn unreadable(&mut self, out: &mut dyn Write) -> io::Result<()> {
-        while let Some(Item::Unreadable(_)) = self.waiting.front() {
-            if let Some(Item::Unreadable(error)) = self.waiting.pop_front() {
-                let outcome = EvalOutcome { index: self.written, result: EvalResult::Failed { error } };
-                self.write(&outcome, &serde_json::to_vec(&outcome)?, String::new(), out)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// `line` is the outcome as one line of JSON.
-    fn write(&mut self, outcome: &EvalOutcome, line: &[u8], formula: String, out: &mut dyn Write) -> io::Result<()> {
-        let index = self.written;
-        self.written += 1;
-        let error = match &outcome.result {
-            EvalResult::Value { .. } => None,
-            EvalResult::Failed { error } => Some(error),
-        };
-        match self.format {
-            // A failed formula has an empty line, so that the n-th line belongs to the n-th formula.
-            Format::Plain if error.is_none() || !self.alone => writeln!(out, "{}", plain_of(outcome))?,
-            Format::Plain => {}
-            Format::Ndjson => {
-                out.write_all(line)?;
-                out.write_all(b"\n")?;
-            }
-            Format::Json => {
-                out.write_all(if index == 0 { b"[\n" } else { b",\n" })?;
-                out.write_all(line)?;
-            }
-            // Refused before the first formula.
-            Format::Parquet | Format::Arrow | Format::Chart | Format::Svg => {}
-            Format::Csv => {
-                if index == 0 {
-                    out.write_all(EVAL_CSV_HEADER.as_bytes())?;
-                }
-                out.write_all(csv_of(outcome).as_bytes())?;
-            }
-            Format::Table => {
-                let (ty, value) = match &outcome.result {
-                    EvalResult::Value { ty, .. } => (ty.name(), plain_of(outcome)),
-                    EvalResult::Failed { error } => ("error", error.message.clone()),
-                };
-                if let Some(table) = &mut self.table {
-                    table.row(vec![index.to_string(), formula.clone(), ty.to_owned(), value], out)?;
-                }
-            }
-        }
-        let Some(error) = error else { return Ok(()) };
-        self.failed += 1;
-        if self.format == Format::Plain && !self.alone && self.failed <= FAILURES_SHOWN_MAX {
-            // The earlier output has to appear above the message.
-            out.flush()?;
-            let message = format!("formula {index}: {}", error.message);
-            let failure = Failure { place: place(&formula, error), ..Failure::new(Exit::Evaluation, message) };
-            failure::print(&failure, &mut self.errors, self.colour);
-        }
-        if self.first.is_none() {
-            self.first = Some((index, formula, error.clone()));
-        }
-        Ok(())
-    }
 }
 
 impl LineEncoder for EvalWriter {
     fn line(&mut self, line: &[u8], out: &mut dyn Write) -> io::Result<()> {
-        self.unreadable(out)?;
-        let mut outcome: EvalOutcome = serde_json::from_slice(line)?;
-        let Some(Item::Formula(formula)) = self.waiting.pop_front() else {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "more outcomes than formulas"));
-        };
-        if outcome.index == self.written {
-            return self.write(&outcome, line, formula, out);
-        }
-        // Indexes count over all jobs of the command.
-        outcome.index = self.written;
-        self.write(&outcome, &serde_json::to_vec(&outcome)?, formula, out)
+        self.outcomes.line(line, out)
     }
 
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
-        self.unreadable(out)?;
-        match self.waiting.len() {
-            0 => Ok(()),
-            n => Err(io::Error::new(io::ErrorKind::UnexpectedEof, format!("{n} formulas have no outcome"))),
-        }
+        self.outcomes.finish(out)
     }
 }
 

@@ -4,11 +4,11 @@ pub(crate) mod chart;
 pub(crate) mod destination;
 pub(crate) mod encoder;
 pub(crate) mod eval;
-pub(crate) mod fields;
 pub(crate) mod harmless;
 pub(crate) mod progress;
-pub(crate) mod reductions;
-pub(crate) mod table;
+pub(crate) mod table {
+    pub(crate) use quipu_dataset::encode::TextTable;
+}
 
 use crate::failure::Failure;
 use clap::ValueEnum;

@@ -10,6 +10,7 @@
 #![warn(missing_docs, unnameable_types)]
 
 mod cancel;
+pub mod encode;
 mod error;
 mod folder;
 mod output_file;
@@ -28,4 +29,4 @@ pub use read::{
     open, words_of,
 };
 pub use storage::SharedStorage;
-pub use write::{DatasetWriter, OutputTarget, PendingCommit, WriteOptions, encode, is_folder, split};
+pub use write::{DatasetWriter, OutputTarget, PendingCommit, WriteOptions, is_folder, split};

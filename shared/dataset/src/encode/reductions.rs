@@ -1,25 +1,30 @@
 //! Writes the JSON document of a job with reductions in the output format.
 
-use crate::output::Format;
-use crate::output::chart::ChartEncoder;
-use crate::output::encoder::{Encoder, Verbatim};
-use crate::output::fields::{Fields, text};
-use crate::output::table::TextTable;
+use super::fields::{Fields, text};
+use super::{Encoder, TextTable, Verbatim};
 use quipu_calc::render::record::csv_line;
-use quipu_spec::job::ResultFormat;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::io::{self, Write};
 
-pub(crate) fn for_reductions(format: Format) -> Box<dyn Encoder> {
+/// How reductions are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReductionFormat {
+    /// The document itself, on one line.
+    Json,
+    /// One line per reduction.
+    Plain,
+    /// The columns `reduction` and `value`, with one record per number.
+    Csv,
+    /// The same as a text table, with the number of rows.
+    Table,
+}
+
+/// Returns an encoder for the JSON document of a job with reductions.
+pub fn reductions(format: ReductionFormat) -> Box<dyn Encoder> {
     match format {
-        // The document is one line.
-        Format::Json | Format::Ndjson => Box::new(EndOfLine { inner: Verbatim, last: None }),
-        Format::Chart | Format::Svg => Box::new(ChartEncoder::new(format, ResultFormat::Json)),
-        // Columnar formats were refused before.
-        Format::Plain | Format::Csv | Format::Table | Format::Parquet | Format::Arrow => {
-            Box::new(Whole { format, document: Vec::new() })
-        }
+        ReductionFormat::Json => Box::new(EndOfLine { inner: Verbatim, last: None }),
+        _ => Box::new(Whole { format, document: Vec::new() }),
     }
 }
 
@@ -44,7 +49,7 @@ impl Encoder for EndOfLine {
 
 /// Collects the document, which is small, until it is complete.
 struct Whole {
-    format: Format,
+    format: ReductionFormat,
     document: Vec<u8>,
 }
 
@@ -66,14 +71,14 @@ impl Encoder for Whole {
             return Ok(());
         }
         let document: Document = serde_json::from_slice(&self.document)?;
-        if self.format == Format::Plain {
+        if self.format == ReductionFormat::Plain {
             return document.result.0.iter().try_for_each(|(_, value)| writeln!(out, "{}", text(value)));
         }
         let mut lines = Vec::new();
         for (name, value) in &document.result.0 {
             flatten(name, value, &mut lines)?;
         }
-        if self.format == Format::Csv {
+        if self.format == ReductionFormat::Csv {
             out.write_all(b"reduction,value\n")?;
             return lines.iter().try_for_each(|(name, value)| out.write_all(&csv_line([name, value], b',')));
         }
@@ -123,8 +128,8 @@ mod tests {
 
     const DOCUMENT: &str = r#"{"version":1,"rows":10,"failed":1,"result":{"sum":285,"mean":28.5,"argmin":{"value":0,"row":0,"inputs":{"x":0}},"histogram(0,2,2)":{"edges":[0.0,1.0,2.0],"counts":[4,5],"under":0,"over":1,"nan":0},"min":"NaN"}}"#;
 
-    fn encoded(format: Format) -> String {
-        let mut encoder = for_reductions(format);
+    fn encoded(format: ReductionFormat) -> String {
+        let mut encoder = reductions(format);
         let mut out = Vec::new();
         for piece in DOCUMENT.as_bytes().chunks(10) {
             encoder.push(piece, &mut out).unwrap();
@@ -135,12 +140,12 @@ mod tests {
 
     #[test]
     fn json_is_the_document_itself() {
-        assert_eq!(encoded(Format::Json), format!("{DOCUMENT}\n"));
+        assert_eq!(encoded(ReductionFormat::Json), format!("{DOCUMENT}\n"));
     }
 
     #[test]
     fn plain_is_one_value_a_line_in_the_asked_order() {
-        let plain = encoded(Format::Plain);
+        let plain = encoded(ReductionFormat::Plain);
         assert_eq!(plain.lines().take(2).collect::<Vec<_>>(), ["285", "28.5"]);
         assert_eq!(plain.lines().last(), Some("NaN"));
         assert_eq!(plain.lines().count(), 5);
@@ -148,7 +153,7 @@ mod tests {
 
     #[test]
     fn csv_and_table_have_one_line_a_number() {
-        let csv = encoded(Format::Csv);
+        let csv = encoded(ReductionFormat::Csv);
         for line in [
             "reduction,value",
             "sum,285",
@@ -160,7 +165,7 @@ mod tests {
         ] {
             assert!(csv.lines().any(|l| l == line), "{line} in\n{csv}");
         }
-        let table = encoded(Format::Table);
+        let table = encoded(ReductionFormat::Table);
         assert!(table.starts_with("reduction"), "{table}");
         assert!(table.contains("failed rows"), "{table}");
     }

@@ -1,6 +1,8 @@
-//! Tables for people: aligned columns with two blanks between them.
+//! Text tables: aligned columns with two blanks between them.
 
-use crate::failure::sanitise;
+use super::fields::{Fields, text};
+use super::terminal::sanitise;
+use super::{ByLine, Encoder, LineEncoder};
 use std::io::{self, Write};
 use unicode_width::UnicodeWidthStr;
 
@@ -9,7 +11,8 @@ use unicode_width::UnicodeWidthStr;
 const MEASURED_ROWS: usize = 1_000;
 const GAP: usize = 2;
 
-pub(crate) struct TextTable {
+/// Writes rows as aligned columns. Numbers are aligned right, and control characters are escaped.
+pub struct TextTable {
     header: Vec<String>,
     waiting: Vec<Vec<String>>,
     /// Width of each column, and whether it has numbers, once measured.
@@ -17,11 +20,13 @@ pub(crate) struct TextTable {
 }
 
 impl TextTable {
-    pub(crate) fn new(header: impl IntoIterator<Item = impl Into<String>>) -> Self {
+    /// Creates a table with these column names.
+    pub fn new(header: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self { header: header.into_iter().map(Into::into).collect(), waiting: Vec::new(), columns: None }
     }
 
-    pub(crate) fn row(&mut self, cells: Vec<String>, out: &mut dyn Write) -> io::Result<()> {
+    /// Adds a row. The first rows are buffered until the widths are known.
+    pub fn row(&mut self, cells: Vec<String>, out: &mut dyn Write) -> io::Result<()> {
         match &self.columns {
             Some(columns) => write_row(&cells, columns, out),
             None => {
@@ -31,7 +36,8 @@ impl TextTable {
         }
     }
 
-    pub(crate) fn finish(mut self, out: &mut dyn Write) -> io::Result<()> {
+    /// Writes the buffered rows.
+    pub fn finish(mut self, out: &mut dyn Write) -> io::Result<()> {
         if self.columns.is_none() { self.measure(out) } else { Ok(()) }
     }
 
@@ -75,6 +81,31 @@ fn write_row(cells: &[String], columns: &[(usize, bool)], out: &mut dyn Write) -
     line.truncate(line.trim_end_matches(' ').len());
     line.push('\n');
     out.write_all(line.as_bytes())
+}
+
+/// Returns an encoder that lays out results in NDJSON as a text table.
+pub fn text_table() -> Box<dyn Encoder> {
+    Box::new(ByLine::new(RowTable { table: None, columns: Vec::new() }))
+}
+
+/// Makes a table of objects, one on each line; its columns are those of the first object.
+struct RowTable {
+    table: Option<TextTable>,
+    columns: Vec<String>,
+}
+
+impl LineEncoder for RowTable {
+    fn line(&mut self, line: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        let row: Fields = serde_json::from_slice(line)?;
+        if self.table.is_none() {
+            self.columns = row.0.iter().map(|(name, _)| name.clone()).collect();
+        }
+        let table = self.table.get_or_insert_with(|| TextTable::new(self.columns.clone()));
+        table.row(self.columns.iter().map(|name| row.get(name).map(text).unwrap_or_default()).collect(), out)
+    }
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        self.table.take().map_or(Ok(()), |table| table.finish(out))
+    }
 }
 
 #[cfg(test)]

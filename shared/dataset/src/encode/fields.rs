@@ -1,15 +1,15 @@
-//! JSON objects whose members keep their order and whose values keep their text, so that no number is printed in
-//! another form than the cluster rendered it.
+//! JSON objects whose members keep their order and whose values keep their text, so that numbers are printed as
+//! the cluster rendered them.
 
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use std::fmt;
 
 #[derive(Debug)]
-pub(crate) struct Fields(pub(crate) Vec<(String, Box<RawValue>)>);
+pub(super) struct Fields(pub(super) Vec<(String, Box<RawValue>)>);
 
 impl Fields {
-    pub(crate) fn get(&self, name: &str) -> Option<&RawValue> {
+    pub(super) fn get(&self, name: &str) -> Option<&RawValue> {
         self.0.iter().find(|(key, _)| key == name).map(|(_, value)| &**value)
     }
 }
@@ -35,7 +35,7 @@ impl<'de> Deserialize<'de> for Fields {
 }
 
 /// The text of a value outside of JSON: strings without quotes, null as an empty text, everything else unchanged.
-pub(crate) fn text(value: &RawValue) -> String {
+pub(super) fn text(value: &RawValue) -> String {
     let raw = value.get();
     match raw.as_bytes().first() {
         Some(b'"') => serde_json::from_str(raw).unwrap_or_else(|_| raw.to_owned()),

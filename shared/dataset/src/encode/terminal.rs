@@ -1,0 +1,116 @@
+//! Makes untrusted text safe for terminals, which obey control characters (C0 and C1) and bidirectional overrides.
+
+use std::borrow::Cow;
+use std::io::{self, Write};
+
+/// Returns whether a terminal obeys this character instead of showing it. Line feeds and tabs are allowed.
+pub fn is_harmful(c: char) -> bool {
+    (c.is_control() && c != '\n' && c != '\t') || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Replaces harmful characters with `\u{XX}`.
+pub fn sanitise(text: &str) -> Cow<'_, str> {
+    if !text.contains(is_harmful) {
+        return Cow::Borrowed(text);
+    }
+    let mut safe = String::with_capacity(text.len());
+    for c in text.chars() {
+        if is_harmful(c) { safe.extend(c.escape_unicode()) } else { safe.push(c) }
+    }
+    Cow::Owned(safe)
+}
+
+/// Writes harmful characters as `\uXXXX`, which is the same text within JSON.
+pub struct Harmless<W> {
+    out: W,
+    /// An incomplete character at the end of the last write; at most two bytes.
+    partial: Vec<u8>,
+    is_on: bool,
+}
+
+impl<W: Write> Harmless<W> {
+    /// Wraps `out`.
+    pub fn new(out: W) -> Self {
+        Self { out, partial: Vec::new(), is_on: true }
+    }
+
+    /// Wraps `out`, and passes all bytes unchanged unless it is a terminal.
+    pub fn only_if(is_terminal: bool, out: W) -> Self {
+        Self { is_on: is_terminal, ..Self::new(out) }
+    }
+}
+
+impl<W: Write> Write for Harmless<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !self.is_on {
+            return self.out.write(bytes);
+        }
+        write_escaped(&mut self.partial, bytes, &mut self.out)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+/// Not generic, so that the loop over bytes is compiled with the optimisation level of this crate.
+fn write_escaped(partial: &mut Vec<u8>, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+    let text = match std::mem::take(partial) {
+        start if start.is_empty() => Cow::Borrowed(bytes),
+        start => Cow::Owned([start.as_slice(), bytes].concat()),
+    };
+    let mut written = 0;
+    let mut at = 0;
+    while at < text.len() {
+        let (harmful, length) = match text[at..] {
+            [b'\n' | b'\t', ..] => (None, 1),
+            [byte @ (..0x20 | 0x7f), ..] => (Some(u32::from(byte)), 1),
+            [0xc2, byte @ 0x80..0xa0, ..] => (Some(u32::from(byte)), 2),
+            [0xe2, second @ (0x80 | 0x81), third @ 0x80..0xc0, ..] => {
+                let c = 0x2000 | (u32::from(second & 0x3f) << 6) | u32::from(third & 0x3f);
+                (char::from_u32(c).filter(|c| is_harmful(*c)).map(u32::from), 3)
+            }
+            [0xc2] | [0xe2] | [0xe2, 0x80 | 0x81] => {
+                *partial = text[at..].to_vec();
+                break;
+            }
+            _ => (None, 1),
+        };
+        if let Some(c) = harmful {
+            out.write_all(&text[written..at])?;
+            write!(out, "\\u{c:04x}")?;
+            written = at + length;
+        }
+        at += length;
+    }
+    out.write_all(&text[written..at])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOSTILE: &str = "a\u{202e}b\u{9b}2Jc\u{2066}\u{2069}\u{202a} é数→\u{2065}\u{7f}\u{200b}€ \u{a0}";
+
+    #[test]
+    fn pieces_of_any_size_are_the_same_harmless_text() {
+        for size in 1..HOSTILE.len() {
+            let mut out = Vec::new();
+            let mut harmless = Harmless::new(&mut out);
+            for piece in HOSTILE.as_bytes().chunks(size) {
+                harmless.write_all(piece).unwrap();
+            }
+            let text = String::from_utf8(out).unwrap();
+            let expected = "a\\u202eb\\u009b2Jc\\u2066\\u2069\\u202a é数→\u{2065}\\u007f\u{200b}€ \u{a0}";
+            assert_eq!(text, expected, "pieces of {size}");
+        }
+    }
+
+    #[test]
+    fn what_no_terminal_reads_is_as_it_was() {
+        let mut out = Vec::new();
+        Harmless::only_if(false, &mut out).write_all(HOSTILE.as_bytes()).unwrap();
+        assert_eq!(out, HOSTILE.as_bytes());
+    }
+}
