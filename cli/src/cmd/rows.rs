@@ -2,14 +2,15 @@
 
 use crate::cmd::args::{JobArgs, OutputArgs, RowJobArgs};
 use crate::cmd::dataset::{DatasetArgs, StagedOutput};
+use crate::cmd::output_args::{Results, refuse_binary};
 use crate::cmd::runner::{self, Submission};
 use crate::cmd::{Context, Session};
 use crate::failure::Failure;
 use crate::output::Format;
-use crate::output::chart::ChartEncoder;
 use crate::output::destination::Destination;
-use crate::output::encoder::{Encoder, Verbatim, compressed, for_reductions, for_rows};
+use crate::output::encoder::{Encoder, Verbatim};
 use quipu_api::service::JobView;
+use quipu_dataset::encode::csv_delimiter;
 use quipu_spec::job::{JobSpec, RowFormat};
 
 pub(crate) struct RowsPlan {
@@ -43,10 +44,8 @@ impl RowsPlan {
         if reduced && !format.is_chart() {
             format = format.for_text("reductions")?;
         }
-        if format.rows().is_columnar() && output.file().is_none() && context.ui.stdout_terminal {
-            return Err(
-                Failure::usage("a columnar file can't be written to a terminal").hint("name a file with --output")
-            );
+        if output.file().is_none() && context.ui.stdout_terminal {
+            refuse_binary(format)?;
         }
         Ok(Self { format, output, has_rows: !reduced, staged: None })
     }
@@ -62,18 +61,14 @@ impl RowsPlan {
         self.format.rows()
     }
 
-    fn encoder(&self, spec: &JobSpec) -> Result<Box<dyn Encoder>, Failure> {
-        let encoder = match self.has_rows {
-            false => for_reductions(self.format),
-            true if self.format.is_chart() => ChartEncoder::of(self.format, spec),
-            true => for_rows(self.format),
-        };
-        compressed(encoder, self.format, self.output.codec())
+    fn encoder(&self, session: &Session, spec: &JobSpec) -> Result<Box<dyn Encoder>, Failure> {
+        let results = Results { has_rows: self.has_rows, delimiter: csv_delimiter(spec), spec: Some(spec) };
+        self.output.encoder(session, self.format, results)
     }
 
     /// Opens an output that is not staged, for a caller that commits it later.
     pub(crate) fn open(&self, session: &Session, spec: &JobSpec) -> Result<(Box<dyn Encoder>, Destination), Failure> {
-        let (encoder, out) = (self.encoder(spec)?, Destination::open(self.output.output.as_deref())?);
+        let (encoder, out) = (self.encoder(session, spec)?, self.output.open(self.format)?);
         session.signals.leftover(out.temporary());
         Ok((encoder, out))
     }
@@ -89,18 +84,21 @@ impl RowsPlan {
         mut spec: JobSpec,
         job: &JobArgs,
     ) -> Result<JobView, Failure> {
-        let mut encoder = self.encoder(&spec)?;
+        let mut encoder = self.encoder(session, &spec)?;
         let Self { format, output, staged, .. } = self;
         let reduced = spec.reduces() && spec.by.is_empty();
         if staged.as_ref().is_some_and(StagedOutput::takes_results) {
             if output.codec().is_some() && format != Format::Parquet {
                 return Err(Failure::usage("--compression of a directory applies only to Parquet"));
             }
+            if output.escape_formulas && format == Format::Csv {
+                return Err(Failure::usage("--escape-formulas does not apply to a directory").hint("name a file"));
+            }
             encoder = Box::new(Verbatim);
         }
         let (mut out, staging) = match staged {
             Some(staged) => staged.start(&mut spec, output.codec()).await.map(|(out, staging)| (out, Some(staging)))?,
-            None => (Destination::open(output.output.as_deref())?, None),
+            None => (output.open(format)?, None),
         };
         session.signals.leftover(out.temporary());
         let progress = session.ui.progress(!reduced && out.is_stdout());

@@ -19,9 +19,9 @@ impl ChartEncoder {
         Self { format, rendered, keys: ChartKeys::default(), result: Vec::new() }
     }
 
-    /// For the result of this job.
+    /// For the rows of this job, in NDJSON.
     pub(crate) fn of(format: Format, spec: &JobSpec) -> Box<dyn Encoder> {
-        Box::new(Self { keys: ChartKeys::of(spec), ..Self::new(format, spec.result_format()) })
+        Box::new(Self { keys: ChartKeys::of(spec), ..Self::new(format, ResultFormat::Ndjson) })
     }
 }
 

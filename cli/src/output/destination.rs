@@ -1,8 +1,10 @@
 //! The target of output: standard output, or a file that appears complete or not at all.
 
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
+use crate::output::encoder::Encoder;
 use crate::output::harmless::Harmless;
 use quipu_dataset::OutputFile;
+use quipu_dataset::encode::EncodeError;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use std::path::{Path, PathBuf};
 
@@ -13,6 +15,8 @@ const BUFFER_BYTES: usize = 128 * 1024;
 pub(crate) enum Destination {
     Stdout(BufWriter<Harmless<Stdout>>),
     File(OutputFile),
+    /// Passes what is written through an encoder.
+    Encoded(Box<dyn Encoder>, Box<Destination>),
 }
 
 impl Destination {
@@ -26,7 +30,19 @@ impl Destination {
     }
 
     pub(crate) fn is_stdout(&self) -> bool {
-        matches!(self, Self::Stdout(_))
+        match self {
+            Self::Stdout(_) => true,
+            Self::File(_) => false,
+            Self::Encoded(_, out) => out.is_stdout(),
+        }
+    }
+
+    pub(crate) fn is_terminal(&self) -> bool {
+        match self {
+            Self::Stdout(_) => io::stdout().is_terminal(),
+            Self::File(file) => file.is_terminal(),
+            Self::Encoded(_, out) => out.is_terminal(),
+        }
     }
 
     /// The file that must be removed if the process has to end at once.
@@ -34,11 +50,16 @@ impl Destination {
         match self {
             Self::Stdout(_) => None,
             Self::File(file) => file.temporary(),
+            Self::Encoded(_, out) => out.temporary(),
         }
     }
 
     pub(crate) fn failure(&self, error: &io::Error) -> Failure {
+        if let Some(error) = EncodeError::within(error) {
+            return error.into();
+        }
         match self {
+            Self::Encoded(_, out) => out.failure(error),
             Self::Stdout(_) => Failure::write(error, &"standard output"),
             Self::File(file) => Failure::write(error, &file.path().display()),
         }
@@ -49,7 +70,21 @@ impl Destination {
         match self {
             Self::Stdout(_) => self.flush().map_err(|error| self.failure(&error)),
             Self::File(file) => Ok(file.commit()?),
+            Self::Encoded(mut encoder, mut out) => {
+                encoder.finish(&mut out).map_err(|error| out.failure(&error))?;
+                out.commit()
+            }
         }
+    }
+}
+
+impl From<&EncodeError> for Failure {
+    fn from(error: &EncodeError) -> Self {
+        let exit = match error {
+            EncodeError::PlainText(_) | EncodeError::FileList => Exit::Usage,
+            _ => Exit::Data,
+        };
+        Self::new(exit, error.to_string()).hint(error.hint())
     }
 }
 
@@ -58,6 +93,7 @@ impl Write for Destination {
         match self {
             Self::Stdout(out) => out.write(bytes),
             Self::File(file) => file.write(bytes),
+            Self::Encoded(encoder, out) => encoder.push(bytes, out).map(|()| bytes.len()),
         }
     }
 
@@ -65,6 +101,7 @@ impl Write for Destination {
         match self {
             Self::Stdout(out) => out.flush(),
             Self::File(file) => file.flush(),
+            Self::Encoded(_, out) => out.flush(),
         }
     }
 }
@@ -72,7 +109,6 @@ impl Write for Destination {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failure::Exit;
 
     #[test]
     fn places_that_cannot_be_written_are_named() {

@@ -9,10 +9,11 @@ use quipu_calc::table::columnar::Codec;
 use quipu_dataset::encode::{self, ReductionFormat};
 use quipu_spec::job::ResultFormat;
 
-/// The encoder for rows in this format; the service renders them as [`Format::rows`] says.
+/// The encoder for rows in this format; the service renders them as [`Format::rows`] says. TSV and xlsx
+/// are made by a further encoder, which the output options choose.
 pub(crate) fn for_rows(format: Format) -> Box<dyn Encoder> {
     match format {
-        Format::Plain | Format::Csv | Format::Ndjson => Box::new(Verbatim),
+        Format::Plain | Format::Csv | Format::Tsv | Format::Xlsx | Format::Ndjson => Box::new(Verbatim),
         Format::Json => encode::json_array(),
         Format::Table => encode::text_table(),
         Format::Chart | Format::Svg => Box::new(ChartEncoder::new(format, ResultFormat::Ndjson)),
@@ -27,7 +28,7 @@ pub(crate) fn for_reductions(format: Format) -> Box<dyn Encoder> {
         Format::Chart | Format::Svg => return Box::new(ChartEncoder::new(format, ResultFormat::Json)),
         Format::Json | Format::Ndjson => ReductionFormat::Json,
         Format::Plain => ReductionFormat::Plain,
-        Format::Csv => ReductionFormat::Csv,
+        Format::Csv | Format::Tsv | Format::Xlsx => ReductionFormat::Csv,
         // Columnar formats were refused before.
         Format::Table | Format::Parquet | Format::Arrow => ReductionFormat::Table,
     })
@@ -43,6 +44,7 @@ pub(crate) fn compressed(
     Ok(match (format, codec) {
         (Format::Parquet, Some(_)) => encode::parquet(codec),
         (_, None | Some(Codec::None)) => plain,
+        (Format::Xlsx, Some(_)) => return Err(refuse("xlsx is none, because the format is a ZIP archive")),
         (Format::Arrow, Some(codec)) => {
             encode::compressed_arrow(codec).ok_or_else(|| refuse("Arrow is none, lz4 or zstd"))?
         }

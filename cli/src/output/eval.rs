@@ -23,7 +23,8 @@ impl EvalWriter {
         let format = match format {
             Format::Json => OutcomeFormat::Json,
             Format::Ndjson => OutcomeFormat::Ndjson,
-            Format::Csv => OutcomeFormat::Csv,
+            // The destination converts CSV to the other two.
+            Format::Csv | Format::Tsv | Format::Xlsx => OutcomeFormat::Csv,
             Format::Table => OutcomeFormat::Table,
             // The others are refused before the first formula.
             Format::Plain | Format::Parquet | Format::Arrow | Format::Chart | Format::Svg => OutcomeFormat::Plain,

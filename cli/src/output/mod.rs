@@ -16,7 +16,7 @@ use quipu_node::config::OutputFormat;
 use quipu_spec::job::RowFormat;
 use std::path::Path;
 
-/// Forms of output.
+/// Output formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
     /// Values only, one per line
@@ -27,12 +27,16 @@ pub(crate) enum Format {
     Ndjson,
     /// Comma-separated values with a header
     Csv,
+    /// Tab-separated values with a header
+    Tsv,
     /// Aligned columns for reading
     Table,
     /// Rows as Apache Parquet
     Parquet,
     /// Rows as an Arrow IPC file
     Arrow,
+    /// An Excel workbook with one sheet
+    Xlsx,
     /// A chart as text
     Chart,
     /// A chart as SVG
@@ -52,11 +56,13 @@ impl From<OutputFormat> for Format {
 }
 
 impl Format {
-    /// The format of a file's ending; an unknown ending is an error.
+    /// The format of a file's extension; an unknown extension is an error.
     pub(crate) fn of_file(path: &Path) -> Result<Self, Failure> {
         let ending = path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
         match ending.as_str() {
             "csv" => Ok(Self::Csv),
+"tsv" => Ok(Self::Tsv),
+"xlsx" => Ok(Self::Xlsx),
             "ndjson" | "jsonl" => Ok(Self::Ndjson),
             "json" => Ok(Self::Json),
             "svg" => Ok(Self::Svg),
@@ -64,7 +70,7 @@ impl Format {
             "parquet" | "pq" => Ok(Self::Parquet),
             "arrow" | "ipc" | "feather" => Ok(Self::Arrow),
             _ => Err(Failure::usage(format!("the extension of {} does not identify an output format", path.display()))
-                .hint("give -O FORMAT, or use one of the extensions .csv .ndjson .json .txt .parquet .arrow .svg")),
+                .hint("give -O FORMAT, or use one of the extensions .csv .tsv .xlsx .ndjson .json .txt .parquet .arrow .svg")),
         }
     }
 
@@ -72,10 +78,10 @@ impl Format {
     pub(crate) fn rows(self) -> RowFormat {
         match self {
             Self::Plain => RowFormat::Plain,
-            Self::Csv => RowFormat::Csv,
+            Self::Csv | Self::Tsv => RowFormat::Csv,
             Self::Json | Self::Ndjson | Self::Table | Self::Chart | Self::Svg => RowFormat::Ndjson,
             Self::Parquet => RowFormat::Parquet,
-            Self::Arrow => RowFormat::Arrow,
+            Self::Arrow | Self::Xlsx => RowFormat::Arrow,
         }
     }
 
@@ -108,12 +114,14 @@ mod tests {
             ("x.jsonl", Format::Ndjson),
             ("x.json", Format::Json),
             ("x.txt", Format::Plain),
+            ("x.tsv", Format::Tsv),
+            ("x.xlsx", Format::Xlsx),
             ("x.parquet", Format::Parquet),
             ("x.arrow", Format::Arrow),
         ] {
             assert_eq!(Format::of_file(Path::new(name)).unwrap(), format, "{name}");
         }
-        for name in ["out", "out.xlsx", ".csv"] {
+        for name in ["out", "out.xls", ".csv"] {
             assert_eq!(Format::of_file(Path::new(name)).unwrap_err().exit, Exit::Usage, "{name}");
         }
     }

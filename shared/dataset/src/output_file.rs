@@ -2,7 +2,7 @@
 
 use crate::error::DatasetError;
 use std::fs::{self, File, Permissions};
-use std::io::{self, BufWriter, PipeWriter, Write};
+use std::io::{self, BufWriter, IsTerminal, PipeWriter, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -52,6 +52,11 @@ impl OutputFile {
             Target::File { temporary, .. } => Some(temporary.get_ref().path().to_path_buf()),
             Target::Stream(_) => None,
         }
+    }
+
+    /// Returns whether the path names a terminal.
+    pub fn is_terminal(&self) -> bool {
+        matches!(&self.target, Target::Stream(file) if file.get_ref().is_terminal())
     }
 
     fn open_file(path: &Path) -> io::Result<Self> {

@@ -1,28 +1,24 @@
 //! `quipu job`: jobs of a cluster.
 
 mod print;
+mod result;
 mod verify;
 
 pub(crate) use print::print_list;
 
-use crate::cmd::args::OutputArgs;
 use crate::cmd::on_end::OnEnd;
 use crate::cmd::patience::Patience;
-use crate::cmd::runner::{self, OnInterrupt};
+use crate::cmd::runner;
 use crate::cmd::select::{self, FilterArgs, JobChoice, Selector, Selectors, resolve, resolve_one};
 use crate::cmd::waiting::warn_without_workers;
 use crate::cmd::{Context, Session, parse};
 use crate::failure::{Exit, Failure, sanitise};
 use crate::output::Format;
-use crate::output::chart::ChartEncoder;
-use crate::output::destination::Destination;
-use crate::output::encoder::{compressed, for_reductions, for_rows};
 use clap::{Args, Subcommand};
 use futures_util::StreamExt;
 use quipu_api::selection::{ChangedJobs, JobChange, RefusedChange};
 use quipu_api::service::{Code, JobQuery, JobState, JobView};
 use quipu_spec::ids::JobId;
-use quipu_spec::job::ResultFormat;
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
@@ -54,7 +50,9 @@ pub(crate) enum JobCommand {
     /// Exits with the highest of the jobs' exit codes.
     Wait(WaitArgs),
     /// Print a job's result, waiting for it if necessary
-    Result(ResultArgs),
+    ///
+    /// The default format is the one in which the result is stored. -O or the extension of --output converts it.
+    Result(result::ResultArgs),
     /// Show what a job is doing or waiting for
     Explain {
         /// The job
@@ -100,7 +98,7 @@ pub(crate) struct ListArgs {
     /// Newest first
     #[arg(long)]
     newest: bool,
-    /// Output format: table, json, ndjson or csv
+    /// Output format: table, json, ndjson, csv or tsv
     #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
     format: Format,
     #[command(flatten)]
@@ -115,15 +113,6 @@ pub(crate) struct ShowArgs {
     /// Output format: table or json
     #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
     format: Format,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ResultArgs {
-    /// The job
-    #[arg(value_name = "JOB", value_parser = select::selectors)]
-    job: Selectors,
-    #[command(flatten)]
-    output: OutputArgs,
 }
 
 /// Some jobs.
@@ -230,7 +219,7 @@ impl JobCommand {
                 };
                 wait_all(session, &jobs, tell).await
             }
-            Self::Result(args) => result(session, &args).await,
+            Self::Result(args) => args.run(session).await,
             Self::Explain { job } => {
                 let lines = session.service.explain(resolve_one(session, &job).await?).await?;
                 let text: String = lines.iter().map(|line| format!("{}\n", sanitise(line))).collect();
@@ -423,52 +412,6 @@ async fn wait(session: &Session, id: JobId) -> Result<JobView, Failure> {
         Some(view) if view.state.is_final() => Ok(view),
         _ => Ok(session.service.job(id).await?),
     }
-}
-
-async fn result(session: &Session, args: &ResultArgs) -> Result<(), Failure> {
-    let id = resolve_one(session, &args.job).await?;
-    let rendered = session.service.job(id).await?.format;
-    let as_rendered = match rendered {
-        ResultFormat::Csv => Format::Csv,
-        ResultFormat::Ndjson => Format::Ndjson,
-        ResultFormat::Plain => Format::Plain,
-        ResultFormat::Json => Format::Json,
-        ResultFormat::Parquet => Format::Parquet,
-        ResultFormat::Arrow => Format::Arrow,
-    };
-    let format = args.output.format_or_rendered(as_rendered)?;
-    let encoder = match rendered {
-        ResultFormat::Json | ResultFormat::Csv | ResultFormat::Ndjson if format.is_chart() => {
-            ChartEncoder::of(format, &session.service.job_detail(id).await?.spec)
-        }
-        ResultFormat::Json => for_reductions(format.for_text("reductions")?),
-        _ if format == as_rendered
-            || (rendered == ResultFormat::Ndjson
-                && matches!(format, Format::Json | Format::Ndjson | Format::Table)) =>
-        {
-            for_rows(format)
-        }
-        _ => {
-            return Err(Failure::usage(format!(
-                "job {id} has its rows as {}; they can't be written as {}",
-                form_name(as_rendered),
-                form_name(format)
-            ))
-            .hint("rows as ndjson can be written as ndjson, json or table; other formats can't be converted"));
-        }
-    };
-    let mut encoder = compressed(encoder, format, args.output.codec())?;
-    let mut out = Destination::open(args.output.output.as_deref())?;
-    session.signals.leftover(out.temporary());
-    let progress = session.ui.progress(out.is_stdout());
-    let job = runner::follow(session, id, encoder.as_mut(), &mut out, progress, OnInterrupt::Leave).await?;
-    out.commit()?;
-    runner::verdict(session, &job)
-}
-
-fn form_name(format: Format) -> String {
-    use clap::ValueEnum;
-    format.to_possible_value().map(|v| v.get_name().to_owned()).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -1,18 +1,47 @@
 //! Streaming encoders, which turn the results of a job into one output: a file, or text for a terminal.
 //!
+//! A job renders its rows in a row format. [`convert()`] changes the row format of stored results, the other encoders each
+//! make a file from one row format, and [`chain()`] combines them.
+//!
 //! All work per row or per byte is behind trait objects and functions that are not generic, so its speed does not depend
 //! on how the caller is compiled.
 
+mod batches;
+mod chain;
+mod convert;
+mod delimited;
+mod error;
 mod fields;
 mod outcomes;
 mod reductions;
+mod sheet;
 mod table;
 mod terminal;
+mod types;
+mod xlsx;
 
 pub use crate::write::encode::{
     ByLine, Encoder, LineEncoder, Verbatim, arrow, compressed_arrow, compressed_text, json_array, parquet,
 };
+pub use chain::chain;
+pub use convert::convert;
+pub use delimited::delimited;
+pub use error::EncodeError;
 pub use outcomes::{EvalItem, FailedFormula, OutcomeEncoder, OutcomeFormat};
-pub use reductions::{ReductionFormat, reductions};
+pub use quipu_calc::render::delimited::{FormulaCells, csv_delimiter};
+pub use reductions::{ReductionFormat, reductions, reductions_as_xlsx};
 pub use table::{TextTable, text_table};
 pub use terminal::{Harmless, is_harmful, sanitise};
+pub use xlsx::{CellType, OUTCOME_CELLS, xlsx, xlsx_of_csv};
+
+/// Receives the warnings of an encoder when it finishes.
+pub type Warn = Box<dyn FnMut(&str) + Send>;
+
+/// Shortens a text for a message.
+fn excerpt(text: &str) -> String {
+    const CHARACTERS_MAX: usize = 40;
+    match text.char_indices().nth(CHARACTERS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}

@@ -1,8 +1,12 @@
 //! Writes the JSON document of a job with reductions in the output format.
 
 use super::fields::{Fields, text};
-use super::{Encoder, TextTable, Verbatim};
+use super::sheet::SheetWriter;
+use super::types::reduction_columns;
+use super::{Encoder, TextTable, Verbatim, Warn};
 use quipu_calc::render::record::csv_line;
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::job::{ColumnType, JobSpec, TableColumn};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::io::{self, Write};
@@ -25,6 +29,50 @@ pub fn reductions(format: ReductionFormat) -> Box<dyn Encoder> {
     match format {
         ReductionFormat::Json => Box::new(EndOfLine { inner: Verbatim, last: None }),
         _ => Box::new(Whole { format, document: Vec::new() }),
+    }
+}
+
+/// Returns an encoder that writes the reductions of `spec` as an xlsx file, with the same cells as in CSV.
+pub fn reductions_as_xlsx(spec: &JobSpec, limits: &FormulaLimits, warn: Warn) -> Box<dyn Encoder> {
+    Box::new(Sheet { columns: reduction_columns(spec, limits), document: Vec::new(), warn })
+}
+
+struct Sheet {
+    /// The types of values that JSON has as strings: dates, timestamps and decimals.
+    columns: Vec<TableColumn>,
+    document: Vec<u8>,
+    warn: Warn,
+}
+
+impl Sheet {
+    fn type_of(&self, name: &str, value: &RawValue) -> ColumnType {
+        let name = name.rsplit_once(".inputs.").map_or(name, |(_, input)| input);
+        let column = self.columns.iter().find(|column| column.name == name || column.variable == name);
+        match value.get().as_bytes() {
+            [b'"', ..] => column.map_or(ColumnType::String, |column| column.ty),
+            [b'[', ..] => ColumnType::String,
+            b"true" | b"false" => ColumnType::Boolean,
+            _ if value.get().contains(['.', 'e']) => ColumnType::Float,
+            _ => ColumnType::Int,
+        }
+    }
+}
+
+impl Encoder for Sheet {
+    fn push(&mut self, bytes: &[u8], _out: &mut dyn Write) -> io::Result<()> {
+        self.document.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        let document: Document = serde_json::from_slice(&self.document)?;
+        let mut sheet = SheetWriter::new(vec!["reduction".into(), "value".into()])?;
+        for (name, value) in document.flattened()? {
+            let (ty, spelled) = (self.type_of(&name, &value), text(&value));
+            let value = (value.get() != "null").then_some((ty, spelled.as_bytes()));
+            sheet.row(&mut [Some((ColumnType::String, name.as_bytes())), value].into_iter())?;
+        }
+        sheet.finish(&mut self.warn, out)
     }
 }
 
@@ -60,6 +108,16 @@ struct Document {
     result: Fields,
 }
 
+impl Document {
+    fn flattened(&self) -> io::Result<Vec<(String, Box<RawValue>)>> {
+        let mut lines = Vec::new();
+        for (name, value) in &self.result.0 {
+            flatten(name, value, &mut lines)?;
+        }
+        Ok(lines)
+    }
+}
+
 impl Encoder for Whole {
     fn push(&mut self, bytes: &[u8], _out: &mut dyn Write) -> io::Result<()> {
         self.document.extend_from_slice(bytes);
@@ -74,10 +132,7 @@ impl Encoder for Whole {
         if self.format == ReductionFormat::Plain {
             return document.result.0.iter().try_for_each(|(_, value)| writeln!(out, "{}", text(value)));
         }
-        let mut lines = Vec::new();
-        for (name, value) in &document.result.0 {
-            flatten(name, value, &mut lines)?;
-        }
+        let mut lines: Vec<_> = document.flattened()?.into_iter().map(|(name, value)| (name, text(&value))).collect();
         if self.format == ReductionFormat::Csv {
             out.write_all(b"reduction,value\n")?;
             return lines.iter().try_for_each(|(name, value)| out.write_all(&csv_line([name, value], b',')));
@@ -95,13 +150,13 @@ impl Encoder for Whole {
 }
 
 /// One line for each number: `argmin.row`, `histogram(0,1,2) [0, 0.5)`.
-fn flatten(name: &str, value: &RawValue, lines: &mut Vec<(String, String)>) -> io::Result<()> {
+fn flatten(name: &str, value: &RawValue, lines: &mut Vec<(String, Box<RawValue>)>) -> io::Result<()> {
     if value.get().starts_with("[{") {
         let rows: Vec<Box<RawValue>> = serde_json::from_str(value.get())?;
         return rows.iter().zip(1..).try_for_each(|(row, rank)| flatten(&format!("{name}.{rank}"), row, lines));
     }
     if !value.get().starts_with('{') {
-        lines.push((name.to_owned(), text(value)));
+        lines.push((name.to_owned(), value.to_owned()));
         return Ok(());
     }
     let fields: Fields = serde_json::from_str(value.get())?;
@@ -111,7 +166,7 @@ fn flatten(name: &str, value: &RawValue, lines: &mut Vec<(String, String)>) -> i
         for (bin, count) in counts.iter().enumerate() {
             let edge = |i: usize| edges.get(i).map(|e| text(e)).unwrap_or_default();
             let close = if bin + 1 == counts.len() { ']' } else { ')' };
-            lines.push((format!("{name} [{}, {}{close}", edge(bin), edge(bin + 1)), text(count)));
+            lines.push((format!("{name} [{}, {}{close}", edge(bin), edge(bin + 1)), count.clone()));
         }
     }
     for (key, inner) in &fields.0 {

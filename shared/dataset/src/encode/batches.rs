@@ -1,0 +1,253 @@
+//! Decodes results in Parquet or Arrow into record batches, and renders those in another row format.
+
+use super::Encoder;
+use super::error::unconvertible;
+use arrow_array::RecordBatch;
+use arrow_ipc::reader::StreamDecoder;
+use arrow_ipc::writer::{FileWriter, StreamWriter};
+use arrow_schema::SchemaRef;
+use bytes::Bytes;
+use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use quipu_calc::render::{
+    ColumnarWriter, ColumnsRenderer, MapRenderer, OutputCell, OutputColumns, OutputLayout, RowText, columnar_header,
+};
+use quipu_calc::table::columnar::Source;
+use quipu_calc::table::{check_text_output, infer_columnar};
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::{RowState, Values};
+use quipu_spec::job::{RowFormat, TableFormat, TableSchema};
+use std::io::{self, Write};
+
+/// Rendered text is written in chunks of this size, unless a row is longer.
+const TEXT_BYTES: usize = 1 << 20;
+/// A row group ends early if it takes this much memory.
+const ROW_GROUP_BYTES_MAX: u64 = 128 << 20;
+/// The last bytes of an Arrow IPC stream. Results do not have them.
+const END_OF_STREAM: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
+
+/// Receives the columns of a result once, and then its rows.
+pub(super) trait BatchSink: Send {
+    fn begin(&mut self, types: &SchemaRef, out: &mut dyn Write) -> io::Result<()>;
+    fn batch(&mut self, batch: &RecordBatch, out: &mut dyn Write) -> io::Result<()>;
+    fn end(&mut self, out: &mut dyn Write) -> io::Result<()>;
+}
+
+/// Returns an encoder that passes results in Arrow to `sink`.
+pub(super) fn of_arrow(sink: Box<dyn BatchSink>) -> Box<dyn Encoder> {
+    Box::new(ArrowMessages { decoder: StreamDecoder::new(), has_begun: false, sink })
+}
+
+/// Returns an encoder that passes results in Parquet to `sink`.
+pub(super) fn of_parquet(sink: Box<dyn BatchSink>) -> Box<dyn Encoder> {
+    Box::new(ParquetParts { partial: Vec::new(), has_begun: false, sink })
+}
+
+/// Returns the columns of results in Arrow, given their first message.
+pub(super) fn types_of_arrow(header: &[u8]) -> Option<SchemaRef> {
+    let mut decoder = StreamDecoder::new();
+    decoder.decode(&mut [header, &END_OF_STREAM].concat().into()).ok()?;
+    decoder.schema()
+}
+
+fn cut_off() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the result is cut off")
+}
+
+fn damaged(error: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error.to_string())
+}
+
+struct ArrowMessages {
+    decoder: StreamDecoder,
+    has_begun: bool,
+    sink: Box<dyn BatchSink>,
+}
+
+impl Encoder for ArrowMessages {
+    fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        let mut bytes = bytes.into();
+        loop {
+            let batch = self.decoder.decode(&mut bytes).map_err(damaged)?;
+            if let Some(types) = self.decoder.schema().filter(|_| !self.has_begun) {
+                self.has_begun = true;
+                self.sink.begin(&types, out)?;
+            }
+            // Without a batch, the decoder has taken all bytes.
+            let Some(batch) = batch else { return Ok(()) };
+            self.sink.batch(&batch, out)?;
+        }
+    }
+
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        // This also ends a schema that no batch follows.
+        self.push(&END_OF_STREAM, out)?;
+        self.decoder.finish().map_err(damaged)?;
+        if self.has_begun { self.sink.end(out) } else { Err(cut_off()) }
+    }
+}
+
+/// Each part is a Parquet file that is preceded by its length.
+struct ParquetParts {
+    partial: Vec<u8>,
+    has_begun: bool,
+    sink: Box<dyn BatchSink>,
+}
+
+impl Encoder for ParquetParts {
+    fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        self.partial.extend_from_slice(bytes);
+        let mut rest = &self.partial[..];
+        while let Some((length, tail)) = rest.split_first_chunk()
+            && let Some((part, tail)) = tail.split_at_checked(u64::from_le_bytes(*length) as usize)
+        {
+            let reader = ParquetRecordBatchReaderBuilder::try_new(Bytes::copy_from_slice(part)).map_err(damaged)?;
+            if !std::mem::replace(&mut self.has_begun, true) {
+                self.sink.begin(reader.schema(), out)?;
+            }
+            for batch in reader.with_batch_size(BLOCK_ROWS as usize).build().map_err(damaged)? {
+                self.sink.batch(&batch.map_err(damaged)?, out)?;
+            }
+            rest = tail;
+        }
+        let taken = self.partial.len() - rest.len();
+        self.partial.drain(..taken);
+        Ok(())
+    }
+
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        if self.has_begun && self.partial.is_empty() { self.sink.end(out) } else { Err(cut_off()) }
+    }
+}
+
+/// The layout of an output that has every one of so many columns.
+pub(super) fn all_columns(count: usize) -> OutputLayout {
+    OutputLayout::chosen((0..count).map(OutputCell::Input).collect(), Vec::new(), 0)
+}
+
+/// The values that tell a renderer to write every one of so many rows.
+pub(super) fn all_rows(count: usize) -> [Values; 1] {
+    [Values { states: vec![RowState::Valid; count], ..Values::default() }]
+}
+
+/// Calls `render` until it has rendered all of its rows, and passes them to `write` in runs of complete rows.
+pub(super) fn render_text(
+    render: &mut dyn FnMut(&mut RowText) -> bool,
+    write: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut capacity = TEXT_BYTES;
+    let mut text = RowText::with_limit(capacity);
+    while !render(&mut text) {
+        if text.is_empty() {
+            capacity *= 2;
+            text.set_room(capacity);
+        } else {
+            write(&text)?;
+            text.clear();
+        }
+    }
+    write(&text)
+}
+
+/// Returns the schema of a table with these columns.
+fn table_of(types: &SchemaRef) -> io::Result<TableSchema> {
+    let file = FileWriter::try_new(Vec::new(), types).and_then(FileWriter::into_inner).map_err(unconvertible)?;
+    Ok(infer_columnar(TableFormat::Arrow, Source::bytes(file.into())).map_err(unconvertible)?.schema)
+}
+
+/// Returns a renderer of batches as text, and the header of that text.
+pub(super) fn text_renderer(types: &SchemaRef, format: RowFormat) -> io::Result<(ColumnsRenderer, Vec<u8>)> {
+    let schema = table_of(types)?;
+    check_text_output(&schema, RowFormat::Csv, |_| true).map_err(unconvertible)?;
+    let (layout, decoded) = (all_columns(schema.columns.len()), Vec::from_iter(0..schema.columns.len()));
+    let header = MapRenderer::new(&schema, &layout, format).header().unwrap_or_default();
+    Ok((ColumnsRenderer::new(&schema, &layout, &decoded, format), header))
+}
+
+/// Returns a writer of the table's rows in a columnar format, and writes the header of its output.
+pub(super) fn columnar_writer(
+    schema: &TableSchema,
+    format: RowFormat,
+    out: &mut dyn Write,
+) -> io::Result<ColumnarWriter> {
+    let layout = all_columns(schema.columns.len());
+    let columns = OutputColumns::of_table(schema, &layout, Vec::new()).map_err(unconvertible)?;
+    out.write_all(&columnar_header(format, &columns).map_err(unconvertible)?)?;
+    ColumnarWriter::new(format, columns).map_err(unconvertible)?.ok_or_else(|| unconvertible("the format is text"))
+}
+
+/// Writes `encoded`, followed by the open row group if it is the last or is too large.
+pub(super) fn write_encoded(
+    writer: &mut ColumnarWriter,
+    mut encoded: Vec<u8>,
+    is_last: bool,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    if is_last || writer.buffered_bytes() >= ROW_GROUP_BYTES_MAX {
+        writer.finish(&mut encoded).map_err(unconvertible)?;
+    }
+    out.write_all(&encoded)
+}
+
+/// Renders batches as a job renders its rows in `format`.
+pub(super) struct Rendered {
+    format: RowFormat,
+    writer: Option<BatchWriter>,
+    rows: u64,
+}
+
+enum BatchWriter {
+    Text(ColumnsRenderer),
+    Parquet(ColumnarWriter),
+    Arrow(Box<StreamWriter<Vec<u8>>>),
+}
+
+impl Rendered {
+    pub(super) fn new(format: RowFormat) -> Self {
+        Self { format, writer: None, rows: 0 }
+    }
+}
+
+impl BatchSink for Rendered {
+    fn begin(&mut self, types: &SchemaRef, out: &mut dyn Write) -> io::Result<()> {
+        self.writer = Some(match self.format {
+            RowFormat::Parquet => BatchWriter::Parquet(columnar_writer(&table_of(types)?, self.format, out)?),
+            RowFormat::Arrow => {
+                let mut writer = StreamWriter::try_new(Vec::new(), types).map_err(unconvertible)?;
+                out.write_all(&std::mem::take(writer.get_mut()))?;
+                BatchWriter::Arrow(Box::new(writer))
+            }
+            RowFormat::Csv | RowFormat::Ndjson | RowFormat::Plain => {
+                let (renderer, header) = text_renderer(types, self.format)?;
+                out.write_all(&header)?;
+                BatchWriter::Text(renderer)
+            }
+        });
+        Ok(())
+    }
+
+    fn batch(&mut self, batch: &RecordBatch, out: &mut dyn Write) -> io::Result<()> {
+        let (first_row, rows) = (self.rows, all_rows(batch.num_rows()));
+        self.rows += batch.num_rows() as u64;
+        match self.writer.as_mut().ok_or_else(cut_off)? {
+            BatchWriter::Text(renderer) => {
+                render_text(&mut |text| renderer.render(batch, &rows, text), &mut |text| out.write_all(text))
+            }
+            BatchWriter::Parquet(writer) => {
+                let mut encoded = Vec::new();
+                writer.write_batch(first_row, batch, &rows, &mut encoded).map_err(unconvertible)?;
+                write_encoded(writer, encoded, false, out)
+            }
+            BatchWriter::Arrow(writer) => {
+                writer.write(batch).map_err(unconvertible)?;
+                out.write_all(&std::mem::take(writer.get_mut()))
+            }
+        }
+    }
+
+    fn end(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        match &mut self.writer {
+            Some(BatchWriter::Parquet(writer)) => write_encoded(writer, Vec::new(), true, out),
+            _ => Ok(()),
+        }
+    }
+}

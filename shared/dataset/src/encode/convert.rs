@@ -1,0 +1,311 @@
+//! Converts the stored rows of a job to another row format, with the readers and renderers that workers use.
+
+use super::batches::{
+    Rendered, all_columns, all_rows, columnar_writer, of_arrow, of_parquet, render_text, write_encoded,
+};
+use super::error::unconvertible;
+use super::fields::Fields;
+use super::types::{is_computed, result_columns};
+use super::{ByLine, EncodeError, Encoder, LineEncoder, Verbatim, chain};
+use quipu_calc::render::delimited::{RecordBuffer, csv_delimiter, without_header};
+use quipu_calc::render::record::csv_line;
+use quipu_calc::render::{ColumnarWriter, EVAL_CSV_HEADER, EvalOutcome, MapRenderer, csv_of, plain_of};
+use quipu_calc::table::TableReader;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::Block;
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, RowFormat, TableColumn, TableFormat, TableSchema};
+use std::collections::HashSet;
+use std::io::{self, Write};
+use std::ops::Range;
+
+/// Stored text is parsed when this much has arrived.
+const READ_BYTES: usize = 1 << 20;
+
+/// Returns an encoder that turns the results of a job with rows, groups or outcomes into results in the format `to`.
+/// Converted CSV is separated by commas.
+///
+/// Parquet and Arrow carry their types. The types of text are those of the job's columns and formulas.
+///
+/// # Errors
+/// If the results cannot be split into columns, or the spec does not compile under `limits`.
+pub fn convert(spec: &JobSpec, to: RowFormat, limits: &FormulaLimits) -> Result<Box<dyn Encoder>, EncodeError> {
+    if spec.sink.is_some() {
+        return if to == RowFormat::Ndjson { Ok(Box::new(Verbatim)) } else { Err(EncodeError::FileList) };
+    }
+    if matches!(spec.kind, JobKind::Eval { .. }) {
+        return Ok(of_outcomes(to));
+    }
+    Ok(match spec.format {
+        from if from == to => Box::new(Verbatim),
+        RowFormat::Parquet => of_parquet(Box::new(Rendered::new(to))),
+        RowFormat::Arrow => of_arrow(Box::new(Rendered::new(to))),
+        RowFormat::Csv => of_text(TableFormat::Csv, csv_delimiter(spec), result_columns(spec, limits)?, to),
+        RowFormat::Ndjson => of_ndjson(result_columns(spec, limits)?, to),
+        RowFormat::Plain => of_plain(spec, result_columns(spec, limits)?, to)?,
+    })
+}
+
+fn of_text(format: TableFormat, delimiter: u8, columns: Vec<TableColumn>, to: RowFormat) -> Box<dyn Encoder> {
+    let is_csv = format == TableFormat::Csv;
+    Box::new(TextRows {
+        schema: TableSchema { format, delimiter, columns, arrow: None },
+        to,
+        records: RecordBuffer::new(is_csv.then_some(delimiter)),
+        expects_header: is_csv,
+        unread: Vec::new(),
+        read_at_bytes: READ_BYTES,
+        rows: 0,
+        writer: None,
+    })
+}
+
+/// Converts CSV with commas that `first` writes.
+fn through_csv(first: Box<dyn Encoder>, columns: Vec<TableColumn>, to: RowFormat) -> Box<dyn Encoder> {
+    if to == RowFormat::Csv { first } else { chain(first, of_text(TableFormat::Csv, b',', columns, to)) }
+}
+
+fn of_ndjson(columns: Vec<TableColumn>, to: RowFormat) -> Box<dyn Encoder> {
+    if !to.is_columnar() {
+        return of_text(TableFormat::Ndjson, b',', columns, to);
+    }
+    let parents: HashSet<&str> = columns.iter().filter_map(|column| Some(column.name.split_once('.')?.0)).collect();
+    let texts = columns.iter().filter(|column| column.ty == ColumnType::String && !parents.contains(&*column.name));
+    let nested = NestedAsText { keys: texts.map(|column| column.name.clone()).collect(), line: Vec::new() };
+    chain(Box::new(ByLine::new(nested)), of_text(TableFormat::Ndjson, b',', columns, to))
+}
+
+fn of_plain(spec: &JobSpec, mut columns: Vec<TableColumn>, to: RowFormat) -> Result<Box<dyn Encoder>, EncodeError> {
+    if spec.select.is_empty() && spec.by.is_empty() {
+        columns.retain(|column| is_computed(spec, &column.name));
+    }
+    if let Some(text) = columns.iter().find(|column| column.ty == ColumnType::String) {
+        return Err(EncodeError::PlainText(text.name.clone()));
+    }
+    let header = csv_line(columns.iter().map(|column| &column.name), b',');
+    let record = |line: &[u8]| Ok(csv_line(line.split(|byte| *byte == b'\t'), b','));
+    Ok(through_csv(Box::new(ByLine::new(EachLine { header, rewrite: record })), columns, to))
+}
+
+fn of_outcomes(to: RowFormat) -> Box<dyn Encoder> {
+    fn outcome(line: &[u8]) -> io::Result<EvalOutcome> {
+        Ok(serde_json::from_slice(line)?)
+    }
+    match to {
+        RowFormat::Ndjson => Box::new(Verbatim),
+        RowFormat::Plain => {
+            let value = |line: &[u8]| Ok((plain_of(&outcome(line)?) + "\n").into_bytes());
+            Box::new(ByLine::new(EachLine { header: Vec::new(), rewrite: value }))
+        }
+        RowFormat::Csv | RowFormat::Parquet | RowFormat::Arrow => {
+            let record = |line: &[u8]| Ok(csv_of(&outcome(line)?).into_bytes());
+            let column =
+                |name| TableColumn::new(name, name, if name == "index" { ColumnType::Int } else { ColumnType::String });
+            let columns = EVAL_CSV_HEADER.trim_end().split(',').map(column).collect();
+            let csv = EachLine { header: EVAL_CSV_HEADER.into(), rewrite: record };
+            through_csv(Box::new(ByLine::new(csv)), columns, to)
+        }
+    }
+}
+
+/// Writes a header, and then each line rewritten.
+struct EachLine {
+    /// Empty once it is written.
+    header: Vec<u8>,
+    rewrite: fn(&[u8]) -> io::Result<Vec<u8>>,
+}
+
+impl LineEncoder for EachLine {
+    fn line(&mut self, line: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(&std::mem::take(&mut self.header))?;
+        out.write_all(&(self.rewrite)(line)?)
+    }
+
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(&std::mem::take(&mut self.header))
+    }
+}
+
+/// Turns the arrays and objects in text columns into strings of JSON, which is how a columnar output holds tuples.
+struct NestedAsText {
+    keys: HashSet<String>,
+    line: Vec<u8>,
+}
+
+impl LineEncoder for NestedAsText {
+    fn line(&mut self, line: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        self.line.clear();
+        if line.iter().skip(1).any(|byte| matches!(byte, b'[' | b'{')) {
+            self.line.push(b'{');
+            for (index, (key, value)) in serde_json::from_slice::<Fields>(line)?.0.iter().enumerate() {
+                if index > 0 {
+                    self.line.push(b',');
+                }
+                serde_json::to_writer(&mut self.line, key)?;
+                self.line.push(b':');
+                if value.get().starts_with(['[', '{']) && self.keys.contains(key) {
+                    serde_json::to_writer(&mut self.line, value.get())?;
+                } else {
+                    self.line.extend_from_slice(value.get().as_bytes());
+                }
+            }
+            self.line.push(b'}');
+        } else {
+            self.line.extend_from_slice(line);
+        }
+        self.line.push(b'\n');
+        out.write_all(&self.line)
+    }
+
+    fn finish(&mut self, _out: &mut dyn Write) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Reads CSV or NDJSON in whole blocks, so that the output does not depend on the chunks in which it arrives.
+struct TextRows {
+    schema: TableSchema,
+    to: RowFormat,
+    records: RecordBuffer,
+    expects_header: bool,
+    /// Complete records, of which the first is row number `rows`.
+    unread: Vec<u8>,
+    read_at_bytes: usize,
+    rows: u64,
+    /// Created when the header of the output is written.
+    writer: Option<BlockWriter>,
+}
+
+enum BlockWriter {
+    Text(Box<MapRenderer>),
+    Columnar(ColumnarWriter),
+}
+
+impl BlockWriter {
+    fn begin(schema: &TableSchema, to: RowFormat, out: &mut dyn Write) -> io::Result<Self> {
+        if to.is_columnar() {
+            return columnar_writer(schema, to, out).map(Self::Columnar);
+        }
+        let renderer = MapRenderer::new(schema, &all_columns(schema.columns.len()), to);
+        out.write_all(&renderer.header().unwrap_or_default())?;
+        Ok(Self::Text(Box::new(renderer)))
+    }
+
+    fn write(&mut self, bytes: &[u8], records: &[Range<usize>], block: &Block, out: &mut dyn Write) -> io::Result<()> {
+        let rows = all_rows(block.len);
+        match self {
+            Self::Text(renderer) => {
+                render_text(&mut |text| renderer.render(bytes, records, block, &rows, text), &mut |text| {
+                    out.write_all(text)
+                })
+            }
+            Self::Columnar(writer) => {
+                let mut encoded = Vec::new();
+                writer.write_block(block, &rows, &mut encoded).map_err(unconvertible)?;
+                write_encoded(writer, encoded, false, out)
+            }
+        }
+    }
+}
+
+impl TextRows {
+    fn append(&mut self, mut records: &[u8]) {
+        if !records.is_empty() && std::mem::take(&mut self.expects_header) {
+            records = without_header(records, self.schema.delimiter);
+        }
+        self.unread.extend_from_slice(records);
+    }
+
+    fn read(&mut self, is_last: bool, out: &mut dyn Write) -> io::Result<()> {
+        let writer = match &mut self.writer {
+            Some(writer) => writer,
+            none => none.insert(BlockWriter::begin(&self.schema, self.to, out)?),
+        };
+        // Text is rendered from the records themselves, so that a cell need not fit its type.
+        let wanted = Vec::from_iter(0..if self.to.is_columnar() { self.schema.columns.len() } else { 0 });
+        let reader = TableReader::new(&self.schema, &wanted, &self.unread, self.rows).map_err(unconvertible)?;
+        let mut reader = reader.for_output(self.to, &[]);
+        let (mut block, mut records, mut taken) = (Block::default(), Vec::new(), 0);
+        loop {
+            let rows = reader.next_block(&mut block, &mut records).map_err(unconvertible)? as u64;
+            let Some(last) = records.last().filter(|_| is_last || rows == BLOCK_ROWS) else { break };
+            if let Some(error) = block.bad_rows.first() {
+                return Err(unconvertible(error));
+            }
+            writer.write(&self.unread, &records, &block, out)?;
+            taken = last.end;
+            self.rows += rows;
+        }
+        drop(reader);
+        self.unread.drain(..taken);
+        self.read_at_bytes = READ_BYTES.max(2 * self.unread.len());
+        match writer {
+            BlockWriter::Columnar(writer) if is_last => write_encoded(writer, Vec::new(), true, out),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Encoder for TextRows {
+    fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        let records = self.records.push(bytes);
+        self.append(&records);
+        if self.unread.len() >= self.read_at_bytes { self.read(false, out) } else { Ok(()) }
+    }
+
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        let record = self.records.finish();
+        self.append(&record);
+        self.read(true, out)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn encoded(mut encoder: Box<dyn Encoder>, input: &[u8], chunk_bytes: usize) -> Vec<u8> {
+        let mut out = Vec::new();
+        for chunk in input.chunks(chunk_bytes) {
+            encoder.push(chunk, &mut out).unwrap();
+        }
+        encoder.finish(&mut out).unwrap();
+        out
+    }
+
+    fn of_csv(to: RowFormat) -> Box<dyn Encoder> {
+        let columns = vec![TableColumn::new("n", "n", ColumnType::Int), TableColumn::new("s", "s", ColumnType::String)];
+        of_text(TableFormat::Csv, b',', columns, to)
+    }
+
+    /// Several blocks, which are read in several steps.
+    fn long_csv() -> Vec<u8> {
+        let text = "x".repeat(200);
+        let rows: String = (0..3 * BLOCK_ROWS + 5).map(|n| format!("{n},\"a\n{text}\"\n")).collect();
+        format!("n,s\n{rows}").into_bytes()
+    }
+
+    #[test]
+    fn chunks_do_not_change_the_output() {
+        let csv = long_csv();
+        assert!(encoded(of_csv(RowFormat::Arrow), &csv, 1_001) == encoded(of_csv(RowFormat::Arrow), &csv, csv.len()));
+    }
+
+    #[test]
+    fn rows_survive_every_columnar_format() {
+        for csv in [long_csv(), b"n,s\n".to_vec()] {
+            let parquet = chain(of_csv(RowFormat::Arrow), of_arrow(Box::new(Rendered::new(RowFormat::Parquet))));
+            let parquet = encoded(parquet, &csv, 70_000);
+            let arrow = encoded(of_parquet(Box::new(Rendered::new(RowFormat::Arrow))), &parquet, 999);
+            assert!(encoded(of_arrow(Box::new(Rendered::new(RowFormat::Csv))), &arrow, 999) == csv);
+        }
+    }
+
+    #[test]
+    fn cell_of_another_type_names_its_row() {
+        let mut encoder = of_csv(RowFormat::Parquet);
+        encoder.push(b"n,s\n1,a\nmany,b\n", &mut io::sink()).unwrap();
+        let error = encoder.finish(&mut io::sink()).unwrap_err().to_string();
+        assert!(error.starts_with("convert the stored rows: row 2: "), "{error}");
+    }
+}

@@ -1,0 +1,70 @@
+//! Finds the types of results that are stored as text, by compiling their job for Arrow output.
+
+use super::EncodeError;
+use super::batches::types_of_arrow;
+use arrow_schema::{DataType, TimeUnit};
+use quipu_calc::program::JobProgram;
+use quipu_calc::table::columnar::default_type;
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, RowFormat, TableColumn};
+
+/// Returns the columns of a job's rows or groups.
+pub(super) fn result_columns(spec: &JobSpec, limits: &FormulaLimits) -> Result<Vec<TableColumn>, EncodeError> {
+    let unknown = |error: &dyn ToString| EncodeError::UnknownTypes(error.to_string());
+    let spec = JobSpec { format: RowFormat::Arrow, ..spec.clone() };
+    let program = JobProgram::compile(&spec, limits, TierChoice::Auto).map_err(|error| unknown(&error))?;
+    let header = match program.reducers() {
+        Some(groups) => groups.clone().finish(0, 0).map_err(|error| unknown(&error))?,
+        None => program.header().to_vec(),
+    };
+    let types = types_of_arrow(&header).ok_or_else(|| unknown(&"its result has no columns"))?;
+    // Cells of a text table are stored as the table spells them.
+    let copied = match &spec.kind {
+        JobKind::Map { schema, .. } if !schema.format.is_columnar() && !spec.reduces() => &schema.columns[..],
+        _ => &[],
+    };
+    let columns = types.fields().iter().map(|field| {
+        let (name, ty) = (field.name(), type_of_text(field.data_type()));
+        let input = copied.iter().find(|input| input.name == *name && input.ty == ty && !is_computed(&spec, name));
+        input.cloned().unwrap_or_else(|| TableColumn::new(name, name, ty))
+    });
+    Ok(columns.collect())
+}
+
+/// Returns whether the column `name` of a job's rows holds the values of a formula.
+pub(super) fn is_computed(spec: &JobSpec, column: &str) -> bool {
+    match &spec.kind {
+        JobKind::Map { formula, name, .. }
+        | JobKind::Sweep { formula, name, .. }
+        | JobKind::Sample { formula, name, .. } => {
+            spec.set.contains_key(column) || (!formula.is_empty() && name == column)
+        }
+        JobKind::Eval { .. } => true,
+    }
+}
+
+/// Returns the type that reads the text of every value of an Arrow type without loss.
+fn type_of_text(ty: &DataType) -> ColumnType {
+    match ty {
+        DataType::UInt64 => ColumnType::Decimal(Some(0)),
+        DataType::Time32(_) | DataType::Time64(_) | DataType::Timestamp(TimeUnit::Nanosecond, _) => ColumnType::String,
+        DataType::Decimal256(..) if default_type(ty) == Some(ColumnType::Float) => ColumnType::String,
+        ty => default_type(ty).unwrap_or(ColumnType::String),
+    }
+}
+
+/// Returns the names and types of a job's reductions and of its table's columns, as far as they are known.
+pub(super) fn reduction_columns(spec: &JobSpec, limits: &FormulaLimits) -> Vec<TableColumn> {
+    // A reduction has the same type as it has in a single group. Some reductions cannot be grouped.
+    let of_group = |spec: JobSpec| result_columns(&JobSpec { by: vec!["0".into()], ..spec }, limits).ok();
+    let mut columns = of_group(spec.clone()).unwrap_or_else(|| {
+        let without = JobSpec { reductions: Vec::new(), aggregates: Vec::new(), select: Vec::new(), ..spec.clone() };
+        let plain = spec.reductions.iter().map(|one| JobSpec { reductions: vec![one.clone()], ..without.clone() });
+        let named = spec.aggregates.iter().map(|one| JobSpec { aggregates: vec![one.clone()], ..without.clone() });
+        plain.chain(named).filter_map(of_group).flatten().collect()
+    });
+    if let JobKind::Map { schema, .. } = &spec.kind {
+        columns.extend(schema.columns.iter().cloned());
+    }
+    columns
+}

@@ -1,0 +1,312 @@
+//! Rewrites CSV that Quipu has rendered: changes its delimiter, and guards cells that a spreadsheet would run as formulas.
+
+use super::write_csv_text;
+use crate::CsvCursor;
+use memchr::{memchr, memchr2, memrchr};
+use quipu_spec::job::{JobKind, JobSpec, TableFormat};
+use std::borrow::Cow;
+use std::io::{self, Write};
+
+/// The full-width forms of `=`, `+`, `-` and `@`, which spreadsheets accept in some locales.
+const FULL_WIDTH_SIGNS: [&str; 4] = ["＝", "＋", "－", "＠"];
+/// The first byte of each of them.
+const FULL_WIDTH_LEAD: u8 = 0xef;
+
+/// Returns the delimiter of a job's results in CSV: rows of a CSV table keep the table's.
+pub fn csv_delimiter(spec: &JobSpec) -> u8 {
+    match &spec.kind {
+        JobKind::Map { schema, .. } if schema.format == TableFormat::Csv && !spec.reduces() => schema.delimiter,
+        _ => b',',
+    }
+}
+
+/// Joins chunks of any size into runs of complete records.
+#[derive(Debug)]
+pub struct RecordBuffer {
+    delimiter: Option<u8>,
+    /// The incomplete last record.
+    partial: Vec<u8>,
+}
+
+impl RecordBuffer {
+    /// For CSV with this delimiter, or for `None` a format with one record per line.
+    pub fn new(delimiter: Option<u8>) -> Self {
+        Self { delimiter, partial: Vec::new() }
+    }
+
+    /// Returns the records that `bytes` completes, with their line endings.
+    pub fn push<'a>(&mut self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
+        if self.partial.is_empty() {
+            let (records, rest) = bytes.split_at(self.complete_bytes(bytes));
+            self.partial.extend_from_slice(rest);
+            return Cow::Borrowed(records);
+        }
+        self.partial.extend_from_slice(bytes);
+        let end = memchr(b'\n', bytes).map_or(0, |_| self.complete_bytes(&self.partial));
+        if end == 0 {
+            return Cow::Borrowed(&[]);
+        }
+        let rest = self.partial.split_off(end);
+        Cow::Owned(std::mem::replace(&mut self.partial, rest))
+    }
+
+    /// Returns a last record that has no line ending, with one added.
+    pub fn finish(&mut self) -> Vec<u8> {
+        if !self.partial.is_empty() {
+            self.partial.push(b'\n');
+        }
+        std::mem::take(&mut self.partial)
+    }
+
+    /// Returns the offset after the last line feed that is outside of quotes.
+    fn complete_bytes(&self, bytes: &[u8]) -> usize {
+        let next_quote = |from: usize| self.delimiter.and_then(|_| memchr(b'"', &bytes[from..])).map(|at| from + at);
+        let (mut end, mut at) = (0, 0);
+        loop {
+            let quote = next_quote(at);
+            end = memrchr(b'\n', &bytes[at..quote.unwrap_or(bytes.len())]).map_or(end, |line| at + line + 1);
+            let Some(quote) = quote else { return end };
+            at = quote + 1;
+            // A quote opens a field only at its start.
+            let mut is_open = quote == 0 || bytes[quote - 1] == b'\n' || Some(bytes[quote - 1]) == self.delimiter;
+            while is_open {
+                let Some(quote) = next_quote(at) else { return end };
+                is_open = bytes.get(quote + 1) == Some(&b'"');
+                at = quote + 1 + usize::from(is_open);
+            }
+        }
+    }
+}
+
+/// The fields of a record, without their quotes. An empty field without quotes is null.
+pub type RecordFields<'a> = [Option<Cow<'a, [u8]>>];
+
+/// Calls `each` with the fields of every record, until it fails.
+pub fn for_each_record(
+    records: &[u8],
+    delimiter: u8,
+    each: &mut dyn FnMut(&RecordFields<'_>) -> io::Result<()>,
+) -> io::Result<()> {
+    let (mut cursor, mut fields, mut texts) = (CsvCursor::new(records, delimiter), Vec::new(), Vec::new());
+    while cursor.next_record(&mut fields, usize::MAX).is_some() {
+        texts.clear();
+        texts.extend(fields.iter().map(|field| (!field.raw(records).is_empty()).then(|| field.text(records))));
+        each(&texts)?;
+    }
+    Ok(())
+}
+
+/// Returns the records after the first.
+pub fn without_header(records: &[u8], delimiter: u8) -> &[u8] {
+    let header = CsvCursor::new(records, delimiter).next_record(&mut Vec::new(), 0);
+    &records[header.map_or(0, |header| header.range.end)..]
+}
+
+/// What happens to a cell that a spreadsheet would run as a formula.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FormulaCells {
+    /// It is not looked for.
+    Keep,
+    /// It is kept, and [`CsvRewriter::first_formula`] returns the first.
+    Find,
+    /// It is prefixed with an apostrophe.
+    Escape,
+}
+
+/// Rewrites CSV that arrives in chunks of any size. Fields that need no change keep their bytes.
+#[derive(Debug)]
+pub struct CsvRewriter {
+    records: RecordBuffer,
+    from: u8,
+    to: u8,
+    formulas: FormulaCells,
+    first_formula: Option<String>,
+    rewritten: Vec<u8>,
+}
+
+impl CsvRewriter {
+    /// Reads the delimiter `from`, and writes `to`.
+    pub fn new(from: u8, to: u8, formulas: FormulaCells) -> Self {
+        let records = RecordBuffer::new(Some(from));
+        Self { records, from, to, formulas, first_formula: None, rewritten: Vec::new() }
+    }
+
+    /// Writes the records that `bytes` completes.
+    pub fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        let records = self.records.push(bytes);
+        self.rewrite(&records, out)
+    }
+
+    /// Writes a last record that has no line ending.
+    pub fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        let record = self.records.finish();
+        self.rewrite(&record, out)
+    }
+
+    /// Returns the cell that [`FormulaCells::Find`] has found.
+    pub fn first_formula(&self) -> Option<&str> {
+        self.first_formula.as_deref()
+    }
+
+    fn rewrite(&mut self, records: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        let (from, to) = (self.from, self.to);
+        let has_formula = self.formulas != FormulaCells::Keep && self.find_formula(records);
+        let escapes = has_formula && self.formulas == FormulaCells::Escape;
+        if !escapes && from == to {
+            return out.write_all(records);
+        }
+        self.rewritten.clear();
+        if escapes || memchr2(b'"', to, records).is_some() {
+            self.rewrite_fields(records, escapes);
+        } else {
+            self.rewritten.extend(records.iter().map(|&byte| if byte == from { to } else { byte }));
+        }
+        out.write_all(&self.rewritten)
+    }
+
+    fn find_formula(&mut self, records: &[u8]) -> bool {
+        if !may_have_formula(records, self.from) {
+            return false;
+        }
+        let (mut cursor, mut fields) = (CsvCursor::new(records, self.from), Vec::new());
+        while cursor.next_record(&mut fields, usize::MAX).is_some() {
+            let Some(text) = fields.iter().map(|field| field.text(records)).find(|text| is_formula(text)) else {
+                continue;
+            };
+            if self.formulas == FormulaCells::Find {
+                self.first_formula = Some(String::from_utf8_lossy(&text).into_owned());
+                self.formulas = FormulaCells::Keep;
+            }
+            return true;
+        }
+        false
+    }
+
+    fn rewrite_fields(&mut self, records: &[u8], escapes: bool) {
+        let (mut cursor, mut fields) = (CsvCursor::new(records, self.from), Vec::new());
+        let out = &mut self.rewritten;
+        while cursor.next_record(&mut fields, usize::MAX).is_some() {
+            for (index, field) in fields.iter().enumerate() {
+                if index > 0 {
+                    out.push(self.to);
+                }
+                let (raw, text) = (field.raw(records), field.text(records));
+                if escapes && is_formula(&text) {
+                    write_csv_text(out, &[b"'", &*text].concat(), self.to);
+                } else if self.from == self.to || raw.is_empty() {
+                    out.extend_from_slice(raw);
+                } else {
+                    write_csv_text(out, &text, self.to);
+                }
+            }
+            out.push(b'\n');
+        }
+    }
+}
+
+/// Rewrites a whole document, as [`CsvRewriter`] does.
+pub fn rewrite_csv(csv: &[u8], from: u8, to: u8, formulas: FormulaCells) -> Vec<u8> {
+    let (mut rewriter, mut out) = (CsvRewriter::new(from, to, formulas), Vec::new());
+    // Writing into a Vec does not fail.
+    let _ = rewriter.push(csv, &mut out).and_then(|()| rewriter.finish(&mut out));
+    out
+}
+
+/// Returns whether a cell begins with a character of OWASP's list for CSV injection, and is not a negative number.
+fn is_formula(cell: &[u8]) -> bool {
+    match cell {
+        [b'=' | b'+' | b'@' | b'\t' | b'\r' | b'\n', ..] | b"-" => true,
+        b"-inf" => false,
+        [b'-', ..] => !cell.windows(2).all(|pair| continues_number(pair[0], pair[1])),
+        [FULL_WIDTH_LEAD, ..] => FULL_WIDTH_SIGNS.iter().any(|sign| cell.starts_with(sign.as_bytes())),
+        _ => false,
+    }
+}
+
+/// Returns whether `byte` may follow `before` in a number, which may have a decimal comma and thousands separators.
+#[inline(always)]
+fn continues_number(before: u8, byte: u8) -> bool {
+    let is_exponent = |byte: u8| byte | 0x20 == b'e';
+    let is_inner = (byte == b',') | (byte == b' ') | is_exponent(byte);
+    let is_sign = (byte == b'-') | (byte == b'+');
+    (byte.wrapping_sub(b'0') < 10) | (byte == b'.') | (is_inner & (before != b'-')) | (is_sign & is_exponent(before))
+}
+
+/// Returns false only if no cell is a formula. The loop has no branches, so that it is vectorised. It clears records that
+/// have no cell with a leading sign, and records that have only numbers.
+fn may_have_formula(records: &[u8], delimiter: u8) -> bool {
+    let Some((&first, rest)) = records.split_first() else { return false };
+    let (mut signs, mut minuses, mut texts) = (0_u8, 0_u8, 0_u8);
+    let mut look = |before: u8, byte: u8| {
+        let is_quoted = before == b'"';
+        let is_start = (before == delimiter) | (before == b'\n') | is_quoted;
+        let is_end = (byte == delimiter) | (byte == b'\n');
+        let is_sign = (byte == b'=') | (byte == b'+') | (byte == b'@') | (byte == FULL_WIDTH_LEAD);
+        let is_control = (byte <= b'\r') & (is_quoted | !is_end);
+        let is_minus = is_start & (byte == b'-');
+        signs |= u8::from(is_start & (is_sign | is_control));
+        minuses |= u8::from(is_minus);
+        texts |= u8::from(!(is_minus | (is_end & (before != b'-')) | continues_number(before, byte)));
+    };
+    look(b'\n', first);
+    for (&before, &byte) in records.iter().zip(rest) {
+        look(before, byte);
+    }
+    signs | (minuses & texts) != 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rewritten(csv: &str, to: u8, formulas: FormulaCells, chunk_bytes: usize) -> String {
+        let (mut rewriter, mut out) = (CsvRewriter::new(b',', to, formulas), Vec::new());
+        for chunk in csv.as_bytes().chunks(chunk_bytes) {
+            rewriter.push(chunk, &mut out).unwrap();
+        }
+        rewriter.finish(&mut out).unwrap();
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn chunks_do_not_change_the_output() {
+        let csv = "=a,b\n\"x,\n=y\",5\" pipe\n\"\"\"\n\",\"@\"\"\"\n,\"\"\na\tb,-1.5\n";
+        for size in 1..=csv.len() {
+            let escaped = "'=a,b\n\"x,\n=y\",5\" pipe\n\"\"\"\n\",\"'@\"\"\"\n,\"\"\na\tb,-1.5\n";
+            assert_eq!(rewritten(csv, b',', FormulaCells::Escape, size), escaped, "{size}");
+            let tsv = "=a\tb\n\"x,\n=y\"\t\"5\"\" pipe\"\n\"\"\"\n\"\t\"@\"\"\"\n\t\"\"\n\"a\tb\"\t-1.5\n";
+            assert_eq!(rewritten(csv, b'\t', FormulaCells::Keep, size), tsv, "{size}");
+            assert_eq!(rewritten(csv, b',', FormulaCells::Find, size), csv, "{size}");
+        }
+    }
+
+    #[test]
+    fn negative_numbers_are_not_formulas() {
+        for cell in ["-1", "-0.5", "-.5", "-1e-7", "-1E+7", "-1.234,5", "-inf", "a=1", "", "\u{ff21}"] {
+            assert!(!is_formula(cell.as_bytes()), "{cell}");
+        }
+        for cell in ["=1", "+49 30", "@A1", "\tx", "\rx", "\nx", "-", "-e5", "-1+2", "-1-2", "-2+cmd|x", "＝1"] {
+            assert!(is_formula(cell.as_bytes()), "{cell}");
+        }
+    }
+
+    #[test]
+    fn prefilter_misses_no_formula() {
+        let alphabet = b"-+=1e,;\t\n\"x";
+        for number in 0..alphabet.len().pow(4) {
+            let cell: Vec<u8> = (0..4).map(|at| alphabet[number / alphabet.len().pow(at) % alphabet.len()]).collect();
+            for (length, delimiter) in (1..=4).flat_map(|length| b",;\t".map(|delimiter| (length, delimiter))) {
+                let mut record = Vec::new();
+                write_csv_text(&mut record, &cell[..length], delimiter);
+                record.extend([delimiter, b'1', b'\n']);
+                assert!(!is_formula(&cell[..length]) || may_have_formula(&record, delimiter), "{record:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn prefilter_clears_numbers_and_plain_text() {
+        assert!(!may_have_formula(b"-1,-2.5e-7,,3\n-4,,,\n", b','));
+        assert!(!may_have_formula(b"a-b\t\t2026-01-05\tx@y.org\n", b'\t'));
+    }
+}
