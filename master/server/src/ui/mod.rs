@@ -7,6 +7,7 @@
 
 mod admin;
 mod assets;
+mod download;
 mod estimates;
 mod format;
 mod grid;
@@ -90,6 +91,7 @@ where
         Endpoint::get("/try/workbook", read, workbook::page),
         Endpoint::get("/ui/{build}/{file}", read, assets::file).anywhere(),
         Endpoint::get("/ui/jobs/{job}/results", read, results::fragment),
+        Endpoint::get("/ui/jobs/{job}/results.csv", read, download::csv),
         Endpoint::get("/live/overview", read, live::overview),
         Endpoint::get("/live/jobs", read, live::jobs),
         Endpoint::get("/live/jobs/{job}", read, live::job),

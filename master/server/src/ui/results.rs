@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
 use maud::{Markup, html};
 use quipu_api::service::JobView;
+use quipu_calc::render::delimited::{CsvRewriter, FormulaCells, csv_delimiter};
 use quipu_chart::{ChartKeys, charts_of};
 use quipu_spec::job::{JobSpec, ResultFormat};
 use serde_json::Value;
@@ -33,6 +34,8 @@ struct PreviewPlan {
     keys: Option<ChartKeys>,
     is_grouped: bool,
     estimates: Estimates,
+    /// The delimiter of results in CSV, unless it is a comma.
+    delimiter: Option<u8>,
 }
 
 impl PreviewPlan {
@@ -40,7 +43,9 @@ impl PreviewPlan {
         let is_grouped = !spec.by.is_empty();
         let is_sweep = view.kind == "sweep" && view.rows_total.is_some_and(|rows| (2..=PLOT_ROWS_MAX).contains(&rows));
         let keys = (is_sweep || is_grouped).then(|| ChartKeys::of(spec));
-        Self { keys, is_grouped, estimates: Estimates::of(spec, view.rows_done) }
+        let delimiter =
+            Some(csv_delimiter(spec)).filter(|delimiter| view.format == ResultFormat::Csv && *delimiter != b',');
+        Self { keys, is_grouped, estimates: Estimates::of(spec, view.rows_done), delimiter }
     }
 }
 
@@ -96,6 +101,8 @@ async fn shown(ui: &Ui, view: &JobView) -> Markup {
 
 /// Renders the first bytes of a result as rows, and adds charts if they are the whole result.
 fn drawn(bytes: &[u8], whole: bool, format: ResultFormat, plan: &PreviewPlan) -> Markup {
+    let converted = plan.delimiter.map(|delimiter| with_commas(bytes, delimiter));
+    let bytes = converted.as_deref().unwrap_or(bytes);
     let text = String::from_utf8_lossy(bytes);
     let estimates = &plan.estimates;
     let rows = match format {
@@ -117,6 +124,14 @@ fn drawn(bytes: &[u8], whole: bool, format: ResultFormat, plan: &PreviewPlan) ->
             details { summary { "First rows" } (rows) }
         }
     }
+}
+
+/// Returns the complete records of CSV, separated by commas.
+fn with_commas(bytes: &[u8], delimiter: u8) -> Vec<u8> {
+    let mut out = Vec::new();
+    // Writing into a Vec does not fail.
+    let _ = CsvRewriter::new(delimiter, b',', FormulaCells::Keep).push(bytes, &mut out);
+    out
 }
 
 /// The first bytes of the results, and whether these are all.

@@ -1,0 +1,55 @@
+//! The download of results in CSV. A browser opens it in a spreadsheet, so cells that would run as formulas are escaped.
+
+use super::{UiState, Who};
+use crate::web::events::streamed;
+use crate::web::limiter::{Connection, StreamKind};
+use crate::web::refusal::Refusal;
+use axum::extract::{Extension, Path, State};
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::future::pending;
+use futures_util::{FutureExt, StreamExt, stream};
+use quipu_api::api::result_media_type;
+use quipu_api::service::{Code, JobView, ServiceError};
+use quipu_calc::render::delimited::{CsvRewriter, FormulaCells, csv_delimiter, rewrite_csv};
+use quipu_spec::job::ResultFormat;
+
+/// Returns the address from which the dashboard downloads a job's results.
+pub(super) fn path(view: &JobView) -> String {
+    match view.format {
+        ResultFormat::Csv => format!("/ui/jobs/{}/results.csv", view.id),
+        _ => format!("/v1/jobs/{}/results", view.id),
+    }
+}
+
+/// Escapes the formulas in a small document with commas.
+pub(super) fn escaped(csv: &str) -> String {
+    String::from_utf8_lossy(&rewrite_csv(csv.as_bytes(), b',', b',', FormulaCells::Escape)).into_owned()
+}
+
+pub(super) async fn csv(
+    State(ui): UiState,
+    Extension(caller): Who,
+    Extension(connection): Extension<Connection>,
+    Path(id): Path<String>,
+) -> Result<Response, Refusal> {
+    let view = ui.job(&caller, &id).await?;
+    if view.format != ResultFormat::Csv || !view.has_results() {
+        return Err(Refusal::new(Code::NotAcceptable, format!("job {} has no results in CSV", view.id)));
+    }
+    let permit = ui.streams.enter(StreamKind::Results, &caller, &connection)?;
+    let delimiter = csv_delimiter(&ui.service.job_detail(view.id).await?.spec);
+    let mut rewriter = CsvRewriter::new(delimiter, delimiter, FormulaCells::Escape);
+    let chunks = ui.service.results(view.id).await?.map(Some).chain(stream::iter([None]));
+    let escaped = chunks.map(move |chunk| -> Result<Bytes, ServiceError> {
+        let mut out = Vec::new();
+        // Writing into a Vec does not fail.
+        let _ = match chunk {
+            Some(chunk) => rewriter.push(&chunk?, &mut out),
+            None => rewriter.finish(&mut out),
+        };
+        Ok(out.into())
+    });
+    // The results of an ended job are sent to their end, even while the master stops.
+    Ok(streamed(result_media_type(view.format), permit.hold(escaped.boxed(), pending().boxed(), |error| error)))
+}
