@@ -1,11 +1,12 @@
 //! Failures of a command: their exit codes and messages.
 
+pub(crate) use quipu_dataset::encode::sanitise;
+
 use crate::output::harmless::is_harmful;
 use quipu_api::service::{ErrorKind, Place, ServiceError};
 use quipu_calc::table::TableError;
 use quipu_dataset::DatasetError;
 use quipu_node::objects::ObjectError;
-use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, Write};
 use unicode_width::UnicodeWidthChar;
@@ -222,21 +223,10 @@ impl Excerpt {
     }
 }
 
-/// Text of others for a terminal: characters that it would obey are shown.
-pub(crate) fn sanitise(text: &str) -> Cow<'_, str> {
-    if !text.contains(is_harmful) {
-        return Cow::Borrowed(text);
-    }
-    let mut safe = String::with_capacity(text.len());
-    for c in text.chars() {
-        if is_harmful(c) { safe.extend(c.escape_unicode()) } else { safe.push(c) }
-    }
-    Cow::Owned(safe)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::borrow::Cow;
 
     fn place(formula: &str, line: u32, column: u32) -> Place {
         Place { formula: formula.into(), line, column }

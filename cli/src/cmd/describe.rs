@@ -6,12 +6,12 @@ use crate::cmd::input::{InputArgs, InputTable, LocalTable, TableUse, blocking};
 use crate::cmd::signals::Signals;
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
-use crate::output::destination::Destination;
 use crate::output::table::TextTable;
 use clap::Args;
 use quipu_calc::render::record::csv_line;
 use quipu_calc::render::write_json;
 use quipu_calc::table::dataset::{ColumnSummary, TableSummary};
+use quipu_dataset::encode::CellType;
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat, TableSchema};
 use serde::Serialize;
 use serde_json::Value;
@@ -21,6 +21,14 @@ use std::io::{self, Write};
 /// Characters of a value that the table for people shows.
 const SHOWN_CHARS_MAX: usize = 24;
 const HEADER: [&str; 6] = ["column", "type", "nulls", "min", "max", "examples"];
+/// The types of the first cells under [`HEADER`].
+const HEADER_TYPES: &[CellType] = &[
+    CellType::Fixed(ColumnType::String),
+    CellType::Fixed(ColumnType::String),
+    CellType::Fixed(ColumnType::Int),
+    CellType::NamedBy(1),
+    CellType::NamedBy(1),
+];
 
 /// Show a table's format, columns, types, nulls and ranges
 ///
@@ -77,7 +85,7 @@ impl DescribeArgs {
         let notes: Vec<String> = table.notes.iter().chain(&table.advice).cloned().collect();
         let (local, files) = (table.local(context.config()), table.files());
         let description = blocking(&signals, move || describe(&local, notes, files)).await?;
-        let mut out = Destination::open(self.output.file())?;
+        let mut out = self.output.open_for_text(&context.ui, format, HEADER_TYPES)?;
         description.write(format, &mut out).map_err(|error| out.failure(&error))?;
         out.commit()
     }
@@ -155,7 +163,7 @@ impl Description {
     fn write(&self, format: Format, out: &mut dyn Write) -> io::Result<()> {
         match format {
             Format::Json | Format::Ndjson => writeln!(out, "{}", serde_json::to_string(self)?),
-            Format::Csv => {
+            Format::Csv | Format::Tsv | Format::Xlsx => {
                 out.write_all(&csv_line(HEADER, b','))?;
                 self.columns.iter().try_for_each(|column| out.write_all(&csv_line(column.cells(usize::MAX), b',')))
             }

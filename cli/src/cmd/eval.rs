@@ -13,6 +13,7 @@ use clap::Args;
 use quipu_api::driver::{self, EvalRunner};
 use quipu_api::eval::Outcome;
 use quipu_calc::render::write_eval_line;
+use quipu_dataset::encode::OUTCOME_CELLS;
 use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
@@ -69,7 +70,7 @@ impl EvalArgs {
         let alone = self.job.formulas.len() == 1;
         let mut batch = self.job.batch()?;
         let session = Session::open(context).await?;
-        let mut out = Destination::open(self.output.output.as_deref())?;
+        let mut out = self.output.open_for_text(&session.ui, format, OUTCOME_CELLS)?;
         session.signals.leftover(out.temporary());
         let mut writer = ByLine::new(EvalWriter::new(format, alone, Box::new(io::stderr()), context.ui.colour));
         let mut jobs = 0;

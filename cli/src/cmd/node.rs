@@ -155,6 +155,8 @@ fn show(format: Format, node: &NodeView, out: &mut dyn Write) -> io::Result<()> 
         Format::Plain
         | Format::Ndjson
         | Format::Csv
+        | Format::Tsv
+        | Format::Xlsx
         | Format::Parquet
         | Format::Arrow
         | Format::Chart

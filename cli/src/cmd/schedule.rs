@@ -313,6 +313,8 @@ fn show(format: Format, view: &ScheduleView, out: &mut dyn Write) -> io::Result<
         Format::Plain
         | Format::Ndjson
         | Format::Csv
+        | Format::Tsv
+        | Format::Xlsx
         | Format::Parquet
         | Format::Arrow
         | Format::Chart

@@ -117,8 +117,8 @@ fn count(cluster: String, nodes: &[NodeView], JobTally { total: jobs, namespaces
 }
 
 fn print(format: Format, s: &Status, out: &mut dyn Write) -> io::Result<()> {
-    if matches!(format, Format::Parquet | Format::Arrow | Format::Chart | Format::Svg) {
-        return Err(io::Error::other("a status can't be written in a columnar format or as a chart; give -O json"));
+    if matches!(format, Format::Parquet | Format::Arrow | Format::Xlsx | Format::Chart | Format::Svg) {
+        return Err(io::Error::other("a status can't be written in a binary format or as a chart; give -O json"));
     }
     if format != Format::Table && format != Format::Plain {
         return write_json_line(out, s);

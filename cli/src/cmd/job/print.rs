@@ -53,12 +53,13 @@ pub(crate) fn print_list<T: serde::Serialize>(
     match format {
         Format::Json => write_pretty_json(out, things),
         Format::Ndjson => things.iter().try_for_each(|thing| write_json_line(out, thing)),
-        Format::Csv => {
+        Format::Csv | Format::Tsv => {
+            let delimiter = if format == Format::Tsv { b'\t' } else { b',' };
             let line = |cells: Vec<String>| {
-                let line = csv_line(cells, b',');
+                let line = csv_line(cells, delimiter);
                 String::from_utf8_lossy(&line).trim_end_matches('\n').to_owned()
             };
-            writeln!(out, "{}", header.join(","))?;
+            writeln!(out, "{}", header.join(&char::from(delimiter).to_string()))?;
             things.iter().try_for_each(|thing| writeln!(out, "{}", sanitise(&line(cells(thing)))))
         }
         Format::Plain => things
@@ -71,8 +72,8 @@ pub(crate) fn print_list<T: serde::Serialize>(
             }
             table.finish(out)
         }
-        Format::Parquet | Format::Arrow | Format::Chart | Format::Svg => {
-            Err(io::Error::other("a list can't be written in a columnar format or as a chart; give -O json or csv"))
+        Format::Parquet | Format::Arrow | Format::Xlsx | Format::Chart | Format::Svg => {
+            Err(io::Error::other("a list can't be written in a binary format or as a chart; give -O json or csv"))
         }
     }
 }

@@ -111,7 +111,7 @@ fn head(view: &JobView, may_change: bool) -> Markup {
             }
             div.actions {
                 @if view.has_results() {
-                    a.button href={ (path) "/results" } download=(results::file_name(view)) { "Download results" }
+                    a.button href=(super::download::path(view)) download=(results::file_name(view)) { "Download results" }
                 }
                 @if may_change {
                     @if view.state.is_final() {

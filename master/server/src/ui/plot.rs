@@ -10,7 +10,7 @@ pub(super) fn figure(chart: &Chart) -> Markup {
             figcaption.actions {
                 button type="button" data-save="svg" { "Save as SVG" }
                 button type="button" data-save="png" { "Save as PNG" }
-                button type="button" data-save="csv" data-rows=(chart.csv()) { "Save as CSV" }
+                button type="button" data-save="csv" data-rows=(super::download::escaped(&chart.csv())) { "Save as CSV" }
             }
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! If workers write the files themselves, the job's results are the list of those files.
 
-pub mod encode;
+pub(crate) mod encode;
 pub mod split;
 
 use crate::error::DatasetError;

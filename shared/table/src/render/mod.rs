@@ -11,6 +11,7 @@ mod batch;
 mod columnar;
 mod columns;
 mod decimals;
+pub mod delimited;
 mod ipc;
 mod layout;
 mod map;
