@@ -1,25 +1,78 @@
 //! Writes the JSON document of a job with reductions in the output format.
 
-use crate::output::Format;
-use crate::output::chart::ChartEncoder;
-use crate::output::encoder::{Encoder, Verbatim};
-use crate::output::fields::{Fields, text};
-use crate::output::table::TextTable;
+use super::fields::{Fields, text};
+use super::sheet::SheetWriter;
+use super::types::reduction_columns;
+use super::{Encoder, TextTable, Verbatim, Warn};
 use quipu_calc::render::record::csv_line;
-use quipu_spec::job::ResultFormat;
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::job::{ColumnType, JobSpec, TableColumn};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::io::{self, Write};
 
-pub(crate) fn for_reductions(format: Format) -> Box<dyn Encoder> {
+/// How reductions are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReductionFormat {
+    /// The document itself, on one line.
+    Json,
+    /// One line per reduction.
+    Plain,
+    /// The columns `reduction` and `value`, with one record per number.
+    Csv,
+    /// The same as a text table, with the number of rows.
+    Table,
+}
+
+/// Returns an encoder for the JSON document of a job with reductions.
+pub fn reductions(format: ReductionFormat) -> Box<dyn Encoder> {
     match format {
-        // The document is one line.
-        Format::Json | Format::Ndjson => Box::new(EndOfLine { inner: Verbatim, last: None }),
-        Format::Chart | Format::Svg => Box::new(ChartEncoder::new(format, ResultFormat::Json)),
-        // Columnar formats were refused before.
-        Format::Plain | Format::Csv | Format::Table | Format::Parquet | Format::Arrow => {
-            Box::new(Whole { format, document: Vec::new() })
+        ReductionFormat::Json => Box::new(EndOfLine { inner: Verbatim, last: None }),
+        _ => Box::new(Whole { format, document: Vec::new() }),
+    }
+}
+
+/// Returns an encoder that writes the reductions of `spec` as an xlsx file, with the same cells as in CSV.
+pub fn reductions_as_xlsx(spec: &JobSpec, limits: &FormulaLimits, warn: Warn) -> Box<dyn Encoder> {
+    Box::new(Sheet { columns: reduction_columns(spec, limits), document: Vec::new(), warn })
+}
+
+struct Sheet {
+    /// The types of values that JSON has as strings: dates, timestamps and decimals.
+    columns: Vec<TableColumn>,
+    document: Vec<u8>,
+    warn: Warn,
+}
+
+impl Sheet {
+    fn type_of(&self, name: &str, value: &RawValue) -> ColumnType {
+        let name = name.rsplit_once(".inputs.").map_or(name, |(_, input)| input);
+        let column = self.columns.iter().find(|column| column.name == name || column.variable == name);
+        match value.get().as_bytes() {
+            [b'"', ..] => column.map_or(ColumnType::String, |column| column.ty),
+            [b'[', ..] => ColumnType::String,
+            b"true" | b"false" => ColumnType::Boolean,
+            _ if value.get().contains(['.', 'e']) => ColumnType::Float,
+            _ => ColumnType::Int,
         }
+    }
+}
+
+impl Encoder for Sheet {
+    fn push(&mut self, bytes: &[u8], _out: &mut dyn Write) -> io::Result<()> {
+        self.document.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        let document: Document = serde_json::from_slice(&self.document)?;
+        let mut sheet = SheetWriter::new(vec!["reduction".into(), "value".into()])?;
+        for (name, value) in document.flattened()? {
+            let (ty, spelled) = (self.type_of(&name, &value), text(&value));
+            let value = (value.get() != "null").then_some((ty, spelled.as_bytes()));
+            sheet.row(&mut [Some((ColumnType::String, name.as_bytes())), value].into_iter())?;
+        }
+        sheet.finish(&mut self.warn, out)
     }
 }
 
@@ -44,7 +97,7 @@ impl Encoder for EndOfLine {
 
 /// Collects the document, which is small, until it is complete.
 struct Whole {
-    format: Format,
+    format: ReductionFormat,
     document: Vec<u8>,
 }
 
@@ -53,6 +106,16 @@ struct Document {
     rows: u64,
     failed: u64,
     result: Fields,
+}
+
+impl Document {
+    fn flattened(&self) -> io::Result<Vec<(String, Box<RawValue>)>> {
+        let mut lines = Vec::new();
+        for (name, value) in &self.result.0 {
+            flatten(name, value, &mut lines)?;
+        }
+        Ok(lines)
+    }
 }
 
 impl Encoder for Whole {
@@ -66,14 +129,11 @@ impl Encoder for Whole {
             return Ok(());
         }
         let document: Document = serde_json::from_slice(&self.document)?;
-        if self.format == Format::Plain {
+        if self.format == ReductionFormat::Plain {
             return document.result.0.iter().try_for_each(|(_, value)| writeln!(out, "{}", text(value)));
         }
-        let mut lines = Vec::new();
-        for (name, value) in &document.result.0 {
-            flatten(name, value, &mut lines)?;
-        }
-        if self.format == Format::Csv {
+        let mut lines: Vec<_> = document.flattened()?.into_iter().map(|(name, value)| (name, text(&value))).collect();
+        if self.format == ReductionFormat::Csv {
             out.write_all(b"reduction,value\n")?;
             return lines.iter().try_for_each(|(name, value)| out.write_all(&csv_line([name, value], b',')));
         }
@@ -90,13 +150,13 @@ impl Encoder for Whole {
 }
 
 /// One line for each number: `argmin.row`, `histogram(0,1,2) [0, 0.5)`.
-fn flatten(name: &str, value: &RawValue, lines: &mut Vec<(String, String)>) -> io::Result<()> {
+fn flatten(name: &str, value: &RawValue, lines: &mut Vec<(String, Box<RawValue>)>) -> io::Result<()> {
     if value.get().starts_with("[{") {
         let rows: Vec<Box<RawValue>> = serde_json::from_str(value.get())?;
         return rows.iter().zip(1..).try_for_each(|(row, rank)| flatten(&format!("{name}.{rank}"), row, lines));
     }
     if !value.get().starts_with('{') {
-        lines.push((name.to_owned(), text(value)));
+        lines.push((name.to_owned(), value.to_owned()));
         return Ok(());
     }
     let fields: Fields = serde_json::from_str(value.get())?;
@@ -106,7 +166,7 @@ fn flatten(name: &str, value: &RawValue, lines: &mut Vec<(String, String)>) -> i
         for (bin, count) in counts.iter().enumerate() {
             let edge = |i: usize| edges.get(i).map(|e| text(e)).unwrap_or_default();
             let close = if bin + 1 == counts.len() { ']' } else { ')' };
-            lines.push((format!("{name} [{}, {}{close}", edge(bin), edge(bin + 1)), text(count)));
+            lines.push((format!("{name} [{}, {}{close}", edge(bin), edge(bin + 1)), count.clone()));
         }
     }
     for (key, inner) in &fields.0 {
@@ -123,8 +183,8 @@ mod tests {
 
     const DOCUMENT: &str = r#"{"version":1,"rows":10,"failed":1,"result":{"sum":285,"mean":28.5,"argmin":{"value":0,"row":0,"inputs":{"x":0}},"histogram(0,2,2)":{"edges":[0.0,1.0,2.0],"counts":[4,5],"under":0,"over":1,"nan":0},"min":"NaN"}}"#;
 
-    fn encoded(format: Format) -> String {
-        let mut encoder = for_reductions(format);
+    fn encoded(format: ReductionFormat) -> String {
+        let mut encoder = reductions(format);
         let mut out = Vec::new();
         for piece in DOCUMENT.as_bytes().chunks(10) {
             encoder.push(piece, &mut out).unwrap();
@@ -135,12 +195,12 @@ mod tests {
 
     #[test]
     fn json_is_the_document_itself() {
-        assert_eq!(encoded(Format::Json), format!("{DOCUMENT}\n"));
+        assert_eq!(encoded(ReductionFormat::Json), format!("{DOCUMENT}\n"));
     }
 
     #[test]
     fn plain_is_one_value_a_line_in_the_asked_order() {
-        let plain = encoded(Format::Plain);
+        let plain = encoded(ReductionFormat::Plain);
         assert_eq!(plain.lines().take(2).collect::<Vec<_>>(), ["285", "28.5"]);
         assert_eq!(plain.lines().last(), Some("NaN"));
         assert_eq!(plain.lines().count(), 5);
@@ -148,7 +208,7 @@ mod tests {
 
     #[test]
     fn csv_and_table_have_one_line_a_number() {
-        let csv = encoded(Format::Csv);
+        let csv = encoded(ReductionFormat::Csv);
         for line in [
             "reduction,value",
             "sum,285",
@@ -160,7 +220,7 @@ mod tests {
         ] {
             assert!(csv.lines().any(|l| l == line), "{line} in\n{csv}");
         }
-        let table = encoded(Format::Table);
+        let table = encoded(ReductionFormat::Table);
         assert!(table.starts_with("reduction"), "{table}");
         assert!(table.contains("failed rows"), "{table}");
     }
