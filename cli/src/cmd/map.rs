@@ -1,5 +1,6 @@
 //! `quipu map`: a formula over each row of a table.
 
+use crate::cmd::limit::LimitArgs;
 use crate::cmd::args::{OutputArgs, RowJobArgs};
 use crate::cmd::dataset::DatasetArgs;
 use crate::cmd::input::{InputArgs, InputTable, TableUse, names_files};
@@ -46,6 +47,8 @@ pub(crate) struct MapArgs {
     #[command(flatten)]
     rejects: RejectArgs,
     #[command(flatten)]
+    limit: LimitArgs,
+    #[command(flatten)]
     pub(super) output: OutputArgs,
     #[command(flatten)]
     dataset: DatasetArgs,
@@ -84,7 +87,7 @@ impl MapArgs {
     pub(crate) async fn run(mut self, context: &Context) -> Result<(), Failure> {
         self.job.settle_arguments()?;
         self.rejects.check(self.job.common.rows.on_error())?;
-        let plan = RowsPlan::new(context, &self.job.common, self.output)?.staged(context, self.dataset)?;
+        let plan = RowsPlan::new(context, &self.job.common, self.output, self.limit)?.staged(context, self.dataset)?;
         let session = Session::open(context).await?;
         // The table may be a temporary file, so it lives until the job has ended.
         let (spec, tables) = self.job.spec_with(context, &session, plan.rows(), self.pipelined).await?;

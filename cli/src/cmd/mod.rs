@@ -24,6 +24,7 @@ mod help;
 mod input;
 mod job;
 mod join;
+mod limit;
 mod lookup;
 mod lsp;
 mod map;

@@ -16,11 +16,11 @@ use std::path::PathBuf;
 #[command(next_help_heading = "Rows")]
 pub(crate) struct RejectArgs {
     /// Write failed rows to this CSV file, with their file, line and reason; requires --on-error null or skip
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "limit")]
     rejects: Option<PathBuf>,
 
     /// Exit with 1 if a row failed, even with --on-error null or skip; the output is still complete
-    #[arg(long)]
+    #[arg(long, conflicts_with = "limit")]
     strict_exit: bool,
 }
 

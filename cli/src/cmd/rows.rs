@@ -1,5 +1,6 @@
 //! Shared by `map`, `sweep` and `sample`: writes rows or their reductions to the output.
 
+use crate::cmd::limit::{self, LimitArgs};
 use crate::cmd::args::{JobArgs, OutputArgs, RowJobArgs};
 use crate::cmd::dataset::{DatasetArgs, StagedOutput};
 use crate::cmd::output_args::{Results, refuse_binary};
@@ -19,12 +20,13 @@ pub(crate) struct RowsPlan {
     /// Whether the output is rows, and not one document.
     has_rows: bool,
     staged: Option<StagedOutput>,
+    limit: LimitArgs,
 }
 
 impl RowsPlan {
-    pub(crate) fn new(context: &Context, job: &RowJobArgs, output: OutputArgs) -> Result<Self, Failure> {
+    pub(crate) fn new(context: &Context, job: &RowJobArgs, output: OutputArgs, limit: LimitArgs) -> Result<Self, Failure> {
         job.check()?;
-        Self::of(context, !job.rows.aggregates().is_empty(), !job.rows.by().is_empty(), output)
+        Ok(Self { limit, ..Self::of(context, !job.rows.aggregates().is_empty(), !job.rows.by().is_empty(), output)? })
     }
 
     pub(crate) fn of(
@@ -47,7 +49,7 @@ impl RowsPlan {
         if output.file().is_none() && context.ui.stdout_terminal {
             refuse_binary(format)?;
         }
-        Ok(Self { format, output, has_rows: !reduced, staged: None })
+        Ok(Self { format, output, has_rows: !reduced, staged: None, limit: LimitArgs::default() })
     }
 
     /// Lets the output be a folder, or be in an object store.
@@ -84,6 +86,7 @@ impl RowsPlan {
         mut spec: JobSpec,
         job: &JobArgs,
     ) -> Result<JobView, Failure> {
+        let window = self.limit.apply(&mut spec)?;
         let mut encoder = self.encoder(session, &spec)?;
         let Self { format, output, staged, .. } = self;
         let reduced = spec.reduces() && spec.by.is_empty();
@@ -101,9 +104,13 @@ impl RowsPlan {
             None => (output.open(format)?, None),
         };
         session.signals.leftover(out.temporary());
-        let progress = session.ui.progress(!reduced && out.is_stdout());
-        let submission = Submission { spec, key: job.key(1), no_wait: job.no_wait };
-        let ran = runner::run(session, submission, encoder.as_mut(), &mut out, progress).await;
+        let ran = if let Some(window) = &window {
+            limit::run(session, (spec, window, job), encoder.as_mut(), &mut out).await
+        } else {
+            let progress = session.ui.progress(!reduced && out.is_stdout());
+            let submission = Submission { spec, key: job.key(1), no_wait: job.no_wait };
+            runner::run(session, submission, encoder.as_mut(), &mut out, progress).await
+        };
         let ran = ran.and_then(|job| out.commit().map(|()| job));
         match staging {
             Some(staging) => staging.end(ran).await,

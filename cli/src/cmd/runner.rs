@@ -57,9 +57,7 @@ pub(crate) async fn run(
     for warning in reduced.iter().flat_map(|spec| estimate_warnings(spec, view.rows_done, Some(&document))) {
         session.ui.warn(&warning);
     }
-    if view.rows_failed > 0 && view.state == JobState::Succeeded {
-        session.ui.warn(&failed_rows(&view));
-    }
+    warn_of_failed_rows(session, &view);
     // Before the caller commits the output.
     session.ui.check_strict().map(|()| view)
 }
@@ -252,9 +250,7 @@ impl ShownProgress {
 pub(crate) fn verdict(session: &Session, job: &JobView) -> Result<(), Failure> {
     match (job.state, &job.error) {
         (JobState::Succeeded, _) => {
-            if job.rows_failed > 0 {
-                session.ui.warn(&failed_rows(job));
-            }
+            warn_of_failed_rows(session, job);
             Ok(())
         }
         (JobState::Failed | JobState::Cancelled, Some(error)) => Err(error.clone().into()),
@@ -263,6 +259,12 @@ pub(crate) fn verdict(session: &Session, job: &JobView) -> Result<(), Failure> {
         (JobState::Scheduled | JobState::Waiting | JobState::Queued | JobState::Running, _) => {
             Err(Failure::new(Exit::Unavailable, format!("the cluster stopped reporting job {}", job.id)))
         }
+    }
+}
+
+pub(crate) fn warn_of_failed_rows(session: &Session, job: &JobView) {
+    if job.rows_failed > 0 && job.state == JobState::Succeeded {
+        session.ui.warn(&failed_rows(job));
     }
 }
 

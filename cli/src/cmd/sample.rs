@@ -1,5 +1,6 @@
 //! `quipu sample`: a formula over random draws.
 
+use crate::cmd::limit::LimitArgs;
 use crate::cmd::args::{OutputArgs, RowJobArgs};
 use crate::cmd::dataset::DatasetArgs;
 use crate::cmd::input::InputTable;
@@ -26,6 +27,8 @@ Examples:
 pub(crate) struct SampleArgs {
     #[command(flatten)]
     job: SampleJob,
+    #[command(flatten)]
+    limit: LimitArgs,
     #[command(flatten)]
     pub(super) output: OutputArgs,
     #[command(flatten)]
@@ -109,7 +112,7 @@ impl From<Method> for SampleMethod {
 
 impl SampleArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let plan = RowsPlan::new(context, &self.job.common, self.output)?.staged(context, self.dataset)?;
+        let plan = RowsPlan::new(context, &self.job.common, self.output, self.limit)?.staged(context, self.dataset)?;
         let session = Session::open(context).await?;
         let (spec, _tables) = self.job.spec(context, &session, plan.rows()).await?;
         plan.run(&session, spec, &self.job.common.job).await

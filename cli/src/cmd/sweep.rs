@@ -1,5 +1,6 @@
 //! `quipu sweep`: a formula over the cartesian product of axes.
 
+use crate::cmd::limit::LimitArgs;
 use crate::cmd::args::{OutputArgs, RowJobArgs};
 use crate::cmd::dataset::DatasetArgs;
 use crate::cmd::input::InputTable;
@@ -27,6 +28,8 @@ Examples:
 pub(crate) struct SweepArgs {
     #[command(flatten)]
     job: SweepJob,
+    #[command(flatten)]
+    limit: LimitArgs,
     #[command(flatten)]
     pub(super) output: OutputArgs,
     #[command(flatten)]
@@ -62,7 +65,7 @@ pub(crate) struct SweepJob {
 
 impl SweepArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let plan = RowsPlan::new(context, &self.job.common, self.output)?.staged(context, self.dataset)?;
+        let plan = RowsPlan::new(context, &self.job.common, self.output, self.limit)?.staged(context, self.dataset)?;
         let session = Session::open(context).await?;
         let (spec, _tables) = self.job.spec(context, &session, plan.rows()).await?;
         plan.run(&session, spec, &self.job.common.job).await

@@ -78,10 +78,14 @@ pub(crate) fn print_list<T: serde::Serialize>(
     }
 }
 
-pub(super) fn job(format: Format, job: &JobView, out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn job(format: Format, job: &JobView, warnings: &[String], out: &mut dyn Write) -> io::Result<()> {
     if format != Format::Table {
         return if format == Format::Json {
-            write_pretty_json(out, job)
+            let mut document = serde_json::to_value(job)?;
+            if !warnings.is_empty() {
+                document["warnings"] = warnings.into();
+            }
+            write_pretty_json(out, &document)
         } else {
             print_list(format, std::slice::from_ref(job), &HEADER, list_cells, out)
         };
@@ -113,6 +117,7 @@ pub(super) fn job(format: Format, job: &JobView, out: &mut dyn Write) -> io::Res
         ("attempts speculative", job.shards.speculative.to_string()),
         ("trace", job.traceparent.clone().unwrap_or_default()),
     ];
+    lines.extend(warnings.iter().map(|warning| ("warning", warning.clone())));
     lines.extend(job.error.iter().map(|error| ("error", format!("{} ({})", error.message, error.code))));
     lines.extend(job.row_errors.iter().map(|error| ("failed row", format!("{error} ({})", error.code))));
     for (name, value) in lines {
@@ -166,7 +171,7 @@ mod tests {
             ..view(JobId(17))
         };
         let mut out = Vec::new();
-        job(Format::Table, &shown, &mut out).unwrap();
+        job(Format::Table, &shown, &[], &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         for (name, value) in [
             ("state", "queued, paused"),

@@ -18,6 +18,7 @@ mod sheet;
 mod table;
 mod terminal;
 mod types;
+mod window;
 mod xlsx;
 
 pub use crate::write::encode::{
@@ -32,6 +33,7 @@ pub use quipu_calc::render::delimited::{FormulaCells, csv_delimiter};
 pub use reductions::{ReductionFormat, reductions, reductions_as_xlsx};
 pub use table::{TextTable, text_table};
 pub use terminal::{Harmless, is_harmful, sanitise};
+pub use window::{RowWindow, WindowFull};
 pub use xlsx::{CellType, OUTCOME_CELLS, xlsx, xlsx_of_csv};
 
 /// Receives the warnings of an encoder when it finishes.
