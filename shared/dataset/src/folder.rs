@@ -8,7 +8,7 @@ use crate::output_file::OutputFile;
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectVersion, is_url};
 use quipu_spec::dataset::DatasetFile;
-use quipu_spec::job::RowFormat;
+use quipu_spec::job::{ColumnType, RowFormat};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -38,6 +38,9 @@ pub(crate) struct DatasetRun {
     /// The Arrow type of each column, for Parquet files.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) types: BTreeMap<String, String>,
+    /// The type that formulas see in each output column, partitions included. Paths and text do not keep it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) columns: BTreeMap<String, String>,
     pub(crate) files: Vec<DatasetFile>,
 }
 
@@ -68,6 +71,21 @@ pub(crate) fn dataset_folders(path: &str) -> Vec<&str> {
         .collect()
 }
 
+/// Refuses a URL whose scheme is not supported, which would otherwise be taken for a local path.
+pub(crate) fn check_scheme(location: &str) -> Result<(), DatasetError> {
+    let is_scheme = |scheme: &&str| {
+        scheme.starts_with(|sign: char| sign.is_ascii_alphabetic())
+            && scheme.chars().all(|sign| sign.is_ascii_alphanumeric() || "+-.".contains(sign))
+    };
+    match location.split_once("://").map(|(scheme, _)| scheme).filter(is_scheme) {
+        Some(scheme) if !is_url(location) => Err(DatasetError::InvalidOptions {
+            message: format!("the URL scheme {scheme}:// is not supported"),
+            hint: Some("write to s3:// (also for s3a), gs://, az:// (also for abfss) or a local path"),
+        }),
+        _ => Ok(()),
+    }
+}
+
 /// A local directory or object store prefix that holds a dataset. Its methods block.
 #[derive(Clone)]
 pub struct DatasetFolder {
@@ -80,11 +98,12 @@ impl DatasetFolder {
     /// Refers to the dataset at a path or URL.
     ///
     /// # Errors
-    /// If `location` is empty.
+    /// If `location` is empty, or has an unknown URL scheme.
     pub fn new(location: &str, limits: &LimitsConfig) -> Result<Self, DatasetError> {
         if location.is_empty() {
             return Err(DatasetError::options("the name of the directory is empty"));
         }
+        check_scheme(location)?;
         let root = format!("{}/", location.trim_end_matches('/'));
         Ok(Self { root, stores: Arc::new(ObjectStores::of_user(limits)) })
     }
@@ -215,6 +234,48 @@ fn make_folders(folder: &Path) -> io::Result<()> {
     folder.ancestors().skip(1).take(missing).try_for_each(|above| File::open(above)?.sync_all())
 }
 
+fn absolute(path: &str) -> String {
+    let whole = std::path::absolute(path).ok().filter(|_| !is_url(path));
+    whole.map_or_else(|| path.to_owned(), |whole| whole.display().to_string())
+}
+
+/// Returns the id of the run that wrote a file, by its name.
+fn run_of(path: &str) -> Option<&str> {
+    Some(path.rsplit('/').next()?.strip_prefix("quipu-")?.split_once('-')?.0)
+}
+
+/// The types with which runs wrote their columns.
+#[derive(Default)]
+pub(crate) struct WrittenTypes {
+    by_run: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+impl WrittenTypes {
+    /// Reads the manifests of the datasets that these files belong to, each once.
+    pub(crate) fn of<'p>(
+        paths: impl Iterator<Item = &'p str>,
+        stores: &Arc<ObjectStores>,
+    ) -> Result<Self, DatasetError> {
+        let (mut types, mut roots) = (Self::default(), std::collections::HashSet::new());
+        for path in paths {
+            let Some(run) = run_of(path) else { continue };
+            for root in dataset_folders(&absolute(path)).into_iter().rev() {
+                if types.by_run.contains_key(run) || !roots.insert(root.to_owned()) {
+                    continue;
+                }
+                let seen = DatasetFolder { root: root.to_owned(), stores: Arc::clone(stores) }.manifest()?;
+                types.by_run.extend(seen.into_iter().flat_map(|(all, _)| all.runs).map(|run| (run.id, run.columns)));
+            }
+        }
+        Ok(types)
+    }
+
+    /// Returns the type of a column of a file, if the file's run has recorded it.
+    pub(crate) fn get(&self, path: &str, column: &str) -> Option<ColumnType> {
+        ColumnType::named(self.by_run.get(run_of(path)?)?.get(column)?)
+    }
+}
+
 /// Looks up whether files are committed, reading each manifest once.
 pub(crate) struct CommittedFiles {
     stores: Arc<ObjectStores>,
@@ -238,8 +299,7 @@ impl CommittedFiles {
 
     /// Returns whether a manifest lists the file, or `None` without a manifest.
     pub(crate) fn has(&mut self, path: &str) -> Result<Option<bool>, DatasetError> {
-        let whole = || std::path::absolute(path).map_or_else(|_| path.to_owned(), |whole| whole.display().to_string());
-        let (path, mut found) = (if is_url(path) { path.to_owned() } else { whole() }, None);
+        let (path, mut found) = (absolute(path), None);
         for root in dataset_folders(&path).into_iter().rev() {
             found = self.of(root)?.map(|paths| paths.contains(&path[root.len()..])).or(found);
             if found == Some(true) {

@@ -1,16 +1,30 @@
 //! Combines files into one table: turns partitions into columns, prunes files, and unifies their schemas.
 
 use super::find::{FileOrigin, FoundFile, find, too_many_files};
-use super::part::{PartReader, ReadyPart};
+use super::part::{PartReader, ReadyPart, format_of_extension};
 use crate::error::DatasetError;
-use crate::folder::dataset_folders;
-use quipu_calc::table::dataset::{OPENED_AT_ONCE, PathColumn, in_parallel, unite};
-use quipu_calc::table::{INFER_ROWS_MAX, Inferred, TableError};
-use quipu_spec::job::{ColumnType, Scalar};
-use std::path::PathBuf;
+use crate::folder::{WrittenTypes, dataset_folders};
+use quipu_calc::table::columnar::{StoredTime, has_whole_microseconds, same_name};
+use quipu_calc::table::dataset::{
+    OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, declare_type, given_type, in_parallel, respell_keys,
+    respelled_keys, unite,
+};
+use quipu_calc::table::{INFER_ROWS_MAX, Inferred, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning};
+use quipu_spec::dataset::PartPlace;
+use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat};
+use std::collections::{BTreeSet, HashMap};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Rows that are sampled from every file, in addition to the first rows of the table.
 const ROWS_OF_EACH: u64 = 100;
+/// The most rows, and the most files, that are searched for nanoseconds. A larger table is assumed to have some.
+const SEARCHED_ROWS_MAX: u64 = 1 << 20;
+const SEARCHED_FILES_MAX: usize = 32;
+/// Bytes per read while a file is copied.
+const COPIED_AT_ONCE: usize = 1 << 20;
 
 /// A file with the values of the columns that come from its path.
 type Valued = (FoundFile, Vec<Option<String>>);
@@ -19,36 +33,160 @@ impl PartReader<'_> {
     /// Returns the parts of the table and its schema.
     pub(super) fn table(&self, paths: &[PathBuf]) -> Result<(Vec<ReadyPart>, Inferred), DatasetError> {
         let (files, is_one) = find(paths, &self.storage.stores, self.options.limits.table_files_max)?;
-        let listed = files.len();
-        let (columns, files) = self.path_columns(files, !(is_one || self.options.no_partitions));
-        if let ([(file, _)], []) = (&files[..], &columns[..]) {
+        let written = WrittenTypes::of(files.iter().filter(|_| !is_one).map(|file| &*file.name), &self.storage.stores)?;
+        let (columns, files) = self.path_columns(files, !(is_one || self.options.no_partitions), &written);
+        let (parts, mut inferred) = if let ([(file, _)], []) = (&files[..], &columns[..]) {
             let failure = |error: TableError| DatasetError::Table(error.in_part(&file.name));
             let ready = self.prepare(file, Vec::new())?;
             let mut inferred = self.infer(&ready, INFER_ROWS_MAX).map_err(failure)?;
+            restore_types(&file.name, &mut inferred, &written);
             inferred.apply_types(&self.options.types_text()).map_err(failure)?;
-            return Ok((vec![ready], inferred));
-        }
-        let files = self.prune(files, &columns)?;
+            (vec![ready], inferred)
+        } else {
+            self.united(paths, files, &columns, &written)?
+        };
+        self.remark_on_times(&parts, &mut inferred)?;
+        Ok((parts, inferred))
+    }
+
+    fn united(
+        &self,
+        paths: &[PathBuf],
+        files: Vec<Valued>,
+        columns: &[PathColumn],
+        written: &WrittenTypes,
+    ) -> Result<(Vec<ReadyPart>, Inferred), DatasetError> {
+        let listed = files.len();
+        let files = self.prune(files, columns)?;
         if files.len() > self.options.limits.table_files_max {
             return Err(too_many_files(self.options.limits.table_files_max));
         }
-        let parts =
+        let mut parts =
             self.look_at(&files, &columns[..columns.len() - usize::from(self.options.file_column.is_some())])?;
+        for (ready, inferred) in &mut parts {
+            restore_types(&ready.part.name, inferred, written);
+        }
+        let skipped = drop_other_texts(&mut parts, paths);
         let named: Vec<_> = parts.iter().map(|(ready, inferred)| (ready.part.name.as_str(), inferred)).collect();
-        self.check_file_column(&named, &columns)?;
-        let mut united = unite(&named, &columns, &self.options.types_text())?;
+        self.check_file_column(&named, columns)?;
+        let (usage, types) = (&self.options.usage, self.options.types_text());
+        // The compiler of the job knows exactly which columns of a columnar table are needed.
+        let parses_all = usage.types_all && !named[0].1.schema.format.is_columnar();
+        let is_read = |column: &TableColumn| parses_all || self.is_named(column);
+        let options = UnionOptions { types: &types, is_read: &is_read, replaced_nulls: &usage.replaced_nulls };
+        let mut united = unite(&named, columns, options)?;
+        united.warnings.extend(skipped.into_iter().chain(check_related(&named)?));
         if files.len() < listed {
             united.notes.insert(0, format!("--where leaves {} of {listed} files to read", files.len()));
+        }
+        for (ready, own) in parts.iter_mut().filter(|(_, own)| own.schema.format == TableFormat::Ndjson) {
+            let keys = respelled_keys(&united.schema, &own.schema);
+            let is_respelled = |column: &&TableColumn| keys.values().any(|key| *key == column.name);
+            let is_needed = || united.schema.columns.iter().filter(is_respelled).any(is_read);
+            if !keys.is_empty() && (!self.options.shared || is_needed()) {
+                self.respell(ready, &keys)?;
+            }
         }
         Ok((parts.into_iter().map(|(ready, _)| ready).collect(), united))
     }
 
-    fn path_columns(&self, files: Vec<FoundFile>, has_partitions: bool) -> (Vec<PathColumn>, Vec<Valued>) {
+    /// Returns whether a formula or `--select` names the column.
+    fn is_named(&self, column: &TableColumn) -> bool {
+        self.options.usage.words.iter().any(|word| same_name(word, &column.variable) || same_name(word, &column.name))
+    }
+
+    /// Replaces a JSON-lines part by a temporary copy in which these keys are spelled as in the other parts.
+    fn respell(&self, ready: &mut ReadyPart, keys: &HashMap<&str, &str>) -> Result<(), DatasetError> {
+        let name = &ready.part.name;
+        if self.options.shared {
+            return Err(DatasetError::InvalidOptions {
+                message: format!(
+                    "{name} can't be --shared: its keys differ from those of other files in case or blanks"
+                ),
+                hint: Some("leave --shared out, or spell the keys of all files alike"),
+            });
+        }
+        let no_copy = |error| DatasetError::TemporaryFile { name: name.clone(), error };
+        let (out, copy) = tempfile::Builder::new().prefix("quipu-input-").tempfile().map_err(no_copy)?.into_parts();
+        self.cancel.remove_on_cancel(copy.to_path_buf());
+        let path = copy.to_str().ok_or_else(|| no_copy(io::ErrorKind::InvalidFilename.into()))?.to_owned();
+        let bytes = self.storage.open(&ready.part, None)?;
+        let (source, max) = (Arc::new(bytes.source()?), self.options.limits.table_copy_bytes_max);
+        let write = || -> io::Result<()> {
+            let (mut lines, mut out) = (BufReader::with_capacity(COPIED_AT_ONCE, source.reader()), BufWriter::new(out));
+            let (mut line, mut respelled) = (Vec::new(), Vec::new());
+            while !self.cancel.is_cancelled()
+                && (&mut lines).take(RECORD_BYTES_MAX + 2).read_until(b'\n', &mut line)? > 0
+            {
+                respell_keys(&line, keys, &mut respelled);
+                let len = respelled.len() as u64;
+                if self.copied.fetch_add(len, Ordering::Relaxed) + len > max {
+                    let problem = format!("its copy takes more than {max} bytes (limits.table_copy_bytes_max)");
+                    return Err(io::Error::other(problem));
+                }
+                out.write_all(&respelled)?;
+                line.clear();
+                respelled.clear();
+            }
+            out.flush()
+        };
+        let written = write().map_err(|error| DatasetError::convert(name, error));
+        bytes.check(Ok(())).map_err(|error| error.in_part(name))?;
+        written?;
+        (ready.part.place, ready.copy) = (PartPlace::Shared { path, version: None }, Some(copy));
+        Ok(())
+    }
+
+    /// Notes the time zones of a columnar table, and warns where formulas ignore a zone or cut nanoseconds.
+    fn remark_on_times(&self, parts: &[ReadyPart], table: &mut Inferred) -> Result<(), DatasetError> {
+        let (words, types) = (&self.options.usage.words, self.options.types_text());
+        for time in StoredTime::all(&table.schema, words)? {
+            let (column, variable) = (&table.schema.columns[time.column], &time.variable);
+            if let Some(zone) = time.zone.as_ref().filter(|_| table.notes.len() < NOTES_MAX) {
+                table.notes.push(format!("column {variable:?} has the time zone {zone}"));
+            }
+            let is_nested = *variable != column.variable;
+            if !(is_nested || (self.is_named(column) && given_type(&types, &column.name).is_none())) {
+                continue;
+            }
+            let mut texts = Vec::from_iter(time.zone_warning(words));
+            let cut = format!("column {variable:?} has nanoseconds, which formulas and keys cut to microseconds");
+            if time.has_nanoseconds && is_nested {
+                texts.push(format!("{cut}; to keep them, store it as a column of its own"));
+            } else if time.has_nanoseconds && !self.has_whole_microseconds(parts, table.schema.format, &column.name) {
+                texts.push(format!(
+                    "{cut}; --types {variable}=int keeps them, and {variable}=timestamp accepts the cut"
+                ));
+            }
+            table.warnings.extend(texts.into_iter().map(|text| TableWarning { column: None, text }));
+        }
+        Ok(())
+    }
+
+    /// Returns whether a column is known to lose nothing when it is cut to microseconds.
+    fn has_whole_microseconds(&self, parts: &[ReadyPart], format: TableFormat, name: &str) -> bool {
+        let mut rows_left = SEARCHED_ROWS_MAX;
+        let mut search = |ready: &ReadyPart| {
+            has_whole_microseconds(format, self.storage.open(&ready.part, None)?.source()?, name, &mut rows_left)
+        };
+        // The job reports a file that cannot be read.
+        parts.len() <= SEARCHED_FILES_MAX && parts.iter().all(|ready| search(ready).unwrap_or(false))
+    }
+
+    fn path_columns(
+        &self,
+        files: Vec<FoundFile>,
+        has_partitions: bool,
+        written: &WrittenTypes,
+    ) -> (Vec<PathColumn>, Vec<Valued>) {
         let (mut keys, mut valued) = (Vec::<String>::new(), Vec::<Valued>::new());
         for file in files {
             let mut values = vec![None; keys.len()];
-            for (key, value) in if has_partitions { file.partitions() } else { Vec::new() } {
-                match keys.iter().position(|known| *known == key) {
+            let partitions = if has_partitions { file.partitions() } else { Vec::new() };
+            for (key, value) in partitions.clone() {
+                let is_respelled =
+                    |known: &String| same_name(known, &key) && partitions.iter().all(|(own, _)| own != known);
+                match keys.iter().position(|known| *known == key).or_else(|| keys.iter().position(is_respelled)) {
                     Some(place) => values[place] = value,
                     None => {
                         keys.push(key);
@@ -67,7 +205,13 @@ impl PartReader<'_> {
         let types = self.options.types_text();
         let column = |(place, key): (usize, &String)| {
             let values = valued.iter().filter_map(|(_, values)| values[place].as_deref()).collect();
-            PathColumn::new(key, &values, may_pad, &types)
+            let inferred = PathColumn::new(key, &values, may_pad, &types);
+            let with_values = valued.iter().filter(|(_, own)| values.is_empty() || own[place].is_some());
+            let mut recorded = with_values.filter_map(|(file, _)| written.get(&file.name, key));
+            let agreed = recorded.next().filter(|first| recorded.all(|other| other == *first));
+            let restored = agreed.filter(|_| given_type(&types, key).is_none());
+            let restored = restored.map(|ty| PathColumn(TableColumn { ty, ..inferred.0.clone() }));
+            restored.filter(|column| values.iter().all(|text| column.value(Some(text)).is_ok())).unwrap_or(inferred)
         };
         let mut columns: Vec<_> = keys.iter().chain(&self.options.file_column).enumerate().map(column).collect();
         if let Some(PathColumn(of_names)) = columns.get_mut(keys.len()) {
@@ -85,8 +229,9 @@ impl PartReader<'_> {
             for (column, text) in columns.iter().zip(values) {
                 let value =
                     column.value(text.as_deref()).map_err(|error| DatasetError::Table(error.in_part(&file.name)))?;
-                let is_null =
-                    || file.is_below(&column.0.name) && !self.options.usage.replaced_nulls.contains(&column.0.variable);
+                let is_null = || {
+                    is_below(file, &column.0.name) && !self.options.usage.replaced_nulls.contains(&column.0.variable)
+                };
                 if value != Scalar::Empty || is_null() {
                     known.push((column.0.variable.clone(), value));
                 }
@@ -136,10 +281,86 @@ impl PartReader<'_> {
     }
 }
 
+/// Returns whether the file's path has a partition directory with this key, in any letter case.
+fn is_below(file: &FoundFile, key: &str) -> bool {
+    file.is_below(key) || file.partitions().iter().any(|(own, _)| same_name(own, key))
+}
+
+/// Gives the columns of a text file that a run wrote the types that inference cannot recover: strings that look like
+/// other values, and decimals.
+fn restore_types(name: &str, part: &mut Inferred, written: &WrittenTypes) {
+    if part.schema.format.is_columnar() {
+        return;
+    }
+    for index in 0..part.schema.columns.len() {
+        if let Some(ty @ (ColumnType::String | ColumnType::Decimal(_))) =
+            written.get(name, &part.schema.columns[index].name)
+            && !part.empty.contains(&index)
+        {
+            declare_type(part, index, ty);
+        }
+    }
+}
+
+fn folded_names(part: &Inferred) -> BTreeSet<String> {
+    part.schema.columns.iter().map(|column| column.name.trim().to_lowercase()).collect()
+}
+
+/// Drops files such as `README.txt`: found in a directory, without the extension of a table, and without a column in
+/// common with the files that have such an extension. Returns a warning that names them.
+fn drop_other_texts(parts: &mut Vec<(ReadyPart, Inferred)>, named: &[PathBuf]) -> Option<TableWarning> {
+    let is_table = |(ready, inferred): &(ReadyPart, Inferred)| {
+        let name = ready.part.name.rsplit('/').next().unwrap_or_default().to_lowercase();
+        let is_known = |extension| format_of_extension(extension).is_some() || ["xlsx", "ods"].contains(&extension);
+        inferred.schema.format != TableFormat::Csv || name.split('.').skip(1).any(is_known)
+    };
+    if parts.iter().all(is_table) {
+        return None;
+    }
+    let columns: BTreeSet<_> =
+        parts.iter().filter(|part| is_table(part)).flat_map(|part| folded_names(&part.1)).collect();
+    let is_other = |part: &mut (ReadyPart, Inferred)| {
+        let is_listed = !named.iter().any(|path| path == Path::new(&part.0.part.name));
+        !columns.is_empty() && !is_table(part) && is_listed && folded_names(&part.1).is_disjoint(&columns)
+    };
+    let dropped: Vec<_> = parts.extract_if(.., is_other).map(|(ready, _)| ready.part.name).collect();
+    let more = if dropped.len() > 1 { format!(" (and {} more)", dropped.len() - 1) } else { String::new() };
+    let text = format!(
+        "{}{more} is skipped, because it has no column in common with the other files; a pattern such as \
+         'DIR/**/*.csv' selects files",
+        dropped.first()?
+    );
+    Some(TableWarning { column: None, text })
+}
+
+/// Looks for a file that has no column in common with any other. In CSV that is an error, because its first line may be
+/// no header; in other formats it is a warning.
+fn check_related(parts: &[(&str, &Inferred)]) -> Result<Option<TableWarning>, DatasetError> {
+    let runs: Vec<_> = parts.chunk_by(|one, other| one.1.schema == other.1.schema).collect();
+    let mut files_with: HashMap<String, usize> = HashMap::new();
+    for run in &runs {
+        for name in folded_names(run[0].1) {
+            *files_with.entry(name).or_default() += run.len();
+        }
+    }
+    let is_alone = |part: &Inferred| {
+        let own = folded_names(part);
+        part.rows_seen > 0 && (1..files_with.len()).contains(&own.len()) && own.iter().all(|name| files_with[name] == 1)
+    };
+    let Some((name, part)) = runs.iter().map(|run| run[0]).find(|(_, part)| is_alone(part)) else { return Ok(None) };
+    let message = format!("{name} has no column in common with the other files");
+    if part.schema.format == TableFormat::Csv {
+        let hint = Some("a pattern such as 'DIR/sales-*.csv' selects files; files without a header need --no-header");
+        return Err(DatasetError::InvalidData { message, hint });
+    }
+    let text = format!("{message}; a pattern such as 'DIR/sales-*' selects files");
+    Ok(Some(TableWarning { column: None, text }))
+}
+
 /// Refuses a file whose own column would be hidden by a partition column that its path lacks.
 fn check_own_columns(file: &FoundFile, own: &Inferred, keys: &[PathColumn]) -> Result<(), DatasetError> {
     let is_own = |key: &str| own.rows_seen > 0 && own.schema.columns.iter().any(|column| column.name == key);
-    let Some(key) = keys.iter().map(|key| &key.0.name).find(|key| is_own(key) && !file.is_below(key)) else {
+    let Some(key) = keys.iter().map(|key| &key.0.name).find(|key| is_own(key) && !is_below(file, key)) else {
         return Ok(());
     };
     let message = format!("{} has a column {key:?}, which other files get from their directories {key}=..", file.name);

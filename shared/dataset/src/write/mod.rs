@@ -6,16 +6,16 @@ pub mod encode;
 pub mod split;
 
 use crate::error::DatasetError;
-use crate::folder::{DatasetFolder, DatasetRun, Manifest, SeenManifest, dataset_folders, new_run_id};
+use crate::folder::{DatasetFolder, DatasetRun, Manifest, SeenManifest, check_scheme, dataset_folders, new_run_id};
 use quipu_calc::program::JobProgram;
-use quipu_calc::table::columnar::Codec;
-use quipu_calc::table::dataset::common_type;
+use quipu_calc::table::columnar::{Codec, same_name};
+use quipu_calc::table::dataset::may_append;
 use quipu_node::config::LimitsConfig;
-use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
+use quipu_node::objects::{ObjectError, ObjectStores, ObjectUrl, is_url};
 use quipu_spec::dataset::{DatasetFile, DatasetSink, FILE_ROWS, ShardFiles};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobSpec, RowFormat};
-use split::{Splitter, file_name, types_of};
+use split::{Splitter, column_types, file_name, read_header, types_of};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
@@ -23,6 +23,8 @@ use std::sync::Arc;
 
 /// The most attempts to commit against concurrent runs.
 const COMMIT_TRIES_MAX: usize = 100;
+/// The most writes of the manifest that may end without an answer.
+const UNANSWERED_WRITES_MAX: usize = 3;
 
 /// How rows are written to a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,11 +71,17 @@ pub struct OutputTarget {
 }
 
 impl OutputTarget {
+    /// Refuses a URL with an unknown scheme, which would otherwise be written as a local path.
+    pub fn check_scheme(location: &str) -> Result<(), DatasetError> {
+        check_scheme(location)
+    }
+
     /// Validates a path or URL, without accessing it.
     ///
     /// # Errors
-    /// For a web URL, and for options that do not fit the location.
+    /// For a web URL or an unknown scheme, and for options that do not fit the location.
     pub fn new(location: &str, options: WriteOptions, limits: &LimitsConfig) -> Result<Self, DatasetError> {
+        check_scheme(location)?;
         if is_url(location)
             && ObjectUrl::parse(location).map_err(|error| DatasetError::object(location, error))?.is_web()
         {
@@ -148,6 +156,7 @@ impl DatasetWriter {
             quipu: env!("CARGO_PKG_VERSION").into(),
             formulas,
             types: BTreeMap::new(),
+            columns: BTreeMap::new(),
             files: Vec::new(),
         };
         Self {
@@ -183,8 +192,10 @@ impl DatasetWriter {
                 return Err(refuse(&own, "--append needs the same -O and --partition-by"));
             }
         };
-        for (name, old) in runs.iter().flat_map(|run| &run.types) {
-            if let Some(new) = self.run.types.get(name).filter(|new| !are_read_together(old, new)) {
+        let of_runs: BTreeSet<_> = runs.iter().flat_map(|run| &run.types).collect();
+        for (name, old) in of_runs {
+            let respelled = || self.run.types.iter().find(|(own, _)| same_name(own, name)).map(|(_, new)| new);
+            if let Some(new) = self.run.types.get(name).or_else(respelled).filter(|new| !are_read_together(old, new)) {
                 let hint =
                     "nothing was appended; --types, or a conversion in the formula, gives the column the same type";
                 return Err(refuse(&format!("whose column {name:?} is {old}, and not {new}"), hint));
@@ -197,10 +208,27 @@ impl DatasetWriter {
     /// Reads the job's results to their end, and writes the files or records those that workers wrote. Blocks.
     pub fn stage(mut self, results: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
         if self.options.direct {
+            self.run.columns = self.planned_types();
             return self.collect(results);
         }
-        self.write_files(BufReader::new(results))?;
+        let (mut results, mut header) = (BufReader::new(results), Vec::new());
+        if self.splitter.format == RowFormat::Parquet {
+            let broken = |error: io::Error| DatasetError::data(error.to_string());
+            header = read_header(&mut results).map_err(broken)?;
+            self.run.columns = column_types(&header).map_err(broken)?;
+        } else {
+            self.run.columns = self.planned_types();
+        }
+        self.write_files(Read::chain(&header[..], results))?;
         Ok(PendingCommit::new(move || self.commit()))
+    }
+
+    /// Returns the types that the output would have as Parquet. Empty where they are not known before the job runs, as
+    /// for groups; readers then infer them.
+    fn planned_types(&self) -> BTreeMap<String, String> {
+        let spec = JobSpec { format: RowFormat::Parquet, sink: None, ..self.spec.clone() };
+        let program = JobProgram::compile(&spec, &self.limits, TierChoice::Auto).ok();
+        program.and_then(|program| column_types(program.header()).ok()).unwrap_or_default()
     }
 
     fn write_files(&mut self, results: impl BufRead) -> Result<(), DatasetError> {
@@ -275,30 +303,57 @@ impl DatasetWriter {
     }
 
     fn commit(mut self) -> Result<(), DatasetError> {
+        // The manifest that the last write was to replace, and the errors of writes that may have succeeded.
+        let (mut replaced, mut errors) = (None, Vec::new());
         for _ in 0..COMMIT_TRIES_MAX {
-            let seen = self.folder.manifest()?;
-            // A write whose response was lost is retried, and then conflicts with itself.
+            let seen = self.folder.manifest().map_err(|error| self.in_doubt(error))?;
+            // A write may succeed although its response is lost, or conflict with its own retry.
             if seen.iter().any(|(now, _)| now.runs.iter().any(|run| run.id == self.run.id)) {
-                return Ok(());
+                return self.remove_replaced(&replaced);
+            }
+            let is_unanswered =
+                |error: &_| matches!(error, DatasetError::Object { error: ObjectError::Unavailable(_), .. });
+            let is_last = errors.len() == UNANSWERED_WRITES_MAX;
+            if let Some(error) = errors.pop_if(|error| is_last || !is_unanswered(error)) {
+                return Err(self.in_doubt(error));
             }
             self.may_count = false;
             let new = self.manifest_after(&seen)?;
             self.may_count = true;
-            if self.folder.replace_manifest(&seen, &new)? {
-                let mut replaced = seen.iter().filter(|_| self.options.overwrite).flat_map(|(old, _)| old.paths());
-                return replaced
-                    .try_for_each(|path| self.folder.remove(path))
-                    .map_err(|error| DatasetError::Cleanup(Box::new(error)));
+            // Writing again is safe: of two writes on the same condition, at most one succeeds.
+            match self.folder.replace_manifest(&seen, &new) {
+                Ok(true) => return self.remove_replaced(&seen),
+                Ok(false) => {}
+                Err(error) => errors.push(error),
             }
+            replaced = seen;
         }
         Err(DatasetError::Contended { root: self.folder.root.clone() })
     }
+
+    /// Adds to the error of an unreachable store that a write of the manifest may have succeeded.
+    fn in_doubt(&self, error: DatasetError) -> DatasetError {
+        match error {
+            DatasetError::Object { url, error: ObjectError::Unavailable(reason) } if self.may_count => {
+                let id = &self.run.id;
+                let reason =
+                    format!("{reason}; the rows may be committed: repeat the run only if the manifest lacks {id}");
+                DatasetError::Object { url, error: ObjectError::Unavailable(reason) }
+            }
+            error => error,
+        }
+    }
+
+    /// Removes the files of the dataset that `--overwrite` has replaced.
+    fn remove_replaced(&self, replaced: &SeenManifest) -> Result<(), DatasetError> {
+        let mut paths = replaced.iter().filter(|_| self.options.overwrite).flat_map(|(old, _)| old.paths());
+        paths.try_for_each(|path| self.folder.remove(path)).map_err(|error| DatasetError::Cleanup(Box::new(error)))
+    }
 }
 
-/// Returns whether two Arrow types of one column have a common type.
+/// Returns whether a column of the Arrow type `other` may be appended to one of the type `one`.
 fn are_read_together(one: &str, other: &str) -> bool {
-    one == other
-        || one.parse().ok().zip(other.parse().ok()).is_some_and(|(one, other)| common_type(&one, &other).is_some())
+    one == other || one.parse().ok().zip(other.parse().ok()).is_some_and(|(one, other)| may_append(&one, &other))
 }
 
 impl Drop for DatasetWriter {

@@ -7,13 +7,11 @@ use arrow_array::types::Date32Type;
 use arrow_array::{Array, RecordBatch, UInt32Array, downcast_integer_array};
 use arrow_schema::DataType;
 use bytes::Bytes;
-use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-use parquet::file::properties::WriterProperties;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use percent_encoding::percent_encode_byte;
 use quipu_calc::render::record::csv_line;
 use quipu_calc::render::{ParquetJoiner, write_plain};
-use quipu_calc::table::columnar::Codec;
+use quipu_calc::table::columnar::{Codec, default_type};
 use quipu_spec::dataset::NO_VALUE;
 use quipu_spec::job::{RowFormat, Scalar};
 use serde_json::value::RawValue;
@@ -24,7 +22,6 @@ use std::io::{self, BufRead, Read};
 const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// The most partitions among the buffered rows; more would give tiny files.
 const PARTITIONS_MAX: usize = 1024;
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 /// Receives a file: its partition directories (each with a trailing slash), its bytes and its row count.
 pub type FileSink<'s> = &'s mut dyn FnMut(&str, &[u8], u64) -> io::Result<()>;
@@ -103,10 +100,12 @@ impl Splitter {
 
     fn folders<V: AsRef<[u8]>>(&self, values: impl IntoIterator<Item = V>) -> String {
         let folder = |(name, value): (&String, V)| {
-            let value = Some(value.as_ref()).filter(|value| !value.is_empty()).unwrap_or(NO_VALUE.as_bytes());
             // A directory whose name begins with a dot would be hidden.
-            let name = percent_encode(name.as_bytes(), if name.starts_with('.') { NON_ALPHANUMERIC } else { ESCAPED });
-            format!("{name}={}/", percent_encode(value, ESCAPED))
+            let name = escaped(name.as_bytes(), name.starts_with('.'));
+            match value.as_ref() {
+                b"" => format!("{name}={NO_VALUE}/"),
+                value => format!("{name}={}/", escaped(value, value == NO_VALUE.as_bytes())),
+            }
         };
         self.partition_by.iter().zip(values).map(folder).collect()
     }
@@ -177,6 +176,7 @@ impl Splitter {
 
     fn split_parquet(&self, mut results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
         let header = next_group(&mut results)?.ok_or(io::ErrorKind::UnexpectedEof)?;
+        let empty = joined(&header, &[], self.codec)?;
         if self.partition_by.is_empty() {
             // Row groups stay as the workers have encoded them.
             let next = |held: &mut HeldRows<Bytes>| {
@@ -186,7 +186,7 @@ impl Splitter {
                 held.add(String::new(), [group.clone()], rows.cast_unsigned(), group.len());
                 Ok(true)
             };
-            return self.write_files(next, |groups| joined(&header, &groups, self.codec), &header, sink);
+            return self.write_files(next, |groups| joined(&header, &groups, self.codec), &empty, sink);
         }
         let schema = ParquetRecordBatchReaderBuilder::try_new(header.clone())?.schema().clone();
         let (keys, others) =
@@ -199,13 +199,7 @@ impl Splitter {
             }
             Ok(true)
         };
-        let encode = |batches: Vec<RecordBatch>| {
-            let properties = WriterProperties::builder().set_compression(self.codec.of_parquet()).build();
-            let mut writer = ArrowWriter::try_new(Vec::new(), batches[0].schema(), Some(properties))?;
-            batches.iter().try_for_each(|batch| writer.write(batch))?;
-            Ok(writer.into_inner()?)
-        };
-        self.write_files(next, encode, &header, sink)
+        self.write_files(next, |batches| ParquetJoiner::file_of(&batches, self.codec), &empty, sink)
     }
 
     fn scatter(
@@ -231,6 +225,24 @@ impl Splitter {
     }
 }
 
+/// Percent-encodes a part of a directory's name. Characters beyond ASCII stay, because Spark decodes each `%XX` as
+/// one character.
+fn escaped(text: &[u8], escapes_first: bool) -> String {
+    let mut out = String::new();
+    for chunk in text.utf8_chunks() {
+        for sign in chunk.valid().chars() {
+            let stays = sign.is_ascii_alphanumeric() || "-_.".contains(sign) || !(sign.is_ascii() || sign.is_control());
+            if stays && !(escapes_first && out.is_empty()) {
+                out.push(sign);
+            } else {
+                out.extend(sign.encode_utf8(&mut [0; 4]).bytes().map(percent_encode_byte));
+            }
+        }
+        out.extend(chunk.invalid().iter().copied().map(percent_encode_byte));
+    }
+    out
+}
+
 /// Returns the name of a run's file. Tables are read in name order, so `place` orders the rows.
 pub fn file_name(run: &str, place: &str, format: RowFormat) -> String {
     format!("quipu-{run}-{place}.{}", format!("{format:?}").to_lowercase())
@@ -240,6 +252,20 @@ pub fn file_name(run: &str, place: &str, format: RowFormat) -> String {
 pub fn types_of(file: &[u8]) -> io::Result<BTreeMap<String, String>> {
     let schema = ParquetRecordBatchReaderBuilder::try_new(Bytes::copy_from_slice(file))?.schema().clone();
     Ok(schema.fields().iter().map(|field| (field.name().clone(), field.data_type().to_string())).collect())
+}
+
+/// Returns the type that formulas see for each column of results in Parquet, by its name in `--types`.
+pub(super) fn column_types(mut results: &[u8]) -> io::Result<BTreeMap<String, String>> {
+    let Some(header) = next_group(&mut results)? else { return Ok(BTreeMap::new()) };
+    let schema = ParquetRecordBatchReaderBuilder::try_new(header)?.schema().clone();
+    let typed = schema.fields().iter().filter(|field| !field.data_type().is_null());
+    Ok(typed.filter_map(|field| Some((field.name().clone(), default_type(field.data_type())?.name().into()))).collect())
+}
+
+/// Reads the part without rows that begins results in Parquet, with its length.
+pub(super) fn read_header(results: &mut impl BufRead) -> io::Result<Vec<u8>> {
+    let header = next_group(results)?.ok_or(io::ErrorKind::UnexpectedEof)?;
+    Ok([&(header.len() as u64).to_le_bytes(), &header[..]].concat())
 }
 
 /// Estimates the decoded size of results in Parquet.

@@ -120,11 +120,16 @@ impl ColumnarFile {
     /// # Errors
     /// It has other columns.
     pub fn check(&self, schema: &TableSchema) -> Result<(), TableError> {
-        let types = arrow_schema(schema)?;
-        if types.is_some_and(|types| types.fields() == self.types().fields()) {
-            return Ok(());
-        }
-        Err(invalid(schema.format, "its columns are not those of the job; has the file changed?"))
+        self.checked_types(schema).map(drop)
+    }
+
+    fn checked_types(&self, schema: &TableSchema) -> Result<Schema, TableError> {
+        let is_own = |types: &Schema| match &self.form {
+            ColumnarFormat::Parquet(file) if types.fields() == file.plain_types().fields() => true,
+            _ => types.fields() == self.types().fields(),
+        };
+        let changed = || invalid(schema.format, "its columns are not those of the job; has the file changed?");
+        arrow_schema(schema)?.filter(is_own).ok_or_else(changed)
     }
 
     /// Reads the rows of a shard. Memory is charged to `memory`; parts of the file that the next shard may need are kept in
@@ -142,7 +147,7 @@ impl ColumnarFile {
         let columns = request.columns(schema);
         let (decode, whole_blocks, range) = (request.decode, request.whole_blocks, request.rows.clone());
         let changed = |what: &str| invalid(schema.format, format_args!("{what}; has the file changed?"));
-        self.check(schema)?;
+        let types = self.checked_types(schema)?;
         if range.end > self.rows() || range.start > range.end {
             return Err(changed("it has too few rows"));
         }
@@ -155,15 +160,16 @@ impl ColumnarFile {
         let room = (memory, kept);
         let batches = match &self.form {
             _ if columns.is_empty() => Batches::Bare,
-            ColumnarFormat::Parquet(file) => Batches::Parquet(Box::new(file.rows_of(&request, &columns, room)?)),
+            ColumnarFormat::Parquet(file) => {
+                Batches::Parquet(Box::new(file.rows_of(&request, &types, &columns, room)?))
+            }
             ColumnarFormat::Arrow(file) => {
                 let file = Arc::clone(file);
                 Batches::Arrow(IpcRows::new(file, columns.clone(), range.clone(), whole_blocks, room)?)
             }
         };
-        let types = (decode == Decode::AllTyped)
-            .then(|| self.types().project(&columns).map(|types| nullable(&types)))
-            .transpose();
+        let types =
+            (decode == Decode::AllTyped).then(|| types.project(&columns).map(|types| nullable(&types))).transpose();
         let types = types.map_err(|error| invalid(schema.format, error))?;
         ColumnarReader::new(schema, request, batches, types, memory)
     }

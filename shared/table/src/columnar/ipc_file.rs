@@ -72,8 +72,28 @@ struct IpcLayout {
     data_end: u64,
 }
 
+/// Returns whether the first bytes of a file are those of an Arrow IPC stream.
+pub fn is_arrow_stream(head: &[u8]) -> bool {
+    // Before Arrow 0.15, a message began with its padded length, followed by the small offset of its root table.
+    let is_legacy = match head.as_chunks().0 {
+        [len, root, ..] => {
+            let (len, root) = (u64::from(u32::from_le_bytes(*len)), u32::from_le_bytes(*root));
+            len % 8 == 4 && len <= FOOTER_BYTES_MAX && (4..=64).contains(&root) && root % 4 == 0
+        }
+        _ => false,
+    };
+    is_legacy || head.starts_with(&CONTINUATION)
+}
+
 pub(super) fn is_stream(source: &Source) -> bool {
-    source.read(0, CONTINUATION.len()).is_ok_and(|head| *head == CONTINUATION)
+    source.read_up_to(0, 8).is_ok_and(|head| is_arrow_stream(&head))
+}
+
+fn schema_of(schema: arrow_ipc::Schema<'_>) -> Result<Schema, String> {
+    if !schema.endianness().equals_to_target_endianness() {
+        return Err("its byte order is big-endian, which is not read; write it again with pyarrow".into());
+    }
+    arrow_ipc::convert::try_fb_to_schema(schema).map_err(|error| error.to_string())
 }
 
 fn read_footer(source: &Source) -> Result<IpcLayout, TableError> {
@@ -92,7 +112,7 @@ fn read_footer(source: &Source) -> Result<IpcLayout, TableError> {
     let (schema, version, dictionaries, batches) = guarded(FORMAT, || {
         let footer = arrow_ipc::root_as_footer(&footer).map_err(|error| error.to_string())?;
         let schema = footer.schema().ok_or("its footer has no schema")?;
-        let schema = arrow_ipc::convert::try_fb_to_schema(schema).map_err(|error| error.to_string())?;
+        let schema = schema_of(schema)?;
         let blocks = |list: Option<_>| list.into_iter().flatten().copied().collect::<Vec<Block>>();
         let found = (blocks(footer.dictionaries()), blocks(footer.recordBatches()));
         Ok::<_, String>((schema, footer.version(), found.0, found.1))
@@ -104,14 +124,15 @@ fn read_footer(source: &Source) -> Result<IpcLayout, TableError> {
 fn walk_stream(source: &Source) -> Result<IpcLayout, String> {
     let cut_off = |_| "the stream is cut off".to_owned();
     let (mut first, mut dictionaries, mut batches, mut ids) = (None, Vec::new(), Vec::new(), HashSet::new());
-    let mut at = 0;
+    let has_marks = *source.read(0, CONTINUATION.len()).map_err(cut_off)? == CONTINUATION;
+    let (mut at, prefix_len) = (0, if has_marks { 8 } else { 4 });
     while at != source.len() {
-        let prefix = source.read(at, 8).map_err(cut_off)?;
-        let len = 8 + u64::from(u32::from_le_bytes([prefix[4], prefix[5], prefix[6], prefix[7]]));
-        if len == 8 && at + len == source.len() {
+        let prefix = source.read(at, prefix_len as usize).map_err(cut_off)?;
+        let len = prefix_len + u64::from(prefix.slice(prefix.len() - 4..).get_u32_le());
+        if len == prefix_len && at + len == source.len() {
             break;
         }
-        if !prefix.starts_with(&CONTINUATION) || len == 8 || len > FOOTER_BYTES_MAX {
+        if prefix.starts_with(&CONTINUATION) != has_marks || len == prefix_len || len > FOOTER_BYTES_MAX {
             return Err(format!("the stream has no message at byte {at}, and does not end there"));
         }
         let head = source.read(at, len as usize).map_err(cut_off)?;
@@ -119,7 +140,7 @@ fn walk_stream(source: &Source) -> Result<IpcLayout, String> {
         let block = Block::new(at.cast_signed(), len as i32, message.bodyLength());
         match (message.header_as_schema(), message.header_as_dictionary_batch()) {
             (Some(schema), _) if at == 0 => {
-                let schema = arrow_ipc::convert::try_fb_to_schema(schema).map_err(|error| error.to_string())?;
+                let schema = schema_of(schema)?;
                 first = Some((schema, message.version()));
             }
             (_, Some(dictionary)) if ids.insert(dictionary.id()) || dictionary.isDelta() => dictionaries.push(block),

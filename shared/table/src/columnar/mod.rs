@@ -10,11 +10,14 @@
 mod buffers;
 mod cells;
 mod codecs;
+mod convert;
 mod file;
 mod guard;
 mod ipc_file;
 mod kept;
+mod legacy;
 mod levels;
+mod logical;
 mod nested;
 mod packed;
 mod pages;
@@ -22,25 +25,33 @@ mod parquet_file;
 mod retype;
 mod schema;
 mod source;
+mod spellings;
 mod statistics;
 mod thrift;
+mod times;
 
 pub use codecs::Codec;
 pub(crate) use file::BatchSource;
 pub use file::{ColumnarFile, ColumnarReader, Decode, RowsRequest};
+pub use ipc_file::is_arrow_stream;
 pub use kept::KeptPages;
 pub use packed::{Packing, unpack};
 pub use schema::{arrow_schema, check_formula_inputs, check_text_output, infer_columnar};
 pub use source::Source;
+pub use spellings::same_name;
 pub use statistics::ColumnBound;
+pub use times::{StoredTime, has_whole_microseconds};
 
 pub use nested::nested_variables;
 
 pub use cells::fill;
+pub(crate) use convert::{converted, digits_and_scale, null_bytes, numbered as numbered_fields};
 pub use file::unfolded_bytes;
 pub(crate) use guard::name as format_name;
-pub(crate) use schema::{check_columnar, encode as encode_types, infer_file};
+pub(crate) use logical::{parquet_schemas, with_parquet_units};
+pub(crate) use schema::{check_columnar, conflict_field, conflict_in, encode as encode_types, infer_file, is_conflict};
 pub use schema::{default_type, reads_as};
+pub(crate) use spellings::Spellings;
 
 use quipu_spec::BLOCK_ROWS;
 

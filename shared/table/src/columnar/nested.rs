@@ -1,11 +1,11 @@
 //! Values within structs and lists, by dotted names: `geo.lat`, `tags.0`.
 
-use super::schema::{arrow_schema, default_type};
+use super::schema::{arrow_schema, check_conflict, default_type};
 use crate::TableError;
 use crate::names::words;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, OffsetSizeTrait, UInt64Array};
-use arrow_schema::{ArrowError, DataType};
+use arrow_schema::{ArrowError, DataType, Field};
 use arrow_select::take::take;
 use quipu_spec::job::{ColumnType, TableSchema};
 use std::collections::{BTreeMap, HashMap};
@@ -24,10 +24,13 @@ pub fn nested_variables<'f>(
     let within = |word: &'f str| {
         let (root, path) = word.split_at(word.find('.').filter(|_| !columns.contains_key(word))?);
         let column = *columns.get(root)?;
-        let (_, ty) = steps(types.field(column).data_type(), path)?;
-        Some((word, (column, default_type(ty)?)))
+        Some((word, column, nested_field(types.field(column), path)?))
     };
-    let found: BTreeMap<_, _> = formulas.flat_map(words).filter_map(within).collect();
+    let mut found = BTreeMap::new();
+    for (word, column, field) in formulas.flat_map(words).filter_map(within) {
+        check_conflict(field)?;
+        found.extend(default_type(field.data_type()).map(|ty| (word, (column, ty))));
+    }
     if found.len() > NAMES_MAX {
         return Err(TableError::BadSchema {
             reason: format!("formulas name more than {NAMES_MAX} values within columns"),
@@ -36,9 +39,14 @@ pub fn nested_variables<'f>(
     Ok(found)
 }
 
-/// The field or element that each part of a path such as `.stops.0.lat` means, and the type at its end.
-fn steps<'t>(mut ty: &'t DataType, path: &str) -> Option<(Vec<usize>, &'t DataType)> {
-    let mut steps = Vec::new();
+/// Returns the field at a path such as `.stops.0.lat`.
+pub(super) fn nested_field<'t>(column: &'t Field, path: &str) -> Option<&'t Field> {
+    steps(column.data_type(), path).map(|(_, field)| field)
+}
+
+/// The field or element that each part of a path such as `.stops.0.lat` means, and the field at its end.
+fn steps<'t>(mut ty: &'t DataType, path: &str) -> Option<(Vec<usize>, &'t Field)> {
+    let (mut steps, mut last) = (Vec::new(), None);
     for part in path.strip_prefix('.')?.split('.') {
         let (step, field) = match ty {
             DataType::Struct(fields) => fields.find(part)?,
@@ -48,9 +56,9 @@ fn steps<'t>(mut ty: &'t DataType, path: &str) -> Option<(Vec<usize>, &'t DataTy
             _ => return None,
         };
         steps.push(step);
-        ty = field.data_type();
+        (ty, last) = (field.data_type(), Some(&**field));
     }
-    Some((steps, ty))
+    Some((steps, last?))
 }
 
 /// The values at a path, or the column itself if that is none. They are null where something on the way is, or a list is too short.

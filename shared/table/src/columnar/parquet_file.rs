@@ -1,6 +1,8 @@
 //! A Parquet file's footer, checked: where its rows are and what they are.
 
 use super::guard::{guarded, invalid};
+use super::legacy::decode_footer;
+use super::logical::{annotated, with_int96_as_microseconds};
 use super::pages::{CheckedPages, PageCharges, general, value_bytes};
 use super::schema::{map_types, without_dictionaries};
 use super::source::{SharedSource, Source};
@@ -11,23 +13,22 @@ use super::{
 };
 use crate::TableError;
 use arrow_array::{RecordBatch, RecordBatchReader, new_null_array};
-use arrow_schema::{DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit};
+use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use arrow_select::concat::concat_batches;
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, RowSelection, RowSelector};
 use parquet::arrow::{ProjectionMask, parquet_to_arrow_field_levels, parquet_to_arrow_schema};
-use parquet::basic::{Compression, Type};
+use parquet::basic::Compression;
 use parquet::bloom_filter::Sbbf;
 use parquet::column::page::PageReader;
 use parquet::errors::Result as ParquetResult;
-use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataBuilder, ParquetMetaDataReader, RowGroupMetaData};
+use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataBuilder, RowGroupMetaData};
 use parquet::file::reader::{FileReader, RowGroupReader};
 use parquet::record::reader::RowIter;
-use parquet::schema::types::{SchemaDescriptor, Type as SchemaType};
+use parquet::schema::types::Type as SchemaType;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::TableFormat;
-use std::cell::Cell;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -46,8 +47,8 @@ pub(super) struct ParquetFile {
     metadata: ParquetMetaData,
     /// The types of the columns, with dictionaries resolved.
     types: SchemaRef,
-    /// How they are decoded: text and bytes stay in the pages that hold them.
-    decoded: SchemaRef,
+    /// The same without what [`annotated`] adds, as the stored jobs of earlier releases have them.
+    plain_types: Schema,
     /// First row of each row group, and the number of rows.
     starts: Vec<u64>,
 }
@@ -76,17 +77,17 @@ impl ParquetFile {
             Trouble::Short => bad("its footer is cut off".into()),
             Trouble::Bad(reason) => bad(format!("its footer: {reason}")),
         })?;
-        let metadata = guarded(FORMAT, || ParquetMetaDataReader::decode_metadata(&footer))?;
+        let metadata = guarded(FORMAT, || decode_footer(&footer, footer_at))?;
         let starts = check_size(&metadata, footer_at)?;
         let file = metadata.file_metadata();
         let stored = guarded(FORMAT, || parquet_to_arrow_schema(file.schema_descr(), file.key_value_metadata()))?;
-        let types = with_int96_as_microseconds(&without_dictionaries(&stored), file.schema_descr());
-        let decoded = map_types(&types, &|ty| match ty {
-            DataType::Utf8 | DataType::LargeUtf8 => Some(DataType::Utf8View),
-            DataType::Binary | DataType::LargeBinary => Some(DataType::BinaryView),
-            _ => None,
-        });
-        Ok(Self { source: Arc::new(source), metadata, types: Arc::new(types), decoded: Arc::new(decoded), starts })
+        let plain_types = with_int96_as_microseconds(&without_dictionaries(&stored), file.schema_descr());
+        let types = Arc::new(annotated(&plain_types, file.schema_descr()));
+        Ok(Self { source: Arc::new(source), metadata, types, plain_types, starts })
+    }
+
+    pub(super) fn plain_types(&self) -> &Schema {
+        &self.plain_types
     }
 
     pub(super) fn types(&self) -> &SchemaRef {
@@ -131,6 +132,7 @@ impl ParquetFile {
     pub(super) fn rows_of(
         &self,
         &RowsRequest { ref rows, whole_blocks, bounds, .. }: &RowsRequest<'_>,
+        types: &Schema,
         columns: &[usize],
         room: (&Arc<RunMemory>, &Arc<KeptPages>),
     ) -> Result<ParquetRows, TableError> {
@@ -166,9 +168,15 @@ impl ParquetFile {
             metadata: ParquetMetaDataBuilder::new(file).set_row_groups(groups).build(),
             charges: Arc::clone(&charges),
         });
+        // Text and bytes stay in the pages that hold them.
+        let decoded = map_types(types, &|ty| match ty {
+            DataType::Utf8 | DataType::LargeUtf8 => Some(DataType::Utf8View),
+            DataType::Binary | DataType::LargeBinary => Some(DataType::BinaryView),
+            _ => None,
+        });
         let selection = RowSelection::from(selectors);
         let reader = guarded(FORMAT, || {
-            let levels = parquet_to_arrow_field_levels(descriptor, mask, Some(self.decoded.fields()))?;
+            let levels = parquet_to_arrow_field_levels(descriptor, mask, Some(decoded.fields()))?;
             ParquetRecordBatchReader::try_new_with_row_groups(&levels, &window, batch_rows as usize, Some(selection))
         });
         let reader = reader.map_err(|error| charges.take_refused().map_or(error, TableError::Memory))?;
@@ -218,26 +226,6 @@ fn spans_of(rows: &Range<u64>, mut excluded: Vec<Range<u64>>) -> Vec<RowSpan> {
 pub(super) fn nullable(types: &Schema) -> SchemaRef {
     let fields: Vec<Field> = types.fields().iter().map(|field| Field::clone(field).with_nullable(true)).collect();
     Arc::new(Schema::new_with_metadata(fields, types.metadata().clone()))
-}
-
-/// INT96 has any date, as Spark's end of time 9999-12-31, and nanoseconds in 64 bits would wrap outside of 1677 to 2262.
-fn with_int96_as_microseconds(types: &Schema, leaves: &SchemaDescriptor) -> Schema {
-    fn visit(types: &Schema, leaves: &SchemaDescriptor, next: &Cell<usize>) -> Schema {
-        let within = |field: &FieldRef| Arc::clone(&visit(&Schema::new([Arc::clone(field)]), leaves, next).fields()[0]);
-        map_types(types, &|ty| match ty {
-            // `map_types` does not go into these.
-            DataType::ListView(field) => Some(DataType::ListView(within(field))),
-            DataType::LargeListView(field) => Some(DataType::LargeListView(within(field))),
-            ty if ty.is_nested() => None,
-            ty => match (leaves.columns().get(next.replace(next.get() + 1))?.physical_type(), ty) {
-                (Type::INT96, DataType::Timestamp(_, zone)) => {
-                    Some(DataType::Timestamp(TimeUnit::Microsecond, zone.clone()))
-                }
-                _ => None,
-            },
-        })
-    }
-    visit(types, leaves, &Cell::new(0))
 }
 
 /// The number of rows that have [`NESTED_VALUES_AT_ONCE`] values of a nested column on average.
@@ -346,7 +334,8 @@ fn check_size(metadata: &ParquetMetaData, data_end: u64) -> Result<Vec<u64>, Tab
         }
         starts.push(next);
     }
-    if i64::try_from(next) != Ok(file.num_rows()) {
+    // Early versions of parquet-rs left the total at 0.
+    if !i64::try_from(next).is_ok_and(|rows| [rows, 0].contains(&file.num_rows())) {
         return Err(invalid(FORMAT, format!("it says {} rows, and its row groups have {next}", file.num_rows())));
     }
     Ok(starts)

@@ -3,8 +3,8 @@
 use super::file::ColumnarFile;
 use super::guard::{guarded, name};
 use super::source::Source;
-use crate::{COLUMNS_MAX, HEADER_BYTES_MAX, Inferred, NOTES_MAX, TableError, names, shorten};
-use arrow_schema::{DataType, Field, FieldRef, Fields, Schema};
+use crate::{COLUMNS_MAX, HEADER_BYTES_MAX, Inferred, NOTES_MAX, TableError, TableWarning, names, shorten};
+use arrow_schema::{DataType, Field, FieldRef, Fields, IntervalUnit, Schema};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use quipu_spec::decimal::DIGITS_MAX;
@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 /// Longest form of a file's types in a job: wide tables of nested columns stay below it, and it travels in every job.
 const TYPES_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The metadata key of a field whose files have no common type. Its value is the error for a job that reads the field.
+const CONFLICT: &str = "quipu:conflict";
 
 /// The schema of a columnar file; no value is looked at.
 ///
@@ -33,7 +35,7 @@ pub(crate) fn infer_file(format: TableFormat, file: &ColumnarFile) -> Result<Inf
     }
     let variables = names::variables(&headers);
     let mut notes = Vec::new();
-    let mut columns = Vec::new();
+    let (mut columns, mut warnings) = (Vec::new(), Vec::new());
     for (index, ((name, variable), field)) in headers.into_iter().zip(variables).zip(types.fields()).enumerate() {
         if name.trim() != variable {
             notes.push(format!("column {} {}: formulas call it {variable}", index + 1, shorten(name.as_bytes())));
@@ -48,6 +50,11 @@ pub(crate) fn infer_file(format: TableFormat, file: &ColumnarFile) -> Result<Inf
             ));
         } else if default_type(field.data_type()).is_none() {
             notes.push(format!("column {variable:?} is {}, which a formula can't read", field.data_type()));
+        }
+        if format == TableFormat::Parquet && *field.data_type() == DataType::Interval(IntervalUnit::DayTime) {
+            let text =
+                format!("column {variable:?} holds intervals, whose months are dropped; leave it out with --select");
+            warnings.push(TableWarning { column: Some(name.clone()), text });
         }
         let ty = default_type(field.data_type()).unwrap_or(ColumnType::String);
         columns.push(TableColumn::new(name, variable, ty));
@@ -68,7 +75,7 @@ pub(crate) fn infer_file(format: TableFormat, file: &ColumnarFile) -> Result<Inf
         is_whole: true,
         empty: Vec::new(),
         notes,
-        warnings: Vec::new(),
+        warnings,
         moments: Vec::new(),
         inexact: Vec::new(),
     })
@@ -133,6 +140,7 @@ pub fn check_formula_inputs(schema: &TableSchema, inputs: &[String]) -> Result<(
     let Some(types) = arrow_schema(schema)? else { return Ok(()) };
     for (column, field) in schema.columns.iter().zip(types.fields()) {
         if inputs.contains(&column.variable) && default_type(field.data_type()).is_none() {
+            check_conflict(field)?;
             return Err(TableError::Unreadable {
                 column: column.variable.clone(),
                 stored: field.data_type().to_string(),
@@ -142,7 +150,7 @@ pub fn check_formula_inputs(schema: &TableSchema, inputs: &[String]) -> Result<(
     Ok(())
 }
 
-/// Refuses columns that this form of text can't keep, by name.
+/// Refuses columns that the output cannot keep: those whose files disagree on the type, and in text those without a text.
 ///
 /// # Errors
 /// The output keeps these of the table's columns, and one has such a type.
@@ -152,11 +160,15 @@ pub fn check_text_output(
     keeps: impl Fn(usize) -> bool,
 ) -> Result<(), TableError> {
     let Some(types) = arrow_schema(schema)? else { return Ok(()) };
-    if !matches!(format, RowFormat::Csv | RowFormat::Ndjson) {
+    if format == RowFormat::Plain {
         return Ok(());
     }
     for (index, (column, field)) in schema.columns.iter().zip(types.fields()).enumerate() {
-        if keeps(index) && !has_text(field.data_type()) {
+        if !keeps(index) {
+            continue;
+        }
+        check_conflict(field)?;
+        if !format.is_columnar() && !has_text(field.data_type()) {
             return Err(TableError::NoText {
                 column: column.variable.clone(),
                 stored: field.data_type().to_string(),
@@ -165,6 +177,31 @@ pub fn check_text_output(
         }
     }
     Ok(())
+}
+
+/// Returns the field that stands for one whose files have no common type. No formula can read it.
+pub(crate) fn conflict_field(name: &str, message: String) -> Field {
+    let mut field = Field::new(name, DataType::Struct(Fields::empty()), true);
+    field.metadata_mut().insert(CONFLICT, message);
+    field
+}
+
+pub(crate) fn is_conflict(field: &Field) -> bool {
+    field.metadata().contains_key(CONFLICT)
+}
+
+/// Returns the message of the first conflict in a field or within it.
+pub(crate) fn conflict_in(field: &Field) -> Option<&str> {
+    match field.data_type() {
+        _ if is_conflict(field) => field.metadata().get(CONFLICT).map(String::as_str),
+        DataType::Struct(fields) => fields.iter().find_map(|field| conflict_in(field)),
+        DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) => conflict_in(item),
+        _ => None,
+    }
+}
+
+pub(super) fn check_conflict(field: &Field) -> Result<(), TableError> {
+    conflict_in(field).map_or(Ok(()), |message| Err(TableError::Parts(message.to_owned())))
 }
 
 /// The type that a formula sees for a column of this type; `None` if it can't see the column.
@@ -214,7 +251,7 @@ fn map_fields(fields: &Fields, replace: &dyn Fn(&DataType) -> Option<DataType>) 
     fields.iter().map(|field| map_field(field, replace)).collect()
 }
 
-fn map_field(field: &FieldRef, replace: &dyn Fn(&DataType) -> Option<DataType>) -> FieldRef {
+pub(super) fn map_field(field: &FieldRef, replace: &dyn Fn(&DataType) -> Option<DataType>) -> FieldRef {
     let ty = map_type(field.data_type(), replace);
     Arc::new(Field::new(field.name(), ty, field.is_nullable()).with_metadata(field.metadata().clone()))
 }

@@ -571,6 +571,11 @@ fn int96_timestamps_never_wrap() {
     let ends = file([1_721_426, 5_373_484]);
     let found = cells(&read(&ends, &schema(&ends), &[0], Decode::All, 0, 2), 0);
     assert_eq!(found, [Some("0001-01-01T00:00:00Z".into()), Some("9999-12-31T00:00:00Z".into())]);
+    // Stored jobs of earlier releases have the column without a zone.
+    let naive = arrow_schema::DataType::Timestamp(arrow_schema::TimeUnit::Microsecond, None);
+    let types = arrow_schema::Schema::new(vec![arrow_schema::Field::new("t", naive, false)]);
+    let stored = TableSchema { arrow: Some(super::encode_types(&types)), ..schema(&ends) };
+    assert_eq!(cells(&read(&ends, &stored, &[0], Decode::AllTyped, 0, 2), 0), found);
     // Its microseconds would wrap to 1970.
     assert!(!survives(TableFormat::Parquet, file([1_721_426, 215_944_571])));
 }

@@ -104,6 +104,24 @@ pub(super) fn check_footer(bytes: &[u8]) -> Result<(), Trouble> {
     check_tree(&children)
 }
 
+/// Returns the footer without the list that Dremio has appended to each column's metadata under field 15, which the
+/// format has since given to the length of the Bloom filter. `None` if there is no such list.
+pub(super) fn without_foreign_fields(footer: &[u8]) -> Option<Vec<u8>> {
+    let (mut input, mut kept, mut copied) = (Input { bytes: footer, at: 0 }, Vec::new(), 0);
+    // Row groups, their columns, and each one's metadata.
+    let walked = input.descend(&[4, 1, 3], &mut |input, id, ty| {
+        let head = input.at - 1;
+        input.skip(ty, 1)?;
+        if (id, ty) == (15, 9) && footer[head] & 0x0f == ty && footer.get(input.at) == Some(&0) {
+            kept.extend_from_slice(&footer[copied..head]);
+            copied = input.at;
+        }
+        Ok(())
+    });
+    kept.extend_from_slice(&footer[copied..]);
+    (walked.is_ok() && copied > 0).then_some(kept)
+}
+
 /// Checks a tree given by each node's number of children, in order of depth first.
 fn check_tree(children: &[i64]) -> Result<(), Trouble> {
     // Children that the open nodes still miss.
@@ -134,7 +152,9 @@ struct Input<'a> {
     at: usize,
 }
 
-impl Input<'_> {
+type FieldReader<'f, 'a> = &'f mut dyn FnMut(&mut Input<'a>, i64, u8) -> Result<(), Trouble>;
+
+impl<'a> Input<'a> {
     fn byte(&mut self) -> Result<u8, Trouble> {
         let byte = *self.bytes.get(self.at).ok_or(Trouble::Short)?;
         self.at += 1;
@@ -189,6 +209,17 @@ impl Input<'_> {
             };
             field(self, id, head & 0x0f)?;
         }
+    }
+
+    /// Follows the field ids of `path` through structures and lists of them, and calls `field` as [`Self::fields`] does
+    /// for each structure at its end.
+    fn descend(&mut self, path: &[i64], field: FieldReader<'_, 'a>) -> Result<(), Trouble> {
+        let Some((wanted, rest)) = path.split_first() else { return self.fields(0, field) };
+        self.fields(0, |input, id, ty| match ty {
+            12 if id == *wanted => input.descend(rest, field),
+            9 if id == *wanted => (0..input.list()?.0).try_for_each(|_| input.descend(rest, field)),
+            _ => input.skip(ty, 1),
+        })
     }
 
     /// Count and type of a list's elements; each takes a byte at least.

@@ -1,21 +1,17 @@
 //! The rows of parts in columns, as record batches with the columns and the blocks of their dataset.
 
 use super::pieces::Piece;
-use super::schema::{common_type, places_in_part, stored_type};
+use super::schema::{places_in_part, stored_type};
 use super::{PartBytes, Pieces};
 use crate::columnar::{
-    BatchSource, ColumnBound, ColumnarFile, ColumnarReader, Decode, KeptPages, PIECE_BYTES, RowsRequest, infer_file,
-    unfolded_bytes, unpack,
+    BatchSource, ColumnBound, ColumnarFile, ColumnarReader, Decode, KeptPages, PIECE_BYTES, RowsRequest, converted,
+    default_type, infer_file, null_bytes, unfolded_bytes, unpack,
 };
 use crate::read::scalar_of;
 use crate::{TableError, arrow_schema};
-use arrow_array::cast::AsArray;
-use arrow_array::types::{
-    Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type,
-};
 use arrow_array::{
-    Array, ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, LargeStringArray,
-    RecordBatch, StringArray, TimestampMicrosecondArray, new_null_array,
+    ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringArray,
+    TimestampMicrosecondArray, new_null_array,
 };
 use arrow_schema::{ArrowError, DataType, SchemaRef};
 use arrow_select::concat::concat_batches;
@@ -168,7 +164,9 @@ impl PartBatches {
         for (origin, field) in rows.origins.iter().zip(self.types.fields()) {
             let (ty, len) = (field.data_type(), own.num_rows());
             arrays.push(match origin {
-                ColumnOrigin::Decoded(place) => widened(own.column(*place), ty),
+                ColumnOrigin::Decoded(place) => {
+                    converted(own.column(*place), field, &mut |bytes| Ok(self.memory.grow(&mut self.charge, bytes)?))?
+                }
                 ColumnOrigin::Constant(value) => {
                     let text = if let Scalar::String(text) = value { text.len() as u64 } else { 0 };
                     self.memory
@@ -214,11 +212,8 @@ impl PartBatches {
         let mut decoded: Vec<usize> = self.columns.iter().filter_map(place_of).collect();
         decoded.sort_unstable();
         let mut origins = Vec::new();
-        for (column, field) in self.columns.iter().zip(self.types.fields()) {
+        for column in &self.columns {
             origins.push(match place_of(column) {
-                Some(place) if common_type(own_type(place), field.data_type()).as_ref() != Some(field.data_type()) => {
-                    return Err(TableError::OtherColumns { found: part.file.types().to_string() });
-                }
                 Some(place) => ColumnOrigin::Decoded(decoded.partition_point(|other| *other < place)),
                 None => {
                     let text = column.checked_sub(places.len()).and_then(|at| piece.part.values.get(at)?.as_deref());
@@ -228,24 +223,16 @@ impl PartBatches {
         }
         let decode = if decoded.is_empty() { Decode::Wanted } else { Decode::AllTyped };
         let (kept, rows) = (Some(decoded), piece.rows.clone());
-        let own = |bound: &ColumnBound| Some(ColumnBound { column: place_of(&bound.column)?, ..bound.clone() });
+        // Statistics apply only where the conversion to the dataset's type changes no value.
+        let own = |bound: &ColumnBound| {
+            let is_exact = |place: &usize| default_type(own_type(*place)) == Some(self.schema.columns[bound.column].ty);
+            Some(ColumnBound { column: place_of(&bound.column).filter(is_exact)?, ..bound.clone() })
+        };
         let bounds: Vec<ColumnBound> = self.bounds.iter().filter_map(own).collect();
         let request = RowsRequest { wanted: &[], decode, kept, whole_blocks: false, rows, bounds: &bounds };
         self.memory.keep(&part.kept);
         let reader = part.check(part.file.read(&part.schema, request, &self.memory, &part.kept))?;
         Ok(PieceRows { part, reader, origins })
-    }
-}
-
-/// The most that a null of this type takes: types of a fixed size keep room for a value.
-fn null_bytes(ty: &DataType) -> u64 {
-    let size = |size: &i32| u64::try_from(*size).unwrap_or(u64::MAX);
-    match ty {
-        DataType::FixedSizeBinary(bytes) => size(bytes),
-        DataType::FixedSizeList(field, len) => null_bytes(field.data_type()).saturating_mul(size(len)),
-        DataType::Struct(fields) => fields.iter().map(|of| null_bytes(of.data_type())).fold(1, u64::saturating_add),
-        DataType::Union(fields, _) => fields.iter().map(|of| null_bytes(of.1.data_type())).fold(1, u64::saturating_add),
-        ty => ty.primitive_width().unwrap_or(size_of::<u128>()) as u64,
     }
 }
 
@@ -261,27 +248,5 @@ fn repeated(value: &Scalar, ty: &DataType, len: usize) -> ArrayRef {
         Scalar::Timestamp(us) => Arc::new(TimestampMicrosecondArray::from_value(*us, len).with_data_type(own)),
         Scalar::Decimal(value) => Arc::new(Decimal128Array::from_value(value.units(), len).with_data_type(own)),
         Scalar::Tuple(_) | Scalar::Empty => new_null_array(ty, len),
-    }
-}
-
-/// The values in the type that [`common_type`] has chosen.
-fn widened(array: &ArrayRef, ty: &DataType) -> ArrayRef {
-    macro_rules! numbers {
-        ($from:ty => $to:ty) => {
-            Arc::new(array.as_primitive::<$from>().unary::<_, $to>(Into::into))
-        };
-    }
-    match array.data_type() {
-        own if own == ty => Arc::clone(array),
-        DataType::Int8 => numbers!(Int8Type => Int64Type),
-        DataType::Int16 => numbers!(Int16Type => Int64Type),
-        DataType::Int32 => numbers!(Int32Type => Int64Type),
-        DataType::UInt8 => numbers!(UInt8Type => Int64Type),
-        DataType::UInt16 => numbers!(UInt16Type => Int64Type),
-        DataType::UInt32 => numbers!(UInt32Type => Int64Type),
-        DataType::Float32 => numbers!(Float32Type => Float64Type),
-        DataType::Utf8 => Arc::new(array.as_string::<i32>().iter().collect::<LargeStringArray>()),
-        DataType::Utf8View => Arc::new(array.as_string_view().iter().collect::<LargeStringArray>()),
-        _ => Arc::clone(array),
     }
 }

@@ -5,16 +5,21 @@
 //! are ([`DatasetIndex`]) and tells a worker the [`Pieces`] of a shard, which the worker reads in the columns of the dataset.
 
 mod batches;
+mod common_type;
 mod index;
 mod pieces;
 mod records;
 mod schema;
 mod summary;
+mod union;
 
+pub use common_type::may_append;
 pub use index::DatasetIndex;
 pub use pieces::{Pieces, RowPlace};
-pub use schema::{PathColumn, check_dataset, common_type, given_type, unite};
+pub use records::{respell_keys, respelled_keys};
+pub use schema::{PathColumn, check_dataset, given_type};
 pub use summary::{ColumnSummary, TableSummary};
+pub use union::{UnionOptions, declare_type, unite};
 
 pub use batches::OpenParts;
 

@@ -2,6 +2,7 @@
 
 use super::pieces::Piece;
 use super::schema::places_in_part;
+use crate::columnar::Spellings;
 use crate::infer::csv_headers;
 use crate::json_record::each_member;
 use crate::read::scalar_of;
@@ -9,6 +10,7 @@ use crate::render::{write_csv_field, write_json};
 use crate::{BOM, CsvCursor, JsonCursor, TableError};
 use quipu_spec::job::{Scalar, TableColumn, TableFormat, TableSchema};
 use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
 use std::ops::Range;
 
 /// The columns of a CSV file that has others than its dataset, or has them in another order.
@@ -154,6 +156,30 @@ impl<'p> RecordWriter<'p> {
         out.extend_from_slice(&self.suffix);
         out[start] = b'{';
         out.push(b'}');
+    }
+}
+
+/// Returns the keys of a JSON-lines file that the dataset spells differently, each with the dataset's spelling.
+pub fn respelled_keys<'s>(dataset: &'s TableSchema, own: &'s TableSchema) -> HashMap<&'s str, &'s str> {
+    let mut spellings = Spellings::default();
+    spellings.add(dataset.columns.iter().map(|column| column.name.as_str()));
+    let pairs = own.columns.iter().map(|column| (column.name.as_str(), spellings.of(&column.name)));
+    pairs.filter(|(own, united)| own != united).collect()
+}
+
+/// Appends a line of JSON with these keys replaced. A line that is no object is copied, and fails its row when it is read.
+pub fn respell_keys(line: &[u8], keys: &HashMap<&str, &str>, out: &mut Vec<u8>) {
+    let start = out.len();
+    let is_object = each_member(line.strip_prefix(BOM).unwrap_or(line), &mut |key, value| {
+        write_key(out, keys.get(key).copied().unwrap_or(key));
+        out.extend_from_slice(value.as_bytes());
+    });
+    if is_object && out.len() > start {
+        out[start] = b'{';
+        out.extend_from_slice(b"}\n");
+    } else {
+        out.truncate(start);
+        out.extend_from_slice(line);
     }
 }
 

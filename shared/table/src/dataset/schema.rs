@@ -1,14 +1,13 @@
-//! One schema for all parts: columns are matched by name.
+//! The columns of a dataset: those from paths, where a part has each, and the checks of a submitted dataset.
 
 use crate::cell::{CellKind, MomentKind, classify};
-use crate::columnar::{default_type, encode_types};
-use crate::infer::{is_warning, rounding_note};
+use crate::columnar::Spellings;
 use crate::read::scalar_of;
-use crate::{Inferred, NOTES_MAX, STRING_CELL_BYTES_MAX, TableError, arrow_schema, check_schema, names};
-use arrow_schema::{DataType, Field, Schema, TimeUnit};
+use crate::{STRING_CELL_BYTES_MAX, TableError, names};
+use arrow_schema::{DataType, TimeUnit};
 use quipu_spec::dataset::{Dataset, PartPlace};
 use quipu_spec::decimal::DIGITS_MAX;
-use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat, TableSchema};
+use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableSchema};
 use std::collections::{BTreeSet, HashMap};
 
 /// Longest name of a part: that of a path.
@@ -54,7 +53,7 @@ pub fn given_type(types: &str, name: &str) -> Option<ColumnType> {
 }
 
 /// Names with the number of equal ones before them: the second `x` of one file is the second `x` of another.
-fn numbered<'n>(names: impl Iterator<Item = &'n str>) -> impl Iterator<Item = (&'n str, usize)> {
+pub(super) fn numbered<'n>(names: impl Iterator<Item = &'n str>) -> impl Iterator<Item = (&'n str, usize)> {
     let mut seen: HashMap<&str, usize> = HashMap::new();
     names.map(move |name| (name, *seen.entry(name).and_modify(|count| *count += 1).or_default()))
 }
@@ -65,77 +64,13 @@ pub(super) fn places_in_part(
     constants: usize,
     own: &[&str],
 ) -> Result<Vec<Option<usize>>, TableError> {
-    let mut places: HashMap<_, _> = numbered(own.iter().copied()).zip(0..).collect();
+    let mut spellings = Spellings::default();
+    spellings.add(schema.columns.iter().map(|column| column.name.as_str()));
+    let mut places: HashMap<_, _> = numbered(own.iter().map(|name| spellings.of(name))).zip(0..).collect();
     let names = numbered(schema.columns.iter().map(|column| column.name.as_str()));
     let mut found: Vec<_> = names.map(|name| places.remove(&name)).collect();
     found.truncate(schema.columns.len().saturating_sub(constants));
     if places.is_empty() { Ok(found) } else { Err(TableError::OtherColumns { found: own.join(", ") }) }
-}
-
-/// A column of all parts so far.
-struct United<'p> {
-    name: &'p str,
-    /// The part that has settled its type; none while it is empty in all.
-    typed_by: Option<&'p str>,
-    ty: ColumnType,
-    moments: Option<MomentKind>,
-    stored: Option<Field>,
-}
-
-impl<'p> United<'p> {
-    fn join(&mut self, other: Self, types: &str) -> Result<(), TableError> {
-        let (Some(first), Some(second)) = (self.typed_by, other.typed_by) else {
-            if self.typed_by.is_none() {
-                *self = other;
-            }
-            return Ok(());
-        };
-        let name = self.name;
-        let conflict = |one: &dyn ToString, two: &dyn ToString, remedy: &str| {
-            let (one, two) = (one.to_string(), two.to_string());
-            TableError::Parts(format!("column {name:?} is {one} in {first} and {two} in {second}; {remedy}"))
-        };
-        if let (Some(one), Some(two)) = (&mut self.stored, &other.stored) {
-            let both = common_type(one.data_type(), two.data_type())
-                .ok_or_else(|| conflict(one.data_type(), two.data_type(), "write both files with one type"))?;
-            self.ty = default_type(&both).unwrap_or(ColumnType::String);
-            one.set_data_type(both);
-            return Ok(());
-        }
-        if let Some((one, two)) = self.moments.take().zip(other.moments) {
-            self.moments = one.with(two);
-            self.ty = self.moments.map_or(ColumnType::String, MomentKind::column_type);
-            return Ok(());
-        }
-        self.ty = match (self.ty, other.ty) {
-            (one, two) if one == two => one,
-            (ColumnType::Int, ColumnType::Float) | (ColumnType::Float, ColumnType::Int) => ColumnType::Float,
-            (ColumnType::Date | ColumnType::Timestamp, ColumnType::Date | ColumnType::Timestamp) => {
-                ColumnType::Timestamp
-            }
-            // As in one file that has both.
-            (ColumnType::Date | ColumnType::Timestamp, ColumnType::String)
-            | (ColumnType::String, ColumnType::Date | ColumnType::Timestamp) => ColumnType::String,
-            (one, two) => given_type(types, name)
-                .ok_or_else(|| conflict(&one.name(), &two.name(), &format!("--types {name}=string reads both")))?,
-        };
-        Ok(())
-    }
-}
-
-/// The type that holds all values of both without a change, where they differ in their width only.
-pub fn common_type(one: &DataType, other: &DataType) -> Option<DataType> {
-    let widest = |ty: &DataType| match ty {
-        DataType::Utf8 | DataType::Utf8View => DataType::LargeUtf8,
-        DataType::Float32 => DataType::Float64,
-        ty if ty.is_integer() && *ty != DataType::UInt64 => DataType::Int64,
-        ty => ty.clone(),
-    };
-    match (one, other) {
-        (DataType::Null, ty) | (ty, DataType::Null) => Some(ty.clone()),
-        _ if one == other => Some(one.clone()),
-        _ => Some(widest(one)).filter(|wide| *wide == widest(other)),
-    }
 }
 
 /// The type that a column of paths has among those of files in columns.
@@ -149,104 +84,6 @@ pub(super) fn stored_type(ty: ColumnType) -> DataType {
         ColumnType::Decimal(Some(places)) => DataType::Decimal128(DIGITS_MAX, places.cast_signed()),
         ColumnType::String | ColumnType::Decimal(None) => DataType::Utf8,
     }
-}
-
-fn check_same_form((first, one): (&str, &TableSchema), (second, two): (&str, &TableSchema)) -> Result<(), TableError> {
-    let form = |schema: &TableSchema| match schema.format {
-        TableFormat::Csv => format!("CSV with {:?} between its columns", char::from(schema.delimiter)),
-        format => crate::columnar::format_name(format).to_owned(),
-    };
-    if (one.format, one.delimiter) == (two.format, two.delimiter) {
-        return Ok(());
-    }
-    let (one, two) = (form(one), form(two));
-    let remedy = "all files of a table must have one format; a pattern such as 'DIR/**/*.csv' selects among them";
-    Err(TableError::Parts(format!("{first} is {one} and {second} is {two}; {remedy}")))
-}
-
-/// The columns of all parts, in the order in which they first come.
-fn united_columns<'p>(parts: &[(&'p str, &'p Inferred)], types: &str) -> Result<Vec<United<'p>>, TableError> {
-    let (mut columns, mut places) = (Vec::<United<'p>>::new(), HashMap::new());
-    for alike in parts.chunk_by(|(_, one), (_, two)| {
-        (&one.schema, &one.empty, &one.moments) == (&two.schema, &two.empty, &two.moments)
-    }) {
-        let (part, Inferred { schema, empty, moments, .. }) = alike[0];
-        check_same_form((parts[0].0, &parts[0].1.schema), (part, schema))?;
-        let stored = arrow_schema(schema)?;
-        for (place, key) in numbered(schema.columns.iter().map(|column| column.name.as_str())).enumerate() {
-            let stored = stored.as_ref().map(|types| types.field(place).clone().with_nullable(true));
-            let typed_by = empty.binary_search(&place).is_err().then_some(part);
-            let moments = moments.get(place).copied().flatten();
-            let column = United { name: key.0, typed_by, ty: schema.columns[place].ty, moments, stored };
-            let united = *places.entry(key).or_insert(columns.len());
-            match columns.get_mut(united) {
-                Some(known) => known.join(column, types)?,
-                None => columns.push(column),
-            }
-        }
-    }
-    Ok(columns)
-}
-
-/// The notes of all parts, each once, and those on ints that become floats beside other parts.
-fn united_notes(parts: &[(&str, &Inferred)], columns: &[TableColumn]) -> Vec<String> {
-    let floats = columns.iter().filter(|column| column.ty == ColumnType::Float);
-    let mut floats: HashMap<&str, &str> = floats.map(|column| (&*column.name, &*column.variable)).collect();
-    let (mut said, mut notes) = (BTreeSet::new(), Vec::new());
-    for (name, part) in parts {
-        let rounded =
-            part.inexact.iter().filter_map(|(own, digits)| Some(rounding_note(floats.remove(&**own)?, digits)));
-        let new = part.notes.iter().filter(|note| said.insert(*note)).cloned().chain(rounded);
-        notes.extend(new.map(|note| format!("{name}: {note}")));
-    }
-    if notes.len() > NOTES_MAX {
-        notes.sort_by_key(|note| !is_warning(note));
-        notes.truncate(NOTES_MAX);
-    }
-    notes
-}
-
-/// The schema of a dataset with these named parts, with `--types` applied. Columns of paths come last, and take the place of
-/// those that files have under the same name.
-///
-/// # Errors
-/// There is no part, or two of them have different forms, or types that don't go together.
-pub fn unite(parts: &[(&str, &Inferred)], of_paths: &[PathColumn], types: &str) -> Result<Inferred, TableError> {
-    let TableSchema { format, delimiter, .. } = parts.first().ok_or(TableError::NoHeader)?.1.schema;
-    let mut united = united_columns(parts, types)?;
-    united.retain(|column| of_paths.iter().all(|other| other.0.name != column.name));
-    let of_files = united.len();
-    united.extend(of_paths.iter().map(|PathColumn(column)| {
-        let stored = Some(Field::new(&column.name, stored_type(column.ty), true));
-        United { name: &column.name, typed_by: Some(""), ty: column.ty, moments: None, stored }
-    }));
-    let headers: Vec<String> = united.iter().map(|column| column.name.to_owned()).collect();
-    let column = |(of, variable): (&United<'_>, _)| {
-        let needs_offset = of.moments == Some(MomentKind::Absolute);
-        TableColumn { name: of.name.to_owned(), variable, ty: of.ty, needs_offset }
-    };
-    let columns: Vec<TableColumn> = united.iter().zip(names::variables(&headers)).map(column).collect();
-    if let Some((own, _)) = of_paths.iter().zip(&columns[of_files..]).find(|(own, united)| own.0 != **united) {
-        return Err(TableError::Parts(format!("formulas would call two columns {}", own.0.variable)));
-    }
-    let stored = || united.iter().filter_map(|column| column.stored.clone()).collect::<Vec<_>>();
-    let arrow = format.is_columnar().then(|| encode_types(&Schema::new(stored())));
-    let notes = united_notes(parts, &columns);
-    let mut inferred = Inferred {
-        schema: TableSchema { format, delimiter, columns, arrow },
-        rows_seen: parts.iter().fold(0, |rows, (_, part)| rows.saturating_add(part.rows_seen)),
-        is_whole: parts.iter().all(|(_, part)| part.is_whole),
-        empty: (0..of_files).filter(|place| united[*place].typed_by.is_none()).collect(),
-        notes,
-        warnings: Vec::from_iter(parts.iter().flat_map(|(_, part)| part.warnings.clone()).collect::<BTreeSet<_>>()),
-        moments: Vec::new(),
-        inexact: Vec::new(),
-    };
-    inferred.apply_types(types)?;
-    // That may have declared further keys of JSON-lines.
-    inferred.schema.columns[of_files..].rotate_left(of_paths.len());
-    check_schema(&inferred.schema)?;
-    Ok(inferred)
 }
 
 /// Checks a dataset that came from elsewhere against its schema.

@@ -4,18 +4,19 @@
 //! does not depend on shards. On its way it is a small Parquet file of its own with its length in front; a file without
 //! rows comes first and names the columns.
 
-use crate::columnar::Codec;
+use crate::columnar::{Codec, converted, parquet_schemas, with_parquet_units};
 use arrow_array::RecordBatch;
-use arrow_schema::SchemaRef;
+use arrow_schema::{Schema, SchemaRef};
 use bytes::Bytes;
 use parquet::arrow::ArrowWriter;
-use parquet::basic::Compression;
+use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::column::page::{CompressedPage, Page, PageWriter};
 use parquet::column::writer::ColumnCloseResult;
 use parquet::errors::{ParquetError, Result};
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaDataReader};
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::file::serialized_reader::SerializedPageReader;
+use parquet::file::statistics::{Statistics, ValueStatistics};
 use parquet::file::writer::{SerializedFileWriter, SerializedPageWriter, TrackedWrite};
 use quipu_spec::BLOCK_ROWS;
 use std::io::{self, Write};
@@ -41,15 +42,73 @@ pub(crate) fn group_rows(columns: usize) -> u64 {
     blocks.clamp(1, GROUP_BLOCKS_MAX) * BLOCK_ROWS
 }
 
-fn properties() -> WriterProperties {
+fn properties(codec: Codec) -> WriterProperties {
     WriterProperties::builder()
-        .set_created_by(format!("quipu {}", env!("CARGO_PKG_VERSION")))
-        .set_compression(Compression::SNAPPY)
+        .set_created_by(format!("quipu version {0} (build {0})", env!("CARGO_PKG_VERSION")))
+        .set_compression(codec.of_parquet())
         .set_statistics_enabled(EnabledStatistics::Chunk)
         .set_offset_index_disabled(true)
         .set_dictionary_page_size_limit(DICTIONARY_BYTES_MAX)
         .set_max_row_group_row_count(None)
         .build()
+}
+
+/// Returns a writer for batches of `schema` that have passed [`in_parquet_units`].
+fn writer(schema: &Schema, properties: WriterProperties) -> Result<ArrowWriter<Vec<u8>>> {
+    let (schema, columns) = parquet_schemas(schema)?;
+    let options = ArrowWriterOptions::new().with_properties(properties).with_parquet_schema(columns);
+    ArrowWriter::try_new_with_options(Vec::new(), Arc::new(schema), options)
+}
+
+fn in_parquet_units(batch: &RecordBatch) -> Result<RecordBatch> {
+    let fields: Vec<_> = batch.schema_ref().fields().iter().map(with_parquet_units).collect();
+    let columns = batch.columns().iter().zip(&fields).map(|(array, field)| converted(array, field, &mut |_| Ok(())));
+    let columns = columns.collect::<std::result::Result<_, _>>();
+    let columns = columns.map_err(|error| ParquetError::General(error.to_string()))?;
+    Ok(RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)?)
+}
+
+/// Declares the type-defined order for all `columns` in the footer at the end of `file`.
+///
+/// The `parquet` crate always declares the IEEE 754 total order for floats, and polars 1 and DataFusion 47 cannot open
+/// a file with it. The orders are the footer's last field: a Thrift union of three bytes for each column.
+fn declare_type_order(file: &mut [u8], columns: usize) -> Result<()> {
+    const TYPE_ORDER: [u8; 3] = [0x1c, 0, 0];
+    const TOTAL_ORDER: [u8; 3] = [0x2c, 0, 0];
+    /// The end of the footer's structure, its length, and the magic bytes.
+    const TAIL_BYTES: usize = 9;
+    let unexpected = || ParquetError::General("the footer does not end with the orders of its columns".into());
+    let start = file.len().checked_sub(TAIL_BYTES + columns * TYPE_ORDER.len()).ok_or_else(unexpected)?;
+    for order in &mut file[start..].as_chunks_mut().0[..columns] {
+        if ![TYPE_ORDER, TOTAL_ORDER].contains(order) {
+            return Err(unexpected());
+        }
+        *order = TYPE_ORDER;
+    }
+    Ok(())
+}
+
+/// Gives a chunk of floats the statistics that the type-defined order requires: zero as a bound covers both signs.
+/// A chunk with NaN gets no bounds, because readers that sort NaN last would skip it by mistake.
+fn with_type_order_bounds(chunk: ColumnChunkMetaData) -> Result<ColumnChunkMetaData> {
+    fn bounded<T: Copy + PartialEq + std::ops::Neg<Output = T>>(
+        of: &ValueStatistics<T>,
+        zero: T,
+    ) -> ValueStatistics<T> {
+        let has_nan = of.nan_count_opt() != Some(0);
+        let bound = |bound: Option<&T>, zero| bound.filter(|_| !has_nan).map(|at| if *at == zero { zero } else { *at });
+        ValueStatistics::new(bound(of.min_opt(), -zero), bound(of.max_opt(), zero), None, of.null_count_opt(), false)
+    }
+    let statistics = match chunk.statistics() {
+        Some(Statistics::Float(of)) => Statistics::Float(bounded(of, 0.0)),
+        Some(Statistics::Double(of)) => Statistics::Double(bounded(of, 0.0)),
+        // Only floats count NaN; these have 16 bits.
+        Some(Statistics::FixedLenByteArray(of)) if of.nan_count_opt().is_some() => {
+            Statistics::fixed_len_byte_array(None, None, None, of.null_count_opt(), false)
+        }
+        _ => return Ok(chunk),
+    };
+    chunk.into_builder().set_statistics(statistics).build()
 }
 
 pub(super) struct ParquetGroups {
@@ -69,8 +128,7 @@ impl ParquetGroups {
     /// The first bytes of the output: a part without rows.
     pub(super) fn header(schema: &SchemaRef) -> Result<Vec<u8>> {
         let mut out = Vec::new();
-        let writer = ArrowWriter::try_new(Vec::new(), Arc::clone(schema), Some(properties()))?;
-        write_part(writer, &mut out)?;
+        write_part(writer(schema, properties(Codec::Snappy))?, &mut out)?;
         Ok(out)
     }
 
@@ -85,9 +143,9 @@ impl ParquetGroups {
         }
         let group = match &mut self.group {
             Some(group) => group,
-            none => none.insert(ArrowWriter::try_new(Vec::new(), Arc::clone(&self.schema), Some(properties()))?),
+            none => none.insert(writer(&self.schema, properties(Codec::Snappy))?),
         };
-        group.write(batch)
+        group.write(&in_parquet_units(batch)?)
     }
 
     /// Bytes of the group at hand.
@@ -100,8 +158,10 @@ impl ParquetGroups {
     }
 }
 
-fn write_part(writer: ArrowWriter<Vec<u8>>, out: &mut Vec<u8>) -> Result<()> {
-    let part = writer.into_inner()?;
+fn write_part(mut writer: ArrowWriter<Vec<u8>>, out: &mut Vec<u8>) -> Result<()> {
+    let columns = writer.finish()?.file_metadata().schema_descr().num_columns();
+    let mut part = std::mem::take(writer.inner_mut());
+    declare_type_order(&mut part, columns)?;
     out.extend_from_slice(&(part.len() as u64).to_le_bytes());
     out.extend_from_slice(&part);
     Ok(())
@@ -173,8 +233,28 @@ impl ParquetJoiner {
     pub fn finish(mut self) -> io::Result<Vec<u8>> {
         let file = self.file.take().filter(|_| self.partial.is_empty());
         let file = file.ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "the result is cut off"))?;
-        file.close().map_err(broken)?;
-        Ok(self.written.take())
+        let columns = file.close().map_err(broken)?.file_metadata().schema_descr().num_columns();
+        let mut rest = self.written.take();
+        declare_type_order(&mut rest, columns).map_err(broken)?;
+        Ok(rest)
+    }
+
+    /// Returns a whole file of these batches, which have one schema.
+    ///
+    /// # Errors
+    /// If there is no batch, or Parquet cannot keep a column.
+    pub fn file_of(batches: &[RecordBatch], codec: Codec) -> io::Result<Vec<u8>> {
+        let schema = batches.first().ok_or(io::ErrorKind::UnexpectedEof)?.schema();
+        let rows = group_rows(schema.fields().len()) as usize;
+        let properties = properties(codec).into_builder().set_max_row_group_row_count(Some(rows)).build();
+        let mut joiner = Self::default();
+        let encode = || {
+            let mut writer = writer(&schema, properties)?;
+            batches.iter().try_for_each(|batch| writer.write(&in_parquet_units(batch)?))?;
+            append(&mut joiner.file, &joiner.written, writer.into_inner()?.into(), None)
+        };
+        encode().map_err(broken)?;
+        joiner.finish()
     }
 }
 
@@ -195,7 +275,8 @@ fn append(
         Some(file) => file,
         none => {
             let schema = of_part.schema_descr().root_schema_ptr();
-            let named = properties().into_builder().set_key_value_metadata(of_part.key_value_metadata().cloned());
+            let named =
+                properties(Codec::Snappy).into_builder().set_key_value_metadata(of_part.key_value_metadata().cloned());
             none.insert(SerializedFileWriter::new(written.clone(), schema, Arc::new(named.build()))?)
         }
     };
@@ -209,7 +290,7 @@ fn append(
             let closed = ColumnCloseResult {
                 bytes_written: column.compressed_size().cast_unsigned(),
                 rows_written: group.num_rows().cast_unsigned(),
-                metadata: column,
+                metadata: with_type_order_bounds(column)?,
                 bloom_filter: None,
                 column_index: None,
                 offset_index: None,

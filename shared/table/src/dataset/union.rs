@@ -1,0 +1,299 @@
+//! Unites the schemas of a dataset's files. Columns are matched by name.
+
+use super::common_type::{caveat, common_field};
+use super::schema::{PathColumn, given_type, numbered, stored_type};
+use crate::cell::MomentKind;
+use crate::columnar::{Spellings, conflict_in, default_type, encode_types};
+use crate::infer::{is_warning, rounding_note};
+use crate::{Inferred, NOTES_MAX, TableError, TableWarning, arrow_schema, check_schema, names};
+use arrow_schema::{DataType, Field, Schema, TimeUnit};
+use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
+use std::collections::{BTreeSet, HashMap};
+
+/// How a job reads a dataset.
+#[derive(Clone, Copy)]
+pub struct UnionOptions<'a> {
+    /// The value of `--types`.
+    pub types: &'a str,
+    /// Whether the job needs the values of a column. Only then is a conflict of its types an error here.
+    pub is_read: &'a dyn Fn(&TableColumn) -> bool,
+    /// The variables whose nulls the job replaces.
+    pub replaced_nulls: &'a [String],
+}
+
+impl Default for UnionOptions<'_> {
+    fn default() -> Self {
+        Self { types: "", is_read: &|_| true, replaced_nulls: &[] }
+    }
+}
+
+/// A file's name and schema.
+type NamedPart<'p> = (&'p str, &'p Inferred);
+
+/// A column of all parts so far.
+struct United<'p> {
+    name: &'p str,
+    /// The part that has settled its type; none while it is empty in all.
+    typed_by: Option<&'p str>,
+    ty: ColumnType,
+    moments: Option<MomentKind>,
+    stored: Option<Field>,
+    /// The number of parts with rows that have it.
+    parts: usize,
+    /// Why files of text have no common type for it. It is then a string.
+    conflict: Option<String>,
+    /// How its common type may change values.
+    caveat: Option<String>,
+}
+
+impl<'p> United<'p> {
+    fn new(column: &TableColumn, name: &'p str, typed_by: Option<&'p str>, stored: Option<Field>) -> Self {
+        Self { name, typed_by, ty: column.ty, moments: None, stored, parts: 0, conflict: None, caveat: None }
+    }
+
+    fn join(&mut self, other: Self, types: &str) {
+        self.parts += other.parts;
+        let (Some(first), Some(second)) = (self.typed_by, other.typed_by) else {
+            if self.typed_by.is_none() {
+                *self = Self { parts: self.parts, ..other };
+            }
+            return;
+        };
+        let (name, given) = (self.name, given_type(types, self.name));
+        let differ = |verb: &str, one: &dyn ToString, two: &dyn ToString| {
+            format!("column {name:?} {verb} {} in {first} and {} in {second}", one.to_string(), two.to_string())
+        };
+        if let (Some(one), Some(two)) = (&mut self.stored, &other.stored) {
+            if let (None, Some((effect, ty))) = (given, caveat(one.data_type(), two.data_type())) {
+                let cause = differ("is", one.data_type(), two.data_type());
+                self.caveat.get_or_insert(format!("{cause}, so {effect}; --types {name}={ty} confirms that"));
+            }
+            let verb = if one.data_type().is_nested() && two.data_type().is_nested() { "holds" } else { "is" };
+            let remedy = "write both files with one type, or leave the column out with --select";
+            let mut both = common_field(one, two, &|one, two| format!("{}; {remedy}", differ(verb, one, two)));
+            // The type that holds the digits of both files may lack the range of one.
+            match (given, both.data_type()) {
+                _ if one.data_type() == two.data_type() => {}
+                (Some(ColumnType::Float), ty) if ty.is_decimal() => both.set_data_type(DataType::Float64),
+                (Some(ColumnType::Timestamp), DataType::Timestamp(TimeUnit::Nanosecond, zone)) => {
+                    both.set_data_type(DataType::Timestamp(TimeUnit::Microsecond, zone.clone()));
+                }
+                _ => {}
+            }
+            self.ty = default_type(both.data_type()).unwrap_or(ColumnType::String);
+            *one = both;
+            return;
+        }
+        if let Some((one, two)) = self.moments.take().zip(other.moments) {
+            self.moments = one.with(two);
+            self.ty = self.moments.map_or(ColumnType::String, MomentKind::column_type);
+            return;
+        }
+        self.ty = common_text_type(self.ty, other.ty).or(given).unwrap_or_else(|| {
+            let cause = differ("is", &self.ty.name(), &other.ty.name());
+            self.conflict.get_or_insert(format!("{cause}; --types {name}=string reads both"));
+            ColumnType::String
+        });
+    }
+}
+
+fn common_text_type(one: ColumnType, other: ColumnType) -> Option<ColumnType> {
+    use ColumnType as T;
+    Some(match (one, other) {
+        _ if one == other => one,
+        (T::Int | T::Decimal(_), T::Float) | (T::Float, T::Int | T::Decimal(_)) => T::Float,
+        (T::Int, T::Decimal(places)) | (T::Decimal(places), T::Int) => T::Decimal(places),
+        (T::Decimal(one), T::Decimal(other)) => T::Decimal(one.zip(other).map(|(one, other)| one.max(other))),
+        (T::Date | T::Timestamp, T::Date | T::Timestamp) => T::Timestamp,
+        // As in one file that has both.
+        (T::Date | T::Timestamp, T::String) | (T::String, T::Date | T::Timestamp) => T::String,
+        _ => return None,
+    })
+}
+
+/// Gives a column of a file of text the type that its writer has declared, in place of the inferred one.
+pub fn declare_type(part: &mut Inferred, index: usize, ty: ColumnType) {
+    let column = &mut part.schema.columns[index];
+    *column = TableColumn::new(&*column.name, &*column.variable, ty);
+    if let Some(moments) = part.moments.get_mut(index) {
+        *moments = None;
+    }
+    let about = format!("column {:?} ", column.variable);
+    part.notes.retain(|note| !note.starts_with(&about));
+    part.warnings.retain(|warning| warning.column.as_ref() != Some(&column.name));
+    part.inexact.retain(|(name, _)| *name != column.name);
+}
+
+fn check_same_form((first, one): (&str, &TableSchema), (second, two): (&str, &TableSchema)) -> Result<(), TableError> {
+    let form = |schema: &TableSchema| match schema.format {
+        TableFormat::Csv => format!("CSV with {:?} between its columns", char::from(schema.delimiter)),
+        format => crate::columnar::format_name(format).to_owned(),
+    };
+    if (one.format, one.delimiter) == (two.format, two.delimiter) {
+        return Ok(());
+    }
+    let (one, two) = (form(one), form(two));
+    let remedy = "all files of a table must have one format; a pattern such as 'DIR/**/*.csv' selects among them";
+    Err(TableError::Parts(format!("{first} is {one} and {second} is {two}; {remedy}")))
+}
+
+fn names_of(part: &Inferred) -> impl Iterator<Item = &str> {
+    part.schema.columns.iter().map(|column| column.name.as_str())
+}
+
+/// Splits the parts into runs with the same schema.
+fn alike<'a, 'p>(parts: &'a [NamedPart<'p>]) -> impl Iterator<Item = &'a [NamedPart<'p>]> {
+    parts.chunk_by(|(_, one), (_, two)| {
+        (&one.schema, &one.empty, &one.moments) == (&two.schema, &two.empty, &two.moments)
+    })
+}
+
+fn spellings<'p>(parts: &[NamedPart<'p>], of_paths: &'p [PathColumn]) -> Spellings<'p> {
+    let mut spellings = Spellings::default();
+    for run in alike(parts) {
+        let part = run[0].1;
+        // The keys within JSON objects are matched exactly.
+        let own = names_of(part).filter(|name| part.schema.format != TableFormat::Ndjson || !name.contains('.'));
+        spellings.add(own.chain(of_paths.iter().map(|column| column.0.name.as_str())));
+    }
+    spellings
+}
+
+/// The columns of all parts, in the order in which they first come.
+fn united_columns<'p>(
+    parts: &[NamedPart<'p>],
+    spellings: &Spellings<'p>,
+    types: &str,
+) -> Result<Vec<United<'p>>, TableError> {
+    let (mut columns, mut places) = (Vec::<United<'p>>::new(), HashMap::new());
+    for run in alike(parts) {
+        let (name, part) = run[0];
+        check_same_form((parts[0].0, &parts[0].1.schema), (name, &part.schema))?;
+        let stored = arrow_schema(&part.schema)?;
+        let with_rows = run.iter().filter(|(_, part)| part.rows_seen > 0).count();
+        for (place, key) in numbered(names_of(part).map(|name| spellings.of(name))).enumerate() {
+            let stored = stored.as_ref().map(|types| types.field(place).clone().with_name(key.0).with_nullable(true));
+            let typed_by = part.empty.binary_search(&place).is_err().then_some(name);
+            let moments = part.moments.get(place).copied().flatten();
+            let column = United::new(&part.schema.columns[place], key.0, typed_by, stored);
+            let column = United { moments, parts: with_rows, ..column };
+            let united = *places.entry(key).or_insert(columns.len());
+            match columns.get_mut(united) {
+                Some(known) => known.join(column, types),
+                None => columns.push(column),
+            }
+        }
+    }
+    Ok(columns)
+}
+
+/// The notes of all parts, each once, and those on ints that become floats beside other parts.
+fn united_notes(parts: &[NamedPart<'_>], columns: &[TableColumn], spellings: &Spellings<'_>) -> Vec<String> {
+    let floats = columns.iter().filter(|column| column.ty == ColumnType::Float);
+    let mut floats: HashMap<&str, &str> = floats.map(|column| (&*column.name, &*column.variable)).collect();
+    let (mut said, mut notes) = (BTreeSet::new(), Vec::new());
+    for (name, part) in parts {
+        let rounded = part
+            .inexact
+            .iter()
+            .filter_map(|(own, digits)| Some(rounding_note(floats.remove(spellings.of(own))?, digits)));
+        let new = part.notes.iter().filter(|note| said.insert(*note)).cloned().chain(rounded);
+        notes.extend(new.map(|note| format!("{name}: {note}")));
+    }
+    if notes.len() > NOTES_MAX {
+        notes.sort_by_key(|note| !is_warning(note));
+        notes.truncate(NOTES_MAX);
+    }
+    notes
+}
+
+/// Returns the warnings of all parts, and those on the columns of files that they do not all have in one type.
+fn united_warnings<'p>(
+    parts: &[NamedPart<'p>],
+    columns: (&[United<'p>], &[TableColumn]),
+    spellings: &Spellings<'p>,
+    replaced_nulls: &[String],
+) -> Vec<TableWarning> {
+    let mut warnings = BTreeSet::new();
+    for warning in parts.iter().flat_map(|(_, part)| &part.warnings) {
+        let column = warning.column.as_deref().map(|name| spellings.of(name).to_owned());
+        warnings.insert(TableWarning { column, text: warning.text.clone() });
+    }
+    let with_rows: Vec<_> = parts.iter().filter(|(_, part)| part.rows_seen > 0).collect();
+    // The first part that lacks each name.
+    let mut unseen: BTreeSet<&str> = columns.0.iter().map(|column| column.name).collect();
+    let mut lacking = HashMap::new();
+    for (name, part) in with_rows.chunk_by(|one, two| one.1.schema == two.1.schema).map(|run| run[0]) {
+        let own: BTreeSet<&str> = names_of(part).map(|name| spellings.of(name)).collect();
+        lacking.extend(unseen.difference(&own).map(|column| (*column, *name)));
+        unseen.retain(|column| own.contains(column));
+    }
+    for (united, TableColumn { name, variable, .. }) in columns.0.iter().zip(columns.1) {
+        let missing = lacking.get(united.name).filter(|_| !replaced_nulls.contains(variable)).map(|first| {
+            let (count, all) = (with_rows.len() - united.parts, with_rows.len());
+            format!(
+                "column {name:?} is missing in {count} of {all} files (first: {first}), and is null there; \
+                 --null-as {variable}=VALUE gives it a value"
+            )
+        });
+        let texts = missing.into_iter().chain(united.caveat.clone());
+        warnings.extend(texts.map(|text| TableWarning { column: Some(name.clone()), text }));
+    }
+    warnings.into_iter().collect()
+}
+
+/// Returns the schema of a dataset with these named parts, with `--types` applied. Columns of paths come last, and
+/// replace those that files have under the same name.
+///
+/// # Errors
+/// If there is no part, two parts have different formats, or a column that is read has no common type.
+pub fn unite(
+    parts: &[(&str, &Inferred)],
+    of_paths: &[PathColumn],
+    UnionOptions { types, is_read, replaced_nulls }: UnionOptions<'_>,
+) -> Result<Inferred, TableError> {
+    let TableSchema { format, delimiter, .. } = parts.first().ok_or(TableError::NoHeader)?.1.schema;
+    let spellings = spellings(parts, of_paths);
+    let mut united = united_columns(parts, &spellings, types)?;
+    united.retain(|column| of_paths.iter().all(|other| other.0.name != column.name));
+    let of_files = united.len();
+    united.extend(of_paths.iter().map(|PathColumn(column)| {
+        let stored = Field::new(&column.name, stored_type(column.ty), true);
+        United::new(column, &column.name, Some(""), Some(stored))
+    }));
+    let headers: Vec<String> = united.iter().map(|column| column.name.to_owned()).collect();
+    let column = |(of, variable): (&United<'_>, _)| {
+        let needs_offset = of.moments == Some(MomentKind::Absolute);
+        TableColumn { name: of.name.to_owned(), variable, ty: of.ty, needs_offset }
+    };
+    let columns: Vec<TableColumn> = united.iter().zip(names::variables(&headers)).map(column).collect();
+    if let Some((own, _)) = of_paths.iter().zip(&columns[of_files..]).find(|(own, united)| own.0 != **united) {
+        return Err(TableError::Parts(format!("formulas would call two columns {}", own.0.variable)));
+    }
+    let mut notes = united_notes(parts, &columns, &spellings);
+    for (of, column) in united.iter().zip(&columns) {
+        match of.conflict.as_deref().or_else(|| conflict_in(of.stored.as_ref()?)) {
+            Some(conflict) if is_read(column) => return Err(TableError::Parts(conflict.to_owned())),
+            Some(conflict) if notes.len() < NOTES_MAX => notes.push(conflict.to_owned()),
+            _ => {}
+        }
+    }
+    let stored = || united.iter().filter_map(|column| column.stored.clone()).collect::<Vec<_>>();
+    let arrow = format.is_columnar().then(|| encode_types(&Schema::new(stored())));
+    let warnings = united_warnings(parts, (&united[..of_files], &columns), &spellings, replaced_nulls);
+    let mut inferred = Inferred {
+        schema: TableSchema { format, delimiter, columns, arrow },
+        rows_seen: parts.iter().fold(0, |rows, (_, part)| rows.saturating_add(part.rows_seen)),
+        is_whole: parts.iter().all(|(_, part)| part.is_whole),
+        empty: (0..of_files).filter(|place| united[*place].typed_by.is_none()).collect(),
+        notes,
+        warnings,
+        moments: Vec::new(),
+        inexact: Vec::new(),
+    };
+    inferred.apply_types(types)?;
+    // That may have declared further keys of JSON-lines.
+    inferred.schema.columns[of_files..].rotate_left(of_paths.len());
+    check_schema(&inferred.schema)?;
+    Ok(inferred)
+}
