@@ -58,8 +58,12 @@ fn read_with_path_column(bytes: &[u8], name: &str) -> Result<(), TableError> {
     let cut = bytes.windows(BETWEEN.len()).position(|window| window == BETWEEN);
     let files = cut.map_or([0..bytes.len(), 0..bytes.len()], |cut| [0..cut, cut + BETWEEN.len()..bytes.len()]);
     let (one, other) = (infer(&bytes[files[0].clone()])?, infer(&bytes[files[1].clone()])?);
-    let schema =
-        unite(&[("a", &one), ("b", &other)], &[PathColumn::new(name, &Default::default(), true, "")], "")?.schema;
+    let schema = unite(
+        &[("a", &one), ("b", &other)],
+        &[PathColumn::new(name, &Default::default(), true, "")],
+        Default::default(),
+    )?
+    .schema;
     let parts = files.map(|file| {
         let place = PartPlace::Uploaded { offset: file.start as u64, bytes: file.len() as u64 };
         TablePart { name: String::new(), place, values: vec![None], rewritten: false }

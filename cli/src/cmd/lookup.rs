@@ -83,7 +83,8 @@ impl LookupArgs {
             let types = self.lookup_types.iter().filter_map(|given| given.strip_prefix(name)?.strip_prefix('.'));
             let mut options = input.map(|input| input.options_of_lookup(file)).unwrap_or_default();
             options.extend(types.map(|given| format!("--types={given}")));
-            let usage = TableUse { types_all: true, ..TableUse::default() };
+            let words = join.compared().map(|key| key.column.clone()).chain(join.to.clone()).collect();
+            let usage = TableUse { words, types_all: true, ..TableUse::default() };
             let opened_table = open_table(session, &options, std::slice::from_ref(file), usage).await;
             let mut input = opened_table.map_err(|mut failure| {
                 failure.message = failure.message.replace("--types", "--lookup-types");

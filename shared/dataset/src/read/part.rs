@@ -7,7 +7,7 @@ use super::sheet::sheet_to_csv;
 use crate::cancel::Cancel;
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
-use quipu_calc::table::columnar::Source;
+use quipu_calc::table::columnar::{Source, is_arrow_stream};
 use quipu_calc::table::dataset::PartOpener;
 use quipu_calc::table::{InferOptions, Inferred, TableError, delimiter_of, infer_bytes, infer_columnar, read_sample};
 use quipu_node::objects::ObjectError;
@@ -278,7 +278,7 @@ impl PartReader<'_> {
         let format = match (self.options.format, last.as_str()) {
             (Some(format), _) => format,
             _ if head.starts_with(b"PAR1") => TableFormat::Parquet,
-            _ if head.starts_with(b"ARROW1") || head.starts_with(&[0xff; 4]) => TableFormat::Arrow,
+            _ if head.starts_with(b"ARROW1") || is_arrow_stream(head) => TableFormat::Arrow,
             _ if text.starts_with(b"{\"") => TableFormat::Ndjson,
             (None, ending) => match (other_kind(head), ending) {
                 (Some(kind), _) => return Err(DatasetError::data(format!("{name} is {kind}"))),
