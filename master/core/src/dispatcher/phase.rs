@@ -39,7 +39,7 @@ pub(super) enum JobPhase {
     /// The scheduler has the job. A job also passes through this phase between two others, within one message.
     Running,
     /// The scheduler has ended the job, but records of its completions are still being written. The result must
-    /// include them.
+    /// include them. A cancellation replaces the outcome, and then holds whatever else happens to the job.
     AwaitingRecords(JobOutcome),
     /// All rows of a pass are done. The job waits for its last compaction, or for the merge that yields its result or
     /// its next pass.
@@ -60,7 +60,7 @@ pub(super) struct Opening {
 /// An end whose record is being written.
 pub(super) struct PendingEnd {
     pub ending: Ending,
-    /// Whether the job was cancelled after the write began. This matters only if the job is to be retried.
+    /// Whether the job was cancelled too late to change `ending`. This matters only if the job is to be retried.
     pub is_cancelled: bool,
     /// Held for a large result, so that such results do not pile up in front of the store.
     pub permit: Option<NamespacePermit>,
@@ -92,6 +92,10 @@ impl TrackedJob {
 
     fn is_served(&self) -> bool {
         !matches!(self.phase, JobPhase::Opening(_) | JobPhase::Concluding(_))
+    }
+
+    fn awaits_cancellation(&self) -> bool {
+        matches!(self.phase, JobPhase::AwaitingRecords(JobOutcome::Cancelled))
     }
 
     fn opening(&self) -> Option<Opening> {
@@ -130,6 +134,12 @@ impl JobPhases {
 
     pub fn is_concluding(&self, job: JobId) -> bool {
         matches!(self.get(job), Some(JobPhase::Concluding(_)))
+    }
+
+    /// Returns the jobs in [`JobPhase::Reducing`].
+    pub fn all_reducing(&self) -> Vec<JobId> {
+        let reducing = self.jobs.iter().filter(|(_, tracked)| matches!(tracked.phase, JobPhase::Reducing));
+        reducing.map(|(job, _)| *job).collect()
     }
 
     pub fn is_reindexing(&self, job: JobId) -> bool {
@@ -223,9 +233,13 @@ impl JobPhases {
 
     /// Holds a served job until `bytes` fit on the disk. Returns true if it was not held before.
     ///
-    /// An outcome that awaited records is dropped: the scheduler reaches it again after the job resumes.
+    /// An outcome that awaited records is dropped: the scheduler reaches it again after the job resumes. It
+    /// would not reach a cancellation again, so a cancelled job is not held.
     pub fn hold(&mut self, job: JobId, bytes: u64, error: ServiceError, now: Instant) -> bool {
         let Some(tracked) = self.served_mut(job) else { return false };
+        if tracked.awaits_cancellation() {
+            return false;
+        }
         let since = tracked.disk_wait.as_ref().map_or(now, |wait| wait.since);
         tracked.disk_wait = Some(DiskWait { since, bytes });
         let previous = std::mem::replace(&mut tracked.phase, JobPhase::Held(error));
@@ -241,7 +255,8 @@ impl JobPhases {
     /// Marks a job's end as being written, and drops the facts of the served job.
     pub fn conclude(&mut self, job: JobId, ending: Ending) {
         let opening = self.jobs.get(&job).and_then(TrackedJob::opening);
-        let conclusion = PendingEnd { ending, is_cancelled: false, permit: None, opening };
+        let is_cancelled = self.jobs.get(&job).is_some_and(TrackedJob::awaits_cancellation);
+        let conclusion = PendingEnd { ending, is_cancelled, permit: None, opening };
         self.insert(job, JobPhase::Concluding(Box::new(conclusion)));
     }
 
@@ -279,10 +294,11 @@ impl JobPhases {
 
 /// Updates that keep the phase.
 impl JobPhases {
-    /// Saves a cancellation until the job's opening or conclusion ends. Returns false if it has neither.
+    /// Saves a cancellation until the job's opening, records or conclusion end. Returns false if it waits for none of them.
     pub fn defer_cancellation(&mut self, job: JobId) -> bool {
         match self.phase_mut(job) {
             Some(JobPhase::Opening(opening)) => opening.is_cancelled = true,
+            Some(JobPhase::AwaitingRecords(outcome)) => *outcome = JobOutcome::Cancelled,
             Some(JobPhase::Concluding(conclusion)) => match &mut conclusion.opening {
                 Some(opening) => opening.is_cancelled = true,
                 None => conclusion.is_cancelled = true,

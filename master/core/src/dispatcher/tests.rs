@@ -1434,3 +1434,105 @@ async fn a_request_that_another_version_has_taken_is_known_by_its_key() {
     let schedule = bench.master.add_schedule(schedule(11), Some("key".into())).await.expect_err("another body");
     assert_eq!([job.known_code(), schedule.known_code()], [Some(Code::IdempotencyKeyReused); 2]);
 }
+
+/// Calls the proposer of a completion with the store's decision.
+type LateAnswer = Box<dyn FnOnce() + Send>;
+
+/// Leaves it to the test to tell the dispatcher that a completion is recorded.
+struct DelaysCompletions {
+    sequencer: Box<dyn Sequencer>,
+    answers: mpsc::UnboundedSender<LateAnswer>,
+}
+
+impl Sequencer for DelaysCompletions {
+    fn propose(&self, commands: Vec<Command>, decided: Decided) {
+        if !matches!(commands[..], [Command::Complete(_)]) {
+            return self.sequencer.propose(commands, decided);
+        }
+        let answers = self.answers.clone();
+        self.sequencer.propose(commands, Box::new(move |outcome| drop(answers.send(Box::new(|| decided(outcome))))));
+    }
+
+    fn waiting_bytes(&self) -> usize {
+        self.sequencer.waiting_bytes()
+    }
+
+    fn failure(&self) -> Option<StoreError> {
+        self.sequencer.failure()
+    }
+}
+
+async fn delaying_completions() -> (Bench, mpsc::UnboundedReceiver<LateAnswer>) {
+    let (answers, late) = mpsc::unbounded_channel();
+    (Bench::start_with(1, |kv| kv, |sequencer| Box::new(DelaysCompletions { sequencer, answers })).await, late)
+}
+
+/// Returns a job that reads its one shard twice.
+fn two_passes() -> JobSpec {
+    JobSpec { reductions: vec![Reduction::AutoHistogram { bins: 2 }], ..sweep(BLOCK_ROWS as i64) }
+}
+
+async fn assert_ends_with(bench: &Bench, job: JobId, code: Code) {
+    let end = tokio::time::timeout(Duration::from_secs(20), bench.until(job, JobState::is_final));
+    end.await.expect("the job ends");
+    assert_eq!(bench.recorded_error(job).known_code(), Some(code));
+}
+
+#[tokio::test]
+async fn cancel_during_last_record_stops_next_pass() {
+    let (bench, mut late) = delaying_completions().await;
+    let _worker = work_on(&bench, &two_passes()).await;
+    let job = bench.submit(two_passes()).await;
+    let answer = late.recv().await.expect("a completion");
+    bench.dispatcher().cancel(vec![job]).expect("told");
+    answer();
+    assert_ends_with(&bench, job, Code::Cancelled).await;
+    bench.tree.stop().await;
+}
+
+#[test]
+fn deadline_ends_reducing_job() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+    runtime.expect("a runtime").block_on(async {
+        let (bench, mut late) = delaying_completions().await;
+        let _worker = work_on(&bench, &two_passes()).await;
+        let job = bench.submit(JobSpec { deadline_ms: Some(300), ..two_passes() }).await;
+        let (_release, released) = std::sync::mpsc::channel::<()>();
+        tokio::spawn(async move {
+            let Some(answer) = late.recv().await else { return };
+            // The merge that ends the pass needs the only blocking thread.
+            tokio::task::spawn_blocking(move || released.recv());
+            answer();
+        });
+        assert_ends_with(&bench, job, Code::DeadlinePassed).await;
+        bench.tree.stop().await;
+    });
+}
+
+/// Tables in which the progress of jobs cannot be read until a leader is elected.
+struct Leaderless(Arc<dyn Kv>);
+
+impl Kv for Leaderless {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        if table == Table::Progress && std::thread::current().name() != Some("store") {
+            return Err(StoreError::NotLeader { leader: None });
+        }
+        self.0.get(table, key)
+    }
+
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError> {
+        self.0.scan(table, from, to, each)
+    }
+
+    fn commit(&self, writes: Writes) -> Result<(), StoreError> {
+        self.0.commit(writes)
+    }
+}
+
+#[tokio::test]
+async fn deadline_ends_job_that_cannot_be_opened() {
+    let bench = Bench::start(1, |kv| Arc::new(Leaderless(kv))).await;
+    let job = bench.submit(JobSpec { deadline_ms: Some(150), ..sweep(10) }).await;
+    assert_ends_with(&bench, job, Code::DeadlinePassed).await;
+    bench.tree.stop().await;
+}

@@ -2,11 +2,11 @@
 
 use super::DispatcherState;
 use crate::dispatcher::DispatcherMessage;
-use crate::dispatcher::ending::{Ending, cancelled};
+use crate::dispatcher::ending::{Ending, cancelled, deadline_passed};
 use crate::dispatcher::phase::{JobPhase, PendingEnd};
 use crate::dispatcher::reducing;
 use crate::jobs::entry::JobEntry;
-use quipu_api::service::ServiceError;
+use quipu_api::service::{Code, ServiceError};
 use quipu_master_store::StoreError;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::ledger::RECORD_COPIES;
@@ -30,6 +30,29 @@ impl DispatcherState {
             }
         } else if self.ctx.args.jobs.index(|index| index.state(job)).is_some_and(|state| !state.is_final()) {
             self.end_unserved(job, cancelled(job));
+        }
+    }
+
+    /// Ends reducing jobs whose deadline has passed. The scheduler does not have them, so it cannot end them.
+    pub(super) fn end_overdue_reductions(&mut self) {
+        for job in self.phases.all_reducing() {
+            if let Some(entry) = self.ctx.job(job)
+                && let Some(deadline_ms) = entry.admitted.spec.deadline_ms
+                && entry.age_ms() >= deadline_ms
+            {
+                self.propose_end(&entry, Ending::without_result(deadline_passed(job, deadline_ms)));
+            }
+        }
+    }
+
+    /// Returns a job that cannot be opened yet to the queue, or ends it if its deadline has passed.
+    ///
+    /// The chores end only jobs that are not active, and this job is activated again immediately.
+    pub(super) fn requeue(&mut self, job: JobId, cause: &ServiceError) {
+        self.ctx.args.jobs.stop_serving(job, false);
+        if self.ctx.args.jobs.index(|index| index.overdue(unix_ms(), usize::MAX)).contains(&job) {
+            let message = format!("job {job} could not start within its deadline: {}", cause.message);
+            self.end_unserved(job, ServiceError::new(Code::DeadlinePassed, message));
         }
     }
 
