@@ -1,20 +1,17 @@
 //! An in-process cluster: the master and worker actors of a real one, without listeners or configuration files.
 
-use quipu_api::service::JobService;
+use quipu_api::service::{Code, JobService, ServiceError};
 use quipu_dataset::SharedStorage;
-use quipu_master_core::dispatcher::{DispatcherArgs, DispatcherHandle, WorkerConnection};
-use quipu_master_core::eval::{EvalConfig, EvalEngine};
+use quipu_master_core::dispatcher::{DispatcherHandle, WorkerConnection};
 use quipu_master_core::jobs::admission::Admission;
-use quipu_master_core::jobs::entry::JobTable;
-use quipu_master_core::jobs::opening::{JobOpener, ResultStorage};
+use quipu_master_core::local::{LocalMaster, LocalMasterArgs, LocalMasterError};
 use quipu_master_core::service::MasterService;
-use quipu_master_core::tree::MasterTree;
-use quipu_master_store::{Opened, StoreError};
+use quipu_master_store::StoreError;
+use quipu_master_store::memory::HeldKind;
 use quipu_net::host::memory_bytes_max;
 use quipu_net::wire::WorkerCommand;
 use quipu_node::config::{LimitsConfig, WorkerConfig};
 use quipu_node::files::SharedFolders;
-use quipu_node::live::Live;
 use quipu_spec::ids::{Generation, NodeId, Role, WorkerId};
 use quipu_worker::cache::ShardCache;
 use quipu_worker::core::{CoreEvent, Retirement, WorkerIdentity};
@@ -24,7 +21,6 @@ use ractor::ActorRef;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -33,10 +29,11 @@ const JOBS_KEPT_MAX: usize = 1000;
 
 /// A running embedded cluster.
 pub struct Embedded {
-    master: MasterTree,
-    worker: WorkerTree,
+    master: Arc<LocalMaster>,
+    worker: Arc<WorkerTree>,
     service: Arc<MasterService>,
     introducer: JoinHandle<()>,
+    monitor: JoinHandle<()>,
 }
 
 /// Why an embedded cluster can't start.
@@ -50,6 +47,15 @@ pub enum StartError {
     Store(#[from] StoreError),
 }
 
+impl From<LocalMasterError> for StartError {
+    fn from(error: LocalMasterError) -> Self {
+        match error {
+            LocalMasterError::Spawn(cause) => Self::Spawn(cause),
+            LocalMasterError::Store(cause) => Self::Store(cause),
+        }
+    }
+}
+
 impl Embedded {
     /// Starts a master and a worker with these settings; 0 slots mean one a core. Fails where a thread can't be
     /// started.
@@ -58,40 +64,15 @@ impl Embedded {
             0 => std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1)),
             slots => slots,
         };
-        let (active_max, formula_limits) = (limits.jobs_active_max, limits.formula.clone());
-        let eval = EvalEngine::new(EvalConfig { limits: limits.clone(), threads: 0 });
-        // Nobody shares this master, so the groups of a job may take what the machine has room for.
-        let job_bytes_max = limits.job_memory_bytes_max.max(memory_bytes_max().unwrap_or(u64::MAX) / 2);
         let storage = SharedStorage::of_user(limits);
-        let stores = Arc::clone(&storage.stores);
-        let limits = Admission { stores, ..Admission::new(limits, &BTreeMap::new(), SharedFolders::Any) };
-        let jobs = Arc::new(JobTable::new(u64::MAX, true));
-        let table = Arc::clone(&jobs);
-        let store = Opened::in_memory().start(Arc::new(move |changes| table.apply(changes)))?;
-        let opener = JobOpener {
-            store: Arc::new(store),
-            admission: Live::new(limits),
-            uploads: None,
-            results: ResultStorage::Memory,
-            ledger: Arc::default(),
-            sign: None,
-        };
-        opener.ledger.memory().set_max(quipu_master_store::memory::HeldKind::Jobs, job_bytes_max);
-        let args = DispatcherArgs {
-            tunables: Live::default(),
-            formula_limits,
-            jobs: Arc::clone(&jobs),
-            nodes: Arc::default(),
-            opener: opener.clone(),
-            jobs_active_max: active_max,
-            jobs_kept_max: JOBS_KEPT_MAX,
-            catch_up_max: 0,
-            disk_wait: Duration::ZERO,
-            shared_files: true,
-            metrics: Default::default(),
-        };
-        let nodes = Arc::clone(&args.nodes);
-        let master = MasterTree::start(args).await?;
+        let mut admission = Admission::new(limits, &BTreeMap::new(), SharedFolders::Any);
+        admission.stores = Arc::clone(&storage.stores);
+        admission.limits.jobs_kept_max = JOBS_KEPT_MAX;
+        let (master, service) = LocalMaster::start(LocalMasterArgs::in_memory(admission)).await?;
+        let master = Arc::new(master);
+        // This master has one user, so the groups of a job may take half of the machine's memory.
+        let job_bytes_max = limits.job_memory_bytes_max.max(memory_bytes_max().unwrap_or(u64::MAX) / 2);
+        service.opener.ledger.memory().set_max(HeldKind::Jobs, job_bytes_max);
         let boot_id = uuid::Uuid::new_v4();
         let identity = WorkerIdentity {
             node_id: NodeId::random(Role::Worker),
@@ -113,19 +94,10 @@ impl Embedded {
             cache: ShardCache::of(worker),
             before_task: None,
         };
-        let worker = WorkerTree::start(args).await?;
+        let worker = Arc::new(WorkerTree::start(args).await?);
         let introducer = tokio::spawn(introduce(master.dispatcher(), worker.agent()));
-        let service = Arc::new(MasterService {
-            dispatcher: master.dispatcher(),
-            jobs,
-            nodes,
-            opener,
-            tokens: Arc::default(),
-            joined: None,
-            masters: None,
-            eval,
-        });
-        Ok(Self { master, worker, service, introducer })
+        let monitor = tokio::spawn(monitor(Arc::clone(&master), Arc::clone(&worker)));
+        Ok(Self { master, worker, service: Arc::new(service), introducer, monitor })
     }
 
     /// The cluster as a service.
@@ -136,9 +108,23 @@ impl Embedded {
     /// Stops everything; jobs that have not ended are cancelled.
     pub async fn stop(self) {
         self.introducer.abort();
+        self.monitor.abort();
         self.master.stop().await;
         self.worker.stop().await;
     }
+}
+
+/// Fails all jobs once a supervisor has given up, because nothing restarts a node of an embedded cluster.
+async fn monitor(master: Arc<LocalMaster>, worker: Arc<WorkerTree>) {
+    let node = tokio::select! {
+        () = master.failed() => "master",
+        () = worker.failed() => "worker",
+    };
+    let message = format!(
+        "the {node} of the embedded cluster crashed repeatedly and has stopped; check the log and the process's limits \
+         on memory and threads, and run the job in a new process"
+    );
+    match master.fail_jobs(ServiceError::new(Code::Panic, message)).await {}
 }
 
 /// Connects agent and dispatcher, again after a restart of either.
@@ -186,8 +172,14 @@ impl WorkerConnection for LocalLink {
 mod tests {
     use super::*;
     use futures_util::StreamExt;
-    use quipu_api::service::SubmitRequest;
+    use quipu_api::driver::collect_results;
+    use quipu_api::service::{JobState, SubmitRequest};
     use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, Reduction};
+    use ractor::ActorCell;
+    use std::time::Duration;
+    use tokio::time::timeout;
+
+    const DEADLINE: Duration = Duration::from_secs(20);
 
     fn sweep(rows: i64) -> SubmitRequest {
         let values = AxisValues::IntRange { start: 0, stop: rows, step: 1 };
@@ -237,6 +229,54 @@ mod tests {
             let document = results.next().await.expect("a document");
             assert!(document.is_ok(), "job {number}: {document:?}");
         }
+        cluster.stop().await;
+    }
+
+    /// Kills each actor that a supervisor starts, until it starts no more.
+    async fn kill_repeatedly<T>(mut actors: watch::Receiver<Option<T>>, cell: fn(&T) -> ActorCell) {
+        loop {
+            cell(actors.borrow_and_update().as_ref().expect("an actor")).kill();
+            if actors.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Checks that `crash` fails a job that is served, one that is scheduled, and one that is submitted afterwards.
+    async fn assert_crash_fails_jobs(cluster: &Embedded, node: &str, crash: impl Future<Output = ()>) {
+        let service = cluster.service();
+        let served = service.submit(sweep(1 << 48)).await.expect("accepted").id;
+        let mut views = service.watch(served).await.expect("watched");
+        while views.next().await.expect("a view").state != JobState::Running {}
+        // Without leases, the crashes cannot fail the job by poisoning one of its shards.
+        service.pause_queue(None, true).await.expect("paused");
+        let mut later = sweep(10);
+        later.spec.queue.not_before_ms = Some(quipu_master_store::sequencer::unix_ms() + 3_600_000);
+        let scheduled = service.submit(later).await.expect("accepted").id;
+        let assert_fails = async |job| {
+            let results = collect_results::<ServiceError>(&*service, job, |_| Ok(()));
+            let error = timeout(DEADLINE, results).await.expect("in time").expect_err("no results");
+            assert_eq!(error.known_code(), Some(Code::Panic), "{error}");
+            assert!(error.message.starts_with(&format!("the {node} of the embedded cluster")), "{error}");
+            assert_eq!(service.job(job).await.expect("a view").state, JobState::Failed);
+        };
+        tokio::join!(assert_fails(served), assert_fails(scheduled), crash);
+        assert_fails(service.submit(sweep(10)).await.expect("accepted").id).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn jobs_fail_when_worker_gives_up() {
+        let cluster = started(1).await;
+        let crash = kill_repeatedly(cluster.worker.agent(), |agent| agent.get_cell());
+        assert_crash_fails_jobs(&cluster, "worker", crash).await;
+        cluster.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn jobs_fail_when_master_gives_up() {
+        let cluster = started(1).await;
+        let crash = kill_repeatedly(cluster.master.dispatcher(), DispatcherHandle::cell);
+        assert_crash_fails_jobs(&cluster, "master", crash).await;
         cluster.stop().await;
     }
 }

@@ -3,7 +3,7 @@
 //! [`service`] answers clients. [`jobs`] admits and indexes jobs, and [`input`] holds their tables. [`dispatcher`] is the
 //! actor around the pure scheduler, and [`tree`] supervises it. [`eval`] evaluates formulas synchronously, without a job.
 //!
-//! Sockets, HTTP and Raft do not belong here: an embedded cluster is this crate and a worker.
+//! Sockets, HTTP and Raft do not belong here: an embedded cluster is a [`local`] master and a worker.
 
 pub mod access;
 pub mod calendar;
@@ -14,6 +14,7 @@ pub mod input;
 pub mod jobs;
 pub mod leadership;
 pub mod library;
+pub mod local;
 pub mod metrics;
 pub mod nodes;
 pub mod permits;
