@@ -253,14 +253,22 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("master-replication", &["master-core"]),
     ("master-server", &["master-core", "chart"]),
     ("master", &["master-replication", "master-server"]),
+    ("test-master", &["master-core"]),
     ("sdk", &["master-core", "worker"]),
     ("cli", &["sdk", "master"]),
     ("quipu", &["cli"]),
     ("benches", &["cli"]),
 ];
 
-/// What the tests of a crate may use besides: the simulator commits to a real store, and the client talks to a real server.
-const TEST_LAYERS: [(&str, &str); 2] = [("scheduler", "master-store"), ("sdk", "master-server")];
+/// What the tests of a crate may use besides: the simulator commits to a real store, the client talks to a real server, and
+/// callers of the job service get a real master. No layer has `test-master` below it, so it is only a dev-dependency.
+const TEST_LAYERS: [(&str, &str); 5] = [
+    ("scheduler", "master-store"),
+    ("sdk", "master-server"),
+    ("sdk", "test-master"),
+    ("master-server", "test-master"),
+    ("cli", "test-master"),
+];
 
 fn layer_of(package: &str) -> &str {
     package.strip_prefix("quipu-").unwrap_or(package)

@@ -44,16 +44,16 @@ impl OnEnd {
 #[cfg(test)]
 mod tests {
     use super::OnEnd;
-    use crate::cmd::harness::{session, with_jobs};
-    use quipu_api::service::JobState;
-    use quipu_spec::job::JobSpec;
-    use std::sync::Arc;
+    use crate::cmd::harness::{session, view};
+    use quipu_api::service::{JobState, JobView};
+    use quipu_spec::ids::JobId;
+    use quipu_test_master::TestMaster;
 
     #[tokio::test]
     async fn the_command_hears_how_a_job_ended() {
-        let (_interrupt, session) = session(Arc::new(with_jobs(1)));
-        let spec: JobSpec = serde_json::from_str(r#"{"kind":{"eval":{"formulas":["1"]}},"name":"$(x) 'y'"}"#).unwrap();
-        let mut job = quipu_api::fake::view(quipu_spec::ids::JobId(7), &spec);
+        let master = TestMaster::start().await;
+        let (_interrupt, session) = session(&master.spy);
+        let mut job = JobView { name: Some("$(x) 'y'".into()), state: JobState::Running, ..view(JobId(7)) };
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("told");
         let text = format!("echo \"$JOB_ID $JOB_STATE $JOB_NAME\" >> '{}'; exit 3", file.display());

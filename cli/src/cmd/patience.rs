@@ -169,10 +169,9 @@ impl<'a> Patience<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::harness::{error, refusing, session, with_jobs};
+    use crate::cmd::harness::{error, session};
     use crate::failure::Exit;
-    use std::sync::Arc;
-    use std::sync::atomic::Ordering;
+    use quipu_test_master::TestMaster;
 
     fn request(key: &str) -> SubmitRequest {
         let spec = serde_json::from_str(r#"{"kind":{"eval":{"formulas":["1"]}}}"#).unwrap();
@@ -181,44 +180,47 @@ mod tests {
 
     #[tokio::test]
     async fn busy_cluster_is_asked_until_it_takes_the_job() {
-        let cluster = Arc::new(with_jobs(0));
-        cluster.busy.store(2, Ordering::SeqCst);
-        let (_interrupt, session) = session(Arc::clone(&cluster));
+        let master = TestMaster::start().await;
+        master.spy.set_busy(2);
+        let (_interrupt, session) = session(&master.spy);
         let job = Patience::new(&session, false).submit(request("k")).await.unwrap();
-        assert_eq!((job.id, cluster.busy.load(Ordering::SeqCst)), (JobId(1), 0));
-        let submitted = cluster.asked.lock().unwrap();
+        assert_eq!((job.id, master.spy.busy_left()), (JobId(1), 0));
+        let submitted = master.spy.calls().submissions;
         assert_eq!(submitted.len(), 3);
         assert!(submitted.iter().all(|request| request.idempotency_key.as_deref() == Some("k")));
     }
 
     #[tokio::test]
     async fn only_jobs_without_a_place_are_submitted_again() {
-        let cluster = Arc::new(with_jobs(0));
-        cluster.busy.store(2, Ordering::SeqCst);
-        let (_interrupt, session) = session(Arc::clone(&cluster));
+        let master = TestMaster::start().await;
+        master.spy.set_busy(2);
+        let (_interrupt, session) = session(&master.spy);
         let requests = ["a", "b", "c"].map(request).to_vec();
         let answers = Patience::new(&session, false).submit_batch(requests).await.unwrap();
         assert_eq!(answers, [Ok(JobId(2)), Ok(JobId(3)), Ok(JobId(1))]);
-        assert_eq!(cluster.asked.lock().unwrap().len(), 5);
+        assert_eq!(master.spy.calls().submissions.len(), 5);
     }
 
     #[tokio::test]
     async fn who_will_not_wait_is_told_at_once() {
-        let cluster = Arc::new(with_jobs(0));
-        cluster.busy.store(9, Ordering::SeqCst);
-        let (_interrupt, session) = session(Arc::clone(&cluster));
+        let master = TestMaster::start().await;
+        master.spy.set_busy(9);
+        let (_interrupt, session) = session(&master.spy);
         let mut patience = Patience::new(&session, true);
         assert_eq!(patience.submit(request("k")).await.unwrap_err().exit, Exit::TryAgain);
         let answers = patience.submit_batch(vec![request("k")]).await.unwrap();
         assert_eq!(answers[0].as_ref().unwrap_err().kind, ErrorKind::Busy);
-        assert_eq!(cluster.busy.load(Ordering::SeqCst), 7);
+        assert_eq!(master.spy.busy_left(), 7);
     }
 
     #[tokio::test]
     async fn other_errors_are_not_waited_for_and_an_interrupt_ends_it() {
-        let (_interrupt, refused) = session(Arc::new(refusing(error(ErrorKind::Invalid, "no"))));
+        let master = TestMaster::start().await;
+        master.spy.set_error(Some(error(ErrorKind::Invalid, "no")));
+        let (_interrupt, refused) = session(&master.spy);
         assert_eq!(Patience::new(&refused, false).submit(request("k")).await.unwrap_err().exit, Exit::Data);
-        let (interrupt, busy) = session(Arc::new(refusing(error(ErrorKind::Busy, "full"))));
+        master.spy.set_error(Some(error(ErrorKind::Busy, "full")));
+        let (interrupt, busy) = session(&master.spy);
         interrupt.send_replace(true);
         assert_eq!(Patience::new(&busy, false).submit(request("k")).await.unwrap_err().exit, Exit::Interrupted);
     }

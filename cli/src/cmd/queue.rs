@@ -200,7 +200,6 @@ mod tests {
     use crate::cmd::harness::{session, with_jobs};
     use clap::Parser;
     use quipu_spec::ids::JobId;
-    use std::sync::Arc;
 
     #[derive(Debug, Parser)]
     struct Line {
@@ -214,7 +213,8 @@ mod tests {
 
     #[tokio::test]
     async fn options_are_completed() {
-        let (_interrupt, session) = session(Arc::new(with_jobs(5)));
+        let master = with_jobs(5).await;
+        let (_interrupt, session) = session(&master.spy);
         let mut queue = QueueOptions { priority: 3, ..QueueOptions::default() };
         let args = [
             "--after-job",

@@ -202,6 +202,8 @@ pub(crate) async fn list(
 mod tests {
     use super::*;
     use crate::cmd::harness::{session, with_jobs};
+    use quipu_api::service::Code;
+    use quipu_test_master::{TestMaster, eval_spec};
 
     fn parsed(texts: &[&str]) -> Vec<Selectors> {
         texts.iter().map(|text| selectors(text).unwrap()).collect()
@@ -209,10 +211,17 @@ mod tests {
 
     #[tokio::test]
     async fn selections_are_resolved_in_their_order_and_once() {
-        let cluster = Arc::new(with_jobs(2_500));
-        cluster.change(JobId(7), |job| job.state = JobState::Failed);
-        cluster.change(JobId(9), |job| job.labels = [("k".into(), "v".into())].into());
-        let (_interrupt, session) = session(Arc::clone(&cluster));
+        let master = TestMaster::start().await;
+        for _ in 1..=6 {
+            master.submit(&eval_spec()).await;
+        }
+        master.add_failed(&eval_spec(), Code::RowFailed).await;
+        master.submit(&eval_spec()).await;
+        let mut with_label = eval_spec();
+        with_label.queue.labels = [("k".into(), "v".into())].into();
+        master.submit(&with_label).await;
+        master.add_queued(&eval_spec(), 2_491).await;
+        let (_interrupt, session) = session(&master.spy);
         let ids = async |texts: &[&str], filter: FilterArgs| {
             let found = resolve(&session, &parsed(texts), &filter).await;
             found.map(|jobs| jobs.iter().map(|job| job.0).collect::<Vec<_>>()).map_err(|failure| failure.exit)
@@ -240,7 +249,8 @@ mod tests {
 
     #[tokio::test]
     async fn one_job_is_one() {
-        let (_interrupt, session) = session(Arc::new(with_jobs(3)));
+        let master = with_jobs(3).await;
+        let (_interrupt, session) = session(&master.spy);
         let one = async |text: &str| resolve_one(&session, &selectors(text).unwrap()).await.map_err(|f| f.exit);
         assert_eq!(one("last").await, Ok(JobId(3)));
         assert_eq!(one("2").await, Ok(JobId(2)));

@@ -174,15 +174,33 @@ fn print(format: Format, s: &Status, out: &mut dyn Write) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quipu_api::fake::node;
+
+    fn master(id: &str, leader: bool) -> NodeView {
+        NodeView {
+            id: NodeId::try_from(id.to_owned()).unwrap(),
+            role: Role::Master,
+            state: NodeState::Up,
+            since_ms: 1_700_000_000_000,
+            slots: 0,
+            leased: 0,
+            zone: "a".into(),
+            version: "0.1.0".into(),
+            gossip: None,
+            rows_per_s: 0.0,
+            shards_done: 0,
+            note: None,
+            leader,
+            breaker: Default::default(),
+            cpu_pressure: None,
+            memory_pressure: None,
+            memory_available_bytes: None,
+        }
+    }
 
     #[test]
     fn of_several_masters_the_one_that_leads_is_named() {
         let told = |leader: Option<&str>| {
-            let nodes = ["m1", "m2", "m3"].map(|id| {
-                let leads = leader == Some(id);
-                NodeView { id: NodeId::try_from(id.to_owned()).unwrap(), role: Role::Master, leader: leads, ..node() }
-            });
+            let nodes = ["m1", "m2", "m3"].map(|id| master(id, leader == Some(id)));
             let mut out = Vec::new();
             print(Format::Table, &count("c".into(), &nodes, JobTally::default()), &mut out).unwrap();
             String::from_utf8(out).unwrap()

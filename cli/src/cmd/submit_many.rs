@@ -301,8 +301,8 @@ impl<'a> Many<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::harness::{session, with_jobs};
-    use std::sync::Arc;
+    use crate::cmd::harness::session;
+    use quipu_test_master::TestMaster;
 
     const JOB: &str = r#"{"spec":{"kind":{"eval":{"formulas":["1"]}}}}"#;
 
@@ -331,8 +331,8 @@ mod tests {
 
     #[tokio::test]
     async fn every_job_has_a_key_and_the_worst_decides() {
-        let cluster = Arc::new(with_jobs(0));
-        let (_interrupt, session) = session(Arc::clone(&cluster));
+        let master = TestMaster::start().await;
+        let (_interrupt, session) = session(&master.spy);
         let mut many = Many::new(&session, false, AnswerForm::Json);
         let good: SubmitRequest = serde_json::from_str(JOB).unwrap();
         let own = SubmitRequest { idempotency_key: Some("own".into()), ..good.clone() };
@@ -343,7 +343,7 @@ mod tests {
         ])
         .await
         .unwrap();
-        let submitted = cluster.asked.lock().unwrap().clone();
+        let submitted = master.spy.calls().submissions;
         assert_eq!(submitted.len(), 2);
         assert!(submitted[0].idempotency_key.is_some() && submitted[0].traceparent.is_some());
         assert_eq!(submitted[1].idempotency_key.as_deref(), Some("own"));

@@ -235,17 +235,16 @@ impl JobRate {
 #[cfg(test)]
 mod tests {
     use super::{ClusterFeed, JobRate};
-    use quipu_api::fake::Fake;
+    use quipu_test_master::TestMaster;
     use std::sync::Arc;
-    use std::sync::atomic::Ordering;
     use std::time::{Duration, Instant};
     use tokio_util::sync::CancellationToken;
 
     #[tokio::test(start_paused = true)]
     async fn nobody_looks_when_nobody_watches() {
-        let fake = Arc::new(Fake::default());
-        let looks = || fake.looks.load(Ordering::Relaxed);
-        let feed = ClusterFeed::new(fake.clone(), CancellationToken::new());
+        let master = TestMaster::start().await;
+        let looks = || master.spy.calls().cluster_reads;
+        let feed = ClusterFeed::new(master.spy.clone(), CancellationToken::new());
         let second = Duration::from_secs(1);
         let watchers = (feed.watch(None), feed.watch(None));
         while looks() < 2 {

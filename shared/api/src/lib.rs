@@ -13,8 +13,6 @@ pub mod api;
 pub mod detail;
 pub mod driver;
 pub mod eval;
-#[allow(missing_docs, reason = "for tests")]
-pub mod fake;
 pub mod library;
 pub mod selection;
 pub mod service;

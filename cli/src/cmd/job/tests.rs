@@ -1,9 +1,8 @@
 use super::*;
-use crate::cmd::harness::{error, session, with_jobs};
-use quipu_api::fake::Fake;
-use quipu_api::service::ErrorKind;
-use quipu_spec::job::Dependency;
-use std::sync::Arc;
+use crate::cmd::harness::session;
+use quipu_master_core::eval::{EvalConfig, EvalEngine};
+use quipu_spec::job::{Dependency, DependencyEnd, JobSpec};
+use quipu_test_master::{JobLog, TestMaster, eval_spec};
 
 fn some(text: &str) -> SelectArgs {
     SelectArgs { jobs: vec![select::selectors(text).unwrap()], filter: FilterArgs::default() }
@@ -13,25 +12,55 @@ fn retry(text: &str) -> JobCommand {
     JobCommand::Retry(RetryArgs { select: some(text), with_dependents: false, lost: false })
 }
 
-/// Jobs 1 to 6: two succeeded, one failed, one cancelled, two running.
-fn cluster() -> Arc<Fake> {
-    let cluster = with_jobs(6);
-    cluster.change(JobId(3), |job| {
-        job.state = JobState::Failed;
-        job.error = Some(error(ErrorKind::Deadline, "too late"));
-    });
-    cluster.change(JobId(4), |job| job.state = JobState::Cancelled);
-    cluster.change(JobId(5), |job| job.state = JobState::Running);
-    cluster.change(JobId(6), |job| job.state = JobState::Running);
-    Arc::new(cluster)
+fn after(job: JobId, on: DependencyEnd) -> JobSpec {
+    let mut spec = eval_spec();
+    spec.queue.after = vec![Dependency { job, on }];
+    spec
 }
 
+/// Runs a command on jobs 1 to 6: two succeeded, one failed, one cancelled, two running.
 async fn run(command: JobCommand) -> (Vec<String>, Result<(), Exit>) {
-    let cluster = cluster();
-    let (_interrupt, session) = session(Arc::clone(&cluster));
+    let master = TestMaster::start().await;
+    let spec = eval_spec();
+    master.add_succeeded(&spec).await;
+    master.add_succeeded(&spec).await;
+    master.add_failed(&spec, Code::DeadlinePassed).await;
+    master.add_cancelled(&spec).await;
+    master.add_running(&spec).await;
+    master.add_running(&spec).await;
+    run_on(&master, command).await
+}
+
+/// Runs a command. Returns what it changed, such as `cancel 5`, and its outcome.
+async fn run_on(master: &TestMaster, command: JobCommand) -> (Vec<String>, Result<(), Exit>) {
+    let before = master.jobs().await;
+    let (_interrupt, session) = session(&master.spy);
     let result = command.run_in(&session).await.map_err(|failure| failure.exit);
-    let done = cluster.done.borrow().clone();
-    (done, result)
+    // The dispatcher updates the views of running jobs, and answers this only after it has done so.
+    if let Some(running) = before.iter().find(|job| job.state == JobState::Running) {
+        let _ = session.service.explain(running.id).await;
+    }
+    let mut after = master.jobs().await;
+    let mut changes = Vec::new();
+    for old in before {
+        let id = old.id;
+        let Some(new) = after.extract_if(.., |job| job.id == id).next() else {
+            changes.push(format!("forget {id}"));
+            continue;
+        };
+        if new.state != old.state {
+            assert_eq!(new.state, JobState::Cancelled);
+            changes.push(format!("cancel {id}"));
+        }
+        if new.paused != old.paused {
+            changes.push(format!("pause {id}"));
+        }
+        if new.priority != old.priority {
+            changes.push(format!("set {id} {}", new.priority));
+        }
+    }
+    changes.extend(after.iter().map(|new| format!("retry {}", new.retry_of.expect("a retry"))));
+    (changes, result)
 }
 
 #[tokio::test]
@@ -51,7 +80,7 @@ async fn all_means_those_that_it_can_be_done_with() {
 
 #[tokio::test]
 async fn job_that_is_named_is_tried_and_the_others_go_on() {
-    assert_eq!(run(JobCommand::Cancel(some("1"))).await, (vec!["cancel 1".into()], Ok(())));
+    assert_eq!(run(JobCommand::Cancel(some("1"))).await, (vec![], Ok(())));
     assert_eq!(run(JobCommand::Forget(some("5"))).await, (vec![], Err(Exit::Data)));
     assert_eq!(run(retry("99")).await, (vec![], Err(Exit::NoInput)));
     let (done, result) = run(JobCommand::Forget(some("1,5,99,2"))).await;
@@ -60,27 +89,27 @@ async fn job_that_is_named_is_tried_and_the_others_go_on() {
 
 #[tokio::test]
 async fn dependents_are_tried_again_with_their_job_unless_they_succeeded() {
-    let cluster = cluster();
-    for (job, after) in [(4, 3), (2, 3), (5, 3)] {
-        let waits_for = Dependency { job: JobId(after), on: Default::default() };
-        cluster.change(JobId(job), |view| view.after = vec![waits_for]);
-    }
-    let (_interrupt, session) = session(Arc::clone(&cluster));
-    let again = JobCommand::Retry(RetryArgs { select: some("3"), with_dependents: true, lost: false });
-    again.run_in(&session).await.unwrap();
-    assert_eq!(*cluster.done.borrow(), ["retry 3", "retry 4"]);
+    let master = TestMaster::start().await;
+    let dependent = after(master.add_failed(&eval_spec(), Code::RowFailed).await, DependencyEnd::Any);
+    master.add_succeeded(&dependent).await;
+    master.add_cancelled(&dependent).await;
+    master.add_running(&dependent).await;
+    let again = JobCommand::Retry(RetryArgs { select: some("1"), with_dependents: true, lost: false });
+    assert_eq!(run_on(&master, again).await, (vec!["retry 1".into(), "retry 3".into()], Ok(())));
 }
 
 #[tokio::test]
 async fn job_is_tried_again_after_those_that_it_waits_for() {
-    let waits_for = |job| vec![Dependency { job: JobId(job), on: Default::default() }];
-    let cluster = cluster();
-    cluster.change(JobId(3), |view| view.after = waits_for(4));
-    let (_interrupt, session) = session(Arc::clone(&cluster));
-    let alone = retry("3").run_in(&session).await.unwrap_err();
-    assert_eq!((alone.exit, cluster.done.borrow().len()), (Exit::Data, 0));
-    retry("3-4").run_in(&session).await.unwrap();
-    assert_eq!(*cluster.done.borrow(), ["retry 4", "retry 3"]);
+    let master = TestMaster::start_with(JobLog::Disk, EvalEngine::new(EvalConfig::default())).await;
+    let first = master.add_running(&eval_spec()).await;
+    let dependent = master.submit(&after(first, DependencyEnd::Success)).await;
+    master.cancel(first).await;
+    master.until(dependent, JobState::Failed).await;
+    // Job 2 then depends on job 3, the last try of job 1.
+    assert_eq!(run_on(&master, retry("1")).await.1, Ok(()));
+    master.cancel(JobId(3)).await;
+    assert_eq!(run_on(&master, retry("2")).await, (vec![], Err(Exit::Data)));
+    assert_eq!(run_on(&master, retry("2-3")).await, (vec!["retry 3".into(), "retry 2".into()], Ok(())));
 }
 
 #[tokio::test]

@@ -1,11 +1,14 @@
 use super::*;
-use crate::cmd::harness::{endless, error, refusing, session, view, was_cancelled, with};
+use crate::cmd::harness::{error, session, view};
 use crate::output::Format;
 use crate::output::encoder::for_rows;
 use crate::output::progress::ProgressMode;
-use bytes::Bytes;
+use futures_util::stream;
+use quipu_node::config::{LimitsConfig, WorkerConfig};
+use quipu_sdk::embedded::Embedded;
 use quipu_spec::error::Code;
 use quipu_spec::job::{Axis, AxisValues, JobKind, Scalar};
+use quipu_test_master::{ServiceSpy, TestMaster, eval_spec_with_rows, wait_until};
 use std::path::Path;
 
 fn spec() -> JobSpec {
@@ -28,22 +31,26 @@ async fn run_into(session: &Session, path: &Path) -> Result<JobView, Failure> {
     Ok(job)
 }
 
-fn rows(text: &'static str) -> Result<Bytes, ServiceError> {
-    Ok(Bytes::from_static(text.as_bytes()))
+/// Starts a cluster with a real worker.
+async fn embedded() -> (Embedded, Arc<ServiceSpy>) {
+    let worker = WorkerConfig { slots: 1, ..WorkerConfig::default() };
+    let cluster = Embedded::start(&worker, &LimitsConfig::default()).await.unwrap();
+    let spy = ServiceSpy::new(cluster.service());
+    (cluster, spy)
 }
 
 #[tokio::test]
 async fn results_are_written_in_order_and_submitted_with_a_trace_and_a_key() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("out.csv");
-    let cluster = Arc::new(with(vec![rows("x,result\n"), rows("1,1\n")]));
-    let (_interrupt, session) = session(Arc::clone(&cluster));
-    run_into(&session, &path).await.unwrap();
+    let (_cluster, spy) = embedded().await;
+    let (_interrupt, session) = session(&spy);
+    let job = run_into(&session, &path).await.unwrap();
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "x,result\n1,1\n");
-    let submitted = cluster.asked.lock().unwrap();
+    let submitted = spy.calls().submissions;
     assert!(submitted[0].traceparent.as_deref().is_some_and(|t| t.len() == 55), "{submitted:?}");
     assert_eq!(submitted[0].idempotency_key.as_deref(), Some("k"));
-    assert!(!was_cancelled(&cluster));
+    assert_eq!(job.state, JobState::Succeeded);
 }
 
 #[tokio::test]
@@ -52,7 +59,9 @@ async fn failed_job_leaves_old_output() {
     let path = folder.path().join("out.csv");
     std::fs::write(&path, "old").unwrap();
     let trouble = error(ErrorKind::Evaluation, "row 3 failed");
-    let (_interrupt, session) = session(Arc::new(with(vec![rows("x\n"), Err(trouble)])));
+    let (_cluster, spy) = embedded().await;
+    spy.alter_results(|chunks| chunks.chain(stream::iter([Err(trouble)])).boxed());
+    let (_interrupt, session) = session(&spy);
     let failure = run_into(&session, &path).await.unwrap_err();
     assert_eq!((failure.exit, failure.message.as_str()), (Exit::Evaluation, "row 3 failed"));
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "old");
@@ -61,6 +70,8 @@ async fn failed_job_leaves_old_output() {
 
 #[tokio::test]
 async fn refused_job_is_the_failure_of_its_kind() {
+    let master = TestMaster::start().await;
+    let (_interrupt, session) = session(&master.spy);
     for (kind, exit) in [
         (ErrorKind::Invalid, Exit::Data),
         (ErrorKind::Busy, Exit::TryAgain),
@@ -68,7 +79,7 @@ async fn refused_job_is_the_failure_of_its_kind() {
         (ErrorKind::Forbidden, Exit::NotAllowed),
         (ErrorKind::Unreachable, Exit::Unavailable),
     ] {
-        let (_interrupt, session) = session(Arc::new(refusing(error(kind, "no"))));
+        master.spy.set_error(Some(error(kind, "no")));
         let failure = run_into(&session, Path::new("/dev/null")).await.unwrap_err();
         assert_eq!(failure.exit, exit, "{kind:?}");
     }
@@ -78,20 +89,15 @@ async fn refused_job_is_the_failure_of_its_kind() {
 async fn interrupt_cancels_the_job_and_waits_for_its_end() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("out.csv");
-    let (cluster, streaming) = endless(vec![rows("x,result\n")]);
-    let cluster = Arc::new(cluster);
-    let (interrupt, session) = session(Arc::clone(&cluster));
-    let pressed = tokio::spawn(async move {
-        while !streaming.load(std::sync::atomic::Ordering::SeqCst) {
-            tokio::task::yield_now().await;
-        }
+    let master = TestMaster::start().await;
+    let (interrupt, session) = session(&master.spy);
+    let press = async {
+        wait_until("the results are read", || master.spy.calls().result_reads == 1).await;
         interrupt.send_replace(true);
-        interrupt
-    });
-    let failure = run_into(&session, &path).await.unwrap_err();
-    pressed.await.unwrap();
+    };
+    let failure = tokio::join!(run_into(&session, &path), press).0.unwrap_err();
     assert_eq!(failure.exit, Exit::Interrupted);
-    assert!(was_cancelled(&cluster));
+    assert_eq!(master.view(JobId(1)).state, JobState::Cancelled);
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
 }
 
@@ -106,30 +112,37 @@ async fn reader_that_has_gone_cancels_the_job() {
             Ok(())
         }
     }
-    let cluster = Arc::new(endless(vec![rows("x\n")]).0);
-    let (_interrupt, session) = session(Arc::clone(&cluster));
+    let master = TestMaster::start().await;
+    let (_interrupt, session) = session(&master.spy);
     let mut out = Destination::open(Some(Path::new("/dev/null"))).unwrap();
-    let failure = run(&session, submission(), &mut Gone, &mut out, off()).await.unwrap_err();
+    let submission = Submission { spec: eval_spec_with_rows(2), ..submission() };
+    let first_row = async {
+        master.until(JobId(1), JobState::Running).await;
+        master.emit(JobId(1), "x\n").await;
+    };
+    let mut encoder = Gone;
+    let failure = tokio::join!(run(&session, submission, &mut encoder, &mut out, off()), first_row).0.unwrap_err();
     assert_eq!((failure.exit, failure.message.as_str()), (Exit::BrokenPipe, ""));
-    assert!(was_cancelled(&cluster));
+    assert_eq!(master.view(JobId(1)).state, JobState::Cancelled);
 }
 
 #[tokio::test]
 async fn job_of_somebody_else_outlives_an_interrupt() {
-    let cluster = Arc::new(endless(Vec::new()).0);
-    let job = cluster.add(&spec());
-    let (interrupt, session) = session(Arc::clone(&cluster));
+    let master = TestMaster::start().await;
+    let job = master.add_running(&spec()).await;
+    let (interrupt, session) = session(&master.spy);
     interrupt.send_replace(true);
     let mut out = Destination::open(Some(Path::new("/dev/null"))).unwrap();
     let mut encoder = for_rows(Format::Csv);
     let followed = follow(&session, job, encoder.as_mut(), &mut out, off(), OnInterrupt::Leave).await.unwrap_err();
     assert_eq!(followed.exit, Exit::Interrupted);
-    assert!(!was_cancelled(&cluster));
+    assert_eq!(master.view(job).state, JobState::Running);
 }
 
-#[test]
-fn state_decides_on_the_exit_code_whatever_rows_failed() {
-    let (_interrupt, session) = session(Arc::new(with(Vec::new())));
+#[tokio::test]
+async fn state_decides_on_the_exit_code_whatever_rows_failed() {
+    let master = TestMaster::start().await;
+    let (_interrupt, session) = session(&master.spy);
     let mut job = view(JobId(1));
     job.rows_failed = 3;
     job.row_errors = (7..9).map(|row| quipu_spec::block::RowError::new(row, Code::IntOverflow, "too large")).collect();

@@ -1,10 +1,11 @@
-//! Tests of webhook delivery to a real listener, with an in-memory job log.
+//! Tests of webhook delivery to a real listener, from an in-memory master.
 
 use super::*;
-use quipu_api::fake::{Fake, eval_spec};
-use quipu_api::service::JobState;
-use quipu_master_store::Opened;
-use quipu_master_store::testing::new_job;
+use crate::jobs::admission::Admission;
+use crate::local::{LocalMaster, LocalMasterArgs};
+use quipu_api::service::{JobState, SubmitRequest};
+use quipu_node::files::SharedFolders;
+use quipu_spec::job::{JobKind, JobSpec};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -33,28 +34,32 @@ async fn answer(listener: &TcpListener, status: &str) -> String {
 async fn an_ended_job_is_told_of_until_somebody_hears() {
     quipu_net::trust::install_crypto_provider();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let store = Arc::new(Opened::in_memory().start(Arc::new(|_| {})).unwrap());
-    let mut job = new_job(None);
-    job.notify = Some(format!("http://{}/hook", listener.local_addr().unwrap()));
-    store.decide(vec![Command::Submit(Box::new(job)), Command::Submit(Box::new(new_job(None)))]).await.unwrap();
-    let fake = Arc::new(Fake::default());
-    let id = fake.add(&eval_spec());
-    let watched = Arc::clone(&fake);
+    let hosts = Arc::new(WebhookHosts::new(&["127.0.0.1".into()]));
+    let mut admission = Admission::new(&LimitsConfig::default(), &Default::default(), SharedFolders::Any);
+    admission.webhooks = Arc::clone(&hosts);
+    let (_master, service) = LocalMaster::start(LocalMasterArgs::in_memory(admission)).await.unwrap();
+    for notify in [Some(format!("http://{}/hook", listener.local_addr().unwrap())), None] {
+        // A job without rows succeeds without a worker.
+        let mut spec = JobSpec::new(JobKind::Eval { formulas: Vec::new() });
+        spec.queue.notify = notify;
+        service.submit(SubmitRequest { spec, traceparent: None, idempotency_key: None, token: None }).await.unwrap();
+    }
+    let store = Arc::clone(&service.opener.store);
+    let jobs = Arc::clone(&service.jobs);
     let key = |_: &Namespace| quipu_net::trust::ClusterSecret::from_bytes([7; 32]).webhook_key("test", "default");
     let (lead, leads) = tokio::sync::watch::channel(Lead::Nobody);
     let notifier = Notifier {
         store: Arc::clone(&store),
-        service: Arc::<Fake>::clone(&fake),
+        service: Arc::new(service),
         leadership: Leadership::following(leads),
-        has_ended: Box::new(move |job| Some(watched.state(job)?.is_final())),
-        hosts: Arc::new(WebhookHosts::new(&["127.0.0.1".into()])),
+        has_ended: Box::new(move |job| jobs.index(|index| index.state(job)).map(JobState::is_final)),
+        hosts,
         key_of: Arc::new(key),
         limits: LimitsConfig::default(),
         counts: Arc::default(),
     };
     let counts = Arc::clone(&notifier.counts);
     let running = tokio::spawn(notifier.run());
-    fake.change(id, |view| (view.state, view.ended_at_ms) = (JobState::Succeeded, Some(unix_ms())));
     assert!(timeout(2 * PERIOD, listener.accept()).await.is_err(), "who does not lead calls nobody");
     lead.send_replace(Lead::Here { term: 7 });
     // A redirect is not followed, and a failure is tried again.
@@ -71,7 +76,7 @@ async fn an_ended_job_is_told_of_until_somebody_hears() {
     let (at_s, signature) = signature.split_once(",v1=").unwrap();
     assert_eq!(signature, key(&Namespace::default()).sign(at_s.parse().unwrap(), body.as_bytes()));
     let dropped = async {
-        while store.notice(id).unwrap().is_some() {
+        while store.notice(JobId(1)).unwrap().is_some() {
             tokio::task::yield_now().await;
         }
     };

@@ -4,12 +4,12 @@ use super::{client, start, timeouts};
 use crate::client::{ClientConfig, HttpClient};
 use quipu_api::driver::evaluate_synchronously;
 use quipu_api::eval::{CheckRequest, EvalRequest, EvalSubject, Evaluation, Variables};
-use quipu_api::fake::error;
 use quipu_api::service::{ErrorKind, JobService};
 use quipu_master_core::eval::{EvalConfig, EvalEngine};
 use quipu_node::config::LimitsConfig;
 use quipu_spec::access::{Caller, Namespace};
 use quipu_spec::job::{Scalar, SymbolPolicy};
+use quipu_test_master::error;
 
 fn list(formulas: impl IntoIterator<Item = String>) -> EvalRequest {
     let evaluation = |formula| Evaluation { formula, variables: Variables::default() };
@@ -67,8 +67,8 @@ async fn what_can_not_be_answered_at_once_is_left_to_a_job() {
     let late = start(|http| http.eval = EvalEngine::new(config)).await;
     assert_eq!(evaluate_synchronously(&client(late.address), &formulas, &bindings, &symbols).await, Ok(None));
     // Another error is the job's as well.
-    *server.fake.error.lock().unwrap() = Some(error(ErrorKind::Forbidden, "role"));
-    let refused = evaluate_synchronously(&*server.fake, &formulas, &bindings, &symbols).await.unwrap_err();
+    server.master.spy.set_error(Some(error(ErrorKind::Forbidden, "role")));
+    let refused = evaluate_synchronously(&*server.master.spy, &formulas, &bindings, &symbols).await.unwrap_err();
     assert_eq!(refused.kind, ErrorKind::Forbidden);
 }
 
@@ -83,6 +83,6 @@ async fn formulas_of_a_client_with_a_namespace_stand_under_its_rules() {
     assert_eq!(outcomes, Some(vec![Ok(Scalar::Int(2))]), "and need no job");
     let formula = CheckRequest { formula: "a +".into(), ..CheckRequest::default() };
     assert!(!client.check(&Caller::cluster(), formula).await.unwrap().valid);
-    let asked: Vec<Namespace> = server.fake.evaluated.lock().unwrap().iter().map(|(_, of)| of.clone()).collect();
+    let asked: Vec<Namespace> = server.master.spy.calls().evaluations.iter().map(|(_, of)| of.clone()).collect();
     assert_eq!(asked, [namespace.clone(), namespace]);
 }

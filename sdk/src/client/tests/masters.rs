@@ -40,7 +40,7 @@ async fn what_the_first_one_has_taken_is_not_a_second_job_at_the_next() {
     let server = start(|_| {}).await;
     let (proxy, connections) = lossy_proxy(server.address, usize::MAX, Lose::Answer).await;
     assert_eq!(client([proxy, server.address], timeouts()).submit(submit_request()).await.unwrap().id, JobId(1));
-    assert_eq!((connections.load(Ordering::Relaxed), server.fake.requests.lock().unwrap().len()), (1, 1));
+    assert_eq!((connections.load(Ordering::Relaxed), server.master.jobs().await.len()), (1, 1));
 }
 
 #[tokio::test]
@@ -69,7 +69,7 @@ async fn an_election_is_waited_for_under_the_same_key_and_nobody_hears_of_it() {
     let (one, other) = (start(|_| {}).await, start(|_| {}).await);
     for server in [&one, &other] {
         let error = ServiceError::new(Code::NoLeader, "no master leads now").retry_after(1);
-        *server.fake.error.lock().unwrap() = Some(error);
+        server.master.spy.set_error(Some(error));
     }
     let told = Arc::new(AtomicBool::new(false));
     let hears = Arc::clone(&told);
@@ -83,14 +83,14 @@ async fn an_election_is_waited_for_under_the_same_key_and_nobody_hears_of_it() {
     let submission = tokio::spawn(async move { client.submit(submit_request()).await });
     let asked_often = async {
         // More often than masters that have never answered.
-        while one.fake.asked.lock().unwrap().len() <= timeouts().tries_max as usize {
+        while one.master.spy.calls().submissions.len() <= timeouts().tries_max as usize {
             tokio::task::yield_now().await;
         }
     };
     timeout(DEADLINE, asked_often).await.unwrap();
     assert!(!told.load(Ordering::Relaxed) || begun.elapsed() >= ELECTION_PATIENCE);
-    *other.fake.error.lock().unwrap() = None;
+    other.master.spy.set_error(None);
     assert_eq!(timeout(DEADLINE, submission).await.unwrap().unwrap().unwrap().id, JobId(1));
-    let asked = [&one, &other].map(|server| server.fake.asked.lock().unwrap().clone()).concat();
+    let asked = [&one, &other].map(|server| server.master.spy.calls().submissions).concat();
     assert!(asked.iter().all(|request| request.idempotency_key == asked[0].idempotency_key));
 }

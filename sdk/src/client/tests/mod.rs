@@ -1,4 +1,4 @@
-//! Tests of the client against the real server over a fake service, directly and through a proxy that drops connections.
+//! Tests of the client against a real server and master, directly and through a proxy that drops connections.
 
 mod eval;
 mod masters;
@@ -7,18 +7,16 @@ mod restart;
 
 use super::{ClientConfig, ClientTimeouts, HttpClient};
 use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
-use quipu_api::fake::{Fake, digest_of, error, eval_spec, node};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use quipu_api::service::{
-    ErrorKind, JobQuery, JobService, JobState, Place, ScheduleChange, ServiceError, SubmitRequest,
+    Code, ErrorKind, JobQuery, JobService, JobState, NodeState, Place, ScheduleChange, ServiceError, SubmitRequest,
 };
-use quipu_master_core::access::tokens::TokenTable;
-use quipu_master_core::eval::Payer;
 use quipu_master_server::http::{HttpConfig, serve};
 use quipu_net::trust::{Authority, crypto_provider};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{JobId, NodeId, ScheduleId};
 use quipu_spec::job::Scalar;
+use quipu_test_master::{JobLog, TestMaster, digest_of, error, eval_spec, eval_spec_with_rows, wait_until};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,24 +30,22 @@ const TOKEN: &str = "s3cret-token";
 const DEADLINE: Duration = Duration::from_secs(20);
 
 struct Server {
-    fake: Arc<Fake>,
+    master: TestMaster,
     address: SocketAddr,
     _stop: oneshot::Sender<()>,
 }
 
 async fn start(configure: impl FnOnce(&mut HttpConfig)) -> Server {
-    let fake = Arc::new(Fake::default());
+    start_on(JobLog::Memory, configure).await
+}
+
+async fn start_on(log: JobLog, configure: impl FnOnce(&mut HttpConfig)) -> Server {
     let mut config = HttpConfig::new("127.0.0.1:0".parse().unwrap(), Arc::new(|token| token == TOKEN));
     configure(&mut config);
-    let engine = Arc::clone(&config.eval);
-    let evaluate = move |request| {
-        let engine = Arc::clone(&engine);
-        async move { engine.evaluate(Payer { token: None, tokens: &TokenTable::default() }, request).await }.boxed()
-    };
-    assert!(fake.engine.set(Box::new(evaluate)).is_ok());
+    let master = TestMaster::start_with(log, Arc::clone(&config.eval)).await;
     let (stop, stopped) = oneshot::channel::<()>();
-    let (address, _) = serve(config, fake.clone(), async { drop(stopped.await) }).await.unwrap();
-    Server { fake, address, _stop: stop }
+    let (address, _) = serve(config, master.spy.clone(), async { drop(stopped.await) }).await.unwrap();
+    Server { master, address, _stop: stop }
 }
 
 fn timeouts() -> ClientTimeouts {
@@ -139,28 +135,30 @@ async fn every_method_round_trips() {
     request.traceparent = Some("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".into());
     let job = client.submit(request.clone()).await.unwrap().id;
     {
-        let requests = server.fake.requests.lock().unwrap();
+        let requests = server.master.spy.calls().submissions;
         assert_eq!(requests[0].spec, request.spec);
         assert_eq!(
             (&requests[0].idempotency_key, &requests[0].traceparent),
             (&request.idempotency_key, &request.traceparent)
         );
     }
-    assert_eq!(client.job(job).await.unwrap(), server.fake.job(job).await.unwrap());
-    assert_eq!(client.jobs(page(None, 10)).await.unwrap(), server.fake.jobs(page(None, 10)).await.unwrap());
-    let pieces = [Bytes::from_static(b"1\n"), Bytes::from_static(b"2\n")].map(Ok);
-    *server.fake.results.lock().unwrap() = Some(stream::iter(pieces).boxed());
+    server.master.emit(job, "1\n2\n").await;
+    server.master.succeed(job).await;
+    assert_eq!(client.job(job).await.unwrap(), server.master.view(job));
+    assert_eq!(client.jobs(page(None, 10)).await.unwrap(), server.master.jobs().await);
     let rows: Vec<Bytes> = client.results(job).await.unwrap().try_collect().await.unwrap();
     assert_eq!(rows.concat(), b"1\n2\n");
+    let job = server.master.add_running(&eval_spec()).await;
     client.cancel(job).await.unwrap();
     let views: Vec<_> = client.watch(job).await.unwrap().collect().await;
     assert_eq!(views.iter().map(|view| view.state).collect::<Vec<_>>(), [JobState::Cancelled]);
     let pieces = stream::iter([Bytes::from_static(b"a\n"), Bytes::from_static(b"1\n")].map(Ok));
     let upload = client.upload(&Namespace::default(), pieces.boxed()).await.unwrap();
     assert_eq!((upload.bytes, upload.digest), (4, digest_of(b"a\n1\n")));
-    assert_eq!(client.nodes().await.unwrap(), [node()]);
-    client.drain(node().id).await.unwrap();
-    assert_eq!(*server.fake.drained.lock().unwrap(), [node().id]);
+    let worker = server.master.worker();
+    assert_eq!(client.nodes().await.unwrap(), std::slice::from_ref(&worker));
+    client.drain(worker.id).await.unwrap();
+    wait_until("the worker drains", || server.master.worker().state == NodeState::Draining).await;
     assert_eq!(client.version().await.unwrap().protocol, quipu_net::PROTOCOL_VERSION);
 }
 
@@ -191,7 +189,7 @@ async fn every_kind_of_error_round_trips_through_every_method() {
             retry_after_s: Some(3),
             ..error(kind, "some_code")
         };
-        *server.fake.error.lock().unwrap() = Some(told.clone());
+        server.master.spy.set_error(Some(told.clone()));
         let job = JobId(1);
         let empty = stream::empty().boxed();
         let errors = [
@@ -203,7 +201,7 @@ async fn every_kind_of_error_round_trips_through_every_method() {
             client.results(job).await.map(drop),
             client.upload(&Namespace::default(), empty).await.map(drop),
             client.nodes().await.map(drop),
-            client.drain(node().id).await,
+            client.drain(server.master.worker().id).await,
             client.submit_batch(vec![submit_request()]).await.map(drop),
             client.retry(job, None).await.map(drop),
             client.forget(job).await,
@@ -221,9 +219,7 @@ async fn every_kind_of_error_round_trips_through_every_method() {
 #[tokio::test]
 async fn long_lists_come_in_pages() {
     let server = start(|_| {}).await;
-    for _ in 0..1500 {
-        server.fake.add(&eval_spec());
-    }
+    server.master.add_queued(&eval_spec(), 1500).await;
     let client = client(server.address);
     for (after, limit, first, count) in [(None, 1200, 1, 1200), (Some(JobId(400)), 5000, 401, 1100), (None, 0, 0, 0)] {
         let jobs = client.jobs(page(after, limit)).await.unwrap();
@@ -238,9 +234,8 @@ async fn lost_connections_never_make_a_second_job() {
         let (proxy, connections) = lossy_proxy(server.address, 2, lose).await;
         assert_eq!(client(proxy).submit(submit_request()).await.unwrap().id, JobId(1));
         assert_eq!(connections.load(Ordering::Relaxed), 3);
-        let requests = server.fake.requests.lock().unwrap();
-        assert_eq!(requests.len(), 1);
-        assert!(requests[0].idempotency_key.is_some());
+        assert_eq!(server.master.jobs().await.len(), 1);
+        assert!(server.master.spy.calls().submissions[0].idempotency_key.is_some());
     }
 }
 
@@ -295,34 +290,37 @@ async fn foreign_answers_are_no_masters() {
 async fn broken_results_end_with_the_jobs_reason() {
     let server = start(|_| {}).await;
     let client = client(server.address);
-    let reason = error(ErrorKind::Evaluation, "int_overflow");
-    let job = server.fake.add(&eval_spec());
-    for (state, told, kind) in [
-        (JobState::Failed, Some(reason.clone()), ErrorKind::Evaluation),
-        (JobState::Cancelled, None, ErrorKind::Cancelled),
-        (JobState::Succeeded, None, ErrorKind::Unreachable),
-        (JobState::Running, None, ErrorKind::Unreachable),
+    for (state, kind) in [
+        (JobState::Failed, ErrorKind::Evaluation),
+        (JobState::Cancelled, ErrorKind::Cancelled),
+        (JobState::Succeeded, ErrorKind::Unreachable),
+        (JobState::Running, ErrorKind::Unreachable),
     ] {
-        let pieces = [Ok(Bytes::from_static(b"1\n")), Err(error(ErrorKind::Internal, "stream_broken"))];
-        *server.fake.results.lock().unwrap() = Some(stream::iter(pieces).boxed());
-        server.fake.change(job, |view| {
-            view.state = state;
-            view.error = told;
-        });
+        let job = server.master.add_running(&eval_spec_with_rows(2)).await;
+        server.master.emit(job, "1\n").await;
+        if kind == ErrorKind::Unreachable {
+            server.master.spy.break_results_after(2);
+        }
         let mut rows = client.results(job).await.unwrap();
         assert_eq!(rows.next().await.unwrap().unwrap(), "1\n");
+        match state {
+            JobState::Failed => server.master.fail(job, Code::IntOverflow).await,
+            JobState::Cancelled => server.master.cancel(job).await,
+            JobState::Succeeded => server.master.succeed(job).await,
+            _ => {}
+        }
         assert_eq!(rows.next().await.unwrap().unwrap_err().kind, kind, "{state:?}");
         assert!(rows.next().await.is_none());
     }
-    // One that is known to have failed is told at once.
-    *server.fake.results.lock().unwrap() = Some(stream::iter([Err(reason.clone())]).boxed());
-    assert_eq!(client.results(job).await.map(drop).unwrap_err(), reason);
+    // The error of a job that has already failed is returned immediately.
+    let job = server.master.add_failed(&eval_spec(), Code::IntOverflow).await;
+    assert_eq!(client.results(job).await.err(), server.master.view(job).error);
 }
 
 #[tokio::test]
 async fn watch_survives_lost_connections() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&eval_spec());
+    let job = server.master.add_running(&eval_spec()).await;
     let (proxy, connections) = lossy_proxy(server.address, 2, Lose::Rest).await;
     let mut views = client(proxy).watch(job).await.unwrap();
     assert_eq!(views.next().await.unwrap().state, JobState::Running);
@@ -333,7 +331,7 @@ async fn watch_survives_lost_connections() {
     })
     .await
     .unwrap();
-    server.fake.change(job, |view| view.state = JobState::Succeeded);
+    server.master.succeed(job).await;
     let rest: Vec<_> = timeout(DEADLINE, views.collect()).await.unwrap();
     assert_eq!(rest.last().map(|view| view.state), Some(JobState::Succeeded));
 }
@@ -341,7 +339,7 @@ async fn watch_survives_lost_connections() {
 #[tokio::test]
 async fn watch_of_a_lost_cluster_ends() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&eval_spec());
+    let job = server.master.add_running(&eval_spec()).await;
     let (proxy, connections) = lossy_proxy(server.address, usize::MAX, Lose::Rest).await;
     let views: Vec<_> = timeout(DEADLINE, client(proxy).watch(job).await.unwrap().collect()).await.unwrap();
     assert!(views.iter().all(|view| view.state == JobState::Running));
@@ -351,18 +349,12 @@ async fn watch_of_a_lost_cluster_ends() {
 #[tokio::test]
 async fn dropped_watch_frees_the_server() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&eval_spec());
+    let job = server.master.add_running(&eval_spec()).await;
     let mut views = client(server.address).watch(job).await.unwrap();
     views.next().await.unwrap();
-    assert_eq!(server.fake.watchers(job), 1);
+    assert_eq!(server.master.spy.open_watches(), 1);
     drop(views);
-    timeout(DEADLINE, async {
-        while server.fake.watchers(job) > 0 {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await
-    .expect("the server's watch is dropped");
+    wait_until("the server's watch is dropped", || server.master.spy.open_watches() == 0).await;
 }
 
 #[tokio::test]
@@ -389,7 +381,7 @@ async fn upload_source_that_fails_is_named() {
     let failed = client(server.address).upload(&Namespace::default(), stream::iter(pieces).boxed()).await.unwrap_err();
     assert_eq!((failed.kind, failed.code.as_str()), (ErrorKind::Invalid, "upload_source"));
     assert!(failed.message.contains("disk on fire"), "{failed}");
-    assert!(server.fake.uploaded.lock().unwrap().is_empty());
+    assert!(server.master.uploads().is_empty());
 }
 
 #[tokio::test]
@@ -457,12 +449,13 @@ async fn tls_is_checked_and_its_faults_are_named() {
         HttpClient::new(ClientConfig { ca_pem, timeouts: timeouts(), ..config }).unwrap()
     };
     let good = client(format!("https://127.0.0.1:{port}"), 7);
-    let job = good.submit(submit_request()).await.unwrap().id;
+    let job = good.submit(SubmitRequest { spec: eval_spec_with_rows(2), ..submit_request() }).await.unwrap().id;
     assert_eq!(good.job(job).await.unwrap().id, job);
-    let pieces = [Ok(Bytes::from_static(b"1\n")), Err(error(ErrorKind::Internal, "stream_broken"))];
-    *server.fake.results.lock().unwrap() = Some(stream::iter(pieces).boxed());
-    server.fake.change(job, |view| view.error = Some(error(ErrorKind::Evaluation, "int_overflow")));
-    let broken = good.results(job).await.unwrap().try_collect::<Vec<_>>().await.unwrap_err();
+    server.master.emit(job, "1\n").await;
+    let mut rows = good.results(job).await.unwrap();
+    assert_eq!(rows.next().await.unwrap().unwrap(), "1\n");
+    server.master.fail(job, Code::IntOverflow).await;
+    let broken = rows.try_collect::<Vec<_>>().await.unwrap_err();
     assert_eq!(broken.code, "int_overflow");
 
     for (url, seed, fix) in [
@@ -483,7 +476,7 @@ async fn tls_is_checked_and_its_faults_are_named() {
 async fn node_ids_fit_a_path() {
     let server = start(|_| {}).await;
     let nobody = NodeId::try_from("nobody".to_owned()).unwrap();
-    assert_eq!(client(server.address).drain(nobody).await.unwrap_err().code, "no_such_node");
+    assert_eq!(client(server.address).drain(nobody).await.unwrap_err().code, "unknown_node");
 }
 
 fn page(after: Option<JobId>, limit: usize) -> JobQuery {

@@ -1,12 +1,13 @@
 //! Tests of the client while its master restarts.
 
-use super::{DEADLINE, Fake, Lose, TOKEN, lossy_proxy, start, stub, submit_request, timeouts};
+use super::{DEADLINE, Lose, TOKEN, lossy_proxy, start, stub, submit_request, timeouts};
 use crate::client::{ClientConfig, ClientTimeouts, HttpClient};
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
-use quipu_api::service::{ErrorKind, JobService, JobState, ServiceError};
+use futures_util::StreamExt;
+use quipu_api::service::{Code, ErrorKind, JobService, JobState, ServiceError};
 use quipu_master_server::http::HttpConfig;
 use quipu_spec::ids::JobId;
+use quipu_test_master::eval_spec_with_rows;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -35,51 +36,36 @@ fn rows(text: &'static str) -> Result<Bytes, ServiceError> {
     Ok(Bytes::from_static(text.as_bytes()))
 }
 
-fn broken() -> Result<Bytes, ServiceError> {
-    Err(super::error(ErrorKind::Internal, "stream_broken"))
-}
-
-/// Lets the results come up to each of these places and break off there; the last ones are whole.
-fn break_at(fake: &Arc<Fake>, breaks: &[&'static [&'static str]]) {
-    let Some((first, rest)) = breaks.split_first() else { return };
-    let (again, rest) = (fake.clone(), rest.to_vec());
-    let is_last = rest.is_empty();
-    let breaks = stream::once(async move {
-        // What fails at once would be answered as an error.
-        tokio::task::yield_now().await;
-        break_at(&again, &rest);
-        broken()
-    });
-    let pieces = stream::iter(first.iter().map(|text| rows(text))).chain(breaks.take(usize::from(!is_last)));
-    *fake.results.lock().unwrap() = Some(pieces.boxed());
-}
-
 #[tokio::test]
 async fn results_go_on_where_they_broke_off() {
     let server = start(begin_at_once).await;
-    let job = server.fake.add(&submit_request().spec);
-    break_at(&server.fake, &[&["x\n", "1\n"], &["x\n1", "\n2\n3"], &[], &["x\n1\n2\n", "3\n4\n"]]);
+    let job = server.master.add_running(&eval_spec_with_rows(2)).await;
+    server.master.emit(job, "x\n1\n2\n3\n").await;
+    for bytes in [4, 3, 0] {
+        server.master.spy.break_results_after(bytes);
+    }
     let (client, _) = patient(server.address, DEADLINE);
     let mut results = client.results(job).await.unwrap();
     let mut all = Vec::new();
     while let Some(piece) = timeout(DEADLINE, results.next()).await.unwrap() {
         all.extend_from_slice(&piece.unwrap());
+        if all.ends_with(b"3\n") {
+            server.master.emit(job, "4\n").await;
+        }
     }
     assert_eq!(String::from_utf8(all).unwrap(), "x\n1\n2\n3\n4\n");
+    assert_eq!(server.master.spy.calls().result_reads, 4);
 }
 
 #[tokio::test]
 async fn a_job_that_has_failed_is_not_waited_for() {
     let server = start(begin_at_once).await;
-    let job = server.fake.add(&submit_request().spec);
-    break_at(&server.fake, &[&["1\n"], &["1\n", "2\n"]]);
-    server.fake.change(job, |view| {
-        view.state = JobState::Failed;
-        view.error = Some(super::error(ErrorKind::Evaluation, "int_overflow"));
-    });
+    let job = server.master.add_running(&eval_spec_with_rows(2)).await;
+    server.master.emit(job, "1\n").await;
     let (client, told) = patient(server.address, DEADLINE);
     let mut results = client.results(job).await.unwrap();
     assert_eq!(results.next().await.unwrap().unwrap(), "1\n");
+    server.master.fail(job, Code::IntOverflow).await;
     let ended = timeout(DEADLINE, results.next()).await.unwrap().unwrap().unwrap_err();
     assert_eq!((ended.code.as_str(), told.lock().unwrap().len()), ("int_overflow", 0));
     assert!(results.next().await.is_none());
@@ -88,9 +74,12 @@ async fn a_job_that_has_failed_is_not_waited_for() {
 #[tokio::test]
 async fn results_without_an_end_are_given_up() {
     let server = start(begin_at_once).await;
-    let job = server.fake.add(&submit_request().spec);
-    let breaks: Vec<&'static [&'static str]> = vec![&["1\n"]; 10_000];
-    break_at(&server.fake, &breaks);
+    let job = server.master.add_running(&eval_spec_with_rows(2)).await;
+    server.master.emit(job, "1\n").await;
+    server.master.spy.break_results_after(2);
+    for _ in 0..10_000 {
+        server.master.spy.break_results_after(0);
+    }
     let (client, _) = patient(server.address, Duration::from_millis(300));
     let mut results = client.results(job).await.unwrap();
     assert_eq!(results.next().await.unwrap().unwrap(), "1\n");
@@ -108,7 +97,7 @@ async fn a_master_that_has_answered_is_waited_for() {
         assert_eq!(timeout(DEADLINE, client.submit(submit_request())).await.unwrap().unwrap().id, JobId(1));
         assert_eq!(connections.load(Ordering::Relaxed), 8, "more than tries_max");
         assert_eq!(*told.lock().unwrap(), [false], "no job goes on yet");
-        assert_eq!(server.fake.requests.lock().unwrap().len(), 1, "its key makes it one job");
+        assert_eq!(server.master.jobs().await.len(), 1, "its key makes it one job");
     }
 }
 
@@ -142,7 +131,7 @@ async fn a_master_that_stops_is_waited_for_and_given_up() {
 #[tokio::test]
 async fn a_watch_goes_on_after_many_losses() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&submit_request().spec);
+    let job = server.master.add_running(&submit_request().spec).await;
     let (proxy, connections) = lossy_proxy(server.address, 9, Lose::Rest).await;
     let (client, _) = patient(proxy, DEADLINE);
     let mut views = client.watch(job).await.unwrap();
@@ -153,7 +142,7 @@ async fn a_watch_goes_on_after_many_losses() {
     })
     .await
     .unwrap();
-    server.fake.change(job, |view| view.state = JobState::Succeeded);
+    server.master.succeed(job).await;
     let rest: Vec<_> = timeout(DEADLINE, views.collect()).await.unwrap();
     assert_eq!(rest.last().map(|view| view.state), Some(JobState::Succeeded));
 }
@@ -162,7 +151,7 @@ async fn a_watch_goes_on_after_many_losses() {
 async fn who_follows_a_job_is_told_that_it_goes_on() {
     let server = start(|_| {}).await;
     let (proxy, _) = lossy_proxy(server.address, 3, Lose::Request).await;
-    let job = server.fake.add(&submit_request().spec);
+    let job = server.master.add_running(&submit_request().spec).await;
     let (client, told) = patient(proxy, DEADLINE);
     client.reached.store(true, Ordering::Relaxed);
     drop(timeout(DEADLINE, client.results(job)).await.unwrap().unwrap());
@@ -172,8 +161,8 @@ async fn who_follows_a_job_is_told_that_it_goes_on() {
 #[tokio::test]
 async fn an_offset_is_a_number_of_bytes() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&submit_request().spec);
-    break_at(&server.fake, &[&["ab", "cd"]]);
+    let job = server.master.add_running(&submit_request().spec).await;
+    server.master.emit(job, "abcd").await;
     let (client, _) = patient(server.address, DEADLINE);
     let rest: Vec<_> = client.results_from(job, 3).await.unwrap().collect().await;
     assert_eq!(rest, [rows("d")]);

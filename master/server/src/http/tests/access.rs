@@ -1,9 +1,8 @@
 //! Authorization: roles, namespaces, rate limits, sessions, and the audit log.
 
 use super::docs::concrete;
-use super::fake::{Fake, eval_spec};
 use super::raw::{Answer, DEADLINE, TOKEN};
-use super::{Server, start};
+use super::{Server, start, start_on};
 use crate::http::endpoints;
 use crate::http::routing::Endpoints;
 use crate::http::server::state_of;
@@ -15,7 +14,7 @@ use axum::http::Method;
 use axum::routing::any;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
-use quipu_api::service::{ErrorKind, ServiceError};
+use quipu_api::service::{ErrorKind, JobState, ServiceError};
 use quipu_master_core::access::audit::AuditLog;
 use quipu_master_core::access::sessions::{Credential, Sessions};
 use quipu_master_core::access::tokens::TokenTable;
@@ -26,7 +25,8 @@ use quipu_net::trust::SessionKeys;
 use quipu_node::config::LimitsConfig;
 use quipu_node::live::Live;
 use quipu_spec::access::AccessRole;
-use quipu_spec::ids::TokenId;
+use quipu_spec::ids::{JobId, TokenId};
+use quipu_test_master::{JobLog, TestMaster, eval_spec};
 use std::sync::Arc;
 use std::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -43,9 +43,13 @@ pub(super) fn record(text: &str, role: AccessRole, namespace: Option<&str>) -> T
     }
 }
 
-async fn start_with(records: Vec<TokenRecord>) -> Server {
+fn token_table(records: Vec<TokenRecord>) -> Arc<TokenTable> {
     let records = records.into_iter().zip(1..).map(|(record, id)| (TokenId(id), record)).collect();
-    start(|config| config.token_table = Arc::new(TokenTable::new(records, 100, 10_000))).await
+    Arc::new(TokenTable::new(records, 100, 10_000))
+}
+
+async fn start_with(records: Vec<TokenRecord>) -> Server {
+    start(|config| config.token_table = token_table(records)).await
 }
 
 impl Server {
@@ -104,8 +108,7 @@ fn every_endpoint_declares_a_lawful_access_and_its_audit_class() {
 async fn a_role_opens_its_endpoints_and_no_others() {
     let tokens = [("qp_r", AccessRole::Read), ("qp_s", AccessRole::Submit), ("qp_o", AccessRole::Operate)];
     let server = start_with(tokens.iter().map(|(text, role)| record(text, *role, None)).collect()).await;
-    let job = server.fake.add(&eval_spec());
-    server.fake.change(job, |view| view.state = quipu_api::service::JobState::Succeeded);
+    server.master.add_succeeded(&eval_spec()).await;
     let endpoints = Endpoints::new(endpoints::all());
     let mut asked = 0;
     for endpoint in endpoints.iter().filter(|endpoint| endpoint.handler.is_some()) {
@@ -138,7 +141,7 @@ async fn a_role_opens_its_endpoints_and_no_others() {
 #[tokio::test]
 async fn what_nobody_declared_is_answered_by_nobody() {
     let config = HttpConfig::new("127.0.0.1:0".parse().unwrap(), Arc::new(|token| token == TOKEN));
-    let state = state_of(config, Arc::new(Fake::default()), false, CancellationToken::new()).unwrap();
+    let state = state_of(config, TestMaster::start().await.spy, false, CancellationToken::new()).unwrap();
     let routes = Router::new().route("/v1/secrets", any(async || "a secret")).route("/healthz", any(async || "well"));
     let router = TowerToHyperService::new(guarded(routes, &state.api));
     for (method, path, token, status) in [
@@ -165,6 +168,7 @@ async fn who_has_a_namespace_sees_and_makes_what_is_in_it() {
     let body = serde_json::to_string(&eval_spec()).unwrap();
     let made = server.with("qp_a", "POST", "/v1/jobs", &body).await;
     assert_eq!((made.status, &made.json()["namespace"]), (202, &"a".into()));
+    server.master.until(JobId(1), JobState::Running).await;
     let mut spec = eval_spec();
     spec.queue.namespace = "b".parse().unwrap();
     let named = serde_json::to_string(&spec).unwrap();
@@ -224,12 +228,13 @@ async fn formulas_at_once_stand_under_the_rules_of_a_namespace() {
     let body = |namespace: &str| format!(r#"{{"formula":"1"{namespace}}}"#);
     let (none, a, b) = (body(""), body(r#","namespace":"a""#), body(r#","namespace":"b""#));
     for path in ["/v1/eval", "/v1/check"] {
+        let earlier = server.master.spy.calls().evaluations.len();
         for (token, body, status) in
             [("qp_a", &none, 200), ("qp_a", &a, 200), ("qp_a", &b, 403), (TOKEN, &none, 200), (TOKEN, &b, 200)]
         {
             assert_eq!(server.with(token, "POST", path, body).await.status, status, "{path} {token} {body}");
         }
-        let asked = std::mem::take(&mut *server.fake.evaluated.lock().unwrap());
+        let asked = server.master.spy.calls().evaluations.split_off(earlier);
         let asked: Vec<_> = asked.iter().map(|(caller, of)| (caller.token.is_some(), of.as_str())).collect();
         assert_eq!(asked, [(true, "a"), (true, "a"), (false, "default"), (false, "b")], "{path}");
     }
@@ -238,7 +243,7 @@ async fn formulas_at_once_stand_under_the_rules_of_a_namespace() {
 #[tokio::test]
 async fn schedules_of_other_namespaces_are_not_there() {
     let records = ["a", "b"].map(|name| record(&format!("qp_{name}"), AccessRole::Submit, Some(name)));
-    let server = start_with(records.into()).await;
+    let server = start_on(JobLog::Disk, |config| config.token_table = token_table(records.into())).await;
     let spec = serde_json::json!({ "cron": "@daily", "job": eval_spec() }).to_string();
     let made = server.with("qp_a", "POST", "/v1/schedules", &spec).await;
     assert_eq!(made.status, 201, "{made:?}");
@@ -272,7 +277,7 @@ async fn a_token_is_good_for_its_rate_and_until_its_end() {
 
 #[tokio::test]
 async fn tokens_are_made_listed_and_revoked() {
-    let server = start(|_| {}).await;
+    let server = start_on(JobLog::Disk, |_| {}).await;
     let made = server.with(TOKEN, "POST", "/v1/tokens", r#"{"name":"ci","role":"submit","namespace":"a"}"#).await;
     assert_eq!((made.status, made.header("location")), (201, Some("/v1/tokens/1")));
     assert!(made.json()["secret"].as_str().unwrap().starts_with("qp_"));
@@ -431,8 +436,7 @@ async fn pages_of_other_origins_ask_only_where_that_is_configured() {
 #[tokio::test]
 async fn every_page_and_part_of_one_has_a_policy() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&eval_spec());
-    server.fake.change(job, |view| view.state = quipu_api::service::JobState::Succeeded);
+    server.master.add_succeeded(&eval_spec()).await;
     for path in [
         "/",
         "/jobs",
@@ -464,11 +468,11 @@ async fn only_operators_are_told_where_files_are() {
     .await;
     let trouble = || ServiceError {
         message: "the disk of /var/lib/quipu is full".into(),
-        ..super::fake::error(ErrorKind::Busy, "disk_full")
+        ..quipu_test_master::error(ErrorKind::Busy, "disk_full")
     };
-    *server.fake.error.lock().unwrap() = Some(trouble());
+    server.master.spy.set_error(Some(trouble()));
     let tenant = server.with("qp_r", "GET", "/v1/cluster", "").await;
     assert!(tenant.status == 429 && !tenant.text().contains("/var/lib"), "{tenant:?}");
-    *server.fake.error.lock().unwrap() = Some(trouble());
+    server.master.spy.set_error(Some(trouble()));
     assert!(server.get("/v1/cluster").await.text().contains("/var/lib/quipu"));
 }

@@ -25,14 +25,15 @@ fn lines(answer: &Answer) -> Vec<serde_json::Value> {
 #[tokio::test]
 async fn answers_stand_in_the_order_of_the_lines() {
     let server = start(|_| {}).await;
+    server.master.pause_queue(true).await;
     let body = (1..=300).map(|i| line(&format!("{i}"), &format!("k{i}")) + "\n").collect::<String>();
     let answer = lines(&post(&server, &body).await);
     assert_eq!(answer.len(), 300);
     for (i, answer) in answer.iter().enumerate() {
         assert_eq!(answer, &serde_json::json!({ "job": i + 1 }));
     }
-    assert_eq!(*server.fake.batches.lock().unwrap(), [300]);
-    let requests = server.fake.requests.lock().unwrap().clone();
+    assert_eq!(server.master.spy.calls().batches, [300]);
+    let requests = server.master.spy.calls().submissions;
     assert_eq!(requests[299].idempotency_key.as_deref(), Some("k300"));
     // The same lines are the same jobs.
     assert_eq!(lines(&post(&server, &body).await), answer);
@@ -51,7 +52,7 @@ async fn line_that_cannot_be_used_fails_alone_and_is_named() {
         "\u{1}\u{2}",
         r#"{"spec":{"kind":{"eval":{"formulas":"3"}}}}"#,
         r#"{"spec":{"kind":{"eval":{"formulas":["4"]}}},"priority":1}"#,
-        r#"{"spec":{"kind":{"eval":{"formulas":[]}}}}"#,
+        r#"{"spec":{"kind":{"eval":{"formulas":["4"]}},"reductions":["sum"]}}"#,
         &line("5", &long_key),
         &format!("{} {}", line("6", "b"), line("7", "c")),
         &"[".repeat(100_000),
@@ -67,7 +68,7 @@ async fn line_that_cannot_be_used_fails_alone_and_is_named() {
         (4, "bad_json", "line 6, column "),
         (5, "bad_field", "field `spec.kind"),
         (6, "bad_field", "line 8, column "),
-        (7, "no_formula", "no_formula"),
+        (7, "no_reductions", "no rows to reduce"),
         (8, "bad_idempotency_key", "line 10: "),
         (9, "bad_json", "line 11, column "),
         (10, "bad_json", "line 12, column "),
@@ -77,7 +78,7 @@ async fn line_that_cannot_be_used_fails_alone_and_is_named() {
         assert!(error["detail"].as_str().unwrap().contains(words), "{error}");
         assert!(answer[index].get("job").is_none());
     }
-    assert_eq!(*server.fake.batches.lock().unwrap(), [4 - 1]);
+    assert_eq!(server.master.spy.calls().batches, [4 - 1]);
 }
 
 #[tokio::test]
@@ -86,7 +87,7 @@ async fn batch_without_a_good_line_asks_nobody() {
     assert!(lines(&post(&server, "\n \n").await).is_empty());
     assert!(lines(&post(&server, "").await).is_empty());
     assert_eq!(lines(&post(&server, "{").await).len(), 1);
-    assert!(server.fake.batches.lock().unwrap().is_empty());
+    assert!(server.master.spy.calls().batches.is_empty());
 }
 
 #[tokio::test]
@@ -96,7 +97,7 @@ async fn trace_contexts_that_are_none_are_left_out() {
     for (text, kept) in [(trace, Some(trace)), ("nonsense", None)] {
         let body = line("1", text).replace("idempotency_key", "traceparent");
         assert_eq!(lines(&post(&server, &body).await).len(), 1);
-        assert_eq!(server.fake.requests.lock().unwrap().last().unwrap().traceparent.as_deref(), kept);
+        assert_eq!(server.master.spy.calls().submissions.last().unwrap().traceparent.as_deref(), kept);
     }
 }
 
@@ -125,7 +126,7 @@ async fn batches_over_the_limits_are_refused_whole() {
     assert_eq!((four.status, four.problem().as_str()), (413, "batch_too_large"));
     let large = post(&server, &line(&"1".repeat(4096), "x")).await;
     assert_eq!((large.status, large.problem().as_str()), (413, "request_too_large"));
-    assert_eq!(*server.fake.batches.lock().unwrap(), [3]);
+    assert_eq!(server.master.spy.calls().batches, [3]);
 }
 
 #[tokio::test]
@@ -170,21 +171,21 @@ async fn half_a_batch_is_no_batch() {
     socket.shutdown().await.unwrap();
     let mut answer = Vec::new();
     let _ = timeout(DEADLINE, tokio::io::AsyncReadExt::read_to_end(&mut socket, &mut answer)).await.expect("an end");
-    assert!(server.fake.batches.lock().unwrap().is_empty());
+    assert!(server.master.spy.calls().batches.is_empty());
     assert!(answer.is_empty() || super::raw::parse(&answer).status >= 400);
 }
 
 #[tokio::test]
 async fn refusal_of_all_is_the_requests() {
     let server = start(|_| {}).await;
-    let busy = super::fake::error(ErrorKind::Busy, "queue_full");
-    *server.fake.error.lock().unwrap() = Some(quipu_api::service::ServiceError { retry_after_s: Some(3), ..busy });
+    let busy = quipu_test_master::error(ErrorKind::Busy, "queue_full");
+    server.master.spy.set_error(Some(quipu_api::service::ServiceError { retry_after_s: Some(3), ..busy }));
     let answer = post(&server, &line("1", "a")).await;
     assert_eq!((answer.status, answer.problem().as_str()), (429, "queue_full"));
     assert_eq!(answer.header("retry-after"), Some("3"));
-    *server.fake.error.lock().unwrap() = None;
+    server.master.spy.set_error(None);
     // Of one line, it is the line's.
-    server.fake.busy.store(1, std::sync::atomic::Ordering::Relaxed);
+    server.master.spy.set_busy(1);
     let answer = lines(&post(&server, &format!("{}\n{}", line("1", "a"), line("2", "b"))).await);
     assert_eq!((&answer[0]["error"]["kind"], &answer[0]["retry_after_s"]), (&"busy".into(), &0.into()));
     assert_eq!(answer[1], serde_json::json!({ "job": 1 }));

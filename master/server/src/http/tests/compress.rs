@@ -1,17 +1,13 @@
 //! Which responses are compressed.
 
-use super::fake::eval_spec;
 use super::raw::{DEADLINE, request};
 use super::start;
-use bytes::Bytes;
 use flate2::write::GzDecoder;
-use futures_util::{StreamExt, stream};
-use quipu_api::service::JobState;
 use quipu_spec::job::{JobSpec, RowFormat};
+use quipu_test_master::{eval_spec, eval_spec_with_rows};
 use std::io::Write;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 const GZIP: [(&str, &str); 1] = [("Accept-Encoding", "gzip")];
@@ -23,15 +19,16 @@ fn gunzip(bytes: &[u8]) -> Vec<u8> {
 }
 
 fn spec(format: RowFormat) -> JobSpec {
-    let kind = r#"{"sweep":{"formula":"x","name":"y","axes":[{"name":"x","values":{"list":[{"int":1}]}}]}}"#;
-    JobSpec { kind: serde_json::from_str(kind).unwrap(), format, ..eval_spec() }
+    let kind = r#"{"sweep":{"formula":"math::sin(x)","name":"y","axes":[{"name":"x","values":{"int_range":{"start":0,"stop":4000,"step":1}}}]}}"#;
+    JobSpec { format, ..JobSpec::new(serde_json::from_str(kind).unwrap()) }
 }
 
 #[tokio::test]
 async fn text_is_compressed_for_those_who_take_it() {
     let server = start(|_| ()).await;
+    // Only the views of ended jobs are the same in two responses.
     for _ in 0..50 {
-        server.fake.add(&eval_spec());
+        server.master.add_cancelled(&eval_spec()).await;
     }
     let plain = server.get("/v1/jobs").await;
     assert_eq!(plain.header("content-encoding"), None);
@@ -52,13 +49,13 @@ async fn text_is_compressed_for_those_who_take_it() {
 async fn columns_and_events_are_not_compressed() {
     let server = start(|_| ()).await;
     for format in [RowFormat::Arrow, RowFormat::Parquet] {
-        let job = server.fake.add(&spec(format));
-        *server.fake.results.lock().unwrap() = Some(stream::iter([Ok(Bytes::from(vec![1; 10_000]))]).boxed());
+        let job = server.master.add_succeeded(&spec(format)).await;
+        let output = server.master.output(job).await;
+        assert!(output.len() >= 10_000, "{format:?}: {} bytes", output.len());
         let answer = server.ask("GET", &format!("/v1/jobs/{job}/results"), &GZIP, "").await;
-        assert_eq!((answer.status, answer.header("content-encoding"), answer.body.len()), (200, None, 10_000));
+        assert_eq!((answer.status, answer.header("content-encoding"), answer.body.len()), (200, None, output.len()));
     }
-    let job = server.fake.add(&eval_spec());
-    server.fake.change(job, |view| view.state = JobState::Succeeded);
+    let job = server.master.add_succeeded(&eval_spec()).await;
     let answer = server.ask("GET", &format!("/v1/jobs/{job}/events"), &GZIP, "").await;
     assert_eq!((answer.status, answer.header("content-encoding")), (200, None));
     assert!(answer.text().contains("succeeded"), "{answer:?}");
@@ -67,10 +64,7 @@ async fn columns_and_events_are_not_compressed() {
 #[tokio::test]
 async fn compressed_results_come_as_they_are_made() {
     let server = start(|_| ()).await;
-    let job = server.fake.add(&spec(RowFormat::Csv));
-    let (sender, receiver) = mpsc::unbounded_channel();
-    let pieces = stream::unfold(receiver, async |mut receiver| Some((receiver.recv().await?, receiver)));
-    *server.fake.results.lock().unwrap() = Some(pieces.boxed());
+    let job = server.master.add_running(&eval_spec_with_rows(4)).await;
     let mut socket = TcpStream::connect(server.address).await.unwrap();
     let get = request("GET", &format!("/v1/jobs/{job}/results"), &GZIP, "");
     socket.write_all(get.as_bytes()).await.unwrap();
@@ -78,7 +72,7 @@ async fn compressed_results_come_as_they_are_made() {
     let mut decoder = GzDecoder::new(Vec::new());
     let mut taken = None;
     for count in 1..=3 {
-        sender.send(Ok(Bytes::from(format!("{count},piece\n")))).unwrap();
+        server.master.emit(job, &format!("{count},piece\n")).await;
         let wanted: String = (1..=count).map(|count| format!("{count},piece\n")).collect();
         timeout(DEADLINE, async {
             while decoder.get_ref() != wanted.as_bytes() {
@@ -107,11 +101,11 @@ async fn compressed_results_come_as_they_are_made() {
 #[tokio::test]
 async fn where_many_read_compressed_results_the_others_read_them_as_they_are() {
     let server = start(|_| ()).await;
-    let get = request("GET", &format!("/v1/jobs/{}/results", server.fake.add(&spec(RowFormat::Csv))), &GZIP, "");
+    let job = server.master.add_running(&eval_spec_with_rows(2)).await;
+    server.master.emit(job, "1,piece\n").await;
+    let get = request("GET", &format!("/v1/jobs/{job}/results"), &GZIP, "");
     let mut sockets = Vec::new();
     let is_compressed = loop {
-        let pieces = stream::iter([Ok(Bytes::from("1,piece\n"))]).chain(stream::pending());
-        *server.fake.results.lock().unwrap() = Some(pieces.boxed());
         let mut socket = TcpStream::connect(server.address).await.unwrap();
         socket.write_all(get.as_bytes()).await.unwrap();
         let mut head = Vec::new();
@@ -134,10 +128,9 @@ async fn where_many_read_compressed_results_the_others_read_them_as_they_are() {
 #[tokio::test]
 async fn compressed_results_that_break_off_have_no_end() {
     let server = start(|_| ()).await;
-    let job = server.fake.add(&spec(RowFormat::Csv));
-    let gone = super::fake::error(quipu_api::service::ErrorKind::Internal, "worker_gone");
-    let pieces = stream::iter([Ok(Bytes::from(vec![b'x'; 5_000]))]).chain(stream::once(async move { Err(gone) }));
-    *server.fake.results.lock().unwrap() = Some(pieces.boxed());
+    let job = server.master.add_running(&eval_spec_with_rows(2)).await;
+    server.master.emit(job, &"x".repeat(5_000)).await;
+    server.master.spy.break_results_after(5_000);
     let answer = server.ask("GET", &format!("/v1/jobs/{job}/results"), &GZIP, "").await;
     assert_eq!((answer.status, answer.complete), (200, false));
 }

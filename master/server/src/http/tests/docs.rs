@@ -2,9 +2,9 @@
 
 use super::super::endpoints;
 use super::super::routing::Endpoints;
-use super::fake::eval_spec;
 use super::raw::request;
 use super::start;
+use quipu_test_master::eval_spec;
 use std::collections::BTreeSet;
 
 #[tokio::test]
@@ -34,7 +34,7 @@ async fn every_endpoint_of_the_api_is_documented() {
 async fn what_is_documented_is_there() {
     // A stream of the cluster's events would not end: it is refused, which is an answer, too.
     let server = start(|config| config.limits.watchers_max = 0).await;
-    server.fake.add(&eval_spec());
+    server.master.add_succeeded(&eval_spec()).await;
     for endpoint in Endpoints::new(endpoints::all()).iter().filter(|endpoint| endpoint.entry.is_some()) {
         let path: Vec<String> = endpoint.path.split('/').map(concrete).collect();
         // A profile takes a second at least.

@@ -1,13 +1,10 @@
 //! The stream of cluster events, and the details of jobs and nodes.
 
-use super::fake::{error, eval_spec};
 use super::raw::{read_until, request};
 use super::start;
-use quipu_api::detail::{AttemptList, AttemptOutcome, AttemptView};
-use quipu_api::service::ErrorKind;
-use quipu_spec::ids::{AttemptId, NodeId, ShardId};
+use quipu_api::service::{ErrorKind, JobService};
+use quipu_test_master::{error, eval_spec, eval_spec_with_rows};
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -22,21 +19,21 @@ async fn watch(address: SocketAddr, path: &str) -> TcpStream {
 async fn all_who_watch_are_told_by_one_look() {
     const WATCHERS: usize = 40;
     let server = start(|config| config.protocol.keep_alive_interval = Duration::from_millis(50)).await;
-    let job = server.fake.add(&eval_spec());
     let mut sockets = Vec::new();
     for _ in 0..WATCHERS {
         sockets.push(watch(server.address, "/v1/events").await);
     }
     for socket in &mut sockets {
-        let text = read_until(socket, "\"jobs_running\":1").await;
+        let text = read_until(socket, "\"jobs_running\":0").await;
         assert!(text.contains("text/event-stream") && text.contains("\ndata: {\"nodes\":["), "{text}");
     }
-    let looks = server.fake.looks.load(Ordering::Relaxed);
+    let looks = server.master.spy.calls().cluster_reads;
     assert!(looks < WATCHERS / 2, "{looks} looks for {WATCHERS} watchers");
     // Nothing is new, so that comments are all that comes.
     let quiet = read_until(&mut sockets[0], ":\n\n").await;
     assert!(!quiet.contains("data:"), "{quiet}");
-    server.fake.change(job, |view| view.rows_done = 1);
+    let job = server.master.add_running(&eval_spec_with_rows(2)).await;
+    server.master.emit(job, "3\n").await;
     for socket in &mut sockets {
         read_until(socket, "\"rows_done\":1").await;
     }
@@ -59,7 +56,7 @@ async fn watchers_are_bounded() {
 #[tokio::test]
 async fn dashboard_gets_the_same_as_html() {
     let server = start(|_| {}).await;
-    server.fake.add(&eval_spec());
+    server.master.add_running(&eval_spec()).await;
     let mut socket = watch(server.address, "/live/overview").await;
     let text = read_until(&mut socket, "\n\n").await;
     let text = if text.contains("data: ") { text } else { read_until(&mut socket, "\n\n").await };
@@ -69,32 +66,22 @@ async fn dashboard_gets_the_same_as_html() {
 #[tokio::test]
 async fn details_of_jobs_and_nodes_are_told() {
     let server = start(|_| {}).await;
-    server.fake.add(&eval_spec());
-    let attempt = AttemptView {
-        attempt: AttemptId(3),
-        shard: ShardId(0),
-        node: NodeId::try_from("worker-1".to_owned()).unwrap(),
-        first_row: 0,
-        rows: 1,
-        rows_done: 0,
-        speculative: false,
-        started_at_ms: 1_700_000_000_000,
-        ended_at_ms: None,
-        outcome: AttemptOutcome::Running,
-        note: None,
-    };
-    *server.fake.attempts.lock().unwrap() = AttemptList { total: 1, attempts: vec![attempt] };
+    let job = server.master.add_running(&eval_spec()).await;
+    let attempt = server.master.service.job_attempts(job).await.unwrap().attempts[0].attempt;
     let detail = server.get("/v1/jobs/1/detail").await;
     assert_eq!(detail.json()["spec"]["kind"]["eval"]["formulas"][0], "1+2");
-    assert_eq!(server.get("/v1/jobs/1/shards").await.json()["cells"], serde_json::json!([{}]));
+    assert_eq!(server.get("/v1/jobs/1/shards").await.json()["cells"], serde_json::json!([{ "leased": 1 }]));
     let attempts = server.get("/v1/jobs/1/attempts").await.json();
     assert_eq!((&attempts["total"], &attempts["attempts"][0]["outcome"]), (&1.into(), &"running".into()));
     let on_node = server.get("/v1/nodes/worker-1/attempts").await.json();
-    assert_eq!((&on_node["attempts"][0]["job"], &on_node["attempts"][0]["attempt"]["attempt"]), (&1.into(), &3.into()));
+    assert_eq!(
+        (&on_node["attempts"][0]["job"], &on_node["attempts"][0]["attempt"]["attempt"]),
+        (&1.into(), &attempt.0.into())
+    );
     for path in ["/v1/jobs/9/detail", "/v1/jobs/9/shards", "/v1/jobs/9/attempts"] {
         assert_eq!(server.get(path).await.status, 404, "{path}");
     }
     assert_eq!(server.get("/v1/nodes/NOBODY/attempts").await.problem(), "bad_node_id");
-    *server.fake.error.lock().unwrap() = Some(error(ErrorKind::Busy, "starting"));
+    server.master.spy.set_error(Some(error(ErrorKind::Busy, "starting")));
     assert_eq!(server.get("/v1/cluster").await.status, 429);
 }

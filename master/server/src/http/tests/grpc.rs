@@ -1,6 +1,5 @@
 //! gRPC calls, through a client that is generated from the same definitions.
 
-use super::fake::{error, eval_spec};
 use super::proxy::{SITE, proxy};
 use super::raw::{DEADLINE, TOKEN, wait_until};
 use super::{Server, start};
@@ -11,13 +10,13 @@ use crate::http::grpc::proto::{
     Formulas, FunctionSet, GetJobRequest, JobState, ResultsRequest, Rows, SubmitRequest, Symbols, Tuple, Value,
     WatchRequest, eval_outcome, eval_request, submit_request, value,
 };
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use quipu_api::service::{self, ErrorKind};
 use quipu_master_core::access::tokens::{TokenTable, digest_of};
 use quipu_master_store::record::TokenRecord;
 use quipu_spec::access::AccessRole;
 use quipu_spec::ids::TokenId;
+use quipu_test_master::{error, eval_spec, eval_spec_with_rows};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,7 +25,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request, Status, Streaming};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -71,6 +70,12 @@ fn code(status: &Status) -> &str {
     status.metadata().get("quipu-code").unwrap().to_str().unwrap()
 }
 
+/// Skips the remaining messages of a stream, and returns how it ended.
+async fn end_of<T>(messages: &mut Streaming<T>) -> Result<(), Status> {
+    while messages.message().await?.is_some() {}
+    Ok(())
+}
+
 fn read_token() -> Arc<TokenTable> {
     let record = TokenRecord {
         name: "reader".into(),
@@ -91,12 +96,13 @@ async fn jobs_are_submitted_watched_and_read() {
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let mut request = ours(SubmitRequest { idempotency_key: "k1".into(), ..formulas() });
     request.metadata_mut().insert("traceparent", MetadataValue::from_static(trace));
+    server.master.pause_queue(true).await;
     let job = client.submit(request).await.unwrap().into_inner();
-    assert_eq!((job.id, job.kind.as_str(), job.state()), (1, "eval", JobState::Running));
+    assert_eq!((job.id, job.kind.as_str(), job.state()), (1, "eval", JobState::Queued));
     let view: service::JobView = serde_json::from_str(&job.view_json).unwrap();
     assert_eq!((view.id.0, job.rows_total), (1, view.rows_total));
     {
-        let requests = server.fake.requests.lock().unwrap();
+        let requests = server.master.spy.calls().submissions;
         assert_eq!(requests[0].idempotency_key.as_deref(), Some("k1"));
         assert_eq!(requests[0].traceparent.as_deref(), Some(trace));
         assert_eq!(requests[0].spec, eval_spec());
@@ -105,29 +111,34 @@ async fn jobs_are_submitted_watched_and_read() {
     let json = SubmitRequest { job: Some(submit_request::Job::SpecJson(spec_json)), idempotency_key: "k1".into() };
     assert_eq!(client.submit(ours(json)).await.unwrap().into_inner().id, 1, "the same job by its key");
 
+    server.master.pause_queue(false).await;
+    server.master.until(view.id, service::JobState::Running).await;
     let mut watched = client.watch(ours(WatchRequest { id: 1 })).await.unwrap().into_inner();
-    assert_eq!(watched.message().await.unwrap().unwrap().state(), JobState::Running);
-    server.fake.change(view.id, |view| (view.rows_done, view.state) = (1, service::JobState::Succeeded));
-    let last = timeout(DEADLINE, watched.message()).await.unwrap().unwrap().unwrap();
+    let mut last = watched.message().await.unwrap().unwrap();
+    assert_eq!(last.state(), JobState::Running);
+    server.master.emit(view.id, "abcde").await;
+    while last.state() == JobState::Running {
+        last = timeout(DEADLINE, watched.message()).await.unwrap().unwrap().unwrap();
+    }
     assert_eq!((last.state(), last.rows_done), (JobState::Succeeded, 1));
     assert!(timeout(DEADLINE, watched.message()).await.unwrap().unwrap().is_none(), "ends after the final state");
 
-    let pieces = [Ok(Bytes::from_static(b"ab")), Ok(Bytes::from_static(b"cde"))];
-    *server.fake.results.lock().unwrap() = Some(stream::iter(pieces).boxed());
     let results = client.results(ours(ResultsRequest { id: 1, offset: 1 })).await.unwrap().into_inner();
     let read: Vec<u8> = results.map(|chunk| chunk.unwrap().data).collect::<Vec<_>>().await.concat();
     assert_eq!(read, b"bcde");
-    let pieces = [Ok(Bytes::from_static(b"ab")), Err(error(ErrorKind::Evaluation, "row_failed"))];
-    *server.fake.results.lock().unwrap() = Some(stream::iter(pieces).boxed());
-    let mut results = client.results(ours(ResultsRequest { id: 1, offset: 0 })).await.unwrap().into_inner();
+    let failing = server.master.add_running(&eval_spec_with_rows(2)).await;
+    server.master.emit(failing, "ab").await;
+    let mut results = client.results(ours(ResultsRequest { id: failing.0, offset: 0 })).await.unwrap().into_inner();
     assert_eq!(&results.message().await.unwrap().unwrap().data[..], b"ab");
+    server.master.fail(failing, service::Code::RowFailed).await;
     let broken = results.message().await.unwrap_err();
     assert_eq!((broken.code(), code(&broken)), (Code::FailedPrecondition, "row_failed"));
 
     assert_eq!(client.get_job(ours(GetJobRequest { id: 1 })).await.unwrap().into_inner().id, 1);
-    assert_eq!(client.cancel(ours(CancelRequest { id: 1 })).await.unwrap().into_inner().state(), JobState::Cancelled);
+    let id = server.master.add_running(&eval_spec()).await.0;
+    assert_eq!(client.cancel(ours(CancelRequest { id })).await.unwrap().into_inner().state(), JobState::Cancelled);
     let missing = client.get_job(ours(GetJobRequest { id: 9 })).await.unwrap_err();
-    assert_eq!((missing.code(), code(&missing)), (Code::NotFound, "no_such_job"));
+    assert_eq!((missing.code(), code(&missing)), (Code::NotFound, "unknown_job"));
     let nothing = client.submit(ours(SubmitRequest::default())).await.unwrap_err();
     assert_eq!((nothing.code(), code(&nothing)), (Code::InvalidArgument, "no_job"));
     let bad = SubmitRequest {
@@ -147,7 +158,7 @@ async fn refusals_of_the_guard_are_statuses() {
     })
     .await;
     let mut client = client(&server).await;
-    let id = server.fake.add(&eval_spec());
+    let id = server.master.add_running(&eval_spec()).await;
     let job = GetJobRequest { id: id.0 };
     let none = client.get_job(job).await.unwrap_err();
     assert_eq!((none.code(), code(&none)), (Code::Unauthenticated, "no_token"));
@@ -161,12 +172,14 @@ async fn refusals_of_the_guard_are_statuses() {
     assert_eq!(cancel.code(), Code::PermissionDenied);
     let evaluate = client.evaluate(with(READ_TOKEN, stream::empty())).await.unwrap_err();
     assert_eq!(evaluate.code(), Code::PermissionDenied);
-    assert!(server.fake.requests.lock().unwrap().is_empty());
+    assert!(server.master.spy.calls().submissions.is_empty());
     let large = SubmitRequest { idempotency_key: "x".repeat(1001), ..formulas() };
     let large = client.submit(ours(large)).await.unwrap_err();
     assert_eq!(large.code(), Code::OutOfRange, "{large}");
-    *server.fake.error.lock().unwrap() =
-        Some(service::ServiceError { retry_after_s: Some(2), ..error(ErrorKind::Busy, "queue_full") });
+    server
+        .master
+        .spy
+        .set_error(Some(service::ServiceError { retry_after_s: Some(2), ..error(ErrorKind::Busy, "queue_full") }));
     let busy = client.submit(ours(formulas())).await.unwrap_err();
     assert_eq!((busy.code(), code(&busy)), (Code::ResourceExhausted, "queue_full"));
 }
@@ -179,28 +192,27 @@ async fn requests_over_the_limits_are_statuses_too() {
         config.limits.operator_requests_max = 0;
     })
     .await;
-    let id = server.fake.add(&eval_spec()).0;
+    let id = server.master.add_running(&eval_spec()).await.0;
     let mut client = client(&server).await;
     let _watched = client.watch(ours(WatchRequest { id })).await.unwrap();
     let more = client.watch(ours(WatchRequest { id })).await.unwrap_err();
     assert_eq!((more.code(), code(&more)), (Code::ResourceExhausted, "too_many_streams"));
-    server.fake.gate.forget_permits(1000);
+    server.master.spy.hold_submissions(true);
     let mut other = client.clone();
     let first = tokio::spawn(async move { other.submit(ours(formulas())).await });
-    wait_until("the first is submitted", || server.fake.submitting.load(std::sync::atomic::Ordering::Relaxed) > 0)
-        .await;
+    wait_until("the first is submitted", || server.master.spy.calls().submissions.len() == 1).await;
     let second = client.get_job(ours(GetJobRequest { id })).await.unwrap_err();
     assert_eq!((second.code(), code(&second)), (Code::ResourceExhausted, "too_many_requests"));
-    server.fake.gate.add_permits(1);
+    server.master.spy.hold_submissions(false);
     assert!(first.await.unwrap().is_ok());
 }
 
 #[tokio::test]
 async fn calls_end_at_their_deadline() {
     let server = start(|_| {}).await;
-    let id = server.fake.add(&eval_spec()).0;
+    let id = server.master.add_running(&eval_spec()).await.0;
     let mut client = client(&server).await;
-    server.fake.gate.forget_permits(1000);
+    server.master.spy.hold_submissions(true);
     let mut late = ours(formulas());
     late.set_timeout(Duration::from_millis(50));
     let late = timeout(DEADLINE, client.submit(late)).await.unwrap().unwrap_err();
@@ -210,19 +222,18 @@ async fn calls_end_at_their_deadline() {
     watch.metadata_mut().insert("grpc-timeout", MetadataValue::from_static("50m"));
     let mut watched = client.watch(watch).await.unwrap().into_inner();
     assert!(watched.message().await.unwrap().is_some());
-    let over = timeout(DEADLINE, watched.message()).await.unwrap().unwrap_err();
+    let over = timeout(DEADLINE, end_of(&mut watched)).await.unwrap().unwrap_err();
     assert_eq!(over.code(), Code::DeadlineExceeded);
-    wait_until("the watch is dropped", || server.fake.watchers(quipu_spec::ids::JobId(id)) == 0).await;
+    wait_until("the watch is dropped", || server.master.spy.open_watches() == 0).await;
 }
 
 #[tokio::test]
 async fn streams_that_a_stop_cuts_off_end_as_unavailable() {
     let server = start(|_| {}).await;
-    let id = server.fake.add(&eval_spec()).0;
+    let id = server.master.add_running(&eval_spec()).await.0;
     let mut client = client(&server).await;
     let mut watched = client.watch(ours(WatchRequest { id })).await.unwrap().into_inner();
     assert!(watched.message().await.unwrap().is_some());
-    *server.fake.results.lock().unwrap() = Some(stream::pending().boxed());
     let mut results = client.results(ours(ResultsRequest { id, offset: 0 })).await.unwrap().into_inner();
     let more_to_come = stream::iter([evaluation(1, "1 + 1", &[])]).chain(stream::pending());
     let mut evaluated = client.evaluate(ours(more_to_come)).await.unwrap().into_inner();
@@ -232,7 +243,7 @@ async fn streams_that_a_stop_cuts_off_end_as_unavailable() {
     assert!(health.message().await.unwrap().is_some());
     server.stop.send(()).unwrap();
     for (what, ended) in [
-        ("watch", timeout(DEADLINE, watched.message()).await.unwrap().map(drop)),
+        ("watch", timeout(DEADLINE, end_of(&mut watched)).await.unwrap()),
         ("results", timeout(DEADLINE, results.message()).await.unwrap().map(drop)),
         ("evaluate", timeout(DEADLINE, evaluated.message()).await.unwrap().map(drop)),
         ("health", timeout(DEADLINE, health.message()).await.unwrap().map(drop)),
@@ -253,7 +264,7 @@ async fn calls_pass_the_documented_proxy() {
     let mut watched = client.watch(ours(WatchRequest { id })).await.unwrap().into_inner();
     assert_eq!(timeout(DEADLINE, watched.message()).await.unwrap().unwrap().unwrap().id, id);
     server.stop.send(()).unwrap();
-    let status = timeout(DEADLINE, watched.message()).await.unwrap().unwrap_err();
+    let status = timeout(DEADLINE, end_of(&mut watched)).await.unwrap().unwrap_err();
     assert_eq!(status.code(), Code::Unavailable, "{status:?}");
 }
 
@@ -351,7 +362,7 @@ async fn health_follows_readiness_and_needs_no_token_to_be_asked() {
     assert_eq!(health.watch(of("")).await.unwrap_err().code(), Code::Unauthenticated);
     let mut watched = health.watch(ours(of(""))).await.unwrap().into_inner();
     assert_eq!(watched.message().await.unwrap().unwrap().status(), ServingStatus::Serving);
-    *server.fake.unready.lock().unwrap() = Some(error(ErrorKind::Busy, "starting"));
+    server.master.spy.set_unready(Some(error(ErrorKind::Busy, "starting")));
     assert_eq!(health.check(of("")).await.unwrap().into_inner().status(), ServingStatus::NotServing);
     let told = timeout(DEADLINE, watched.message()).await.unwrap().unwrap().unwrap();
     assert_eq!(told.status(), ServingStatus::NotServing);
@@ -437,7 +448,7 @@ async fn formulas_are_evaluated_in_one_request() {
 
     let named = EvalRequest { namespace: "team-a".into(), ..one("k") };
     assert_eq!(eval(&mut client, named).await, [Ok(2)]);
-    assert_eq!(server.fake.evaluated.lock().unwrap().last().unwrap().1.as_str(), "team-a");
+    assert_eq!(server.master.spy.calls().evaluations.last().unwrap().1.as_str(), "team-a");
     let nothing = client.eval(ours(EvalRequest::default())).await.unwrap_err();
     assert_eq!((nothing.code(), code(&nothing)), (Code::InvalidArgument, "no_subject"));
     let reader = client.eval(with(READ_TOKEN, one("1"))).await.unwrap_err();

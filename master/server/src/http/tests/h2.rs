@@ -1,6 +1,5 @@
 //! HTTP/2: normal use, and frames that no well-behaved client sends.
 
-use super::fake::eval_spec;
 use super::raw::{DEADLINE, TOKEN, wait_until};
 use super::{Server, start};
 use axum::body::Body;
@@ -10,6 +9,7 @@ use futures_util::{StreamExt, stream};
 use hyper::body::Body as _;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use quipu_test_master::eval_spec;
 use std::pin::Pin;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -69,7 +69,20 @@ async fn frames_until_closed(socket: &mut TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     // A reset is an end too.
     let _ = timeout(DEADLINE, socket.read_to_end(&mut bytes)).await.expect("the server closes");
-    let (mut kinds, mut rest) = (Vec::new(), &bytes[..]);
+    frame_kinds(&bytes)
+}
+
+async fn frames_until_goaway(socket: &mut TcpStream) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while !frame_kinds(&bytes).contains(&GOAWAY) {
+        let read = timeout(DEADLINE, socket.read_buf(&mut bytes)).await.expect("a frame comes");
+        assert_ne!(read.unwrap(), 0, "closed after {:?}", frame_kinds(&bytes));
+    }
+    frame_kinds(&bytes)
+}
+
+fn frame_kinds(mut rest: &[u8]) -> Vec<u8> {
+    let mut kinds = Vec::new();
     while rest.len() >= 9 {
         let length = u32::from_be_bytes([0, rest[0], rest[1], rest[2]]) as usize;
         kinds.push(rest[3]);
@@ -102,7 +115,7 @@ fn get(path: &str) -> Request<Body> {
 async fn everything_is_served_over_http_2_too() {
     let server = start(|_| {}).await;
     let mut client = well_behaved(&server).await;
-    let id = server.fake.add(&eval_spec());
+    server.master.add_running(&eval_spec()).await;
     for (request, status) in [
         (get("/v1/jobs/1"), 200),
         (get("/nowhere"), 404),
@@ -124,13 +137,13 @@ async fn everything_is_served_over_http_2_too() {
         assert_eq!(answer.unwrap().status(), 200);
     }
     drop(events);
-    wait_until("a stream that is reset is given up", || server.fake.watchers(id) == 0).await;
+    wait_until("a stream that is reset is given up", || server.master.spy.open_watches() == 0).await;
 }
 
 #[tokio::test]
 async fn shutdown_ends_connections_of_http_2() {
     let server = start(|_| {}).await;
-    server.fake.add(&eval_spec());
+    server.master.add_running(&eval_spec()).await;
     let mut client = well_behaved(&server).await;
     let events = client.send_request(get("/v1/jobs/1/events")).await.unwrap();
     server.stop.send(()).unwrap();
@@ -212,7 +225,7 @@ async fn streams_beyond_the_limit_are_refused() {
         socket.write_all(&frame(HEADERS, END_HEADERS, stream, &head)).await.unwrap();
     }
     assert_well(&server).await;
-    let kinds = frames_until_closed(&mut socket).await;
+    let kinds = frames_until_goaway(&mut socket).await;
     let count = |kind| kinds.iter().filter(|k| **k == kind).count();
     assert_eq!(count(HEADERS), 10, "the first ten are answered when they stall: {kinds:?}");
     assert!(count(RST_STREAM) >= 20, "{kinds:?}");
@@ -255,9 +268,8 @@ async fn answers_that_are_not_taken_hold_no_place() {
         config.protocol.write_stall_timeout = SOON;
     })
     .await;
-    server.fake.add(&eval_spec());
-    let endless = stream::repeat_with(|| Ok(Bytes::from(vec![b'x'; 10_000]))).boxed();
-    *server.fake.results.lock().unwrap() = Some(endless);
+    server.master.add_succeeded(&eval_spec()).await;
+    server.master.spy.alter_results(|_| stream::repeat_with(|| Ok(Bytes::from(vec![b'x'; 10_000]))).boxed());
     let mut client = well_behaved(&server).await;
     let mut answer = client.send_request(get("/v1/jobs/1/results")).await.unwrap();
     let first = std::future::poll_fn(|cx| Pin::new(answer.body_mut()).poll_frame(cx)).await;

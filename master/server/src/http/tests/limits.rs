@@ -1,9 +1,8 @@
 //! Limits on a client: sizes, timeouts and counts.
 
-use super::fake::eval_spec;
 use super::raw::{DEADLINE, exchange, parse, read_answer, request, wait_until};
 use super::start;
-use std::sync::atomic::Ordering;
+use quipu_test_master::eval_spec;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -142,19 +141,19 @@ async fn requests_over_the_limit_are_told_to_try_again() {
         config.limits.operator_requests_max = 1;
     })
     .await;
-    server.fake.gate.forget_permits(1000);
+    server.master.spy.hold_submissions(true);
     let post = request("POST", "/v1/jobs", &[("Content-Type", "application/json")], EVAL);
     let address = server.address;
     let first = tokio::spawn(async move { exchange(address, &post).await });
-    wait_until("the first is submitted", || server.fake.submitting.load(Ordering::Relaxed) > 0).await;
+    wait_until("the first is submitted", || server.master.spy.calls().submissions.len() == 1).await;
     let post = request("POST", "/v1/jobs", &[("Content-Type", "application/json")], EVAL);
     let beyond = tokio::spawn(async move { exchange(address, &post).await });
-    wait_until("an operator has a place of its own", || server.fake.submitting.load(Ordering::Relaxed) > 1).await;
+    wait_until("an operator has a place of its own", || server.master.spy.calls().submissions.len() > 1).await;
     let second = server.get("/v1/jobs").await;
     assert_eq!((second.status, second.problem().as_str()), (429, "too_many_requests"));
     assert_eq!(second.header("retry-after"), Some("1"));
     assert_eq!(server.get("/healthz").await.status, 200);
-    server.fake.gate.add_permits(2);
+    server.master.spy.hold_submissions(false);
     assert_eq!((first.await.unwrap().status, beyond.await.unwrap().status), (202, 202));
     assert_eq!(server.get("/v1/jobs").await.status, 200);
 }
@@ -166,17 +165,18 @@ async fn streams_over_the_limit_are_told_to_try_again() {
         config.limits.result_streams_max = 1;
     })
     .await;
-    server.fake.add(&eval_spec());
+    let job = server.master.add_running(&eval_spec()).await;
+    server.master.add_succeeded(&eval_spec()).await;
     let mut socket = TcpStream::connect(server.address).await.unwrap();
     socket.write_all(request("GET", "/v1/jobs/1/events", &[], "").as_bytes()).await.unwrap();
     let mut byte = [0];
     timeout(DEADLINE, socket.read_exact(&mut byte)).await.unwrap().unwrap();
     let answer = server.get("/v1/jobs/1/events").await;
     assert_eq!((answer.status, answer.problem().as_str()), (429, "too_many_streams"));
-    assert_eq!(server.get("/v1/jobs/1/results").await.status, 200, "results have places of their own");
+    assert_eq!(server.get("/v1/jobs/2/results").await.status, 200, "results have places of their own");
     drop(socket);
     let again = async { while server.get("/v1/jobs/1/events").await.status != 200 {} };
-    server.fake.change(quipu_spec::ids::JobId(1), |view| view.state = quipu_api::service::JobState::Succeeded);
+    server.master.succeed(job).await;
     timeout(DEADLINE, again).await.unwrap();
 }
 

@@ -1,8 +1,8 @@
 //! `/metrics` and `/debug` from outside.
 
-use super::fake::eval_spec;
 use super::raw::{DEADLINE, exchange, request};
 use super::start;
+use quipu_test_master::eval_spec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -34,7 +34,7 @@ async fn both_forms_are_given_as_the_client_takes_them() {
 #[tokio::test]
 async fn requests_are_counted_by_pattern_and_no_path_makes_a_line() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&eval_spec());
+    let job = server.master.add_running(&eval_spec()).await;
     assert_eq!(server.get(&format!("/v1/jobs/{job}")).await.status, 200);
     assert_eq!(server.get("/v1/jobs/99").await.status, 404);
     let lines = async || {
@@ -89,7 +89,7 @@ async fn evaluations_at_once_and_watchers_are_counted() {
 #[tokio::test]
 async fn open_streams_are_counted_until_they_are_closed() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&eval_spec());
+    let job = server.master.add_running(&eval_spec()).await;
     let streams = async || value(server.get("/metrics").await.text(), "quipu_http_event_streams");
     assert_eq!(streams().await, Some(0.0));
     let mut socket = TcpStream::connect(server.address).await.unwrap();
@@ -99,8 +99,10 @@ async fn open_streams_are_counted_until_they_are_closed() {
     drop(socket);
     // The server notices when it writes to it.
     let closed = timeout(DEADLINE, async {
+        let mut priority = 0;
         while streams().await != Some(0.0) {
-            server.fake.change(job, |view| view.rows_done += 1);
+            priority = 1 - priority;
+            server.ask("POST", &format!("/v1/jobs/{job}:set?priority={priority}"), &[], "").await;
         }
     });
     closed.await.expect("the stream is closed");

@@ -1,4 +1,4 @@
-//! The API from outside: real sockets, a service that does as told.
+//! The API from outside: real sockets, and a real master with a scripted worker.
 
 mod access;
 mod batch;
@@ -20,41 +20,36 @@ mod shares;
 mod streams;
 
 use super::{HttpConfig, serve};
-use futures_util::FutureExt;
-use quipu_api::fake::{self, Fake};
-use quipu_master_core::access::tokens::TokenTable;
-use quipu_master_core::eval::Payer;
+use quipu_test_master::{JobLog, TestMaster};
 use raw::{Answer, TOKEN, exchange, request};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// A running server over a [`Fake`].
+/// A running server over a [`TestMaster`].
 struct Server {
-    fake: Arc<Fake>,
+    master: TestMaster,
     address: SocketAddr,
     task: JoinHandle<()>,
     stop: oneshot::Sender<()>,
 }
 
 async fn start(configure: impl FnOnce(&mut HttpConfig)) -> Server {
-    let fake = Arc::new(Fake::default());
+    start_on(JobLog::Memory, configure).await
+}
+
+async fn start_on(log: JobLog, configure: impl FnOnce(&mut HttpConfig)) -> Server {
     let mut config = HttpConfig::new("127.0.0.1:0".parse().unwrap(), Arc::new(|token| token == TOKEN));
     configure(&mut config);
-    let engine = Arc::clone(&config.eval);
-    let evaluate = move |request| {
-        let engine = Arc::clone(&engine);
-        async move { engine.evaluate(Payer { token: None, tokens: &TokenTable::default() }, request).await }.boxed()
-    };
-    assert!(fake.engine.set(Box::new(evaluate)).is_ok());
+    let master = TestMaster::start_with(log, Arc::clone(&config.eval)).await;
     let (stop, stopped) = oneshot::channel();
     let shutdown = async {
         // Dropped is told, too.
         let _ = stopped.await;
     };
-    let (address, task) = serve(config, fake.clone(), shutdown).await.unwrap();
-    Server { fake, address, task, stop }
+    let (address, task) = serve(config, master.spy.clone(), shutdown).await.unwrap();
+    Server { master, address, task, stop }
 }
 
 impl Server {

@@ -4,82 +4,35 @@ use super::raw::{DEADLINE, TOKEN, exchange, request};
 use crate::http::{HttpConfig, serve};
 use quipu_master_core::access::tokens::TokenTable;
 use quipu_master_core::access::workers::JoinedWorkers;
-use quipu_master_core::dispatcher::DispatcherArgs;
-use quipu_master_core::eval::{EvalConfig, EvalEngine};
 use quipu_master_core::jobs::admission::Admission;
-use quipu_master_core::jobs::entry::JobTable;
-use quipu_master_core::jobs::opening::{JobOpener, ResultStorage};
-use quipu_master_core::service::MasterService;
-use quipu_master_core::tree::MasterTree;
+use quipu_master_core::local::{LocalMaster, LocalMasterArgs};
 use quipu_master_store::Opened;
-use quipu_master_store::apply::Changes;
 use quipu_node::config::LimitsConfig;
 use quipu_node::files::SharedFolders;
-use quipu_node::live::Live;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// A master with a store on the disk and no worker, behind HTTP.
-async fn start(folder: &std::path::Path) -> (SocketAddr, MasterTree) {
+async fn start(folder: &std::path::Path) -> (SocketAddr, LocalMaster) {
     let limits =
         LimitsConfig { rows_max: u64::MAX, tokens_max: 10_000, jobs_pending_max: 100_000, ..Default::default() };
     let stores =
         quipu_node::objects::ObjectStores::of_node(&limits, [Vec::new(), vec!["s3://lake/out".into()]], Vec::new());
-    let admission =
-        Admission { stores: stores.into(), ..Admission::new(&limits, &BTreeMap::new(), SharedFolders::Any) };
-    let formula_limits = limits.formula.clone();
-    let jobs = Arc::new(JobTable::new(u64::MAX, true));
-    let tokens = Arc::new(TokenTable::new(Vec::new(), 10_000, 10_000));
-    let tables = (Arc::clone(&jobs), Arc::clone(&tokens));
-    let observer = move |changes: &Changes| {
-        tables.0.apply(changes);
-        tables.1.apply(changes);
-    };
-    let store = Opened::on_disk(folder).unwrap().start(Arc::new(observer)).unwrap();
-    let opener = JobOpener {
-        store: Arc::new(store),
-        admission: Live::new(admission),
-        uploads: None,
-        results: ResultStorage::Memory,
-        ledger: Arc::default(),
-        sign: None,
-    };
-    let args = DispatcherArgs {
-        tunables: Live::default(),
-        formula_limits,
-        jobs: Arc::clone(&jobs),
-        nodes: Arc::default(),
-        opener: opener.clone(),
-        jobs_active_max: limits.jobs_active_max,
-        jobs_kept_max: 100_000,
-        catch_up_max: 0,
-        disk_wait: Duration::ZERO,
-        shared_files: true,
-        metrics: Default::default(),
-    };
-    let nodes = Arc::clone(&args.nodes);
-    let tree = MasterTree::start(args).await.unwrap();
-    let mut dispatcher = tree.dispatcher();
-    tokio::time::timeout(DEADLINE, dispatcher.wait_for(Option::is_some)).await.unwrap().unwrap();
-    let joined = JoinedWorkers::new(Arc::clone(&opener.store), "0".repeat(64).parse().ok(), &limits);
-    let service = MasterService {
-        dispatcher: tree.dispatcher(),
-        jobs,
-        nodes,
-        opener,
-        tokens,
-        joined: Some(Arc::new(joined)),
-        masters: None,
-        eval: EvalEngine::new(EvalConfig::default()),
-    };
+    let mut admission = Admission::new(&limits, &BTreeMap::new(), SharedFolders::Any);
+    admission.stores = stores.into();
+    admission.tokens = Arc::new(TokenTable::new(Vec::new(), 10_000, 10_000));
+    let args = LocalMasterArgs { store: Opened::on_disk(folder).unwrap(), ..LocalMasterArgs::in_memory(admission) };
+    let (master, mut service) = LocalMaster::start(args).await.unwrap();
+    let joined = JoinedWorkers::new(Arc::clone(&service.opener.store), "0".repeat(64).parse().ok(), &limits);
+    service.joined = Some(Arc::new(joined));
     let mut config = HttpConfig::new("127.0.0.1:0".parse().unwrap(), Arc::new(|token| token == TOKEN));
     config.limits.refusals_per_s_max = 1_000_000;
     let service = Arc::new(service);
     let (address, _) = serve(config, service, std::future::pending()).await.unwrap();
-    (address, tree)
+    (address, master)
 }
 
 /// Bodies that are taken. Each number of a schema stands in one of them at least, beside others with which its least and
@@ -303,7 +256,7 @@ fn body_with(body: &Value, pointer: &str, number: i128) -> String {
 #[tokio::test]
 async fn numbers_are_taken_as_far_as_the_document_says() {
     let folder = tempfile::tempdir().unwrap();
-    let (address, tree) = start(folder.path()).await;
+    let (address, master) = start(folder.path()).await;
     let begun = Instant::now();
     let document = exchange(address, &request("GET", "/openapi.json", &[], "")).await;
     let document = Document(document.json());
@@ -362,13 +315,13 @@ async fn numbers_are_taken_as_far_as_the_document_says() {
     let refused: Vec<_> = ends.iter().filter(|(end, _)| !taken_ends.contains(end)).collect();
     assert!(refused.is_empty(), "the document has them, and they are refused: {refused:#?}");
     assert!(ends.len() >= 40 && begun.elapsed() < 3 * DEADLINE, "{} in {:?}", ends.len(), begun.elapsed());
-    tree.stop().await;
+    master.stop().await;
 }
 
 #[tokio::test]
 async fn numbers_of_queries_and_paths_are_taken_as_far_as_the_document_says() {
     let server = super::start(|_| {}).await;
-    server.fake.add(&super::fake::eval_spec());
+    server.master.add_cancelled(&quipu_test_master::eval_spec()).await;
     let document = Document(server.get("/openapi.json").await.json());
     let mut asked = 0;
     for (path, item) in document.0["paths"].as_object().unwrap() {
@@ -395,7 +348,6 @@ async fn numbers_of_queries_and_paths_are_taken_as_far_as_the_document_says() {
                         })
                         .collect();
                     let target = segments.join("/") + &query;
-                    // The job runs: its events would not end.
                     let headers = [("Last-Event-ID", "9-final"), ("Content-Type", "application/json")];
                     let body = match &**method {
                         "put" => r#"{"cron":"@daily","job":{"kind":{"eval":{"formulas":["1"]}}}}"#,

@@ -2,12 +2,12 @@
 
 #![allow(clippy::print_stderr, reason = "says what was skipped")]
 
-use super::fake::eval_spec;
 use super::raw::{Answer, DEADLINE, TOKEN, parse, read_until, request, wait_until};
 use super::{Server, start};
-use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use quipu_api::service::JobState;
 use quipu_master_core::access::audit::AuditLog;
+use quipu_spec::ids::JobId;
+use quipu_test_master::{TestMaster, eval_spec, eval_spec_with_rows};
 use std::net::{self, SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::Stdio;
@@ -97,7 +97,7 @@ async fn streams_arrive_piece_by_piece_through_a_proxy_that_buffers() {
     let server = start(|_| {}).await;
     let site = plain_site(&server).replace("proxy_pass", "proxy_http_version 1.1; proxy_pass");
     let Some(proxy) = proxy(&site).await else { return };
-    let job = server.fake.add(&eval_spec());
+    let job = server.master.add_running(&eval_spec_with_rows(3)).await;
     for (path, first, next) in [
         ("/v1/jobs/1/events", "\"rows_done\":0", "\"rows_done\":1"),
         ("/v1/events", "\"jobs_running\":1", "\"rows_done\":2"),
@@ -105,11 +105,9 @@ async fn streams_arrive_piece_by_piece_through_a_proxy_that_buffers() {
         let mut socket = TcpStream::connect(proxy.address).await.unwrap();
         socket.write_all(request("GET", path, &[], "").as_bytes()).await.unwrap();
         read_until(&mut socket, first).await;
-        server.fake.change(job, |view| view.rows_done += 1);
+        server.master.emit(job, "first\n").await;
         read_until(&mut socket, next).await;
     }
-    let pieces = stream::iter([Ok(Bytes::from_static(b"first"))]).chain(stream::pending());
-    *server.fake.results.lock().unwrap() = Some(pieces.boxed());
     let mut socket = TcpStream::connect(proxy.address).await.unwrap();
     socket.write_all(request("GET", "/v1/jobs/1/results", &[], "").as_bytes()).await.unwrap();
     read_until(&mut socket, "first").await;
@@ -124,8 +122,7 @@ fn links(markup: &str) -> Vec<&str> {
 #[tokio::test]
 async fn all_that_leads_back_keeps_to_the_base_path() {
     let server = start(|config| config.base_path = "/quipu".into()).await;
-    let job = server.fake.add(&eval_spec());
-    server.fake.change(job, |view| view.state = quipu_api::service::JobState::Succeeded);
+    server.master.add_succeeded(&eval_spec()).await;
     for path in ["/", "/jobs", "/jobs/1", "/nodes/worker-1", "/try", "/ui/jobs/1/results", "/login", "/docs"] {
         let page = server.ask("GET", &format!("/quipu{path}"), &[("Accept", "text/html")], "").await;
         assert_eq!((page.status, page.complete), (200, true), "{path}: {page:?}");
@@ -150,7 +147,7 @@ async fn all_that_leads_back_keeps_to_the_base_path() {
 async fn a_path_of_the_master_is_refused_as_base_path() {
     let mut config = super::HttpConfig::new("127.0.0.1:0".parse().unwrap(), Arc::new(|_| true));
     config.base_path = "/v1".into();
-    let refused = super::serve(config, Arc::new(super::Fake::default()), std::future::pending()).await.unwrap_err();
+    let refused = super::serve(config, TestMaster::start().await.spy, std::future::pending()).await.unwrap_err();
     assert!(refused.to_string().contains("master.base_path"), "{refused}");
 }
 
@@ -238,6 +235,7 @@ async fn a_browser_works_through_the_documented_proxy() {
     assert_eq!((made.status, made.header("location")), (202, Some("/quipu/v1/jobs/1")), "{made:?}");
     let page = ask("GET", "/quipu/jobs", &[("Cookie", session)], "").await;
     assert!(page.status == 200 && page.text().contains("\"/quipu/jobs/1\""), "{page:?}");
+    server.master.until(JobId(1), JobState::Running).await;
     let mut live = browser(&proxy, &certified.cert).await;
     let headers = [("Host", "example.com"), ("NoToken", ""), ("Cookie", session)];
     live.write_all(request("GET", "/quipu/live/overview", &headers, "").as_bytes()).await.unwrap();

@@ -1,26 +1,35 @@
 //! Endpoints for waiting, recurring and ended jobs, and the readiness probe.
 
-use super::fake::{error, eval_spec};
 use super::raw::{request, wait_until};
-use super::start;
-use quipu_api::service::{ErrorKind, JobState};
-use quipu_spec::ids::{JobId, ScheduleId};
-use std::sync::atomic::Ordering;
+use super::{start, start_on};
+use quipu_api::service::{Code, ErrorKind, JobService, JobState};
+use quipu_spec::ids::JobId;
+use quipu_spec::job::Dependency;
+use quipu_test_master::{JobLog, error, eval_spec};
 
 #[tokio::test]
 async fn lists_are_filtered_and_turned_round() {
-    let server = start(|_| {}).await;
-    let mut spec = eval_spec();
-    for i in 0..6_u32 {
+    let server = start_on(JobLog::Disk, |_| {}).await;
+    let master = &server.master;
+    let mut specs = [0, 1, 2, 3, 4, 5].map(|i| {
+        let mut spec = eval_spec();
         spec.name = Some(if i < 3 { "early" } else { "late & loud" }.into());
         spec.queue.labels = [("parity".into(), (i % 2).to_string()), ("all".into(), "yes".into())].into();
-        server.fake.add(&spec);
-    }
-    let waits_for = quipu_spec::job::Dependency { job: JobId(4), on: Default::default() };
-    server.fake.change(JobId(5), |view| view.after = vec![waits_for]);
-    server.fake.change(JobId(2), |view| view.state = JobState::Queued);
-    server.fake.change(JobId(3), |view| view.state = JobState::Failed);
-    server.fake.change(JobId(4), |view| view.schedule = Some(ScheduleId(7)));
+        spec
+    });
+    // Job 1 keeps job 2 in the queue.
+    specs[0].queue.limits = [("license".into(), 1)].into();
+    specs[1].queue.limits = [("license".into(), 1)].into();
+    specs[4].queue.after = vec![Dependency { job: JobId(4), on: Default::default() }];
+    master.add_running(&specs[0]).await;
+    master.submit(&specs[1]).await;
+    master.add_failed(&specs[2], Code::RowFailed).await;
+    let yearly = serde_json::from_value(serde_json::json!({ "cron": "@yearly", "job": specs[3] })).unwrap();
+    let schedule = master.service.add_schedule(yearly, None).await.unwrap().id;
+    let run = master.service.run_schedule(schedule, None).await.unwrap().id;
+    master.until(run, JobState::Running).await;
+    master.submit(&specs[4]).await;
+    master.add_running(&specs[5]).await;
     for (query, ids) in [
         ("", &[1, 2, 3, 4, 5, 6][..]),
         ("?order=newest", &[6, 5, 4, 3, 2, 1]),
@@ -30,7 +39,8 @@ async fn lists_are_filtered_and_turned_round() {
         ("?state=queued,failed", &[2, 3]),
         ("?state=queued&state=failed", &[2, 3]),
         ("?state=succeeded", &[]),
-        ("?schedule=7", &[4]),
+        ("?schedule=1", &[4]),
+        ("?schedule=7", &[]),
         ("?label=parity%3D1", &[2, 4, 6]),
         ("?label=parity%3D1&label=all%3Dyes&state=running", &[4, 6]),
         ("?label=parity=1&label=all=no", &[]),
@@ -47,14 +57,7 @@ async fn lists_are_filtered_and_turned_round() {
 #[tokio::test]
 async fn retried_jobs_are_new_ones() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&eval_spec());
-    server.fake.requests.lock().unwrap().push(quipu_api::service::SubmitRequest {
-        spec: eval_spec(),
-        traceparent: None,
-        idempotency_key: None,
-        token: None,
-    });
-    server.fake.change(job, |view| view.state = JobState::Failed);
+    server.master.add_failed(&eval_spec(), Code::RowFailed).await;
     let headers = [("Idempotency-Key", "again")];
     for _ in 0..2 {
         let answer = server.ask("POST", "/v1/jobs/1:retry", &headers, "").await;
@@ -68,20 +71,19 @@ async fn retried_jobs_are_new_ones() {
 #[tokio::test]
 async fn jobs_are_explained_and_forgotten() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&eval_spec());
+    server.master.add_succeeded(&eval_spec()).await;
     let lines = server.get("/v1/jobs/1/explain").await.json();
-    assert_eq!(lines, serde_json::json!({ "lines": ["job 1 is running", "it is a fake"] }));
-    server.fake.change(job, |view| view.state = JobState::Succeeded);
+    assert_eq!(lines, serde_json::json!({ "lines": ["the job has ended: succeeded"] }));
     let answer = server.ask("DELETE", "/v1/jobs/1", &[], "").await;
     assert_eq!((answer.status, answer.body.len()), (204, 0));
-    assert_eq!(*server.fake.done.borrow(), [format!("forget {job}")]);
+    assert_eq!(server.master.jobs().await, []);
 }
 
 #[tokio::test]
 async fn schedules_live_and_go() {
-    let server = start(|_| {}).await;
+    let server = start_on(JobLog::Disk, |_| {}).await;
     let json = [("Content-Type", "application/json")];
-    let body = r#"{"cron":"*/5 * * * *","job":{"kind":{"eval":{"formulas":["1"]}}}}"#;
+    let body = r#"{"cron":"0 0 29 2 *","job":{"kind":{"eval":{"formulas":["1"]}}}}"#;
     let added = server.ask("POST", "/v1/schedules", &json, body).await;
     assert_eq!((added.status, added.header("location")), (201, Some("/v1/schedules/1")), "{added:?}");
     let view = added.json();
@@ -92,13 +94,15 @@ async fn schedules_live_and_go() {
         let changed = server.ask("POST", &format!("/v1/schedules/1:{action}"), &[], "").await;
         assert_eq!((changed.status, &changed.json()["paused"]), (200, &paused.into()));
     }
-    let hourly = body.replace("*/5", "0");
-    let edited = server.ask("PUT", "/v1/schedules/1", &json, &hourly).await;
-    assert_eq!((edited.status, &edited.json()["spec"]["cron"]), (200, &"0 * * * *".into()));
+    let later = body.replace("0 0 29", "0 6 29");
+    let edited = server.ask("PUT", "/v1/schedules/1", &json, &later).await;
+    assert_eq!((edited.status, &edited.json()["spec"]["cron"]), (200, &"0 6 29 2 *".into()));
     assert_eq!(server.ask("PUT", "/v1/schedules/1", &json, body).await.json(), view);
     let run = server.ask("POST", "/v1/schedules/1:run", &[("Idempotency-Key", "k")], "").await;
     assert_eq!((run.status, run.header("location")), (202, Some("/v1/jobs/1")), "{run:?}");
-    assert_eq!(server.ask("DELETE", "/v1/schedules/1", &[], "").await.json(), view);
+    let last = server.get("/v1/schedules/1").await.json();
+    assert_eq!(last["spec"], view["spec"]);
+    assert_eq!(server.ask("DELETE", "/v1/schedules/1", &[], "").await.json(), last);
     assert_eq!(server.get("/v1/schedules").await.json()["schedules"], serde_json::json!([]));
     for (body, code) in [("{", "bad_json"), ("{}", "bad_field"), (r#"{"cron":"@daily","jobs":1}"#, "bad_field")] {
         let refused = server.ask("POST", "/v1/schedules", &json, body).await;
@@ -110,12 +114,12 @@ async fn schedules_live_and_go() {
 async fn readiness_tells_why_it_is_red() {
     let server = start(|_| {}).await;
     assert_eq!(server.get("/readyz").await.status, 200);
-    *server.fake.unready.lock().unwrap() = Some(error(ErrorKind::Internal, "disk_full"));
+    server.master.spy.set_unready(Some(error(ErrorKind::Internal, "disk_full")));
     let answer = server.get("/readyz").await;
     assert_eq!((answer.status, answer.problem().as_str()), (503, "not_ready"));
     assert!(answer.json()["detail"].as_str().unwrap().contains("disk_full happened"), "{answer:?}");
     assert_eq!(server.get("/healthz").await.status, 200);
-    *server.fake.unready.lock().unwrap() = None;
+    server.master.spy.set_unready(None);
     assert_eq!(server.get("/readyz").await.status, 200);
 }
 
@@ -126,7 +130,7 @@ async fn one_client_does_not_take_every_place() {
         config.limits.operator_requests_max = 0;
     })
     .await;
-    server.fake.gate.forget_permits(1000);
+    server.master.spy.hold_submissions(true);
     let post =
         request("POST", "/v1/jobs", &[("Content-Type", "application/json")], r#"{"kind":{"eval":{"formulas":["1"]}}}"#);
     let address = server.address;
@@ -136,12 +140,12 @@ async fn one_client_does_not_take_every_place() {
             tokio::spawn(async move { super::raw::exchange(address, &post).await })
         })
         .collect();
-    wait_until("both are submitted", || server.fake.submitting.load(Ordering::Relaxed) == 2).await;
+    wait_until("both are submitted", || server.master.spy.calls().submissions.len() == 2).await;
     let third = server.get("/v1/jobs").await;
     assert_eq!((third.status, third.problem().as_str()), (429, "too_many_requests_of_client"));
     assert_eq!(third.header("retry-after"), Some("1"));
     assert_eq!(server.get("/readyz").await.status, 200);
-    server.fake.gate.add_permits(2);
+    server.master.spy.hold_submissions(false);
     for held in held {
         assert_eq!(held.await.unwrap().status, 202);
     }

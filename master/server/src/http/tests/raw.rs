@@ -1,5 +1,6 @@
 //! Raw HTTP on a socket, for what a well-behaved client cannot send or see.
 
+pub use quipu_test_master::wait_until;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -83,16 +84,6 @@ pub async fn read_until(socket: &mut (impl AsyncRead + Unpin), text: &str) -> St
         assert_ne!(read.unwrap(), 0, "closed before {text:?}: {:?}", String::from_utf8_lossy(&bytes));
     }
     String::from_utf8_lossy(&bytes).into_owned()
-}
-
-/// Waits for something that the server does by itself.
-pub async fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::task::yield_now().await;
-        }
-    };
-    timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("not in time: {what}"));
 }
 
 pub async fn read_answer(socket: &mut TcpStream) -> Answer {

@@ -1,13 +1,10 @@
 //! Followers relay requests to the leader.
 
-use super::fake::eval_spec;
 use super::raw::{Answer, DEADLINE, TOKEN, parse, read_answer, read_until, request, wait_until};
 use super::{HttpConfig, Server, start};
 use crate::http::grpc::proto::quipu_client::QuipuClient;
 use crate::http::grpc::proto::{Formulas, GetJobRequest, ResultsRequest, SubmitRequest, submit_request};
 use crate::http::{MasterPeers, PROTOCOL};
-use bytes::Bytes;
-use futures_util::{StreamExt, stream};
 use quipu_master_core::access::audit::AuditLog;
 use quipu_master_core::leadership::{Lead, Leader, Leadership};
 use quipu_master_store::Opened;
@@ -15,10 +12,10 @@ use quipu_master_store::command::Command;
 use quipu_master_store::testing::new_job;
 use quipu_net::link::MasterChannel;
 use quipu_net::trust::{ClusterSecret, NodeTrust, Pki, node_name};
-use quipu_spec::ids::{NodeId, Role};
+use quipu_spec::ids::{JobId, NodeId, Role};
+use quipu_test_master::{eval_spec, eval_spec_with_rows};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -81,17 +78,17 @@ async fn any_master_answers_for_the_one_that_leads() {
     let made = follower.server.ask("POST", "/v1/jobs", &json, &spec()).await;
     assert_eq!((made.status, made.header("location"), made.complete), (202, Some("/v1/jobs/1"), true), "{made:?}");
     assert_eq!(made.header("quipu-leader"), Some(format!("http://{}", leader.server.address).as_str()));
-    let submitted = leader.server.fake.requests.lock().unwrap()[0].clone();
+    let submitted = leader.server.master.spy.calls().submissions[0].clone();
     assert_eq!(submitted.idempotency_key.as_deref(), Some("k1"));
-    assert!(follower.server.fake.requests.lock().unwrap().is_empty());
+    assert!(follower.server.master.spy.calls().submissions.is_empty());
     assert_eq!(follower.server.get("/v1/jobs/1").await.json()["id"], 1);
-    assert_eq!(follower.server.get("/v1/jobs/9").await.problem(), "no_such_job");
+    assert_eq!(follower.server.get("/v1/jobs/9").await.problem(), "unknown_job");
     assert_eq!(follower.server.get("/v1/nowhere").await.problem(), "no_such_route");
 
     let table = "a\n".repeat(1 << 20);
     let taken = follower.server.ask("PUT", "/v1/uploads", &[], &table).await;
     assert_eq!(taken.json()["bytes"], table.len());
-    assert_eq!(leader.server.fake.uploaded.lock().unwrap().len(), table.len());
+    assert_eq!(leader.server.master.uploads()[0].len(), table.len());
 
     let page = follower.server.ask("GET", "/jobs/1", &[("Accept", "text/html")], "").await;
     assert!(page.status == 200 && page.text().contains("<html"), "{page:?}");
@@ -100,17 +97,15 @@ async fn any_master_answers_for_the_one_that_leads() {
 #[tokio::test]
 async fn streams_come_piece_by_piece_and_end_with_their_client() {
     let (leader, follower) = pair(|_| {}, |_| {}).await;
-    let job = leader.server.fake.add(&eval_spec());
+    let job = leader.server.master.add_running(&eval_spec_with_rows(2)).await;
     let mut events = open(&follower.server, "/v1/jobs/1/events").await;
     read_until(&mut events, "\"rows_done\":0").await;
-    leader.server.fake.change(job, |view| view.rows_done += 1);
+    leader.server.master.emit(job, "first").await;
     read_until(&mut events, "\"rows_done\":1").await;
-    assert_eq!(leader.server.fake.watchers(job), 1);
+    assert_eq!(leader.server.master.spy.open_watches(), 1);
     drop(events);
-    wait_until("the leader hears that the client has gone", || leader.server.fake.watchers(job) == 0).await;
+    wait_until("the leader hears that the client has gone", || leader.server.master.spy.open_watches() == 0).await;
 
-    let pieces = stream::iter([Ok(Bytes::from_static(b"first"))]).chain(stream::pending());
-    *leader.server.fake.results.lock().unwrap() = Some(pieces.boxed());
     let mut results = open(&follower.server, "/v1/jobs/1/results").await;
     read_until(&mut results, "first").await;
     let mut old = TcpStream::connect(follower.server.address).await.unwrap();
@@ -132,11 +127,10 @@ async fn calls_of_grpc_are_passed_on_with_their_trailers() {
     }
     let job = Some(submit_request::Job::Formulas(Formulas { formulas: vec!["1+2".into()] }));
     client.submit(ours(SubmitRequest { job, idempotency_key: String::new() })).await.unwrap();
-    assert_eq!(leader.server.fake.requests.lock().unwrap().len(), 1);
+    assert_eq!(leader.server.master.jobs().await.len(), 1);
     let unknown = client.get_job(ours(GetJobRequest { id: 9 })).await.unwrap_err();
     assert_eq!(unknown.code(), tonic::Code::NotFound, "{unknown:?}");
-    let pieces = [Ok(Bytes::from_static(b"a")), Ok(Bytes::from_static(b"b"))];
-    *leader.server.fake.results.lock().unwrap() = Some(stream::iter(pieces).boxed());
+    leader.server.master.emit(JobId(1), "ab").await;
     let mut results = client.results(ours(ResultsRequest { id: 1, ..Default::default() })).await.unwrap().into_inner();
     let mut all = Vec::new();
     while let Some(piece) = results.message().await.unwrap() {
@@ -180,7 +174,7 @@ async fn who_takes_a_stale_answer_is_told_how_far_it_is() {
         .await
         .unwrap();
     let (leader, follower) = pair(|_| {}, |config| config.store = Some(store)).await;
-    leader.server.fake.add(&eval_spec());
+    leader.server.master.add_running(&eval_spec()).await;
     let count = |answer: &Answer| answer.json()["jobs"].as_array().unwrap().len();
     let live = follower.server.get("/v1/jobs?limit=5").await;
     assert_eq!((count(&live), live.header("quipu-applied")), (1, None));
@@ -237,14 +231,14 @@ async fn masters_that_point_at_each_other_end_it() {
 #[tokio::test]
 async fn what_a_deposed_leader_was_asked_breaks_off() {
     let (leader, follower) = pair(|_| {}, |_| {}).await;
-    leader.server.fake.add(&eval_spec());
+    leader.server.master.add_running(&eval_spec()).await;
     let mut streams = Vec::new();
     for server in [&follower.server, &leader.server] {
         let mut socket = open(server, "/v1/jobs/1/events").await;
         let begun = read_until(&mut socket, "\"running\"").await;
         streams.push((socket, begun.into_bytes()));
     }
-    leader.server.fake.gate.forget_permits(1_000);
+    leader.server.master.spy.hold_submissions(true);
     let submission = tokio::spawn({
         let address = follower.server.address;
         async move {
@@ -252,7 +246,7 @@ async fn what_a_deposed_leader_was_asked_breaks_off() {
             super::exchange(address, &request("POST", "/v1/jobs", &json, &spec())).await
         }
     });
-    wait_until("the leader has the job", || leader.server.fake.submitting.load(Ordering::Relaxed) == 1).await;
+    wait_until("the leader has the job", || leader.server.master.spy.calls().submissions.len() == 1).await;
     for master in [&leader, &follower] {
         master.lead.send_replace(Lead::Nobody);
     }
@@ -284,7 +278,7 @@ async fn a_token_that_only_the_leader_knows_is_good_at_once() {
 #[tokio::test]
 async fn no_more_is_passed_on_than_may_be() {
     let (leader, follower) = pair(|_| {}, |config| config.limits.passed_on_max = 1).await;
-    leader.server.fake.add(&eval_spec());
+    leader.server.master.add_running(&eval_spec()).await;
     let mut events = open(&follower.server, "/v1/jobs/1/events").await;
     read_until(&mut events, "\"running\"").await;
     let refused = follower.server.get("/v1/jobs").await;

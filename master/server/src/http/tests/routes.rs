@@ -1,11 +1,14 @@
 //! Routes, statuses, errors, and authentication.
 
-use super::fake::{error, eval_spec};
 use super::raw::{DEADLINE, TOKEN, exchange, wait_until};
 use super::start;
 use crate::http::{HttpConfig, HttpError, serve};
-use quipu_api::service::{ErrorKind, JobState, Place};
+use quipu_api::service::{ErrorKind, NodeState, Place};
+use quipu_master_core::jobs::admission::Admission;
+use quipu_master_core::local::{LocalMaster, LocalMasterArgs};
+use quipu_node::files::SharedFolders;
 use quipu_spec::ids::JobId;
+use quipu_test_master::{TestMaster, error, eval_spec};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::timeout;
@@ -15,8 +18,8 @@ const EVAL: &str = r#"{"kind":{"eval":{"formulas":["1+2"]}},"bindings":[["x",{"f
 #[tokio::test]
 async fn every_route_answers() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&eval_spec());
-    server.fake.change(job, |view| view.state = JobState::Succeeded);
+    server.master.add_succeeded(&eval_spec()).await;
+    server.master.add_running(&eval_spec()).await;
     for (method, path, status) in [
         ("GET", "/v1/jobs", 200),
         ("GET", "/v1/jobs?after=0&limit=1000", 200),
@@ -25,11 +28,11 @@ async fn every_route_answers() {
         ("HEAD", "/v1/jobs/1", 200),
         ("GET", "/v1/jobs/1/events", 200),
         ("GET", "/v1/jobs/1/results", 200),
-        ("POST", "/v1/jobs/1:cancel", 202),
-        ("POST", "/v1/jobs/1%3Acancel", 202),
-        ("POST", "/v1/jobs/1:pause", 200),
-        ("POST", "/v1/jobs/1:resume", 200),
-        ("POST", "/v1/jobs/1:set?priority=-5", 200),
+        ("POST", "/v1/jobs/2:pause", 200),
+        ("POST", "/v1/jobs/2:resume", 200),
+        ("POST", "/v1/jobs/2:set?priority=-5", 200),
+        ("POST", "/v1/jobs/2:cancel", 202),
+        ("POST", "/v1/jobs/2%3Acancel", 202),
         ("POST", "/v1/queue:pause", 204),
         ("POST", "/v1/queue:resume?namespace=a", 204),
         ("POST", "/v1/jobs/1:retry", 202),
@@ -52,27 +55,26 @@ async fn every_route_answers() {
         assert!(answer.header("cache-control").is_some_and(|value| value.starts_with("no-store")), "{answer:?}");
         assert_eq!(answer.header("x-content-type-options"), Some("nosniff"));
     }
-    assert_eq!(server.fake.drained.lock().unwrap()[0].as_str(), "worker-1");
+    wait_until("the worker drains", || server.master.worker().state == NodeState::Draining).await;
 }
 
 #[tokio::test]
 async fn what_is_not_there_is_a_problem() {
     let server = start(|_| {}).await;
-    server.fake.add(&eval_spec());
+    server.master.add_running(&eval_spec()).await;
     for (method, path, status, code) in [
         ("GET", "/nowhere", 404, "no_such_route"),
         ("GET", "/v1/jobs/", 404, "no_such_route"),
-        ("GET", "/v1/jobs/9", 404, "no_such_job"),
-        ("GET", "/v1/jobs/9/events", 404, "no_such_job"),
-        ("GET", "/v1/jobs/9/results", 404, "no_such_job"),
-        ("POST", "/v1/jobs/9:cancel", 404, "no_such_job"),
+        ("GET", "/v1/jobs/9", 404, "unknown_job"),
+        ("GET", "/v1/jobs/9/events", 404, "unknown_job"),
+        ("GET", "/v1/jobs/9/results", 404, "unknown_job"),
+        ("POST", "/v1/jobs/9:cancel", 404, "unknown_job"),
         ("POST", "/v1/jobs/1:explode", 404, "no_such_action"),
-        ("POST", "/v1/nodes/nobody:drain", 404, "no_such_node"),
+        ("POST", "/v1/nodes/nobody:drain", 404, "unknown_node"),
         ("POST", "/v1/nodes/worker-1:forget", 409, "node_is_there"),
         ("POST", "/v1/masters/master-1:remove", 409, "masters_stay"),
         ("POST", "/v1/masters/master-1:lead", 409, "masters_stay"),
         ("POST", "/v1/masters/master-1:add", 409, "masters_stay"),
-        ("POST", "/v1/backup", 409, "no_backup"),
         ("GET", "/v1/nodes?state=down", 400, "bad_query"),
         ("GET", "/v1/nodes?zone=a", 400, "bad_query"),
         ("POST", "/v1/nodes/worker-1:feed", 404, "no_such_action"),
@@ -99,11 +101,11 @@ async fn what_is_not_there_is_a_problem() {
         ("POST", "/v1/queue:pause?namespace=A", 400, "bad_query"),
         ("GET", "/v1/jobs?label=a%3Db&label=a%3Dc", 400, "bad_query"),
         ("GET", "/v1/jobs/1:nothing", 400, "bad_job_id"),
-        ("GET", "/v1/jobs/9/explain", 404, "no_such_job"),
-        ("POST", "/v1/jobs/9:retry", 404, "no_such_job"),
-        ("POST", "/v1/jobs/1:retry", 409, "not_ended"),
-        ("DELETE", "/v1/jobs/1", 409, "not_ended"),
-        ("DELETE", "/v1/jobs/9", 404, "no_such_job"),
+        ("GET", "/v1/jobs/9/explain", 404, "unknown_job"),
+        ("POST", "/v1/jobs/9:retry", 404, "unknown_job"),
+        ("POST", "/v1/jobs/1:retry", 409, "job_not_ended"),
+        ("DELETE", "/v1/jobs/1", 409, "job_not_ended"),
+        ("DELETE", "/v1/jobs/9", 404, "unknown_job"),
         ("DELETE", "/v1/jobs/1:cancel", 405, "method_not_allowed"),
         ("GET", "/v1/jobs:batch", 405, "method_not_allowed"),
         ("GET", "/v1/schedules/1", 404, "unknown_schedule"),
@@ -130,6 +132,16 @@ async fn what_is_not_there_is_a_problem() {
 }
 
 #[tokio::test]
+async fn backup_needs_a_data_directory() {
+    let admission = Admission::new(&Default::default(), &Default::default(), SharedFolders::Any);
+    let (_master, service) = LocalMaster::start(LocalMasterArgs::in_memory(admission)).await.unwrap();
+    let config = HttpConfig::new("127.0.0.1:0".parse().unwrap(), Arc::new(|token| token == TOKEN));
+    let (address, _) = serve(config, Arc::new(service), std::future::pending()).await.unwrap();
+    let answer = exchange(address, &super::request("POST", "/v1/backup", &[], "")).await;
+    assert_eq!((answer.status, answer.problem().as_str(), answer.header("allow")), (409, "no_backup", None));
+}
+
+#[tokio::test]
 async fn every_kind_of_error_has_its_status() {
     let server = start(|_| {}).await;
     for (kind, status) in [
@@ -150,7 +162,7 @@ async fn every_kind_of_error_has_its_status() {
         let mut told = error(kind, "some_code");
         told.place = Some(Place { formula: "1 +".into(), line: 1, column: 3 });
         told.retry_after_s = (kind == ErrorKind::Busy).then_some(9);
-        *server.fake.error.lock().unwrap() = Some(told);
+        server.master.spy.set_error(Some(told));
         let answer = server.submit(EVAL).await;
         assert_eq!((answer.status, answer.problem().as_str()), (status, "some_code"));
         assert_eq!(answer.json()["kind"], serde_json::to_value(kind).unwrap());
@@ -174,9 +186,9 @@ async fn submit_answers_the_job_and_its_place() {
     }
     let other = EVAL.replace("1+2", "1+3");
     let answer = server.ask("POST", "/v1/jobs", &headers, &other).await;
-    assert_eq!((answer.status, answer.problem().as_str()), (409, "key_reused"));
-    let requests = server.fake.requests.lock().unwrap();
-    assert_eq!(requests.len(), 1);
+    assert_eq!((answer.status, answer.problem().as_str()), (409, "idempotency_key_reused"));
+    let requests = server.master.spy.calls().submissions;
+    assert_eq!(server.master.jobs().await.len(), 1);
     assert_eq!((requests[0].idempotency_key.as_deref(), requests[0].traceparent.as_deref()), (Some("k1"), Some(trace)));
     assert_eq!(requests[0].spec, serde_json::from_str(EVAL).unwrap());
 }
@@ -186,15 +198,13 @@ async fn unusable_trace_contexts_are_ignored() {
     let server = start(|_| {}).await;
     let headers = [("Content-Type", "application/json"), ("Traceparent", "00-0-0-00")];
     assert_eq!(server.ask("POST", "/v1/jobs", &headers, EVAL).await.status, 202);
-    assert_eq!(server.fake.requests.lock().unwrap()[0].traceparent, None);
+    assert_eq!(server.master.spy.calls().submissions[0].traceparent, None);
 }
 
 #[tokio::test]
 async fn jobs_come_in_pages() {
     let server = start(|_| {}).await;
-    for _ in 0..5 {
-        server.fake.add(&eval_spec());
-    }
+    server.master.add_queued(&eval_spec(), 5).await;
     let mut seen = Vec::new();
     let mut path = "/v1/jobs?limit=2".to_owned();
     loop {
@@ -228,7 +238,10 @@ async fn body_errors_name_line_column_and_field() {
             assert!(detail.contains(part), "{part:?} is not in {detail:?}");
         }
     }
-    assert_eq!(server.submit(r#"{"kind":{"eval":{"formulas":[]}}}"#).await.problem(), "no_formula");
+    assert_eq!(
+        server.submit(r#"{"kind":{"eval":{"formulas":["1"]}},"reductions":["sum"]}"#).await.problem(),
+        "no_reductions"
+    );
 }
 
 #[tokio::test]
@@ -249,7 +262,7 @@ async fn other_media_types_and_bad_keys_are_refused() {
         let answer = server.ask("POST", "/v1/jobs", headers, EVAL).await;
         assert_eq!((answer.status, answer.problem().as_str()), (400, code), "{headers:?}");
     }
-    assert!(server.fake.requests.lock().unwrap().is_empty());
+    assert!(server.master.spy.calls().submissions.is_empty());
 }
 
 #[tokio::test]
@@ -346,7 +359,7 @@ async fn readiness_is_the_masters() {
 #[tokio::test]
 async fn accepted_job_is_answered_so_whatever_becomes_of_it_then() {
     let server = start(|_| {}).await;
-    server.fake.jobs_unreadable.store(true, Ordering::Relaxed);
+    server.master.spy.set_job_error(Some(error(ErrorKind::Internal, "unreadable")));
     let answer = server.submit(EVAL).await;
     assert_eq!((answer.status, answer.json()["id"].as_u64()), (202, Some(1)), "{answer:?}");
     assert_eq!(answer.header("location"), Some("/v1/jobs/1"));
@@ -356,7 +369,8 @@ async fn accepted_job_is_answered_so_whatever_becomes_of_it_then() {
 #[tokio::test]
 async fn panic_costs_its_own_request_only() {
     let server = start(|_| {}).await;
-    let answer = server.submit(&EVAL.replace("{\"kind\"", "{\"name\":\"panic\",\"kind\"")).await;
+    server.master.spy.panic_once();
+    let answer = server.submit(EVAL).await;
     assert_eq!((answer.status, answer.problem().as_str()), (500, "panic"));
     assert!(!answer.text().contains("told to"), "{}", answer.text());
     assert_eq!(server.submit(EVAL).await.status, 202);
@@ -367,7 +381,7 @@ async fn panic_costs_its_own_request_only() {
 async fn plain_http_stays_on_loopback() {
     for bind in ["0.0.0.0:0", "[::]:0", "192.0.2.1:0", "[::ffff:192.0.2.1]:0"] {
         let config = HttpConfig::new(bind.parse().unwrap(), Arc::new(|_| true));
-        let refused = serve(config, Arc::new(super::Fake::default()), std::future::pending()).await.unwrap_err();
+        let refused = serve(config, TestMaster::start().await.spy, std::future::pending()).await.unwrap_err();
         assert!(matches!(refused, HttpError::PlainBeyondLoopback(_)), "{bind}: {refused}");
     }
 }
@@ -376,28 +390,28 @@ async fn plain_http_stays_on_loopback() {
 async fn taken_address_is_named() {
     let server = start(|_| {}).await;
     let config = HttpConfig::new(server.address, Arc::new(|_| true));
-    let refused = serve(config, server.fake.clone(), std::future::pending()).await.unwrap_err().to_string();
+    let refused = serve(config, server.master.spy.clone(), std::future::pending()).await.unwrap_err().to_string();
     assert!(refused.contains(&server.address.to_string()), "{refused}");
 }
 
 #[tokio::test]
 async fn shutdown_lets_requests_finish_and_ends_streams() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&eval_spec());
-    server.fake.gate.forget_permits(1000);
-    let (address, fake) = (server.address, server.fake.clone());
+    let job = server.master.add_running(&eval_spec()).await;
+    server.master.spy.hold_submissions(true);
+    let address = server.address;
     let post = super::request("POST", "/v1/jobs", &[("Content-Type", "application/json")], EVAL);
     let slow = tokio::spawn(async move { exchange(address, &post).await });
     let events =
         tokio::spawn(async move { exchange(address, &super::request("GET", "/v1/jobs/1/events", &[], "")).await });
-    let both_run = || fake.watchers(job) > 0 && fake.submitting.load(Ordering::Relaxed) > 0;
+    let both_run = || server.master.spy.open_watches() > 0 && server.master.spy.calls().submissions.len() == 1;
     wait_until("both requests are being answered", both_run).await;
     server.stop.send(()).unwrap();
     let events = events.await.unwrap();
     assert!(!events.complete && events.text().contains("\"state\":\"running\""), "{events:?}");
-    server.fake.gate.add_permits(1);
+    server.master.spy.hold_submissions(false);
     assert_eq!(slow.await.unwrap().status, 202);
     timeout(DEADLINE, server.task).await.unwrap().unwrap();
-    assert_eq!(server.fake.requests.lock().unwrap().len(), 1);
+    assert_eq!(server.master.jobs().await.len(), 2);
     assert_eq!(job, JobId(1));
 }

@@ -1,14 +1,14 @@
 //! Fair shares of connections, streams and unauthenticated requests.
 
 use super::access::record;
-use super::fake::eval_spec;
 use super::raw::{DEADLINE, TOKEN, read_answer, request};
 use super::{Server, start};
 use quipu_master_core::access::tokens::TokenTable;
 use quipu_master_store::record::TokenRecord;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_spec::access::AccessRole;
-use quipu_spec::ids::TokenId;
+use quipu_spec::ids::{JobId, TokenId};
+use quipu_test_master::eval_spec;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +72,7 @@ async fn connections_in_use_are_not_taken_and_operators_get_in_beyond_them() {
         config.token_table = tokens(vec![record("qp_r", AccessRole::Read, None)]);
     })
     .await;
-    server.fake.add(&eval_spec());
+    server.master.add_running(&eval_spec()).await;
     let mut held = Vec::new();
     for _ in 0..2 {
         held.push(open(from_elsewhere(&server).await, "qp_r", "/v1/jobs/1/events").await);
@@ -101,7 +101,7 @@ async fn streams_of_one_tenant_leave_others_their_part() {
     for namespace in ["a", "b"] {
         let mut spec = eval_spec();
         spec.queue.namespace = namespace.parse().unwrap();
-        server.fake.add(&spec);
+        server.master.add_running(&spec).await;
     }
     for (path_a, path_b, code) in [
         ("/v1/jobs/1/events", "/v1/jobs/2/events", "too_many_streams"),
@@ -123,6 +123,7 @@ async fn streams_of_one_tenant_leave_others_their_part() {
         let _operator = open(connect().await, TOKEN, path_b).await;
     }
     // Results have places of their own.
+    server.master.succeed(JobId(2)).await;
     let results = server.ask("GET", "/v1/jobs/2/results", &[("Authorization", "Bearer qp_b")], "").await;
     assert_eq!(results.status, 200);
 }
@@ -131,12 +132,11 @@ async fn streams_of_one_tenant_leave_others_their_part() {
 async fn streams_end_with_their_token() {
     let server = start(|config| {
         let mut record = record("qp_brief", AccessRole::Read, None);
-        record.expires_at_ms = Some(unix_ms() + 8_000);
+        record.expires_at_ms = Some(unix_ms() + 4_000);
         config.token_table = tokens(vec![record]);
     })
     .await;
-    server.fake.add(&eval_spec());
-    *server.fake.results.lock().unwrap() = Some(Box::pin(futures_util::stream::pending()));
+    server.master.add_running(&eval_spec()).await;
     let mut streams = Vec::new();
     for path in ["/v1/jobs/1/events", "/v1/events", "/live/overview", "/v1/jobs/1/results"] {
         let socket = TcpStream::connect(server.address).await.unwrap();

@@ -1,12 +1,13 @@
 //! Events, results and uploads.
 
-use super::fake::{digest_of, error, eval_spec};
 use super::raw::{DEADLINE, exchange, parse, read_answer, read_until, request, wait_until};
 use super::start;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use quipu_api::service::{ErrorKind, JobState};
+use quipu_api::service::{Code, ErrorKind};
+use quipu_spec::ids::JobId;
 use quipu_spec::job::{Reduction, RowFormat};
+use quipu_test_master::{digest_of, error, eval_spec, eval_spec_with_rows};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -17,31 +18,32 @@ use tokio::time::timeout;
 #[tokio::test]
 async fn events_end_after_the_final_state() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&eval_spec());
+    let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     let mut socket = TcpStream::connect(server.address).await.unwrap();
     socket.write_all(request("GET", "/v1/jobs/1/events", &[], "").as_bytes()).await.unwrap();
     let mut bytes = read_until(&mut socket, "\"running\"").await.into_bytes();
-    server.fake.change(job, |view| view.rows_done = 1);
+    server.master.emit(job, "3\n").await;
     bytes.extend(read_until(&mut socket, "\"rows_done\":1").await.into_bytes());
-    server.fake.change(job, |view| view.state = JobState::Succeeded);
+    server.master.succeed(job).await;
     timeout(DEADLINE, socket.read_to_end(&mut bytes)).await.unwrap().unwrap();
     let answer = parse(&bytes);
     assert!(answer.complete);
     assert_eq!(answer.header("content-type"), Some("text/event-stream"));
     let ids: Vec<_> = answer.text().lines().filter_map(|line| line.strip_prefix("id: ")).collect();
-    assert_eq!(ids, ["1", "2", "3-final"]);
+    let last = ids.len();
+    assert!(last >= 3, "{ids:?}");
+    assert_eq!(ids, (1..last).map(|id| id.to_string()).chain([format!("{last}-final")]).collect::<Vec<_>>());
     let data = answer.text().lines().filter_map(|line| line.strip_prefix("data: "));
     let states: Vec<_> =
         data.map(|json| serde_json::from_str::<serde_json::Value>(json).unwrap()["state"].clone()).collect();
-    assert_eq!(states, ["running", "running", "succeeded"]);
-    assert_eq!(server.fake.watchers(job), 0);
+    assert_eq!(states, [vec!["running"; last - 1], vec!["succeeded"]].concat());
+    assert_eq!(server.master.spy.open_watches(), 0);
 }
 
 #[tokio::test]
 async fn events_continue_after_the_last_one_seen() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&eval_spec());
-    server.fake.change(job, |view| view.state = JobState::Failed);
+    server.master.add_failed(&eval_spec(), Code::RowFailed).await;
     let answer = server.ask("GET", "/v1/jobs/1/events", &[("Last-Event-ID", "41")], "").await;
     assert!(answer.text().contains("id: 42-final"), "{answer:?}");
     let answer = server.ask("GET", "/v1/jobs/1/events", &[("Last-Event-ID", "42-final")], "").await;
@@ -51,7 +53,7 @@ async fn events_continue_after_the_last_one_seen() {
 #[tokio::test]
 async fn silent_event_streams_carry_comments() {
     let server = start(|config| config.protocol.keep_alive_interval = Duration::from_millis(20)).await;
-    server.fake.add(&eval_spec());
+    server.master.add_running(&eval_spec()).await;
     let mut socket = TcpStream::connect(server.address).await.unwrap();
     socket.write_all(request("GET", "/v1/jobs/1/events", &[], "").as_bytes()).await.unwrap();
     read_until(&mut socket, "\n:\n\n").await;
@@ -60,30 +62,30 @@ async fn silent_event_streams_carry_comments() {
 #[tokio::test]
 async fn watcher_that_leaves_is_forgotten() {
     let server = start(|_| {}).await;
-    let job = server.fake.add(&eval_spec());
+    server.master.add_running(&eval_spec()).await;
     let mut socket = TcpStream::connect(server.address).await.unwrap();
     socket.write_all(request("GET", "/v1/jobs/1/events", &[], "").as_bytes()).await.unwrap();
     read_until(&mut socket, "\"running\"").await;
-    assert_eq!(server.fake.watchers(job), 1);
+    assert_eq!(server.master.spy.open_watches(), 1);
     drop(socket);
-    wait_until("the watch is dropped", || server.fake.watchers(job) == 0).await;
+    wait_until("the watch is dropped", || server.master.spy.open_watches() == 0).await;
 }
 
 #[tokio::test]
 async fn results_have_the_media_type_of_their_form() {
     let server = start(|_| {}).await;
     let mut spec = eval_spec();
-    server.fake.add(&spec);
+    server.master.add_succeeded(&spec).await;
     spec.kind = serde_json::from_str(
         r#"{"sweep":{"formula":"x","name":"y","axes":[{"name":"x","values":{"int_range":{"start":0,"stop":9,"step":1}}}]}}"#,
     )
     .unwrap();
     for format in [RowFormat::Csv, RowFormat::Ndjson, RowFormat::Plain] {
         spec.format = format;
-        server.fake.add(&spec);
+        server.master.add_succeeded(&spec).await;
     }
     spec.reductions = vec![Reduction::Sum];
-    server.fake.add(&spec);
+    server.master.add_succeeded(&spec).await;
     for (job, media_type) in [
         (1, "application/x-ndjson"),
         (2, "text/csv; charset=utf-8"),
@@ -91,21 +93,23 @@ async fn results_have_the_media_type_of_their_form() {
         (4, "text/plain; charset=utf-8"),
         (5, "application/json"),
     ] {
-        let pieces = [Bytes::from_static(b"a"), Bytes::from_static(b"bc")].map(Ok);
-        *server.fake.results.lock().unwrap() = Some(stream::iter(pieces).boxed());
         let answer = server.get(&format!("/v1/jobs/{job}/results")).await;
         assert_eq!((answer.status, answer.header("content-type")), (200, Some(media_type)));
-        assert_eq!((answer.text(), answer.complete), ("abc", true));
+        assert_eq!((answer.body, answer.complete), (server.master.output(JobId(job)).await, true));
     }
 }
 
 #[tokio::test]
 async fn results_that_fail_on_the_way_never_look_complete() {
     let server = start(|_| {}).await;
-    server.fake.add(&eval_spec());
-    let pieces = [Ok(Bytes::from_static(b"1\n")), Err(error(ErrorKind::Evaluation, "int_overflow"))];
-    *server.fake.results.lock().unwrap() = Some(stream::iter(pieces).boxed());
-    let answer = server.get("/v1/jobs/1/results").await;
+    let job = server.master.add_running(&eval_spec_with_rows(2)).await;
+    server.master.emit(job, "first\n").await;
+    let mut socket = TcpStream::connect(server.address).await.unwrap();
+    socket.write_all(request("GET", "/v1/jobs/1/results", &[], "").as_bytes()).await.unwrap();
+    let mut bytes = read_until(&mut socket, "first\n").await.into_bytes();
+    server.master.fail(job, Code::IntOverflow).await;
+    let _ = timeout(DEADLINE, socket.read_to_end(&mut bytes)).await.expect("the stream ends");
+    let answer = parse(&bytes);
     assert_eq!(answer.status, 200);
     assert!(!answer.complete, "{answer:?}");
 }
@@ -113,23 +117,17 @@ async fn results_that_fail_on_the_way_never_look_complete() {
 #[tokio::test]
 async fn streams_that_a_stop_cuts_off_never_look_complete() {
     let server = start(|_| {}).await;
-    server.fake.add(&eval_spec());
-    let ended = server.fake.add(&eval_spec());
-    server.fake.change(ended, |view| view.state = JobState::Succeeded);
+    let running = server.master.add_running(&eval_spec_with_rows(2)).await;
+    server.master.emit(running, "id: 1").await;
+    let ended = server.master.add_running(&eval_spec()).await;
+    server.master.emit(ended, "id: 1").await;
+    server.master.succeed(ended).await;
     let mut sockets = Vec::new();
+    // The second result stream is slow: it is still open when the server stops.
     let (more, rest) = tokio::sync::oneshot::channel();
-    let rest = stream::once(async { Ok(rest.await.unwrap()) }).boxed();
-    for (path, rest) in [
-        ("/v1/jobs/1/events", None),
-        ("/v1/events", None),
-        ("/live/jobs/1", None),
-        ("/v1/jobs/1/results", Some(stream::pending().boxed())),
-        ("/v1/jobs/2/results", Some(rest)),
-    ] {
-        if let Some(rest) = rest {
-            let first = stream::iter([Ok(Bytes::from_static(b"id: 1"))]);
-            *server.fake.results.lock().unwrap() = Some(first.chain(rest).boxed());
-        }
+    server.master.spy.alter_results(|chunks| chunks);
+    server.master.spy.alter_results(|chunks| chunks.chain(stream::once(async { Ok(rest.await.unwrap()) })).boxed());
+    for path in ["/v1/jobs/1/events", "/v1/events", "/live/jobs/1", "/v1/jobs/1/results", "/v1/jobs/2/results"] {
         let mut socket = TcpStream::connect(server.address).await.unwrap();
         socket.write_all(request("GET", path, &[], "").as_bytes()).await.unwrap();
         let read = read_until(&mut socket, "id: 1").await.into_bytes();
@@ -151,14 +149,14 @@ async fn streams_that_a_stop_cuts_off_never_look_complete() {
 #[tokio::test]
 async fn results_that_fail_at_once_are_a_problem() {
     let server = start(|_| {}).await;
-    server.fake.add(&eval_spec());
+    server.master.add_running(&eval_spec()).await;
     let failure = || Err(error(ErrorKind::Evaluation, "int_overflow"));
     let soon = async move {
         tokio::task::yield_now().await;
         failure()
     };
     for pieces in [stream::iter([failure()]).boxed(), stream::once(soon).boxed()] {
-        *server.fake.results.lock().unwrap() = Some(pieces);
+        server.master.spy.alter_results(|_| pieces);
         let answer = server.get("/v1/jobs/1/results").await;
         assert_eq!((answer.status, answer.problem().as_str()), (422, "int_overflow"));
     }
@@ -167,7 +165,7 @@ async fn results_that_fail_at_once_are_a_problem() {
 #[tokio::test]
 async fn results_need_a_version_with_chunks() {
     let server = start(|_| {}).await;
-    server.fake.add(&eval_spec());
+    server.master.add_running(&eval_spec()).await;
     let old = request("GET", "/v1/jobs/1/results", &[], "").replace("HTTP/1.1", "HTTP/1.0");
     let answer = exchange(server.address, &old).await;
     assert_eq!((answer.status, answer.problem().as_str()), (505, "http_version"));
@@ -178,14 +176,14 @@ async fn results_flow_no_faster_than_they_are_read() {
     const PIECE: usize = 64 << 10;
     const PIECES: usize = 1000;
     let server = start(|config| config.protocol.write_stall_timeout = Duration::from_millis(300)).await;
-    server.fake.add(&eval_spec());
+    server.master.add_running(&eval_spec()).await;
     let taken = Arc::new(AtomicUsize::new(0));
     let counter = taken.clone();
     let pieces = stream::repeat_with(move || {
         counter.fetch_add(1, Ordering::Relaxed);
         Ok(Bytes::from(vec![b'x'; PIECE]))
     });
-    *server.fake.results.lock().unwrap() = Some(pieces.take(PIECES).boxed());
+    server.master.spy.alter_results(|_| pieces.take(PIECES).boxed());
     let mut socket = TcpStream::connect(server.address).await.unwrap();
     socket.write_all(request("GET", "/v1/jobs/1/results", &[], "").as_bytes()).await.unwrap();
     // Nothing is read until the server has given up; then only what the sockets held is there.
@@ -204,7 +202,7 @@ async fn uploads_arrive_whole() {
     let chunked = [("Transfer-Encoding", "chunked")];
     let answer = server.ask("PUT", "/v1/uploads", &chunked, "3\r\na,b\r\n5\r\n\n1,2\n\r\n0\r\n\r\n").await;
     assert_eq!(answer.json()["digest"], digest_of(b"a,b\n1,2\n"));
-    assert_eq!(*server.fake.uploaded.lock().unwrap(), b"a,b\n1,2\n");
+    assert_eq!(server.master.uploads(), [b"a,b\n1,2\n"]);
 }
 
 #[tokio::test]
@@ -217,5 +215,5 @@ async fn upload_that_breaks_off_is_not_taken() {
     let mut rest = Vec::new();
     let _ = timeout(DEADLINE, socket.read_to_end(&mut rest)).await.expect("the server closes");
     assert!(rest.is_empty() || parse(&rest).status == 400, "{:?}", String::from_utf8_lossy(&rest));
-    assert!(server.fake.uploaded.lock().unwrap().is_empty());
+    assert!(server.master.uploads().is_empty());
 }
