@@ -117,8 +117,25 @@ fn concluding_edges() {
 }
 
 #[test]
-fn only_opening_and_concluding_defer_cancellation() {
-    assert_eq!(true_in(|phases| phases.defer_cancellation(JOB)), ["opening", "concluding", "concluding+opening"]);
+fn phases_that_await_the_store_defer_cancellation() {
+    let deferring = ["opening", "awaiting", "concluding", "concluding+opening"];
+    assert_eq!(true_in(|phases| phases.defer_cancellation(JOB)), deferring);
+}
+
+#[test]
+fn awaited_cancellation_survives_hold() {
+    let mut phases = in_state("awaiting");
+    phases.defer_cancellation(JOB);
+    assert!(!phases.hold(JOB, 1, disk_full(), Instant::now()));
+    assert_eq!(phases.end_awaiting_records(JOB), Some(JobOutcome::Cancelled));
+}
+
+#[test]
+fn awaited_cancellation_survives_retry() {
+    let mut phases = in_state("awaiting");
+    phases.defer_cancellation(JOB);
+    conclude(&mut phases);
+    assert!(phases.end_concluding(JOB).expect("a conclusion").is_cancelled);
 }
 
 #[test]

@@ -77,7 +77,7 @@ impl DispatcherState {
                 self.spans.begin(&entry);
                 self.schedule(&entry);
             }
-            Err(error) if serving::may_open_later(&error) && !is_overdue => self.ctx.args.jobs.stop_serving(job, false),
+            Err(error) if serving::may_open_later(&error) && !is_overdue => self.requeue(job, &error),
             Err(error) => self.end_unserved(job, error),
         }
     }

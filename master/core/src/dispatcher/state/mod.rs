@@ -120,6 +120,7 @@ impl DispatcherState {
     }
 
     pub(super) fn begin_chores(&mut self) {
+        self.end_overdue_reductions();
         self.chores.begin(&self.ctx);
     }
 
