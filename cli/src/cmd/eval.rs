@@ -14,7 +14,7 @@ use quipu_api::driver::{self, EvalRunner};
 use quipu_api::eval::Outcome;
 use quipu_calc::render::write_eval_line;
 use quipu_dataset::encode::OUTCOME_CELLS;
-use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat};
+use quipu_spec::job::{JobKind, JobSpec, RowFormat};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};

@@ -89,10 +89,17 @@ struct Attempt {
 }
 
 impl Attempt {
-    async fn run(session: &Session, spec: &JobSpec, window: &RowWindow, key: String, args: &JobArgs) -> Result<Self, Failure> {
+    async fn run(
+        session: &Session,
+        spec: &JobSpec,
+        window: &RowWindow,
+        key: String,
+        args: &JobArgs,
+    ) -> Result<Self, Failure> {
         let (mut spec, full) = (spec.clone(), WindowFull::default());
         let spool = tempfile::tempfile().map_err(|error| Failure::write(&error, &"a temporary file"))?;
-        let mut spooled = Spooled { window: window.encoder(&mut spec, &full), full, spool, is_full: false, refusal: None };
+        let mut spooled =
+            Spooled { window: window.encoder(&mut spec, &full), full, spool, is_full: false, refusal: None };
         let submission = Submission { spec, key, no_wait: args.no_wait };
         let id = Patience::new(session, args.no_wait).submit(submission.request(session)).await?.id;
         let (mut unused, progress) = (Destination::open(None)?, session.ui.progress(false));

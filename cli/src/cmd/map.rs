@@ -1,9 +1,9 @@
 //! `quipu map`: a formula over each row of a table.
 
-use crate::cmd::limit::LimitArgs;
 use crate::cmd::args::{OutputArgs, RowJobArgs};
 use crate::cmd::dataset::DatasetArgs;
 use crate::cmd::input::{InputArgs, InputTable, TableUse, names_files};
+use crate::cmd::limit::LimitArgs;
 use crate::cmd::rejects::RejectArgs;
 use crate::cmd::rows::RowsPlan;
 use crate::cmd::{Context, Session, argv, parse, totals};

@@ -35,8 +35,8 @@ impl OnEnd {
             .await;
         match ran {
             Ok(status) if status.success() => {}
-            Ok(status) => session.ui.warn(&format!("the command of --on-end ended with {status}")),
-            Err(error) => session.ui.warn(&format!("the command of --on-end can't be run: {error}")),
+            Ok(status) => session.ui.alert(&format!("the command of --on-end ended with {status}")),
+            Err(error) => session.ui.alert(&format!("the command of --on-end can't be run: {error}")),
         }
     }
 }

@@ -167,7 +167,7 @@ impl QueueArgs {
         let now_ms = now_ms();
         queue.not_before_ms = self.not_before(now_ms)?;
         if let Some(at_ms) = queue.not_before_ms.filter(|at_ms| *at_ms < now_ms) {
-            session.ui.warn(&format!("{} has passed: the job runs immediately", rfc3339(at_ms)));
+            session.ui.alert(&format!("{} has passed: the job runs immediately", rfc3339(at_ms)));
         }
         queue.retries = self.retries;
         queue.verify_permille = self.verify;

@@ -1,8 +1,8 @@
 //! Shared by `map`, `sweep` and `sample`: writes rows or their reductions to the output.
 
-use crate::cmd::limit::{self, LimitArgs};
 use crate::cmd::args::{JobArgs, OutputArgs, RowJobArgs};
 use crate::cmd::dataset::{DatasetArgs, StagedOutput};
+use crate::cmd::limit::{self, LimitArgs};
 use crate::cmd::output_args::{Results, refuse_binary};
 use crate::cmd::runner::{self, Submission};
 use crate::cmd::{Context, Session};
@@ -24,7 +24,12 @@ pub(crate) struct RowsPlan {
 }
 
 impl RowsPlan {
-    pub(crate) fn new(context: &Context, job: &RowJobArgs, output: OutputArgs, limit: LimitArgs) -> Result<Self, Failure> {
+    pub(crate) fn new(
+        context: &Context,
+        job: &RowJobArgs,
+        output: OutputArgs,
+        limit: LimitArgs,
+    ) -> Result<Self, Failure> {
         job.check()?;
         Ok(Self { limit, ..Self::of(context, !job.rows.aggregates().is_empty(), !job.rows.by().is_empty(), output)? })
     }

@@ -1,9 +1,9 @@
 //! `quipu sample`: a formula over random draws.
 
-use crate::cmd::limit::LimitArgs;
 use crate::cmd::args::{OutputArgs, RowJobArgs};
 use crate::cmd::dataset::DatasetArgs;
 use crate::cmd::input::InputTable;
+use crate::cmd::limit::LimitArgs;
 use crate::cmd::rows::RowsPlan;
 use crate::cmd::{Context, Session, argv, parse};
 use crate::failure::Failure;

@@ -1,10 +1,10 @@
 //! `quipu sweep`: a formula over the cartesian product of axes.
 
-use crate::cmd::limit::LimitArgs;
 use crate::cmd::args::{OutputArgs, RowJobArgs};
 use crate::cmd::dataset::DatasetArgs;
 use crate::cmd::input::InputTable;
 use crate::cmd::input::TableUse;
+use crate::cmd::limit::LimitArgs;
 use crate::cmd::rows::RowsPlan;
 use crate::cmd::{Context, Session, argv, lookup, parse, totals};
 use crate::failure::Failure;

@@ -365,7 +365,7 @@ codes! {
         SpoolFull, "spool_full", Internal, "The results exceed `limits.job_spool_bytes_max`.", "Use a reduction, or raise the limit.";
         SpoolWrite, "spool_write", Internal, "A result or upload could not be written.", "Check the master's disk.";
         SpoolRead, "spool_read", Internal, "A result could not be read.", "Check the master's disk.";
-        Panic, "panic", Internal, "The request handler panicked.", "Report a bug.";
+        Panic, "panic", Internal, "A request handler panicked, or a supervisor of the embedded cluster gave up.", "Report a bug.";
         List, "list", Internal, "The jobs could not be listed.", "Report a bug.";
         BatchAnswers, "batch_answers", Internal, "A batch response could not be encoded.", "Report a bug.";
         BadLocation, "bad_location", Internal, "The `Location` header could not be encoded.", "Report a bug.";

@@ -52,7 +52,7 @@ impl CheckArgs {
         }
         require_sound(&session, &plan)?;
         if open.schemas.input.is_none() {
-            session.ui.warn("there is no table, so column names were not checked; give one as INPUT");
+            session.ui.alert("there is no table, so column names were not checked; give one as INPUT");
         }
         print(&format_args!("{}: {} cells, no errors", path.display(), plan.cells.len()))
     }

@@ -14,9 +14,9 @@ use quipu_master_store::ledger::StoredKind;
 use quipu_master_store::reads::Reads;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::access::Namespace;
-use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::evaluation::TierChoice;
 use quipu_spec::ids::{JobId, NodeId};
-use quipu_spec::job::{JobKind, JobSpec};
+use quipu_spec::job::JobKind;
 use std::collections::BTreeMap;
 
 const NODE_ATTEMPTS_MAX: usize = 50;

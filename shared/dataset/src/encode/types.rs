@@ -14,7 +14,9 @@ pub(super) fn result_columns(spec: &JobSpec, limits: &FormulaLimits) -> Result<V
     let spec = JobSpec { format: RowFormat::Arrow, ..spec.clone() };
     let program = JobProgram::compile(&spec, limits, TierChoice::Auto).map_err(|error| unknown(&error))?;
     let header = match program.reducers() {
-        Some(groups) => program.result_shape().finish(groups.clone(), 0, 0, u64::MAX).map_err(|error| unknown(&error))?,
+        Some(groups) => {
+            program.result_shape().finish(groups.clone(), 0, 0, u64::MAX).map_err(|error| unknown(&error))?
+        }
         None => program.header().to_vec(),
     };
     let types = types_of_arrow(&header).ok_or_else(|| unknown(&"its result has no columns"))?;

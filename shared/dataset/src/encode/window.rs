@@ -55,10 +55,20 @@ impl RowWindow {
         }
         let has_formula = spec.kind.formulas().next().is_some_and(|formula| !formula.is_empty());
         let computed = spec.set.len() + usize::from(has_formula);
-        let last_columns = Some(computed).filter(|count| format == RowFormat::Plain && spec.select.is_empty() && *count > 0);
+        let last_columns =
+            Some(computed).filter(|count| format == RowFormat::Plain && spec.select.is_empty() && *count > 0);
         let (sink, delimiter) = (Rendered::new(format), csv_delimiter(spec));
         spec.format = RowFormat::Arrow;
-        let rows = FirstRows { keys: self.sort.clone(), sort: Vec::new(), rows_left, last_columns, kept: Vec::new(), kept_rows: 0, sink, full };
+        let rows = FirstRows {
+            keys: self.sort.clone(),
+            sort: Vec::new(),
+            rows_left,
+            last_columns,
+            kept: Vec::new(),
+            kept_rows: 0,
+            sink,
+            full,
+        };
         let rows = of_arrow(Box::new(rows));
         match format {
             RowFormat::Csv if delimiter != b',' => {
@@ -123,14 +133,18 @@ impl FirstRows {
         let rows = batch.num_rows().min(self.rows_left);
         self.rows_left -= rows;
         let block = BLOCK_ROWS as usize;
-        (0..rows).step_by(block).try_for_each(|first| self.sink.batch(&batch.slice(first, block.min(rows - first)), out))
+        (0..rows)
+            .step_by(block)
+            .try_for_each(|first| self.sink.batch(&batch.slice(first, block.min(rows - first)), out))
     }
 
     /// Replaces the kept rows by the best of them, in order.
     fn select(&mut self) -> Result<(), arrow_schema::ArrowError> {
         let Some(first) = self.kept.first() else { return Ok(()) };
         let all = concat_batches(first.schema_ref(), &self.kept)?;
-        let comparator = |(index, options): &(usize, _)| arrow_cmp::make_comparator(all.column(*index), all.column(*index), *options);
+        let comparator = |(index, options): &(usize, _)| {
+            arrow_cmp::make_comparator(all.column(*index), all.column(*index), *options)
+        };
         let comparators = self.sort.iter().map(comparator).collect::<Result<Vec<_>, _>>()?;
         let compare = |a: &u64, b: &u64| {
             let mut orders = comparators.iter().map(|compare| compare(*a as usize, *b as usize));
