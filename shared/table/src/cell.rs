@@ -9,6 +9,8 @@
 //! - boolean: `true` or `false`, also as `True` and `TRUE`.
 //! - date and timestamp: as ISO 8601 writes them. Inference takes only those that begin as `2024-02-29` does, and that lose no
 //!   digit as microseconds.
+//!
+//! A column's [`Spelling`](quipu_spec::job::Spelling) adds other forms of numbers and dates.
 
 use quipu_kernel::calendar::{parse_date, parse_timestamp};
 use quipu_kernel::decimal::with_places;
@@ -197,7 +199,10 @@ pub fn parse_flag(cell: &[u8]) -> Option<bool> {
 
 /// Whether programs or people often write this for no value.
 pub(super) fn is_null_word(cell: &[u8]) -> bool {
-    let words = ["NA", "N/A", "#N/A", "NULL", "None", "\\N", "-", "?", "."];
+    let words = [
+        "NA", "N/A", "#N/A", "NULL", "None", "\\N", "-", "?", ".", "#DIV/0!", "#VALUE!", "#REF!", "#NAME?", "#NUM!",
+        "#NULL!",
+    ];
     words.iter().any(|word| trim(cell).eq_ignore_ascii_case(word.as_bytes()))
 }
 

@@ -17,6 +17,11 @@ impl Field {
         bytes.get(self.start..self.end).unwrap_or_default()
     }
 
+    /// Whether the field begins with a quote.
+    pub(crate) fn is_quoted(self, bytes: &[u8]) -> bool {
+        self.raw(bytes).first() == Some(&b'"')
+    }
+
     /// The field's text: without its quotes, doubled quotes made single.
     pub(crate) fn text(self, bytes: &[u8]) -> Cow<'_, [u8]> {
         match self.raw(bytes) {
@@ -24,6 +29,12 @@ impl Field {
             raw => Cow::Borrowed(raw),
         }
     }
+}
+
+/// Returns whether a line has only blanks and delimiters. Such a line is not a record.
+#[inline]
+pub(crate) fn is_blank_line(line: &[u8], delimiter: u8) -> bool {
+    line.iter().all(|byte| matches!(byte, b' ' | b'\t') || *byte == delimiter)
 }
 
 /// The text after an opening quote. What follows the closing quote belongs to the field as it stands.
@@ -88,7 +99,8 @@ impl<'a> CsvCursor<'a> {
                 if !self.next_word() {
                     let end = self.bytes.len();
                     self.position = end;
-                    if start == end && count == 0 {
+                    if is_blank_line(&self.bytes[record_start..], self.delimiter) {
+                        fields.clear();
                         return None;
                     }
                     if count < fields_max {
@@ -101,9 +113,10 @@ impl<'a> CsvCursor<'a> {
             let at = self.base + self.left.trailing_zeros() as usize;
             self.left &= self.left.wrapping_sub(1);
             let is_end = matches!(self.bytes.get(at), Some(b'\n' | b'\r'));
-            if is_end && at == record_start {
-                // A blank line, or the second half of a line end.
-                (record_start, start) = (at + 1, at + 1);
+            if is_end && is_blank_line(&self.bytes[record_start..at], self.delimiter) {
+                // This includes the second half of a line end.
+                (record_start, start, count) = (at + 1, at + 1, 0);
+                fields.clear();
                 continue;
             }
             if count < fields_max {
@@ -156,7 +169,13 @@ mod tests {
     fn csv_crate(bytes: &[u8], delimiter: u8) -> Rows {
         let mut reader =
             csv::ReaderBuilder::new().has_headers(false).flexible(true).delimiter(delimiter).from_reader(bytes);
-        reader.byte_records().map(|record| record.unwrap().iter().map(<[u8]>::to_vec).collect()).collect()
+        let has_content = |record: &csv::ByteRecord| {
+            let rest = &bytes[record.position().unwrap().byte() as usize..];
+            let line = rest.split(|byte| b"\r\n".contains(byte)).find(|line| !line.is_empty()).unwrap();
+            line.iter().any(|byte| ![b' ', b'\t', delimiter].contains(byte))
+        };
+        let records = reader.byte_records().map(Result::unwrap).filter(has_content);
+        records.map(|record| record.iter().map(<[u8]>::to_vec).collect()).collect()
     }
 
     #[test]

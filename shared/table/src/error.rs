@@ -23,7 +23,7 @@ pub enum TableError {
     #[error("the table is empty; JSON-lines has one object per line")]
     NoRecords,
     /// UTF-16 or another encoding.
-    #[error("the table's header is not UTF-8{hint}; convert the file first, for example with iconv")]
+    #[error("the table's header is not UTF-8{hint}; set the encoding with --encoding, such as windows-1252")]
     HeaderEncoding {
         /// A guess at its real format.
         hint: &'static str,

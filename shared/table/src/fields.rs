@@ -1,7 +1,7 @@
 //! Values within the objects and arrays of JSON-lines, by dotted names: `geo.lat`, `tags.0`.
 
 use super::VARIABLE_BYTES_MAX;
-use super::json_record::each_member;
+use super::json_record::{MaskedJson, each_member};
 use serde::de::{Deserializer as _, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use std::collections::{HashMap, HashSet};
@@ -30,6 +30,10 @@ impl<'r> Visitor<'r> for Elements<'_, 'r> {
     }
 }
 
+fn each_element<'r>(array: &'r [u8], tell: &mut dyn FnMut(&str, &'r str)) -> bool {
+    serde_json::Deserializer::from_slice(array).deserialize_seq(Elements(tell)).is_ok()
+}
+
 /// Tells the dotted name and the text of each value of a record, and goes into those for which `enters` says so. What is no JSON
 /// ends the walk; the reader of the row reports it.
 pub(super) fn walk<'r>(record: &'r [u8], enters: &mut dyn FnMut(&str, &'r str) -> bool) {
@@ -48,7 +52,10 @@ fn descend<'r>(json: &'r [u8], name: &mut String, depth: usize, enters: &mut dyn
     };
     let _is_json = match json.first() {
         Some(b'{') => each_member(json, &mut tell),
-        Some(b'[') => serde_json::Deserializer::from_slice(json).deserialize_seq(Elements(&mut tell)).is_ok(),
+        Some(b'[') => match MaskedJson::of(json) {
+            Some(masked) => each_element(&masked.bytes, &mut |key, value| tell(key, masked.original(value))),
+            None => each_element(json, &mut tell),
+        },
         _ => true,
     };
 }
@@ -67,7 +74,7 @@ impl NestedNames {
         for (place, name) in
             names.enumerate().filter(|(_, name)| name.len() <= VARIABLE_BYTES_MAX && name.contains('.'))
         {
-            nested.places.insert(name.to_owned(), place);
+            nested.places.entry(name.to_owned()).or_insert(place);
             nested.outer.extend(name.match_indices('.').map(|(dot, _)| name[..dot].to_owned()));
         }
         nested

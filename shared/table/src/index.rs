@@ -44,6 +44,8 @@ enum ScanState {
     Start(usize),
     /// Between records (or, for JSON-lines, in the blanks before one).
     Between,
+    /// In a line of CSV that has only blanks and delimiters so far, and is a record only if more follows.
+    Leading,
     /// In a record.
     Within,
 }
@@ -142,7 +144,7 @@ impl RecordIndexer {
     /// The end of the file.
     pub fn finish(mut self) -> Result<RecordIndex, TableError> {
         if matches!(self.state, ScanState::Start(1..)) {
-            self.begin_record(0, 0);
+            self.begin_record(0);
             self.state = ScanState::Within;
         }
         if self.state == ScanState::Within {
@@ -163,7 +165,7 @@ impl RecordIndexer {
             self.state = ScanState::Between;
         } else {
             // Half a mark is text, and the record's first.
-            self.begin_record(0, 0);
+            self.begin_record(0);
             self.state = ScanState::Within;
             self.quotes = scan::ScanState::Plain;
         }
@@ -175,46 +177,66 @@ impl RecordIndexer {
         let mut base = self.offset + start as u64;
         for window in bytes[start..].chunks(WINDOW) {
             self.quotes = scan(window, self.delimiter, self.quotes, &mut marks);
-            for ((block, ends), line_feeds) in window.chunks(BLOCK).zip(marks.ends).zip(marks.line_feeds) {
-                self.take_block(base, block.len(), ends, line_feeds)?;
+            for (word, block) in window.chunks(BLOCK).enumerate() {
+                let padding = marks.delimiters[word] | marks.blanks[word];
+                self.take_block(base, block.len(), marks.ends[word], marks.line_feeds[word], padding)?;
                 base += block.len() as u64;
             }
         }
         Ok(())
     }
 
-    /// Takes in a block of up to [`BLOCK`] bytes from `base` on, of which these end records and feed lines.
-    fn take_block(&mut self, base: u64, len: usize, ends: u64, line_feeds: u64) -> Result<(), TableError> {
-        // A record begins with the first byte that ends none behind one that does, and ends with the next that does.
+    /// Takes in a block of up to [`BLOCK`] bytes from `base` on. The bits tell which of them end records, feed lines, and
+    /// are blanks or delimiters.
+    fn take_block(
+        &mut self,
+        base: u64,
+        len: usize,
+        ends: u64,
+        line_feeds: u64,
+        padding: u64,
+    ) -> Result<(), TableError> {
+        // A line begins with the first byte that ends none behind one that does, and ends with the next that does.
         let all = u64::MAX >> BLOCK.saturating_sub(len);
-        let after_end = ends << 1 | u64::from(self.state != ScanState::Within);
+        let is_leading = self.state == ScanState::Leading;
+        let after_end = ends << 1 | u64::from(self.state == ScanState::Between);
         let begins = !ends & after_end & all;
         let count = u64::from(begins.count_ones());
         let left_in_block = (BLOCK_ROWS - self.records % BLOCK_ROWS) % BLOCK_ROWS;
         let end = base + len as u64;
         let is_long = end - self.record_start > RECORD_BYTES_MAX
             || self.blocks.last().is_some_and(|block| end - block > BLOCK_BYTES_MAX);
-        if self.header || is_long || count > left_in_block {
-            let mut events = begins | (ends & !after_end);
+        if self.header || is_long || count > left_in_block || is_leading || begins & padding != 0 {
+            // The carry of the sum runs through the padding at the start of a line, to the first other byte.
+            let contents = padding.wrapping_add(begins | u64::from(is_leading)) & !padding & !ends & all;
+            let mut events = begins | contents | (ends & !after_end);
             while events != 0 {
                 let bit = events & events.wrapping_neg();
                 let at = base + u64::from(bit.trailing_zeros());
                 if begins & bit != 0 {
-                    self.begin_record(at, line_feeds & bit.wrapping_sub(1));
-                } else {
+                    (self.record_start, self.record_line) = (at, self.line_after(line_feeds & bit.wrapping_sub(1)));
+                    self.state = ScanState::Leading;
+                }
+                if contents & bit != 0 {
+                    self.count_record();
+                    self.state = ScanState::Within;
+                }
+                if ends & bit != 0 && std::mem::replace(&mut self.state, ScanState::Between) == ScanState::Within {
                     self.end_record(at)?;
                 }
                 events ^= bit;
             }
-        } else if begins != 0 {
-            let bit = begins.ilog2();
-            self.records += count;
-            self.record_start = base + u64::from(bit);
-            self.record_line = self.line_after(line_feeds & ((1 << bit) - 1));
+        } else {
+            if begins != 0 {
+                let bit = begins.ilog2();
+                self.records += count;
+                self.record_start = base + u64::from(bit);
+                self.record_line = self.line_after(line_feeds & ((1 << bit) - 1));
+            }
+            let ends_record = ends >> (len.saturating_sub(1) & 63) & 1 == 1;
+            self.state = if ends_record { ScanState::Between } else { ScanState::Within };
         }
         self.line_feeds += u64::from(line_feeds.count_ones());
-        let ends_record = ends >> (len.saturating_sub(1) & 63) & 1 == 1;
-        self.state = if ends_record { ScanState::Between } else { ScanState::Within };
         Ok(())
     }
 
@@ -231,7 +253,7 @@ impl RecordIndexer {
             } else if is_blank(bytes[position]) {
                 position += 1;
             } else {
-                self.begin_record(self.offset + position as u64, 0);
+                self.begin_record(self.offset + position as u64);
                 self.state = ScanState::Within;
             }
         }
@@ -243,15 +265,19 @@ impl RecordIndexer {
         self.line_feeds + u64::from(line_feeds.count_ones()) + 1
     }
 
-    /// A record begins at `offset`; `line_feeds` as [`Self::line_after`] takes them.
-    fn begin_record(&mut self, offset: u64, line_feeds: u64) {
-        self.record_start = offset;
-        self.record_line = self.line_after(line_feeds);
+    /// A record begins at `offset`, on the current line.
+    fn begin_record(&mut self, offset: u64) {
+        (self.record_start, self.record_line) = (offset, self.line_after(0));
+        self.count_record();
+    }
+
+    /// Counts the record that begins at `record_start`.
+    fn count_record(&mut self) {
         if self.header {
             return;
         }
         if self.records.is_multiple_of(BLOCK_ROWS) {
-            self.blocks.push(offset);
+            self.blocks.push(self.record_start);
             self.lines.push(self.record_line);
         }
         self.records += 1;

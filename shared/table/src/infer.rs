@@ -1,34 +1,30 @@
 //! The schema of a table, guessed from its first records.
 
-use super::cell::{CellKind, EXACT_INT_MAX, MomentKind, classify, is_long_int, null_hint, parse_int};
+mod evidence;
+mod reading;
+mod together;
+
+pub use reading::InferRules;
+pub(crate) use together::unite_spellings;
+
+use super::cell::{MomentKind, trim};
 use super::fields::walk;
 use super::{
     BOM, COLUMNS_MAX, CsvCursor, Field, HEADER_BYTES_MAX, INFER_BYTES_MAX, INFER_ROWS_MAX, JsonCursor, KeySink,
     NOTES_MAX, RecordIndexer, TableError, check_delimiter, columnar, names, scan_object, shorten,
 };
+use evidence::Evidence;
 use quipu_kernel::syntax::is_identifier;
-use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
+use quipu_spec::job::{TableFormat, TableSchema};
+use reading::{ColumnReading, read_columns};
 use std::collections::HashMap;
 use std::io::Read;
+use std::sync::Arc;
 
 /// Bytes read at once.
 const READ_BYTES: usize = 64 * 1024;
-
-const TAKEN_AS_UTC: &str = "has times without an offset, which are taken as UTC";
-const ROUNDS: &str = "is float, which rounds whole numbers";
-
-/// Whether one of [`Inferred::notes`] says that formulas may not see in a column what the file means.
-pub fn warns_of(note: &str, variable: &str) -> bool {
-    is_warning(note) && note.contains(&format!("column {variable:?} "))
-}
-
-pub(super) fn is_warning(note: &str) -> bool {
-    [TAKEN_AS_UTC, ROUNDS].iter().any(|warning| note.contains(warning))
-}
-
-pub(super) fn rounding_note(name: &str, digits: &str) -> String {
-    format!("column {name:?} {ROUNDS} such as {digits}; --types {name}=string keeps them")
-}
+/// Distinct values of all columns that the search for twins remembers; about 100 bytes each.
+const TWIN_VALUES_MAX: usize = 200_000;
 
 /// Facts about a table that are known before a byte is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,8 +67,20 @@ pub struct Inferred {
     pub warnings: Vec<TableWarning>,
     /// How the columns of one text write their dates or times, by their places.
     pub(super) moments: Vec<Option<MomentKind>>,
-    /// The names of its columns of ints that have one which no float is, each with its digits.
-    pub(super) inexact: Vec<(String, String)>,
+    /// What the types of a table of text were derived from.
+    pub(super) sample: TextSample,
+}
+
+/// What inference keeps of the first rows of a text file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct TextSample {
+    rules: Arc<InferRules>,
+    /// For each column.
+    evidence: Vec<Evidence>,
+    /// The number of notes, at the start of [`Inferred::notes`], that are not about the type of a column.
+    file_notes: usize,
+    /// The variables of string columns that look like numbers or dates, each with the way to read it so.
+    hints: Vec<(String, String)>,
 }
 
 /// Infers the schema from the first [`INFER_ROWS_MAX`] records, or fewer where they take over [`INFER_BYTES_MAX`].
@@ -100,6 +108,39 @@ pub fn read_sample(mut reader: impl Read, options: InferOptions, rows: u64) -> R
 }
 
 impl Inferred {
+    /// Returns the variables of string columns that look like numbers or dates, each with the way to read it so.
+    pub fn hints(&self) -> &[(String, String)] {
+        &self.sample.hints
+    }
+
+    /// Takes over what there is to say about a column.
+    fn report(&mut self, reading: ColumnReading) {
+        let ColumnReading { column, note, warning, hint, .. } = reading;
+        self.notes.extend(note);
+        self.warnings.extend(warning.map(|text| TableWarning { column: Some(column.name), text }));
+        self.sample.hints.extend(hint.map(|hint| (column.variable, hint)));
+    }
+
+    /// Appends the columns with these headers and variables.
+    fn add_columns(&mut self, names: Vec<(String, String)>, evidence: Vec<Evidence>) {
+        for (reading, seen) in read_columns(names, &evidence, self).into_iter().zip(&evidence) {
+            self.empty.extend((seen.filled() == 0).then_some(self.schema.columns.len()));
+            self.moments.push(reading.moments);
+            self.schema.columns.push(reading.column.clone());
+            self.report(reading);
+        }
+        self.sample.evidence.extend(evidence);
+        self.limit_notes();
+    }
+
+    fn limit_notes(&mut self) {
+        if self.notes.len() > NOTES_MAX + 1 {
+            let more = self.notes.len() - NOTES_MAX;
+            self.notes.truncate(NOTES_MAX);
+            self.notes.push(format!("and {more} more such notes"));
+        }
+    }
+
     /// Adds columns for the `wanted` ones among the nested values in the head of a file of JSON-lines.
     pub fn add_nested(&mut self, head: &[u8], wanted: &dyn Fn(&str) -> bool) {
         let head = head.strip_prefix(BOM).unwrap_or(head);
@@ -112,162 +153,39 @@ impl Inferred {
                     && wanted(name)
                     && let Some(slot) = keys.key(name)
                 {
-                    keys.seen[slot].json(json, row);
+                    keys.seen[slot].json(json, row, &self.sample.rules);
                 }
                 holds_others
             });
         }
-        let columns = &mut self.schema.columns;
-        for (name, seen) in keys.headers.into_iter().zip(keys.seen) {
-            if is_identifier(&name) && columns.iter().all(|column| column.variable != name) {
-                self.empty.extend((seen.filled() == 0).then_some(columns.len()));
-                columns.push(seen.column(name.clone(), name));
-            }
-        }
+        let is_new = |name: &str| is_identifier(name) && self.schema.columns.iter().all(|of| of.variable != name);
+        let new = keys.headers.into_iter().zip(keys.seen).filter(|(name, _)| is_new(name));
+        let (names, evidence) = new.map(|(name, seen)| ((name.clone(), name), seen)).unzip();
+        self.add_columns(names, evidence);
     }
 }
 
 /// Infers the schema from the head of a file; `complete` says that it is the whole file.
 pub fn infer_bytes(bytes: &[u8], complete: bool, options: InferOptions) -> Result<Inferred, TableError> {
+    infer_with(bytes, complete, options, Arc::default())
+}
+
+/// Like [`infer_bytes`], with what the user has said about the table.
+pub fn infer_with(
+    bytes: &[u8],
+    complete: bool,
+    options: InferOptions,
+    rules: Arc<InferRules>,
+) -> Result<Inferred, TableError> {
     let body = bytes.strip_prefix(BOM).unwrap_or(bytes);
     match options.format {
-        TableFormat::Csv => infer_csv(body, complete, options.delimiter),
-        TableFormat::Ndjson => infer_json(body, complete),
+        TableFormat::Csv => infer_csv(body, complete, options.delimiter, rules),
+        TableFormat::Ndjson => infer_json(body, complete, rules),
         other => Err(TableError::NotText { format: columnar::format_name(other) }),
     }
 }
 
-#[derive(Clone, Debug, Default)]
-struct Seen {
-    ints: u64,
-    floats: u64,
-    booleans: u64,
-    texts: u64,
-    /// What all texts say, if they are all days or moments.
-    moments: Option<MomentKind>,
-    /// The first text that is none, behind some that are.
-    first_other: Option<(u64, String)>,
-    /// `"NaN"`, `"inf"`, `"-inf"` as JSON strings: floats among numbers, else text.
-    float_words: u64,
-    nested: u64,
-    /// Whole numbers outside 64 bits.
-    long_ints: u64,
-    /// A whole number that no float has, as text.
-    inexact: Option<String>,
-    /// Row from 1 and text of the first cell that is text.
-    first_text: Option<(u64, String)>,
-}
-
-impl Seen {
-    fn cell(&mut self, cell: &[u8], row: u64) {
-        match classify(cell) {
-            CellKind::Empty => {}
-            CellKind::Boolean => self.booleans += 1,
-            CellKind::Text => self.text(cell, false, row),
-            CellKind::Int => {
-                self.ints += 1;
-                let large = |value: i64| value.unsigned_abs() > EXACT_INT_MAX;
-                if self.inexact.is_none() && parse_int(cell).is_some_and(large) {
-                    self.inexact = Some(shorten(cell));
-                }
-            }
-            CellKind::Float if is_long_int(cell) => {
-                self.long_ints += 1;
-                if self.long_ints == 1 {
-                    self.inexact = Some(shorten(cell));
-                }
-            }
-            CellKind::Float => self.floats += 1,
-        }
-    }
-
-    fn text(&mut self, cell: &[u8], is_json: bool, row: u64) {
-        let inner = cell.strip_prefix(b"\"").and_then(|cell| cell.strip_suffix(b"\"")).filter(|_| is_json);
-        let kind = || MomentKind::of(inner.unwrap_or(cell));
-        if self.texts == 0 {
-            self.moments = kind();
-        } else if let Some(before) = self.moments {
-            self.moments = kind().and_then(|kind| kind.with(before));
-            self.first_other = self.moments.is_none().then(|| (row, shorten(cell) + &null_hint(cell)));
-        }
-        self.texts += 1;
-        if self.first_text.is_none() {
-            self.first_text = Some((row, shorten(cell) + &null_hint(cell)));
-        }
-    }
-
-    fn json(&mut self, json: &str, row: u64) {
-        match json.as_bytes() {
-            b"null" => {}
-            [b'"', ..] if matches!(json, "\"NaN\"" | "\"inf\"" | "\"-inf\"") => self.float_words += 1,
-            [b'"', ..] => self.text(json.as_bytes(), true, row),
-            [b'{' | b'[', ..] => self.nested += 1,
-            token => self.cell(token, row),
-        }
-    }
-
-    fn filled(&self) -> u64 {
-        self.ints + self.long_ints + self.floats + self.booleans + self.texts + self.float_words + self.nested
-    }
-
-    fn ty(&self) -> ColumnType {
-        let whole = self.ints + self.long_ints;
-        match (whole, self.floats + self.float_words, self.booleans, self.texts + self.nested) {
-            // Nobody has asked for ids to be rounded: what does not fit fails its row, or, where nothing fits, is text.
-            (1.., 0, 0, 0) if self.ints > 0 => ColumnType::Int,
-            (_, 1.., 0, 0) if whole + self.floats > 0 => ColumnType::Float,
-            (0, 0, 1.., 0) => ColumnType::Boolean,
-            (0, 0, 0, 1..) if self.nested == 0 => self.moments.map_or(ColumnType::String, MomentKind::column_type),
-            _ => ColumnType::String,
-        }
-    }
-
-    fn column(&self, name: String, variable: String) -> TableColumn {
-        let ty = self.ty();
-        let needs_offset = ty == ColumnType::Timestamp && self.moments == Some(MomentKind::Absolute);
-        TableColumn { name, variable, ty, needs_offset }
-    }
-
-    /// A note on the column for people, if there is something to note.
-    fn note(&self, name: &str, rows: u64) -> Option<String> {
-        let (numbers, filled) = (self.ints + self.long_ints + self.floats, self.filled());
-        if self.nested > 0 {
-            return Some(format!(
-                "column {name:?} holds objects or arrays, which a formula can read only as {name}.KEY or {name}.0"
-            ));
-        }
-        match self.ty() {
-            ColumnType::String if filled == 0 && rows > 0 => {
-                Some(format!("column {name:?} is empty so far, and a string or a float, as the formula takes it; --types {name}=int says otherwise"))
-            }
-            ColumnType::String if numbers > 0 && self.texts > 0 => {
-                let (row, text) = self.first_text.as_ref()?;
-                Some(format!(
-                    "column {name:?} is taken as string: {numbers} of {filled} cells are numbers, but row {row} holds {text}"
-                ))
-            }
-            ColumnType::String if self.long_ints == filled => self.inexact.as_ref().map(|digits| {
-                format!("column {name:?} is taken as string: its whole numbers, such as {digits}, are outside 64 bits; --types {name}=float rounds them")
-            }),
-            ColumnType::Int if self.long_ints > 0 => self.inexact.as_ref().map(|digits| {
-                format!("column {name:?} is int, and {digits} is outside 64 bits: such rows fail; --types {name}=string keeps them, {name}=float rounds")
-            }),
-            ColumnType::String if numbers > 0 || (self.booleans > 0 && self.texts > 0) => {
-                Some(format!("column {name:?} mixes types and is taken as string"))
-            }
-            ColumnType::String => self.first_other.as_ref().map(|(row, text)| {
-                format!("column {name:?} is taken as string: it begins with dates, but row {row} holds {text}")
-            }),
-            ColumnType::Timestamp if self.moments == Some(MomentKind::Local) => Some(format!(
-                "column {name:?} {TAKEN_AS_UTC}; --types {name}=string keeps them for timestamp({name}, \"ZONE\")"
-            )),
-            ColumnType::Float => self.inexact.as_ref().map(|digits| rounding_note(name, digits)),
-            _ => None,
-        }
-    }
-}
-
-fn infer_csv(bytes: &[u8], complete: bool, delimiter: u8) -> Result<Inferred, TableError> {
+fn infer_csv(bytes: &[u8], complete: bool, delimiter: u8, rules: Arc<InferRules>) -> Result<Inferred, TableError> {
     check_delimiter(delimiter)?;
     let mut cursor = CsvCursor::new(bytes, delimiter);
     let mut fields = Vec::new();
@@ -279,7 +197,8 @@ fn infer_csv(bytes: &[u8], complete: bool, delimiter: u8) -> Result<Inferred, Ta
     if headers.iter().all(is_number) && headers.iter().any(|header| !header.trim().is_empty()) {
         return Err(TableError::NumbersAsHeader { first: shorten(headers.join(",").as_bytes()) });
     }
-    let mut seen = vec![Seen::default(); headers.len()];
+    let mut seen = vec![Evidence::default(); headers.len()];
+    let is_padded = headers.len() > 1 && fields[1..].iter().all(|field| field.raw(bytes).starts_with(b" "));
     let mut rows = 0;
     let mut ragged = None;
     while rows < INFER_ROWS_MAX {
@@ -289,46 +208,51 @@ fn infer_csv(bytes: &[u8], complete: bool, delimiter: u8) -> Result<Inferred, Ta
         }
         rows += 1;
         for (field, seen) in fields.iter().zip(&mut seen) {
-            seen.cell(&field.text(bytes), rows);
+            seen.csv(&field.text(bytes), field.is_quoted(bytes), rows, &rules);
         }
         if record.fields != headers.len() {
             ragged.get_or_insert((rows, record.fields));
         }
     }
+    for seen in &mut seen {
+        seen.trims = is_padded || rules.trim;
+    }
+    find_twins(bytes, delimiter, rows, &mut seen);
     let mut notes = Vec::new();
     if let Some((row, fields)) = ragged {
         notes.push(format!("row {row} has {fields} fields, but the header has {}; such rows fail", headers.len()));
     }
     let is_whole = complete && rows < INFER_ROWS_MAX;
-    Ok(finish((TableFormat::Csv, delimiter), headers, &seen, (rows, is_whole), notes))
+    Ok(finish((TableFormat::Csv, delimiter), headers, seen, (rows, is_whole), notes, rules))
 }
 
-/// Records that tell the delimiter.
-const SNIFFED_RECORDS: usize = 20;
-
-/// The separator of a CSV table, from its first bytes: comma, semicolon, tab or bar, whichever cuts each record into as many
-/// fields as the first; else the only one that cuts the first record; else the comma. `decimal` stands within numbers.
-pub fn delimiter_of(head: &[u8], complete: bool, decimal: Option<u8>) -> u8 {
-    let head = head.strip_prefix(BOM).unwrap_or(head);
-    // How many fields the first record has, and whether others have as many.
-    let cuts = |delimiter: u8| {
-        let (mut cursor, mut fields, mut wanted, mut is_even) = (CsvCursor::new(head, delimiter), Vec::new(), 0, true);
-        for number in 0..SNIFFED_RECORDS {
-            let Some(record) = cursor.next_record(&mut fields, 0) else { break };
-            if number == 0 {
-                wanted = record.fields;
-            } else if complete || record.range.end < head.len() {
-                is_even &= record.fields == wanted;
+/// Looks for two cells of a column that differ in their text only: quoted numbers such as `"1.10"` and `"1.1"`, or a
+/// string with and without blanks around it.
+fn find_twins(bytes: &[u8], delimiter: u8, rows: u64, seen: &mut [Evidence]) {
+    let places = seen.iter().enumerate().filter(|(_, seen)| seen.may_have_twins());
+    let mut columns: Vec<_> = places.map(|(place, _)| (place, HashMap::new())).collect();
+    let Some(fields_max) = columns.last().map(|(place, _)| place + 1) else { return };
+    let (mut cursor, mut fields) = (CsvCursor::new(bytes, delimiter), Vec::new());
+    let mut room = TWIN_VALUES_MAX;
+    cursor.next_record(&mut fields, 0);
+    for _ in 0..rows {
+        cursor.next_record(&mut fields, fields_max);
+        for (place, firsts) in &mut columns {
+            let seen = &mut seen[*place];
+            let Some(field) = fields.get(*place).filter(|_| seen.twins.is_none()) else { continue };
+            let text = field.text(bytes);
+            let Some(value) = seen.twin_key(&text) else { continue };
+            match firsts.get(&value).map(|first: &Field| first.text(bytes)) {
+                Some(first) if first != text && (!seen.is_numeric() || trim(&first) != trim(&text)) => {
+                    seen.twins = Some(format!("{} and {}", shorten(&first), shorten(&text)).into());
+                }
+                None if room > 0 => {
+                    room -= 1;
+                    firsts.insert(value, *field);
+                }
+                _ => {}
             }
         }
-        (wanted > 1).then_some((delimiter, is_even))
-    };
-    let found: Vec<(u8, bool)> =
-        b",;\t|".iter().filter(|sign| Some(**sign) != decimal).filter_map(|sign| cuts(*sign)).collect();
-    let even = found.iter().find(|(_, is_even)| *is_even);
-    match (even, &found[..]) {
-        (Some((delimiter, _)), _) | (None, [(delimiter, _)]) => *delimiter,
-        _ => b',',
     }
 }
 
@@ -365,7 +289,7 @@ struct Keys<'a> {
     headers: Vec<String>,
     header_bytes: usize,
     by_name: HashMap<String, usize>,
-    seen: Vec<Seen>,
+    seen: Vec<Evidence>,
     /// Values of the record at hand; it counts only as a whole.
     values: Vec<(usize, &'a str)>,
 }
@@ -393,7 +317,7 @@ impl<'a> KeySink<'a> for Keys<'a> {
             self.header_bytes += key.len();
             self.headers.push(key.to_string());
             self.by_name.insert(key.to_string(), slot);
-            self.seen.push(Seen::default());
+            self.seen.push(Evidence::default());
             return Some(slot);
         }
         None
@@ -404,7 +328,7 @@ impl<'a> KeySink<'a> for Keys<'a> {
     }
 }
 
-fn infer_json(bytes: &[u8], complete: bool) -> Result<Inferred, TableError> {
+fn infer_json(bytes: &[u8], complete: bool, rules: Arc<InferRules>) -> Result<Inferred, TableError> {
     let mut cursor = JsonCursor::new(bytes);
     let mut keys = Keys::default();
     let (mut rows, mut bad_rows, mut first_bad) = (0, 0, None);
@@ -424,8 +348,11 @@ fn infer_json(bytes: &[u8], complete: bool) -> Result<Inferred, TableError> {
         }
         match result {
             Ok(()) => {
+                // A member that was told twice counts once.
+                keys.values.sort_by_key(|(slot, _)| *slot);
+                keys.values.dedup();
                 for (slot, json) in keys.values.drain(..) {
-                    keys.seen[slot].json(json, rows);
+                    keys.seen[slot].json(json, rows, &rules);
                 }
             }
             Err(reason) => {
@@ -446,15 +373,16 @@ fn infer_json(bytes: &[u8], complete: bool) -> Result<Inferred, TableError> {
         return Err(TableError::NoRecords);
     }
     let is_whole = complete && rows < INFER_ROWS_MAX;
-    Ok(finish((TableFormat::Ndjson, b','), keys.headers, &keys.seen, (rows, is_whole), notes))
+    Ok(finish((TableFormat::Ndjson, b','), keys.headers, keys.seen, (rows, is_whole), notes, rules))
 }
 
 fn finish(
     (format, delimiter): (TableFormat, u8),
     headers: Vec<String>,
-    seen: &[Seen],
+    evidence: Vec<Evidence>,
     (rows_seen, is_whole): (u64, bool),
     mut notes: Vec<String>,
+    rules: Arc<InferRules>,
 ) -> Inferred {
     let variables = names::variables(&headers);
     for (index, (header, variable)) in headers.iter().zip(&variables).enumerate() {
@@ -462,25 +390,18 @@ fn finish(
             notes.push(format!("column {} {}: formulas call it {variable}", index + 1, shorten(header.as_bytes())));
         }
     }
-    notes.extend(variables.iter().zip(seen).filter_map(|(variable, seen)| seen.note(variable, rows_seen)));
-    if notes.len() > NOTES_MAX {
-        let more = notes.len() - NOTES_MAX;
-        notes.sort_by_key(|note| !is_warning(note));
-        notes.truncate(NOTES_MAX);
-        notes.push(format!("and {more} more such notes"));
-    }
-    let ints = headers.iter().zip(seen).filter(|(_, seen)| seen.ty() == ColumnType::Int);
-    let inexact = ints.filter_map(|(name, seen)| Some((name.clone(), seen.inexact.clone()?))).collect();
-    let columns = headers
-        .into_iter()
-        .zip(variables)
-        .zip(seen)
-        .map(|((name, variable), seen)| seen.column(name, variable))
-        .collect();
-    let empty = seen.iter().enumerate().filter(|(_, seen)| seen.filled() == 0).map(|(place, _)| place).collect();
-    let moments = seen.iter().map(|seen| seen.moments.filter(|kind| kind.column_type() == seen.ty())).collect();
-    let schema = TableSchema { format, delimiter, columns, arrow: None };
-    Inferred { schema, rows_seen, is_whole, empty, notes, warnings: Vec::new(), moments, inexact }
+    let mut inferred = Inferred {
+        schema: TableSchema { format, delimiter, columns: Vec::new(), arrow: None },
+        rows_seen,
+        is_whole,
+        empty: Vec::new(),
+        sample: TextSample { rules, file_notes: notes.len(), ..TextSample::default() },
+        notes,
+        warnings: Vec::new(),
+        moments: Vec::new(),
+    };
+    inferred.add_columns(headers.into_iter().zip(variables).collect(), evidence);
+    inferred
 }
 
 #[cfg(test)]

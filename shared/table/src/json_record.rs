@@ -55,8 +55,62 @@ pub(crate) trait KeySink<'a> {
     fn value(&mut self, slot: usize, json: &'a str);
 }
 
-/// Reads one object. Every byte of the record is checked to be JSON, also where no one wants the value.
+/// Reads one object. Every byte of the record is checked to be JSON, also where no one wants the value. `NaN`, `Infinity`
+/// and `-Infinity`, which Python writes, count as numbers; the sink may then be told a member twice.
 pub(crate) fn scan_object<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), String> {
+    scan_strictly(record, sink).or_else(|reason| {
+        let masked = MaskedJson::of(record).ok_or(reason)?;
+        let mut tell = |key: &str, value: &str| {
+            if let Some(slot) = sink.key(key) {
+                sink.value(slot, masked.original(value));
+            }
+        };
+        scan_strictly(&masked.bytes, &mut Members { key: String::new(), tell: &mut tell })
+    })
+}
+
+/// A copy of JSON in which each bare `NaN` and `Infinity` is replaced by a number of the same length.
+pub(super) struct MaskedJson<'a> {
+    original: &'a [u8],
+    pub(super) bytes: Vec<u8>,
+}
+
+impl<'a> MaskedJson<'a> {
+    /// Returns `None` if there is nothing to replace.
+    pub(super) fn of(original: &'a [u8]) -> Option<Self> {
+        let (mut bytes, mut is_text, mut at) = (Vec::new(), false, 0);
+        while let Some(byte) = original.get(at) {
+            match byte {
+                b'\\' => at += 1,
+                b'"' => is_text = !is_text,
+                b'N' | b'I' if !is_text => {
+                    let word =
+                        ["NaN", "Infinity"].into_iter().find(|word| original[at..].starts_with(word.as_bytes()))?;
+                    if original.get(at + word.len()).is_some_and(u8::is_ascii_alphanumeric) {
+                        return None;
+                    }
+                    if bytes.is_empty() {
+                        bytes.extend_from_slice(original);
+                    }
+                    bytes[at..at + word.len()].copy_from_slice(&b"0.000000"[..word.len()]);
+                    at += word.len() - 1;
+                }
+                _ => {}
+            }
+            at += 1;
+        }
+        (!bytes.is_empty()).then_some(Self { original, bytes })
+    }
+
+    /// Returns the original of `value`, which is a slice of the copy.
+    pub(super) fn original(&self, value: &str) -> &'a str {
+        let start = value.as_ptr().addr().wrapping_sub(self.bytes.as_ptr().addr());
+        let original = self.original.get(start..).and_then(|rest| rest.get(..value.len()));
+        original.and_then(|original| str::from_utf8(original).ok()).unwrap_or("null")
+    }
+}
+
+fn scan_strictly<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), String> {
     let mut deserializer = serde_json::Deserializer::from_slice(record);
     let result = deserializer.deserialize_map(ObjectVisitor(sink)).and_then(|()| deserializer.end());
     result.map_err(|error| {

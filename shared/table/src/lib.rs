@@ -5,7 +5,7 @@
 //! two offsets. The worker reads those bytes with a [`TableReader`].
 //!
 //! CSV records are split as by the `csv` crate: a quote opens a field only at its start, `\n`, `\r` and `\r\n` end a
-//! record, and blank lines are skipped. In JSON lines every line that is not blank is a record. [`cell`] defines the syntax
+//! record. Lines of only blanks and delimiters are skipped. In JSON lines every line that is not blank is a record. [`cell`] defines the syntax
 //! of values.
 //!
 //! Formulas, finding files and object stores do not belong here.
@@ -23,20 +23,25 @@ mod file;
 mod index;
 mod infer;
 mod json_record;
+mod layout;
 mod names;
 mod read;
 pub mod render;
 mod scan;
+mod spelling;
+mod totals;
 mod types;
 
 pub use columnar::{arrow_schema, check_formula_inputs, check_text_output, infer_columnar};
 pub use error::TableError;
 pub use file::TableFile;
 pub use index::{RecordIndex, RecordIndexer};
-pub use infer::{InferOptions, Inferred, TableWarning, delimiter_of, infer, infer_bytes, read_sample, warns_of};
+pub use infer::{InferOptions, InferRules, Inferred, TableWarning, infer, infer_bytes, infer_with, read_sample};
+pub use layout::{TextLayout, delimiter_of};
 pub use names::words;
 pub use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};
 pub use read::TableReader;
+pub use totals::totals_warning;
 pub use types::{apply_types, check_name, check_output_name, check_schema, column_of};
 
 pub(crate) use csv_record::{CsvCursor, Field};

@@ -1,15 +1,12 @@
 //! A shard's bytes as blocks of rows: the worker's side.
 
-use super::cell::{
-    MomentKind, is_long_int, null_hint, parse_decimal, parse_flag, parse_float, parse_int, plain_float, plain_int,
-    trim, type_that_reads,
-};
+use super::cell::{is_long_int, null_hint, parse_flag, plain_float, plain_int, trim, type_that_reads};
 use super::columnar::format_name;
+use super::spelling::{self, option_hint};
 use super::{
     CsvCursor, Field, JsonCursor, KeySink, NestedNames, RECORD_BYTES_MAX, STRING_CELL_BYTES_MAX, TableError,
     check_delimiter, scan_object, shorten,
 };
-use quipu_kernel::calendar::{parse_date, parse_timestamp};
 use quipu_kernel::columns::become_type;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError};
@@ -37,6 +34,8 @@ pub struct TableReader<'a> {
 struct WantedColumn {
     index: usize,
     column: TableColumn,
+    /// The first slot that reads the same column of the table.
+    first_slot: usize,
 }
 
 #[derive(Debug)]
@@ -54,17 +53,31 @@ impl<'a> TableReader<'a> {
     /// Reads `bytes`, whose first record is row `first_row` (a multiple of [`BLOCK_ROWS`]; a CSV header is not among
     /// them), and of it the columns `wanted`, by their indexes in the schema, each once.
     pub fn new(schema: &TableSchema, wanted: &[usize], bytes: &'a [u8], first_row: u64) -> Result<Self, TableError> {
+        Self::with_texts(schema, wanted, &[], bytes, first_row)
+    }
+
+    /// Like [`Self::new`], but a block also has the original text of the columns `texts`, whether they are `wanted` or not:
+    /// `texts[i]` is the string column `wanted.len() + i`. It holds what the column would hold if its type were string.
+    pub fn with_texts(
+        schema: &TableSchema,
+        wanted: &[usize],
+        texts: &[usize],
+        bytes: &'a [u8],
+        first_row: u64,
+    ) -> Result<Self, TableError> {
         let bad = |reason: String| TableError::BadSchema { reason };
         if !first_row.is_multiple_of(BLOCK_ROWS) {
             return Err(bad(format!("row {first_row} does not begin a block")));
         }
-        let column = |(slot, index): (usize, &usize)| match schema.columns.get(*index) {
-            Some(column) if !wanted[..slot].contains(index) => {
-                Ok(WantedColumn { index: *index, column: column.clone() })
-            }
-            _ => Err(bad(format!("column {index} is wanted twice or does not exist"))),
+        let mut first_slots = HashMap::new();
+        let column = |(slot, index): (usize, &usize)| {
+            let (first_slot, is_text) = (*first_slots.entry(*index).or_insert(slot), slot >= wanted.len());
+            let column = schema.columns.get(*index).filter(|_| is_text || first_slot == slot);
+            let column = column.ok_or_else(|| bad(format!("column {index} is wanted twice or does not exist")))?;
+            let ty = if is_text { ColumnType::String } else { column.ty };
+            Ok(WantedColumn { index: *index, column: TableColumn { ty, ..column.clone() }, first_slot })
         };
-        let wanted: Vec<WantedColumn> = wanted.iter().enumerate().map(column).collect::<Result<_, _>>()?;
+        let wanted = wanted.iter().chain(texts).enumerate().map(column).collect::<Result<Vec<_>, TableError>>()?;
         let form = match schema.format {
             TableFormat::Csv => {
                 check_delimiter(schema.delimiter)?;
@@ -132,7 +145,10 @@ impl<'a> TableReader<'a> {
                 let mut fault = csv_fault(&record, *columns);
                 for (slot, wanted) in self.wanted.iter().enumerate() {
                     let field = fields.get(wanted.index);
-                    if field.is_some_and(|field| push_plain(&mut block.columns[slot], field.raw(self.bytes))) {
+                    let is_plain = wanted.column.spelling.numbers.is_none();
+                    if is_plain
+                        && field.is_some_and(|field| push_plain(&mut block.columns[slot], field.raw(self.bytes)))
+                    {
                         continue;
                     }
                     let cell = field.map_or(Cow::Borrowed(&b""[..]), |field| field.text(self.bytes));
@@ -148,7 +164,8 @@ impl<'a> TableReader<'a> {
                 let Some(range) = cursor.next_record() else { return Ok(None) };
                 let mut fault = keys.scan(&self.bytes[range.clone()]);
                 for (slot, wanted) in self.wanted.iter().enumerate() {
-                    let result = set_json(&mut block.columns[slot], row, &wanted.column, keys.values[slot]);
+                    let result =
+                        set_json(&mut block.columns[slot], row, &wanted.column, keys.values[wanted.first_slot]);
                     note_cell(result, &mut block.nulls[slot], row, &mut fault);
                 }
                 (range, fault)
@@ -264,31 +281,31 @@ fn set_text(values: &mut Column, row: usize, column: &TableColumn, cell: &[u8]) 
     let misfit = || if trim(cell).is_empty() { Ok(true) } else { Err(cell_fault(column, cell)) };
     match values {
         Column::Int(values) => {
-            let value = parse_int(cell);
+            let value = spelling::int(column.spelling, cell);
             values.push(value.unwrap_or_default());
             value.map_or_else(misfit, |_| Ok(false))
         }
         Column::Float(values) => {
-            let value = parse_float(cell);
+            let value = spelling::float(column.spelling, cell);
             values.push(value.unwrap_or_default());
             value.map_or_else(misfit, |_| Ok(false))
         }
         Column::Date(values) => {
-            let value = parse_date(cell);
+            let value = spelling::date(column.spelling, cell);
             values.push(value.unwrap_or_default());
             value.map_or_else(misfit, |_| Ok(false))
         }
         Column::Timestamp(values) => {
-            let value = parse_timestamp(cell);
-            values.push(value.unwrap_or_default());
-            if column.needs_offset && value.is_some() && !MomentKind::has_offset(cell) {
+            let value = spelling::timestamp(column.spelling, cell);
+            values.push(value.map_or(0, |(microseconds, _)| microseconds));
+            if column.needs_offset && value.is_some_and(|(_, has_offset)| !has_offset) {
                 return Err(offset_fault(column, cell));
             }
             value.map_or_else(misfit, |_| Ok(false))
         }
         Column::Decimal(values) => {
             let places = if let ColumnType::Decimal(places) = column.ty { places } else { None };
-            let value = parse_decimal(cell, places);
+            let value = spelling::decimal(column.spelling, cell, places);
             values.push(value.unwrap_or(Decimal::ZERO));
             value.map_or_else(misfit, |_| Ok(false))
         }
@@ -298,7 +315,7 @@ fn set_text(values: &mut Column, row: usize, column: &TableColumn, cell: &[u8]) 
             value.map_or_else(misfit, |_| Ok(false))
         }
         Column::String(values) => {
-            let result = check_text(column, cell);
+            let result = check_text(column, if column.spelling.trim { trim(cell) } else { cell });
             set_string(values, row, result.as_ref().map_or("", |text| text));
             result.map(str::is_empty)
         }
@@ -398,7 +415,13 @@ fn cell_fault(column: &TableColumn, cell: &[u8]) -> RowFault {
         );
         return RowFault { code: Code::CellType, message };
     }
-    let reads = type_that_reads(cell, *ty).name();
+    if let Some(remedy) = option_hint(column, cell) {
+        let (cell, ty) = (shorten(cell), ty.name());
+        let message = format!("column {variable:?} holds {cell}, which is not a valid {ty}; {remedy}");
+        return RowFault { code: Code::CellType, message };
+    }
+    let reads = spelling::plain_number(column.spelling, cell, |plain| Some(type_that_reads(plain, *ty)));
+    let reads = reads.unwrap_or(ColumnType::String).name();
     let message = format!(
         "column {variable:?} holds {}, which is not a valid {}; --types {variable}={reads} reads it{}",
         shorten(cell),
@@ -426,8 +449,8 @@ impl<'a> Keys<'a> {
     fn new(schema: &TableSchema, wanted: &[WantedColumn]) -> Self {
         let mut slots: HashMap<String, Option<usize>> =
             schema.columns.iter().map(|column| (column.name.clone(), None)).collect();
-        for (slot, wanted) in wanted.iter().enumerate() {
-            slots.insert(wanted.column.name.clone(), Some(slot));
+        for wanted in wanted {
+            slots.insert(wanted.column.name.clone(), Some(wanted.first_slot));
         }
         let nested = Box::new(NestedNames::among(wanted.iter().map(|wanted| wanted.column.name.as_str())));
         Self {

@@ -36,11 +36,14 @@ pub(crate) struct Marks {
     pub(crate) ends: [u64; BLOCKS],
     /// Every `\n`.
     pub(crate) line_feeds: [u64; BLOCKS],
+    /// Every space and tab.
+    pub(crate) blanks: [u64; BLOCKS],
 }
 
 impl Marks {
     /// No mark.
-    pub(crate) const NONE: Self = Self { delimiters: [0; BLOCKS], ends: [0; BLOCKS], line_feeds: [0; BLOCKS] };
+    pub(crate) const NONE: Self =
+        Self { delimiters: [0; BLOCKS], ends: [0; BLOCKS], line_feeds: [0; BLOCKS], blanks: [0; BLOCKS] };
 }
 
 /// Which bytes of a block are what.
@@ -50,6 +53,7 @@ struct Found {
     line_feeds: u64,
     returns: u64,
     delimiters: u64,
+    blanks: u64,
 }
 
 /// Scans the bytes, at most [`WINDOW`] of them, of which the first is in `state`; gives the state after the last. Words
@@ -57,13 +61,13 @@ struct Found {
 #[multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
 pub(crate) fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mut Marks) -> ScanState {
     let (blocks, rest) = bytes.as_chunks::<BLOCK>();
-    let words = marks.delimiters.iter_mut().zip(&mut marks.ends).zip(&mut marks.line_feeds);
+    let words = marks.delimiters.iter_mut().zip(&mut marks.ends).zip(&mut marks.line_feeds).zip(&mut marks.blanks);
     let mut padded = [0; BLOCK];
     if let Some(room) = padded.get_mut(..rest.len()) {
         room.copy_from_slice(rest);
     }
     let last = (!rest.is_empty()).then_some((&padded, rest.len()));
-    for ((block, len), ((delimiters, ends), line_feeds)) in
+    for ((block, len), (((delimiters, ends), line_feeds), blanks)) in
         blocks.iter().map(|block| (block, BLOCK)).chain(last).zip(words)
     {
         let found = match_target! {
@@ -76,6 +80,7 @@ pub(crate) fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mu
         *delimiters = found.delimiters & !inside;
         *ends = (found.line_feeds | found.returns) & !inside;
         *line_feeds = found.line_feeds;
+        *blanks = found.blanks;
         state = after;
     }
     state
@@ -85,7 +90,7 @@ pub(crate) fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mu
 /// field that has not begun with one.
 #[inline(always)]
 fn quoted(found: Found, state: ScanState, len: usize) -> Option<(u64, ScanState)> {
-    let Found { quotes, line_feeds, returns, delimiters } = found;
+    let Found { quotes, line_feeds, returns, delimiters, .. } = found;
     let carry = if state == ScanState::Quoted { u64::MAX } else { 0 };
     // From an opening quote on, up to the closing one, which is outside.
     let inside = parity(quotes) ^ carry;
@@ -137,6 +142,7 @@ fn find(block: &[u8; BLOCK], delimiter: u8) -> Found {
         line_feeds: equal(block, b'\n'),
         returns: equal(block, b'\r'),
         delimiters: equal(block, delimiter),
+        blanks: equal(block, b' ') | equal(block, b'\t'),
     }
 }
 
@@ -161,7 +167,9 @@ fn equal(block: &[u8; BLOCK], needle: u8) -> u64 {
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2,bmi1,bmi2,lzcnt,popcnt")]
 fn find_avx2(block: &[u8; BLOCK], delimiter: u8) -> Found {
-    use std::arch::x86_64::{_mm256_cmpeq_epi8, _mm256_movemask_epi8, _mm256_set1_epi8, _mm256_setr_epi64x};
+    use std::arch::x86_64::{
+        _mm256_cmpeq_epi8, _mm256_movemask_epi8, _mm256_set1_epi8, _mm256_setr_epi64x, _mm256_shuffle_epi8,
+    };
     let load = |bytes: &[u8; 32]| {
         let [a, b, c, d] = [0, 1, 2, 3].map(|word| {
             let mut bits = [0; 8];
@@ -178,7 +186,19 @@ fn find_avx2(block: &[u8; BLOCK], delimiter: u8) -> Found {
         let high = _mm256_movemask_epi8(_mm256_cmpeq_epi8(high, needles)).cast_unsigned();
         u64::from(low) | u64::from(high) << 32
     };
-    Found { quotes: equal(b'"'), line_feeds: equal(b'\n'), returns: equal(b'\r'), delimiters: equal(delimiter) }
+    // One comparison finds both blanks: the table has each at the index of its low four bits.
+    let (space, tab) = (i64::from(b' '), i64::from(b'\t') << 8);
+    let table = _mm256_setr_epi64x(space, tab, space, tab);
+    let blanks = |half| {
+        u64::from(_mm256_movemask_epi8(_mm256_cmpeq_epi8(half, _mm256_shuffle_epi8(table, half))).cast_unsigned())
+    };
+    Found {
+        quotes: equal(b'"'),
+        line_feeds: equal(b'\n'),
+        returns: equal(b'\r'),
+        delimiters: equal(delimiter),
+        blanks: blanks(low) | blanks(high) << 32,
+    }
 }
 
 #[cfg(test)]
@@ -212,6 +232,7 @@ mod tests {
             for index in 0..piece.len() {
                 let bit = |words: &[u64]| words[index / BLOCK] >> (index % BLOCK) & 1 == 1;
                 assert_eq!(bit(&marks.line_feeds), piece[index] == b'\n');
+                assert_eq!(bit(&marks.blanks), b" \t".contains(&piece[index]));
                 delimiters.push(bit(&marks.delimiters));
                 ends.push(bit(&marks.ends));
             }

@@ -175,11 +175,72 @@ pub struct TableColumn {
     /// For timestamps in text: whether a time without an offset fails its row. Otherwise it is one of UTC.
     #[serde(default)]
     pub needs_offset: bool,
+    /// How a text file writes its values.
+    #[serde(default, skip_serializing_if = "Spelling::is_plain")]
+    pub spelling: Spelling,
+}
+
+/// How the cells of a column of text are written. The default is plain: a decimal point, no digit groups and ISO dates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default, deny_unknown_fields)]
+pub struct Spelling {
+    /// The separators within numbers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub numbers: Option<NumberFormat>,
+    /// Dates and times may have other forms than ISO 8601, such as `31 Jan 2025 10:00 UTC`. This is the order of those
+    /// that consist of numbers only; a year of four digits may always come first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dates: Option<DateOrder>,
+    /// Years may have two digits, which stand for 1969 to 2068.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub short_years: bool,
+    /// Spaces and tabs around a string are not part of it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub trim: bool,
+}
+
+impl Spelling {
+    /// Returns whether this is the default.
+    pub fn is_plain(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The separators within a number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct NumberFormat {
+    /// The ASCII code of the decimal separator.
+    pub decimal: u8,
+    /// The ASCII code of the thousands separator. Spaces and apostrophes also separate thousands.
+    pub thousands: u8,
+}
+
+impl NumberFormat {
+    /// `1,234.5`.
+    pub const POINT: Self = Self { decimal: b'.', thousands: b',' };
+    /// `1.234,5`.
+    pub const COMMA: Self = Self { decimal: b',', thousands: b'.' };
+}
+
+/// The order of year, month and day in a date.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum DateOrder {
+    /// `2025/01/31`.
+    Ymd,
+    /// `31/01/2025`.
+    Dmy,
+    /// `01/31/2025`.
+    Mdy,
 }
 
 impl TableColumn {
     /// A column that takes every cell of its type.
     pub fn new(name: impl Into<String>, variable: impl Into<String>, ty: ColumnType) -> Self {
-        Self { name: name.into(), variable: variable.into(), ty, needs_offset: false }
+        Self { name: name.into(), variable: variable.into(), ty, needs_offset: false, spelling: Spelling::default() }
     }
 }

@@ -13,7 +13,7 @@ fn index_in(format: TableFormat, pieces: &[&[u8]]) -> Result<RecordIndex, TableE
     indexer.finish()
 }
 
-/// What the csv crate says: where each record but the first begins.
+/// What the csv crate says: where each record but the first begins. Lines of blanks and delimiters are none.
 fn csv_crate(bytes: &[u8]) -> Vec<u64> {
     let mut reader = csv::ReaderBuilder::new().has_headers(false).flexible(true).from_reader(bytes);
     let mut starts = Vec::new();
@@ -25,7 +25,9 @@ fn csv_crate(bytes: &[u8]) -> Vec<u64> {
             start = 3;
         }
         start += bytes[start..].iter().take_while(|byte| matches!(byte, b'\n' | b'\r')).count();
-        starts.push(start as u64);
+        if bytes[start..].iter().find(|byte| !b", \t".contains(byte)).is_some_and(|byte| !b"\r\n".contains(byte)) {
+            starts.push(start as u64);
+        }
     }
     starts.into_iter().skip(1).collect()
 }
@@ -149,6 +151,7 @@ fn soup() -> impl Strategy<Value = Vec<u8>> {
         1 => Just(b"\xef\xbb".to_vec()),
         2 => Just(b"\"\"".to_vec()),
         2 => Just(b"\r\n".to_vec()),
+        2 => "[, \t]{0,3}|[, ]{60,70}".prop_map(String::into_bytes),
         1 => "[a-z]{20,70}".prop_map(String::into_bytes),
     ];
     proptest::collection::vec(piece, 0..12).prop_map(|pieces| pieces.concat())

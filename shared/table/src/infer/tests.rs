@@ -1,5 +1,5 @@
-use super::{InferOptions, Inferred, delimiter_of, infer, infer_bytes};
-use crate::{COLUMNS_MAX, INFER_ROWS_MAX, NOTES_MAX, TableError, check_schema};
+use super::{InferOptions, Inferred, infer, infer_bytes};
+use crate::{COLUMNS_MAX, INFER_ROWS_MAX, NOTES_MAX, TableError, check_schema, delimiter_of};
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 use quipu_spec::job::{ColumnType, TableFormat};
 
@@ -11,6 +11,10 @@ fn json(text: &str) -> Inferred {
     infer(text.as_bytes(), InferOptions { format: TableFormat::Ndjson, delimiter: b',' }).unwrap()
 }
 
+fn warnings(inferred: &Inferred) -> String {
+    inferred.warnings.iter().map(|warning| warning.text.as_str()).collect()
+}
+
 /// `name:type` of each column.
 fn columns(inferred: &Inferred) -> String {
     let column = |column: &quipu_spec::job::TableColumn| format!("{}:{:?}", column.variable, column.ty).to_lowercase();
@@ -19,16 +23,20 @@ fn columns(inferred: &Inferred) -> String {
 
 #[test]
 fn types_are_what_all_cells_fit() {
-    let inferred = csv("i,f,b,s,mixed,empty,zip\n1,1,true,x,1,,01234\n-2,2.5,false,y,z,  ,56789\n,,,,,,\n");
+    let inferred = csv("i,f,b,s,mixed,empty,zip\n1,1,true,x,1,,01234\n-2,2.5,false,y,z,  ,56789\n\"\",,,,,,\n");
     assert_eq!(columns(&inferred), "i:int f:float b:boolean s:string mixed:string empty:string zip:string");
     assert_eq!(inferred.rows_seen, 3);
     assert_eq!(
         inferred.notes,
         [
-            "column \"mixed\" is taken as string: 1 of 2 cells are numbers, but row 2 holds \"z\"",
             "column \"empty\" is empty so far, and a string or a float, as the formula takes it; --types empty=int says otherwise",
             "column \"zip\" is taken as string: 1 of 2 cells are numbers, but row 1 holds \"01234\"",
         ]
+    );
+    assert_eq!(
+        warnings(&inferred),
+        "column \"mixed\" is taken as string: 1 of 2 cells are numbers, but row 2 holds \"z\"; --types mixed=float \
+         --on-error null reads the others"
     );
 }
 
@@ -60,7 +68,7 @@ fn blanks_around_headers_and_numbers_do_not_count() {
 
 #[test]
 fn numbers_that_floats_round_are_noted() {
-    let note = |text: &str| csv(text).notes.concat();
+    let note = |text: &str| csv(text).notes.concat() + &warnings(&csv(text));
     assert!(note("id\n99999999999999999999\n0.5\n").contains("rounds whole numbers such as \"99999999999999999999\""));
     assert!(note("id\n9007199254740993\n0.5\n").contains("--types id=string"));
     assert_eq!(note("id\n9007199254740993\n"), "");
@@ -109,6 +117,29 @@ fn delimiter_is_what_cuts_all_records_alike() {
 }
 
 #[test]
+fn spellings_are_read_only_where_the_values_settle_them() {
+    for (text, expected, warning) in [
+        ("a;b\n1.200;2,5\n950;1\n", "a:int b:float", ""),
+        ("a;b\n1,200;2.5\n", "a:int b:float", ""),
+        ("a;b\n1.200;x\n", "a:float b:string", "may separate thousands"),
+        ("a;b\n1,200;x\n", "a:string b:string", "--decimal , or --thousands ,"),
+        ("a;b\n1,5;x\n1.5;y\n", "a:string b:string", "different separators"),
+        ("a;b\n192.168.100.200;555 123 456\n", "a:string b:string", ""),
+        ("a;b\n01/02/2025;31/01/2025\n", "a:date b:date", ""),
+        ("a;b\n01/02/2025;2025/01/31\n", "a:string b:date", "--date-order"),
+        ("a;b\n13/02/2025;x\n02/13/2025;y\n", "a:string b:string", "1 of 2 cells are dates"),
+        ("a;b\n1/31/25;1.2.10\n", "a:date b:string", "two-digit years"),
+        ("a;b\n$1.50;x\n", "a:string b:string", "number(a)"),
+        ("a;b\nx ;1\nx;2\n", "a:string b:int", "--trim"),
+    ] {
+        let inferred = infer(text.as_bytes(), InferOptions { delimiter: b';', ..InferOptions::default() }).unwrap();
+        let said = warnings(&inferred);
+        assert_eq!(columns(&inferred), expected, "{text}");
+        assert!(said.contains(warning) && said.is_empty() == warning.is_empty(), "{text}: {said}");
+    }
+}
+
+#[test]
 fn ragged_rows_are_noted() {
     assert_eq!(csv("a,b\n1,2\n3\n4,5,6\n").notes, ["row 2 has 1 fields, but the header has 2; such rows fail"]);
 }
@@ -131,8 +162,8 @@ fn what_is_no_table_is_refused() {
     }
     let utf16: Vec<u8> = b"\xff\xfea\0,\0b\0\n\0".to_vec();
     assert!(error(&utf16, TableFormat::Csv).to_string().contains("it seems to be UTF-16"));
-    assert!(error(b"caf\xe9\n1\n", TableFormat::Csv).to_string().contains("header is not UTF-8; convert"));
-    let many = ",".repeat(COLUMNS_MAX);
+    assert!(error(b"caf\xe9\n1\n", TableFormat::Csv).to_string().contains("header is not UTF-8; set the encoding"));
+    let many = ",".repeat(COLUMNS_MAX) + "a";
     assert!(matches!(error(many.as_bytes(), TableFormat::Csv), TableError::TooManyColumns { .. }));
     assert_eq!(csv(&many[1..]).notes.len(), NOTES_MAX + 1);
     let csv_as_json = error(b"\na,b\n1,2\n", TableFormat::Ndjson).to_string();
@@ -155,7 +186,7 @@ fn json_keys_are_united_in_order_of_appearance() {
     );
     assert_eq!(columns(&inferred), "b:float a:string c:float d:boolean e:string f:string g_g:string h:string");
     assert_eq!(inferred.rows_seen, 5);
-    let notes = inferred.notes.join("\n");
+    let notes = inferred.notes.join("\n") + &warnings(&inferred);
     assert!(notes.contains("\"e\" holds objects or arrays, which a formula can read only as e.KEY"), "{notes}");
     assert!(notes.contains("formulas call it g_g"), "{notes}");
     assert!(notes.contains("\"h\" is taken as string: 1 of 2 cells are numbers, but row 5 holds"), "{notes}");

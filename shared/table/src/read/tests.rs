@@ -57,6 +57,29 @@ fn wanted_columns_come_in_the_order_asked_for() {
 }
 
 #[test]
+fn texts_follow_the_wanted_columns() {
+    for (format, text) in
+        [(TableFormat::Csv, "1.50,7\n,8\n"), (TableFormat::Ndjson, "{\"a\":{\"f\":1.50},\"i\":7}\n{\"i\":8}\n")]
+    {
+        let (schema, mut block) = (schema(format, "a.f:float i:int"), Block::default());
+        let mut reader = TableReader::with_texts(&schema, &[0], &[1, 0], text.as_bytes(), 0).unwrap();
+        reader.next_block(&mut block, &mut Vec::new()).unwrap();
+        let strings = |texts: [&str; 2]| Column::String(texts.map(String::from).into());
+        assert_eq!(block.columns, [Column::Float(vec![1.5, 0.0]), strings(["7", "8"]), strings(["1.50", ""])]);
+        assert_eq!(block.nulls, [Some(vec![false, true]), None, Some(vec![false, true])]);
+    }
+}
+
+#[test]
+fn bare_nan_and_infinity_are_floats() {
+    let schema = schema(TableFormat::Ndjson, "s:string f:float a.1:float");
+    let (block, _) = read(&schema, &[0, 1, 2], br#"{"s":"\"NaN","f":-Infinity,"a":[NaN,2]}"#);
+    let expected =
+        [Column::String(vec!["\"NaN".into()]), Column::Float(vec![f64::NEG_INFINITY]), Column::Float(vec![2.0])];
+    assert_eq!(block.columns, expected);
+}
+
+#[test]
 fn cells_that_do_not_fit_name_row_column_and_types() {
     let schema = schema(TableFormat::Csv, "i:int f:float b:boolean");
     let text = "1.5,1,true\n007,1,true\nabc,x,maybe\n1,1e400,true\n1,1,2\n";
@@ -119,9 +142,12 @@ fn text_must_be_utf8_and_short_where_it_is_read() {
 fn blocks_follow_each_other_and_buffers_are_used_again() {
     let schema = schema(TableFormat::Csv, "i:int s:string");
     let rows = BLOCK_ROWS + 10;
-    let text: String = (0..rows)
-        .map(|row| if row == 4100 { ",\n".to_string() } else { format!("{row},{}\n", "s".repeat(row as usize % 400)) })
-        .collect();
+    let text: String =
+        (0..rows)
+            .map(|row| {
+                if row == 4100 { ",\"\"\n".to_string() } else { format!("{row},{}\n", "s".repeat(row as usize % 400)) }
+            })
+            .collect();
     let mut reader = TableReader::new(&schema, &[0, 1], text.as_bytes(), 3 * BLOCK_ROWS).unwrap();
     let (mut block, mut records) = (Block::default(), Vec::new());
     assert_eq!(reader.next_block(&mut block, &mut records).unwrap(), 4096);

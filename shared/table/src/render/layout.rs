@@ -133,8 +133,12 @@ pub(super) fn computed(values: &[Values], formula: usize, row: usize) -> Cell<'_
 /// The names of a table's columns in an output that has each name once: a second column of a name goes by its variable.
 pub(super) fn own_names(schema: &TableSchema) -> Vec<&str> {
     let mut seen = HashSet::new();
-    let mut name = |column: &'_ TableColumn| !column.name.is_empty() && seen.insert(column.name.clone());
-    schema.columns.iter().map(|column| if name(column) { &*column.name } else { &*column.variable }).collect()
+    let mut names = Vec::with_capacity(schema.columns.len());
+    for TableColumn { name, variable, spelling, .. } in &schema.columns {
+        let name = if spelling.trim { name.trim() } else { name };
+        names.push(if !name.is_empty() && seen.insert(name) { name } else { variable });
+    }
+    names
 }
 
 /// The text before each value of an object: `{"x":`, `,"y":`.

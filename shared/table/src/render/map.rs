@@ -5,13 +5,15 @@
 use super::layout::{computed, object_keys, own_names};
 use super::rows::csv_header;
 use super::{
-    Cell, OutputCell, OutputLayout, RowText, end_csv_line, json_escape_bytes, write_csv_text, write_json_text,
+    Cell, OutputCell, OutputLayout, RowText, end_csv_line, end_csv_record, json_escape_bytes, write_csv_text,
+    write_json_text,
 };
-use crate::cell::{parse_flag, parse_float, parse_int, trim};
+use crate::cell::{parse_flag, trim};
+use crate::spelling;
 use crate::{CsvCursor, Field, KeySink, NestedNames, scan_object};
 use quipu_spec::block::{Block, Values};
 use quipu_spec::error::Code;
-use quipu_spec::job::{ColumnType, RowFormat, TableFormat, TableSchema};
+use quipu_spec::job::{ColumnType, RowFormat, TableColumn, TableFormat, TableSchema};
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -23,6 +25,8 @@ pub struct MapRenderer {
     schema: TableSchema,
     layout: OutputLayout,
     format: RowFormat,
+    /// The decimal separator of computed numbers in CSV.
+    decimal: u8,
     /// The text before each value of an object: `{"a":`, `,"result":`.
     keys: Vec<Vec<u8>>,
     /// The same for the computed columns alone, without what stands before it: `"result":`.
@@ -57,7 +61,8 @@ impl MapRenderer {
         let by_key = schema.columns.iter().enumerate().map(|(index, column)| (column.name.clone(), index)).collect();
         let (schema, layout) = (schema.clone(), layout.clone());
         let nested = NestedNames::among(schema.columns.iter().map(|column| column.name.as_str()));
-        Self { schema, layout, format, keys, name_keys, by_key, nested, fields: Vec::new() }
+        let decimal = spelling::decimal_separator(&schema);
+        Self { schema, layout, format, decimal, keys, name_keys, by_key, nested, fields: Vec::new() }
     }
 
     /// The first bytes of the whole output.
@@ -148,13 +153,16 @@ impl MapRenderer {
                 OutputCell::Computed(formula) => match self.format {
                     RowFormat::Ndjson => computed.cell(formula).json(out),
                     RowFormat::Plain => computed.cell(formula).plain(out),
-                    _ => computed.cell(formula).csv(out, delimiter),
+                    _ => computed.cell(formula).localised_csv(out, delimiter, self.decimal),
                 },
                 OutputCell::Input(input) if is_csv => {
                     let field = self.fields.get(input);
                     let text = field.map_or(Cow::Borrowed(&b""[..]), |field| field.text(span));
                     match (self.format, field) {
-                        (RowFormat::Ndjson, _) => write_typed(out, self.schema.columns[input].ty, &text),
+                        (RowFormat::Ndjson, _) => write_typed(out, &self.schema.columns[input], &text),
+                        (RowFormat::Plain, _) if self.schema.columns[input].spelling.trim => {
+                            out.extend_from_slice(trim(&text));
+                        }
                         (RowFormat::Plain, _) => out.extend_from_slice(&text),
                         (_, Some(field)) if fault.is_none() => out.extend_from_slice(field.raw(span)),
                         _ if text.is_empty() => {}
@@ -170,12 +178,12 @@ impl MapRenderer {
         match self.format {
             RowFormat::Ndjson => out.extend_from_slice(b"}\n"),
             RowFormat::Plain => out.push(b'\n'),
-            _ => end_csv_line(out, start),
+            _ => end_csv_record(out, start, delimiter),
         }
     }
 
     fn csv_to_csv(&mut self, record: &[u8], fault: Option<Code>, computed: Computed<'_>, out: &mut Vec<u8>) {
-        let delimiter = self.schema.delimiter;
+        let (start, delimiter) = (out.len(), self.schema.delimiter);
         if matches!(fault, Some(Code::MissingCell | Code::ExtraCells | Code::UnclosedQuote)) {
             let columns = self.schema.columns.len();
             CsvCursor::new(record, delimiter).next_record(&mut self.fields, columns);
@@ -193,9 +201,9 @@ impl MapRenderer {
         }
         for formula in self.layout.formulas() {
             out.push(delimiter);
-            computed.cell(formula).csv(out, delimiter);
+            computed.cell(formula).localised_csv(out, delimiter, self.decimal);
         }
-        out.push(b'\n');
+        end_csv_record(out, start, delimiter);
     }
 
     /// Writes the record whose fields were found last.
@@ -203,7 +211,7 @@ impl MapRenderer {
         for (index, (column, key)) in self.schema.columns.iter().zip(&self.keys).enumerate() {
             out.extend_from_slice(key);
             let text = self.fields.get(index).map_or(Cow::Borrowed(&b""[..]), |field| field.text(bytes));
-            write_typed(out, column.ty, &text);
+            write_typed(out, column, &text);
         }
         self.end_object(self.schema.columns.is_empty(), computed, out);
     }
@@ -289,11 +297,19 @@ fn write_json_as_csv(out: &mut Vec<u8>, json: Option<&str>) {
 }
 
 /// Writes a CSV cell as the JSON of its type; one that does not fit stays text.
-fn write_typed(out: &mut Vec<u8>, ty: ColumnType, text: &[u8]) {
+fn write_typed(out: &mut Vec<u8>, &TableColumn { ty, spelling, .. }: &TableColumn, text: &[u8]) {
+    let text = if spelling.trim { trim(text) } else { text };
     let cell = match ty {
-        ColumnType::Int => parse_int(text).map(Cell::Int),
-        ColumnType::Float => parse_float(text).map(Cell::Float),
+        ColumnType::Int => spelling::int(spelling, text).map(Cell::Int),
+        ColumnType::Float => spelling::float(spelling, text).map(Cell::Float),
         ColumnType::Boolean => parse_flag(text).map(Cell::Boolean),
+        ColumnType::Date if spelling.dates.is_some() => spelling::date(spelling, text).map(Cell::Date),
+        ColumnType::Timestamp if spelling.dates.is_some() => {
+            spelling::timestamp(spelling, text).map(|(microseconds, _)| Cell::Timestamp(microseconds))
+        }
+        ColumnType::Decimal(places) if spelling.numbers.is_some() => {
+            spelling::decimal(spelling, text, places).map(Cell::Decimal)
+        }
         // As the text that they are.
         ColumnType::String | ColumnType::Date | ColumnType::Timestamp | ColumnType::Decimal(_) => None,
     };

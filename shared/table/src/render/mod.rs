@@ -30,6 +30,7 @@ pub use parquet::ParquetJoiner;
 pub use rows::RowRenderer;
 pub use text::RowText;
 
+use crate::csv_record::is_blank_line;
 use quipu_kernel::calendar::{write_day, write_moment};
 use quipu_spec::block::Column;
 use quipu_spec::decimal::Decimal;
@@ -169,6 +170,17 @@ impl<'a> Cell<'a> {
                 out.push(b')');
             }
             Self::Null => {}
+        }
+    }
+
+    /// Like [`Self::csv`], with `decimal` as the decimal separator of a number.
+    #[inline]
+    fn localised_csv(self, out: &mut Vec<u8>, delimiter: u8, decimal: u8) {
+        let start = out.len();
+        self.csv(out, delimiter);
+        if decimal != b'.' && matches!(self, Self::Float(_) | Self::Decimal(_)) {
+            out[start..].iter_mut().filter(|byte| **byte == b'.').for_each(|byte| *byte = decimal);
+            quote_from(out, start, delimiter);
         }
     }
 
@@ -326,10 +338,18 @@ fn quote_from(out: &mut Vec<u8>, start: usize, delimiter: u8) {
     out[start] = b'"';
 }
 
-/// Ends a CSV line that began at `start`; a line of one null would otherwise be blank, and no record.
+/// Ends a comma-separated line that began at `start`, as [`end_csv_record`] does.
 pub fn end_csv_line(out: &mut Vec<u8>, start: usize) {
-    if out.len() == start {
-        out.extend_from_slice(b"\"\"");
+    end_csv_record(out, start, b',');
+}
+
+/// Ends a CSV line that began at `start`. A line of only blanks and delimiters would be no record, so its first field is
+/// quoted.
+pub fn end_csv_record(out: &mut Vec<u8>, start: usize, delimiter: u8) {
+    if is_blank_line(&out[start..], delimiter) {
+        let end = out[start..].iter().position(|byte| *byte == delimiter).map_or(out.len(), |length| start + length);
+        out.insert(end, b'"');
+        out.insert(start, b'"');
     }
     out.push(b'\n');
 }

@@ -1,6 +1,6 @@
 //! Writes CSV records in which an empty field is null.
 
-use super::{end_csv_line, write_csv_text};
+use super::{end_csv_record, write_csv_text};
 
 /// Appends the field at `index` of a record. An empty field stays unquoted, because `""` is the empty string.
 #[inline]
@@ -19,7 +19,7 @@ pub fn csv_line(fields: impl IntoIterator<Item = impl AsRef<[u8]>>, delimiter: u
     for (index, field) in fields.into_iter().enumerate() {
         write_field(&mut line, index, field.as_ref(), delimiter);
     }
-    end_csv_line(&mut line, 0);
+    end_csv_record(&mut line, 0, delimiter);
     line
 }
 
@@ -36,7 +36,11 @@ mod tests {
             for delimiter in *b",;\t " {
                 let mut writer = csv::WriterBuilder::new().delimiter(delimiter).from_writer(Vec::new());
                 writer.write_record(&record).unwrap();
-                assert_eq!(csv_line(&record, delimiter), writer.into_inner().unwrap(), "{record:?}");
+                let mut expected = writer.into_inner().unwrap();
+                if expected.iter().all(|byte| [b' ', b'\t', b'\n', delimiter].contains(byte)) {
+                    expected = [b"\"", record[0], b"\"", &expected[record[0].len()..]].concat();
+                }
+                assert_eq!(csv_line(&record, delimiter), expected, "{record:?}");
             }
         }
     }

@@ -201,6 +201,6 @@ mod tests {
         let mut renderer = RowRenderer::new(&["x".into()], &one(1, "y"), RowFormat::Csv);
         let mut out = RowText::with_limit(100);
         renderer.render(&Block::default(), &values(Column::Int(vec![1])), &mut out);
-        assert_eq!(out.into_bytes(), b",1\n,\n,\n");
+        assert_eq!(out.into_bytes(), b",1\n\"\",\n\"\",\n");
     }
 }

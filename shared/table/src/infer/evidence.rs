@@ -1,0 +1,393 @@
+//! What the sampled cells of one column look like, under each spelling that the column may have.
+
+use super::InferRules;
+use crate::cell::{
+    CellKind, EXACT_INT_MAX, MomentKind, classify, is_long_int, is_null_word, parse_float, parse_int, trim,
+};
+use crate::shorten;
+use crate::spelling::{WrittenMoment, with_plain_digits};
+use quipu_spec::job::{ColumnType, DateOrder, NumberFormat};
+use std::sync::Arc;
+
+/// Bytes that are kept of a cell; more than a message shows.
+const EXAMPLE_BYTES_MAX: usize = 168;
+
+/// A cell that messages may cite.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Example {
+    row: u64,
+    /// Its file, in a table of several.
+    file: Option<String>,
+    pub(super) cell: Vec<u8>,
+}
+
+impl Example {
+    pub(super) fn shown(&self) -> String {
+        shorten(&self.cell)
+    }
+
+    /// Returns `row N holds "CELL"`.
+    pub(super) fn cited(&self) -> String {
+        let file = self.file.as_ref().map(|file| format!(" of {file}")).unwrap_or_default();
+        format!("row {}{file} holds {}", self.row, self.shown())
+    }
+}
+
+/// The first cell of some kind.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct First(Option<Arc<Example>>);
+
+impl First {
+    pub(super) fn get(&self) -> Option<&Example> {
+        self.0.as_deref()
+    }
+
+    pub(super) fn is_some(&self) -> bool {
+        self.0.is_some()
+    }
+
+    fn offer(&mut self, sampled: &mut SampledCell<'_>) {
+        if self.0.is_none() {
+            let SampledCell { row, text, example } = sampled;
+            let cell = || text[..text.len().min(EXAMPLE_BYTES_MAX)].to_vec();
+            self.0 = Some(Arc::clone(
+                example.get_or_insert_with(|| Arc::new(Example { row: *row, file: None, cell: cell() })),
+            ));
+        }
+    }
+
+    fn merge(&mut self, later: &Self, file: &str) {
+        if let (None, Some(later)) = (&self.0, &later.0) {
+            self.0 = Some(Arc::new(Example { row: later.row, file: Some(file.to_owned()), cell: later.cell.clone() }));
+        }
+    }
+}
+
+struct SampledCell<'t> {
+    row: u64,
+    text: &'t [u8],
+    /// Shared by all that cite the cell.
+    example: Option<Arc<Example>>,
+}
+
+/// The cells of a column under one number format.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct NumberTally {
+    pub(super) ints: u64,
+    /// Whole numbers outside 64 bits.
+    pub(super) long_ints: u64,
+    pub(super) floats: u64,
+    pub(super) first_text: First,
+    /// A whole number that no float has; one outside 64 bits, if there is one.
+    pub(super) inexact: First,
+    /// A number that the other format does not read.
+    pub(super) exclusive: First,
+}
+
+impl NumberTally {
+    pub(super) fn numbers(&self) -> u64 {
+        self.ints + self.long_ints + self.floats
+    }
+
+    fn count(&mut self, kind: NumberKind, cell: &mut SampledCell<'_>) {
+        match kind {
+            NumberKind::Int => self.ints += 1,
+            NumberKind::InexactInt => {
+                self.ints += 1;
+                self.inexact.offer(cell);
+            }
+            NumberKind::LongInt => {
+                if self.long_ints == 0 {
+                    self.inexact = First::default();
+                }
+                self.long_ints += 1;
+                self.inexact.offer(cell);
+            }
+            NumberKind::Float => self.floats += 1,
+            NumberKind::Text => self.first_text.offer(cell),
+        }
+    }
+
+    fn merge(&mut self, later: &Self, file: &str) {
+        if self.long_ints == 0 && later.long_ints > 0 {
+            self.inexact = First::default();
+        }
+        self.ints += later.ints;
+        self.long_ints += later.long_ints;
+        self.floats += later.floats;
+        self.first_text.merge(&later.first_text, file);
+        self.inexact.merge(&later.inexact, file);
+        self.exclusive.merge(&later.exclusive, file);
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NumberKind {
+    Int,
+    InexactInt,
+    LongInt,
+    Float,
+    Text,
+}
+
+impl NumberKind {
+    fn of(kind: CellKind, cell: &[u8]) -> Self {
+        match kind {
+            CellKind::Int if parse_int(cell).is_some_and(|int| int.unsigned_abs() > EXACT_INT_MAX) => Self::InexactInt,
+            CellKind::Int => Self::Int,
+            CellKind::Float if is_long_int(cell) => Self::LongInt,
+            CellKind::Float => Self::Float,
+            CellKind::Empty | CellKind::Boolean | CellKind::Text => Self::Text,
+        }
+    }
+
+    fn in_format(format: NumberFormat, cell: &[u8]) -> Self {
+        with_plain_digits(format, cell, |plain| Some(Self::of(classify(plain), plain))).unwrap_or(Self::Text)
+    }
+}
+
+/// The cells of a column under one order of day and month.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct DateTally {
+    /// Dates and times that go together.
+    pub(super) count: u64,
+    pub(super) kind: Option<MomentKind>,
+    /// A text that is not among them.
+    pub(super) first_other: First,
+}
+
+impl DateTally {
+    /// Adds `count` cells of a kind. Returns false if they do not go with the others.
+    fn add(&mut self, kind: Option<MomentKind>, count: u64) -> bool {
+        let Some(both) = kind.and_then(|kind| self.kind.unwrap_or(kind).with(kind)) else { return false };
+        (self.kind, self.count) = (Some(both), self.count + count);
+        true
+    }
+}
+
+/// What the sampled cells of a column look like.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Evidence {
+    filled: u64,
+    pub(super) booleans: u64,
+    /// `"NaN"`, `"inf"`, `"-inf"` as JSON strings: floats among numbers, else text.
+    float_words: u64,
+    pub(super) nested: u64,
+    /// Without separators other than a decimal point.
+    pub(super) plain: NumberTally,
+    /// As `1,234.5`; the same as `plain` where a format is given.
+    pub(super) point: NumberTally,
+    /// As `1.234,5`, or in the given format.
+    pub(super) other: NumberTally,
+    /// Cells that are numbers in at least one of the two formats.
+    pub(super) in_either: u64,
+    /// Whether it has floats that the file's format defines, and that so prove no spelling.
+    pub(super) has_typed_floats: bool,
+    /// A number to which the two formats give different values, such as `1.200`.
+    pub(super) ambiguous: First,
+    /// Whether one of those ends with a zero, which the shortest form of a float does not.
+    pub(super) has_ambiguous_zero: bool,
+    /// Whole numbers with plain spaces within, which may be telephone numbers.
+    pub(super) spaced: u64,
+    /// Plain numbers that are quoted in CSV, or text cells in a sheet.
+    pub(super) quoted: u64,
+    /// Texts that a conversion reads as numbers: JSON strings of digits, amounts of money and percentages.
+    pub(super) convertible: u64,
+    /// Texts of digits, such as `007`, beside which numbers are codes too.
+    pub(super) codes: u64,
+    /// With the day first, and with the month first; both in the given order if there is one.
+    pub(super) dates: [DateTally; 2],
+    /// A date or time that is not in ISO 8601.
+    pub(super) written: First,
+    /// Whether a date depends on the order of day and month.
+    pub(super) needs_order: bool,
+    pub(super) has_short_years: bool,
+    /// Whether a text has blanks around it.
+    has_blanks: bool,
+    /// Whether such blanks are padding.
+    pub(super) trims: bool,
+    /// Two cells that differ in their text only.
+    pub(super) twins: Option<Box<str>>,
+}
+
+/// What twins have in common.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) enum TwinKey {
+    Int(i64),
+    FloatBits(u64),
+    Text(Vec<u8>),
+}
+
+impl Evidence {
+    pub(super) fn filled(&self) -> u64 {
+        self.filled
+    }
+
+    pub(super) fn csv(&mut self, text: &[u8], is_quoted: bool, row: u64, rules: &InferRules) {
+        let kind = classify(text);
+        self.quoted += u64::from(is_quoted && matches!(kind, CellKind::Int | CellKind::Float));
+        // The numeric cells of a sheet have no spelling.
+        let is_spelled = match kind {
+            CellKind::Float => is_quoted || !rules.is_sheet,
+            CellKind::Text => !trim(text)[0].is_ascii_alphabetic(),
+            CellKind::Empty | CellKind::Boolean | CellKind::Int => false,
+        };
+        self.add(kind, is_spelled, &mut SampledCell { row, text, example: None }, rules);
+    }
+
+    pub(super) fn json(&mut self, json: &str, row: u64, rules: &InferRules) {
+        let cell = |text| SampledCell { row, text, example: None };
+        match json.as_bytes() {
+            b"null" => {}
+            b"\"NaN\"" | b"\"inf\"" | b"\"-inf\"" => {
+                (self.filled, self.float_words) = (self.filled + 1, self.float_words + 1);
+            }
+            [b'{' | b'[', ..] => (self.filled, self.nested) = (self.filled + 1, self.nested + 1),
+            [b'"', text @ .., b'"'] => {
+                // Some writers escape the slashes of a date.
+                let unescaped = json.contains("\\/").then(|| json[1..json.len() - 1].replace("\\/", "/"));
+                let text = unescaped.as_ref().map_or(text, String::as_bytes);
+                self.convertible += u64::from(matches!(classify(text), CellKind::Int | CellKind::Float));
+                self.add(CellKind::Text, false, &mut SampledCell { row, text, example: None }, rules);
+            }
+            token => self.add(classify(token), false, &mut cell(token), rules),
+        }
+    }
+
+    fn add(&mut self, kind: CellKind, is_spelled: bool, cell: &mut SampledCell<'_>, rules: &InferRules) {
+        self.filled += u64::from(kind != CellKind::Empty);
+        match kind {
+            CellKind::Empty => return,
+            CellKind::Boolean => return self.booleans += 1,
+            CellKind::Text => self.add_text(cell, rules),
+            CellKind::Int | CellKind::Float => {}
+        }
+        let plain = NumberKind::of(kind, cell.text);
+        let (point, other) = match rules.numbers {
+            _ if !is_spelled && kind == CellKind::Float => (plain, NumberKind::Text),
+            _ if !is_spelled => (plain, plain),
+            Some(given) => (plain, NumberKind::in_format(given, cell.text)),
+            None => (
+                NumberKind::in_format(NumberFormat::POINT, cell.text),
+                NumberKind::in_format(NumberFormat::COMMA, cell.text),
+            ),
+        };
+        self.has_typed_floats |= !is_spelled && kind == CellKind::Float;
+        self.in_either += u64::from(point != NumberKind::Text || other != NumberKind::Text);
+        self.plain.count(plain, cell);
+        self.point.count(point, cell);
+        self.other.count(other, cell);
+        match (point, other) {
+            (NumberKind::Text, NumberKind::Text) => {}
+            (_, NumberKind::Text) => self.point.exclusive.offer(cell),
+            (NumberKind::Text, _) => self.other.exclusive.offer(cell),
+            _ if point != other => {
+                self.ambiguous.offer(cell);
+                self.has_ambiguous_zero |= trim(cell.text).ends_with(b"0");
+            }
+            _ => self.spaced += u64::from(kind == CellKind::Text && trim(cell.text).contains(&b' ')),
+        }
+    }
+
+    fn add_text(&mut self, cell: &mut SampledCell<'_>, rules: &InferRules) {
+        let text = trim(cell.text);
+        self.has_blanks |= text.len() < cell.text.len();
+        self.codes += u64::from(
+            matches!(text, [b'0' | b'+', rest @ ..] if !rest.is_empty() && rest.iter().all(u8::is_ascii_digit)),
+        );
+        self.convertible += u64::from(is_amount(text));
+        let iso = MomentKind::of(text);
+        let written = if iso.is_none() { WrittenMoment::parse(text) } else { None };
+        for (tally, order) in self.dates.iter_mut().zip([DateOrder::Dmy, DateOrder::Mdy]) {
+            let written = written.filter(|moment| moment.microseconds(rules.date_order.unwrap_or(order)).is_some());
+            if let Some(moment) = written {
+                self.written.offer(cell);
+                self.needs_order |= moment.needs_order();
+                self.has_short_years |= moment.has_short_year();
+            }
+            if !tally.add(iso.or(written.map(|moment| moment.kind)), 1) {
+                tally.first_other.offer(cell);
+            }
+        }
+    }
+
+    /// Adds the cells of a later file.
+    pub(super) fn merge(&mut self, later: &Self, file: &str) {
+        self.filled += later.filled;
+        self.booleans += later.booleans;
+        self.float_words += later.float_words;
+        self.nested += later.nested;
+        self.plain.merge(&later.plain, file);
+        self.point.merge(&later.point, file);
+        self.other.merge(&later.other, file);
+        self.ambiguous.merge(&later.ambiguous, file);
+        self.has_ambiguous_zero |= later.has_ambiguous_zero;
+        self.in_either += later.in_either;
+        self.has_typed_floats |= later.has_typed_floats;
+        self.spaced += later.spaced;
+        self.quoted += later.quoted;
+        self.convertible += later.convertible;
+        self.codes += later.codes;
+        for (own, other) in self.dates.iter_mut().zip(&later.dates) {
+            own.first_other.merge(&other.first_other, file);
+            if other.count > 0 && !own.add(other.kind, other.count) {
+                own.first_other.merge(&later.plain.first_text, file);
+            }
+        }
+        self.written.merge(&later.written, file);
+        self.needs_order |= later.needs_order;
+        self.has_short_years |= later.has_short_years;
+        self.trims |= later.trims;
+        self.twins = self.twins.take().or_else(|| later.twins.clone());
+    }
+
+    /// Returns the type of a column of these numbers, of booleans, or else string.
+    pub(super) fn type_under(&self, tally: &NumberTally) -> ColumnType {
+        let (numbers, floats) = (tally.numbers(), tally.floats + self.float_words);
+        if numbers == 0 || numbers + self.float_words < self.filled {
+            return if self.booleans == self.filled.max(1) { ColumnType::Boolean } else { ColumnType::String };
+        }
+        match (floats, tally.ints) {
+            (1.., _) => ColumnType::Float,
+            // Ids are never rounded unasked: one that does not fit fails its row, or, where none fits, all are text.
+            (0, 1..) => ColumnType::Int,
+            (0, 0) => ColumnType::String,
+        }
+    }
+
+    /// Returns whether at least half of the cells are among `count`, or the first other one stands for a missing value.
+    pub(super) fn mostly(&self, count: u64, other: &First) -> bool {
+        count > 0 && (2 * count >= self.filled || other.get().is_some_and(|other| is_null_word(&other.cell)))
+    }
+
+    pub(super) fn is_numeric(&self) -> bool {
+        self.plain.numbers() == self.filled
+    }
+
+    pub(super) fn may_have_twins(&self) -> bool {
+        match self.is_numeric() {
+            true => self.quoted > 0 && self.plain.floats > 0,
+            false => self.has_blanks && !self.trims,
+        }
+    }
+
+    pub(super) fn twin_key(&self, text: &[u8]) -> Option<TwinKey> {
+        if !self.is_numeric() {
+            return Some(trim(text)).filter(|text| !text.is_empty()).map(|text| TwinKey::Text(text.to_vec()));
+        }
+        match parse_int(text).filter(|int| int.unsigned_abs() > EXACT_INT_MAX) {
+            Some(int) => Some(TwinKey::Int(int)),
+            None => parse_float(text).map(|float| TwinKey::FloatBits(float.to_bits())),
+        }
+    }
+}
+
+/// Returns whether a text is a number with a currency sign, a percent sign or an accountant's minus.
+fn is_amount(text: &[u8]) -> bool {
+    const SIGNS: [char; 9] = ['$', '€', '£', '¥', '₹', '%', '(', ')', '-'];
+    let is_word = text.first().is_none_or(u8::is_ascii_alphabetic);
+    let Some(text) = Some(text).filter(|_| !is_word).and_then(|text| str::from_utf8(text).ok()) else { return false };
+    let digits = text.trim_matches(|c: char| SIGNS.contains(&c) || c.is_whitespace());
+    let is_number = |format| with_plain_digits(format, digits.as_bytes(), parse_float).is_some();
+    digits != text.trim_start_matches('-') && (is_number(NumberFormat::POINT) || is_number(NumberFormat::COMMA))
+}

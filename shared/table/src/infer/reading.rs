@@ -1,0 +1,369 @@
+//! Chooses the type and spelling of each column from the evidence, and says what remains in doubt.
+
+use super::Inferred;
+use super::evidence::{DateTally, Evidence, First, NumberTally};
+use crate::cell::{MomentKind, is_null_word, null_hint, parse_float};
+use crate::dataset::given_type;
+use quipu_spec::job::{ColumnType, DateOrder, NumberFormat, TableColumn, TableFormat};
+use std::collections::BTreeSet;
+
+/// What is known about a table of text besides its bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct InferRules {
+    /// The number format of a CSV table; detected if `None`.
+    pub numbers: Option<NumberFormat>,
+    /// The order of dates; detected if `None`.
+    pub date_order: Option<DateOrder>,
+    /// Whether blanks around the strings of a CSV table are padding, whatever its header looks like.
+    pub trim: bool,
+    /// The explicit column types, as `NAME=TYPE,..`. The caller applies them; inference only avoids warning about them.
+    pub types: String,
+    /// Whether the text is a sheet's: its numeric cells are plain, and text cells that look like them are quoted.
+    pub is_sheet: bool,
+    /// The lowercase names that the job uses as more than text or keys of groups; `None` if that is unknown.
+    pub calculated: Option<BTreeSet<String>>,
+}
+
+impl InferRules {
+    /// Returns whether the job calculates with a column, if that is known.
+    pub(super) fn calculates(&self, column: &TableColumn) -> Option<bool> {
+        let names = self.calculated.as_ref()?;
+        Some([column.variable.as_str(), column.name.trim()].iter().any(|name| names.contains(&name.to_lowercase())))
+    }
+}
+
+/// How a column is read, and what there is to say about it.
+#[derive(Clone, Debug)]
+pub(super) struct ColumnReading {
+    pub(super) column: TableColumn,
+    /// The kind of its dates or times, if that is its type.
+    pub(super) moments: Option<MomentKind>,
+    /// Whether it is a string although its cells are numbers.
+    pub(super) keeps_text: bool,
+    pub(super) note: Option<String>,
+    pub(super) warning: Option<String>,
+    /// The way to read a string column as the numbers or dates that it looks like.
+    pub(super) hint: Option<String>,
+}
+
+/// Reads the columns with these headers and variables, for a table like `table`.
+pub(super) fn read_columns(
+    names: Vec<(String, String)>,
+    evidence: &[Evidence],
+    table: &Inferred,
+) -> Vec<ColumnReading> {
+    let rules = &*table.sample.rules;
+    let delimiter = (table.schema.format == TableFormat::Csv).then_some(table.schema.delimiter);
+    let speaks_for_others = |seen: &&Evidence| !seen.has_typed_floats && has_only_numbers(seen);
+    let settled = Settled {
+        rules,
+        delimiter: delimiter.filter(|_| !rules.is_sheet),
+        numbers: unanimous(evidence.iter().filter(speaks_for_others).filter_map(own_format)),
+        order: unanimous(evidence.iter().filter_map(own_order)),
+        has_rows: table.rows_seen > 0,
+        is_one_column: evidence.len() == 1,
+    };
+    names.into_iter().zip(evidence).map(|((name, variable), seen)| settled.read(name, variable, seen)).collect()
+}
+
+fn unanimous<T: PartialEq>(mut votes: impl Iterator<Item = T>) -> Option<T> {
+    let first = votes.next()?;
+    votes.all(|vote| vote == first).then_some(first)
+}
+
+/// Returns whether a column is numeric enough to speak for others: four of five cells, or but for missing values.
+fn has_only_numbers(seen: &Evidence) -> bool {
+    [&seen.point, &seen.other].iter().any(|tally| {
+        5 * tally.numbers() >= 4 * seen.filled() || tally.first_text.get().is_some_and(|text| is_null_word(&text.cell))
+    })
+}
+
+/// Returns the number format that a column's own cells prove.
+fn own_format(seen: &Evidence) -> Option<NumberFormat> {
+    let (tally, format) = match (seen.point.exclusive.is_some(), seen.other.exclusive.is_some()) {
+        (true, false) => (&seen.point, NumberFormat::POINT),
+        (false, true) => (&seen.other, NumberFormat::COMMA),
+        _ => return None,
+    };
+    // 192.168.100.200 proves nothing.
+    let points = tally.exclusive.get()?.cell.iter().filter(|byte| **byte == b'.').count();
+    let may_be_addresses = points == 3 && tally.floats == 0 && !seen.ambiguous.is_some() && seen.plain.ints == 0;
+    (seen.mostly(tally.numbers(), &tally.first_text) && !may_be_addresses).then_some(format)
+}
+
+/// Returns the order of day and month that a column's own cells prove.
+fn own_order(seen: &Evidence) -> Option<DateOrder> {
+    match seen.dates.each_ref().map(|tally| tally.count == seen.filled()) {
+        [true, false] => Some(DateOrder::Dmy),
+        [false, true] => Some(DateOrder::Mdy),
+        _ => None,
+    }
+}
+
+/// What holds for all columns of a table.
+struct Settled<'r> {
+    rules: &'r InferRules,
+    /// The delimiter of a CSV file.
+    delimiter: Option<u8>,
+    /// The number format of all columns that prove one.
+    numbers: Option<NumberFormat>,
+    /// The date order of all columns that prove one.
+    order: Option<DateOrder>,
+    has_rows: bool,
+    is_one_column: bool,
+}
+
+impl Settled<'_> {
+    fn read(&self, name: String, variable: String, seen: &Evidence) -> ColumnReading {
+        let given = given_type(&self.rules.types, &name);
+        let column = TableColumn::new(name, variable, ColumnType::String);
+        let mut reading =
+            ColumnReading { column, moments: None, keeps_text: false, note: None, warning: None, hint: None };
+        let (format, tally) = self.number_format(seen, given);
+        reading.column.ty = seen.type_under(tally);
+        let has_misfits = seen.in_either == seen.filled() && tally.numbers() < seen.filled();
+        if self.rules.numbers.is_some() && has_misfits {
+            // Numbers that contradict the options fail their rows.
+            reading.column.ty = ColumnType::Float;
+        }
+        reading.column.spelling.numbers = format;
+        reading.column.spelling.trim = seen.trims;
+        let is_moment = matches!(given, Some(ColumnType::Date | ColumnType::Timestamp));
+        let dates = self.read_dates(seen, is_moment, &mut reading);
+        if given.is_none() {
+            match reading.column.ty {
+                ColumnType::String => self.explain_string(seen, tally, dates, &mut reading),
+                ColumnType::Date | ColumnType::Timestamp => self.explain_dates(seen, &mut reading),
+                _ => self.explain_numbers(seen, tally, &mut reading),
+            }
+        }
+        if matches!(given.unwrap_or(reading.column.ty), ColumnType::Float | ColumnType::Decimal(_)) {
+            reading.warning = self.doubtful_point(seen, &reading.column).or(reading.warning);
+        }
+        reading
+    }
+
+    /// Returns the format of a column's numbers, unless it is plain, and its cells under that format.
+    fn number_format<'e>(
+        &self,
+        seen: &'e Evidence,
+        given: Option<ColumnType>,
+    ) -> (Option<NumberFormat>, &'e NumberTally) {
+        let plain = (None, &seen.plain);
+        if self.delimiter.is_none() && !self.rules.is_sheet {
+            return plain;
+        }
+        if let Some(format) = self.rules.numbers {
+            let has_own_points =
+                seen.point.exclusive.is_some() && !seen.other.exclusive.is_some() && !seen.ambiguous.is_some();
+            return if has_own_points && given.is_none() { plain } else { (Some(format), &seen.other) };
+        }
+        let is_open = !seen.point.exclusive.is_some() && !seen.other.exclusive.is_some();
+        // Between commas, one column such as "1,2" may be a list, and must not turn another's 1.234 into 1234.
+        let spreads = |format: &NumberFormat| {
+            *format == NumberFormat::POINT || self.delimiter != Some(b',') || seen.plain.first_text.is_some()
+        };
+        // In a sheet, only text cells have a spelling.
+        let takes_others = is_open && (!self.rules.is_sheet || seen.ambiguous.is_some());
+        match own_format(seen).or(self.numbers.filter(|_| takes_others).filter(spreads)) {
+            _ if seen.spaced > 0 && seen.spaced == seen.filled() => plain,
+            Some(NumberFormat::COMMA) => (Some(NumberFormat::COMMA), &seen.other),
+            None if seen.ambiguous.is_some() || !is_open => plain,
+            _ if seen.point.numbers() > seen.plain.numbers() => (Some(NumberFormat::POINT), &seen.point),
+            _ => plain,
+        }
+    }
+
+    /// Sets the spelling of dates, and the type if all cells are dates or times. Returns the cells under the best order.
+    fn read_dates<'e>(&self, seen: &'e Evidence, is_given: bool, reading: &mut ColumnReading) -> &'e DateTally {
+        let [day_first, month_first] = &seen.dates;
+        let own = match day_first.count.cmp(&month_first.count) {
+            _ if !seen.needs_order => Some(if seen.has_short_years { DateOrder::Dmy } else { DateOrder::Ymd }),
+            std::cmp::Ordering::Equal => self.order,
+            std::cmp::Ordering::Greater => Some(DateOrder::Dmy),
+            std::cmp::Ordering::Less => Some(DateOrder::Mdy),
+        };
+        let order = self.rules.date_order.or(own);
+        let tally = if month_first.count > day_first.count { month_first } else { day_first };
+        let column = &mut reading.column;
+        if order.is_some() && tally.count == seen.filled() {
+            reading.moments = tally.kind;
+            column.ty = tally.kind.map_or(column.ty, MomentKind::column_type);
+            column.needs_offset = tally.kind == Some(MomentKind::Absolute);
+        }
+        let is_written = seen.written.is_some() && (is_given || reading.moments.is_some());
+        if is_written || (self.rules.date_order.is_some() && (is_given || reading.moments.is_some())) {
+            column.spelling.dates = order;
+            column.spelling.short_years = seen.has_short_years || self.rules.date_order.is_some();
+        }
+        tally
+    }
+
+    fn explain_dates(&self, seen: &Evidence, reading: &mut ColumnReading) {
+        let TableColumn { variable: name, spelling, .. } = &reading.column;
+        let order = match spelling.dates {
+            Some(DateOrder::Dmy) if seen.needs_order || seen.has_short_years => ", with the day first",
+            Some(DateOrder::Mdy) if seen.needs_order => ", with the month first",
+            _ => "",
+        };
+        let written = seen.written.get().filter(|_| self.rules.date_order.is_none());
+        reading.note = written.map(|date| format!("column {name:?} has dates such as {}{order}", date.shown()));
+        let mut doubts = Vec::new();
+        if seen.has_short_years
+            && let Some(note) = reading.note.take()
+        {
+            doubts.push(format!(
+                "{note}, whose two-digit years are taken as 1969 to 2068; --date-order dmy, mdy or ymd sets their order"
+            ));
+        }
+        if reading.moments == Some(MomentKind::Local) {
+            let remedy = match seen.written.is_some() {
+                true => format!("timestamp_parse({name}, PATTERN, \"ZONE\")"),
+                false => format!("timestamp({name}, \"ZONE\")"),
+            };
+            doubts.push(format!(
+                "column {name:?} has times without an offset, which are taken as UTC; --types {name}=string keeps them for {remedy}"
+            ));
+        }
+        reading.warning = (!doubts.is_empty()).then(|| doubts.join("; "));
+    }
+
+    fn explain_numbers(&self, seen: &Evidence, tally: &NumberTally, reading: &mut ColumnReading) {
+        let (column, name) = (&reading.column, &reading.column.variable);
+        let is_text = seen.twins.is_some() || (self.rules.is_sheet && seen.quoted == seen.filled());
+        if is_text && seen.is_numeric() && !self.rules.calculates(column).unwrap_or(seen.twins.is_none()) {
+            reading.note =
+                Some(format!("column {name:?} has numbers that are stored as text, and keep their spelling"));
+            (reading.column.ty, reading.keeps_text) = (ColumnType::String, true);
+            return;
+        }
+        if let (Some(format), None) = (column.spelling.numbers, self.rules.numbers) {
+            let what = if format == NumberFormat::COMMA { "a decimal comma" } else { "a decimal point" };
+            let example = tally.exclusive.get().or(seen.ambiguous.get());
+            reading.note =
+                example.map(|cell| format!("column {name:?} has numbers such as {}, read with {what}", cell.shown()));
+        }
+        match (tally.inexact.get().map(|digits| digits.shown()), &seen.twins) {
+            (Some(digits), _) if column.ty == ColumnType::Float => {
+                reading.warning = Some(format!(
+                    "column {name:?} is float, which rounds whole numbers such as {digits}; --types {name}=string keeps them"
+                ));
+            }
+            (Some(digits), _) if tally.long_ints > 0 => {
+                reading.note = Some(format!(
+                    "column {name:?} is int, and {digits} is outside 64 bits: such rows fail; --types {name}=string keeps them, {name}=float rounds"
+                ));
+            }
+            (_, Some(twins)) if seen.is_numeric() => {
+                reading.warning = Some(format!(
+                    "column {name:?} is read as numbers, so its texts {twins} are equal; --types {name}=string keeps them apart"
+                ));
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns a warning if the points in a column may separate thousands.
+    fn doubtful_point(&self, seen: &Evidence, column: &TableColumn) -> Option<String> {
+        let is_open = column.spelling.numbers.is_none() && seen.is_numeric() && !seen.point.exclusive.is_some();
+        let looks_grouped = seen.has_ambiguous_zero && (seen.plain.ints > 0 || self.is_one_column);
+        let is_doubtful = match self.numbers {
+            Some(format) => format == NumberFormat::COMMA,
+            None => self.delimiter != Some(b',') || looks_grouped,
+        };
+        let example = seen.ambiguous.get().filter(|_| is_open && is_doubtful)?;
+        Some(format!(
+            "column {:?} is read with a decimal point, but {}, whose point may separate thousands; --decimal , reads it so, and --decimal . confirms the point",
+            column.variable,
+            example.cited()
+        ))
+    }
+
+    fn explain_string(&self, seen: &Evidence, tally: &NumberTally, dates: &DateTally, reading: &mut ColumnReading) {
+        let (name, filled) = (&reading.column.variable, seen.filled());
+        if let Some(twins) = seen.twins.as_ref().filter(|_| !seen.is_numeric()) {
+            reading.warning =
+                Some(format!("column {name:?} has {twins}, which differ only in blanks; --trim removes them"));
+        }
+        if seen.nested > 0 {
+            reading.note = Some(format!(
+                "column {name:?} holds objects or arrays, which a formula can read only as {name}.KEY or {name}.0"
+            ));
+        } else if filled == 0 {
+            reading.note = self.has_rows.then(|| {
+                format!("column {name:?} is empty so far, and a string or a float, as the formula takes it; --types {name}=int says otherwise")
+            });
+        } else if let Some((reason, is_likely_wrong)) = why_string(name, seen, tally, dates) {
+            let text = format!("column {name:?} is taken as string: {reason}");
+            reading.hint = Some(text.clone());
+            match is_likely_wrong && self.rules.calculates(&reading.column).unwrap_or(true) {
+                true => reading.warning = Some(text),
+                false => reading.note = Some(text),
+            }
+        } else if tally.numbers() > 0 || seen.booleans > 0 {
+            reading.note = Some(format!("column {name:?} mixes types and is taken as string"));
+        }
+    }
+}
+
+/// Returns why a column with numbers or dates is a string, with the remedy, and whether it is probably not meant as one.
+fn why_string(name: &str, seen: &Evidence, tally: &NumberTally, dates: &DateTally) -> Option<(String, bool)> {
+    let (numbers, filled) = (tally.numbers(), seen.filled());
+    let misfit = |cell: &First, ty: &str| {
+        let cell = cell.get()?;
+        let remedy = Some(null_hint(&cell.cell)).filter(|hint| !hint.is_empty());
+        let remedy = remedy.unwrap_or_else(|| format!("; --types {name}={ty} --on-error null reads the others"));
+        Some(cell.cited() + &remedy)
+    };
+    if tally.long_ints == filled {
+        let digits = tally.inexact.get()?.shown();
+        return Some((
+            format!("its whole numbers, such as {digits}, are outside 64 bits; --types {name}=float rounds them"),
+            false,
+        ));
+    }
+    if dates.count == filled {
+        let cell = seen.written.get()?.cited();
+        return Some((
+            format!(
+                "{cell}, and no date shows whether the day or the month comes first; give --date-order dmy or mdy, or use date_parse({name}, \"%d/%m/%Y\")"
+            ),
+            true,
+        ));
+    }
+    if seen.in_either > numbers && 2 * seen.in_either >= filled && seen.spaced < filled {
+        if let Some((point, other)) = seen.point.exclusive.get().zip(seen.other.exclusive.get()) {
+            let (point, other) = (point.cited(), other.cited());
+            return Some((
+                format!(
+                    "its numbers have different separators: {point}, and {other}; correct them, or choose with --decimal and --types {name}=float"
+                ),
+                true,
+            ));
+        }
+        if let Some(cell) = seen.ambiguous.get().filter(|cell| cell.cell.contains(&b',')) {
+            let cell = cell.cited();
+            return Some((
+                format!("{cell}, whose comma may separate decimals or thousands; give --decimal , or --thousands ,"),
+                true,
+            ));
+        }
+    }
+    if seen.convertible > 0 && 2 * (seen.convertible + numbers) >= filled && seen.convertible > numbers {
+        let cell = tally.first_text.get()?;
+        let is_digits = parse_float(&cell.cell).is_some();
+        let remedy =
+            if is_digits { format!("--types {name}=float or number({name})") } else { format!("number({name})") };
+        return Some((format!("{}; {remedy} reads it as a number", cell.cited()), seen.codes == 0));
+    }
+    if numbers > 0 && numbers >= dates.count {
+        let cell = if seen.codes > 0 { tally.first_text.get()?.cited() } else { misfit(&tally.first_text, "float")? };
+        let is_likely_wrong = seen.codes == 0 && seen.mostly(numbers, &tally.first_text);
+        return Some((format!("{numbers} of {filled} cells are numbers, but {cell}"), is_likely_wrong));
+    }
+    let cell = misfit(&dates.first_other, dates.kind?.column_type().name())?;
+    Some((
+        format!("{} of {filled} cells are dates, but {cell}", dates.count),
+        seen.mostly(dates.count, &dates.first_other),
+    ))
+}

@@ -1,0 +1,92 @@
+//! Gives each column one spelling in all text files of a table.
+
+use super::evidence::Evidence;
+use super::reading::{ColumnReading, read_columns};
+use super::{Inferred, TableWarning, TextSample};
+use crate::{TableError, names};
+use quipu_spec::job::{ColumnType, TableColumn};
+use std::collections::HashMap;
+
+/// Inferred files, each with its name.
+type NamedParts<'p> = [(&'p str, &'p Inferred)];
+
+/// Returns what identifies each column across files: its header without case and blanks, and the number of equal ones
+/// before it.
+fn keys(columns: &[TableColumn]) -> impl Iterator<Item = (String, usize)> {
+    let mut seen: HashMap<String, usize> = HashMap::new();
+    columns.iter().map(move |column| {
+        let name = column.name.trim().to_lowercase();
+        let before = *seen.entry(name.clone()).and_modify(|count| *count += 1).or_default();
+        (name, before)
+    })
+}
+
+/// Reads the samples of all files as one, so that a value in one file settles the spelling of its column in all.
+///
+/// `unite` gets the files with their types adjusted to that, and returns their common schema, of which the last
+/// `path_columns` are in no file. The result has the spellings, notes and warnings of the whole table.
+pub(crate) fn unite_spellings(
+    parts: &NamedParts<'_>,
+    path_columns: usize,
+    unite: &dyn Fn(&NamedParts<'_>) -> Result<Inferred, TableError>,
+) -> Result<Inferred, TableError> {
+    let is_text = parts.iter().all(|(_, part)| !part.schema.format.is_columnar());
+    let with_rows = parts.iter().find(|(_, part)| part.rows_seen > 0);
+    let Some((_, model)) = with_rows.or(parts.first()).filter(|_| is_text) else { return unite(parts) };
+    let (mut places, mut headers, mut pooled) = (HashMap::new(), Vec::new(), Vec::new());
+    for (file, part) in parts {
+        for ((key, column), seen) in keys(&part.schema.columns).zip(&part.schema.columns).zip(&part.sample.evidence) {
+            let place = *places.entry(key).or_insert(pooled.len());
+            if place == pooled.len() {
+                headers.push(column.name.clone());
+                pooled.push(Evidence::default());
+            }
+            pooled[place].merge(seen, file);
+        }
+    }
+    let variables = names::variables(&headers);
+    let readings = read_columns(headers.into_iter().zip(variables).collect(), &pooled, model);
+    let of_table = |key| places.get(&key).map(|place| (&readings[*place], &pooled[*place]));
+    let adjusted: Vec<Inferred> = parts.iter().map(|(file, part)| adjust(file, part, &of_table)).collect();
+    let mut united = unite(&parts.iter().map(|(file, _)| *file).zip(&adjusted).collect::<Vec<_>>())?;
+    let of_files = united.schema.columns.len().saturating_sub(path_columns);
+    for (place, key) in keys(&united.schema.columns[..of_files]).enumerate().collect::<Vec<_>>() {
+        let Some((reading, _)) = of_table(key) else { continue };
+        let column = &mut united.schema.columns[place];
+        column.spelling = reading.column.spelling;
+        let column = column.clone();
+        united.report(ColumnReading { column, ..reading.clone() });
+    }
+    united.limit_notes();
+    Ok(united)
+}
+
+/// Returns a file with the types that its columns have in the whole table, and without what it says about them.
+fn adjust<'t>(
+    file: &str,
+    part: &Inferred,
+    of_table: &dyn Fn((String, usize)) -> Option<(&'t ColumnReading, &'t Evidence)>,
+) -> Inferred {
+    let (mut schema, mut moments) = (part.schema.clone(), part.moments.clone());
+    for ((key, column), kind) in keys(&part.schema.columns).zip(&mut schema.columns).zip(&mut moments) {
+        let Some((reading, seen)) = of_table(key) else { continue };
+        // A column of plain numbers in one file and of words in another stays a conflict, which `unite` reports.
+        let has_spellings = seen.written.is_some() || seen.in_either > seen.plain.numbers();
+        if reading.column.ty != ColumnType::String || reading.keeps_text || has_spellings {
+            (column.ty, *kind) = (reading.column.ty, reading.moments);
+        }
+    }
+    let of_file = part.warnings.iter().filter(|warning| warning.column.is_none());
+    Inferred {
+        schema,
+        rows_seen: part.rows_seen,
+        is_whole: part.is_whole,
+        empty: part.empty.clone(),
+        notes: part.notes.iter().take(part.sample.file_notes).cloned().collect(),
+        warnings: of_file
+            .map(|warning| TableWarning { column: None, text: format!("{file}: {}", warning.text) })
+            .collect(),
+        moments,
+        sample: TextSample::default(),
+    }
+}

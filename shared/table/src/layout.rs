@@ -1,0 +1,279 @@
+//! Finds the table in the first bytes of a CSV file: its delimiter, its header line and its width.
+
+use super::cell::{CellKind, MomentKind, classify, parse_float, parse_int, trim};
+use super::spelling::{WrittenMoment, with_plain_digits};
+use super::{BOM, COLUMNS_MAX, CsvCursor};
+use quipu_spec::job::NumberFormat;
+use std::borrow::Cow;
+use std::ops::Range;
+
+/// Records above a header, at most.
+const TITLE_RECORDS_MAX: usize = 40;
+const DELIMITERS: [u8; 4] = *b",;\t|";
+/// Records that tell the delimiter.
+const SNIFFED_RECORDS: usize = 20;
+
+/// The separator of a CSV table, from its first bytes: comma, semicolon, tab or bar, whichever cuts each record into as many
+/// fields as the first; else the only one that cuts the first record; else the comma, unless it is within numbers.
+/// `decimal` is the decimal separator, if that is known.
+pub fn delimiter_of(head: &[u8], complete: bool, decimal: Option<u8>) -> u8 {
+    let head = head.strip_prefix(BOM).unwrap_or(head);
+    // How many fields the first record has, and whether others have as many.
+    let cuts = |delimiter: u8| {
+        let (mut cursor, mut fields, mut wanted, mut is_even) = (CsvCursor::new(head, delimiter), Vec::new(), 0, true);
+        for number in 0..SNIFFED_RECORDS {
+            let Some(record) = cursor.next_record(&mut fields, 0) else { break };
+            if number == 0 {
+                wanted = record.fields;
+            } else if complete || record.range.end < head.len() {
+                is_even &= record.fields == wanted;
+            }
+        }
+        (wanted > 1).then_some((delimiter, is_even))
+    };
+    let found: Vec<(u8, bool)> =
+        DELIMITERS.iter().filter(|sign| Some(**sign) != decimal).filter_map(|sign| cuts(*sign)).collect();
+    let even = found.iter().find(|(_, is_even)| *is_even);
+    match (even, &found[..]) {
+        (Some((delimiter, _)), _) | (None, [(delimiter, _)]) => *delimiter,
+        (None, []) if decimal == Some(b',') || is_one_column_of_numbers(head) => b';',
+        _ => b',',
+    }
+}
+
+/// Returns whether the text is a header and numbers such as `1,5`, which a comma would cut in two.
+fn is_one_column_of_numbers(head: &[u8]) -> bool {
+    let mut lines = head.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty()).take(SNIFFED_RECORDS);
+    let is_one_name = lines.next().is_some_and(|header| !header.iter().any(|byte| DELIMITERS.contains(byte)));
+    let rows: Vec<&[u8]> = lines.filter(|line| *line != b"\"\"").collect();
+    is_one_name && rows.iter().all(|row| is_number(row)) && rows.iter().any(|row| row.contains(&b','))
+}
+
+/// Returns whether a cell is a number in either common format.
+fn is_number(cell: &[u8]) -> bool {
+    [NumberFormat::POINT, NumberFormat::COMMA]
+        .iter()
+        .any(|format| with_plain_digits(*format, cell, parse_float).is_some())
+}
+
+/// Where the table is in a CSV file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TextLayout {
+    /// The separator of its fields.
+    pub delimiter: u8,
+    /// The offset of the header, if a title or a `sep=` line is above it; else 0.
+    pub start: usize,
+    /// The number of its columns, if lines end with delimiters that separate none.
+    pub width: Option<usize>,
+    /// Whether the header and all rows have those delimiters alike, so that the file can be read with empty columns.
+    pub trails_evenly: bool,
+    /// Whether quoted fields follow a blank after their delimiter.
+    pub has_padded_quotes: bool,
+}
+
+impl TextLayout {
+    /// Looks at the first bytes of a file, without a byte order mark. `complete` says that they are the whole file.
+    ///
+    /// Titles are looked for only if `is_named` is given. It tells whether the job names a column with this header.
+    pub fn of(
+        head: &[u8],
+        complete: bool,
+        delimiter: Option<u8>,
+        decimal: Option<u8>,
+        is_named: Option<&dyn Fn(&str) -> bool>,
+    ) -> Self {
+        let (declared, mut start) = separator_line(head).map_or((None, 0), |(sign, len)| (Some(sign), len));
+        let known = delimiter.or(declared);
+        let mut delimiter = known.unwrap_or_else(|| delimiter_of(head, complete, decimal));
+        if let Some(is_named) = is_named {
+            let body = &head[start..];
+            let first_lines = |sign| lines(body, complete, sign).take(2 * TITLE_RECORDS_MAX).collect::<Vec<_>>();
+            let own = first_lines(delimiter);
+            let is_even = own.iter().all(|line| line.cells.len() > 1 && line.cells.len() == own[0].cells.len());
+            // Another delimiter is tried only if the header does not fit the rows.
+            let others = DELIMITERS.into_iter().filter(|sign| known.is_none() && !is_even && Some(*sign) != decimal);
+            let headers = others.chain([delimiter]).filter_map(|sign| {
+                let lines = first_lines(sign);
+                let header = &lines[header_below_title(&lines, is_named)?];
+                Some((header.filled(), sign, header.range.start))
+            });
+            if let Some((_, sign, offset)) = headers.max_by_key(|(filled, ..)| *filled) {
+                (delimiter, start) = (sign, start + offset);
+            }
+        }
+        let body = &head[start..];
+        let is_padded = lines(body, complete, delimiter).next().is_some_and(|header| {
+            header.cells.len() > 1 && header.cells[1..].iter().all(|cell| cell.starts_with(b" "))
+        });
+        let has_padded_quotes = is_padded && memchr::memmem::find(body, &[delimiter, b' ', b'"']).is_some();
+        let width = width_without_trailing(lines(body, complete, delimiter));
+        let mut lengths = lines(body, complete, delimiter).map(|line| line.cells.len());
+        let is_even = width.is_some() && lengths.next().is_some_and(|header| lengths.all(|row| row == header));
+        Self { delimiter, start, width, trails_evenly: is_even, has_padded_quotes }
+    }
+}
+
+/// Returns the delimiter and the length of a first line such as `sep=;`, which Excel reads.
+fn separator_line(head: &[u8]) -> Option<(u8, usize)> {
+    let len = head.iter().position(|byte| b"\r\n".contains(byte))?;
+    match &head[..len] {
+        [b'"', s, e, p, b'=', sign, b'"'] | [s, e, p, b'=', sign] if [*s, *e, *p].eq_ignore_ascii_case(b"sep") => {
+            Some((*sign, len))
+        }
+        _ => None,
+    }
+}
+
+struct Line<'t> {
+    range: Range<usize>,
+    cells: Vec<Cow<'t, [u8]>>,
+    /// Whether a blank line is above it.
+    follows_gap: bool,
+}
+
+impl Line<'_> {
+    fn values(&self) -> impl Iterator<Item = &[u8]> {
+        self.cells.iter().map(|cell| trim(cell)).filter(|cell| !cell.is_empty())
+    }
+
+    fn filled(&self) -> usize {
+        self.values().count()
+    }
+
+    /// Returns the number of cells up to the last that is filled.
+    fn extent(&self) -> usize {
+        self.cells.iter().rposition(|cell| !trim(cell).is_empty()).map_or(0, |last| last + 1)
+    }
+
+    /// Returns whether its cells are words, or years beside words.
+    fn may_be_header(&self) -> bool {
+        let is_year = |cell: &[u8]| parse_int(cell).is_some_and(|year| (1800..2200).contains(&year));
+        self.values().all(|cell| !is_value(cell) || is_year(cell)) && self.values().any(|cell| !is_value(cell))
+    }
+
+    fn names(&self, is_named: &dyn Fn(&str) -> bool) -> bool {
+        self.values().any(|cell| is_named(&String::from_utf8_lossy(cell)))
+    }
+}
+
+/// Returns whether a cell is a number, a boolean or a date.
+fn is_value(cell: &[u8]) -> bool {
+    matches!(classify(cell), CellKind::Int | CellKind::Boolean)
+        || (is_number(cell) && cell.iter().any(u8::is_ascii_digit))
+        || MomentKind::of(cell).is_some()
+        || WrittenMoment::parse(cell).is_some()
+}
+
+/// Returns the records that are known to be whole.
+fn lines(text: &[u8], complete: bool, delimiter: u8) -> impl Iterator<Item = Line<'_>> {
+    let (mut cursor, mut fields, mut end) = (CsvCursor::new(text, delimiter), Vec::new(), 0);
+    std::iter::from_fn(move || {
+        let range = cursor.next_record(&mut fields, COLUMNS_MAX + 1)?.range;
+        let follows_gap = !matches!(&text[end..range.start], b"" | b"\n" | b"\r" | b"\r\n");
+        end = range.end;
+        let cells = fields.iter().map(|field| field.text(text)).collect();
+        (complete || end < text.len()).then_some(Line { range, cells, follows_gap })
+    })
+}
+
+/// Returns the index of the header, if other lines are above it.
+fn header_below_title(lines: &[Line<'_>], is_named: &dyn Fn(&str) -> bool) -> Option<usize> {
+    let is_header = |index: &usize| {
+        let (above, header, below) = (&lines[..*index], &lines[*index], &lines[index + 1..]);
+        let (filled, extent) = (header.filled(), header.extent());
+        let fitting = below.iter().filter(|row| row.cells.len() >= extent && row.extent() <= header.cells.len());
+        if !header.may_be_header() || 2 * fitting.count() < below.len() + usize::from(!below.is_empty()) {
+            return false;
+        }
+        let (is_named_here, is_named_above) = (header.names(is_named), above.iter().any(|line| line.names(is_named)));
+        let has_values = below.iter().any(|row| row.values().any(is_value));
+        let is_narrower = |line: &Line<'_>| {
+            line.filled() < filled && (line.extent() < extent || 2 * line.filled() <= filled && filled > 2)
+        };
+        if above.iter().all(is_narrower) {
+            let is_wide = filled > 2 && !below.is_empty() && above[0].cells.len() == 1;
+            return is_named_here
+                || (!is_named_above && !below.is_empty() && (has_values || header.follows_gap || is_wide));
+        }
+        // Lines as wide as the table, such as `Exported,2025-01-31`, need a gap below them and must not be a table.
+        let is_remark =
+            |line: &Line<'_>| line.filled() < 2 || line.values().next().is_some_and(|cell| cell.ends_with(b":"));
+        let is_no_table = filled > 1 && (is_remark(&above[0]) || !above[0].may_be_header());
+        header.follows_gap && !is_named_above && (is_named_here || (is_no_table && has_values))
+    };
+    (1..lines.len().min(TITLE_RECORDS_MAX + 1)).find(is_header)
+}
+
+/// Returns the number of named columns, if the header or all rows have further fields, and these are all empty.
+fn width_without_trailing<'t>(mut lines: impl Iterator<Item = Line<'t>>) -> Option<usize> {
+    let header = lines.next()?;
+    let (width, is_header_longer) = (header.extent(), header.cells.len() > header.extent());
+    let mut has_rows = false;
+    for row in lines {
+        if row.extent() > width || (row.cells.len() <= width && !is_header_longer) {
+            return None;
+        }
+        has_rows = true;
+    }
+    (width > 0 && (has_rows || is_header_longer)).then_some(width)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn layout(text: &str, named: &str) -> TextLayout {
+        TextLayout::of(text.as_bytes(), true, None, None, Some(&|name| name == named))
+    }
+
+    #[test]
+    fn header_is_found_below_titles() {
+        for (title, table, delimiter) in [
+            ("Sales 2025\n\n", "region,qty\nnorth,1\n", b','),
+            ("Sales, 2025\n", "region;qty\nnorth;1,5\nsouth;2,5\n", b';'),
+            ("Sales,,\n,,\n", "a,b,c\nx,y,z\n", b','),
+            ("Exported,2025-01-31\nBy,me\n\n", "region,qty\nnorth,1\n", b','),
+            ("# made by a tool\r\n", "a\tb\r\n1\t2\r\n", b'\t'),
+            (",Sales,,\n", "region,2024,2025,2026\nnorth,1,2,3\n", b','),
+            ("Stock\n\n", "qty\n1\n", b','),
+        ] {
+            let found = layout(&format!("{title}{table}"), "qty");
+            assert_eq!((found.start, found.delimiter), (title.len(), delimiter), "{title}");
+        }
+    }
+
+    #[test]
+    fn ordinary_header_is_no_title() {
+        for text in [
+            "k,v\n\na,n/a\nb,1\n",
+            ",a\nx,y\nz,1\n",
+            "name\nSmith, John\nDoe, Jane\n",
+            "qty,,\nx,y,z\nu,v,1\n",
+            "name\n\nx\ny\n",
+            "a;b\nx,y,z;w\nu,v,1;2\n",
+            "v\n1,5\n2,5\n",
+        ] {
+            assert_eq!(layout(text, "qty").start, 0, "{text}");
+        }
+    }
+
+    #[test]
+    fn sep_line_names_the_delimiter() {
+        let found = layout("sep=:\r\na:b\r\n1:2\r\n", "");
+        assert_eq!((found.start, found.delimiter), (5, b':'));
+    }
+
+    #[test]
+    fn trailing_delimiters_must_be_on_all_rows_or_the_header() {
+        for (text, width) in [
+            ("a,b\n1,2,\n3,4,\n", Some(2)),
+            ("a,b,\n1,2\n", Some(2)),
+            ("a,b,,\n1,2,,\n", Some(2)),
+            ("a,b\n1,2\n3,5,\n", None),
+            ("a,b,\n1,2,3\n", None),
+            ("a,b\n", None),
+        ] {
+            assert_eq!(layout(text, "").width, width, "{text}");
+        }
+    }
+}

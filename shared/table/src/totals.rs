@@ -1,0 +1,124 @@
+//! Recognises a row of totals in a CSV table.
+
+use super::cell::trim;
+use super::{BOM, CsvCursor, Field, TableWarning, shorten, spelling};
+use quipu_spec::job::{TableFormat, TableSchema};
+
+/// Labels of such a row, in lowercase.
+const LABELS: [&str; 16] = [
+    "total",
+    "totals",
+    "grand total",
+    "subtotal",
+    "sub-total",
+    "sum",
+    "summe",
+    "gesamt",
+    "gesamtsumme",
+    "gesamtergebnis",
+    "insgesamt",
+    "totaal",
+    "totale",
+    "somme",
+    "合计",
+    "合計",
+];
+/// Columns whose sums are compared, from the left.
+const SUMMED_COLUMNS_MAX: usize = 32;
+/// Rows above a row without a label, at least: the last of 1, 2, 3 is their sum by chance.
+const UNLABELLED_ROWS_MIN: u64 = 2;
+const RELATIVE_TOLERANCE: f64 = 1e-9;
+
+/// Returns a warning if a row seems to hold the totals of others.
+///
+/// `head` is the start of the file. `tail` is its end, unless `head` is all of it. There is no warning about a label for
+/// which `is_named` is true, because the job deals with that row.
+pub fn totals_warning(
+    schema: &TableSchema,
+    head: &[u8],
+    tail: Option<&[u8]>,
+    is_named: &dyn Fn(&str) -> bool,
+) -> Option<TableWarning> {
+    (schema.format == TableFormat::Csv).then_some(())?;
+    let head = head.strip_prefix(BOM).unwrap_or(head);
+    let columns = &schema.columns[..schema.columns.len().min(SUMMED_COLUMNS_MAX)];
+    let (mut cursor, mut fields) = (CsvCursor::new(head, schema.delimiter), Vec::new());
+    cursor.next_record(&mut fields, 0);
+    let mut table = Sums { schema, sums: vec![0.0; columns.len()], rows: 0, labelled: 0, first_cells: 0 };
+    let (mut last, mut within) = (None, None);
+    while cursor.next_record(&mut fields, columns.len()).is_some() {
+        within = within.or(last.take().filter(|row: &Candidate| row.label.is_some() && row.is_sum));
+        last = table.add(&fields, head);
+    }
+    if let Some(tail) = tail {
+        // The first line of the tail may be cut.
+        let tail = &tail[memchr::memchr2(b'\n', b'\r', tail).unwrap_or(tail.len())..];
+        let (mut cursor, mut final_fields) = (CsvCursor::new(tail, schema.delimiter), Vec::new());
+        while cursor.next_record(&mut fields, columns.len()).is_some() {
+            final_fields.clone_from(&fields);
+        }
+        last = table.add(&final_fields, tail).filter(|row| row.label.is_some());
+    }
+    // A label that other rows have too is a category, unless the sums agree.
+    let last = last.filter(|row| row.is_sum || table.labelled == 1);
+    let (place, row) = within.map(|row| ("a row", row)).or(last.map(|row| ("the last row", row)))?;
+    let remedy = match &row.label {
+        Some((_, label)) if label.split([' ', '-', ':']).any(is_named) => return None,
+        Some((column, label)) if place == "a row" => {
+            format!("--where '{} != {}' leaves it out", columns[*column].variable, shorten(label.as_bytes()))
+        }
+        _ => "--skip-footer 1 leaves it out".to_owned(),
+    };
+    let label = row.label.map(|(_, label)| format!(" ({})", shorten(label.as_bytes()))).unwrap_or_default();
+    let text = format!("{place}{label} looks like a total of other rows, and is counted with them; {remedy}");
+    Some(TableWarning { column: None, text })
+}
+
+/// A row that has numbers, and a label or the sums of the rows above.
+struct Candidate {
+    /// Its column and text.
+    label: Option<(usize, String)>,
+    is_sum: bool,
+}
+
+/// The rows so far.
+struct Sums<'s> {
+    schema: &'s TableSchema,
+    sums: Vec<f64>,
+    rows: u64,
+    /// Rows with a label.
+    labelled: u64,
+    /// Rows whose first cell is filled.
+    first_cells: u64,
+}
+
+impl Sums<'_> {
+    fn add(&mut self, fields: &[Field], bytes: &[u8]) -> Option<Candidate> {
+        let (mut label, mut has_other_text, mut numbers, mut equal) = (None, false, 0, 0);
+        for (place, ((field, column), sum)) in fields.iter().zip(&self.schema.columns).zip(&mut self.sums).enumerate() {
+            let text = field.text(bytes);
+            if let Some(value) = spelling::float(column.spelling, &text).filter(|value| value.is_finite()) {
+                numbers += 1;
+                equal += u32::from(value != 0.0 && (value - *sum).abs() <= value.abs() * RELATIVE_TOLERANCE);
+                *sum += value;
+            } else if !has_other_text && label.is_none() && is_label(trim(&text)) {
+                label = Some((place, String::from_utf8_lossy(&text).into_owned()));
+            } else {
+                has_other_text |= !trim(&text).is_empty();
+            }
+        }
+        let is_first_empty = fields.first().is_none_or(|field| trim(&field.text(bytes)).is_empty());
+        let lacks_key = is_first_empty && self.first_cells == self.rows && self.rows >= UNLABELLED_ROWS_MIN;
+        let is_unlabelled_sum = lacks_key && !has_other_text && equal == numbers;
+        let is_total = numbers > 0 && self.rows > 0 && (label.is_some() || is_unlabelled_sum);
+        self.rows += 1;
+        self.first_cells += u64::from(!is_first_empty);
+        self.labelled += u64::from(label.is_some());
+        is_total.then_some(Candidate { label, is_sum: equal > 0 })
+    }
+}
+
+fn is_label(cell: &[u8]) -> bool {
+    let cell = cell.strip_suffix(b":").unwrap_or(cell);
+    LABELS.iter().any(|label| cell.eq_ignore_ascii_case(label.as_bytes()))
+}
