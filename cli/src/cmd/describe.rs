@@ -44,6 +44,8 @@ pub(crate) struct DescribeArgs {
 #[derive(Serialize)]
 struct Description {
     format: TableFormat,
+    /// Whether the files are spreadsheets, which are read as CSV.
+    spreadsheet: bool,
     delimiter: Option<char>,
     files: usize,
     rows: u64,
@@ -72,11 +74,12 @@ impl DescribeArgs {
         self.output.refuse_codec("descriptions")?;
         let signals =
             Signals::listen().map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
-        let usage = TableUse { reads_all: true, ..TableUse::default() };
+        let usage = TableUse { reads_all: true, calculated: Some(BTreeSet::new()), ..TableUse::default() };
         let table = InputTable::open_for(&signals, &context.config().limits, self.input, usage).await?;
         let notes: Vec<String> = table.notes.iter().chain(&table.advice).cloned().collect();
         let (local, files) = (table.local(context.config()), table.files());
         let description = blocking(&signals, move || describe(&local, notes, files)).await?;
+        let description = Description { spreadsheet: table.is_spreadsheet, ..description };
         let mut out = Destination::open(self.output.file())?;
         description.write(format, &mut out).map_err(|error| out.failure(&error))?;
         out.commit()
@@ -95,6 +98,7 @@ fn describe(table: &LocalTable, mut notes: Vec<String>, files: usize) -> Result<
     }
     Ok(Description {
         format: schema.format,
+        spreadsheet: false,
         delimiter: (schema.format == TableFormat::Csv).then_some(char::from(schema.delimiter)),
         files,
         rows,
@@ -166,6 +170,7 @@ impl Description {
     fn write_for_people(&self, out: &mut dyn Write) -> io::Result<()> {
         let counted = |count: u64, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
         let form = match self.format {
+            _ if self.spreadsheet => "Spreadsheet",
             TableFormat::Csv => "CSV",
             TableFormat::Ndjson => "JSON",
             TableFormat::Parquet => "Parquet",

@@ -4,7 +4,7 @@ use crate::cmd::parse;
 use clap::{Args, ValueEnum};
 use quipu_dataset::{Dialect, Quote, ReadOptions, TableUse, TextEncoding, format_of_extension};
 use quipu_node::config::LimitsConfig;
-use quipu_spec::job::TableFormat;
+use quipu_spec::job::{DateOrder, TableFormat};
 use std::path::{Path, PathBuf};
 
 /// Which table, and how to read it.
@@ -26,7 +26,7 @@ pub(crate) struct InputArgs {
     #[arg(long)]
     no_partitions: bool,
 
-    /// Sheet of a spreadsheet, by name or number [default: the first]
+    /// Sheet of a spreadsheet, by name or number [default: the first visible one with values]
     #[arg(long, value_name = "NAME")]
     sheet: Option<String>,
 
@@ -131,9 +131,13 @@ struct DialectArgs {
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     names: Vec<String>,
 
-    /// Skip the first N lines
+    /// Skip the first N lines [default: titles above the header]
+    #[arg(long, value_name = "N")]
+    skip_lines: Option<u64>,
+
+    /// Skip the last N rows of each CSV file or sheet, such as a row of totals
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
-    skip_lines: u64,
+    skip_footer: u8,
 
     /// Skip CSV lines that begin with this character
     #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
@@ -151,7 +155,7 @@ struct DialectArgs {
     #[arg(long, value_name = "TEXT,..", value_delimiter = ',')]
     null: Vec<String>,
 
-    /// Decimal separator in a CSV table, such as the comma in 1.234,5
+    /// Decimal separator in a CSV table, such as the comma in 1.234,5 [default: detected]
     #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
     decimal: Option<u8>,
 
@@ -159,17 +163,57 @@ struct DialectArgs {
     #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
     thousands: Option<u8>,
 
+    /// Order of dates such as 01/02/2025 [default: detected]
+    #[arg(long, value_name = "ORDER")]
+    date_order: Option<DateOrderArg>,
+
+    /// Remove blanks around the text cells of a CSV table or sheet
+    #[arg(long)]
+    trim: bool,
+
+    /// Key of a JSON document that holds its rows [default: the only one with an array of objects]
+    #[arg(long, value_name = "KEY")]
+    json_key: Option<String>,
+
     /// Text encoding, such as windows-1252; auto uses windows-1252 for text that is not UTF-8 [default: UTF-8, or
     /// UTF-16 if the first bytes indicate it]
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     encoding: Option<TextEncoding>,
 }
 
+/// Orders of dates.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum DateOrderArg {
+    /// Day, month, year
+    Dmy,
+    /// Month, day, year
+    Mdy,
+    /// Year, month, day
+    Ymd,
+}
+
 impl From<DialectArgs> for Dialect {
     fn from(args: DialectArgs) -> Self {
-        let DialectArgs { no_header, names, skip_lines, comment, quote, pad, null, decimal, thousands, encoding } =
-            args;
-        Self { no_header, names, skip_lines, comment, quote, pad, null, decimal, thousands, encoding }
+        Self {
+            no_header: args.no_header,
+            names: args.names,
+            skip_lines: args.skip_lines,
+            skip_footer: args.skip_footer,
+            comment: args.comment,
+            quote: args.quote,
+            pad: args.pad,
+            null: args.null,
+            decimal: args.decimal,
+            thousands: args.thousands,
+            date_order: args.date_order.map(|order| match order {
+                DateOrderArg::Dmy => DateOrder::Dmy,
+                DateOrderArg::Mdy => DateOrder::Mdy,
+                DateOrderArg::Ymd => DateOrder::Ymd,
+            }),
+            trim: args.trim,
+            json_key: args.json_key,
+            encoding: args.encoding,
+        }
     }
 }
 
@@ -200,11 +244,16 @@ mod tests {
 
     #[test]
     fn flags_reach_the_dialect() {
-        let flags = "--no-header --names a,b --skip-lines 2 --comment # --quote ' --pad --null NA,- --decimal , --thousands . --encoding auto";
+        let flags = "--no-header --names a,b --skip-lines 2 --comment # --quote ' --pad --null NA,- --decimal , --thousands . --encoding auto \
+                     --skip-footer 1 --date-order mdy --trim --json-key data";
         let expected = Dialect {
             no_header: true,
             names: vec!["a".into(), "b".into()],
-            skip_lines: 2,
+            skip_lines: Some(2),
+            skip_footer: 1,
+            date_order: Some(DateOrder::Mdy),
+            trim: true,
+            json_key: Some("data".into()),
             comment: Some(b'#'),
             quote: Some(Quote(Some(b'\''))),
             pad: true,

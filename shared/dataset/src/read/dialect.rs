@@ -1,37 +1,38 @@
 //! Converts compressed text, other encodings and other CSV dialects into the format that workers read: UTF-8, a header,
-//! RFC 4180 quoting, a decimal point, and one JSON object per line.
+//! RFC 4180 quoting, and one JSON object per line.
 
 use super::frames::ZstdFrames;
+use super::json::{JsonRows, is_json_array};
+use super::options::TableUse;
+use super::rewrite::rewrite;
 use bzip2::bufread::MultiBzDecoder;
-use csv::ByteRecord;
-use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::bufread::MultiGzDecoder;
 use lzma_rust2::XzReader;
-use quipu_calc::render::end_csv_line;
-use quipu_calc::render::record::{csv_line, write_field};
-use quipu_calc::table::dataset::given_type;
-use quipu_calc::table::{RECORD_BYTES_MAX, delimiter_of};
-use quipu_spec::job::ColumnType;
-use regex::bytes::Regex;
+use quipu_calc::table::TextLayout;
+use quipu_spec::job::{DateOrder, NumberFormat, TableFormat};
 use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::str::Utf8Error;
 
 /// Bytes that are sampled to detect a file's format.
-const HEAD_BYTES: usize = 64 * 1024;
+pub(super) const HEAD_BYTES: usize = 64 * 1024;
+pub(super) const BOM: &[u8] = b"\xef\xbb\xbf";
 /// The memory limit of the xz decoder, in KiB: somewhat more than its highest preset needs.
 const XZ_MEMORY_KIB: u32 = 256 * 1024;
 
-/// How a text table deviates from UTF-8 CSV with a header. Any deviation causes a temporary copy.
+/// How a text table deviates from UTF-8 CSV with a header. All but the spelling of cells cause a temporary copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Dialect {
     /// The first row is data, and the columns are named `c1`, `c2` and so on.
     pub no_header: bool,
     /// The column names of a table without a header.
     pub names: Vec<String>,
-    /// The number of lines to skip at the start.
-    pub skip_lines: u64,
+    /// The number of lines to skip at the start; if `None`, titles above the header are detected.
+    pub skip_lines: Option<u64>,
+    /// The number of rows to skip at the end of each file.
+    pub skip_footer: u8,
     /// Lines that begin with this byte are skipped.
     pub comment: Option<u8>,
     /// How fields are quoted; with `"` if `None`.
@@ -40,19 +41,52 @@ pub struct Dialect {
     pub pad: bool,
     /// Field values that mean null, such as `NA`.
     pub null: Vec<String>,
-    /// The decimal separator; `.` if `None`.
+    /// The decimal separator; detected if this and `thousands` are `None`.
     pub decimal: Option<u8>,
     /// The thousands separator; if `None`, it is `.` where `decimal` is a comma.
     pub thousands: Option<u8>,
-    /// The text encoding; if `None`, UTF-8, or UTF-16 with a byte order mark.
+    /// The order of dates such as `01/02/2025`; detected if `None`.
+    pub date_order: Option<DateOrder>,
+    /// Remove the blanks around strings, even if the header has none.
+    pub trim: bool,
+    /// The key of a JSON document under which its rows are; detected if `None`.
+    pub json_key: Option<String>,
+    /// The text encoding; if `None`, UTF-8, or UTF-16 if the first bytes show it.
     pub encoding: Option<TextEncoding>,
+}
+
+/// What is known about a file besides its bytes and its dialect.
+pub(super) struct FileFacts<'a> {
+    /// Returns its format, given its first decoded bytes; `None` if it is no table.
+    pub(super) format: &'a dyn Fn(&[u8]) -> Option<TableFormat>,
+    pub(super) delimiter: Option<u8>,
+    /// Its lowercase extension.
+    pub(super) extension: &'a str,
+    /// Whether a copy is too costly or impossible, so that an unnamed empty column at the end is not worth one.
+    pub(super) avoids_copy: bool,
+    pub(super) usage: &'a TableUse,
+}
+
+/// How the rows are arranged in a decoded file.
+#[derive(Debug)]
+pub(super) enum Arrangement {
+    /// As workers read them, and not in CSV.
+    Native,
+    Csv(TextLayout),
+    Json(JsonRows),
+}
+
+impl Arrangement {
+    pub(super) fn delimiter(&self) -> Option<u8> {
+        if let Self::Csv(layout) = self { Some(layout.delimiter) } else { None }
+    }
 }
 
 /// What was detected while a file was copied.
 pub(super) struct MadeCopy {
-    /// Its delimiter, where cells were rewritten.
+    /// Its delimiter, if it is CSV.
     pub(super) delimiter: Option<u8>,
-    pub(super) compression: Option<String>,
+    pub(super) notes: Vec<String>,
     /// The encoding that was guessed, unless it is UTF-8.
     pub(super) guessed: Option<&'static Encoding>,
     /// Whether every row keeps its line number.
@@ -98,19 +132,22 @@ impl Compression {
     }
 }
 
-/// Returns whether the text is a JSON array of objects rather than NDJSON.
-fn is_json_array(head: &[u8]) -> bool {
-    let head = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head);
-    let mut characters = head.iter().filter(|byte| !byte.is_ascii_whitespace());
-    characters.next() == Some(&b'[') && matches!(characters.next(), Some(b'{' | b']'))
-}
-
 /// Returns the first bytes of `source`, and a reader that still includes them.
 fn with_head(mut source: impl Read) -> io::Result<(Vec<u8>, impl BufRead)> {
     let mut head = Vec::new();
     source.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head)?;
     let whole = io::Cursor::new(head.clone()).chain(source);
     Ok((head, BufReader::with_capacity(HEAD_BYTES, whole)))
+}
+
+/// Returns the UTF-16 encoding of text without a byte order mark, in which every second byte of ASCII is zero.
+fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
+    let (units, _) = head[..head.len().min(256)].as_chunks::<2>();
+    let is_half_zero = |side: usize| {
+        let ascii = units.iter().filter(|unit| unit[side] == 0 && unit[1 - side].is_ascii()).count();
+        units.len() > 1 && 2 * ascii > units.len() && !units.contains(&[0, 0])
+    };
+    [(1, UTF_16LE), (0, UTF_16BE)].into_iter().find(|(side, _)| is_half_zero(*side)).map(|(_, encoding)| encoding)
 }
 
 impl Dialect {
@@ -120,8 +157,14 @@ impl Dialect {
             || !(self.names.is_empty() && self.null.is_empty())
             || self.comment.is_some()
             || self.quote.is_some()
-            || self.decimal.is_some()
-            || self.thousands.is_some()
+            || self.skip_footer > 0
+    }
+
+    /// Returns the number format that the options give.
+    pub(super) fn numbers(&self) -> Option<NumberFormat> {
+        let partner = |sign: u8| if sign == b'.' { b',' } else { b'.' };
+        let decimal = self.decimal.or(self.thousands.map(partner))?;
+        Some(NumberFormat { decimal, thousands: self.thousands.unwrap_or(partner(decimal)) })
     }
 
     /// Returns the dialect without its text options, because spreadsheet cells are typed.
@@ -129,28 +172,86 @@ impl Dialect {
         Self { quote: None, decimal: None, thousands: None, encoding: None, ..self.clone() }
     }
 
-    /// Returns whether a file that begins with `head` needs a converted copy.
-    pub(super) fn wants_copy(&self, head: &[u8]) -> bool {
+    /// Returns whether a file that begins with `head` must be decompressed, decoded or rewritten, however its rows are
+    /// arranged.
+    fn always_copies(&self, head: &[u8]) -> bool {
         self.rewrites_cells()
-            || self.skip_lines > 0
+            || self.skip_lines > Some(0)
             || self.encoding.is_some()
             || Compression::of(head).is_some()
             || head.starts_with(b"\xff\xfe")
             || head.starts_with(b"\xfe\xff")
-            || is_json_array(head)
+            || unmarked_utf16(head).is_some()
     }
 
-    /// Copies a table into the format that workers read. `types` are the explicit column types, as `NAME=TYPE,..`.
+    /// Returns the arrangement of a file that begins with `head`, if workers can read it in place.
+    ///
+    /// # Errors
+    /// If the options do not apply to its format.
+    pub(super) fn in_place(&self, head: &[u8], facts: &FileFacts<'_>) -> io::Result<Option<Arrangement>> {
+        if self.always_copies(head) {
+            return Ok(None);
+        }
+        let text = head.strip_prefix(BOM).unwrap_or(head);
+        Ok(Some(self.arrangement(text, head.len() < HEAD_BYTES, facts)?).filter(|arrangement| match arrangement {
+            Arrangement::Native => true,
+            Arrangement::Csv(layout) => layout.start == 0 && layout.width.is_none() && !layout.has_padded_quotes,
+            Arrangement::Json(_) => false,
+        }))
+    }
+
+    /// Looks at the first decoded bytes of a file.
+    fn arrangement(&self, head: &[u8], is_whole: bool, facts: &FileFacts<'_>) -> io::Result<Arrangement> {
+        let format = if is_json_array(head) { Some(TableFormat::Ndjson) } else { (facts.format)(head) };
+        if format.is_some_and(|format| format != TableFormat::Csv)
+            && (self.rewrites_cells() || self.numbers().is_some())
+        {
+            let options =
+                "--no-header, --names, --skip-footer, --comment, --quote, --pad, --null, --decimal and --thousands";
+            return Err(io::Error::other(format!("it is not a CSV table, and {options} apply only to CSV")));
+        }
+        let is_named = |name: &str| facts.usage.names(name);
+        let rows = match (format, self.json_key.clone()) {
+            (Some(TableFormat::Ndjson), None) if is_json_array(head) => Some(JsonRows::Array),
+            (Some(TableFormat::Ndjson), None) => {
+                JsonRows::of(head, matches!(facts.extension, "ndjson" | "jsonl"), &is_named)
+            }
+            (Some(TableFormat::Ndjson), Some(key)) => Some(JsonRows::Below { key, is_chosen: true }),
+            (Some(_), Some(_)) => return Err(io::Error::other("it is not JSON, and --json-key applies only to JSON")),
+            (Some(TableFormat::Csv), None) => return Ok(Arrangement::Csv(self.layout(head, is_whole, facts))),
+            _ => None,
+        };
+        Ok(rows.map_or(Arrangement::Native, Arrangement::Json))
+    }
+
+    fn layout(&self, head: &[u8], is_whole: bool, facts: &FileFacts<'_>) -> TextLayout {
+        let is_comment = |line: &&[u8]| self.comment.is_some_and(|sign| line.first() == Some(&sign));
+        let lines = head.split_inclusive(|byte| *byte == b'\n').filter(|line| !is_comment(line));
+        let text = lines.collect::<Vec<_>>().concat();
+        let is_named = |name: &str| facts.usage.names(name);
+        // A file without tabs is one column, unless the job names a part of its header.
+        let header = String::from_utf8_lossy(text.split(|byte| *byte == b'\n').next().unwrap_or_default());
+        let is_misnamed = !text.contains(&b'\t') && !is_named(&header) && header.split([',', ';', '|']).any(is_named);
+        let is_tsv = facts.extension == "tsv" && !text.starts_with(b"sep=") && !is_misnamed;
+        let delimiter = facts.delimiter.or(is_tsv.then_some(b'\t'));
+        let decimal = self.numbers().map(|format| format.decimal).filter(|sign| *sign == b',');
+        let has_usual_header = !self.no_header && self.names.is_empty() && self.quote.is_none();
+        let finds_titles = has_usual_header && self.skip_lines.is_none() && self.comment.is_none();
+        let mut layout = TextLayout::of(&text, is_whole, delimiter, decimal, finds_titles.then_some(&is_named));
+        if head.get(..layout.start) != text.get(..layout.start) {
+            layout.start = 0;
+        }
+        let is_wanted = |width: usize| is_named(&format!("column_{}", width + 1));
+        let keeps_columns = |width: &usize| layout.trails_evenly && (facts.avoids_copy || is_wanted(*width));
+        layout.width = layout.width.filter(|width| has_usual_header && !keeps_columns(width));
+        layout
+    }
+
+    /// Copies a table into the format that workers read.
     ///
     /// # Errors
     /// If the file is damaged or does not match the dialect.
-    pub(super) fn copy(
-        &self,
-        source: impl Read,
-        delimiter: Option<u8>,
-        types: &str,
-        out: impl Write,
-    ) -> io::Result<MadeCopy> {
+    pub(super) fn copy(&self, source: impl Read, facts: &FileFacts<'_>, out: impl Write) -> io::Result<MadeCopy> {
         let (head, source) = with_head(source)?;
         let compression = Compression::of(&head);
         let unpacked: Box<dyn Read + '_> = match compression {
@@ -160,11 +261,23 @@ impl Dialect {
             Some(Compression::Xz) => Box::new(XzReader::new_mem_limit(source, true, XZ_MEMORY_KIB)),
             None => Box::new(source),
         };
+        let mut notes =
+            Vec::from_iter(compression.map(|kind| format!("it is compressed with {kind:?}").to_lowercase()));
         let guessed = Cell::new(None);
-        let (unpacked, encoding): (Box<dyn Read + '_>, _) = match self.encoding {
-            Some(TextEncoding::Named(encoding)) => (unpacked, Some(encoding).filter(|encoding| *encoding != UTF_8)),
-            Some(TextEncoding::Auto) => (Box::new(Guessing::new(unpacked, &guessed)), None),
-            None => (unpacked, None),
+        let (head, unpacked) = with_head(unpacked)?;
+        let unmarked = unmarked_utf16(&head).filter(|_| Encoding::for_bom(&head).is_none());
+        let (unpacked, encoding): (Box<dyn Read + '_>, _) = match (self.encoding, unmarked) {
+            _ if head.starts_with(b"\xff\xfe\0\0") => {
+                return Err(io::Error::other("it is UTF-32, which is not supported; save it as UTF-8"));
+            }
+            (Some(TextEncoding::Named(encoding)), _) => {
+                (Box::new(unpacked), Some(encoding).filter(|own| *own != UTF_8))
+            }
+            (Some(TextEncoding::Auto), None) => (Box::new(Guessing::new(Box::new(unpacked), &guessed)), None),
+            (_, encoding) => {
+                notes.extend(encoding.map(|encoding| format!("it is {}", encoding.name())));
+                (Box::new(unpacked), encoding)
+            }
         };
         let decoded = DecodeReaderBytesBuilder::new()
             .encoding(encoding)
@@ -173,222 +286,49 @@ impl Dialect {
             .utf8_passthru(true)
             .build(unpacked);
         let mut decoded = BufReader::with_capacity(HEAD_BYTES, Readable { source: decoded, encoding, matched: 0 });
-        for _ in 0..self.skip_lines {
+        for _ in 0..self.skip_lines.unwrap_or(0) {
             if decoded.skip_until(b'\n')? == 0 {
                 break;
             }
         }
         let (head, mut text) = with_head(decoded)?;
         let mut out = BufWriter::with_capacity(HEAD_BYTES, out);
-        let mut written = None;
-        if self.rewrites_cells() {
-            let first = head.iter().find(|byte| !byte.is_ascii_whitespace());
-            if first == Some(&b'{')
-                || is_json_array(&head)
-                || head.starts_with(b"PAR1")
-                || head.starts_with(b"ARROW1")
-                || head.starts_with(&[0xff; 4])
-            {
-                let options = "--no-header, --names, --comment, --quote, --pad, --null, --decimal and --thousands";
-                return Err(io::Error::other(format!("it is not a CSV table, and {options} apply only to CSV")));
+        let arrangement = self.arrangement(&head, head.len() < HEAD_BYTES, facts)?;
+        let mut keeps_lines = self.skip_lines.unwrap_or(0) == 0;
+        match &arrangement {
+            Arrangement::Native => drop(io::copy(&mut text, &mut out)?),
+            Arrangement::Json(rows) => {
+                rows.write_lines(text, &mut out)?;
+                keeps_lines = false;
+                if let JsonRows::Below { key, is_chosen: false } = rows {
+                    notes.push(format!("its rows are those under the key {key:?}"));
+                }
             }
-            let sample = Sample { head: self.without_comments(&head), is_whole: head.len() < HEAD_BYTES };
-            let decimal = self.decimal.filter(|sign| *sign == b',');
-            let delimiter = delimiter.unwrap_or_else(|| delimiter_of(&sample.head, sample.is_whole, decimal));
-            self.rewrite(text, delimiter, &sample, types, &mut out)?;
-            written = Some(delimiter);
-        } else if is_json_array(&head) {
-            array_to_lines(text, &mut out)?;
-        } else {
-            io::copy(&mut text, &mut out)?;
+            Arrangement::Csv(layout) => {
+                io::copy(&mut text.by_ref().take(layout.start as u64), &mut io::sink())?;
+                notes.extend(layout_notes(layout, &head));
+                if self.rewrites_cells() || layout.width.is_some() || layout.has_padded_quotes {
+                    rewrite(self, *layout, &mut text, &mut out)?;
+                    keeps_lines = false;
+                } else {
+                    // Blank lines in place of the title keep the line numbers of the rows.
+                    out.write_all(&Vec::from_iter(head[..layout.start].iter().copied().filter(|byte| *byte == b'\n')))?;
+                    io::copy(&mut text, &mut out)?;
+                }
+            }
         }
         out.flush()?;
-        let keeps_lines = !(self.rewrites_cells() || self.skip_lines > 0 || is_json_array(&head));
-        let compression = compression.map(|compression| format!("{compression:?}").to_lowercase());
-        Ok(MadeCopy { delimiter: written, compression, guessed: guessed.get(), keeps_lines })
-    }
-
-    fn without_comments(&self, head: &[u8]) -> Vec<u8> {
-        let is_comment = |line: &&[u8]| self.comment.is_some_and(|sign| line.first() == Some(&sign));
-        head.split_inclusive(|byte| *byte == b'\n').filter(|line| !is_comment(line)).flatten().copied().collect()
-    }
-
-    fn reader<R: Read>(&self, source: R, delimiter: u8) -> csv::Reader<R> {
-        let mut options = csv::ReaderBuilder::new();
-        options.has_headers(false).flexible(true).delimiter(delimiter).comment(self.comment);
-        if let Some(Quote(quote)) = self.quote {
-            options.quoting(quote.is_some()).quote(quote.unwrap_or(b'"'));
-        }
-        options.from_reader(source)
-    }
-
-    fn is_null(&self, cell: &[u8]) -> bool {
-        let cell = cell.trim_ascii();
-        cell.is_empty() || self.null.iter().any(|null| null.as_bytes() == cell)
-    }
-
-    /// Writes the records of a CSV table as the options say.
-    fn rewrite(
-        &self,
-        source: impl Read,
-        delimiter: u8,
-        sample: &Sample,
-        types: &str,
-        mut out: impl Write,
-    ) -> io::Result<()> {
-        let read = Cell::new(0);
-        // A last comment without a line end would be an empty record.
-        let mut reader = self.reader(OneRecord { source: source.chain(&b"\n"[..]), read: &read }, delimiter);
-        let mut first = ByteRecord::new();
-        if !reader.read_byte_record(&mut first)? {
-            return Ok(());
-        }
-        let (header, row) = match self.header(first.len())? {
-            Some(names) => (ByteRecord::from(names), Some(first)),
-            None => (first, None),
-        };
-        out.write_all(&csv_line(&header, delimiter))?;
-        let numbers = self.numbers();
-        let columns = self.columns(&header, sample, delimiter, numbers.as_ref(), types);
-        let mut line = Vec::new();
-        for (row, record) in (1..).zip(row.into_iter().map(Ok).chain(reader.into_byte_records())) {
-            read.set(0);
-            line.clear();
-            self.write_row(row, &record?, &columns, delimiter, &mut line)?;
-            end_csv_line(&mut line, 0);
-            out.write_all(&line)?;
-        }
-        Ok(())
-    }
-
-    fn write_row(
-        &self,
-        row: u64,
-        record: &ByteRecord,
-        columns: &[Column<'_>],
-        delimiter: u8,
-        line: &mut Vec<u8>,
-    ) -> io::Result<()> {
-        for (place, cell) in record.iter().enumerate() {
-            let column = columns.get(place).and_then(|column| Some((&column.name, column.numbers?)));
-            if self.is_null(cell) {
-                write_field(line, place, b"", delimiter);
-            } else if let Some(number) = column.and_then(|(_, numbers)| numbers.plain(cell)) {
-                write_field(line, place, &number, delimiter);
-            } else if let Some((name, _)) = column.filter(|(_, numbers)| numbers.is_misread(cell)) {
-                let cell = String::from_utf8_lossy(cell);
-                return Err(io::Error::other(format!(
-                    "row {row}: column {name:?} holds {cell:?}, which is not a number according to --decimal and \
-                     --thousands; --types {name}=string keeps the column as it is"
-                )));
-            } else {
-                write_field(line, place, cell, delimiter);
-            }
-        }
-        if self.pad {
-            (record.len()..columns.len()).for_each(|place| write_field(line, place, b"", delimiter));
-        }
-        Ok(())
-    }
-
-    /// Decides which columns hold localised numbers: those with an explicit numeric type, and untyped ones whose
-    /// sampled fields all fit. A column that is empty in the sample counts too, because a later 1.234 must not be read
-    /// with a decimal point.
-    fn columns<'n>(
-        &self,
-        header: &ByteRecord,
-        sample: &Sample,
-        delimiter: u8,
-        numbers: Option<&'n NumberForm>,
-        types: &str,
-    ) -> Vec<Column<'n>> {
-        let names = header.iter().map(|name| String::from_utf8_lossy(name).trim().to_owned());
-        let mut columns: Vec<Column<'n>> = names.map(|name| Column { name, numbers: None }).collect();
-        let Some(numbers) = numbers else { return columns };
-        let mut records: Vec<ByteRecord> =
-            self.reader(&sample.head[..], delimiter).into_byte_records().filter_map(Result::ok).collect();
-        if !sample.is_whole && records.len() > 1 {
-            records.pop();
-        }
-        let rows =
-            if self.no_header || !self.names.is_empty() { &records[..] } else { records.get(1..).unwrap_or_default() };
-        for (place, column) in columns.iter_mut().enumerate() {
-            let cells = rows.iter().filter_map(|record| record.get(place)).filter(|cell| !self.is_null(cell));
-            let is_other = |cell: &[u8]| numbers.plain(cell).is_some_and(|number| number != cell.trim_ascii());
-            let has_others = cells.clone().any(is_other);
-            let is_of_form = match given_type(types, &column.name) {
-                Some(ty) => matches!(ty, ColumnType::Int | ColumnType::Float | ColumnType::Decimal(_)),
-                None => cells.clone().all(|cell| numbers.plain(cell).is_some() || has_others && is_float(cell)),
-            };
-            column.numbers = is_of_form.then_some(numbers);
-        }
-        columns
-    }
-
-    /// Returns the column names of a table without a header.
-    fn header(&self, columns: usize) -> io::Result<Option<Vec<String>>> {
-        match self.names.len() {
-            0 if self.no_header => Ok(Some((1..=columns).map(|number| format!("c{number}")).collect())),
-            0 => Ok(None),
-            names if names == columns || (self.pad && names > columns) => Ok(Some(self.names.clone())),
-            names => Err(io::Error::other(format!("--names has {names} names, but the first row has {columns} cells"))),
-        }
-    }
-
-    fn numbers(&self) -> Option<NumberForm> {
-        let (decimal, thousands) = match (self.decimal, self.thousands) {
-            (None, None) => return None,
-            (Some(b','), None) => (b',', Some(b'.')),
-            (decimal, thousands) => (decimal.unwrap_or(b'.'), thousands),
-        };
-        let escaped = |byte: u8| regex::escape(&char::from(byte).to_string());
-        // A leading zero marks a code such as 007, not a number.
-        let groups = thousands.map(|sign| format!(r"[1-9]\d{{0,2}}(?:{}\d{{3}})+|", escaped(sign))).unwrap_or_default();
-        let pattern = format!(r"^\s*(-?)({groups}0|[1-9]\d*)(?:{}(\d+))?\s*$", escaped(decimal));
-        Regex::new(&pattern).ok().map(|pattern| NumberForm { pattern, decimal, thousands })
+        Ok(MadeCopy { delimiter: arrangement.delimiter(), notes, guessed: guessed.get(), keeps_lines })
     }
 }
 
-/// A localised number format: a pattern that captures the sign, the integer digits and the fraction.
-struct NumberForm {
-    pattern: Regex,
-    decimal: u8,
-    thousands: Option<u8>,
-}
-
-impl NumberForm {
-    /// Returns whether a field that does not fit the format would be misread as a number with a decimal point.
-    fn is_misread(&self, cell: &[u8]) -> bool {
-        self.decimal != b'.' && cell.contains(&b'.') && is_float(cell)
-    }
-
-    /// Returns the field with a decimal point and no thousands separators, if it is a number.
-    fn plain(&self, cell: &[u8]) -> Option<Vec<u8>> {
-        let found = self.pattern.captures(cell)?;
-        let mut number = found[1].to_vec();
-        number.extend(found[2].iter().filter(|byte| Some(**byte) != self.thousands));
-        if let Some(fraction) = found.get(3) {
-            number.push(b'.');
-            number.extend(fraction.as_bytes());
-        }
-        Some(number)
-    }
-}
-
-struct Column<'n> {
-    name: String,
-    /// Its number format, if that is localised.
-    numbers: Option<&'n NumberForm>,
-}
-
-/// The start of a table, from which its columns are detected.
-struct Sample {
-    head: Vec<u8>,
-    is_whole: bool,
-}
-
-fn is_float(cell: &[u8]) -> bool {
-    std::str::from_utf8(cell.trim_ascii()).is_ok_and(|cell| cell.parse::<f64>().is_ok())
+fn layout_notes(layout: &TextLayout, head: &[u8]) -> impl Iterator<Item = String> {
+    let above = &head[..layout.start];
+    let lines = above.iter().filter(|byte| **byte == b'\n').count().max(above.split(|byte| *byte == b'\r').count() - 1);
+    let title =
+        format!("its header is line {}, and the lines above it are skipped; --skip-lines sets another", lines + 1);
+    let trailing = layout.width.map(|_| "the delimiters at the ends of its lines are ignored".to_owned());
+    (lines > 0).then_some(title).into_iter().chain(trailing)
 }
 
 /// Passes UTF-8 and UTF-16 with a byte order mark through, and decodes anything else as windows-1252. ASCII is the same
@@ -456,72 +396,10 @@ impl<R: Read> Read for Readable<R> {
     }
 }
 
-/// Fails when one record grows too long, as after an unclosed quote.
-struct OneRecord<'a, R> {
-    source: R,
-    /// Bytes since the last record.
-    read: &'a Cell<u64>,
-}
-
-impl<R: Read> Read for OneRecord<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.read.get() > RECORD_BYTES_MAX {
-            let problem = format!(
-                "a row is longer than {RECORD_BYTES_MAX} bytes; is a quote never closed? --quote none takes quotes as text"
-            );
-            return Err(io::Error::other(problem));
-        }
-        let count = self.source.read(buffer)?;
-        self.read.set(self.read.get() + count as u64);
-        Ok(count)
-    }
-}
-
-/// Writes the elements of a JSON array one per line, without validating them.
-fn array_to_lines(source: impl BufRead, out: &mut impl Write) -> io::Result<()> {
-    let (mut depth, mut is_text, mut is_escaped) = (0_u64, false, false);
-    let mut is_over = false;
-    for byte in source.bytes() {
-        let byte = byte?;
-        let written = match byte {
-            _ if is_text => {
-                (is_text, is_escaped) = (byte != b'"' || is_escaped, byte == b'\\' && !is_escaped);
-                byte
-            }
-            b' ' | b'\t' | b'\n' | b'\r' => continue,
-            _ if is_over => return Err(io::Error::other("the file has data after the end of the JSON array")),
-            b'[' if depth == 0 => {
-                depth = 1;
-                continue;
-            }
-            b']' if depth == 1 => {
-                is_over = true;
-                b'\n'
-            }
-            b',' if depth == 1 => b'\n',
-            b'[' | b'{' => {
-                depth += 1;
-                byte
-            }
-            b']' | b'}' => {
-                depth = depth.saturating_sub(1).max(1);
-                byte
-            }
-            b'"' => {
-                is_text = true;
-                byte
-            }
-            _ => byte,
-        };
-        out.write_all(&[written])?;
-    }
-    if is_over { Ok(()) } else { Err(io::Error::other("the JSON array has no end; the file is cut off")) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::io::Seek;
+    use quipu_calc::table::RECORD_BYTES_MAX;
 
     /// Builds a dialect from options as the command line spells them.
     fn dialect(options: &str) -> Dialect {
@@ -532,14 +410,15 @@ mod tests {
             match name {
                 "no-header" => dialect.no_header = true,
                 "names" => dialect.names = value.split(',').map(Into::into).collect(),
-                "skip-lines" => dialect.skip_lines = value.parse().unwrap(),
+                "skip-lines" => dialect.skip_lines = value.parse().ok(),
+                "skip-footer" => dialect.skip_footer = value.parse().unwrap(),
+                "json-key" => dialect.json_key = Some(value.into()),
                 "comment" => dialect.comment = byte,
                 "quote" if value == "none" => dialect.quote = Some(Quote(None)),
                 "quote" => dialect.quote = Some(Quote(byte)),
                 "pad" => dialect.pad = true,
                 "null" => dialect.null = value.split(',').map(Into::into).collect(),
                 "decimal" => dialect.decimal = byte,
-                "thousands" => dialect.thousands = byte,
                 "encoding" => dialect.encoding = Some(TextEncoding::for_label(value).unwrap()),
                 _ => panic!("unknown option {name}"),
             }
@@ -548,14 +427,11 @@ mod tests {
     }
 
     fn copied(options: &str, bytes: &[u8]) -> Result<String, String> {
-        let mut file = tempfile::tempfile().unwrap();
-        dialect(options)
-            .copy(io::Cursor::new(bytes.to_vec()), None, "code=string,net_price=float", &mut file)
-            .map_err(|error| error.to_string())?;
-        file.rewind().unwrap();
-        let mut text = String::new();
-        file.read_to_string(&mut text).unwrap();
-        Ok(text)
+        let format = |head: &[u8]| Some(if head.starts_with(b"{") { TableFormat::Ndjson } else { TableFormat::Csv });
+        let (usage, mut text) = (&TableUse::default(), Vec::new());
+        let facts = FileFacts { format: &format, delimiter: None, extension: "", avoids_copy: false, usage };
+        dialect(options).copy(bytes, &facts, &mut text).map_err(|error| error.to_string())?;
+        Ok(String::from_utf8(text).unwrap())
     }
 
     #[test]
@@ -569,34 +445,22 @@ mod tests {
             ("--quote '", "a,b\n'1,5',2\n", "a,b\n\"1,5\",2\n"),
             ("--quote none", "a,b\n\"x,2\n", "a,b\n\"\"\"x\",2\n"),
             ("--pad", "a,b,c\n1\n2,3\n4,5,6\n", "a,b,c\n1,,\n2,3,\n4,5,6\n"),
-            ("--null NA,-", "a,b\nNA,-\nNAN, NA \n", "a,b\n,\nNAN,\n"),
-            ("--decimal ,", "a;b\n1,5;-1.234,5\n7;x,y\n1.234;1.23\n", "a;b\n1.5;-1.234,5\n7;x,y\n1234;1.23\n"),
-            ("--decimal ,", "code;ip;tel\n1,5;10.1.2;030.123\n", "code;ip;tel\n1,5;10.1.2;030.123\n"),
-            ("--decimal , --no-header", "1,5;2,5\n3,5;4,5\n", "c1;c2\n1.5;2.5\n3.5;4.5\n"),
+            ("--null NA,-", "a,b\nNA,-\nNAN, NA \n", "a,b\n\"\",\nNAN,\n"),
+            ("--decimal , --no-header", "1,5;2,5\n3,5;4,5\n", "c1;c2\n1,5;2,5\n3,5;4,5\n"),
+            ("--null NA", "a,b\r\n\"1.10\",\"x\"\"\"\r\n , \r\n", "a,b\n\"1.10\",\"x\"\"\"\n"),
+            ("--skip-footer 2", "a\n1\n2\n\n3\n", "a\n1\n"),
+            ("", "Title\n\na,b\n1,2\n", "\n\na,b\n1,2\n"),
+            ("", "a,b\n1,2,\n3,,\n", "a,b\n1,2\n3,\n"),
+            ("", "a, b\n1, \"x, y\"\n", "a,b\n1,\"x, y\"\n"),
             ("--comment #", "# a, b\na;b\n1;2\n", "a;b\n1;2\n"),
             ("--comment #", "a\n1\n#x", "a\n1\n"),
-            ("--decimal ,", "net price;x\n1.234;1\n-;2\n", "net price;x\n1234;1\n-;2\n"),
             ("--pad", "a;b;c\n1;2\n1;2;3\n", "a;b;c\n1;2;\n1;2;3\n"),
             ("--pad --names x,y,z", "1,2\n1,2,3\n", "x,y,z\n1,2,\n1,2,3\n"),
-            ("--thousands ,", "a;b\n1,234.5;1,23\n", "a;b\n1234.5;1,23\n"),
         ] {
             assert_eq!(copied(options, from.as_bytes()).as_deref(), Ok(to), "{options}");
         }
         assert_eq!(copied("--names a,b", b"1\n").unwrap_err(), "--names has 2 names, but the first row has 1 cells");
-        let mixed = copied("--decimal ,", b"a;b\n1.234;1\n1.5;2\n").unwrap_err();
-        assert!(mixed.starts_with("row 2: column \"a\" holds \"1.5\""), "{mixed}");
         assert!(copied("--null NA", b"{\"a\":1}\n").unwrap_err().contains("not a CSV table"));
-    }
-
-    #[test]
-    fn numbers_behind_the_first_rows_have_the_form_of_the_table() {
-        let first = "a;b;c\n".to_owned() + &"1;;x\n".repeat(super::HEAD_BYTES);
-        let last = |row: &str| {
-            copied("--decimal ,", (first.clone() + row).as_bytes()).map(|all| all[first.len()..].to_owned())
-        };
-        assert_eq!(last("1.234;2,5;1.234\n").as_deref(), Ok("1234;2.5;1.234\n"));
-        assert_eq!(last("1e3;NaN;\n").as_deref(), Ok("1e3;NaN;\n"));
-        assert!(last("1.5;;\n").unwrap_err().contains("not a number according to --decimal"));
     }
 
     #[test]
@@ -611,6 +475,8 @@ mod tests {
         assert_eq!(copied("--encoding latin1", b"caf\xe9\n").as_deref(), Ok("café\n"));
         let utf_16: Vec<u8> = "\u{feff}é\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(copied("", &utf_16).as_deref(), Ok("é\n"), "its first bytes say so");
+        let unmarked: Vec<u8> = "a,é\n".encode_utf16().flat_map(u16::to_be_bytes).collect();
+        assert_eq!(copied("", &unmarked).as_deref(), Ok("a,é\n"));
         assert!(copied("--encoding shift_jis", b"a\xff\xfe,1\n").unwrap_err().contains("not valid Shift_JIS"));
         assert_eq!(TextEncoding::for_label("klingon"), None);
     }
@@ -648,13 +514,29 @@ mod tests {
             0xf3, 0x7d, 0x01, 0x00, 0x00, 0x00, 0x00, 0x04, 0x59, 0x5a,
         ];
         for bytes in [[gzip(), gzip()].concat(), zstd::encode_all(&text.repeat(2)[..], 1).unwrap()] {
-            assert!(dialect("").wants_copy(&bytes));
+            assert!(dialect("").always_copies(&bytes));
             assert_eq!(copied("", &bytes).as_deref(), Ok("a,b\n1,2\na,b\n1,2\n"));
             assert!(copied("", &bytes[..bytes.len() - 6]).is_err(), "it is cut off");
         }
         assert_eq!(copied("", &bzip2.finish().unwrap()).as_deref(), Ok("a,b\n1,2\n"));
         assert_eq!(copied("", &xz).as_deref(), Ok("a,b\n1,2\n"));
         assert!(copied("", &xz[..40]).is_err(), "it is cut off");
+    }
+
+    #[test]
+    fn rows_below_one_key_become_lines() {
+        let document = br#"{"n":2,"tags":["x"],"data":[{"a":[{}]},{"a":2}],"meta":{"b":[{}]}}"#;
+        assert_eq!(copied("", document).as_deref(), Ok("{\"a\":[{}]}\n{\"a\":2}\n"));
+        let two = br#"{"x":[{"a":1}],"y":[{"a":2}]}"#;
+        assert!(copied("", two).unwrap_err().ends_with("--json-key takes one of: x, y"));
+        assert_eq!(copied("--json-key y", two).as_deref(), Ok("{\"a\":2}\n"));
+        let lines = "{\"x\":[{\"a\":1}]}\n{\"x\":[]}\n";
+        assert_eq!(copied("", lines.as_bytes()).as_deref(), Ok(lines));
+    }
+
+    #[test]
+    fn indented_objects_become_lines() {
+        assert_eq!(copied("", b"{\n \"a\": 1\n}\n{\n \"a\": 2\n}").as_deref(), Ok("{\"a\":1}\n{\"a\":2}\n"));
     }
 
     #[test]

@@ -3,12 +3,15 @@
 mod dialect;
 mod find;
 mod frames;
+mod json;
 mod local;
 mod many;
 mod options;
 mod part;
 mod rejects;
+mod rewrite;
 mod sheet;
+mod sheet_archive;
 
 pub use dialect::{Dialect, Quote, TextEncoding};
 pub use find::names_files;
@@ -19,12 +22,12 @@ pub use part::format_of_extension;
 use crate::cancel::Cancel;
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
-use part::{NOT_UTF8, PartReader};
+use part::PartReader;
 use quipu_calc::table::dataset::{DatasetIndex, given_type};
-use quipu_calc::table::{self, NOTES_MAX};
+use quipu_calc::table::{self, NOTES_MAX, TableWarning};
 use quipu_node::config::Config;
 use quipu_spec::dataset::{Dataset, PartPlace, TablePart};
-use quipu_spec::job::{ColumnType, TableFormat, TableInput, TableSchema};
+use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableInput, TableSchema};
 use quipu_spec::lookup::LookupJoin;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -40,7 +43,7 @@ use tempfile::TempPath;
 /// If an input is missing or malformed, the options do not fit it, or `cancel` was triggered.
 pub fn open(paths: &[PathBuf], options: &ReadOptions, cancel: &Cancel) -> Result<OpenDataset, DatasetError> {
     let storage = SharedStorage::of_user(&options.limits);
-    let opened = OpenDataset::read(paths, PartReader { options, storage, cancel, copied: 0.into() });
+    let opened = OpenDataset::read(paths, PartReader::new(options, storage, cancel));
     // Cancelling removes the temporary copies, which may cause any other error.
     if cancel.is_cancelled() { Err(DatasetError::Cancelled) } else { opened }
 }
@@ -56,10 +59,14 @@ pub struct OpenDataset {
     pub empty: Vec<usize>,
     /// What was detected or guessed while the files were read.
     pub notes: Vec<String>,
-    /// The notes about guesses that may change a value.
+    /// Those of the notes that say why the job's result may not be what the user means.
     pub warnings: Vec<String>,
     /// A read option that the table seems to need, as a hint for a refused job.
     pub advice: Option<String>,
+    /// Whether all its files are spreadsheets.
+    pub is_spreadsheet: bool,
+    /// The variables of string columns that look like numbers or dates, each with the way to read it so.
+    hints: Vec<(String, String)>,
     storage: SharedStorage,
     /// Keeps the temporary copies alive.
     _copies: Vec<TempPath>,
@@ -71,7 +78,7 @@ impl OpenDataset {
         let PartReader { options, storage, .. } = reader;
         let usage = &options.usage;
         let name = if let [one] = &ready[..] { one.part.name.clone() } else { format!("{} files", ready.len()) };
-        let schema = inferred.schema;
+        let (hints, schema) = (inferred.hints().to_vec(), inferred.schema);
         for computed in &usage.computed {
             table::check_output_name(&schema, computed).map_err(|error| DatasetError::Table(error.in_part(&name)))?;
         }
@@ -82,21 +89,28 @@ impl OpenDataset {
         }
         notes.extend(inferred.notes);
         let types = options.types_text();
-        let is_used = |variable: &&str| usage.types_all || usage.words.contains(*variable);
-        let guessed = || table::variables(&schema).filter(is_used).filter(|word| given_type(&types, word).is_none());
-        let warns = |note: &&String| note.starts_with(NOT_UTF8) || guessed().any(|word| table::warns_of(note, word));
-        let mut warnings: Vec<String> = notes.iter().filter(warns).cloned().collect();
-        let is_read = |name: &String| schema.columns.iter().any(|of| of.name == *name && is_used(&&*of.variable));
-        for warning in inferred.warnings.into_iter().filter(|warning| warning.column.as_ref().is_none_or(is_read)) {
-            notes.push(warning.text.clone());
-            warnings.push(warning.text);
-        }
+        let words: BTreeSet<String> = usage.words.iter().map(|word| word.to_lowercase()).collect();
+        let is_used = |column: &&TableColumn| {
+            let names = [column.variable.as_str(), column.name.trim()];
+            usage.types_all || names.iter().any(|name| words.contains(&name.to_lowercase()))
+        };
+        let used: BTreeSet<&String> = schema.columns.iter().filter(is_used).map(|column| &column.name).collect();
+        let applies = |warning: &TableWarning| warning.column.as_ref().is_none_or(|name| used.contains(name));
+        let (applying, others): (Vec<_>, Vec<_>) = inferred.warnings.into_iter().partition(applies);
+        let texts = |warnings: Vec<TableWarning>| warnings.into_iter().take(NOTES_MAX).map(|warning| warning.text);
+        let warnings: Vec<String> = texts(applying).collect();
+        notes.extend(texts(others).chain(warnings.iter().cloned()));
         let mut empty = inferred.empty;
         empty.retain(|place| given_type(&types, &schema.columns[*place].name).is_none());
+        let other_sheets = || ready.iter().find_map(|ready| ready.sheet.as_ref()?.choice.clone());
         let advice = ready.iter().find_map(|ready| ready.advice.clone());
+        let advice = advice.or_else(|| other_sheets().filter(|_| !words.is_empty()));
+        // `surprise` says more about a column that the job does find.
+        let advice = advice.filter(|_| !hints.iter().any(|(variable, _)| words.contains(&variable.to_lowercase())));
+        let is_spreadsheet = ready.iter().all(|ready| ready.sheet.is_some());
         let (parts, copies): (_, Vec<_>) = ready.into_iter().map(|ready| (ready.part, ready.copy)).unzip();
         let _copies = copies.into_iter().flatten().collect();
-        Ok(Self { parts, name, schema, empty, notes, warnings, advice, storage, _copies })
+        Ok(Self { parts, name, schema, empty, notes, warnings, advice, is_spreadsheet, hints, storage, _copies })
     }
 
     /// If every range of a lookup is open-ended, gives the end column the type of the start column.
@@ -106,6 +120,7 @@ impl OpenDataset {
         let (from, to) = (join.as_of.as_ref().and_then(|key| place(&key.column)), join.to.as_ref().and_then(place));
         if let Some((from, to)) = from.zip(to).filter(|(_, to)| self.empty.contains(to)) {
             (columns[to].ty, columns[to].needs_offset) = (columns[from].ty, columns[from].needs_offset);
+            columns[to].spelling = columns[from].spelling;
         }
     }
 
@@ -143,17 +158,17 @@ impl OpenDataset {
         LocalTable::new(index, self.schema.clone(), config)
     }
 
-    /// Returns a note on a column in `words` that was unexpectedly read as text, or not split at its delimiter.
+    /// Returns a hint on a column in `words` that was unexpectedly read as text, or not split at its delimiter.
     pub fn surprise(&self, words: &BTreeSet<String>) -> Option<String> {
-        let is_of_text =
-            |note: &&String| words.iter().any(|word| note.contains(&format!("{word:?} is taken as string")));
+        let is_named = |variable: &str| words.iter().any(|word| word.to_lowercase() == variable.to_lowercase());
+        let hint = self.hints.iter().find(|(variable, _)| is_named(variable)).map(|(_, hint)| hint.clone());
         let uncut = self.schema.columns.iter().filter(|_| self.schema.format == TableFormat::Csv).find_map(|column| {
             let cuts =
                 |sign: &char| column.name.contains(*sign) && column.name.split(*sign).any(|of| words.contains(of));
             let sign = ",;\t|: ".chars().find(cuts)?;
             Some(format!("{:?} is one column; if it is several, give --delimiter {sign:?}", column.name))
         });
-        self.notes.iter().find(is_of_text).cloned().or(uncut.filter(|_| self.schema.columns.len() == 1))
+        hint.or(uncut.filter(|_| self.schema.columns.len() == 1))
     }
 
     /// Returns a hint on reading a column in `words` as text, if it was inferred as a date or timestamp.

@@ -1,11 +1,15 @@
 //! Options for opening a table.
 
 use super::dialect::Dialect;
+use quipu_calc::calendar::parse_date;
 use quipu_calc::formula::{Conjuncts, declare};
-use quipu_calc::table;
+use quipu_calc::table::{self, InferRules};
 use quipu_node::config::LimitsConfig;
 use quipu_spec::job::{JobKind, JobSpec, RowFormat, Scalar, TableFormat};
 use std::collections::BTreeSet;
+
+/// Functions outside `str::` whose first argument is text.
+const TEXT_FUNCTIONS: [&str; 8] = ["number", "date_parse", "timestamp_parse", "dec", "int", "float", "len", "is_null"];
 
 /// How to read a table. By default the format, compression, delimiter and column types are detected.
 #[derive(Default)]
@@ -18,7 +22,7 @@ pub struct ReadOptions {
     pub types: Vec<String>,
     /// How the text deviates from UTF-8 CSV with a header.
     pub dialect: Dialect,
-    /// The sheet of a spreadsheet, by name or 1-based number; the first if `None`.
+    /// The sheet of a spreadsheet, by name or 1-based number; the first visible one with cells if `None`.
     pub sheet: Option<String>,
     /// The name of an extra column that holds each row's file name.
     pub file_column: Option<String>,
@@ -36,6 +40,17 @@ impl ReadOptions {
     pub(super) fn types_text(&self) -> String {
         self.types.join(",")
     }
+
+    pub(super) fn infer_rules(&self, is_sheet: bool) -> InferRules {
+        InferRules {
+            numbers: self.dialect.numbers().filter(|_| !is_sheet),
+            date_order: self.dialect.date_order,
+            trim: self.dialect.trim,
+            types: self.types_text(),
+            is_sheet,
+            calculated: self.usage.calculated.clone(),
+        }
+    }
 }
 
 /// How a job uses its table, which determines the columns and files that are read.
@@ -45,6 +60,9 @@ pub struct TableUse {
     pub computed: Vec<String>,
     /// The identifiers in its formulas. Nested JSON values that they name become columns.
     pub words: BTreeSet<String>,
+    /// Those of `words`, in lowercase, that are used as more than text or keys of groups; `None` if that is unknown.
+    /// Numbers that are stored as text are read as numbers only in such columns.
+    pub calculated: Option<BTreeSet<String>>,
     /// Whether all nested JSON values become columns.
     pub reads_all: bool,
     /// Whether all columns are parsed as their types, including those that no formula names.
@@ -71,8 +89,46 @@ impl TableUse {
         declare(&mut bindings, &spec.symbols);
         let is_typed = !matches!(spec.format, RowFormat::Csv | RowFormat::Plain);
         let types_all = is_typed && spec.select.is_empty() && !spec.reduces();
-        Self { words: words_of(spec), types_all, condition, bindings, ..Self::default() }
+        let calculated = Some(calculated_words(spec));
+        Self { words: words_of(spec), calculated, types_all, condition, bindings, ..Self::default() }
     }
+
+    /// Returns whether one of the words is this header or key, or leads into it, in any letter case.
+    pub(super) fn names(&self, header: &str) -> bool {
+        let is_gap = |c: char| !(c.is_alphanumeric() || c == '.');
+        let plain = |name: &str| {
+            name.split(is_gap).filter(|part| !part.is_empty()).collect::<Vec<_>>().join("_").to_lowercase()
+        };
+        let header = plain(header);
+        let leads_in =
+            |word: String| word.strip_prefix(&header).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
+        !header.is_empty() && self.words.iter().map(|word| plain(word)).any(leads_in)
+    }
+}
+
+fn calculated_words(spec: &JobSpec) -> BTreeSet<String> {
+    let shown = spec.kind.formulas().next().filter(|_| !spec.reduces());
+    let mut calculated = BTreeSet::new();
+    for text in spec.formulas() {
+        let is_key_or_shown = spec.by.iter().map(String::as_str).chain(shown).any(|own| std::ptr::eq(own, text));
+        for word in table::words(text).filter(|word| !(is_key_or_shown && *word == text.trim())) {
+            let start = word.as_ptr().addr() - text.as_ptr().addr();
+            if !is_text_use(text[..start].trim_end(), text[start + word.len()..].trim_start()) {
+                calculated.insert(word.to_lowercase());
+            }
+        }
+    }
+    calculated
+}
+
+/// Returns whether a name between these parts of a formula is the argument of a text function, or is compared with a text.
+fn is_text_use(before: &str, after: &str) -> bool {
+    let call = before.strip_suffix('(').map(|call| call.rsplit(|c: char| !(c.is_alphanumeric() || "_:".contains(c))));
+    let takes_text = |function: &str| function.starts_with("str::") || TEXT_FUNCTIONS.contains(&function);
+    let is_argument = after.starts_with([',', ')']) && call.and_then(|mut call| call.next()).is_some_and(takes_text);
+    let compared = after.strip_prefix("==").or(after.strip_prefix("!="));
+    let literal = compared.and_then(|rest| rest.trim_start().strip_prefix('"'));
+    is_argument || literal.is_some_and(|text| text.as_bytes().get(.."2025-01-31".len()).and_then(parse_date).is_none())
 }
 
 /// Returns a superset of the names of the columns that a job reads or selects.

@@ -1,15 +1,19 @@
 //! Prepares one file of a table: detects its format, converts it if workers cannot read it in place, and infers its
 //! schema.
 
+use super::dialect::{BOM, FileFacts, HEAD_BYTES};
 use super::find::{FileOrigin, FoundFile};
 use super::options::{ReadOptions, TableUse};
-use super::sheet::sheet_to_csv;
+use super::sheet::{SheetFacts, sheet_to_csv};
 use crate::cancel::Cancel;
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
 use quipu_calc::table::columnar::Source;
 use quipu_calc::table::dataset::PartOpener;
-use quipu_calc::table::{InferOptions, Inferred, TableError, delimiter_of, infer_bytes, infer_columnar, read_sample};
+use quipu_calc::table::{
+    INFER_ROWS_MAX, InferOptions, InferRules, Inferred, TableError, TableWarning, infer_columnar, infer_with,
+    read_sample, totals_warning,
+};
 use quipu_node::objects::ObjectError;
 use quipu_spec::dataset::{PartPlace, TablePart};
 use quipu_spec::job::TableFormat;
@@ -21,16 +25,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tempfile::TempPath;
 
-/// The prefix of the note about a guessed encoding.
-pub(super) const NOT_UTF8: &str = "it is not UTF-8, and is read as";
-/// Bytes that are sampled to detect the format and delimiter.
-const HEAD_BYTES: u64 = 64 * 1024;
 /// Bytes per request while an object is copied.
 const COPIED_AT_ONCE: usize = 8 * 1024 * 1024;
 /// The number of elements of a JSON array that become columns although no formula names them.
 const ELEMENTS_SHOWN: u32 = 3;
-/// Lines that are searched for a misplaced header or decimal commas.
+/// Lines that are searched for a misplaced header.
 const LINES_ADVISED: usize = 20;
+/// Bytes at the end of a file that are searched for a row of totals.
+const TAIL_BYTES: usize = 4096;
+/// The largest file that is copied only to drop an unnamed empty column at its end.
+const TIDIED_BYTES_MAX: u64 = 64 << 20;
 const ZIP: &[u8] = b"PK\x03\x04";
 
 /// Unsupported file types: the offset and bytes of the signature, and advice.
@@ -57,6 +61,10 @@ pub(super) struct ReadyPart {
     options: InferOptions,
     /// Notes on how the original was converted.
     pub(super) remarks: Vec<String>,
+    /// Doubts about that conversion.
+    warnings: Vec<String>,
+    /// What was found in it, if it is a spreadsheet.
+    pub(super) sheet: Option<SheetFacts>,
     /// The option that its first lines seem to need.
     pub(super) advice: Option<String>,
     /// Keeps its temporary copy.
@@ -69,7 +77,9 @@ pub(super) struct PartReader<'a> {
     pub(super) storage: SharedStorage,
     pub(super) cancel: &'a Cancel,
     /// Bytes of all copies so far.
-    pub(super) copied: AtomicU64,
+    copied: AtomicU64,
+    /// For text files, and for sheets.
+    rules: [Arc<InferRules>; 2],
 }
 
 /// A temporary file that takes no more than is left of `limits.table_copy_bytes_max`.
@@ -101,8 +111,8 @@ fn object_error(error: &io::Error) -> Option<&ObjectError> {
 }
 
 fn head_of(source: impl Read) -> io::Result<Vec<u8>> {
-    let mut head = Vec::with_capacity(HEAD_BYTES as usize);
-    source.take(HEAD_BYTES).read_to_end(&mut head)?;
+    let mut head = Vec::with_capacity(HEAD_BYTES);
+    source.take(HEAD_BYTES as u64).read_to_end(&mut head)?;
     Ok(head)
 }
 
@@ -125,7 +135,12 @@ fn place_of(path: &Path) -> Option<PartPlace> {
 /// The first bytes of a file, a reader of the rest, and its location if workers can read it in place.
 type Begun = (Vec<u8>, Box<dyn Read>, Option<PartPlace>);
 
-impl PartReader<'_> {
+impl<'a> PartReader<'a> {
+    pub(super) fn new(options: &'a ReadOptions, storage: SharedStorage, cancel: &'a Cancel) -> Self {
+        let rules = [false, true].map(|is_sheet| Arc::new(options.infer_rules(is_sheet)));
+        Self { options, storage, cancel, copied: 0.into(), rules }
+    }
+
     fn begin(&self, origin: &FileOrigin) -> io::Result<Begun> {
         let (mut rest, place): (Box<dyn Read>, _) = match origin {
             FileOrigin::Stdin => (Box::new(io::stdin()), None),
@@ -168,78 +183,86 @@ impl PartReader<'_> {
                 "{name} is not a spreadsheet (xlsx, ods), and --sheet applies only to spreadsheets"
             )));
         }
-        if let Some(place) = place.filter(|_| !(is_workbook || self.options.dialect.wants_copy(&head))) {
-            let options = self.form(&name, &head, self.options.delimiter)?;
-            let part = TablePart { name, place, values, rewritten: false };
-            return Ok(ReadyPart {
-                part,
-                options,
-                remarks: Vec::new(),
-                advice: self.advice(&head, options),
-                copy: None,
-            });
+        let (extension, data) = (extension_of(&name), |error| DatasetError::convert(&file.name, error));
+        let format =
+            |head: &[u8]| if is_workbook { Ok(TableFormat::Csv) } else { self.format(&file.name, &extension, head) };
+        let bytes = match &place {
+            Some(PartPlace::Shared { path, .. }) => fs::metadata(path).map_err(read)?.len(),
+            Some(PartPlace::Object(object)) => object.bytes,
+            _ => 0,
+        };
+        let facts = FileFacts {
+            format: &|head| format(head).ok(),
+            delimiter: if is_workbook { Some(b',') } else { self.options.delimiter },
+            extension: &extension,
+            avoids_copy: self.options.shared || bytes > TIDIED_BYTES_MAX,
+            usage: &self.options.usage,
+        };
+        let ready = |part, head: &[u8], delimiter: Option<u8>| -> Result<_, DatasetError> {
+            let options = InferOptions { format: format(head)?, delimiter: delimiter.unwrap_or(b',') };
+            let advice = (options.format == TableFormat::Csv).then(|| self.header_advice(head)).flatten();
+            Ok(ReadyPart { part, options, remarks: Vec::new(), warnings: Vec::new(), sheet: None, advice, copy: None })
+        };
+        if let Some(place) = place.filter(|_| !is_workbook)
+            && let Some(arrangement) = self.options.dialect.in_place(&head, &facts).map_err(data)?
+        {
+            return ready(TablePart { name, place, values, rewritten: false }, &head, arrangement.delimiter());
         }
         if self.options.shared {
             return Err(DatasetError::InvalidOptions {
                 message: format!("{name} can't be --shared: nodes read files as they are"),
-                hint: Some("leave --shared out, or write the file as UTF-8, uncompressed and with a header"),
+                hint: Some(
+                    "leave --shared out, or write the file as UTF-8, uncompressed and with its header in the first line",
+                ),
             });
         }
         let no_copy = |error| DatasetError::TemporaryFile { name: file.name.clone(), error };
         let (out, copy) = tempfile::Builder::new().prefix("quipu-input-").tempfile().map_err(no_copy)?.into_parts();
         self.cancel.remove_on_cancel(copy.to_path_buf());
         let place = place_of(&copy).ok_or_else(|| no_copy(io::ErrorKind::InvalidFilename.into()))?;
-        let data = |error| DatasetError::convert(&file.name, error);
-        let mut source: Box<dyn Read> = Box::new(io::Cursor::new(head).chain(rest));
-        let (mut delimiter, mut remarks) = (self.options.delimiter, Vec::new());
+        let (mut source, mut sheet): (Box<dyn Read>, _) = (Box::new(io::Cursor::new(head).chain(rest)), None);
         if is_workbook {
-            (source, delimiter) = (Box::new(self.sheet(source, &mut remarks).map_err(data)?), Some(b','));
+            let (text, found) = self.sheet(source).map_err(data)?;
+            (source, sheet) = (Box::new(text), Some(found));
         }
         let out = BoundedCopy { file: &out, reader: self };
         let dialect = if is_workbook { &self.options.dialect.for_workbook() } else { &self.options.dialect };
-        let made = dialect.copy(source, delimiter, &self.options.types_text(), out).map_err(data)?;
-        remarks.extend(made.compression.map(|compression| format!("it is compressed with {compression}")));
-        remarks.extend(made.guessed.map(|encoding| format!("{NOT_UTF8} {}", encoding.name())));
+        let made = dialect.copy(source, &facts, out).map_err(data)?;
         let head = File::open(&copy).and_then(head_of).map_err(read)?;
-        let options = match is_workbook {
-            true => InferOptions::default(),
-            false => self.form(&name, &head, delimiter.or(made.delimiter))?,
-        };
         let part = TablePart { name, place, values, rewritten: is_workbook || !made.keeps_lines };
-        Ok(ReadyPart { part, options, remarks, advice: self.advice(&head, options), copy: Some(copy) })
+        let ready = ready(part, &head, made.delimiter)?;
+        let guessed = made.guessed.map(|encoding| format!("it is not UTF-8, and is read as {}", encoding.name()));
+        Ok(ReadyPart {
+            remarks: sheet.iter().flat_map(|sheet| sheet.notes.clone()).chain(made.notes).collect(),
+            warnings: sheet.iter().flat_map(|sheet| sheet.warnings.clone()).chain(guessed).collect(),
+            sheet,
+            copy: Some(copy),
+            ..ready
+        })
     }
 
-    /// Looks for a title above the header, and for decimal commas.
-    fn advice(&self, head: &[u8], options: InferOptions) -> Option<String> {
-        (options.format == TableFormat::Csv).then_some(())?;
-        let lines: Vec<_> =
-            head.split(|byte| *byte == b'\n').take(LINES_ADVISED).map(String::from_utf8_lossy).collect();
-        let is_named = |cell: &str| self.options.usage.words.contains(cell.trim().trim_matches(['"', '\u{feff}']));
-        if let Some(above @ 1..) = lines.iter().position(|line| line.split([',', ';', '\t', '|']).any(is_named)) {
-            return Some(format!("if line {} is the header, give --skip-lines {above}", above + 1));
-        }
-        let has_comma =
-            |cell: &&str| cell.contains(',') && cell.replace('.', "").replace(',', ".").parse::<f64>().is_ok();
-        let cell =
-            lines.iter().flat_map(|line| line.split(char::from(options.delimiter))).map(str::trim).find(has_comma)?;
-        let may_be_thousands = !cell.contains('.') && cell.rsplit(',').next().is_some_and(|last| last.len() == 3);
-        let other = if may_be_thousands { " or --thousands ," } else { "" };
-        Some(format!("{cell:?} is text; --decimal ,{other} reads it as a number"))
+    /// Looks for a line below the first that has the names which the job uses.
+    fn header_advice(&self, head: &[u8]) -> Option<String> {
+        let lines = head.split(|byte| *byte == b'\n').take(LINES_ADVISED).map(String::from_utf8_lossy);
+        let mut lines = lines.enumerate().filter(|(_, line)| line.contains(char::is_alphanumeric));
+        let has_names = |line: &str| line.split([',', ';', '\t', '|']).any(|cell| self.options.usage.names(cell));
+        lines.next().filter(|(_, first)| !has_names(first))?;
+        let (above, _) = lines.find(|(_, line)| has_names(line))?;
+        let above = above as u64 + self.options.dialect.skip_lines.unwrap_or(0);
+        Some(format!("if line {} is the header, give --skip-lines {above}", above + 1))
     }
 
     /// Returns the selected sheet of a spreadsheet as CSV.
-    fn sheet(&self, mut workbook: impl Read, remarks: &mut Vec<String>) -> io::Result<File> {
+    fn sheet(&self, mut workbook: impl Read) -> io::Result<(File, SheetFacts)> {
         // An archive is read from its end, which a pipe does not allow.
         let (archive, mut text) = (tempfile::tempfile()?, tempfile::tempfile()?);
         io::copy(&mut workbook, &mut BoundedCopy { file: &archive, reader: self })?;
         let (archive, out) = (BufReader::new(archive), BufWriter::new(BoundedCopy { file: &text, reader: self }));
         let convert = || sheet_to_csv(archive, self.options.sheet.as_deref(), self.options.limits.sheet_bytes_max, out);
-        remarks.push("it is a spreadsheet".into());
-        remarks.extend(
-            catch_unwind(AssertUnwindSafe(convert)).map_err(|_| io::Error::other("the spreadsheet is damaged"))??,
-        );
+        let facts =
+            catch_unwind(AssertUnwindSafe(convert)).map_err(|_| io::Error::other("the spreadsheet is damaged"))??;
         text.rewind()?;
-        Ok(text)
+        Ok((text, facts))
     }
 
     /// Infers the schema of a part; for text, from about `rows` rows.
@@ -248,8 +271,23 @@ impl PartReader<'_> {
         if ready.options.format.is_columnar() {
             return bytes.check(infer_columnar(ready.options.format, bytes.source()?));
         }
-        let (head, is_whole) = read_sample(Arc::new(bytes.source()?).reader(), ready.options, rows)?;
-        let mut inferred = infer_bytes(&head, is_whole, ready.options)?;
+        let source = Arc::new(bytes.source()?);
+        let (head, is_whole) = read_sample(Arc::clone(&source).reader(), ready.options, rows)?;
+        let rules = Arc::clone(&self.rules[usize::from(ready.sheet.is_some())]);
+        let mut inferred = infer_with(&head, is_whole, ready.options, rules)?;
+        let is_named = |name: &str| self.options.usage.names(name);
+        // The tail of each of many objects would cost a request.
+        let is_far = matches!(ready.part.place, PartPlace::Object(_)) && rows < INFER_ROWS_MAX;
+        if ready.options.format == TableFormat::Csv && (is_whole || !is_far) {
+            let read_tail = || source.read_up_to(source.len().saturating_sub(TAIL_BYTES as u64), TAIL_BYTES);
+            let tail = (!is_whole).then(read_tail).transpose()?;
+            inferred.warnings.extend(totals_warning(&inferred.schema, &head, tail.as_deref(), &is_named));
+        }
+        let merged = ready.sheet.iter().flat_map(|sheet| &sheet.merged_numbers);
+        let is_used = |place: usize| inferred.schema.columns.get(place).is_some_and(|column| is_named(&column.name));
+        let merged: Vec<_> = merged.filter(|(place, _)| is_used(**place)).map(|(_, warning)| warning).collect();
+        let of_file = ready.warnings.iter().chain(merged);
+        inferred.warnings.extend(of_file.map(|text| TableWarning { column: None, text: text.clone() }));
         let TableUse { words, reads_all, .. } = &self.options.usage;
         if ready.options.format == TableFormat::Ndjson && (*reads_all || words.iter().any(|word| word.contains('.'))) {
             let is_first =
@@ -268,14 +306,9 @@ impl PartReader<'_> {
     }
 
     /// Returns the explicit format, or detects it from the first bytes or the extension.
-    fn form(&self, name: &str, head: &[u8], delimiter: Option<u8>) -> Result<InferOptions, DatasetError> {
-        let ending = |path: &Path| path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
-        let mut last = ending(Path::new(name));
-        if matches!(last.as_str(), "gz" | "zst" | "xz" | "bz2") {
-            last = Path::new(name).file_stem().map(|inner| ending(Path::new(inner))).unwrap_or_default();
-        }
-        let text = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).trim_ascii_start();
-        let format = match (self.options.format, last.as_str()) {
+    fn format(&self, name: &str, extension: &str, head: &[u8]) -> Result<TableFormat, DatasetError> {
+        let text = head.strip_prefix(BOM).unwrap_or(head).trim_ascii_start();
+        Ok(match (self.options.format, extension) {
             (Some(format), _) => format,
             _ if head.starts_with(b"PAR1") => TableFormat::Parquet,
             _ if head.starts_with(b"ARROW1") || head.starts_with(&[0xff; 4]) => TableFormat::Arrow,
@@ -286,10 +319,18 @@ impl PartReader<'_> {
                 _ if text.starts_with(b"{") => TableFormat::Ndjson,
                 _ => TableFormat::Csv,
             },
-        };
-        let found = || if last == "tsv" { b'\t' } else { delimiter_of(head, (head.len() as u64) < HEAD_BYTES, None) };
-        let delimiter = if format == TableFormat::Csv { delimiter.unwrap_or_else(found) } else { b',' };
-        Ok(InferOptions { format, delimiter })
+        })
+    }
+}
+
+/// Returns the lowercase extension of a file, without that of its compression.
+fn extension_of(name: &str) -> String {
+    let last = |path: &Path| path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
+    match last(Path::new(name)).as_str() {
+        "gz" | "zst" | "xz" | "bz2" => {
+            Path::new(name).file_stem().map(|inner| last(inner.as_ref())).unwrap_or_default()
+        }
+        extension => extension.to_owned(),
     }
 }
 

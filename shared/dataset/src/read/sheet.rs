@@ -1,172 +1,274 @@
 //! Converts a sheet of a spreadsheet (xlsx, ods) to CSV, using cached values and ignoring display formats.
 
-use calamine::{Data, ExcelDateTime, Ods, Reader, Xlsx};
-use quick_xml::events::{BytesStart, Event};
+use super::sheet_archive::{check_archive, damaged};
+use calamine::{Data, Dimensions, ExcelDateTime, Ods, Reader, Sheet, SheetType, SheetVisible, Xlsx};
 use quipu_calc::render::write_csv_text;
-use std::io::{self, BufReader, Read, Seek, Write};
-use zip::ZipArchive;
+use quipu_calc::table::cell::{CellKind, classify};
+use std::collections::BTreeMap;
+use std::io::{self, Read, Seek, Write};
 
 /// The largest sheet that spreadsheet programs write.
 const ROWS_MAX: u32 = 1 << 20;
 const COLUMNS_MAX: u32 = 1 << 14;
-/// Memory of a cell of an ods sheet, empty or not, while the sheet is read.
-const CELL_BYTES: u64 = 64;
 const SECONDS_A_DAY: f64 = 86_400.0;
 
-/// Takes the row, the column and the value of a cell.
-type CellSink<'s> = &'s mut dyn FnMut(u32, u32, &Data) -> io::Result<()>;
+/// A row and a column, from 0.
+type Position = (u32, u32);
+/// Takes the position and the value of a cell, and whether it has a formula.
+type CellSink<'s> = &'s mut dyn FnMut(Position, &Data, bool) -> io::Result<()>;
+/// Yields the cells of a sheet in row order.
+type CellSource<'s> = &'s mut dyn FnMut(CellSink<'_>) -> io::Result<()>;
 
-fn damaged(error: impl std::fmt::Display) -> io::Error {
-    io::Error::other(format!("it is a ZIP archive, like a spreadsheet, but damaged: {error}"))
+/// What there is to say about the sheet that was read.
+#[derive(Default)]
+pub(super) struct SheetFacts {
+    pub(super) notes: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    /// Which sheet was read and which others there are, if the user has not chosen among several.
+    pub(super) choice: Option<String>,
+    /// Warnings about merged numbers, by the index of their column in the CSV.
+    pub(super) merged_numbers: BTreeMap<usize, String>,
 }
 
-/// Writes the sheet with this name or number, or else the first. Returns a note if it chose the first of several.
+/// Writes the sheet with this name or number, or else the first visible one that has values.
 pub(super) fn sheet_to_csv(
     mut file: impl Read + Seek,
     wanted: Option<&str>,
     bytes_max: u64,
-    out: impl Write,
-) -> io::Result<Option<String>> {
-    let is_ods = check_archive(&mut file, bytes_max)?;
+    mut out: impl Write,
+) -> io::Result<SheetFacts> {
+    let archive = check_archive(&mut file, bytes_max)?;
     file.rewind()?;
-    if is_ods {
+    if let Some(mut surveys) = archive.ods {
         let mut book = Ods::new(file).map_err(damaged)?;
-        let (name, note) = choose(&book.sheet_names(), wanted)?;
-        let sheet = book.worksheet_range(&name).map_err(damaged)?;
-        let (top, left) = sheet.start().unwrap_or_default();
-        write_cells(out, |tell| {
-            sheet.used_cells().try_for_each(|(row, column, value)| tell(top + row as u32, left + column as u32, value))
-        })?;
-        return Ok(note);
+        let sheets = book.sheets_metadata().to_vec();
+        return first_with_values(&sheets, wanted, &mut |index, name| {
+            let sheet = book.worksheet_range(name).map_err(damaged)?;
+            let (top, left) = sheet.start().unwrap_or_default();
+            let survey = surveys.get_mut(index).map(std::mem::take).unwrap_or_default();
+            let mut cells = |tell: CellSink<'_>| {
+                survey.uncomputed.iter().try_for_each(|position| tell(*position, &Data::Empty, true))?;
+                let mut used = sheet.used_cells();
+                used.try_for_each(|(row, column, value)| tell((top + row as u32, left + column as u32), value, false))
+            };
+            convert(&mut cells, &survey.merged, &[], false, &mut out)
+        });
     }
     let mut book = Xlsx::new(file).map_err(damaged)?;
-    let (name, note) = choose(&book.sheet_names(), wanted)?;
-    write_cells(out, |tell| {
-        let mut cells = book.worksheet_cells_reader(&name).map_err(damaged)?;
-        while let Some(cell) = cells.next_cell().map_err(damaged)? {
-            let ((row, column), value) = (cell.get_position(), Data::from(cell.get_value().clone()));
-            if value != Data::Empty {
-                tell(row, column, &value)?;
+    let sheets = book.sheets_metadata().to_vec();
+    if !archive.totals.is_empty() {
+        book.load_tables().map_err(damaged)?;
+    }
+    first_with_values(&sheets, wanted, &mut |_, name| {
+        let merged = book.merge_cells_by_sheet_name(name).map_err(damaged)?;
+        let own = archive.totals.iter().filter(|(table, _)| book.table_names_in_sheet(name).contains(&table));
+        let totals: Vec<Dimensions> = own.map(|(_, cells)| *cells).collect();
+        let mut cells = |tell: CellSink<'_>| {
+            let mut cells = book.worksheet_cells_reader(name).map_err(damaged)?;
+            while let Some(cell) = cells.next_cell_with_formula_metadata().map_err(damaged)? {
+                tell(cell.pos, &cell.value.into(), cell.formula.is_some())?;
             }
-        }
-        Ok(())
-    })?;
-    Ok(note)
-}
-
-/// Refuses an archive that is not a spreadsheet or is too large when decompressed. Returns whether it is ods.
-fn check_archive(file: impl Read + Seek, bytes_max: u64) -> io::Result<bool> {
-    let mut archive = ZipArchive::new(file).map_err(damaged)?;
-    let [is_ods, is_xlsx] = ["content.xml", "xl/workbook.xml"].map(|name| archive.index_for_name(name).is_some());
-    if !(is_ods || is_xlsx) {
-        return Err(io::Error::other(
-            "it is a ZIP archive, not a spreadsheet (xlsx, ods); unpack it, or save it as a spreadsheet",
-        ));
-    }
-    let too_large =
-        || io::Error::other(format!("unpacked it takes more than {bytes_max} bytes (limits.sheet_bytes_max)"));
-    let mut room = bytes_max;
-    for entry in 0..archive.len() {
-        // The sizes that an archive declares need not be true.
-        let mut entry = archive.by_index(entry).map_err(damaged)?.take(room.saturating_add(1));
-        room = room.checked_sub(io::copy(&mut entry, &mut io::sink()).map_err(damaged)?).ok_or_else(too_large)?;
-    }
-    if is_ods && expanded_bytes(archive.by_name("content.xml").map_err(damaged)?)? > bytes_max {
-        return Err(too_large());
-    }
-    Ok(is_ods)
-}
-
-/// Estimates the memory of ods sheets, in which a few bytes can repeat a cell a billion times.
-fn expanded_bytes(content: impl Read) -> io::Result<u64> {
-    let count = |tag: &BytesStart<'_>, name: &str| match tag.try_get_attribute(name).map_err(damaged)? {
-        Some(attribute) => attribute.value.parse::<u32>().map(f64::from).map_err(damaged),
-        None => Ok(1.0),
-    };
-    let (mut xml, mut buffer) = (quick_xml::Reader::from_reader(BufReader::new(content)), Vec::new());
-    // Floats don't overflow. The end of the cell at hand, how often it repeats, and the end of all cells with values.
-    let ([mut row, mut column, mut down, mut across, mut height, mut width], mut bytes) = ([0.0_f64; 6], 0.0);
-    loop {
-        buffer.clear();
-        let event = xml.read_event_into(&mut buffer).map_err(damaged)?;
-        let (Event::Start(tag) | Event::Empty(tag)) = &event else {
-            match event {
-                Event::Eof => return Ok((bytes + height * width * CELL_BYTES as f64) as u64),
-                Event::End(tag) if tag.name().0 == "table:table" => {
-                    bytes += height * width * CELL_BYTES as f64;
-                    [row, across, height, width] = [0.0; 4];
-                }
-                Event::End(_) => {}
-                text => bytes += text.len() as f64 * down * across,
-            }
-            continue;
+            Ok(())
         };
-        match tag.name().0 {
-            "table:table-row" => {
-                down = count(tag, "table:number-rows-repeated")?.max(1.0);
-                (row, column, across) = (row + down, 0.0, 0.0);
-            }
-            "table:table-cell" | "table:covered-table-cell" => {
-                across = count(tag, "table:number-columns-repeated")?;
-                column += across;
-                if tag.contains("office:") || tag.contains("table:formula") {
-                    (height, width) = (row, width.max(column));
-                    bytes += tag.len() as f64 * down * across;
-                } else {
-                    across = 0.0;
-                }
-            }
-            _ => bytes += count(tag, "text:c")? * down * across,
+        convert(&mut cells, &merged, &totals, archive.wants_recalculation, &mut out)
+    })
+}
+
+/// What a conversion has found, and the number of columns that it has written.
+type Converted = Option<(SheetFacts, u32)>;
+
+/// Calls `convert` with the index and name of the wanted sheet, or else of each visible one until it finds values.
+fn first_with_values(
+    sheets: &[Sheet],
+    wanted: Option<&str>,
+    convert: &mut dyn FnMut(usize, &str) -> io::Result<Converted>,
+) -> io::Result<SheetFacts> {
+    let is_hidden = |sheet: &Sheet| sheet.visible != SheetVisible::Visible;
+    let worksheets = || sheets.iter().enumerate().filter(|(_, sheet)| sheet.typ == SheetType::WorkSheet);
+    let listed = |(_, sheet): (_, &Sheet)| format!("{}{}", sheet.name, if is_hidden(sheet) { " (hidden)" } else { "" });
+    let choice = format!("--sheet takes one of {}", worksheets().map(listed).collect::<Vec<_>>().join(", "));
+    let candidates: Vec<_> = match wanted {
+        Some(text) => {
+            let by_name = worksheets().find(|(_, sheet)| sheet.name == text);
+            let by_number = || worksheets().find(|(index, _)| text.parse() == Ok(index + 1));
+            let by_other_case = || worksheets().find(|(_, sheet)| sheet.name.to_lowercase() == text.to_lowercase());
+            let found = by_name.or_else(by_number).or_else(by_other_case);
+            vec![found.ok_or_else(|| io::Error::other(format!("it has no sheet {text:?}; {choice}")))?]
         }
+        None => worksheets().filter(|(_, sheet)| !is_hidden(sheet)).collect(),
+    };
+    for (tried, (index, sheet)) in candidates.iter().enumerate() {
+        let Some((mut facts, columns)) = convert(*index, &sheet.name)? else { continue };
+        let read = format!("its sheet {:?} is read", sheet.name);
+        facts.choice = (wanted.is_none() && worksheets().count() > 1).then(|| format!("{read}; {choice}"));
+        if columns == 1 && tried + 1 < candidates.len() {
+            facts.warnings.push(format!("{read}, which has only one column and may be a cover sheet; {choice}"));
+        } else {
+            facts.notes.insert(0, facts.choice.clone().unwrap_or(read));
+        }
+        return Ok(facts);
     }
+    Err(io::Error::other(match wanted {
+        Some(text) => format!("its sheet {text:?} is empty; {choice}"),
+        None => format!("it has no visible sheet with values; {choice}"),
+    }))
 }
 
-fn choose(names: &[String], wanted: Option<&str>) -> io::Result<(String, Option<String>)> {
-    let (text, all) = (wanted.unwrap_or("1"), names.join(", "));
-    let by_number = || names.get(text.parse::<usize>().ok()?.checked_sub(1)?);
-    let name = names.iter().find(|name| Some(name.as_str()) == wanted).or_else(by_number);
-    let name = name.ok_or_else(|| io::Error::other(format!("it has no sheet {text:?}; --sheet takes one of {all}")))?;
-    let note = format!("its first sheet is read; --sheet takes one of {all}");
-    Ok((name.clone(), (wanted.is_none() && names.len() > 1).then_some(note)))
+/// Returns a reference such as `C2`.
+fn cell_name((row, column): Position) -> String {
+    let columns = std::iter::successors(Some(column), |rest| (rest / 26).checked_sub(1));
+    let letters: Vec<char> = columns.map(|rest| char::from(b'A' + (rest % 26) as u8)).collect();
+    format!("{}{}", String::from_iter(letters.iter().rev()), u64::from(row) + 1)
 }
 
-/// Writes the cells that `each` yields in row order; it is called twice. Empty rows become blank lines.
-fn write_cells(mut out: impl Write, mut each: impl FnMut(CellSink<'_>) -> io::Result<()>) -> io::Result<()> {
+/// Writes a sheet without the cells of `totals`. Writes nothing and returns `None` if it has no values.
+fn convert(
+    cells: CellSource<'_>,
+    merged: &[Dimensions],
+    totals: &[Dimensions],
+    wants_recalculation: bool,
+    out: &mut dyn Write,
+) -> io::Result<Converted> {
+    let total_rows: BTreeMap<u32, &Dimensions> = totals.iter().map(|area| (area.end.0, area)).collect();
+    let is_total =
+        |(row, column): Position| total_rows.range(row..).next().is_some_and(|(_, area)| area.contains(row, column));
     let (mut left, mut right, mut last) = (u32::MAX, 0, None);
-    each(&mut |row, column, _| {
-        let fits = row < ROWS_MAX && column < COLUMNS_MAX && last < Some((row, column));
-        (left, right, last) = (left.min(column), right.max(column), Some((row, column)));
+    // How many there are, and the first: formulas without a value, and those with zero.
+    let (mut missing, mut zeros, mut has_results) = ((0_u64, None), (0_u64, None), false);
+    cells(&mut |position @ (row, column), value, has_formula| {
+        let count =
+            |(count, first): &mut (u64, Option<Position>)| (*count, *first) = (*count + 1, first.or(Some(position)));
+        match value {
+            _ if is_total(position) => return Ok(()),
+            Data::Empty if has_formula => count(&mut missing),
+            Data::Float(number) if has_formula && *number == 0.0 => count(&mut zeros),
+            _ => has_results |= has_formula,
+        }
+        if *value == Data::Empty {
+            return Ok(());
+        }
+        let fits = row < ROWS_MAX && column < COLUMNS_MAX && last < Some(position);
+        (left, right, last) = (left.min(column), right.max(column), Some(position));
         if fits { Ok(()) } else { Err(damaged("a cell is out of order")) }
     })?;
-    let commas = |from: u32, to: u32| ",".repeat((to - from) as usize);
-    let mut at: Option<(u32, u32)> = None;
-    each(&mut |row, column, value| {
-        let between = match at.replace((row, column)) {
-            Some((same, before)) if same == row => commas(before, column),
-            Some((above, end)) => commas(end, right) + &"\n".repeat((row - above) as usize) + &commas(left, column),
-            None => "\n".repeat(row as usize) + &commas(left, column),
-        };
-        let mut bytes = between.into_bytes();
-        let text = cell_text(value);
-        // An empty cell is null, which has no quotes.
-        if !text.is_empty() {
-            write_csv_text(&mut bytes, text.as_bytes(), b',');
-        }
-        out.write_all(&bytes)
-    })?;
-    if let Some((_, end)) = at {
-        writeln!(out, "{}", commas(end, right))?;
+    if last.is_none() {
+        return Ok(None);
     }
-    out.flush()
+    let mut facts = SheetFacts::default();
+    let remedy = "open the file in a spreadsheet program and save it";
+    let which = |count: u64, first: Position| match count {
+        1 => format!("the formula in {} has", cell_name(first)),
+        _ => format!("{count} formulas, first in {}, have", cell_name(first)),
+    };
+    if let (count, Some(first)) = missing {
+        facts.warnings.push(format!("{} no stored value, which is read as null; {remedy}", which(count, first)));
+    }
+    if let ((count, Some(first)), true) = (zeros, wants_recalculation && !has_results) {
+        facts
+            .warnings
+            .push(format!("{} the stored value 0, which may be a placeholder; {remedy}", which(count, first)));
+    }
+    facts
+        .notes
+        .extend(totals.first().map(|area| format!("its totals in row {} are left out", u64::from(area.end.0) + 1)));
+    let merged = merged.iter().filter(|area| area.end.0 > area.start.0).map(|area| (area.start, area.end.0)).collect();
+    let mut rows =
+        RowWriter { out, left, right, line: 0, row: 0, cells: BTreeMap::new(), merged, carried: BTreeMap::new() };
+    cells(&mut |position, value, _| {
+        if *value == Data::Empty || is_total(position) {
+            return Ok(());
+        }
+        if matches!(value, Data::Int(_) | Data::Float(_)) && rows.merged.contains_key(&position) {
+            facts.merged_numbers.entry((position.1 - left) as usize).or_insert_with(|| {
+                let cell = cell_name(position);
+                format!("the number in {cell} is merged over several rows, and counts once for each; unmerge it to count it once")
+            });
+        }
+        rows.add(position, field_of(value))
+    })?;
+    rows.end_row()?;
+    rows.out.flush()?;
+    Ok(Some((facts, right - left + 1)))
 }
 
-fn cell_text(value: &Data) -> String {
-    match value {
+/// Writes cells, which come in row order, as CSV. Empty rows become blank lines.
+struct RowWriter<'o> {
+    out: &'o mut dyn Write,
+    /// The first and the last column.
+    left: u32,
+    right: u32,
+    /// The row that the next line of the output stands for.
+    line: u32,
+    /// The current row, and its fields by column.
+    row: u32,
+    cells: BTreeMap<u32, Vec<u8>>,
+    /// The last row of each merged area, by its first cell.
+    merged: BTreeMap<Position, u32>,
+    /// The last row and the field of the merged areas that have begun, by column.
+    carried: BTreeMap<u32, (u32, Vec<u8>)>,
+}
+
+impl RowWriter<'_> {
+    fn add(&mut self, position @ (row, column): Position, field: Vec<u8>) -> io::Result<()> {
+        if row != self.row {
+            self.end_row()?;
+            self.row = row;
+        }
+        if let Some(last) = self.merged.get(&position) {
+            self.carried.insert(column, (*last, field.clone()));
+        }
+        self.cells.insert(column, field);
+        Ok(())
+    }
+
+    fn end_row(&mut self) -> io::Result<()> {
+        if self.cells.is_empty() {
+            return Ok(());
+        }
+        self.carried.retain(|_, (last, _)| *last >= self.row);
+        self.out.write_all(&b"\n".repeat((self.row - self.line) as usize))?;
+        for column in self.left..=self.right {
+            let field = self.cells.get(&column).or_else(|| self.carried.get(&column).map(|(_, field)| field));
+            self.out.write_all(field.map_or(&[], Vec::as_slice))?;
+            self.out.write_all(if column == self.right { b"\n" } else { b"," })?;
+        }
+        self.cells.clear();
+        self.line = self.row + 1;
+        Ok(())
+    }
+}
+
+/// Returns a cell as a CSV field. A text that looks like a number is quoted, which tells inference that it is text.
+fn field_of(value: &Data) -> Vec<u8> {
+    let text = match value {
         // All digits of it would look like an exact whole number.
         Data::Float(number) if number.abs() >= 1e15 => format!("{number:?}"),
         Data::DateTime(moment) => moment_text(moment),
+        Data::DurationIso(text) => duration_text(text).unwrap_or_else(|| text.clone()),
+        Data::String(text) if matches!(classify(text.as_bytes()), CellKind::Int | CellKind::Float) => {
+            return format!("\"{text}\"").into_bytes();
+        }
         value => value.to_string(),
+    };
+    let mut field = Vec::new();
+    // An empty cell is null, which has no quotes.
+    if !text.is_empty() {
+        write_csv_text(&mut field, text.as_bytes(), b',');
     }
+    field
+}
+
+/// Returns an ods time such as `PT10H10M10S` as xlsx gives it: a time of day, or from 24 hours on its seconds.
+fn duration_text(text: &str) -> Option<String> {
+    let (hours, rest) = text.strip_prefix("PT")?.strip_suffix('S')?.split_once('H')?;
+    let (minutes, seconds) = rest.split_once('M')?;
+    let (hours, minutes, seconds) =
+        (hours.parse::<u32>().ok()?, minutes.parse::<u32>().ok()?, seconds.parse::<f64>().ok()?);
+    Some(match hours {
+        24.. => (f64::from(hours) * 3600.0 + f64::from(minutes) * 60.0 + seconds).to_string(),
+        _ if seconds.fract() == 0.0 => format!("{hours:02}:{minutes:02}:{seconds:02}"),
+        _ => format!("{hours:02}:{minutes:02}:{seconds:06.3}"),
+    })
 }
 
 fn moment_text(moment: &ExcelDateTime) -> String {

@@ -1,0 +1,177 @@
+//! Converts JSON documents to one object per line, without validating the objects.
+
+use std::io::{self, BufRead, Write};
+
+/// Bytes that are kept of a key; a longer one is no name of a column.
+const KEY_BYTES_MAX: usize = 256;
+/// Keys with rows that a message lists.
+const KEYS_LISTED_MAX: usize = 10;
+
+/// Where the rows of a JSON file are, if they are not its lines.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum JsonRows {
+    /// In one array.
+    Array,
+    /// In objects that take several lines each.
+    Objects,
+    /// In an array under a key of one object.
+    Below {
+        key: String,
+        /// Whether the user has chosen the key.
+        is_chosen: bool,
+    },
+}
+
+/// Returns whether the text is a JSON array of objects.
+pub(super) fn is_json_array(head: &[u8]) -> bool {
+    let mut characters = head.iter().filter(|byte| !byte.is_ascii_whitespace());
+    characters.next() == Some(&b'[') && matches!(characters.next(), Some(b'{' | b']'))
+}
+
+/// Returns whether the first object goes on below its first line.
+fn is_indented(head: &[u8]) -> bool {
+    let mut lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
+    matches!(
+        (lines.next(), lines.next()),
+        (Some([b'{'] | [b'{', .., b'{' | b',']), Some([b'"', ..])) | (Some([b'{', .., b'[']), Some(_))
+    )
+}
+
+impl JsonRows {
+    /// Looks at the start of a file of objects. `is_named` tells whether the job names a key; an object on one line is a
+    /// row itself if it has such a key, or if `is_lines` says that the file is JSON lines.
+    pub(super) fn of(head: &[u8], is_lines: bool, is_named: &dyn Fn(&str) -> bool) -> Option<Self> {
+        let is_indented = is_indented(head);
+        let whole_objects = is_indented.then_some(Self::Objects);
+        if is_lines && !is_indented {
+            return None;
+        }
+        let (mut walker, mut first, mut names_key) = (Walker::default(), None, false);
+        for byte in head {
+            let was_over = walker.is_over;
+            match walker.step(*byte) {
+                Token::Blank => {}
+                _ if was_over => return whole_objects,
+                Token::Colon if walker.depth == 1 => names_key |= is_named(&walker.key()),
+                _ if walker.begins_rows => _ = first.get_or_insert_with(|| walker.key()),
+                _ => {}
+            }
+        }
+        match first {
+            Some(key) if !(is_named(&key) || names_key && !is_indented) => Some(Self::Below { key, is_chosen: false }),
+            _ => whole_objects,
+        }
+    }
+
+    /// Writes each row on a line.
+    pub(super) fn write_lines(&self, source: impl BufRead, out: &mut impl Write) -> io::Result<()> {
+        let (rows_depth, what) = match self {
+            Self::Objects => (0, "object"),
+            Self::Array => (1, "array"),
+            Self::Below { .. } => (2, "object"),
+        };
+        let (mut walker, mut is_in_rows, mut is_found) = (Walker::default(), rows_depth == 0, false);
+        let mut keys_with_rows = Vec::new();
+        for byte in source.bytes() {
+            let (byte, before, was_over) = (byte?, walker.depth, walker.is_over);
+            let token = walker.step(byte);
+            if walker.begins_rows && keys_with_rows.len() < KEYS_LISTED_MAX {
+                keys_with_rows.push(walker.key());
+            }
+            match token {
+                Token::Blank => {}
+                _ if was_over && rows_depth > 0 => {
+                    return Err(io::Error::other(format!("the file has data after the end of the JSON {what}")));
+                }
+                Token::Open if byte == b'[' && walker.depth == rows_depth => {
+                    is_in_rows = !matches!(self, Self::Below { key, .. } if *key != walker.key());
+                    is_found |= is_in_rows;
+                }
+                _ if !is_in_rows => {}
+                Token::Comma if before == rows_depth => out.write_all(b"\n")?,
+                Token::Close if before == rows_depth && rows_depth > 0 => {
+                    is_in_rows = false;
+                    out.write_all(b"\n")?;
+                }
+                Token::Close if walker.depth == 0 => out.write_all(&[byte, b'\n'])?,
+                _ => out.write_all(&[byte])?,
+            }
+        }
+        let keys = keys_with_rows.join(", ");
+        match self {
+            _ if walker.depth > 0 => Err(io::Error::other(format!("the JSON {what} has no end; the file is cut off"))),
+            Self::Below { key, .. } if !is_found => {
+                Err(io::Error::other(format!("it has no array under {key:?}; --json-key takes one of: {keys}")))
+            }
+            Self::Below { is_chosen: false, .. } if keys_with_rows.len() > 1 => {
+                Err(io::Error::other(format!("it has rows under several keys; --json-key takes one of: {keys}")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Token {
+    Blank,
+    Open,
+    Close,
+    Comma,
+    Colon,
+    Other,
+}
+
+/// Follows the nesting of JSON byte by byte.
+#[derive(Default)]
+struct Walker {
+    depth: u64,
+    is_text: bool,
+    is_escaped: bool,
+    /// The last string at depth 1, with its quotes.
+    key: Vec<u8>,
+    /// The last byte outside strings that is not blank.
+    previous: u8,
+    /// Whether the last byte opened the first object of an array at depth 1.
+    begins_rows: bool,
+    /// Whether the first value has ended.
+    is_over: bool,
+}
+
+impl Walker {
+    fn key(&self) -> String {
+        serde_json::from_slice(&self.key).unwrap_or_default()
+    }
+
+    fn step(&mut self, byte: u8) -> Token {
+        self.begins_rows = false;
+        if self.is_text || byte == b'"' {
+            if self.depth == 1 && !self.is_text {
+                self.key.clear();
+            }
+            if self.depth == 1 && self.key.len() < KEY_BYTES_MAX {
+                self.key.push(byte);
+            }
+            self.is_text = !self.is_text || byte != b'"' || self.is_escaped;
+            (self.is_escaped, self.previous) = (byte == b'\\' && !self.is_escaped, b'"');
+            return Token::Other;
+        }
+        let token = match byte {
+            b' ' | b'\t' | b'\n' | b'\r' => return Token::Blank,
+            b'[' | b'{' => {
+                self.begins_rows = self.depth == 2 && (self.previous, byte) == (b'[', b'{');
+                self.depth += 1;
+                Token::Open
+            }
+            b']' | b'}' => {
+                self.depth = self.depth.saturating_sub(1);
+                self.is_over |= self.depth == 0;
+                Token::Close
+            }
+            b',' => Token::Comma,
+            b':' => Token::Colon,
+            _ => Token::Other,
+        };
+        self.previous = byte;
+        token
+    }
+}

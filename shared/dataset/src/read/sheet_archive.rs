@@ -1,0 +1,166 @@
+//! Checks the archive of a spreadsheet, and reads from it what calamine does not tell.
+
+use calamine::Dimensions;
+use quick_xml::events::{BytesStart, Event};
+use std::io::{self, BufReader, Read, Seek};
+use zip::ZipArchive;
+
+/// Memory of a cell of an ods sheet, empty or not, while the sheet is read.
+const CELL_BYTES: u64 = 64;
+/// Bytes that are read of the small parts of an archive.
+const SMALL_PART_BYTES: u64 = 1 << 20;
+
+/// What the archive says besides the values of cells.
+#[derive(Default)]
+pub(super) struct ArchiveFacts {
+    /// For ods, the facts of each sheet.
+    pub(super) ods: Option<Vec<OdsSheet>>,
+    /// The names of the xlsx tables that end with totals, and the cells of those.
+    pub(super) totals: Vec<(String, Dimensions)>,
+    /// Whether the writer of an xlsx file has left it to the reader to compute formulas.
+    pub(super) wants_recalculation: bool,
+}
+
+#[derive(Default)]
+pub(super) struct OdsSheet {
+    /// Cells that are merged over several rows.
+    pub(super) merged: Vec<Dimensions>,
+    /// The row and column of each formula without a value.
+    pub(super) uncomputed: Vec<(u32, u32)>,
+}
+
+pub(super) fn damaged(error: impl std::fmt::Display) -> io::Error {
+    io::Error::other(format!("it is a ZIP archive, like a spreadsheet, but damaged: {error}"))
+}
+
+/// Refuses an archive that is not a spreadsheet or is too large when decompressed.
+pub(super) fn check_archive(file: impl Read + Seek, bytes_max: u64) -> io::Result<ArchiveFacts> {
+    let mut archive = ZipArchive::new(file).map_err(damaged)?;
+    let too_large =
+        || io::Error::other(format!("unpacked it takes more than {bytes_max} bytes (limits.sheet_bytes_max)"));
+    let (mut room, mut facts, mut is_xlsx) = (bytes_max, ArchiveFacts::default(), false);
+    let has = |archive: &ZipArchive<_>, name: &str| archive.index_for_name(name).is_some();
+    if has(&archive, "xl/workbook.bin") {
+        return Err(io::Error::other("it is a binary spreadsheet (xlsb); save it as xlsx"));
+    }
+    let is_ods = has(&archive, "content.xml") || has(&archive, "encrypted-package");
+    if !(is_ods
+        || has(&archive, "[Content_Types].xml")
+        || has(&archive, "_rels/.rels")
+        || has(&archive, "xl/workbook.xml"))
+    {
+        return Err(no_spreadsheet());
+    }
+    for entry in 0..archive.len() {
+        // The sizes that an archive declares need not be true.
+        let mut entry = archive.by_index(entry).map_err(damaged)?.take(room.saturating_add(1));
+        let mut start = Vec::new();
+        entry.by_ref().take(SMALL_PART_BYTES).read_to_end(&mut start).map_err(damaged)?;
+        let bytes = start.len() as u64 + io::copy(&mut entry, &mut io::sink()).map_err(damaged)?;
+        room = room.checked_sub(bytes).ok_or_else(too_large)?;
+        // Parts may have any names, so their root elements tell what they are.
+        let contains = |text: &str| String::from_utf8_lossy(&start).contains(text);
+        let Some(root) = root_element(&start) else { continue };
+        match root.name().0.rsplit(':').next() {
+            Some("workbook") => (is_xlsx, facts.wants_recalculation) = (true, contains("fullCalcOnLoad=\"1\"")),
+            Some("table") => facts.totals.extend(totals_of_table(&root)),
+            Some("manifest") if contains("encryption-data") => {
+                return Err(io::Error::other("it is protected by a password; save it without one"));
+            }
+            _ => {}
+        }
+    }
+    if is_ods {
+        let (bytes, sheets) = survey_ods(archive.by_name("content.xml").map_err(damaged)?)?;
+        facts.ods = Some(sheets);
+        return if bytes > bytes_max { Err(too_large()) } else { Ok(facts) };
+    }
+    if is_xlsx { Ok(facts) } else { Err(no_spreadsheet()) }
+}
+
+fn no_spreadsheet() -> io::Error {
+    io::Error::other("it is a ZIP archive, not a spreadsheet (xlsx, ods); unpack it, or save it as a spreadsheet")
+}
+
+fn root_element(xml: &[u8]) -> Option<BytesStart<'_>> {
+    let mut reader = quick_xml::Reader::from_reader(xml);
+    loop {
+        match reader.read_event().ok()? {
+            Event::Start(tag) | Event::Empty(tag) => return Some(tag),
+            Event::Eof => return None,
+            _ => {}
+        }
+    }
+}
+
+/// Returns the name of an xlsx table and the cells of its totals, if it has any.
+fn totals_of_table(table: &BytesStart<'_>) -> Option<(String, Dimensions)> {
+    let attribute = |name: &str| Some(table.try_get_attribute(name).ok()??.value.to_string());
+    let rows_above_last = attribute("totalsRowCount")?.parse::<u32>().ok()?.checked_sub(1)?;
+    let range = attribute("ref")?;
+    let (first, last) = range.split_once(':')?;
+    let (first, last) = (cell_position(first)?, cell_position(last)?);
+    Some((attribute("displayName")?, Dimensions::new((last.0.checked_sub(rows_above_last)?, first.1), last)))
+}
+
+/// Returns the row and column, from 0, of a reference such as `C2`.
+fn cell_position(reference: &str) -> Option<(u32, u32)> {
+    let (letters, digits) = reference.split_at(reference.bytes().take_while(u8::is_ascii_uppercase).take(3).count());
+    let column = letters.bytes().fold(0, |column, letter| column * 26 + u32::from(letter - b'A') + 1);
+    Some((digits.parse::<u32>().ok()?.checked_sub(1)?, column.checked_sub(1)?))
+}
+
+/// Estimates the memory of ods sheets, in which a few bytes can repeat a cell a billion times, and notes their
+/// merged cells and formulas.
+fn survey_ods(content: impl Read) -> io::Result<(u64, Vec<OdsSheet>)> {
+    let (mut sheets, mut sheet) = (Vec::new(), OdsSheet::default());
+    let count = |tag: &BytesStart<'_>, name: &str| match tag.try_get_attribute(name).map_err(damaged)? {
+        Some(attribute) => attribute.value.parse::<u32>().map(f64::from).map_err(damaged),
+        None => Ok(1.0),
+    };
+    let (mut xml, mut buffer) = (quick_xml::Reader::from_reader(BufReader::new(content)), Vec::new());
+    // Floats don't overflow. The end of the cell at hand, how often it repeats, and the end of all cells with values.
+    let ([mut row, mut column, mut down, mut across, mut height, mut width], mut bytes) = ([0.0_f64; 6], 0.0);
+    loop {
+        buffer.clear();
+        let event = xml.read_event_into(&mut buffer).map_err(damaged)?;
+        let (Event::Start(tag) | Event::Empty(tag)) = &event else {
+            match event {
+                Event::Eof => return Ok(((bytes + height * width * CELL_BYTES as f64) as u64, sheets)),
+                Event::End(tag) if tag.name().0 == "table:table" => {
+                    bytes += height * width * CELL_BYTES as f64;
+                    [row, across, height, width] = [0.0; 4];
+                    sheets.push(std::mem::take(&mut sheet));
+                }
+                Event::End(_) => {}
+                text => bytes += text.len() as f64 * down * across,
+            }
+            continue;
+        };
+        match tag.name().0 {
+            "table:table-row" => {
+                down = count(tag, "table:number-rows-repeated")?.max(1.0);
+                (row, column, across) = (row + down, 0.0, 0.0);
+            }
+            "table:table-cell" | "table:covered-table-cell" => {
+                across = count(tag, "table:number-columns-repeated")?;
+                let start = ((row - down) as u32, column as u32);
+                let spanned = count(tag, "table:number-rows-spanned")? as u32;
+                if spanned > 1 {
+                    sheet.merged.push(Dimensions::new(start, (start.0.saturating_add(spanned - 1), start.1)));
+                }
+                if tag.contains("table:formula") && !tag.contains("office:value-type") {
+                    sheet.uncomputed.push(start);
+                }
+                column += across;
+                if tag.contains("office:") || tag.contains("table:formula") {
+                    (height, width) = (row, width.max(column));
+                    bytes += tag.len() as f64 * down * across;
+                } else {
+                    across = 0.0;
+                }
+            }
+            _ => bytes += count(tag, "text:c")? * down * across,
+        }
+    }
+}
