@@ -2,16 +2,14 @@
 
 use crate::cmd::args::{OutputArgs, RowJobArgs};
 use crate::cmd::dataset::DatasetArgs;
-use crate::cmd::input::{InputArgs, InputTable, TableUse, names_files};
+use crate::cmd::input::{InputArgs, InputTable, TableUse, fit_empty_columns, names_files};
 use crate::cmd::rejects::RejectArgs;
 use crate::cmd::rows::RowsPlan;
 use crate::cmd::{Context, Session, argv, parse};
 use crate::failure::Failure;
 use clap::Args;
-use quipu_calc::program::JobProgram;
-use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{
-    ColumnType, Draw, JobKind, JobSpec, Reduction, RowDraws, RowFormat, Scalar, TableFormat, TableInput, TableSchema,
+    Draw, JobKind, JobSpec, Reduction, RowDraws, RowFormat, Scalar, TableFormat, TableInput, TableSchema,
 };
 use std::path::Path;
 
@@ -184,20 +182,5 @@ impl MapJob {
         }
         tables.insert(0, table);
         Ok((spec, tables))
-    }
-}
-
-/// Columns without a value so far are taken as strings; where the formulas don't take these, they are numbers.
-fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], limits: &FormulaLimits) {
-    let fits = |spec: &JobSpec| JobProgram::compile(spec, limits, TierChoice::Auto).is_ok();
-    if empty.is_empty() || fits(spec) {
-        return;
-    }
-    let mut other = spec.clone();
-    if let JobKind::Map { schema, .. } = &mut other.kind {
-        empty.iter().for_each(|place| schema.columns[*place].ty = ColumnType::Float);
-    }
-    if fits(&other) {
-        *spec = other;
     }
 }

@@ -202,7 +202,7 @@ fn values_within_structs_and_lists_have_dotted_names() {
     for file in ["stream", "in.parquet"] {
         let columns =
             ["--set", "a=geo.lat + tags.0", "--set", "b=tags.1", "--set", "c=geo.tags.1", "--select", "a,b,c"];
-        assert_eq!(run(&[&["map", file], &columns[..]].concat()).ok(), "a,b,c\n1.5,2,2\n,4,\n7.5,,\n,,\n");
+        assert_eq!(run(&[&["map", file], &columns[..]].concat()).ok(), "a,b,c\n1.5,2,2\n,4,\n7.5,,\n\"\",,\n");
         let groups = run(&["map", file, "--where", "geo.lat > 0", "--by", "geo.city", "--reduce", "s=sum(geo.lat)"]);
         assert_eq!(groups.ok(), "geo.city,s\na,3.0\nc,3.5\n");
         assert!(run(&["map", "geo.lon", file]).fails(65).contains("geo.lon"));

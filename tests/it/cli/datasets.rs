@@ -256,8 +256,8 @@ fn a_description_names_the_options_that_read_a_table_better() {
     }
     says(files.run("map 'n * 2' a.csv").err, &["row 3 holds \"NA\"; --null NA reads it as missing"]);
     files.write("b.csv", "Prices of May\n\nitem;price\npen;1,5\n");
-    says(files.run("map 'price * 2' b.csv").fails(65), &["--skip-lines 2"]);
-    says(files.run("map 'price * 2' b.csv --skip-lines 2").fails(65), &["--decimal ,"]);
+    says(files.run("map 'price * 2' b.csv --skip-lines 0").fails(65), &["--skip-lines 2"]);
+    assert_eq!(files.run("map 'price * 2' b.csv -O plain").ok(), "3\n");
     says(files.run("map day a.csv --delimiter ,").fails(65), &["--delimiter ';'"]);
 }
 
@@ -266,7 +266,7 @@ fn nested_values_of_json_have_dotted_names() {
     let first = r#"{"geo":{"lat":1.5},"tags":["a",{"n":2}]"#;
     let files = Files::of(&[("a.json", &format!("\u{feff}[{first}}},\n{{\"geo\":null,\"tags\":[]}}]"))]);
     let out = files.run("map a.json --set 'y=geo.lat * tags.1.n' --select tags.0,y").ok();
-    assert_eq!(out, "tags.0,y\na,3.0\n,\n");
+    assert_eq!(out, "tags.0,y\na,3.0\n\"\",\n");
     assert!(files.run("map geo.lat a.json -O ndjson").ok().starts_with(&format!("{first},\"result\":1.5}}\n")));
     says(files.run("describe a.json -O csv").ok(), &["geo,-,", "geo.lat,float,1,1.5,1.5,1.5"]);
 }

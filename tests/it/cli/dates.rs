@@ -5,7 +5,7 @@ use crate::support::command::run_in;
 use std::fs;
 use tempfile::TempDir;
 
-const TABLE: &str = "day,at\n2024-02-28,2024-02-28T23:30:00Z\n,\n9999-12-30,0001-01-01T00:00:00.000001Z\n";
+const TABLE: &str = "day,at\n2024-02-28,2024-02-28T23:30:00Z\n\"\",\n9999-12-30,0001-01-01T00:00:00.000001Z\n";
 
 fn folder() -> TempDir {
     let folder = tempfile::tempdir().unwrap();

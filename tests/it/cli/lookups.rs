@@ -8,7 +8,7 @@ use std::fs;
 const FILES: [(&str, &str); 8] = [
     (
         "sales.csv",
-        "currency,day,price\nEUR,2024-01-15,10.0\nGBP,2024-02-01,99.5\nEUR,2024-02-01,100.0\nISK,2023-01-01,-1.0\n,,\n",
+        "currency,day,price\nEUR,2024-01-15,10.0\nGBP,2024-02-01,99.5\nEUR,2024-02-01,100.0\nISK,2023-01-01,-1.0\n\"\",,\n",
     ),
     ("rates.csv", "currency,rate\nEUR,2.0\nGBP,4.0\n"),
     ("dated.csv", "code,since,rate,by\nEUR,2024-02-01,3.0,b\nEUR,2024-01-01,2.0,a\nGBP,2024-02-02,4.0,c\n"),

@@ -177,7 +177,7 @@ fn tables_are_taken_as_people_have_them() {
     fs::write(folder.path().join("verkauf.csv.gz"), packed.finish().expect("packed")).expect("a file");
     let options = ["--decimal", ",", "--null", "NA", "--as", "summe", "-O", "csv"];
     let found = run_in(folder.path(), &[&["map", "preis * anzahl", "verkauf.csv.gz"], &options[..]].concat()).ok();
-    assert_eq!(found, "preis;anzahl;ort;summe\n1234.5;2;Köln;2469.0\n7.25;;Bonn;\n");
+    assert_eq!(found, "preis;anzahl;ort;summe\n1.234,5;2;Köln;2469,0\n7,25;;Bonn;\n");
 
     let latin = run_with(&["map", "len(s)", "-", "--encoding", "latin1", "--names", "s", "-O", "plain"], *b"caf\xe9\n");
     assert_eq!(latin.ok(), "5\n", "bytes of UTF-8");

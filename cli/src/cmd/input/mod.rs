@@ -1,8 +1,10 @@
 //! Input tables on the command line: opens them with [`quipu_dataset`], prints their notes, and uploads them.
 
 mod args;
+mod empty;
 
 pub(crate) use args::InputArgs;
+pub(crate) use empty::fit_empty_columns;
 pub(crate) use quipu_dataset::{LocalTable, TableUse, names_files};
 
 use crate::cmd::signals::Signals;

@@ -70,7 +70,7 @@ pub(crate) fn infer_file(format: TableFormat, file: &ColumnarFile) -> Result<Inf
         notes,
         warnings: Vec::new(),
         moments: Vec::new(),
-        inexact: Vec::new(),
+        sample: Default::default(),
     })
 }
 

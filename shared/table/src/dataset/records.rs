@@ -5,7 +5,7 @@ use super::schema::places_in_part;
 use crate::infer::csv_headers;
 use crate::json_record::each_member;
 use crate::read::scalar_of;
-use crate::render::{write_csv_field, write_json};
+use crate::render::{end_csv_record, write_csv_field, write_json};
 use crate::{BOM, CsvCursor, JsonCursor, TableError};
 use quipu_spec::job::{Scalar, TableColumn, TableFormat, TableSchema};
 use serde::{Deserialize, Serialize};
@@ -126,8 +126,7 @@ impl<'p> RecordWriter<'p> {
                 Some(values) => out.extend_from_slice(values),
                 None => out.truncate(start.max(out.len().saturating_sub(1))),
             }
-            // A blank line would be no row.
-            out.extend_from_slice(if out.len() == start { b"\"\"\n" } else { b"\n" });
+            end_csv_record(out, start, delimiter);
         }
     }
 

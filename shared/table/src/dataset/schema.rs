@@ -2,7 +2,7 @@
 
 use crate::cell::{CellKind, MomentKind, classify};
 use crate::columnar::{default_type, encode_types};
-use crate::infer::{is_warning, rounding_note};
+use crate::infer::unite_spellings;
 use crate::read::scalar_of;
 use crate::{Inferred, NOTES_MAX, STRING_CELL_BYTES_MAX, TableError, arrow_schema, check_schema, names};
 use arrow_schema::{DataType, Field, Schema, TimeUnit};
@@ -188,22 +188,11 @@ fn united_columns<'p>(parts: &[(&'p str, &'p Inferred)], types: &str) -> Result<
     Ok(columns)
 }
 
-/// The notes of all parts, each once, and those on ints that become floats beside other parts.
-fn united_notes(parts: &[(&str, &Inferred)], columns: &[TableColumn]) -> Vec<String> {
-    let floats = columns.iter().filter(|column| column.ty == ColumnType::Float);
-    let mut floats: HashMap<&str, &str> = floats.map(|column| (&*column.name, &*column.variable)).collect();
-    let (mut said, mut notes) = (BTreeSet::new(), Vec::new());
-    for (name, part) in parts {
-        let rounded =
-            part.inexact.iter().filter_map(|(own, digits)| Some(rounding_note(floats.remove(&**own)?, digits)));
-        let new = part.notes.iter().filter(|note| said.insert(*note)).cloned().chain(rounded);
-        notes.extend(new.map(|note| format!("{name}: {note}")));
-    }
-    if notes.len() > NOTES_MAX {
-        notes.sort_by_key(|note| !is_warning(note));
-        notes.truncate(NOTES_MAX);
-    }
-    notes
+/// The notes of all parts, each once.
+fn united_notes(parts: &[(&str, &Inferred)]) -> Vec<String> {
+    let mut said = BTreeSet::new();
+    let notes = parts.iter().flat_map(|(name, part)| part.notes.iter().map(move |note| (name, note)));
+    notes.filter(|(_, note)| said.insert(*note)).map(|(name, note)| format!("{name}: {note}")).take(NOTES_MAX).collect()
 }
 
 /// The schema of a dataset with these named parts, with `--types` applied. Columns of paths come last, and take the place of
@@ -212,6 +201,10 @@ fn united_notes(parts: &[(&str, &Inferred)], columns: &[TableColumn]) -> Vec<Str
 /// # Errors
 /// There is no part, or two of them have different forms, or types that don't go together.
 pub fn unite(parts: &[(&str, &Inferred)], of_paths: &[PathColumn], types: &str) -> Result<Inferred, TableError> {
+    unite_spellings(parts, of_paths.len(), &|parts| unite_types(parts, of_paths, types))
+}
+
+fn unite_types(parts: &[(&str, &Inferred)], of_paths: &[PathColumn], types: &str) -> Result<Inferred, TableError> {
     let TableSchema { format, delimiter, .. } = parts.first().ok_or(TableError::NoHeader)?.1.schema;
     let mut united = united_columns(parts, types)?;
     united.retain(|column| of_paths.iter().all(|other| other.0.name != column.name));
@@ -223,7 +216,7 @@ pub fn unite(parts: &[(&str, &Inferred)], of_paths: &[PathColumn], types: &str) 
     let headers: Vec<String> = united.iter().map(|column| column.name.to_owned()).collect();
     let column = |(of, variable): (&United<'_>, _)| {
         let needs_offset = of.moments == Some(MomentKind::Absolute);
-        TableColumn { name: of.name.to_owned(), variable, ty: of.ty, needs_offset }
+        TableColumn { needs_offset, ..TableColumn::new(of.name, variable, of.ty) }
     };
     let columns: Vec<TableColumn> = united.iter().zip(names::variables(&headers)).map(column).collect();
     if let Some((own, _)) = of_paths.iter().zip(&columns[of_files..]).find(|(own, united)| own.0 != **united) {
@@ -231,7 +224,7 @@ pub fn unite(parts: &[(&str, &Inferred)], of_paths: &[PathColumn], types: &str) 
     }
     let stored = || united.iter().filter_map(|column| column.stored.clone()).collect::<Vec<_>>();
     let arrow = format.is_columnar().then(|| encode_types(&Schema::new(stored())));
-    let notes = united_notes(parts, &columns);
+    let notes = united_notes(parts);
     let mut inferred = Inferred {
         schema: TableSchema { format, delimiter, columns, arrow },
         rows_seen: parts.iter().fold(0, |rows, (_, part)| rows.saturating_add(part.rows_seen)),
@@ -240,7 +233,7 @@ pub fn unite(parts: &[(&str, &Inferred)], of_paths: &[PathColumn], types: &str) 
         notes,
         warnings: Vec::from_iter(parts.iter().flat_map(|(_, part)| part.warnings.clone()).collect::<BTreeSet<_>>()),
         moments: Vec::new(),
-        inexact: Vec::new(),
+        sample: Default::default(),
     };
     inferred.apply_types(types)?;
     // That may have declared further keys of JSON-lines.
