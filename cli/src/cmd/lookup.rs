@@ -1,13 +1,14 @@
 //! `--lookup`: parses its value, and makes lookup tables available to the cluster.
 
-use crate::cmd::Session;
-use crate::cmd::input::{InputArgs, InputTable, TableUse};
+use crate::cmd::input::{InputArgs, InputTable, TableUse, blocking};
+use crate::cmd::{Context, Session};
 use crate::failure::{Exit, Failure};
 use clap::{Args, FromArgMatches};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quipu_calc::lookup::{LoadedLookup, check_size, describe_table};
 use quipu_calc::reduce::split_list;
-use quipu_spec::job::JobSpec;
+use quipu_spec::dataset::PartPlace;
+use quipu_spec::job::{ColumnType, JobSpec};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable, OnMissing};
 use std::ffi::OsString;
 use std::fs::File;
@@ -15,6 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_util::io::ReaderStream;
 
+/// Larger lookups are not tried on the first rows, because that indexes them a second time.
+const PROBED_BYTES_MAX: u64 = 4 << 20;
 /// Bytes per chunk of an upload.
 const UPLOAD_BYTES: usize = 256 * 1024;
 
@@ -36,6 +39,10 @@ pub(crate) struct LookupArgs {
     /// Set column types of lookups, such as rate.since=date; repeatable
     #[arg(long, value_name = "NAME.COLUMN=TYPE,..", value_delimiter = ',')]
     lookup_types: Vec<String>,
+
+    /// Read a lookup's file with an input option of `quipu map`, such as rate.sheet=2 or rate.no-header; repeatable
+    #[arg(long = "lookup-option", value_name = "NAME.OPTION[=VALUE]")]
+    lookup_options: Vec<String>,
 
     /// What happens to a row with no match in a lookup: its lookup columns are null, or it fails
     #[arg(long, value_name = "WHAT", default_value = "null", value_parser = ["null", "error"], requires = "lookups")]
@@ -79,13 +86,17 @@ impl LookupArgs {
         if let Some(given) = self.lookup_types.iter().find(|given| !is_of_lookup(given)) {
             return Err(Failure::usage(format!("--lookup-types: {given} names no lookup; write NAME.COLUMN=TYPE")));
         }
+        if let Some(given) = self.lookup_options.iter().find(|given| !is_of_lookup(given)) {
+            return Err(Failure::usage(format!("--lookup-option: {given} names no lookup; write NAME.OPTION=VALUE")));
+        }
         for (name, file, join) in &self.lookups {
             let types = self.lookup_types.iter().filter_map(|given| given.strip_prefix(name)?.strip_prefix('.'));
-            let mut options = input.map(|input| input.options_of_lookup(file)).unwrap_or_default();
-            options.extend(types.map(|given| format!("--types={given}")));
-            let words = join.compared().map(|key| key.column.clone()).chain(join.to.clone()).collect();
-            let usage = TableUse { words, types_all: true, ..TableUse::default() };
-            let opened_table = open_table(session, &options, std::slice::from_ref(file), usage).await;
+            let own = self.lookup_options.iter().filter_map(|given| given.strip_prefix(name)?.strip_prefix('.'));
+            let options = types.map(|given| format!("--types={given}")).chain(own.map(|given| format!("--{given}")));
+            let own = input_args(&options.collect::<Vec<_>>(), std::slice::from_ref(file))?;
+            let keys = || join.compared().map(|key| key.column.clone()).chain(join.to.clone()).collect();
+            let usage = || TableUse { words: keys(), types_all: true, ..TableUse::default() };
+            let opened_table = open_lookup(session, own, input, usage).await;
             let mut input = opened_table.map_err(|mut failure| {
                 failure.message = failure.message.replace("--types", "--lookup-types");
                 failure
@@ -114,14 +125,60 @@ pub(crate) async fn open_table(
     paths: &[PathBuf],
     usage: TableUse,
 ) -> Result<InputTable, Failure> {
-    let words = options.iter().map(OsString::from).chain(["--".into()]).chain(paths.iter().map(OsString::from));
-    let matches = InputArgs::augment_args(clap::Command::new("input").no_binary_name(true)).try_get_matches_from(words);
-    let args = matches.and_then(|matches| InputArgs::from_arg_matches(&matches)).map_err(|error| {
-        Failure::usage(error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned())
-    })?;
+    let args = input_args(options, paths)?;
     let table = InputTable::open_for(&session.signals, &session.table_limits, args, usage).await?;
     table.warn(session);
     Ok(table)
+}
+
+fn input_args(options: &[String], paths: &[PathBuf]) -> Result<InputArgs, Failure> {
+    let words = options.iter().map(OsString::from).chain(["--".into()]).chain(paths.iter().map(OsString::from));
+    let matches = InputArgs::augment_args(clap::Command::new("input").no_binary_name(true)).try_get_matches_from(words);
+    matches.and_then(|matches| InputArgs::from_arg_matches(&matches)).map_err(|error| {
+        Failure::usage(error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned())
+    })
+}
+
+/// Opens the table of a lookup with its `own` options, and those of the job's `input` that fit it.
+async fn open_lookup(
+    session: &Session,
+    own: InputArgs,
+    input: Option<&InputArgs>,
+    usage: impl Fn() -> TableUse,
+) -> Result<InputTable, Failure> {
+    let open = |args| InputTable::open_for(&session.signals, &session.table_limits, args, usage());
+    let inherits_numbers = own.without_number_format().is_none();
+    let args = input.map_or_else(|| own.clone(), |input| input.for_lookup(own.clone()));
+    let plain = args.without_number_format().filter(|_| inherits_numbers);
+    let mut table = open(args).await?;
+    if let Some(plain) = plain {
+        // Tables of rates often come from another source than the job's own.
+        let texts =
+            |table: &InputTable| table.schema.columns.iter().filter(|column| column.ty == ColumnType::String).count();
+        table = open(plain).await.ok().filter(|plain| texts(plain) < texts(&table)).unwrap_or(table);
+    }
+    table.warn(session);
+    Ok(table)
+}
+
+/// Warns about each lookup in which none of the first rows of the job's local `table` finds a row.
+pub(crate) async fn warn_of_unmatched(
+    (context, session): (&Context, &Session),
+    spec: &JobSpec,
+    table: &InputTable,
+    lookups: &[InputTable],
+) -> Result<(), Failure> {
+    let is_small = spec.lookups.values().map(|lookup| lookup.table.bytes).sum::<u64>() <= PROBED_BYTES_MAX;
+    let is_local = table.parts().iter().all(|part| matches!(part.place, PartPlace::Shared { .. }));
+    if spec.lookups.is_empty() || !is_small || !is_local {
+        return Ok(());
+    }
+    let loaded = spec.lookups.values().zip(lookups).map(|(own, table)| load(session, table, &own.join));
+    let (loaded, spec) = (loaded.collect::<Result<Vec<_>, _>>()?, spec.clone());
+    let (table, limits) = (table.local(context.config()), session.formula_limits.clone());
+    let warnings = blocking(&session.signals, move || Ok(table.unmatched_lookups(&spec, &loaded, &limits))).await?;
+    warnings.iter().for_each(|warning| session.ui.warn(warning));
+    Ok(())
 }
 
 /// The file of a lookup, unless it is too large for one.

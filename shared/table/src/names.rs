@@ -62,7 +62,8 @@ pub(crate) fn variables(headers: &[String]) -> Vec<String> {
 
 /// The words of a formula's text; the names of the columns that it reads are among them.
 pub fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|c| !is_name_char(c)).filter(|word| is_identifier(word))
+    let plain = text.split(|c| !is_name_char(c) || c == '`').filter(|word| is_identifier(word));
+    plain.chain(text.split('`').skip(1).step_by(2))
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@ use crate::cmd::parse;
 use clap::{Args, ValueEnum};
 use quipu_dataset::{Dialect, Quote, ReadOptions, TableUse, TextEncoding, format_of_extension};
 use quipu_node::config::LimitsConfig;
-use quipu_spec::job::TableFormat;
+use quipu_spec::job::{DateOrder, TableFormat};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// Which table, and how to read it.
@@ -26,7 +27,7 @@ pub(crate) struct InputArgs {
     #[arg(long)]
     no_partitions: bool,
 
-    /// Sheet of a spreadsheet, by name or number [default: the first]
+    /// Sheet of a spreadsheet, by name or number [default: the first visible one with values]
     #[arg(long, value_name = "NAME")]
     sheet: Option<String>,
 
@@ -57,11 +58,30 @@ pub(crate) struct InputArgs {
 }
 
 impl InputArgs {
-    /// Returns the options that also apply to a lookup table.
-    pub(crate) fn options_of_lookup(&self, file: &Path) -> Vec<String> {
+    /// Returns the options of a lookup's table: its `own`, and those of this table that fit its file.
+    pub(crate) fn for_lookup(&self, mut own: Self) -> Self {
+        let Some(file) = own.paths.first() else { return own };
         let name = file.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
         let is_csv = name.split('.').skip(1).filter_map(format_of_extension).all(|form| form == TableFormat::Csv);
-        self.dialect.null.iter().filter(|_| is_csv).map(|word| format!("--null={word}")).collect()
+        if is_csv && own.input_format.is_none() {
+            let (theirs, ours) = (&mut own.dialect, &self.dialect);
+            if ours.encoding.is_some() && theirs.encoding.is_none() && !starts_as_utf8(file) {
+                theirs.encoding = ours.encoding;
+            }
+            if theirs.decimal.is_none() && theirs.thousands.is_none() {
+                (theirs.decimal, theirs.thousands) = (ours.decimal, ours.thousands);
+            }
+            theirs.null.extend(ours.null.iter().cloned());
+            theirs.date_order = theirs.date_order.or(ours.date_order);
+            theirs.trim |= ours.trim;
+        }
+        own
+    }
+
+    /// Returns the same options without those for the spelling of numbers, if there are any.
+    pub(crate) fn without_number_format(&self) -> Option<Self> {
+        let mut plain = self.clone();
+        plain.dialect.decimal.take().or(plain.dialect.thousands.take()).map(|_| plain)
     }
 
     /// Returns the first path, if the cluster gets a copy of the table or a list of its files.
@@ -131,9 +151,13 @@ struct DialectArgs {
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     names: Vec<String>,
 
-    /// Skip the first N lines
+    /// Skip the first N lines [default: titles above the header]
+    #[arg(long, value_name = "N")]
+    skip_lines: Option<u64>,
+
+    /// Skip the last N rows of each CSV file or sheet, such as a row of totals
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
-    skip_lines: u64,
+    skip_footer: u8,
 
     /// Skip CSV lines that begin with this character
     #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
@@ -151,7 +175,7 @@ struct DialectArgs {
     #[arg(long, value_name = "TEXT,..", value_delimiter = ',')]
     null: Vec<String>,
 
-    /// Decimal separator in a CSV table, such as the comma in 1.234,5
+    /// Decimal separator in a CSV table, such as the comma in 1.234,5 [default: detected]
     #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
     decimal: Option<u8>,
 
@@ -159,17 +183,57 @@ struct DialectArgs {
     #[arg(long, value_name = "CHARACTER", value_parser = parse::delimiter)]
     thousands: Option<u8>,
 
+    /// Order of dates such as 01/02/2025 [default: detected]
+    #[arg(long, value_name = "ORDER")]
+    date_order: Option<DateOrderArg>,
+
+    /// Remove blanks around the text cells of a CSV table or sheet
+    #[arg(long)]
+    trim: bool,
+
+    /// Key of a JSON document that holds its rows [default: the only one with an array of objects]
+    #[arg(long, value_name = "KEY")]
+    json_key: Option<String>,
+
     /// Text encoding, such as windows-1252; auto uses windows-1252 for text that is not UTF-8 [default: UTF-8, or
     /// UTF-16 if the first bytes indicate it]
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     encoding: Option<TextEncoding>,
 }
 
+/// Orders of dates.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum DateOrderArg {
+    /// Day, month, year
+    Dmy,
+    /// Month, day, year
+    Mdy,
+    /// Year, month, day
+    Ymd,
+}
+
 impl From<DialectArgs> for Dialect {
     fn from(args: DialectArgs) -> Self {
-        let DialectArgs { no_header, names, skip_lines, comment, quote, pad, null, decimal, thousands, encoding } =
-            args;
-        Self { no_header, names, skip_lines, comment, quote, pad, null, decimal, thousands, encoding }
+        Self {
+            no_header: args.no_header,
+            names: args.names,
+            skip_lines: args.skip_lines,
+            skip_footer: args.skip_footer,
+            comment: args.comment,
+            quote: args.quote,
+            pad: args.pad,
+            null: args.null,
+            decimal: args.decimal,
+            thousands: args.thousands,
+            date_order: args.date_order.map(|order| match order {
+                DateOrderArg::Dmy => DateOrder::Dmy,
+                DateOrderArg::Mdy => DateOrder::Mdy,
+                DateOrderArg::Ymd => DateOrder::Ymd,
+            }),
+            trim: args.trim,
+            json_key: args.json_key,
+            encoding: args.encoding,
+        }
     }
 }
 
@@ -200,11 +264,16 @@ mod tests {
 
     #[test]
     fn flags_reach_the_dialect() {
-        let flags = "--no-header --names a,b --skip-lines 2 --comment # --quote ' --pad --null NA,- --decimal , --thousands . --encoding auto";
+        let flags = "--no-header --names a,b --skip-lines 2 --comment # --quote ' --pad --null NA,- --decimal , --thousands . --encoding auto \
+                     --skip-footer 1 --date-order mdy --trim --json-key data";
         let expected = Dialect {
             no_header: true,
             names: vec!["a".into(), "b".into()],
-            skip_lines: 2,
+            skip_lines: Some(2),
+            skip_footer: 1,
+            date_order: Some(DateOrder::Mdy),
+            trim: true,
+            json_key: Some("data".into()),
             comment: Some(b'#'),
             quote: Some(Quote(Some(b'\''))),
             pad: true,
@@ -222,4 +291,13 @@ mod tests {
     fn unknown_encoding_is_refused() {
         assert!(dialect("--encoding klingon").is_err());
     }
+}
+
+/// Whether the start of a file is UTF-8 that is not plain ASCII, or all of a short file is UTF-8.
+fn starts_as_utf8(path: &Path) -> bool {
+    const BYTES_MAX: u64 = 1 << 20;
+    let mut bytes = Vec::new();
+    let is_read = std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes)).is_ok();
+    let is_valid = std::str::from_utf8(&bytes).err().is_none_or(|error| error.error_len().is_none());
+    is_read && is_valid && !bytes.contains(&0) && (!bytes.is_ascii() || (bytes.len() as u64) < BYTES_MAX)
 }

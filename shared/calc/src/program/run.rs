@@ -128,7 +128,9 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
                 ProgramInput::Pieces(pieces) => pieces.records(schema, task.memory)?,
                 _ => (table_bytes(input)?, task.memory.charge(0)?),
             };
-            let reader = TableReader::new(schema, &prepared.wanted, &bytes, task.range.start)
+            let own = prepared.wanted.partition_point(|variable| *variable < prepared.own_columns());
+            let (typed, texts) = prepared.wanted_columns.split_at(own);
+            let reader = TableReader::with_texts(schema, typed, texts, &bytes, task.range.start)
                 .map_err(|error| RunError::Table(error.to_string()))?;
             // Of chosen columns only those are written, whatever else there is.
             let names = if prepared.layout.keeps_inputs() { prepared.layout.names() } else { &[] };

@@ -58,6 +58,18 @@ impl LocalTable {
         pieces.places(&self.schema, &[row - first]).ok()?.pop()
     }
 
+    /// Returns the number of rows in the first block, and whether there are no others. Stops the index for good.
+    pub(super) fn index_first_block(&self) -> Option<(u64, bool)> {
+        let stop_behind = |known, _| {
+            if known > BLOCK_ROWS {
+                self.index.stop();
+            }
+        };
+        self.index.build(stop_behind).ok()?;
+        let known = self.index.rows_known();
+        Some((known.min(BLOCK_ROWS), known <= BLOCK_ROWS))
+    }
+
     /// Summarises each column over the first `rows` rows, which [`count_rows`](Self::count_rows) has indexed.
     pub fn summarise(&self, rows: u64) -> Result<TableSummary, DatasetError> {
         let mut summary = TableSummary::empty(&self.schema)?;

@@ -77,7 +77,7 @@ pub(crate) fn infer_file(format: TableFormat, file: &ColumnarFile) -> Result<Inf
         notes,
         warnings,
         moments: Vec::new(),
-        inexact: Vec::new(),
+        sample: Default::default(),
     })
 }
 

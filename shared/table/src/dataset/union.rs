@@ -4,7 +4,7 @@ use super::common_type::{caveat, common_field};
 use super::schema::{PathColumn, given_type, numbered, stored_type};
 use crate::cell::MomentKind;
 use crate::columnar::{Spellings, conflict_in, default_type, encode_types};
-use crate::infer::{is_warning, rounding_note};
+use crate::infer::unite_spellings;
 use crate::{Inferred, NOTES_MAX, TableError, TableWarning, arrow_schema, check_schema, names};
 use arrow_schema::{DataType, Field, Schema, TimeUnit};
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
@@ -121,7 +121,7 @@ pub fn declare_type(part: &mut Inferred, index: usize, ty: ColumnType) {
     let about = format!("column {:?} ", column.variable);
     part.notes.retain(|note| !note.starts_with(&about));
     part.warnings.retain(|warning| warning.column.as_ref() != Some(&column.name));
-    part.inexact.retain(|(name, _)| *name != column.name);
+    part.sample.declared.push(index);
 }
 
 fn check_same_form((first, one): (&str, &TableSchema), (second, two): (&str, &TableSchema)) -> Result<(), TableError> {
@@ -187,24 +187,11 @@ fn united_columns<'p>(
     Ok(columns)
 }
 
-/// The notes of all parts, each once, and those on ints that become floats beside other parts.
-fn united_notes(parts: &[NamedPart<'_>], columns: &[TableColumn], spellings: &Spellings<'_>) -> Vec<String> {
-    let floats = columns.iter().filter(|column| column.ty == ColumnType::Float);
-    let mut floats: HashMap<&str, &str> = floats.map(|column| (&*column.name, &*column.variable)).collect();
-    let (mut said, mut notes) = (BTreeSet::new(), Vec::new());
-    for (name, part) in parts {
-        let rounded = part
-            .inexact
-            .iter()
-            .filter_map(|(own, digits)| Some(rounding_note(floats.remove(spellings.of(own))?, digits)));
-        let new = part.notes.iter().filter(|note| said.insert(*note)).cloned().chain(rounded);
-        notes.extend(new.map(|note| format!("{name}: {note}")));
-    }
-    if notes.len() > NOTES_MAX {
-        notes.sort_by_key(|note| !is_warning(note));
-        notes.truncate(NOTES_MAX);
-    }
-    notes
+/// Returns the notes of all parts, each once.
+fn united_notes(parts: &[NamedPart<'_>]) -> Vec<String> {
+    let mut said = BTreeSet::new();
+    let notes = parts.iter().flat_map(|(name, part)| part.notes.iter().map(move |note| (name, note)));
+    notes.filter(|(_, note)| said.insert(*note)).map(|(name, note)| format!("{name}: {note}")).take(NOTES_MAX).collect()
 }
 
 /// Returns the warnings of all parts, and those on the columns of files that they do not all have in one type.
@@ -250,6 +237,14 @@ fn united_warnings<'p>(
 pub fn unite(
     parts: &[(&str, &Inferred)],
     of_paths: &[PathColumn],
+    options: UnionOptions<'_>,
+) -> Result<Inferred, TableError> {
+    unite_spellings(parts, of_paths.len(), &|parts| unite_types(parts, of_paths, options))
+}
+
+fn unite_types(
+    parts: &[(&str, &Inferred)],
+    of_paths: &[PathColumn],
     UnionOptions { types, is_read, replaced_nulls }: UnionOptions<'_>,
 ) -> Result<Inferred, TableError> {
     let TableSchema { format, delimiter, .. } = parts.first().ok_or(TableError::NoHeader)?.1.schema;
@@ -264,13 +259,13 @@ pub fn unite(
     let headers: Vec<String> = united.iter().map(|column| column.name.to_owned()).collect();
     let column = |(of, variable): (&United<'_>, _)| {
         let needs_offset = of.moments == Some(MomentKind::Absolute);
-        TableColumn { name: of.name.to_owned(), variable, ty: of.ty, needs_offset }
+        TableColumn { needs_offset, ..TableColumn::new(of.name, variable, of.ty) }
     };
     let columns: Vec<TableColumn> = united.iter().zip(names::variables(&headers)).map(column).collect();
     if let Some((own, _)) = of_paths.iter().zip(&columns[of_files..]).find(|(own, united)| own.0 != **united) {
         return Err(TableError::Parts(format!("formulas would call two columns {}", own.0.variable)));
     }
-    let mut notes = united_notes(parts, &columns, &spellings);
+    let mut notes = united_notes(parts);
     for (of, column) in united.iter().zip(&columns) {
         match of.conflict.as_deref().or_else(|| conflict_in(of.stored.as_ref()?)) {
             Some(conflict) if is_read(column) => return Err(TableError::Parts(conflict.to_owned())),
@@ -289,7 +284,7 @@ pub fn unite(
         notes,
         warnings,
         moments: Vec::new(),
-        inexact: Vec::new(),
+        sample: Default::default(),
     };
     inferred.apply_types(types)?;
     // That may have declared further keys of JSON-lines.

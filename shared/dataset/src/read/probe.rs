@@ -1,0 +1,71 @@
+//! Tries the lookups of a job on the first rows of its table, to find those that match nothing.
+
+use super::LocalTable;
+use quipu_calc::lookup::LoadedLookup;
+use quipu_calc::program::{JobProgram, ProgramInput, RunControl};
+use quipu_calc::reduce::JobReducers;
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::job::{Aggregate, JobKind, JobSpec, OnError, Reduction};
+use quipu_spec::lookup::OnMissing;
+use std::sync::Arc;
+
+impl LocalTable {
+    /// Returns a warning for each lookup in which none of the table's first rows finds a row. A job that cannot run has none.
+    /// Stops the index for good.
+    pub fn unmatched_lookups(
+        &self,
+        spec: &JobSpec,
+        lookups: &[Arc<LoadedLookup>],
+        limits: &FormulaLimits,
+    ) -> Vec<String> {
+        let Some((rows, is_whole, results)) = self.probe(spec, lookups, limits) else { return Vec::new() };
+        let first = if is_whole { "" } else { "first " };
+        let unmatched = spec.lookups.keys().filter(|name| results[format!("found {name}")] == 0);
+        let warning = |name: &String| {
+            let key = &results[format!("key {name}")];
+            (!key.is_null()).then(|| {
+                format!(
+                    "none of the {first}{rows} rows finds a row in the lookup {name}; the first key is {:.80}. A key can be a \
+                     formula, such as k=to_uppercase(trim(k))",
+                    key.to_string()
+                )
+            })
+        };
+        unmatched.filter_map(warning).collect()
+    }
+
+    /// Returns how many rows were tried, whether the table has no others, and each lookup's count of matches and first key.
+    fn probe(
+        &self,
+        spec: &JobSpec,
+        lookups: &[Arc<LoadedLookup>],
+        limits: &FormulaLimits,
+    ) -> Option<(u64, bool, serde_json::Value)> {
+        let mut probe = JobSpec { on_error: OnError::Null, exact: false, ..spec.clone() };
+        (probe.reductions, probe.aggregates, probe.results) = Default::default();
+        (probe.by, probe.select, probe.sort) = Default::default();
+        if let JobKind::Map { condition, .. } = &mut probe.kind {
+            *condition = None;
+        }
+        // Under `--on-missing error` the job itself says so.
+        for (name, lookup) in spec.lookups.iter().filter(|(_, lookup)| lookup.join.missing == OnMissing::Null) {
+            let aggregate = |reduction, of, result| Aggregate {
+                reduction,
+                of: Some(of),
+                with: None,
+                name: Some(format!("{result} {name}")),
+            };
+            probe.aggregates.push(aggregate(Reduction::Count, format!("lookup {name}"), "found"));
+            probe
+                .aggregates
+                .extend(lookup.join.compared().next().map(|key| aggregate(Reduction::First, key.on.clone(), "key")));
+        }
+        let program =
+            JobProgram::compile(&probe, limits, TierChoice::Auto).ok().filter(|_| !probe.aggregates.is_empty())?;
+        let (rows, is_whole) = self.index_first_block()?;
+        let input = ProgramInput::Pieces(self.pieces(&(0..rows)).ok()?);
+        let output = program.run_with(0..rows, &input, lookups, &Arc::new(RunControl::default()), &self.memory).ok()?;
+        let document = JobReducers::from_bytes(&output.bytes).ok()?.finish(rows, 0).ok()?;
+        Some((rows, is_whole, serde_json::from_slice::<serde_json::Value>(&document).ok()?["result"].take()))
+    }
+}
