@@ -190,8 +190,7 @@ impl Formula {
         }
         match given {
             Some(given) if !arguments.takes(given) => {
-                let hint = help::for_one_argument(name).filter(|_| given == 1).unwrap_or_default();
-                Err(self.error_at(token, ErrorCode::WrongArgumentCount, arguments.count_message(name, given) + hint))
+                Err(self.error_at(token, ErrorCode::WrongArgumentCount, arguments.count_message(name, given)))
             }
             _ => Ok(()),
         }

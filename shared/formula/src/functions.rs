@@ -237,7 +237,10 @@ impl Arguments {
             Self::Between(low, high) => format!("{low} to {high} arguments"),
             Self::AtLeast(low) => format!("{low} or more arguments"),
         };
-        format!("{name} takes {wanted}, not {given}")
+        // Other tools have a logarithm of one argument, with different bases.
+        let is_log = given == 1 && matches!(name, "log" | "math::log");
+        let hint = if is_log { ": write ln(x), log10(x) or log(x, base)" } else { "" };
+        format!("{name} takes {wanted}, not {given}{hint}")
     }
 }
 

@@ -155,11 +155,6 @@ pub(super) fn reads_other_rows(name: &str) -> bool {
     names.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// The end of the error message for a call of `name` with one argument, where other tools take one.
-pub(super) fn for_one_argument(name: &str) -> Option<&'static str> {
-    matches!(name, "log" | "math::log").then_some(": write ln(x), log10(x) or log(x, base)")
-}
-
 /// Our replacement for a word or sign that is an operator elsewhere.
 pub(super) fn for_sign(sign: &str) -> Option<&'static str> {
     SIGNS.iter().find(|(known, _)| known.eq_ignore_ascii_case(sign)).map(|(_, ours)| *ours)
