@@ -23,6 +23,13 @@ impl Ran {
         self.out
     }
 
+    /// The output of a command that succeeded with a warning that contains `part`.
+    #[track_caller]
+    pub fn warns(self, part: &str) -> String {
+        assert!(self.code == Some(0) && self.err.starts_with("warning: ") && self.err.contains(part), "{self:?}");
+        self.out
+    }
+
     #[track_caller]
     pub fn fails(self, code: i32) -> String {
         assert_eq!(self.code, Some(code), "{self:?}");

@@ -48,6 +48,14 @@ fn is_call(text: &str) -> bool {
     name.len() < text.len() && name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | ':'))
 }
 
+/// Whether the command is `submit` with an output file, as the commands that it mirrors have.
+pub(crate) fn submits_with_output(arguments: &[OsString]) -> bool {
+    arguments
+        .iter()
+        .skip_while(|argument| *argument != "submit")
+        .any(|argument| argument == "-o" || argument == "--output")
+}
+
 /// Returns an argument that was taken for a formula although it stands where none can: an unknown option.
 pub(crate) fn misplaced(argument: &str) -> Option<&str> {
     argument.strip_prefix(MARK)

@@ -153,7 +153,8 @@ async fn open_lookup(
     let mut table = open(args).await?;
     if let Some(plain) = plain {
         // Tables of rates often come from another source than the job's own.
-        let typed = |table: &InputTable| table.schema.columns.iter().filter(|column| column.ty != ColumnType::String).count();
+        let typed =
+            |table: &InputTable| table.schema.columns.iter().filter(|column| column.ty != ColumnType::String).count();
         let fit = |table: &InputTable| (table.schema.columns.len(), typed(table));
         table = open(plain).await.ok().filter(|plain| fit(plain) > fit(&table)).unwrap_or(table);
     }

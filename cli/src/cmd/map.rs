@@ -227,7 +227,14 @@ fn is_table_extension(extension: &str) -> bool {
 fn name_replaced_columns(spec: &mut JobSpec, schema: &TableSchema) -> Result<(), Failure> {
     for (name, formula) in std::mem::take(&mut spec.set) {
         let header = quipu_calc::syntax::unquoted(&name).unwrap_or(name);
-        let column = schema.columns.iter().find(|column| column.name.trim() == header.trim());
+        let exact = schema.columns.iter().find(|column| column.name.trim() == header.trim());
+        // A formula that reads its own name can only mean a column, so letter case does not matter there.
+        let reads_itself = quipu_calc::table::words(&formula).any(|word| word == header);
+        let column = exact.or_else(|| {
+            quipu_calc::table::similar_column(schema, &header)
+                .filter(|_| reads_itself)
+                .map(|index| &schema.columns[index])
+        });
         let name = column.map_or(header, |column| column.variable.clone());
         if spec.set.insert(name.clone(), formula).is_some() {
             return Err(Failure::usage(format!("the name {name} is given to two formulas")));

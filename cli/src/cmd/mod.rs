@@ -460,6 +460,15 @@ pub(crate) fn main() -> ExitCode {
             // Help and version are also errors of clap. If the reader has gone, there is nothing to do.
             let _ = match error.kind() {
                 ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => help::print(arguments),
+                ErrorKind::UnknownArgument if argv::submits_with_output(&arguments) => {
+                    let failure = Failure::usage("a submitted job has no output file, so there is no option -o");
+                    failure::print(
+                        &failure.hint("fetch its result with: quipu job result ID -o FILE"),
+                        &mut io::stderr(),
+                        false,
+                    );
+                    Ok(())
+                }
                 _ => error.print(),
             };
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Exit::Usage as u8));

@@ -133,16 +133,21 @@ impl<'a> Finder<'a> {
 
     /// Returns the unbound totals in a formula, each before those in its argument.
     fn totals_in(&self, text: &str) -> Vec<Aggregate> {
-        let Some(formula) = self.parse(text) else { return Vec::new() };
+        // The tables that Quipu writes have headers such as `sum(qty)`.
+        let is_header = |text: &str| self.definitions.name_table().column_named(text).is_some();
+        let Some(formula) = self.parse(text).filter(|_| !is_header(text)) else { return Vec::new() };
         let is_bound = |name: &str| self.spec.bindings.iter().any(|(bound, _)| bound == name);
         let is_column = |name: &str| self.definitions.name_table().column(name).is_some();
         let varies = |name: &&String| {
             is_column(name) || self.named.contains_key(name.as_str()) || !(is_bound(name) || constant(name).is_some())
         };
-        let mut totals = Vec::new();
+        let (mut totals, mut skipped_to) = (Vec::new(), 0);
         for site in call_sites(text, self.limits) {
-            let call = &text[site.range];
-            let is_taken = is_bound(call) || self.definitions.names().any(|name| name == site.name);
+            let (call_end, call) = (site.range.end, &text[site.range]);
+            if is_bound(call) {
+                skipped_to = skipped_to.max(call_end);
+            }
+            let is_taken = call_end <= skipped_to || self.definitions.names().any(|name| name == site.name);
             let is_possible = !is_taken && self.nodes_left.get() > 0 && quipu_reduce::is_reduction(&site.name);
             let Some(total) = is_possible.then(|| candidate(&site.name, call)).flatten() else { continue };
             let is_aggregated = |argument: Formula| {
@@ -155,13 +160,10 @@ impl<'a> Finder<'a> {
                     function_named(&site.name).is_ok() && argument.value_type(&symbols) == FormulaType::Any;
                 !(columns.is_empty() || is_local || may_be_tuple)
             };
-            let is_header = |text: &String| {
-                self.definitions
-                    .name_table()
-                    .column_named(text)
-                    .is_some_and(|column| !formula.assigned().contains(&column.variable))
-            };
-            if total.formulas().all(|text| is_header(text) || self.parse(text).is_some_and(is_aggregated)) {
+            if total.formulas().all(|text| is_header(text) && !formula.assigned().contains(text)) {
+                skipped_to = call_end;
+                totals.push(total);
+            } else if total.formulas().all(|text| self.parse(text).is_some_and(is_aggregated)) {
                 totals.push(total);
             }
         }

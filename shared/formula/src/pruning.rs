@@ -53,7 +53,7 @@ impl Formula {
                 pending.extend([right, left]);
                 continue;
             }
-            let Some(comparison) = crate::typed::comparison_of(node.operator()) else { break };
+            let Some(comparison) = crate::tree::comparison_of(node.operator()) else { break };
             let either_way = [(left, comparison, right), (right, comparison.exchanged(), left)];
             let Some(one) = either_way.into_iter().find_map(|(variable, comparison, value)| {
                 Some((variable_of(variable)?, comparison, value_of(value, bindings)?))

@@ -6,8 +6,7 @@ use super::functions;
 use super::lowering::Lowering;
 use super::names::{NameTable, NamedColumn, text_view};
 use super::scan::{FormulaToken, Kind, quoted_name};
-use super::tree::{Form, NULL, Tree, form, unwrapped, walk};
-use super::typed::comparison_of;
+use super::tree::{Form, NULL, Tree, comparison_of, form, unwrapped, walk};
 use super::types::literal_text;
 use super::value;
 use evalexpr::{Node, Operator, Value};
@@ -144,8 +143,9 @@ impl<'a> Resolver<'a> {
         match (node.operator(), node.children()) {
             (Operator::FunctionIdentifier { identifier }, [argument]) => self.adapt_call(identifier, argument),
             (Operator::Add, [left, right]) if self.is_text(left) || self.is_text(right) => {
-                // A sum of two columns is more likely a mistake in the types than a concatenation.
-                if self.column_of(left).is_none() || self.column_of(right).is_none() {
+                // The sum of a string column and a numeric one is more likely a mistake in the types than a concatenation.
+                let types = [left, right].map(|node| self.column_of(node).map(|column| column.ty));
+                if types.iter().any(|ty| matches!(ty, None | Some(ColumnType::Date | ColumnType::Timestamp))) {
                     self.read_as_text(left);
                     self.read_as_text(right);
                 }
@@ -178,7 +178,7 @@ impl<'a> Resolver<'a> {
     fn adapt_comparison(&mut self, read: &Node, others: &[Node], is_equality: bool) {
         let Some(column) = self.column_of(read) else { return };
         let is_only_text = |node: &Node| literal_text(node).is_some_and(|text| !is_moment(column.ty, text));
-        if is_equality && !others.is_empty() && others.iter().all(is_only_text) {
+        if is_equality && others.iter().all(|node| literal_text(node).is_some()) && others.iter().any(is_only_text) {
             self.read_as_text(read);
         }
         for other in others.iter().filter(|_| column.is_float32) {

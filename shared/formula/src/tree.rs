@@ -4,6 +4,7 @@ use super::functions::special_form;
 use super::lowering::SpecialForm;
 use super::scan::{FormulaToken, Kind};
 use evalexpr::{Node, Operator};
+use quipu_kernel::compare::Comparison;
 use std::{mem, slice};
 
 /// A tree whose drop is iterative: a deep one may be dropped on any stack.
@@ -213,4 +214,17 @@ pub(super) fn walk<'t>(tree: &'t Tree, tokens: &[FormulaToken], mut visit: impl 
             }
         }
     }
+}
+
+/// Returns the comparison that an operator stands for, if it is one.
+pub(crate) fn comparison_of(operator: &Operator) -> Option<Comparison> {
+    Some(match operator {
+        Operator::Eq => Comparison::Equal,
+        Operator::Neq => Comparison::NotEqual,
+        Operator::Lt => Comparison::Less,
+        Operator::Leq => Comparison::LessEqual,
+        Operator::Gt => Comparison::Greater,
+        Operator::Geq => Comparison::GreaterEqual,
+        _ => return None,
+    })
 }

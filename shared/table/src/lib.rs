@@ -41,8 +41,9 @@ pub use layout::{TextLayout, delimiter_of};
 pub use names::words;
 pub use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};
 pub use read::TableReader;
+pub use spelling::decimal_separator;
 pub use totals::totals_warning;
-pub use types::{apply_types, check_name, check_output_name, check_schema, column_of};
+pub use types::{apply_types, check_name, check_output_name, check_schema, column_of, similar_column};
 
 pub(crate) use csv_record::{CsvCursor, Field};
 pub(crate) use error::shorten;

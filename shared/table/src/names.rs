@@ -7,6 +7,7 @@
 //! 4. a name that is taken gets `_2`, `_3`, ... Headers that are identifiers choose first.
 
 use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier, is_literal, is_name_char};
+use quipu_spec::job::ColumnType;
 use std::collections::{HashMap, HashSet};
 
 /// Room for `_` and a column's number.
@@ -64,6 +65,13 @@ pub(crate) fn variables(headers: &[String]) -> Vec<String> {
 pub fn words(text: &str) -> impl Iterator<Item = &str> {
     let plain = text.split(|c| !is_name_char(c) || c == '`').filter(|word| is_identifier(word));
     plain.chain(text.split('`').skip(1).step_by(2))
+}
+
+/// The type that `--types` gives the column with this header.
+pub fn given_type(types: &str, name: &str) -> Option<ColumnType> {
+    let variable = variables(&[name.to_owned()]).concat();
+    let mut given = types.split(',').filter_map(|part| part.rsplit_once('='));
+    ColumnType::named(given.find(|(given, _)| [name.trim(), &variable].contains(&given.trim()))?.1.trim())
 }
 
 #[cfg(test)]

@@ -16,6 +16,16 @@ pub fn column_of(schema: &TableSchema, variable: &str) -> Option<usize> {
     schema.columns.iter().position(|column| column.variable == variable)
 }
 
+/// Returns the index of the only column whose header or variable differs from `name` at most in letter case and blanks.
+pub fn similar_column(schema: &TableSchema, name: &str) -> Option<usize> {
+    let name = name.trim().to_lowercase();
+    let is_similar =
+        |column: &TableColumn| [&column.name, &column.variable].iter().any(|own| own.trim().to_lowercase() == name);
+    let mut similar =
+        schema.columns.iter().enumerate().filter(|(_, column)| is_similar(column)).map(|(index, _)| index);
+    similar.next().filter(|_| similar.next().is_none())
+}
+
 /// Sets types as `--types` says: `NAME=TYPE,...`, where NAME is a column's variable or its header.
 pub fn apply_types(schema: &mut TableSchema, types: &str) -> Result<(), TableError> {
     let mut given = HashSet::new();
@@ -24,6 +34,7 @@ pub fn apply_types(schema: &mut TableSchema, types: &str) -> Result<(), TableErr
         let (name, ty) = (name.trim(), ty.trim());
         let index = column_of(schema, name)
             .or_else(|| schema.columns.iter().position(|column| column.name.trim() == name))
+            .or_else(|| similar_column(schema, name))
             .ok_or_else(|| unknown_column(schema, name))?;
         if !given.insert(index) {
             return Err(TableError::TypeGivenTwice { column: name.to_string() });

@@ -35,8 +35,8 @@ fn groups_are_bars_and_histograms_have_the_marks_of_their_quantiles() {
     run_in(folder.path(), &groups).ok();
     let bars = std::fs::read_to_string(folder.path().join("a.svg")).unwrap();
     assert!(bars.contains("<title>0: -20<") && bars.contains("<title>1: 4<"), "{bars}");
-    let bins = svg(&["--over", "x=0:9:1", "--reduce", "histogram(x,auto,2),median(x),median(x / 2)"]);
-    assert!(bins.contains("<title>4 to 8: 5<") && bins.contains("median(x): 4<") && !bins.contains("x / 2"), "{bins}");
+    let bins = svg(&["--over", "x=0:9:1", "--reduce", "histogram(x,auto,2),median(x),median(x * 2)"]);
+    assert!(bins.contains("<title>4 to 8: 5<") && bins.contains("median(x): 4<") && !bins.contains("x * 2"), "{bins}");
 }
 
 #[test]

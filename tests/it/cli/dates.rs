@@ -73,10 +73,10 @@ fn dates_of_many_files_and_of_their_folders_have_one_type() {
 }
 
 #[test]
-fn formulas_that_were_written_for_texts_work_or_name_the_option() {
+fn formulas_that_were_written_for_texts_work() {
     let files = Files::of(&[("a.csv", TABLE)]);
     assert_eq!(files.run("map 'date(day) - date(timestamp(at))' a.csv -O plain").ok().lines().next(), Some("0"));
-    says(files.run("map 'str::left(day, 4)' a.csv").fails(1), &["--types day=string"]);
+    assert_eq!(files.run("map 'str::left(day, 4)' a.csv -O plain").ok(), "2024\n\n9999\n");
     files.run("map 'coalesce(day, \"never\")' a.csv -o a.parquet").ok();
     assert_eq!(files.run("map result a.parquet --as r -O plain").ok(), "2024-02-28\nnever\n9999-12-30\n");
 }

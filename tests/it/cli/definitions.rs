@@ -7,7 +7,7 @@ const BMI: [&str; 2] = ["--define", "bmi(kg, m) = kg / (m * m)"];
 
 #[test]
 fn every_command_with_a_formula_takes_definitions() {
-    let with = |args: &[&str]| run(&[args, &BMI].concat()).ok();
+    let with = |args: &[&str]| run(&[args, &BMI, &["--division", "int"]].concat()).ok();
     assert_eq!(with(&["eval", "bmi(81.0, 1.8)", "bmi(9, 3)"]), "25\n1\n");
     assert_eq!(with(&["eval", "bmi(81.0, 1.8)", "--name", "job"]), "25\n");
     assert_eq!(with(&["sweep", "bmi(x, 2)", "--over", "x=8,16", "-O", "plain"]), "2\n4\n");

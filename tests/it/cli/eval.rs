@@ -19,7 +19,7 @@ fn one_formula_prints_its_value() {
         ("math::sqrt(2.0)", "1.4142135623730951"),
         ("a = 3; a * a", "9"),
     ] {
-        assert_eq!(run(&["eval", formula]).ok(), format!("{value}\n"), "{formula}");
+        assert_eq!(run(&["eval", formula, "--division", "int"]).ok(), format!("{value}\n"), "{formula}");
     }
 }
 
@@ -191,7 +191,7 @@ fn hostile_formulas_hurt_nobody() {
 #[test]
 fn what_is_empty_or_cut_is_noted_without_a_terminal() {
     for (command, word) in [
-        (&["eval", "7 / 2", "x = 5"][..], "=="),
+        (&["eval", "7 * 2", "x = 5"][..], "=="),
         (&["sweep", "max(x, 1,000)", "--over", "x=1,2"][..], "comma"),
         (&["sample", "7 // x", "-n", "1", "--draw", "x=uniform(0,1)"][..], "floor_div"),
     ] {

@@ -91,7 +91,7 @@ fn cells_that_do_not_fit_fail_their_row() {
 
 #[test]
 fn types_can_be_set() {
-    assert_eq!(map("x\n1\n2\n", "x / 2", &["-O", "plain"]), "0\n1\n");
+    assert_eq!(map("x\n1\n2\n", "x / 2", &["-O", "plain", "--division", "int"]), "0\n1\n");
     assert_eq!(map("x\n1\n2\n", "x / 2", &["-O", "plain", "--types", "x=float"]), "0.5\n1\n");
     let folder = folder(&[("in.csv", "x\n1\n")]);
     let err = run_in(folder.path(), &["map", "x", "in.csv", "--types", "y=int"]).fails(2);

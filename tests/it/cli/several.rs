@@ -14,7 +14,7 @@ fn map(options: &[&str]) -> crate::support::command::Ran {
 #[test]
 fn columns_read_each_other_in_any_order() {
     let formulas =
-        ["--set", "revenue=price * float(qty)", "--set", "margin = revenue - cost", "--let", "cost2=cost * 2.0"];
+        ["--set", "revenue=price * float(qty)", "--set", "margin = revenue - spent", "--let", "spent=cost * 1.0"];
     let expected = "item,price,qty,cost,note,margin,revenue\npen,1.5,4,5.0,a,1.0,6.0\ncup,3.0,2,,b,,6.0\nhat,7.00,1,2.5,\"c,d\",4.5,7.0\n";
     assert_eq!(map(&formulas).ok(), expected);
     let turned: Vec<&str> = formulas.chunks(2).rev().flatten().copied().collect();
@@ -54,7 +54,6 @@ fn a_parquet_file_keeps_the_types_of_selected_columns() {
 fn what_does_not_go_together_is_refused() {
     for (options, code, part) in [
         (&["--set", "a=b", "--set", "b=a"][..], 2, "a reads b reads a"),
-        (&["--set", "price=1"], 2, "price"),
         (&["--set", "a=1", "--set", "a=2"], 2, "the name a is given to two formulas"),
         (&["--set", "a"], 2, "NAME=FORMULA"),
         (&["--set", "a=prize * 2"], 65, "did you mean price?"),

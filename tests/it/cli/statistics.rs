@@ -96,7 +96,7 @@ fn row_groups_that_are_ruled_out_are_not_read_and_no_bit_changes() {
     files.write("whole/k=1/t.parquet", table(EnabledStatistics::None, &[]));
     for (condition, unread) in [
         ("id >= 6000 && id < 9001", &[0, 1, 4, 5, 6][..]),
-        ("(12000 <= id) && 12 / (id - 5) < 1", &[0, 1, 2, 3]),
+        ("(12000 <= id) && floor_div(12, id - 5) < 1", &[0, 1, 2, 3]),
         ("id != 5 && id == 2999", &[1, 2, 3, 4, 5, 6]),
         ("x > 749.75 && x <= limit", &[0, 3, 4, 5, 6]),
         ("id < -1", &[0, 1, 2, 3, 4, 5, 6]),

@@ -76,7 +76,7 @@ fn a_value_joins_a_pass_that_is_there_anyway() {
 #[test]
 fn outputs_appear_together_or_not_at_all() {
     let desk = Desk::new(
-        "vars.less = 0\nset.y = 'n / (k.n - less)'\nreduce.n = 'count'\ngroup.k.n = 'count'
+        "vars.less = 0\nset.y = 'floor_div(n, k.n - less)'\nreduce.n = 'count'\ngroup.k.n = 'count'
          output = { rows = 'rows.csv', reduce = 'all.csv', k = 'k.csv' }",
     );
     assert!(desk.run("run b.toml -v less=1").fails(1).contains("row 4"));

@@ -8,8 +8,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const ROWS: [&str; 7] =
     ["sweep", "--over", "i=0:150000:1", "--let", "y=math::sin(float(i))", "--set", "x=1.0 + y * 1e-13"];
 /// The values are so close that their median takes four passes.
-const PASSES: [&str; 2] = ["--reduce", "median(exact),histogram(y,auto,5),sum,distinct(y),corr(x,y),top(2),last"];
-const LARGE_GROUPS: [&str; 4] = ["--reduce", "median(y,exact),geomean,slope(x,y)", "--by", "i / 70000"];
+const PASSES: [&str; 3] = ["-q", "--reduce", "median(exact),histogram(y,auto,5),sum,distinct(y),corr(x,y),top(2),last"];
+const LARGE_GROUPS: [&str; 4] = ["--reduce", "median(y,exact),geomean,slope(x,y)", "--by", "floor_div(i, 70000)"];
 const MANY_GROUPS: [&str; 4] = ["--reduce", "sum(y),first", "--by", "i * i % 100003"];
 
 #[test]

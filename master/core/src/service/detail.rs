@@ -156,7 +156,8 @@ fn form(program: &JobProgram) -> Option<FormulaForm> {
 #[cfg(test)]
 mod tests {
     use super::{JobState, JobView, RUNNING_TOLD_MAX, form, running};
-    use quipu_spec::evaluation::FormulaLimits;
+    use quipu_calc::program::JobProgram;
+    use quipu_spec::evaluation::TierChoice;
     use quipu_spec::ids::JobId;
     use quipu_spec::job::JobSpec;
 
@@ -176,7 +177,7 @@ mod tests {
 
     fn form_of(kind: &str) -> Option<quipu_api::detail::FormulaForm> {
         let spec: JobSpec = serde_json::from_str(&format!("{{\"kind\":{kind}}}")).unwrap();
-        form(&spec, &FormulaLimits::default())
+        form(&JobProgram::compile(&spec, &Default::default(), TierChoice::Auto).ok()?)
     }
 
     #[test]

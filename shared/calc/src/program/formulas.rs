@@ -451,7 +451,7 @@ impl<'a> FormulaRun<'a> {
             failed_in_condition = self.select(block, on_error, values)?;
         }
         // What was evaluated before a row was left out has a value for it.
-        if let Some(selected) = self.selected.as_ref().filter(|_| set.formulas.len() > 1) {
+        if let Some(selected) = self.selected.as_ref().filter(|_| set.formulas.len() > 1 || tested_at > Some(0)) {
             for states in values.iter_mut().map(|values| &mut values.states) {
                 let left_out = states.iter_mut().zip(selected).filter(|(_, selected)| !**selected);
                 left_out.for_each(|(state, _)| *state = RowState::Hole);

@@ -279,7 +279,7 @@ impl JobProgram {
     }
 
     /// The same for a key of groups. Keys of 32-bit floats are the numbers that they print as.
-    fn key(&self, text: &str) -> String {
+    pub(super) fn key(&self, text: &str) -> String {
         let is_plain = self.spec.symbols.functions == FunctionSet::None || self.spec.set.contains_key(text.trim());
         match self.definitions.name_table().column_named(text).filter(|column| column.is_float32 && !is_plain) {
             Some(column) => format!("float32({})", column.variable),
@@ -602,7 +602,7 @@ fn check(
         // The nearest name is looked for among all there are.
         let every = around.inputs.iter().map(|(name, ty)| (name.clone(), Some(*ty)));
         let bound = around.bindings.iter().map(|(name, value)| (name.clone(), value.column_type()));
-        let mut names: Vec<&String> = formulas.keys().collect();
+        let mut names: Vec<&String> = formulas.keys().filter(|name| !name.is_empty()).collect();
         names.sort();
         symbols.variables = every.chain(bound).chain(names.into_iter().map(|name| (name.clone(), None))).collect();
     }

@@ -119,8 +119,10 @@ impl Supplies {
         }
         let columns = JoinColumns::new(&table.schema, join)?;
         let (mut reads, mut compared) = (Vec::new(), Vec::new());
-        for key in join.compared() {
-            let mut read = job.argument(&key.on);
+        for (key, column) in join.compared().zip(&columns.compared) {
+            let own = format!("{name}.{}", table.schema.columns[*column].variable);
+            let is_float32 = job.definitions.name_table().column(&own).is_some_and(|own| own.is_float32);
+            let mut read = if is_float32 { job.argument(&key.on) } else { job.key(&key.on) };
             if !is_known(&read) {
                 let name = format!("key {}", own_name(&read));
                 self.formulas.insert(name.clone(), std::mem::replace(&mut read, name));

@@ -3,6 +3,7 @@
 use super::schema::DIALECT;
 use super::{BookGroup, BookLookup, BookSpan, BookTable, BookTest, BookText, REDUCE, ROWS, Workbook};
 use crate::lookup::LOOKUPS_MAX;
+use crate::result_list::parse_results;
 use quipu_kernel::calendar;
 use quipu_reduce::parse_aggregates;
 use quipu_spec::error::Code;
@@ -383,7 +384,11 @@ fn scalar(value: &Value) -> Option<Scalar> {
 /// The one reduction of an entry.
 fn aggregate(name: &str, text: &str) -> Result<Aggregate, String> {
     const USAGE: &str = "write one reduction of a formula, such as sum(price * qty), and compute with it under [let]";
-    match &parse_aggregates(text).map_err(|error| format!("{name}: {error}"))?[..] {
+    let explained = |error| match parse_results(text) {
+        Ok(_) => format!("{name}: {USAGE}"),
+        Err(_) => format!("{name}: {error}"),
+    };
+    match &parse_aggregates(text).map_err(explained)?[..] {
         // A name with a parenthesis is none that was given: `avg(x)` is named as it is written.
         [one]
             if one.name.as_ref().is_none_or(|name| name.contains('('))

@@ -5,12 +5,14 @@ use super::batches::types_of_arrow;
 use arrow_schema::{DataType, TimeUnit};
 use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::default_type;
+use quipu_calc::table::decimal_separator;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{ColumnType, JobKind, JobSpec, RowFormat, TableColumn};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, NumberFormat, RowFormat, Spelling, TableColumn};
 
 /// Returns the columns of a job's rows or groups.
 pub(super) fn result_columns(spec: &JobSpec, limits: &FormulaLimits) -> Result<Vec<TableColumn>, EncodeError> {
     let unknown = |error: &dyn ToString| EncodeError::UnknownTypes(error.to_string());
+    let is_csv = spec.format == RowFormat::Csv;
     let spec = JobSpec { format: RowFormat::Arrow, ..spec.clone() };
     let program = JobProgram::compile(&spec, limits, TierChoice::Auto).map_err(|error| unknown(&error))?;
     let header = match program.reducers() {
@@ -25,10 +27,13 @@ pub(super) fn result_columns(spec: &JobSpec, limits: &FormulaLimits) -> Result<V
         JobKind::Map { schema, .. } if !schema.format.is_columnar() && !spec.reduces() => &schema.columns[..],
         _ => &[],
     };
+    let has_decimal_comma = is_csv
+        && matches!(&spec.kind, JobKind::Map { schema, .. } if !copied.is_empty() && decimal_separator(schema) == b',');
+    let spelling = Spelling { numbers: has_decimal_comma.then_some(NumberFormat::COMMA), ..Spelling::default() };
     let columns = types.fields().iter().map(|field| {
         let (name, ty) = (field.name(), type_of_text(field.data_type()));
         let input = copied.iter().find(|input| input.name == *name && input.ty == ty && !is_computed(&spec, name));
-        input.cloned().unwrap_or_else(|| TableColumn::new(name, name, ty))
+        input.cloned().unwrap_or_else(|| TableColumn { spelling, ..TableColumn::new(name, name, ty) })
     });
     Ok(columns.collect())
 }

@@ -93,7 +93,10 @@ impl Encoder for FirstRecords {
         let mut rest = &records[..];
         while !rest.is_empty() && self.records_left > 0 {
             rest = match self.delimiter {
-                Some(delimiter) => without_header(rest, delimiter),
+                Some(delimiter) => match without_header(rest, delimiter) {
+                    [b'\r', b'\n', rest @ ..] | [b'\n', rest @ ..] => rest,
+                    rest => rest,
+                },
                 None => rest.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default(),
             };
             self.records_left -= 1;

@@ -483,17 +483,3 @@ impl fmt::Display for TypedFormula {
         }
     }
 }
-
-/// Returns the comparison that an operator stands for, if it is one.
-pub(crate) fn comparison_of(operator: &evalexpr::Operator) -> Option<Comparison> {
-    use evalexpr::Operator;
-    Some(match operator {
-        Operator::Eq => Comparison::Equal,
-        Operator::Neq => Comparison::NotEqual,
-        Operator::Lt => Comparison::Less,
-        Operator::Leq => Comparison::LessEqual,
-        Operator::Gt => Comparison::Greater,
-        Operator::Geq => Comparison::GreaterEqual,
-        _ => return None,
-    })
-}

@@ -13,11 +13,12 @@ mod schema;
 mod summary;
 mod union;
 
+pub use crate::names::given_type;
 pub use common_type::may_append;
 pub use index::DatasetIndex;
 pub use pieces::{Pieces, RowPlace};
 pub use records::{respell_keys, respelled_keys};
-pub use schema::{PathColumn, check_dataset, given_type};
+pub use schema::{PathColumn, check_dataset};
 pub use summary::{ColumnSummary, TableSummary};
 pub use union::{UnionOptions, declare_type, unite};
 

@@ -33,7 +33,7 @@ impl PathColumn {
             _ => ColumnType::String,
         };
         let found = values.iter().map(type_of).reduce(|one, other| if one == other { one } else { ColumnType::String });
-        Self(TableColumn::new(name, variable, given_type(types, name).or(found).unwrap_or(ColumnType::Int)))
+        Self(TableColumn::new(name, variable, names::given_type(types, name).or(found).unwrap_or(ColumnType::Int)))
     }
 
     /// What a formula sees of a text in a path.
@@ -43,13 +43,6 @@ impl PathColumn {
     pub fn value(&self, text: Option<&str>) -> Result<Scalar, TableError> {
         scalar_of(&self.0, text)
     }
-}
-
-/// The type that `--types` gives the column with this header.
-pub fn given_type(types: &str, name: &str) -> Option<ColumnType> {
-    let variable = names::variables(&[name.to_owned()]).concat();
-    let mut given = types.split(',').filter_map(|part| part.rsplit_once('='));
-    ColumnType::named(given.find(|(given, _)| [name.trim(), &variable].contains(&given.trim()))?.1.trim())
 }
 
 /// Names with the number of equal ones before them: the second `x` of one file is the second `x` of another.

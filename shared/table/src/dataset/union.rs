@@ -1,7 +1,7 @@
 //! Unites the schemas of a dataset's files. Columns are matched by name.
 
 use super::common_type::{caveat, common_field};
-use super::schema::{PathColumn, given_type, numbered, stored_type};
+use super::schema::{PathColumn, numbered, stored_type};
 use crate::cell::MomentKind;
 use crate::columnar::{Spellings, conflict_in, default_type, encode_types};
 use crate::infer::unite_spellings;
@@ -59,7 +59,7 @@ impl<'p> United<'p> {
             }
             return;
         };
-        let (name, given) = (self.name, given_type(types, self.name));
+        let (name, given) = (self.name, names::given_type(types, self.name));
         let differ = |verb: &str, one: &dyn ToString, two: &dyn ToString| {
             format!("column {name:?} {verb} {} in {first} and {} in {second}", one.to_string(), two.to_string())
         };

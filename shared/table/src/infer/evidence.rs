@@ -202,6 +202,8 @@ pub(super) struct Evidence {
     /// Whether a date depends on the order of day and month.
     pub(super) needs_order: bool,
     pub(super) has_short_years: bool,
+    /// Whether a cell ends like a time with an offset other than that of UTC.
+    pub(super) has_offsets: bool,
     /// Whether a text has blanks around it.
     has_blanks: bool,
     /// Whether such blanks are padding.
@@ -216,6 +218,13 @@ pub(super) enum TwinKey {
     Int(i64),
     FloatBits(u64),
     Text(Vec<u8>),
+}
+
+/// Returns whether a time with an offset has that of UTC.
+fn is_utc(time: &[u8]) -> bool {
+    let sign = time.iter().rposition(|byte| b"+-".contains(byte));
+    time.last().is_some_and(u8::is_ascii_alphabetic)
+        || sign.is_some_and(|sign| time[sign + 1..].iter().all(|byte| b"0:".contains(byte)))
 }
 
 impl Evidence {
@@ -298,6 +307,8 @@ impl Evidence {
         self.convertible += u64::from(is_amount(text));
         let iso = MomentKind::of(text);
         let written = if iso.is_none() { WrittenMoment::parse(text) } else { None };
+        let kind = iso.or(written.map(|moment| moment.kind));
+        self.has_offsets |= kind == Some(MomentKind::Absolute) && !is_utc(text);
         for (tally, order) in self.dates.iter_mut().zip([DateOrder::Dmy, DateOrder::Mdy]) {
             let written = written.filter(|moment| moment.microseconds(rules.date_order.unwrap_or(order)).is_some());
             if let Some(moment) = written {
@@ -337,6 +348,7 @@ impl Evidence {
         self.written.merge(&later.written, file);
         self.needs_order |= later.needs_order;
         self.has_short_years |= later.has_short_years;
+        self.has_offsets |= later.has_offsets;
         self.trims |= later.trims;
         self.twins = self.twins.take().or_else(|| later.twins.clone());
     }

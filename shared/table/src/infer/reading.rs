@@ -3,9 +3,16 @@
 use super::Inferred;
 use super::evidence::{DateTally, Evidence, First, NumberTally};
 use crate::cell::{MomentKind, is_null_word, null_hint, parse_float};
-use crate::dataset::given_type;
+use crate::names::given_type;
 use quipu_spec::job::{ColumnType, DateOrder, NumberFormat, TableColumn, TableFormat};
 use std::collections::BTreeSet;
+
+/// The functions whose result depends on a time zone.
+const CALENDAR_FUNCTIONS: [&str; 12] =
+    ["year", "quarter", "month", "week", "day", "weekday", "yearday", "hour", "minute", "date", "trunc", "date_format"];
+/// The words with which the names of time zones begin.
+const ZONE_AREAS: [&str; 11] =
+    ["utc", "etc", "africa", "america", "antarctica", "asia", "atlantic", "australia", "europe", "indian", "pacific"];
 
 /// What is known about a table of text besides its bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -223,6 +230,18 @@ impl Settled<'_> {
             };
             doubts.push(format!(
                 "column {name:?} has times without an offset, which are taken as UTC; --types {name}=string keeps them for {remedy}"
+            ));
+        }
+        let names =
+            |words: &[&str]| self.rules.calculated.iter().any(|named| words.iter().any(|word| named.contains(*word)));
+        if reading.moments == Some(MomentKind::Absolute)
+            && seen.has_offsets
+            && names(&CALENDAR_FUNCTIONS)
+            && !names(&ZONE_AREAS)
+        {
+            doubts.push(format!(
+                "column {name:?} has times with an offset, but formulas take them in UTC; give the zone, as in \
+                 month({name}, \"Europe/Berlin\")"
             ));
         }
         reading.warning = (!doubts.is_empty()).then(|| doubts.join("; "));

@@ -60,7 +60,7 @@ pub(crate) fn timestamp(spelling: Spelling, cell: &[u8]) -> Option<(i64, bool)> 
 
 /// Returns the decimal separator for numbers that are written beside the table's own. Between commas, one column of
 /// floats with a point is enough to keep the point.
-pub(crate) fn decimal_separator(schema: &TableSchema) -> u8 {
+pub fn decimal_separator(schema: &TableSchema) -> u8 {
     let separator = |column: &TableColumn| column.spelling.numbers.map_or(b'.', |format| format.decimal);
     let has_point = |column: &TableColumn| column.ty == ColumnType::Float && separator(column) == b'.';
     if schema.delimiter == b',' && schema.columns.iter().any(has_point) {

@@ -110,7 +110,11 @@ def pairs() -> None:
             write(f"{directory}/{name}.parquet", columns, store_schema=False)
 
 
+def float32() -> None:
+    write("float32.parquet", {"p": pa.array([0.1, 19.99], pa.float32()), "n": [1, 2]})
+
+
 if __name__ == "__main__":
     os.chdir(Path(__file__).parent)
-    for step in (times, checksums, old_writers, big_endian, pairs):
+    for step in (times, checksums, old_writers, big_endian, pairs, float32):
         step()

@@ -51,8 +51,9 @@ fn bodies() -> Vec<(&'static str, Value)> {
         job(json!({ "sample": { "formula": "1", "name": "y", "rows": 1, "seed": 1,
                                 "draws": [{ "name": "x", "distribution": distribution }] } }))
     };
-    let table =
-        json!({ "format": "ndjson", "delimiter": 44, "columns": [{ "name": "a", "variable": "a", "ty": "int" }] });
+    let spelling = json!({ "numbers": { "decimal": 44, "thousands": 46 } });
+    let column = json!({ "name": "a", "variable": "a", "ty": "int", "spelling": spelling });
+    let table = json!({ "format": "ndjson", "delimiter": 44, "columns": [column] });
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
     let shared = json!({ "path": file, "version": { "bytes": 1, "modified_us": 1 } });
     let map = job(json!({ "map": { "formula": "a", "name": "y", "schema": table, "input": { "shared": shared } } }));
@@ -67,6 +68,7 @@ fn bodies() -> Vec<(&'static str, Value)> {
     let histogram = json!([{ "histogram": { "lo": 0.0, "hi": 1.0, "bins": 2 } }, { "top": { "rows": 1 } }, { "bottom": { "rows": 1 } }]);
     let lookup = json!({ "schema": table, "digest": "d", "bytes": 1, "path": file });
     let ints = |int: i64| json!([{ "int": int }]);
+    let grouped = with(axis(json!({ "list": ints(1) })), "by", json!(["x"]));
     let jobs = vec![
         with(
             with(with(eval.clone(), "queue", queue), "deadline_ms", json!(1)),
@@ -82,6 +84,8 @@ fn bodies() -> Vec<(&'static str, Value)> {
             histogram,
         ),
         with(axis(json!({ "list": ints(1) })), "reductions", json!([{ "auto_histogram": { "bins": 2 } }])),
+        with(axis(json!({ "list": ints(1) })), "end_row", json!(1)),
+        with(with(grouped, "reductions", json!(["count"])), "limit", json!(1)),
         draw(json!({ "integer": [0, 0] })),
         draw(json!({ "integer": [-1, -1] })),
         draw(json!({ "choice": ints(1) })),

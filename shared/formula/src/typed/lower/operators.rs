@@ -27,7 +27,7 @@ impl Lowerer<'_> {
             Operator::Div => self.arithmetic("/", B::DivInt, B::DivFloat, a, b),
             Operator::Mod => self.arithmetic("%", B::RemInt, B::Math(Function2::Rem), a, b),
             Operator::Exp => self.pair(Function2::Pow, "^", a, b),
-            _ => match crate::typed::comparison_of(operator) {
+            _ => match crate::tree::comparison_of(operator) {
                 Some(comparison) => self.comparison(comparison, a, b),
                 None => untyped("it has an operator that is not for numbers"),
             },

@@ -36,7 +36,7 @@ impl Lowerer<'_> {
 
     /// Lowers a comparison of a text column with a constant string. Returns `None` for other operands.
     pub(super) fn text_comparison(&mut self, operator: &Operator, [left, right]: [&Node; 2]) -> Option<Lowered<Term>> {
-        let comparison = crate::typed::comparison_of(operator)?;
+        let comparison = crate::tree::comparison_of(operator)?;
         let (column, test) = match (self.text_column(left), self.text_column(right)) {
             (Some(column), None) => (column, TextTest::Compare(comparison, self.text(right)?)),
             (None, Some(column)) => (column, TextTest::Compare(comparison.exchanged(), self.text(left)?)),

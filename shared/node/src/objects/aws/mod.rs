@@ -12,7 +12,7 @@ use super::reason::AWS_REMEDY;
 use super::transport::Connector;
 use object_store::StaticCredentialProvider;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredentialProvider};
-use profiles::{Profiles, Section};
+use profiles::{ProfileSection, Profiles};
 use std::sync::{Arc, OnceLock};
 use temporary::{Issuer, TemporaryCredentials, credential};
 
@@ -110,7 +110,7 @@ fn configure() -> Result<AmazonS3Builder, ObjectError> {
     })
 }
 
-fn has_identity(profile: &Section) -> bool {
+fn has_identity(profile: &ProfileSection) -> bool {
     IDENTITY_KEYS.iter().any(|key| profile.get(key).is_some())
 }
 
@@ -197,7 +197,7 @@ impl Resolver<'_> {
         }
     }
 
-    fn sts_endpoint(&self, profile: &Section) -> String {
+    fn sts_endpoint(&self, profile: &ProfileSection) -> String {
         let given = variable("AWS_ENDPOINT_URL_STS").or_else(|| variable("AWS_ENDPOINT_URL"));
         given.or_else(|| self.profiles.endpoint(profile, "sts").map(Into::into)).unwrap_or_else(|| {
             let suffix = if self.region.starts_with("cn-") { ".cn" } else { "" };

@@ -12,9 +12,9 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The settings of one section. A nested key is joined to its parent's: `s3.endpoint_url`.
 #[derive(Clone, Default)]
-pub(super) struct Section(BTreeMap<String, String>);
+pub(super) struct ProfileSection(BTreeMap<String, String>);
 
-impl Section {
+impl ProfileSection {
     /// Returns a value that is not empty.
     pub(super) fn get(&self, key: &str) -> Option<&str> {
         self.0.get(key).map(String::as_str).filter(|value| !value.is_empty())
@@ -23,7 +23,7 @@ impl Section {
 
 /// The sections of both files, by their names in the configuration file: `profile NAME`, `services NAME`.
 #[derive(Default)]
-pub(super) struct Profiles(BTreeMap<String, Section>);
+pub(super) struct Profiles(BTreeMap<String, ProfileSection>);
 
 impl Profiles {
     /// Reads both files. A missing file has no profiles, and neither has an unreadable one unless `is_needed`: a
@@ -83,12 +83,12 @@ impl Profiles {
         }
     }
 
-    pub(super) fn profile(&self, name: &str) -> Option<&Section> {
+    pub(super) fn profile(&self, name: &str) -> Option<&ProfileSection> {
         self.0.get(&format!("profile {name}"))
     }
 
     /// Returns the endpoint that a profile sets for a service, such as `s3`.
-    pub(super) fn endpoint<'a>(&'a self, profile: &'a Section, service: &str) -> Option<&'a str> {
+    pub(super) fn endpoint<'a>(&'a self, profile: &'a ProfileSection, service: &str) -> Option<&'a str> {
         let services = profile.get("services").and_then(|name| self.0.get(&format!("services {name}")));
         services.and_then(|services| services.get(&format!("{service}.endpoint_url"))).or(profile.get("endpoint_url"))
     }
