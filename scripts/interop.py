@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -129,10 +130,19 @@ def delimiter(form: str) -> str:
     return "\t" if form == "tsv" else ","
 
 
+def sheet_value(cell: object) -> object:
+    """Gives a column one type: long ints and exact times are text in a sheet, and openpyxl makes whole floats ints."""
+    if isinstance(cell, datetime):
+        return cell.isoformat()
+    if isinstance(cell, str) and re.fullmatch(r"-?\d{16,}", cell):
+        return int(cell)
+    return float(cell) if isinstance(cell, int) and abs(cell) >= 10**15 else cell
+
+
 def read_pyarrow(path: str, form: str) -> Table:
     if form == "xlsx":
         header, *rows = import_module("openpyxl").load_workbook(path).active.values
-        return pa.Table.from_pylist([dict(zip(header, row, strict=True)) for row in rows])
+        return pa.Table.from_pylist([dict(zip(header, map(sheet_value, row), strict=True)) for row in rows])
     if form == "ndjson":
         return import_module("pyarrow.json").read_json(path)
     if form == "parquet":
@@ -306,8 +316,8 @@ def read_all(readers: list[str]) -> int:
             formats = of_partitions if "--partition-by" in output.arguments else of_files
             if output.format not in formats.split() or (reader == "spark" and not output.is_portable):
                 continue
-            # It cannot open any Arrow file with an extension type.
-            if label.startswith("polars 1.") and output.name == "uuid.arrow":
+            # It lacks two parts of the Arrow format: extension types, and uncompressed buffers in a compressed batch.
+            if label.startswith("polars 1.") and output.name.endswith(("uuid.arrow", "lz4.arrow", "zstd.arrow")):
                 continue
             try:
                 problems = list(differences(output, read(output.name, output.format), reader))
