@@ -4,7 +4,7 @@ use super::sheet_archive::{check_archive, damaged};
 use calamine::{Data, Dimensions, ExcelDateTime, Ods, Reader, Sheet, SheetType, SheetVisible, Xlsx};
 use quipu_calc::render::write_csv_text;
 use quipu_calc::table::cell::{CellKind, classify};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Seek, Write};
 
 /// The largest sheet that spreadsheet programs write.
@@ -174,6 +174,8 @@ fn convert(
     let merged = merged.iter().filter(|area| area.end.0 > area.start.0).map(|area| (area.start, area.end.0)).collect();
     let mut rows =
         RowWriter { out, left, right, line: 0, row: 0, cells: BTreeMap::new(), merged, carried: BTreeMap::new() };
+    // The columns that have had a number as text, and so may be read with a decimal comma.
+    let mut spelled = BTreeSet::new();
     cells(&mut |position, value, _| {
         if *value == Data::Empty || is_total(position) {
             return Ok(());
@@ -184,7 +186,18 @@ fn convert(
                 format!("the number in {cell} is merged over several rows, and counts once for each; unmerge it to count it once")
             });
         }
-        rows.add(position, field_of(value))
+        let mut field = field_of(value);
+        match value {
+            Data::String(text) if has_separators(text) => drop(spelled.insert(position.1)),
+            // With a decimal comma 1.125 would be 1125, but 1.1250 is an error.
+            Data::Float(number)
+                if spelled.contains(&position.1) && number.abs() < 1e3 && field.iter().rev().nth(3) == Some(&b'.') =>
+            {
+                field.push(b'0')
+            }
+            _ => {}
+        }
+        rows.add(position, field)
     })?;
     rows.end_row()?;
     rows.out.flush()?;
@@ -238,6 +251,11 @@ impl RowWriter<'_> {
     }
 }
 
+/// Returns whether a text is a number with a comma or a point.
+fn has_separators(text: &str) -> bool {
+    text.contains([',', '.']) && !text.contains(char::is_alphabetic)
+}
+
 /// Returns a cell as a CSV field. A text that looks like a number is quoted, which tells inference that it is text.
 fn field_of(value: &Data) -> Vec<u8> {
     let text = match value {
@@ -289,5 +307,21 @@ fn moment_text(moment: &ExcelDateTime) -> String {
         ..1.0 => time,
         _ if days.fract() == 0.0 => date,
         _ => format!("{date}T{time}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_numeric_cell_below_decimal_commas_does_not_look_like_thousands() {
+        let (text, number) = (Data::String("1,5".into()), Data::Float(1.125));
+        let sheet = [((0, 0), &text), ((0, 1), &number), ((1, 0), &number), ((1, 1), &number)];
+        let mut cells =
+            |tell: CellSink<'_>| sheet.iter().try_for_each(|(position, value)| tell(*position, value, false));
+        let mut csv = Vec::new();
+        convert(&mut cells, &[], &[], false, &mut csv).unwrap();
+        assert_eq!(String::from_utf8(csv).unwrap(), "\"1,5\",1.125\n1.1250,1.125\n");
     }
 }
