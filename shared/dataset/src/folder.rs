@@ -71,21 +71,6 @@ pub(crate) fn dataset_folders(path: &str) -> Vec<&str> {
         .collect()
 }
 
-/// Refuses a URL whose scheme is not supported, which would otherwise be taken for a local path.
-pub(crate) fn check_scheme(location: &str) -> Result<(), DatasetError> {
-    let is_scheme = |scheme: &&str| {
-        scheme.starts_with(|sign: char| sign.is_ascii_alphabetic())
-            && scheme.chars().all(|sign| sign.is_ascii_alphanumeric() || "+-.".contains(sign))
-    };
-    match location.split_once("://").map(|(scheme, _)| scheme).filter(is_scheme) {
-        Some(scheme) if !is_url(location) => Err(DatasetError::InvalidOptions {
-            message: format!("the URL scheme {scheme}:// is not supported"),
-            hint: Some("write to s3:// (also for s3a), gs://, az:// (also for abfss) or a local path"),
-        }),
-        _ => Ok(()),
-    }
-}
-
 /// A local directory or object store prefix that holds a dataset. Its methods block.
 #[derive(Clone)]
 pub struct DatasetFolder {
@@ -98,12 +83,11 @@ impl DatasetFolder {
     /// Refers to the dataset at a path or URL.
     ///
     /// # Errors
-    /// If `location` is empty, or has an unknown URL scheme.
+    /// If `location` is empty.
     pub fn new(location: &str, limits: &LimitsConfig) -> Result<Self, DatasetError> {
         if location.is_empty() {
             return Err(DatasetError::options("the name of the directory is empty"));
         }
-        check_scheme(location)?;
         let root = format!("{}/", location.trim_end_matches('/'));
         Ok(Self { root, stores: Arc::new(ObjectStores::of_user(limits)) })
     }

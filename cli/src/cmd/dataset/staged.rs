@@ -73,7 +73,6 @@ impl StagedOutput {
         limits: &LimitsConfig,
     ) -> Result<Option<Self>, Failure> {
         let target = output.and_then(Path::to_str).unwrap_or_default();
-        OutputTarget::check_scheme(target)?;
         let is_folder = is_folder(target.as_ref());
         if !is_folder && args != DatasetArgs::default() {
             return Err(Failure::usage(

@@ -6,7 +6,7 @@ pub(crate) mod encode;
 pub mod split;
 
 use crate::error::DatasetError;
-use crate::folder::{DatasetFolder, DatasetRun, Manifest, SeenManifest, check_scheme, dataset_folders, new_run_id};
+use crate::folder::{DatasetFolder, DatasetRun, Manifest, SeenManifest, dataset_folders, new_run_id};
 use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::{Codec, same_name};
 use quipu_calc::table::dataset::may_append;
@@ -71,17 +71,11 @@ pub struct OutputTarget {
 }
 
 impl OutputTarget {
-    /// Refuses a URL with an unknown scheme, which would otherwise be written as a local path.
-    pub fn check_scheme(location: &str) -> Result<(), DatasetError> {
-        check_scheme(location)
-    }
-
     /// Validates a path or URL, without accessing it.
     ///
     /// # Errors
     /// For a web URL or an unknown scheme, and for options that do not fit the location.
     pub fn new(location: &str, options: WriteOptions, limits: &LimitsConfig) -> Result<Self, DatasetError> {
-        check_scheme(location)?;
         if is_url(location)
             && ObjectUrl::parse(location).map_err(|error| DatasetError::object(location, error))?.is_web()
         {
