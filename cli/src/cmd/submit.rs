@@ -37,6 +37,7 @@ Examples:
   quipu submit sample 'x' -n 1000 --draw 'x=uniform(0,1)' --cron '30 6 * * MON-FRI' --tz Europe/Paris
   quipu submit eval -f formulas.txt --each
   quipu submit batch jobs.ndjson")]
+#[allow(clippy::large_enum_variant, reason = "a process has one value of it")]
 pub(crate) enum SubmitCommand {
     /// Evaluate formulas
     Eval(EvalSubmit),

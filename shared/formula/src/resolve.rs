@@ -223,7 +223,7 @@ impl<'a> Resolver<'a> {
         while let Some(node) = pending.pop().map(unwrapped) {
             match form(node) {
                 Some(Form::If([_, yes, no]) | Form::Try([yes, no]) | Form::NullIf([yes, no])) => {
-                    pending.extend([yes, no])
+                    pending.extend([yes, no]);
                 }
                 Some(Form::Coalesce(values)) => pending.extend(values),
                 Some(Form::IsNull(_)) => {}

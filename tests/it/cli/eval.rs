@@ -189,14 +189,14 @@ fn hostile_formulas_hurt_nobody() {
 }
 
 #[test]
-fn what_is_empty_or_cut_is_noted_without_a_terminal() {
+fn formulas_warn_without_a_terminal() {
     for (command, word) in [
         (&["eval", "7 * 2", "x = 5"][..], "=="),
         (&["sweep", "max(x, 1,000)", "--over", "x=1,2"][..], "comma"),
         (&["sample", "7 // x", "-n", "1", "--draw", "x=uniform(0,1)"][..], "floor_div"),
     ] {
         let (_, notes) = run(command).ends(0);
-        assert!(notes.starts_with("note: ") && notes.contains(word), "{command:?}: {notes}");
+        assert!(notes.starts_with("warning: ") && notes.contains(word), "{command:?}: {notes}");
         run(&[command, &["-q"]].concat()).ok();
     }
 }

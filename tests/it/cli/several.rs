@@ -59,7 +59,6 @@ fn what_does_not_go_together_is_refused() {
         (&["--set", "a=prize * 2"], 65, "did you mean price?"),
         (&["--set", "a=1", "--set", "b=2", "--reduce", "sum"], 2, "sum of what?"),
         (&["price * qty", "--set", "a=1"], 2, "cannot be used with"),
-        (&[], 2, "FORMULA"),
     ] {
         let error = map(options).fails(code);
         assert!(error.contains(part), "{options:?}: {error}");

@@ -12,7 +12,8 @@ use std::time::Duration;
 const ROWS: &str = "x=0.0:1.0/3000000";
 /// Terms of its formula.
 const TERMS: usize = 200;
-const AWAY: &str = "the master is unreachable; waiting for it (the job continues)";
+/// "(the job continues)" follows, unless the request for the number of workers is the first to fail.
+const AWAY: &str = "the master is unreachable; waiting for it";
 /// Ten times what the work takes.
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -61,7 +62,10 @@ fn lose_master(cluster: &mut Cluster, command: &mut Following) {
         (cluster.rows_done() > 0).then_some(())
     });
     cluster.master.kill();
-    wait_for("a word of it", START_PATIENCE, || command.said().contains(AWAY).then_some(()));
+    wait_for("the warning about the master", START_PATIENCE, || {
+        assert!(!command.has_ended(), "{}", command.said());
+        command.said().contains(AWAY).then_some(())
+    });
     assert!(!command.has_ended(), "the job was not over: {}", command.said());
 }
 

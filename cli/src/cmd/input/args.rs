@@ -247,6 +247,15 @@ fn encoding(name: &str) -> Result<TextEncoding, String> {
     })
 }
 
+/// Whether the start of a file is UTF-8 that is not plain ASCII, or all of a short file is UTF-8.
+fn starts_as_utf8(path: &Path) -> bool {
+    const BYTES_MAX: u64 = 1 << 20;
+    let mut bytes = Vec::new();
+    let is_read = std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes)).is_ok();
+    let is_valid = std::str::from_utf8(&bytes).err().is_none_or(|error| error.error_len().is_none());
+    is_read && is_valid && !bytes.contains(&0) && (!bytes.is_ascii() || (bytes.len() as u64) < BYTES_MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -291,13 +300,4 @@ mod tests {
     fn unknown_encoding_is_refused() {
         assert!(dialect("--encoding klingon").is_err());
     }
-}
-
-/// Whether the start of a file is UTF-8 that is not plain ASCII, or all of a short file is UTF-8.
-fn starts_as_utf8(path: &Path) -> bool {
-    const BYTES_MAX: u64 = 1 << 20;
-    let mut bytes = Vec::new();
-    let is_read = std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes)).is_ok();
-    let is_valid = std::str::from_utf8(&bytes).err().is_none_or(|error| error.error_len().is_none());
-    is_read && is_valid && !bytes.contains(&0) && (!bytes.is_ascii() || (bytes.len() as u64) < BYTES_MAX)
 }

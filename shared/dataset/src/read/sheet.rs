@@ -193,7 +193,7 @@ fn convert(
             Data::Float(number)
                 if spelled.contains(&position.1) && number.abs() < 1e3 && field.iter().rev().nth(3) == Some(&b'.') =>
             {
-                field.push(b'0')
+                field.push(b'0');
             }
             _ => {}
         }
