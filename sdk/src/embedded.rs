@@ -12,6 +12,7 @@ use quipu_net::host::memory_bytes_max;
 use quipu_net::wire::WorkerCommand;
 use quipu_node::config::{LimitsConfig, WorkerConfig};
 use quipu_node::files::SharedFolders;
+use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::ids::{Generation, NodeId, Role, WorkerId};
 use quipu_worker::cache::ShardCache;
 use quipu_worker::core::{CoreEvent, Retirement, WorkerIdentity};
@@ -26,6 +27,12 @@ use tokio::task::JoinHandle;
 
 /// Ended jobs that an embedded cluster keeps.
 const JOBS_KEPT_MAX: usize = 1000;
+
+/// The default of `limits.formula.lookup_bytes_max` without a cluster: a quarter of this machine's memory, and at least
+/// a cluster's default.
+pub fn lookup_bytes_max() -> u64 {
+    FormulaLimits::default().lookup_bytes_max.max(memory_bytes_max().unwrap_or(0) / 4)
+}
 
 /// A running embedded cluster.
 pub struct Embedded {

@@ -4,7 +4,7 @@
 
 use quipu_calc::engine::{Engine, Plan};
 use quipu_calc::formula::{Definitions, Evaluator, Formula, FormulaLimits, FormulaType, hostile};
-use quipu_spec::block::{Block, Column, RowState, Values};
+use quipu_spec::block::{Block, Column, Decimals, RowState, Texts, Values};
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
 use quipu_spec::decimal::{Decimal, POWERS_OF_TEN};
 use quipu_spec::evaluation::TierChoice;
@@ -65,11 +65,13 @@ enum Type {
     Date,
     Timestamp,
     Decimal,
+    Text,
 }
 
-const TYPES: [Type; 6] = [Type::Int, Type::Float, Type::Boolean, Type::Date, Type::Timestamp, Type::Decimal];
+const TYPES: [Type; 7] =
+    [Type::Int, Type::Float, Type::Boolean, Type::Date, Type::Timestamp, Type::Decimal, Type::Text];
 
-const COLUMNS: [(&str, ColumnType); 15] = [
+const COLUMNS: [(&str, ColumnType); 17] = [
     ("x", ColumnType::Float),
     ("y", ColumnType::Float),
     ("z", ColumnType::Float),
@@ -84,11 +86,15 @@ const COLUMNS: [(&str, ColumnType); 15] = [
     ("u", ColumnType::Timestamp),
     ("m", ColumnType::Decimal(Some(2))),
     ("n", ColumnType::Decimal(None)),
+    ("o", ColumnType::Decimal(Some(5))),
     ("s", ColumnType::String),
+    ("r", ColumnType::String),
 ];
 
 /// Texts of the column, some of which formulas name.
-const TEXTS: [&str; 6] = ["", "a", "ab", "b", "\u{e4}", "abc"];
+const TEXTS: [&str; 12] =
+    ["", "a", "ab", "b", "\u{e4}", "abc", " A b ", "a,b,,ab", "12", "\u{130}\u{df}\u{3a3}", "abab_%", "2024-02-29"];
+const LIKE_PATTERNS: [&str; 10] = ["", "%", "a%", "%b", "%a%b%", "_", "a_%", "%ab", "ab", "%_\u{df}%"];
 
 const DATE_UNITS: [&str; 5] = ["day", "weeks", "month", "quarter", "years"];
 const TIME_UNITS: [&str; 8] = ["microsecond", "millisecond", "seconds", "minute", "hour", "day", "week", "month"];
@@ -201,7 +207,7 @@ fn expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
         Type::Float => Some(("own_float", Type::Float)),
         Type::Int => Some(("own_int", Type::Int)),
         Type::Boolean => Some(("own_test", Type::Float)),
-        Type::Date | Type::Timestamp | Type::Decimal => None,
+        Type::Date | Type::Timestamp | Type::Decimal | Type::Text => None,
     };
     if let Some((function, of)) = own.filter(|_| choices.one_in(30)) {
         return format!("{function}({}, {})", expression(choices, of, below), expression(choices, of, below));
@@ -258,6 +264,7 @@ fn expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
             let (a, b) = (expression(choices, Type::Int, below), expression(choices, Type::Int, below));
             match choices.below(12) {
                 11 if choices.one_in(4) => format!("int({})", expression(choices, Type::Decimal, below)),
+                11 if choices.one_in(3) => int_of_text(choices, below),
                 11 => int_of_dates(choices, below),
                 0..5 => format!("({a} {} {b})", choices.pick(&["+", "-", "*", "/", "%"])),
                 5 => format!("(-{a})"),
@@ -289,8 +296,9 @@ fn expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
         }
         Type::Date | Type::Timestamp => moment(choices, ty, below),
         Type::Decimal => decimal(choices, below),
+        Type::Text => text(choices, below),
         Type::Boolean => match choices.below(11) {
-            10 => text_test(choices),
+            10 => text_test(choices, below),
             9 => {
                 let text = choices.pick(&["\"2024-02-29\"", "\"1582-10-15\"", "\"someday\""]);
                 let ty = choices.pick(&[Type::Date, Type::Timestamp]);
@@ -389,14 +397,43 @@ fn moment(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
     }
 }
 
-/// What is asked of a column of texts.
-fn text_test(choices: &mut Choices<'_>) -> String {
-    let (a, b) = (choices.pick(&TEXTS), choices.pick(&TEXTS));
-    match choices.below(4) {
-        0 => format!("starts_with(s, \"{a}\")"),
-        1 => format!("contains((\"{a}\", \"{b}\"), s)"),
-        2 => format!("(\"{a}\" {} s)", choices.pick(&["<", "<=", ">", "!="])),
-        _ => format!("(s {} \"{a}\")", choices.pick(&["==", "!=", ">="])),
+/// A condition on texts.
+fn text_test(choices: &mut Choices<'_>, depth: usize) -> String {
+    let (a, b, literal) =
+        (expression(choices, Type::Text, depth), expression(choices, Type::Text, depth), choices.pick(&TEXTS));
+    match choices.below(7) {
+        0 => format!("{}({a}, {b})", choices.pick(&["starts_with", "ends_with", "like", "contains"])),
+        1 => format!("contains((\"{literal}\", \"ab\"), {a})"),
+        2 | 3 => format!("like({a}, \"{}\")", choices.pick(&LIKE_PATTERNS)),
+        4 => format!("regex_matches({a}, \"{}\")", choices.pick(&["^a", "b$", "[0-9]+", "("])),
+        _ => format!("({a} {} {b})", choices.pick(&["<", "<=", ">", ">=", "==", "!="])),
+    }
+}
+
+fn int_of_text(choices: &mut Choices<'_>, depth: usize) -> String {
+    let (a, b) = (expression(choices, Type::Text, depth), expression(choices, Type::Text, depth));
+    match choices.below(3) {
+        0 => format!("str::{}({a}, {b})", choices.pick(&["find", "levenshtein"])),
+        _ => format!("{}({a})", choices.pick(&["len", "str::char_len", "str::code", "int", "hash"])),
+    }
+}
+
+fn text(choices: &mut Choices<'_>, depth: usize) -> String {
+    let (a, b) = (expression(choices, Type::Text, depth), expression(choices, Type::Text, depth));
+    let count = choices.pick(&["0", "1", "2", "-1", "i % 5", "mod(j, 4)"]);
+    match choices.below(12) {
+        0 | 1 => format!("({a} + {b})"),
+        2 | 3 => format!("str::{}({a})", choices.pick(&["to_lowercase", "to_uppercase", "trim", "reverse"])),
+        4 | 5 => format!("str::{}({a}, {count})", choices.pick(&["left", "right", "substring", "repeat", "pad_left"])),
+        6 => format!("str::substring({a}, {count}, {})", choices.below(4)),
+        7 => format!("str::replace({a}, {b}, \"{}\")", choices.pick(&TEXTS)),
+        8 => format!("str::part({a}, {b}, {count})"),
+        9 => format!("{}({a}, {b})", choices.pick(&["min", "max", "coalesce", "nullif"])),
+        10 => {
+            let ty = choices.pick(&TYPES);
+            format!("str({})", expression(choices, ty, depth))
+        }
+        _ => format!("if({}, {a}, {b})", expression(choices, Type::Boolean, depth)),
     }
 }
 
@@ -436,7 +473,9 @@ fn leaf(choices: &mut Choices<'_>, ty: Type) -> String {
         }
         (Type::Timestamp, _) => choices.pick(&["t", "u"]).into(),
         (Type::Decimal, 0) => choices.pick(&["dec(\"0.19\")", "dec(\"-100\")", "dec(0)", "dec(2.50)"]).into(),
-        (Type::Decimal, _) => choices.pick(&["m", "n"]).into(),
+        (Type::Decimal, _) => choices.pick(&["m", "m", "o", "n"]).into(),
+        (Type::Text, 0) => format!("\"{}\"", choices.pick(&TEXTS)),
+        (Type::Text, _) => choices.pick(&["s", "r"]).into(),
     }
 }
 
@@ -495,12 +534,15 @@ fn moments(rows: usize, kind: usize, range: &RangeInclusive<i64>, mut next: impl
     (0..rows).map(one).collect()
 }
 
-/// Decimals of any number of digits, some with the greatest.
-fn decimals(rows: usize, kind: usize, places: Option<u8>, mut next: impl FnMut() -> u64) -> Vec<Decimal> {
+/// Decimals of any number of digits, some with the greatest. Those that fit in 64 bits are stored so.
+fn decimals(rows: usize, kind: usize, places: Option<u8>, mut next: impl FnMut() -> u64) -> Decimals {
+    let is_narrow = places.is_some() && next().is_multiple_of(2);
     let one = |_| {
         let word = next();
         let places = places.unwrap_or((word % 5) as u8 * if kind == 0 { 7 } else { 1 });
         let units = match (kind, word / 8 % 16) {
+            (0, _) if is_narrow => INTS[(word / 8 % 18) as usize].max(-i64::MAX).into(),
+            (2, digits) if is_narrow => ((word / 128).cast_signed() >> (3 * digits)).into(),
             (0, 0) => POWERS_OF_TEN[38] - 1 - i128::from(word % 3),
             (0, 1) => 1 - POWERS_OF_TEN[38],
             (1, _) => i128::from(word / 128 % 2_000_001) - 1_000_000,
@@ -510,7 +552,20 @@ fn decimals(rows: usize, kind: usize, places: Option<u8>, mut next: impl FnMut()
         };
         Decimal::new(if word.is_multiple_of(2) { units } else { -units }, places).expect("at most 38 digits")
     };
-    (0..rows).map(one).collect()
+    let mut column = Decimals::with_scale(places);
+    (0..rows).map(one).for_each(|value| column.push(value));
+    column
+}
+
+/// Texts, one for each row or as codes of a dictionary.
+fn texts(rows: usize, kind: usize, mut next: impl FnMut() -> u64) -> Texts {
+    let codes: Vec<u32> = (0..rows).map(|_| (next() % TEXTS.len() as u64) as u32).collect();
+    if kind == 0 {
+        return codes.iter().map(|code| TEXTS[*code as usize]).collect();
+    }
+    let mut column = Texts::default();
+    column.append_coded(&Arc::new(TEXTS.into_iter().collect()), &codes);
+    column
 }
 
 /// Columns of one block: edges, ordinary numbers, or both, with nulls in some.
@@ -544,9 +599,7 @@ pub fn block(choices: &mut Choices<'_>, rows: usize) -> Block {
             ColumnType::Date => Column::Date(moments(rows, kind, &DATES, next)),
             ColumnType::Timestamp => Column::Timestamp(moments(rows, kind, &TIMESTAMPS, next)),
             ColumnType::Decimal(places) => Column::Decimal(decimals(rows, kind, places, next)),
-            ColumnType::String => {
-                Column::String((0..rows).map(|_| TEXTS[(next() % TEXTS.len() as u64) as usize].to_owned()).collect())
-            }
+            ColumnType::String => Column::String(texts(rows, kind, next)),
             ColumnType::Boolean => Column::Boolean((0..rows).map(|_| next().is_multiple_of(2)).collect()),
         });
         nulls.push(choices.one_in(6).then(|| (0..rows).map(|_| choices.word().is_multiple_of(16)).collect()));
@@ -642,8 +695,12 @@ fn compare_values(ours: &Values, theirs: &Values, what: &str, block: &Block) {
             assert!(differs.is_none(), "{what}: {:?}", differs.map(|row| (a[row], b[row], inputs(row))));
         }
         (Column::Decimal(a), Column::Decimal(b)) => {
+            let differs = valid().find(|row| a.get(*row) != b.get(*row));
+            assert!(differs.is_none(), "{what}: {:?}", differs.map(|row| (a.get(row), b.get(row), inputs(row))));
+        }
+        (Column::String(a), Column::String(b)) => {
             let differs = valid().find(|row| a[*row] != b[*row]);
-            assert!(differs.is_none(), "{what}: {:?}", differs.map(|row| (a[row], b[row], inputs(row))));
+            assert!(differs.is_none(), "{what}: {:?}", differs.map(|row| (&a[row], &b[row], inputs(row))));
         }
         (Column::Boolean(a), Column::Boolean(b)) => {
             let differs = valid().find(|row| a[*row] != b[*row]);

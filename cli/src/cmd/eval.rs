@@ -12,9 +12,14 @@ use crate::output::eval::{EvalWriter, Item};
 use clap::Args;
 use quipu_api::driver::{self, EvalRunner};
 use quipu_api::eval::Outcome;
+use quipu_calc::TierChoice;
+use quipu_calc::program::JobProgram;
 use quipu_calc::render::write_eval_line;
 use quipu_dataset::encode::OUTCOME_CELLS;
+use quipu_master_core::jobs::admission::Admission;
+use quipu_node::files::SharedFolders;
 use quipu_spec::job::{JobKind, JobSpec, RowFormat};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -62,17 +67,62 @@ pub(crate) struct EvalJob {
     pub(crate) job: JobArgs,
 }
 
+/// The most formulas that are evaluated without starting a cluster.
+const DIRECT_FORMULAS_MAX: usize = 16;
+
 impl EvalArgs {
-    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+    /// Evaluates a few formulas on this thread, which takes less time than starting an embedded cluster. Returns
+    /// `None`, having printed nothing, if the command needs a job or would be refused: [`Self::run`] then handles it.
+    pub(crate) fn run_directly(&self, context: &Context) -> Option<Result<(), Failure>> {
+        let (config, formulas) = (context.config(), &self.job.formulas);
+        let is_plain = config.client.cluster.is_none()
+            && config.telemetry.otlp_endpoint.is_none()
+            && self.output.output.is_none()
+            && self.job.job.needs_no_job()
+            && (1..=DIRECT_FORMULAS_MAX).contains(&formulas.len());
+        if !is_plain {
+            return None;
+        }
+        let format = self.format(context).ok()?;
+        let mut spec = self.job.spec(context, formulas.clone()).ok()?;
+        // A user-defined function may run for long, so it must be possible to interrupt it.
+        if !spec.symbols.definitions.is_empty() {
+            return None;
+        }
+        Admission::new(&config.limits, &BTreeMap::new(), SharedFolders::Any).admit_new(&mut spec).ok()?;
+        let program = JobProgram::compile(&spec, &config.limits.formula, TierChoice::Auto).ok()?;
+        let print = || {
+            program.notes().iter().for_each(|warning| context.ui.warn(warning));
+            context.ui.check_strict()?;
+            let mut out = self.output.open_for_text(&context.ui, format, OUTCOME_CELLS)?;
+            let mut writer = self.writer(context, format);
+            writer.inner_mut().expect(formulas.iter().cloned().map(Item::Formula).collect());
+            let written = writer.push(&program.evaluate_formulas(formulas), &mut out);
+            written.and_then(|()| writer.finish(&mut out)).map_err(|error| out.failure(&error))?;
+            end(writer, out)
+        };
+        Some(print())
+    }
+
+    fn format(&self, context: &Context) -> Result<Format, Failure> {
         let format = self.output.format_or(context, Format::Plain)?.for_text("values of formulas")?;
         self.output.refuse_codec("values of formulas")?;
-        self.job.check()?;
+        Ok(format)
+    }
+
+    fn writer(&self, context: &Context, format: Format) -> ByLine<EvalWriter> {
         let alone = self.job.formulas.len() == 1;
+        ByLine::new(EvalWriter::new(format, alone, Box::new(io::stderr()), context.ui.colour))
+    }
+
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let format = self.format(context)?;
+        self.job.check()?;
         let mut batch = self.job.batch()?;
         let session = Session::open(context).await?;
         let mut out = self.output.open_for_text(&session.ui, format, OUTCOME_CELLS)?;
         session.signals.leftover(out.temporary());
-        let mut writer = ByLine::new(EvalWriter::new(format, alone, Box::new(io::stderr()), context.ui.colour));
+        let mut writer = self.writer(context, format);
         let mut jobs = 0;
         let deadline = self.job.job.deadline().map(|time| Instant::now() + time);
         loop {
@@ -108,11 +158,16 @@ impl EvalArgs {
             };
             driver::evaluate(&*session.service, spec, &mut output).await?;
         }
-        let mut writer = writer.into_inner();
-        writer.end(&mut out).map_err(|error| out.failure(&error))?;
-        out.commit()?;
-        writer.verdict()
+        end(writer, out)
     }
+}
+
+/// Ends the output, and fails if a formula did.
+fn end(writer: ByLine<EvalWriter>, mut out: Destination) -> Result<(), Failure> {
+    let mut writer = writer.into_inner();
+    writer.end(&mut out).map_err(|error| out.failure(&error))?;
+    out.commit()?;
+    writer.verdict()
 }
 
 impl EvalJob {

@@ -5,7 +5,7 @@ use crate::cmd::{Context, Session};
 use crate::failure::{Exit, Failure};
 use clap::{Args, FromArgMatches};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use quipu_calc::lookup::{LoadedLookup, check_size, describe_table};
+use quipu_calc::lookup::{LoadedLookup, check_size, describe_file, describe_table};
 use quipu_calc::reduce::split_list;
 use quipu_spec::dataset::PartPlace;
 use quipu_spec::job::{ColumnType, JobSpec};
@@ -102,8 +102,12 @@ impl LookupArgs {
                 failure
             })?;
             input.type_open_ends(join);
-            let lookup =
-                JobLookup { table: hand_over(session, &input).await?, join: LookupJoin { missing, ..join.clone() } };
+            // Cached results are found by the digest of the table's bytes.
+            let table = match session.remote || spec.queue.cache {
+                true => hand_over(session, &input).await?,
+                false => in_place(session, &input)?,
+            };
+            let lookup = JobLookup { table, join: LookupJoin { missing, ..join.clone() } };
             if spec.lookups.insert(name.clone(), lookup).is_some() {
                 return Err(Failure::usage(format!("the name {name} is given to two lookups")));
             }
@@ -198,6 +202,13 @@ pub(crate) fn load(session: &Session, input: &InputTable, join: &LookupJoin) -> 
     let bytes = std::fs::read(path).map_err(unreadable)?;
     let table = describe_table(input.schema.clone(), &bytes[..]).map_err(unreadable)?;
     Ok(Arc::new(LoadedLookup::new(JobLookup { table, join: join.clone() }, bytes.into())))
+}
+
+/// The table of a lookup for the cluster in this process, which reads only the needed columns from its file.
+fn in_place(session: &Session, input: &InputTable) -> Result<LookupTable, Failure> {
+    let path = file_of(session, input)?;
+    describe_file(input.schema.clone(), path.to_string_lossy().into_owned())
+        .map_err(|error| Failure::read(&error, &path.display()))
 }
 
 /// Makes the table of a lookup readable for the master.

@@ -250,6 +250,15 @@ impl Context {
         &self.loaded.config
     }
 
+    /// Without a cluster, lookups may use more of this machine's memory than a shared node allows by default.
+    fn fit_limits_to_machine(&mut self) {
+        let is_set =
+            self.loaded.sources.get("limits.formula.lookup_bytes_max").is_some_and(|source| source != "default");
+        if self.config().client.cluster.is_none() && !is_set {
+            self.loaded.config.limits.formula.lookup_bytes_max = quipu_sdk::embedded::lookup_bytes_max();
+        }
+    }
+
     /// For commands that need a cluster outside this process: an embedded one has nothing to show.
     fn require_cluster(&self) -> Result<(), Failure> {
         match self.config().client.cluster {
@@ -448,6 +457,9 @@ const WATCHED_LOG_LEVEL: &str = "error,quipu_node::objects=warn";
 /// Runs the command line.
 pub(crate) fn main() -> ExitCode {
     completions::answer_shell();
+    if let Some(cli) = parse_eval() {
+        return start(cli);
+    }
     // To build and to free all commands takes longer than a formula, so one is done once and the other never.
     let commands = Box::leak(Box::new(Cli::command()));
     let arguments = argv::mark_formulas(std::env::args_os(), commands);
@@ -474,6 +486,20 @@ pub(crate) fn main() -> ExitCode {
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Exit::Usage as u8));
         }
     };
+    start(cli)
+}
+
+/// Parses `quipu eval` without building the other commands, which takes longer than the rest of it. Returns `None` for
+/// other commands, for help and for errors.
+fn parse_eval() -> Option<Cli> {
+    std::env::args_os().nth(1).filter(|command| command == "eval")?;
+    let eval = <eval::EvalArgs as clap::Args>::augment_args(clap::Command::new("eval"));
+    let root = <Globals as clap::Args>::augment_args(clap::Command::new("quipu")).subcommand(eval);
+    let arguments = argv::mark_formulas(std::env::args_os(), &root);
+    Cli::from_arg_matches_mut(&mut root.try_get_matches_from(arguments).ok()?).ok()
+}
+
+fn start(cli: Cli) -> ExitCode {
     let ui = Terminal::detect(&cli.globals);
     if cli.command.is_node() && init::is_first_process() {
         return init::run_in_child().unwrap_or_else(|error| {
@@ -502,6 +528,16 @@ fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
         // Jobs, results and secrets are their owner's alone, in every file that is made from now on.
         umask(Mode::S_IRWXG | Mode::S_IRWXO);
     }
+    let trace = quipu_node::telemetry::new_trace(loaded.config.telemetry.sample_ratio);
+    let mut context = Context { loaded, sources, ui, config_file: cli.globals.config.clone(), trace };
+    if let Command::Eval(args) = &cli.command
+        && let Some(result) = args.run_directly(&context)
+    {
+        return result;
+    }
+    if cli.command.needs_runtime() && !cli.command.is_node() {
+        context.fit_limits_to_machine();
+    }
     let mut runtime = if cli.command.needs_runtime() {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         builder.worker_threads(RUNTIME_THREADS);
@@ -516,11 +552,9 @@ fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
     // Nodes start to export when they know their names.
     let mut span = {
         let _within = runtime.enter();
-        command::begin(&loaded.config, &cli.command)?
+        command::begin(context.config(), &cli.command)?
     };
-    let trace =
-        span.context().unwrap_or_else(|| quipu_node::telemetry::new_trace(loaded.config.telemetry.sample_ratio));
-    let context = Context { loaded, sources, ui, config_file: cli.globals.config.clone(), trace };
+    context.trace = span.context().unwrap_or(trace);
     let result = runtime.block_on(cli.command.run(&context)).and_then(|()| ui.check_strict());
     command::end(&mut span, &result);
     drop(span);

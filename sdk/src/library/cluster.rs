@@ -33,7 +33,9 @@ impl Cluster {
     /// its last handle.
     pub async fn embedded(slots: u32) -> Result<Self, Error> {
         let worker = WorkerConfig { slots, ..WorkerConfig::default() };
-        Self::embedded_within(&worker, &LimitsConfig::default()).await
+        let mut limits = LimitsConfig::default();
+        limits.formula.lookup_bytes_max = crate::embedded::lookup_bytes_max();
+        Self::embedded_within(&worker, &limits).await
     }
 
     /// The same with other settings than the default ones: slots, tier and memory of the worker, and the limits.

@@ -24,7 +24,8 @@ pub mod totals;
 pub mod workbook;
 
 pub use expression::{
-    ColumnError, ColumnEvaluator, ColumnRef, ColumnResult, CompileErrors, Compiler, Expression, Reducer, RowEvaluator,
+    Column, ColumnError, ColumnEvaluator, ColumnRef, ColumnResult, CompileErrors, Compiler, Expression, Reducer,
+    RowEvaluator,
 };
 pub use formula::{Arguments, CustomFunction, CustomFunctionError, ErrorCode, FormulaError, ValueRef};
 pub use math::NUMERICS_VERSION;
@@ -32,7 +33,7 @@ pub use quipu_engine::{self as engine, source};
 pub use quipu_formula as formula;
 pub use quipu_kernel::{budget, calendar, decimal, math, memory, syntax};
 pub use quipu_reduce as reduce;
-pub use quipu_spec::block::{Column, RowError};
+pub use quipu_spec::block::RowError;
 pub use quipu_spec::decimal::Decimal;
 pub use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 pub use quipu_spec::job::{ColumnType, Division, FunctionSet, Scalar, SymbolPolicy};

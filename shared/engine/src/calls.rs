@@ -1,9 +1,10 @@
-//! Runs calls of WebAssembly and distribution functions over a chunk of rows.
+//! Runs calls that consume fuel over a chunk of rows.
 //!
 //! Each call in a formula gets an equal share of the row's fuel. A row that stays within these shares has enough fuel
 //! on every tier. Any other row is marked, and evalexpr evaluates it with the full budget.
 
 use super::lanes::Lanes;
+use super::texts::TextLimits;
 use quipu_formula::CustomFunction;
 use quipu_formula::typed::ExpensiveFunction;
 use quipu_kernel::control::RunControl;
@@ -20,10 +21,26 @@ pub(super) struct CallContext {
     pub(super) functions: Arc<[CustomFunction]>,
     /// The fuel of each call.
     pub(super) units: u64,
+    /// The longest string that a call may build.
+    pub(super) text_bytes_max: usize,
     pub(super) control: Option<Arc<RunControl>>,
 }
 
+/// Returns for each row a value that is not 0 if the row is marked or does not take a call.
+pub(super) fn skipped_rows(marks: &[u64], taken: Lanes<'_>) -> Vec<u64> {
+    match taken {
+        Lanes::All(taken) => marks.iter().map(|mark| mark | (taken ^ 1)).collect(),
+        Lanes::Each(taken) => marks.iter().zip(taken).map(|(mark, taken)| mark | (taken ^ 1)).collect(),
+    }
+}
+
 impl CallContext {
+    /// The limits of an operation on strings. Calls share half of the fuel; the rest pays for copies of strings.
+    pub(super) fn text_limits(&self, block_bytes: usize) -> TextLimits<'_> {
+        let control = self.control.as_deref();
+        TextLimits { fuel: self.units / 2, text_bytes: self.text_bytes_max, block_bytes, control }
+    }
+
     /// Calls a function in the rows that are `taken` and not marked, and marks those that get no value.
     pub(super) fn call(
         &self,
@@ -33,14 +50,12 @@ impl CallContext {
         out: &mut [u64],
         marks: &mut [u64],
     ) -> bool {
-        let skipped: Vec<u64> = match taken {
-            Lanes::All(taken) => marks.iter().map(|mark| mark | (taken ^ 1)).collect(),
-            Lanes::Each(taken) => marks.iter().zip(taken).map(|(mark, taken)| mark | (taken ^ 1)).collect(),
-        };
+        let skipped = skipped_rows(marks, taken);
         let mut any = false;
         let failed = |row: usize| (marks[row], any) = (1, true);
         match function {
             ExpensiveFunction::Distribution(function) => self.distribution(function, arguments, &skipped, out, failed),
+            ExpensiveFunction::Text(_) | ExpensiveFunction::Body(_) => unreachable!("`texts` runs them"),
             #[cfg(feature = "wasm")]
             ExpensiveFunction::Module(place) => {
                 let module = self.functions[place as usize].module().expect("only modules say their types");

@@ -1,7 +1,7 @@
 //! Evaluates several formulas in one pass, for blocks in which no row fails.
 
 use super::wide::ResultSlots;
-use super::{Engine, booleans, fits, floats, ints, lanes};
+use super::{Engine, booleans, fits, lanes, words};
 use quipu_formula::typed::RegisterType;
 use quipu_spec::block::{Block, Column, Values};
 use quipu_spec::evaluation::EvalTier;
@@ -18,7 +18,7 @@ impl Engine {
         if tier == EvalTier::Evalexpr || !fits(&plan, typed, block) {
             return false;
         }
-        self.widen(typed, block);
+        self.widened.fill(typed, block);
         let wants_proof = self.trial.wants_proof();
         let start = Instant::now();
         let proven = !typed.can_fail() || (wants_proof && self.proven(typed, block));
@@ -26,25 +26,20 @@ impl Engine {
         let mut wide = std::mem::take(&mut self.wide_results);
         wide.resize_with(types.len(), Vec::new);
         let mut outs: Vec<&mut [u64]> = Vec::with_capacity(types.len());
-        for ((values, ty), wide) in values.iter_mut().zip(&types).zip(&mut wide) {
-            outs.push(match ty {
-                RegisterType::Int | RegisterType::Date | RegisterType::Timestamp => {
-                    bytemuck::cast_slice_mut(ints(values, *ty, block.len))
-                }
-                RegisterType::Float => bytemuck::cast_slice_mut(floats(values, block.len)),
-                RegisterType::Boolean => {
-                    wide.resize(block.len, 0);
-                    wide
-                }
-                RegisterType::Decimal => unreachable!("formulas of decimals are not joined"),
-            });
+        for (index, ((values, ty), wide)) in values.iter_mut().zip(&types).zip(&mut wide).enumerate() {
+            if *ty == RegisterType::Boolean {
+                wide.resize(block.len, 0);
+                outs.push(wide);
+            } else {
+                outs.push(words(&mut values.column, *ty, typed.result_scale(index), block.len));
+            }
         }
         let failed = self.compute(&plan, typed, tier, proven, block, ResultSlots::Bits(&mut outs));
         self.trial.note(wants_proof, start.elapsed());
         if !failed {
             for ((values, ty), wide) in values.iter_mut().zip(&types).zip(&wide) {
                 if *ty == RegisterType::Boolean {
-                    lanes::narrow(wide, booleans(values, block.len));
+                    lanes::narrow(wide, booleans(&mut values.column, block.len));
                 }
             }
             self.tier_rows[tier as usize] += block.len as u64;

@@ -504,17 +504,6 @@ pub(super) fn select(condition: Lanes<'_>, yes: Lanes<'_>, no: Lanes<'_>, out: &
     }
 }
 
-/// The least and the greatest of some ints; of none, the wrong way round.
-#[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
-pub(super) fn bounds(values: &[i64]) -> (i64, i64) {
-    let (mut low, mut high) = (i64::MAX, i64::MIN);
-    for value in values {
-        low = low.min(*value);
-        high = high.max(*value);
-    }
-    (low, high)
-}
-
 /// Booleans as the loops take them.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn widen(values: &[bool], out: &mut [u64]) {

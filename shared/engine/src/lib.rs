@@ -16,6 +16,8 @@
 #![warn(missing_docs, unnameable_types)]
 
 mod calls;
+mod dictionary;
+mod inputs;
 pub mod interpreter;
 #[cfg(feature = "jit")]
 pub mod jit;
@@ -24,32 +26,35 @@ mod lanes;
 mod mixed;
 mod plan;
 mod ranges;
+mod results;
 mod row;
 pub mod source;
 #[cfg(test)]
 mod tests;
+mod texts;
 mod wide;
 
 pub use joined::no_column;
 pub use plan::{FormulaFacts, JIT_ROWS_MIN, Plan};
 pub use row::{ColumnRead, RowProgram};
 
+use inputs::{Widened, fits};
 use interpreter::Registers;
 use lanes::RowChecks;
-use quipu_formula::typed::{Input, RegisterType, TextTest, TypedFormula};
+use quipu_formula::typed::{Input, RegisterType, TypedFormula};
 use quipu_formula::{Evaluator, ValueCharge};
 use quipu_kernel::budget::OverBudget;
-use quipu_kernel::columns::become_type;
+use quipu_kernel::columns::bounds;
 use quipu_kernel::control::RunControl;
 use quipu_kernel::memory::RunMemory;
-use quipu_spec::block::{Block, Column, RowError, RowState, Values};
-use quipu_spec::decimal::Decimal;
+use quipu_spec::block::{Block, Column, Decimals, RowError, RowState, Values};
 use quipu_spec::error::{Code, CodeText};
 use quipu_spec::evaluation::EvalTier;
-use quipu_spec::job::{ColumnType, OnError, Scalar};
+use quipu_spec::job::{OnError, Scalar};
+use results::{booleans, decimals, set_states, set_value, strings, words};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use wide::{BlockInputs, Interpreted, ResultSlots};
+use wide::{Interpreted, ResultSlots};
 
 /// Rows that fail beyond these are counted, not explained: a shard reports its first few only.
 const EXPLAINED_ROWS_MAX: usize = 1_000;
@@ -58,6 +63,8 @@ const EXPLAINED_ROWS_MAX: usize = 1_000;
 const TRIAL_BLOCKS: u32 = 16;
 /// Blocks of fewer rows go to evalexpr, which needs no set-up.
 const FEW_ROWS: usize = 8;
+/// After this many blocks in a row whose decimals overflow 64 bits, an engine no longer computes them as ints.
+const SCALED_MISSES_MAX: u32 = 8;
 
 /// Evaluates one formula for one executor.
 pub struct Engine {
@@ -66,8 +73,8 @@ pub struct Engine {
     registers: Registers,
     #[cfg(feature = "jit")]
     scratch: jit::Scratch,
-    /// Boolean inputs as 64 bits a row, in the order of the inputs.
-    widened: Vec<Vec<u64>>,
+    widened: Widened,
+    scaled_misses: u32,
     /// A boolean result before it is narrowed, or the values of a block whose failures are looked for.
     wide: Vec<u64>,
     /// The same for each value of a joined plan.
@@ -116,7 +123,8 @@ impl Engine {
             registers,
             #[cfg(feature = "jit")]
             scratch: jit::Scratch::default(),
-            widened: Vec::new(),
+            widened: Widened::default(),
+            scaled_misses: 0,
             wide: Vec::new(),
             wide_results: Vec::new(),
             marks: Vec::new(),
@@ -164,95 +172,113 @@ impl Engine {
     pub fn evaluate(&mut self, block: &Block, selected: Option<&[bool]>, on_error: OnError, values: &mut Values) {
         let plan = Arc::clone(&self.plan);
         let tier = plan.tier(block.len);
-        let by = match plan.vectorised() {
-            Some(typed) if tier != EvalTier::Evalexpr && fits(&plan, typed, block) => {
-                self.evaluate_typed(&plan, typed, tier, block, selected, on_error, values);
-                tier
-            }
-            _ => {
-                // Frees its texts before the next ones are made.
-                values.column = Column::Float(Vec::new());
-                *values = self.evaluator.evaluate_where(block, selected, on_error);
-                EvalTier::Evalexpr
-            }
-        };
-        self.tier_rows[by as usize] += block.len as u64;
+        let typed = plan.vectorised().filter(|typed| tier != EvalTier::Evalexpr && fits(&plan, typed, block));
+        let by = typed.and_then(|typed| self.evaluate_typed(&plan, typed, tier, block, selected, on_error, values));
+        if by.is_none() {
+            // Frees its texts before the next ones are made.
+            values.column = Column::Float(Vec::new());
+            let by_entries = dictionary::evaluate(&plan, &mut self.evaluator, block, selected);
+            *values = by_entries.unwrap_or_else(|| self.evaluator.evaluate_where(block, selected, on_error));
+        }
+        self.tier_rows[by.unwrap_or(EvalTier::Evalexpr) as usize] += block.len as u64;
     }
 
+    /// Returns the tier that computed the block, or `None` if the whole block must run on the tree.
     #[allow(clippy::too_many_arguments, reason = "one caller, which has them all")]
     fn evaluate_typed(
         &mut self,
         plan: &Plan,
         typed: &TypedFormula,
-        tier: EvalTier,
+        mut tier: EvalTier,
         block: &Block,
         selected: Option<&[bool]>,
         on_error: OnError,
         values: &mut Values,
-    ) {
-        let rows = block.len;
+    ) -> Option<EvalTier> {
         values.first_row = block.first_row;
         values.errors.clear();
         values.states.clear();
-        values.states.resize(rows, RowState::Valid);
+        values.states.resize(block.len, RowState::Valid);
         let failed_state = match on_error {
             OnError::Null => RowState::Null,
             OnError::Skip | OnError::Fail => RowState::Hole,
         };
         set_states(typed, block, selected, failed_state, values);
-        if typed.defers() {
-            // No function is called in a row that is marked.
-            self.marks.clear();
-            self.marks.extend(values.states.iter().map(|state| u64::from(*state != RowState::Valid)));
+        self.registers.wide.is_incomplete = false;
+        if let Some(scaled_tier) = self.compute_scaled(plan, block, values) {
+            tier = scaled_tier;
+        } else if self.compute_column(plan, typed, tier, block, values) {
+            if !typed.defers() {
+                self.mark_failed(plan, typed, block);
+            }
+            if self.registers.wide.is_incomplete {
+                return None;
+            }
+            self.explain_failed(block, typed.defers(), failed_state, values)?;
         }
-        self.widen(typed, block);
-        let wants_proof = self.trial.wants_proof() && !typed.defers();
-        let start = Instant::now();
-        let proven = !typed.can_fail() || (wants_proof && self.proven(typed, block));
-        let failed = match typed.result_type() {
-            _ if typed.is_mixed() => {
-                let mut wide = std::mem::take(&mut self.wide);
-                wide.resize(3 * rows, 0);
-                let (floats, rest) = wide.split_at_mut(rows);
-                let (ints, are_ints) = rest.split_at_mut(rows);
-                let failed =
-                    self.compute(plan, typed, tier, proven, block, ResultSlots::Bits(&mut [floats, ints, are_ints]));
-                mixed::write(floats, ints, are_ints, &mut values.column);
-                self.wide = wide;
-                failed
-            }
-            ty @ (RegisterType::Int | RegisterType::Date | RegisterType::Timestamp) => {
-                let out = bytemuck::cast_slice_mut(ints(values, ty, rows));
-                self.compute(plan, typed, tier, proven, block, ResultSlots::Bits(&mut [out]))
-            }
-            RegisterType::Float => {
-                let out = bytemuck::cast_slice_mut(floats(values, rows));
-                self.compute(plan, typed, tier, proven, block, ResultSlots::Bits(&mut [out]))
-            }
-            RegisterType::Boolean => {
-                let mut wide = std::mem::take(&mut self.wide);
-                wide.resize(rows, 0);
-                let failed = self.compute(plan, typed, tier, proven, block, ResultSlots::Bits(&mut [&mut wide]));
-                lanes::narrow(&wide, booleans(values, rows));
-                self.wide = wide;
-                failed
-            }
-            RegisterType::Decimal => {
-                let out = ResultSlots::Decimals(decimals(values, rows));
-                self.compute(plan, typed, tier, proven, block, out)
-            }
-        };
-        self.trial.note(wants_proof, start.elapsed());
-        if failed && !typed.defers() {
-            self.mark_failed(plan, typed, block);
-        }
-        if failed {
-            self.explain_failed(block, typed.defers(), failed_state, values);
+        if typed.has_texts() {
+            self.evaluator.charge_texts(self.registers.wide.text_bytes);
         }
         if let (Some(typed), Some(program)) = (typed.nulls(), plan.nulls()) {
             self.mark_nulls(typed, program, block, values);
         }
         mixed::narrow(values);
+        (!self.registers.wide.is_incomplete).then_some(tier)
+    }
+
+    /// Computes a formula with decimals as one over ints. Returns the tier, or `None` if the block does not allow that.
+    fn compute_scaled(&mut self, plan: &Plan, block: &Block, values: &mut Values) -> Option<EvalTier> {
+        let scaled = plan.scaled().filter(|_| self.scaled_misses < SCALED_MISSES_MAX)?;
+        let typed = scaled.vectorised().filter(|typed| fits(plan, typed, block))?;
+        let tier = scaled.tier(block.len);
+        let failed = self.compute_column(scaled, typed, tier, block, values);
+        self.scaled_misses = if failed { self.scaled_misses + 1 } else { 0 };
+        (!failed).then_some(tier)
+    }
+
+    /// Computes the column of `values`, whose states are set. Returns whether a row failed.
+    fn compute_column(
+        &mut self,
+        plan: &Plan,
+        typed: &TypedFormula,
+        tier: EvalTier,
+        block: &Block,
+        values: &mut Values,
+    ) -> bool {
+        let (rows, column) = (block.len, &mut values.column);
+        if typed.defers() {
+            // No function is called in a row that is marked.
+            self.marks.clear();
+            self.marks.extend(values.states.iter().map(|state| u64::from(*state != RowState::Valid)));
+        }
+        self.widened.fill(typed, block);
+        let wants_proof = self.trial.wants_proof() && !typed.defers();
+        let start = Instant::now();
+        let proven = !typed.can_fail() || (wants_proof && self.proven(typed, block));
+        let mut wide = std::mem::take(&mut self.wide);
+        let mut compute = |out: ResultSlots<'_, '_>| self.compute(plan, typed, tier, proven, block, out);
+        let failed = match typed.result_type() {
+            _ if typed.is_mixed() => {
+                wide.resize(3 * rows, 0);
+                let (floats, rest) = wide.split_at_mut(rows);
+                let (ints, are_ints) = rest.split_at_mut(rows);
+                let failed = compute(ResultSlots::Bits(&mut [floats, ints, are_ints]));
+                mixed::write(floats, ints, are_ints, column);
+                failed
+            }
+            RegisterType::Boolean => {
+                wide.resize(rows, 0);
+                let failed = compute(ResultSlots::Bits(&mut [&mut wide]));
+                lanes::narrow(&wide, booleans(column, rows));
+                failed
+            }
+            RegisterType::Decimal => compute(ResultSlots::Decimals(decimals(column, rows))),
+            RegisterType::Text => compute(ResultSlots::Texts(strings(column), rows)),
+            ty => compute(ResultSlots::Bits(&mut [words(column, ty, typed.result_scale(0), rows)])),
+        };
+        self.wide = wide;
+        self.trial.note(wants_proof, start.elapsed());
+        failed
     }
 
     /// Finds the rows that are null although the formula could be computed.
@@ -261,9 +287,9 @@ impl Engine {
         if !typed.makes_nulls() && !typed.inputs().iter().any(has_nulls) {
             return;
         }
-        self.widen(typed, block);
+        self.widened.fill(typed, block);
         self.wide.resize(block.len, 0);
-        let inputs = inputs(typed, block, &self.widened);
+        let inputs = self.widened.inputs(typed, block);
         // A row whose operations fail here has failed before.
         let checks = if typed.defers() { RowChecks::Mark(&mut self.marks) } else { RowChecks::Proven };
         program.run(&mut self.registers, &inputs, ResultSlots::Bits(&mut [&mut self.wide]), checks);
@@ -278,34 +304,15 @@ impl Engine {
         }
     }
 
-    /// Widens boolean columns, and nulls that the formula asks for.
-    fn widen(&mut self, typed: &TypedFormula, block: &Block) {
-        self.widened.resize_with(typed.inputs().len(), Vec::new);
-        for (input, widened) in typed.inputs().iter().zip(&mut self.widened) {
-            if let (Some(test), Some(Column::String(texts))) = (input.test, block.columns.get(input.column)) {
-                answer(&typed.tests()[test], &texts[..block.len], widened);
-                continue;
-            }
-            let booleans = match (input.nulls, block.columns.get(input.column), block.nulls.get(input.column)) {
-                (false, Some(Column::Boolean(values)), _) => values,
-                (true, _, Some(Some(nulls))) => nulls,
-                (true, ..) => {
-                    widened.clear();
-                    widened.resize(block.len, 0);
-                    continue;
-                }
-                (false, ..) => continue,
-            };
-            widened.resize(booleans.len(), 0);
-            lanes::widen(booleans, widened);
-        }
-    }
-
     /// Whether the bounds of the block's ints prove that no row of it can fail.
     fn proven(&mut self, typed: &TypedFormula, block: &Block) -> bool {
         self.bounds.clear();
         self.bounds.extend(typed.inputs().iter().map(|input| match &block.columns[input.column] {
-            Column::Int(values) if !input.nulls => lanes::bounds(values),
+            Column::Int(values) | Column::Decimal(Decimals::Scaled { units: values, .. })
+                if !input.nulls && input.ty == RegisterType::Int =>
+            {
+                bounds(values)
+            }
             _ => (0, 0),
         }));
         ranges::cannot_fail(typed, &self.bounds, &mut self.ranges)
@@ -321,7 +328,7 @@ impl Engine {
         block: &Block,
         out: ResultSlots<'_, '_>,
     ) -> bool {
-        let inputs = inputs(typed, block, &self.widened);
+        let inputs = self.widened.inputs(typed, block);
         #[cfg(feature = "jit")]
         let out = match out {
             ResultSlots::Bits(outs) if tier == EvalTier::Jit => match plan.compiled(proven) {
@@ -344,7 +351,7 @@ impl Engine {
         self.marks.clear();
         self.marks.resize(block.len, 0);
         self.wide.resize(block.len, 0);
-        let inputs = inputs(typed, block, &self.widened);
+        let inputs = self.widened.inputs(typed, block);
         if let Some(program) = plan.interpreter() {
             program.run(
                 &mut self.registers,
@@ -356,8 +363,14 @@ impl Engine {
     }
 
     /// Runs the marked rows that have a value again on evalexpr, which says why they fail, or, where the typed form
-    /// `defers` to it, what they are.
-    fn explain_failed(&mut self, block: &Block, defers: bool, failed_state: RowState, values: &mut Values) {
+    /// `defers` to it, what they are. Returns `None` if the column cannot take such a value.
+    fn explain_failed(
+        &mut self,
+        block: &Block,
+        defers: bool,
+        failed_state: RowState,
+        values: &mut Values,
+    ) -> Option<()> {
         let marked = self.marks.iter().enumerate().filter(|(_, mark)| **mark != 0).map(|(index, _)| index);
         let before = values.errors.len();
         for index in marked.filter(|index| values.states[*index] == RowState::Valid).collect::<Vec<_>>() {
@@ -376,7 +389,8 @@ impl Engine {
                         values.states[index] = RowState::Null;
                         continue;
                     }
-                    Ok(value) if defers && set_value(&mut values.column, index, &value) => {
+                    Ok(value) if defers => {
+                        set_value(&mut values.column, index, &value)?;
                         values.states[index] = RowState::Valid;
                         continue;
                     }
@@ -394,148 +408,6 @@ impl Engine {
         if before > 0 {
             values.errors.sort_by_key(|error| error.row);
         }
-    }
-}
-
-/// Sets a row of a column, if the value is of its type.
-fn set_value(column: &mut Column, index: usize, value: &Scalar) -> bool {
-    match (column, value) {
-        (Column::Int(all), Scalar::Int(value))
-        | (Column::Date(all), Scalar::Date(value))
-        | (Column::Timestamp(all), Scalar::Timestamp(value)) => all[index] = *value,
-        (Column::Float(all), Scalar::Float(value)) => all[index] = *value,
-        (Column::Boolean(all), Scalar::Boolean(value)) => all[index] = *value,
-        (Column::Decimal(all), Scalar::Decimal(value)) => all[index] = *value,
-        (Column::Mixed(all), value) => all[index] = value.clone(),
-        _ => return false,
-    }
-    true
-}
-
-/// Answers a test for each text.
-fn answer(test: &TextTest, texts: &[String], answers: &mut Vec<u64>) {
-    answers.clear();
-    answers.extend(texts.iter().map(|text| u64::from(test.holds(text))));
-}
-
-/// Whether the block's columns are what the typed form was made for. Rows of very long texts may fail, which only evalexpr
-/// says.
-fn fits(plan: &Plan, typed: &TypedFormula, block: &Block) -> bool {
-    typed.inputs().iter().all(|input| {
-        let column = block.columns.get(input.column);
-        column.is_some_and(|column| column.len() >= block.len)
-            && match (input.test, input.ty, column) {
-                _ if input.nulls => true,
-                (Some(_), _, Some(Column::String(texts))) => {
-                    plan.text_bytes_max().is_some_and(|max| texts[..block.len].iter().all(|text| text.len() <= max))
-                }
-                (None, RegisterType::Int, Some(Column::Int(_)))
-                | (None, RegisterType::Float, Some(Column::Float(_)))
-                | (None, RegisterType::Boolean, Some(Column::Boolean(_)))
-                | (None, RegisterType::Date, Some(Column::Date(_)))
-                | (None, RegisterType::Timestamp, Some(Column::Timestamp(_)))
-                | (None, RegisterType::Decimal, Some(Column::Decimal(_))) => true,
-                _ => false,
-            }
-    })
-}
-
-/// The values of each input.
-fn inputs<'a>(typed: &TypedFormula, block: &'a Block, widened: &'a [Vec<u64>]) -> BlockInputs<'a> {
-    let bits = |(index, input): (usize, &Input)| match &block.columns[input.column] {
-        _ if input.nulls => &widened[index][..block.len],
-        Column::Int(values) | Column::Date(values) | Column::Timestamp(values) => {
-            bytemuck::cast_slice(&values[..block.len])
-        }
-        Column::Float(values) => bytemuck::cast_slice(&values[..block.len]),
-        Column::Decimal(_) => &[][..],
-        _ => &widened[index][..block.len],
-    };
-    let decimals = |input: &Input| match &block.columns[input.column] {
-        Column::Decimal(values) if !input.nulls => &values[..block.len],
-        _ => &[],
-    };
-    BlockInputs {
-        bits: typed.inputs().iter().enumerate().map(bits).collect(),
-        decimals: typed.inputs().iter().map(decimals).collect(),
-    }
-}
-
-/// Nulls, rows that could not be read, and rows that are not selected.
-fn set_states(typed: &TypedFormula, block: &Block, selected: Option<&[bool]>, failed: RowState, values: &mut Values) {
-    for read in typed.reads().iter().filter(|read| read.is_strict) {
-        if let Some(Some(nulls)) = block.nulls.get(read.column) {
-            for (state, null) in values.states.iter_mut().zip(nulls) {
-                if *null {
-                    *state = RowState::Null;
-                }
-            }
-        }
-    }
-    if let Some(selected) = selected {
-        for (index, state) in values.states.iter_mut().enumerate() {
-            if selected.get(index) != Some(&true) {
-                *state = RowState::Hole;
-            }
-        }
-    }
-    for bad in &block.bad_rows {
-        let index = (bad.row - block.first_row) as usize;
-        if selected.is_some_and(|selected| selected.get(index) != Some(&true)) {
-            continue;
-        }
-        if let Some(state) = values.states.get_mut(index) {
-            *state = failed;
-            values.errors.push(bad.clone());
-        }
-    }
-}
-
-/// The column of results as ints, which may stand for dates, of this many rows.
-fn ints(values: &mut Values, ty: RegisterType, rows: usize) -> &mut [i64] {
-    become_type(&mut values.column, ty.column_type());
-    match &mut values.column {
-        Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints) => {
-            ints.resize(rows, 0);
-            ints
-        }
-        _ => unreachable!("it was just made one"),
-    }
-}
-
-fn floats(values: &mut Values, rows: usize) -> &mut [f64] {
-    if !matches!(values.column, Column::Float(_)) {
-        values.column = Column::Float(Vec::new());
-    }
-    match &mut values.column {
-        Column::Float(floats) => {
-            floats.resize(rows, 0.0);
-            floats
-        }
-        _ => unreachable!("it was just made one"),
-    }
-}
-
-fn decimals(values: &mut Values, rows: usize) -> &mut [Decimal] {
-    become_type(&mut values.column, ColumnType::Decimal(None));
-    match &mut values.column {
-        Column::Decimal(decimals) => {
-            decimals.resize(rows, Decimal::ZERO);
-            decimals
-        }
-        _ => unreachable!("it was just made one"),
-    }
-}
-
-fn booleans(values: &mut Values, rows: usize) -> &mut [bool] {
-    if !matches!(values.column, Column::Boolean(_)) {
-        values.column = Column::Boolean(Vec::new());
-    }
-    match &mut values.column {
-        Column::Boolean(booleans) => {
-            booleans.resize(rows, false);
-            booleans
-        }
-        _ => unreachable!("it was just made one"),
+        Some(())
     }
 }

@@ -44,6 +44,8 @@ pub struct Plan {
     interpreter: Option<Interpreted>,
     /// Finds the rows that are null.
     nulls: Option<Interpreted>,
+    /// The same formula over ints, for blocks whose decimals allow that.
+    scaled: Option<Box<Plan>>,
     /// Rows so far, of all executors.
     rows: AtomicU64,
     /// With checks, and without.
@@ -68,11 +70,12 @@ impl Plan {
             _ => typed.as_ref().ok().and_then(Interpreted::new),
         };
         let value_type = match &typed {
-            Ok(typed) if typed.is_mixed() => FormulaType::IntOrFloat,
-            Ok(typed) => FormulaType::One(typed.column_type()),
-            Err(_) => formula.value_type(&Symbols::new(variables, bindings, &SymbolPolicy::default())),
+            Ok(typed) if !typed.has_texts() && typed.is_mixed() => FormulaType::IntOrFloat,
+            Ok(typed) if !typed.has_texts() => FormulaType::One(typed.column_type()),
+            // A function's body may give another type than its signature names.
+            _ => formula.value_type(&Symbols::new(variables, bindings, &SymbolPolicy::default())),
         };
-        Self {
+        let mut plan = Self {
             formula: formula.clone(),
             variables: variables.iter().map(|(name, _)| name.clone()).collect(),
             bindings: bindings.to_vec(),
@@ -82,14 +85,23 @@ impl Plan {
             value_type,
             interpreter,
             nulls: nulls.flatten(),
+            scaled: None,
             rows: AtomicU64::new(0),
             #[cfg(feature = "jit")]
             compiled: Default::default(),
-        }
+        };
+        let scaled = plan.vectorised().filter(|_| plan.interpreter.is_some()).and_then(TypedFormula::scaled);
+        plan.scaled = scaled.and_then(|scaled| Self::of_typed(scaled, &plan)).map(Box::new);
+        plan
     }
 
     /// For formulas that were joined to one typed form. `like` is one of them; none if they need too many registers.
     pub fn joined(typed: TypedFormula, like: &Self) -> Option<Self> {
+        Self::of_typed(if typed.has_decimals() { typed.scaled()? } else { typed }, like)
+    }
+
+    /// A plan that computes values, but cannot say which rows are null or why a row fails.
+    fn of_typed(typed: TypedFormula, like: &Self) -> Option<Self> {
         let interpreter = Interpreted::new(&typed)?;
         Some(Self {
             formula: like.formula.clone(),
@@ -101,6 +113,7 @@ impl Plan {
             typed: Ok(typed),
             interpreter: Some(interpreter),
             nulls: None,
+            scaled: None,
             rows: AtomicU64::new(0),
             #[cfg(feature = "jit")]
             compiled: Default::default(),
@@ -110,10 +123,23 @@ impl Plan {
     /// Whether the formula may be joined with others: numbers alone, computed by every tier, and null where what it reads
     /// is.
     pub fn joinable(&self) -> Option<&TypedFormula> {
-        let typed = self.typed.as_ref().ok().filter(|_| matches!(self.interpreter, Some(Interpreted::Bits(_))))?;
+        let typed = self.vectorised().filter(|_| matches!(self.fastest().interpreter, Some(Interpreted::Bits(_))))?;
         let has_int_functions = typed.instructions().iter().any(|step| step.operation.is_int_function());
-        let is_plain = typed.tests().is_empty() && !has_int_functions && !typed.defers() && !typed.is_mixed();
+        let is_plain = typed.tests().is_empty()
+            && !typed.has_texts()
+            && !has_int_functions
+            && !typed.defers()
+            && !typed.is_mixed();
         (self.choice != TierChoice::Evalexpr && !typed.makes_nulls() && is_plain).then_some(typed)
+    }
+
+    pub(super) fn scaled(&self) -> Option<&Self> {
+        self.scaled.as_deref()
+    }
+
+    /// The plan that computes most blocks.
+    fn fastest(&self) -> &Self {
+        self.scaled().unwrap_or(self)
     }
 
     /// The typed form, whose value has one type; or why there is none.
@@ -136,7 +162,8 @@ impl Plan {
     pub(super) fn call_context(&self) -> CallContext {
         let calls = self.vectorised().map_or(0, TypedFormula::calls).max(1);
         let functions = Arc::clone(self.formula.custom_functions());
-        CallContext { functions, units: self.limits.effective().fuel_max / calls, control: None }
+        let (units, text_bytes_max) = (self.limits.effective().fuel_max / calls, self.text_bytes_max().unwrap_or(0));
+        CallContext { functions, units, text_bytes_max, control: None }
     }
 
     /// The formula.
@@ -144,14 +171,21 @@ impl Plan {
         &self.formula
     }
 
+    /// Estimated nanoseconds a row on one core, in a long run.
+    pub fn cost_ns(&self) -> f64 {
+        let is_typed = self.interpreter.is_some() && self.choice != TierChoice::Evalexpr;
+        self.fastest()
+            .vectorised()
+            .filter(|_| is_typed)
+            .map_or_else(|| self.formula.tree_cost_ns(), TypedFormula::cost_ns)
+    }
+
     /// Facts about the formula.
     pub fn form(&self) -> FormulaFacts {
         let typed = self.typed.as_ref().ok();
         FormulaFacts {
             result_type: self.value_type.one(),
-            cost_ns: typed
-                .filter(|_| self.interpreter.is_some() && self.choice != TierChoice::Evalexpr)
-                .map_or_else(|| self.formula.tree_cost_ns(), TypedFormula::cost_ns),
+            cost_ns: self.cost_ns(),
             instructions: typed.map(|typed| typed.to_string().lines().map(ToOwned::to_owned).collect()),
             because: self.untyped_reason(),
         }
@@ -176,9 +210,36 @@ impl Plan {
         let places = self.formula.token_count().max(1);
         let tests = self.typed.as_ref().map_or(&[][..], TypedFormula::tests);
         let constants = PLACE_COST * places + tests.iter().map(TextTest::bytes).sum::<usize>();
-        let fuel = usize::try_from(limits.fuel_max).unwrap_or(usize::MAX);
+        // Calls share the other half.
+        let has_texts = self.vectorised().is_some_and(TypedFormula::has_texts);
+        let fuel = usize::try_from(limits.fuel_max >> u8::from(has_texts)).unwrap_or(usize::MAX);
         let left = fuel.checked_sub(PAYMENTS * constants).filter(|_| constants <= limits.value_bytes_max)?;
-        Some(limits.value_bytes_max.min(left / (PAYMENTS * places)))
+        Some(limits.value_bytes_max.min(left / (PAYMENTS * places))).filter(|max| self.longest_constant() <= *max)
+    }
+
+    fn longest_constant(&self) -> usize {
+        self.vectorised().and_then(|typed| typed.texts().iter().map(String::len).max()).unwrap_or(0)
+    }
+
+    /// The length of input strings up to which no operation fails for lack of fuel or space, among those that
+    /// [`TypedFormula::can_fail_with_short_texts`] accepts. `None` if there is no such length.
+    pub fn short_text_bytes(&self) -> Option<usize> {
+        /// A change of case makes a string at most three times as long, and so does a change back.
+        const GROWTH: usize = 9;
+        let typed = self.vectorised()?;
+        if !typed.has_texts() && typed.tests().is_empty() {
+            return Some(usize::MAX);
+        }
+        let for_like = self.call_context().text_limits(0).fuel as usize / self.longest_constant().max(1);
+        Some(self.text_bytes_max()?.min(for_like) / GROWTH).filter(|max| self.longest_constant() <= *max)
+    }
+
+    /// Returns the index of the only column that the formula mentions.
+    pub(super) fn only_column(&self) -> Option<usize> {
+        let is_mentioned =
+            |name: &String| self.formula.variables().contains(name) || self.formula.assigned().contains(name);
+        let mut columns = self.variables.iter().enumerate().filter(|(_, name)| is_mentioned(name));
+        columns.next().filter(|_| columns.next().is_none()).map(|(column, _)| column)
     }
 
     /// The tier for a block of so many rows, after those so far.
@@ -203,7 +264,7 @@ impl Plan {
         match (self.choice, &self.interpreter) {
             (TierChoice::Evalexpr, _) | (_, None) => EvalTier::Evalexpr,
             (TierChoice::Interpreter, _) => EvalTier::Interpreter,
-            (TierChoice::Auto | TierChoice::Jit, Some(_)) => self.jit_or_interpreter(),
+            (TierChoice::Auto | TierChoice::Jit, Some(_)) => self.fastest().jit_or_interpreter(),
         }
     }
 

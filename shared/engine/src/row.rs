@@ -28,8 +28,8 @@ pub struct RowProgram {
 pub struct ColumnRead {
     /// Its index among the columns that the formula was compiled for.
     pub column: usize,
-    /// None for text, of which only the nulls are read.
-    ty: Option<RegisterType>,
+    /// Of decimals and strings only the nulls are read.
+    ty: RegisterType,
     /// Whether a null makes the row null.
     is_strict: bool,
     /// The register of its value. It is there even where no step needs it: evalexpr does, if the row fails.
@@ -47,12 +47,12 @@ struct RowStep {
 impl RowProgram {
     /// Compiles a formula for the columns, by name and type, that it was typed for; none for one of decimals or texts.
     pub fn new(typed: &TypedFormula, columns: &[(String, ColumnType)]) -> Option<Self> {
-        if typed.has_decimals() || typed.defers() || !typed.tests().is_empty() {
+        if typed.has_decimals() || typed.has_texts() || typed.defers() || !typed.tests().is_empty() {
             return None;
         }
         let read = |(index, read): (usize, &ReadColumn)| ColumnRead {
             column: read.column,
-            ty: columns.get(read.column).and_then(|(_, ty)| RegisterType::of_column(*ty)),
+            ty: RegisterType::of_column(columns[read.column].1),
             is_strict: read.is_strict,
             value: 2 * index,
             null: 2 * index + 1,
@@ -133,8 +133,7 @@ impl RowProgram {
             RegisterType::Boolean => Scalar::Boolean(bits != 0),
             RegisterType::Date => Scalar::Date(bits.cast_signed()),
             RegisterType::Timestamp => Scalar::Timestamp(bits.cast_signed()),
-            // Of decimals only the nulls are read here.
-            RegisterType::Decimal => return None,
+            RegisterType::Decimal | RegisterType::Text => return None,
         })
     }
 }
@@ -144,14 +143,14 @@ impl ColumnRead {
     #[inline]
     pub fn set(&self, registers: &mut [u64], value: ValueRef<'_>) -> bool {
         let bits = match (self.ty, value) {
-            (Some(RegisterType::Float), ValueRef::Float(float)) => float.to_bits(),
-            (Some(RegisterType::Int), ValueRef::Int(int)) => int.cast_unsigned(),
-            (Some(RegisterType::Boolean), ValueRef::Boolean(boolean)) => boolean.into(),
-            (Some(RegisterType::Date), ValueRef::Date(value)) if DATES.contains(&value) => value.cast_unsigned(),
-            (Some(RegisterType::Timestamp), ValueRef::Timestamp(value)) if TIMESTAMPS.contains(&value) => {
+            (RegisterType::Float, ValueRef::Float(float)) => float.to_bits(),
+            (RegisterType::Int, ValueRef::Int(int)) => int.cast_unsigned(),
+            (RegisterType::Boolean, ValueRef::Boolean(boolean)) => boolean.into(),
+            (RegisterType::Date, ValueRef::Date(value)) if DATES.contains(&value) => value.cast_unsigned(),
+            (RegisterType::Timestamp, ValueRef::Timestamp(value)) if TIMESTAMPS.contains(&value) => {
                 value.cast_unsigned()
             }
-            (None, ValueRef::String(_)) | (Some(RegisterType::Decimal), ValueRef::Decimal(_)) => 0,
+            (RegisterType::Text, ValueRef::String(_)) | (RegisterType::Decimal, ValueRef::Decimal(_)) => 0,
             (_, ValueRef::Null) if !self.is_strict => 0,
             _ => return false,
         };
@@ -167,13 +166,13 @@ impl ColumnRead {
         let bits = registers[self.value];
         match self.ty {
             _ if registers[self.null] != 0 => ValueRef::Null,
-            Some(RegisterType::Int) => ValueRef::Int(bits.cast_signed()),
-            Some(RegisterType::Float) => ValueRef::Float(f64::from_bits(bits)),
-            Some(RegisterType::Boolean) => ValueRef::Boolean(bits != 0),
-            Some(RegisterType::Date) => ValueRef::Date(bits.cast_signed()),
-            Some(RegisterType::Timestamp) => ValueRef::Timestamp(bits.cast_signed()),
-            Some(RegisterType::Decimal) => ValueRef::Decimal(Decimal::ZERO),
-            None => ValueRef::String(""),
+            RegisterType::Int => ValueRef::Int(bits.cast_signed()),
+            RegisterType::Float => ValueRef::Float(f64::from_bits(bits)),
+            RegisterType::Boolean => ValueRef::Boolean(bits != 0),
+            RegisterType::Date => ValueRef::Date(bits.cast_signed()),
+            RegisterType::Timestamp => ValueRef::Timestamp(bits.cast_signed()),
+            RegisterType::Decimal => ValueRef::Decimal(Decimal::ZERO),
+            RegisterType::Text => ValueRef::String(""),
         }
     }
 }

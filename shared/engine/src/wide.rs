@@ -1,18 +1,20 @@
-//! The interpreter for formulas with decimals, which do not fit in 64-bit registers, or with calls that take any number
-//! of operands.
+//! The interpreter for formulas with decimals or strings, which do not fit in 64-bit registers, or with calls that take
+//! any number of operands.
 //!
 //! Like [`super::interpreter`], it runs one operation at a time over a chunk of rows, and it uses the same loops for
 //! other types. The JIT does not compile these formulas.
 
-use super::calls::CallContext;
+use super::calls::{CallContext, skipped_rows};
 use super::interpreter::{REGISTERS_MAX, RegisterProgram, Registers};
 use super::lanes::{self, Lanes, RowChecks};
+use super::texts::{self, Operand, Target, TextLanes};
 use quipu_formula::typed::{
-    BinaryOperation, Instruction, Operation, Register, RegisterType, TypedFormula, UnaryOperation,
+    BinaryOperation, ExpensiveFunction, Instruction, Operation, Register, RegisterType, TypedFormula, UnaryOperation,
 };
 use quipu_kernel::columns::make_canonical;
 use quipu_kernel::decimal;
 use quipu_kernel::decimal::DecimalPair;
+use quipu_spec::block::Texts;
 use quipu_spec::decimal::Decimal;
 use std::ops::Range;
 
@@ -30,6 +32,8 @@ pub(super) enum Interpreted {
 pub(super) struct WideProgram {
     instructions: Vec<Instruction>,
     decimals: Vec<Decimal>,
+    texts: Vec<String>,
+    has_texts: bool,
     results: Vec<Register>,
 }
 
@@ -38,13 +42,19 @@ pub(super) struct WideProgram {
 pub(super) struct WideRegisters {
     bits: Vec<Vec<u64>>,
     decimals: Vec<Vec<Decimal>>,
+    texts: Vec<Texts>,
+    /// The bytes of the strings of the last block.
+    pub(super) text_bytes: usize,
+    /// Whether an operation that cannot fail has run out of space for strings. The block must then run on the tree.
+    pub(super) is_incomplete: bool,
     pub(super) calls: CallContext,
 }
 
-/// The inputs of a formula: for each its bits or its decimals, and nothing in the other list.
+/// The inputs of a formula: for each its bits, its decimals or its strings, and nothing in the other lists.
 pub(super) struct BlockInputs<'a> {
     pub(super) bits: Vec<&'a [u64]>,
     pub(super) decimals: Vec<&'a [Decimal]>,
+    pub(super) texts: Vec<TextLanes<'a>>,
 }
 
 /// Where the values of a block go. Where they have another type, only the failures are wanted.
@@ -52,11 +62,13 @@ pub(super) enum ResultSlots<'a, 'b> {
     /// One a value: several where formulas were joined.
     Bits(&'a mut [&'b mut [u64]]),
     Decimals(&'a mut [Decimal]),
+    /// With the number of rows.
+    Texts(&'a mut Texts, usize),
 }
 
 /// An operand over a chunk.
 #[derive(Clone, Copy)]
-enum DecimalLanes<'a> {
+pub(super) enum DecimalLanes<'a> {
     Each(&'a [Decimal]),
     All(Decimal),
 }
@@ -65,15 +77,24 @@ impl Interpreted {
     /// Makes a program; `None` where it would need too many registers.
     pub(super) fn new(formula: &TypedFormula) -> Option<Self> {
         let instructions = formula.instructions();
-        if formula.calls() == 0 && instructions.iter().all(|instruction| instruction.ty != RegisterType::Decimal) {
+        let is_wide = |instruction: &Instruction| matches!(instruction.ty, RegisterType::Decimal | RegisterType::Text);
+        if formula.calls() == 0 && !instructions.iter().any(is_wide) {
             return RegisterProgram::new(formula).map(Self::Bits);
         }
         let program = WideProgram {
             instructions: instructions.to_vec(),
             decimals: formula.decimals().to_vec(),
+            texts: formula.texts().to_vec(),
+            has_texts: formula.has_texts(),
             results: formula.results().to_vec(),
         };
-        (instructions.len() <= REGISTERS_MAX).then_some(Self::Wide(program))
+        let needs_register = |instruction: &&Instruction| {
+            !matches!(
+                instruction.operation,
+                Operation::Input(_) | Operation::Constant(_) | Operation::Binary(BinaryOperation::Argument, ..)
+            )
+        };
+        (instructions.iter().filter(needs_register).count() <= REGISTERS_MAX).then_some(Self::Wide(program))
     }
 
     /// Computes as many rows as there are slots; see [`RegisterProgram::run`].
@@ -86,7 +107,7 @@ impl Interpreted {
     ) -> bool {
         match (self, out) {
             (Self::Bits(program), ResultSlots::Bits(out)) => program.run(registers, &inputs.bits, out, checks),
-            (Self::Bits(_), ResultSlots::Decimals(_)) => unreachable!("only a wide program gives decimals"),
+            (Self::Bits(_), _) => unreachable!("only a wide program gives decimals and strings"),
             (Self::Wide(program), out) => program.run(&mut registers.wide, inputs, out, checks),
         }
     }
@@ -106,10 +127,15 @@ impl WideProgram {
         let len = match &out {
             ResultSlots::Bits(outs) => outs.first().map_or(0, |out| out.len()),
             ResultSlots::Decimals(out) => out.len(),
+            ResultSlots::Texts(_, len) => *len,
         };
+        registers.texts.resize_with(registers.texts.len().max(count), Texts::default);
+        registers.text_bytes = 0;
         let mut any = false;
-        for start in (0..len).step_by(CHUNK_ROWS) {
-            let rows = start..len.min(start + CHUNK_ROWS);
+        // A dictionary is evaluated once for each chunk, so a block with strings is one chunk.
+        let chunk_rows = if self.has_texts { len.max(1) } else { CHUNK_ROWS };
+        for start in (0..len).step_by(chunk_rows) {
+            let rows = start..len.min(start + chunk_rows);
             for index in 0..count {
                 let checks = match &mut checks {
                     RowChecks::Proven => RowChecks::Proven,
@@ -134,6 +160,15 @@ impl WideProgram {
                     match self.decimals(self.results[0], registers, inputs, &rows) {
                         DecimalLanes::Each(values) => out.copy_from_slice(values),
                         DecimalLanes::All(value) => out.fill(value),
+                    }
+                }
+                ResultSlots::Texts(out, _) if ty == RegisterType::Text => {
+                    match self.instructions[self.results[0] as usize].operation {
+                        Operation::Input(_) | Operation::Constant(_) => {
+                            **out = self.texts(self.results[0], registers, inputs).to_column(len);
+                            registers.text_bytes += out.memory_bytes();
+                        }
+                        _ => std::mem::swap(*out, &mut registers.texts[self.results[0] as usize]),
                     }
                 }
                 _ => {}
@@ -170,6 +205,59 @@ impl WideProgram {
         }
     }
 
+    fn texts<'a>(
+        &'a self,
+        register: Register,
+        registers: &'a WideRegisters,
+        inputs: &BlockInputs<'a>,
+    ) -> TextLanes<'a> {
+        match self.instructions[register as usize].operation {
+            Operation::Input(input) => inputs.texts[input as usize],
+            Operation::Constant(index) => TextLanes::All(&self.texts[index as usize]),
+            _ => TextLanes::Each(&registers.texts[register as usize]),
+        }
+    }
+
+    /// The registers of a list of arguments, from the first one on.
+    fn arguments(&self, mut list: Register) -> Vec<Register> {
+        let mut arguments = Vec::new();
+        while let Operation::Binary(_, before, last) = self.instructions[list as usize].operation {
+            arguments.insert(0, last);
+            list = before;
+        }
+        arguments
+    }
+
+    /// Runs an instruction that takes or gives strings. Returns the rows that get no value.
+    fn with_texts(
+        &self,
+        operation: Operation,
+        registers: &WideRegisters,
+        inputs: &BlockInputs<'_>,
+        rows: &Range<usize>,
+        checks: &RowChecks<'_>,
+        target: Target<'_>,
+    ) -> Vec<usize> {
+        let limits = registers.calls.text_limits(texts::BLOCK_BYTES_MAX.saturating_sub(registers.text_bytes));
+        let bits = |register| self.bits(register, registers, inputs, rows);
+        let texts = |register| self.texts(register, registers, inputs);
+        match (operation, checks, target) {
+            (Operation::Select(condition, yes, no), _, Target::Text(out)) => {
+                texts::select(bits(condition), [yes, no].map(texts), rows.len(), limits, out)
+            }
+            (Operation::Binary(BinaryOperation::Call(function), list, taken), RowChecks::Mark(marks), target) => {
+                let operand = |register: Register| match self.instructions[register as usize].ty {
+                    RegisterType::Text => Operand::Text(texts(register)),
+                    RegisterType::Decimal => Operand::Decimal(self.decimals(register, registers, inputs, rows)),
+                    ty => Operand::Bits(ty, bits(register)),
+                };
+                let arguments: Vec<Operand<'_>> = self.arguments(list).into_iter().map(operand).collect();
+                texts::call(function, &arguments, &skipped_rows(marks, bits(taken)), limits, target)
+            }
+            _ => unreachable!("the rows of formulas with calls are marked"),
+        }
+    }
+
     /// Runs one instruction over a chunk; gives whether a row failed.
     fn step(
         &self,
@@ -180,22 +268,52 @@ impl WideProgram {
         checks: RowChecks<'_>,
     ) -> bool {
         let Instruction { operation, ty } = self.instructions[index];
-        if matches!(operation, Operation::Input(_) | Operation::Constant(_)) {
+        if matches!(
+            operation,
+            Operation::Input(_) | Operation::Constant(_) | Operation::Binary(BinaryOperation::Argument, ..)
+        ) {
             return false;
         }
-        // Taken out, so that the operands can be read while it is written.
-        if ty == RegisterType::Decimal {
-            let mut to = std::mem::take(&mut registers.decimals[index]);
-            to.resize(rows.len(), Decimal::ZERO);
-            let failed = self.to_decimals(operation, registers, inputs, rows, &mut to, checks);
-            registers.decimals[index] = to;
-            failed
-        } else {
-            let mut to = std::mem::take(&mut registers.bits[index]);
-            to.resize(rows.len(), 0);
-            let failed = self.to_bits(operation, registers, inputs, rows, &mut to, checks);
-            registers.bits[index] = to;
-            failed
+        let has_texts = matches!(
+            operation,
+            Operation::Binary(BinaryOperation::Call(ExpensiveFunction::Text(_) | ExpensiveFunction::Body(_)), ..)
+        );
+        // The target is taken out, so that the operands can be read while it is written.
+        match ty {
+            RegisterType::Text => {
+                let mut to = std::mem::take(&mut registers.texts[index]);
+                let failed = self.with_texts(operation, registers, inputs, rows, &checks, Target::Text(&mut to));
+                registers.text_bytes += to.memory_bytes();
+                registers.is_incomplete |= !failed.is_empty() && matches!(operation, Operation::Select(..));
+                registers.texts[index] = to;
+                mark(&failed, checks)
+            }
+            RegisterType::Decimal => {
+                let mut to = std::mem::take(&mut registers.decimals[index]);
+                to.resize(rows.len(), Decimal::ZERO);
+                let failed = match has_texts {
+                    true => mark(
+                        &self.with_texts(operation, registers, inputs, rows, &checks, Target::Decimal(&mut to)),
+                        checks,
+                    ),
+                    false => self.to_decimals(operation, registers, inputs, rows, &mut to, checks),
+                };
+                registers.decimals[index] = to;
+                failed
+            }
+            _ => {
+                let mut to = std::mem::take(&mut registers.bits[index]);
+                to.resize(rows.len(), 0);
+                let failed = match has_texts {
+                    true => mark(
+                        &self.with_texts(operation, registers, inputs, rows, &checks, Target::Bits(ty, &mut to)),
+                        checks,
+                    ),
+                    false => self.to_bits(operation, registers, inputs, rows, &mut to, checks),
+                };
+                registers.bits[index] = to;
+                failed
+            }
         }
     }
 
@@ -265,13 +383,9 @@ impl WideProgram {
                 let (a, b) = (decimals(a), decimals(b));
                 each(to, checks, |row| Some(comparison.holds(Some(decimal::order(a.at(row), b.at(row)))).into()))
             }
-            Operation::Binary(BinaryOperation::Call(function), mut list, taken) => {
+            Operation::Binary(BinaryOperation::Call(function), list, taken) => {
                 let RowChecks::Mark(marks) = checks else { unreachable!("the rows of formulas with calls are marked") };
-                let mut arguments = Vec::new();
-                while let Operation::Binary(_, before, last) = self.instructions[list as usize].operation {
-                    arguments.insert(0, bits(last));
-                    list = before;
-                }
+                let arguments: Vec<Lanes<'_>> = self.arguments(list).into_iter().map(bits).collect();
                 registers.calls.call(function, &arguments, bits(taken), to, marks)
             }
             Operation::Unary(operation, a) => lanes::unary(operation, bits(a), to, checks),
@@ -287,12 +401,20 @@ impl WideProgram {
 
 impl DecimalLanes<'_> {
     #[inline(always)]
-    fn at(self, row: usize) -> Decimal {
+    pub(super) fn at(self, row: usize) -> Decimal {
         match self {
             Self::Each(values) => values[row],
             Self::All(value) => value,
         }
     }
+}
+
+/// Marks rows as failed. Returns whether there are any.
+fn mark(failed: &[usize], checks: RowChecks<'_>) -> bool {
+    if let RowChecks::Mark(marks) = checks {
+        failed.iter().for_each(|row| marks[*row] = 1);
+    }
+    !failed.is_empty()
 }
 
 /// Writes the value of each row; one without a value has failed.

@@ -19,9 +19,9 @@ use quipu_kernel::math;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
-use quipu_spec::decimal::Decimal;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{OnError, Scalar};
+use std::iter::repeat_n;
 use std::mem;
 use std::sync::Arc;
 
@@ -130,6 +130,13 @@ impl Evaluator {
     /// Charges the values of blocks from now on.
     pub fn charge_values(&mut self, charge: ValueCharge) {
         self.charge = Some(charge);
+    }
+
+    /// Charges the strings of a block that another tier has evaluated. [`Self::check_memory`] reports a refusal.
+    pub fn charge_texts(&mut self, bytes: usize) {
+        if let Some(ValueCharge { memory, charge, refused, .. }) = &mut self.charge {
+            *refused = memory.grow(charge, (bytes as u64).saturating_sub(charge.bytes())).err();
+        }
     }
 
     /// Leaves out the rest of a block when the run is over, whose caller then has no use for the values.
@@ -312,12 +319,12 @@ impl Evaluator {
                 Some(Column::Boolean(values)) => values.get(index).map(|&value| Value::Boolean(value)),
                 Some(Column::Date(values)) => values.get(index).map(|&value| Value::Date(value)),
                 Some(Column::Timestamp(values)) => values.get(index).map(|&value| Value::Timestamp(value)),
-                Some(Column::Decimal(values)) => values.get(index).map(|&value| Value::Decimal(value)),
+                Some(Column::Decimal(values)) => (index < values.len()).then(|| Value::Decimal(values.get(index))),
                 Some(Column::String(values)) => match values.get(index) {
                     Some(_) if !input.read => Some(Value::String(String::new())),
                     Some(text) => {
                         self.row.meter.admit_bytes(text.len()).map_err(|failure| self.input_error(input, failure))?;
-                        Some(Value::String(text.clone()))
+                        Some(Value::String(text.to_owned()))
                     }
                     None => None,
                 },
@@ -430,9 +437,9 @@ impl Results {
         match &mut self.column {
             Some(Column::Int(values) | Column::Date(values) | Column::Timestamp(values)) => values.push(0),
             Some(Column::Float(values)) => values.push(0.0),
-            Some(Column::Decimal(values)) => values.push(Decimal::ZERO),
+            Some(Column::Decimal(values)) => values.push_filler(),
             Some(Column::Boolean(values)) => values.push(false),
-            Some(Column::String(values)) => values.push(String::new()),
+            Some(Column::String(values)) => values.push(""),
             Some(Column::Mixed(values)) => values.push(Scalar::Empty),
             None => {}
         }
@@ -451,7 +458,7 @@ impl Results {
             | (Some(Column::Timestamp(values)), Value::Timestamp(value)) => values.push(value),
             (Some(Column::Decimal(values)), Value::Decimal(value)) => values.push(value),
             (Some(Column::Boolean(values)), Value::Boolean(value)) => values.push(value),
-            (Some(Column::String(values)), Value::String(value)) => values.push(value),
+            (Some(Column::String(values)), Value::String(value)) => values.push(&value),
             (_, value) => self.first_of_type(value),
         }
         self.states.push(RowState::Valid);
@@ -465,10 +472,10 @@ impl Results {
             (None, Value::Int(value)) => Column::Int(self.begin(missing, 0, value)),
             (None, Value::Float(value)) => Column::Float(self.begin(missing, 0.0, math::canonical(value))),
             (None, Value::Boolean(value)) => Column::Boolean(self.begin(missing, false, value)),
-            (None, Value::String(value)) => Column::String(self.begin(missing, String::new(), value)),
+            (None, Value::String(value)) => Column::String(repeat_n("", missing).chain([&*value]).collect()),
             (None, Value::Date(value)) => Column::Date(self.begin(missing, 0, value)),
             (None, Value::Timestamp(value)) => Column::Timestamp(self.begin(missing, 0, value)),
-            (None, Value::Decimal(value)) => Column::Decimal(self.begin(missing, Decimal::ZERO, value)),
+            (None, Value::Decimal(value)) => Column::Decimal(repeat_n(value, missing + 1).collect()),
             (None, value) => Column::Mixed(self.begin(missing, Scalar::Empty, into_scalar(value))),
             (Some(column), value) => {
                 let mut values = match column {

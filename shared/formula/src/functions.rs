@@ -212,7 +212,7 @@ pub(super) fn special_form(name: &str) -> Option<SpecialForm> {
     FORMS.iter().find(|(known, _)| *known == name).map(|(_, form)| *form)
 }
 
-fn index_of(name: &str) -> Option<usize> {
+pub(super) fn index_of(name: &str) -> Option<usize> {
     let is_short = |info: &FunctionInfo| info.name.split_once("::").is_some_and(|(_, short)| short == name);
     FUNCTIONS.iter().position(|info| info.name == name).or_else(|| FUNCTIONS.iter().position(is_short))
 }

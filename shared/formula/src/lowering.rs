@@ -4,6 +4,7 @@
 //! are plain data, so the table does not depend on [`crate::typed`].
 
 use quipu_kernel::calendar::DateField;
+use quipu_kernel::compare::Comparison;
 use quipu_kernel::decimal::Rounding;
 use quipu_kernel::math::{DistributionFunction, Function1, Function2, IntFunction};
 
@@ -11,8 +12,11 @@ use quipu_kernel::math::{DistributionFunction, Function1, Function2, IntFunction
 /// fail in the same rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lowering {
-    /// The function has no instructions, so a formula that calls it is evaluated on the tree, row by row.
-    TreeOnly,
+    /// The engine calls the function's body for each row. If the signature names no single result type, a formula that
+    /// calls the function is evaluated on the tree.
+    Body,
+    /// A column kernel for strings.
+    Text(TextKernel),
     /// A special form, which decides itself which arguments are evaluated and how nulls propagate.
     Special(SpecialForm),
     /// A kernel of one float.
@@ -78,10 +82,28 @@ pub(super) enum Lowering {
     Lookup,
     Step,
     Interpolate,
+}
 
-    // Predicates on a text column.
+/// A function or operator of strings that has a column kernel, which allocates nothing for a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[allow(missing_docs)]
+pub enum TextKernel {
+    Concat,
+    Compare(Comparison),
     StartsWith,
     EndsWith,
+    Like,
+    Find,
+    Len,
+    CharLen,
+    Lowercase,
+    Uppercase,
+    Trim,
+    Left,
+    Right,
+    Substring,
+    Part,
+    Replace,
 }
 
 /// The kind of a [`crate::tree::Form`].

@@ -7,6 +7,7 @@ use super::{Definitions, Evaluator, Formula, Symbols};
 use evalexpr::{Node, Operator, Value};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{Scalar, SymbolPolicy};
+use std::sync::Arc;
 
 /// The parts of a condition between its `&&`: a row is left out unless all are true.
 #[derive(Default)]
@@ -20,14 +21,8 @@ impl Conjuncts {
     /// Those of a condition. One that does not parse has none: its job says what is wrong with it.
     pub fn of(condition: &str, symbols: &SymbolPolicy, limits: &FormulaLimits) -> Self {
         let Ok(definitions) = Definitions::of_policy(symbols, limits, &[]) else { return Self::default() };
-        let parse = |text: &str| Formula::parse_with(text, limits, &definitions).ok();
-        let (mut pending, mut formulas) = (Vec::from_iter(parse(condition)), Vec::new());
-        while let Some(formula) = pending.pop() {
-            match split(&formula) {
-                Some(texts) => pending.extend(texts.into_iter().filter_map(parse)),
-                None => formulas.push(formula),
-            }
-        }
+        let condition = Formula::parse_with(condition, limits, &definitions).ok();
+        let formulas = condition.and_then(|condition| condition.conjuncts(limits, &definitions)).unwrap_or_default();
         Self { formulas, symbols: symbols.clone(), limits: limits.clone() }
     }
 
@@ -43,6 +38,22 @@ impl Conjuncts {
 }
 
 impl Formula {
+    /// Returns the operands of its outermost `&&` operators from left to right, or the formula itself if it has none.
+    /// `limits` and `definitions` are those that it was parsed with. `None` if an operand does not parse on its own.
+    pub fn conjuncts(&self, limits: &FormulaLimits, definitions: &Arc<Definitions>) -> Option<Vec<Self>> {
+        let (mut pending, mut conjuncts) = (vec![self.clone()], Vec::new());
+        while let Some(formula) = pending.pop() {
+            let Some(operands) = split(&formula) else {
+                conjuncts.push(formula);
+                continue;
+            };
+            for text in operands.into_iter().rev() {
+                pending.push(Self::parse_with(text, limits, definitions).ok()?);
+            }
+        }
+        Some(conjuncts)
+    }
+
     /// The comparisons of a variable with a value that a condition begins with, between `&&`. The values are literals, or those
     /// of `bindings`. Where one of these comparisons is not true, neither is the condition.
     pub fn leading_comparisons(&self, bindings: &[(String, Scalar)]) -> Vec<(&str, Comparison, Scalar)> {

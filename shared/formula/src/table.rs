@@ -11,7 +11,7 @@ use super::error::ErrorCode::{
 use super::functions::{FunctionBody, FunctionInfo, function};
 use super::json;
 use super::layout;
-use super::lowering::{Lowering, SpecialForm};
+use super::lowering::{Lowering, SpecialForm, TextKernel};
 use super::numbers;
 use super::patterns;
 use super::tables;
@@ -235,7 +235,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "float32",
         "x: number -> float",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::Float(numbers::as_float32),
         "rounds to single precision, and gives the shortest decimal number of that value",
         ("float32(19.989999771118164)", "19.99"),
@@ -252,7 +252,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "str",
         "x: any -> string",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(calls::string_from),
         "converts to a string",
         ("str(1.5) + \" m\"", "\"1.5 m\""),
@@ -380,7 +380,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "date_format",
         "d: date or timestamp, pattern: string, zone: string = \"UTC\" -> string",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(dates::date_format),
         "formats with a strftime pattern",
         ("date_format(date(\"2024-02-29\"), \"%-d %B %Y\")", "\"29 February 2024\""),
@@ -390,7 +390,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "date_parse",
         "text: string, pattern: string -> date",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(dates::date_parse),
         "parses a date with a strptime pattern",
         ("date_parse(\"29.02.2024\", \"%d.%m.%Y\")", "date(\"2024-02-29\")"),
@@ -400,7 +400,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
     function(
         "timestamp_parse",
         "text: string, pattern: string, zone: string = \"UTC\" -> timestamp",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(dates::timestamp_parse),
         "parses a timestamp with a strptime pattern; `zone` applies if there is no offset",
         ("timestamp_parse(\"29.02.24 14:05\", \"%d.%m.%y %H:%M\")", "timestamp(\"2024-02-29T14:05:00Z\")"),
@@ -594,7 +594,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "len",
         "x: string or tuple -> int",
-        Lowering::TreeOnly,
+        Lowering::Text(TextKernel::Len),
         FunctionBody::General(calls::len),
         "the number of bytes in a string, or of elements in a tuple",
         ("len(\"é\")", "2"),
@@ -604,7 +604,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "typeof",
         "x: any -> string",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(calls::type_of),
         "the name of the value's type",
         ("typeof(1.5)", "\"float\""),
@@ -660,7 +660,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "contains_any",
         "elements: tuple, others: tuple -> boolean",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(calls::contains_any),
         "whether the tuples have an element in common",
         ("contains_any((1, 2), (2, 5))", "true"),
@@ -669,7 +669,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::from",
         "x: any -> string",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(calls::string_from),
         "converts to a string",
         ("str::from(1.5)", "\"1.5\""),
@@ -679,7 +679,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::to_lowercase",
         "text: string -> string",
-        Lowering::TreeOnly,
+        Lowering::Text(TextKernel::Lowercase),
         FunctionBody::General(calls::to_lowercase),
         "converts to lower case",
         ("str::to_lowercase(\"Ab\")", "\"ab\""),
@@ -688,7 +688,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::to_uppercase",
         "text: string -> string",
-        Lowering::TreeOnly,
+        Lowering::Text(TextKernel::Uppercase),
         FunctionBody::General(calls::to_uppercase),
         "converts to upper case",
         ("str::to_uppercase(\"Ab\")", "\"AB\""),
@@ -697,7 +697,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::trim",
         "text: string -> string",
-        Lowering::TreeOnly,
+        Lowering::Text(TextKernel::Trim),
         FunctionBody::General(calls::trim),
         "removes leading and trailing whitespace",
         ("str::trim(\" a b \")", "\"a b\""),
@@ -706,7 +706,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::substring",
         "text: string, from: int, to: int = len(text) -> string",
-        Lowering::TreeOnly,
+        Lowering::Text(TextKernel::Substring),
         FunctionBody::General(calls::substring),
         "the bytes from index `from` up to but excluding `to`",
         ("str::substring(\"abcd\", 1, 3)", "\"bc\""),
@@ -716,7 +716,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::char_len",
         "text: string -> int",
-        Lowering::TreeOnly,
+        Lowering::Text(TextKernel::CharLen),
         FunctionBody::General(text::char_len),
         "the number of characters; `len` counts bytes",
         ("str::char_len(\"é\")", "1"),
@@ -725,7 +725,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::starts_with",
         "text: string, part: string -> boolean",
-        Lowering::StartsWith,
+        Lowering::Text(TextKernel::StartsWith),
         FunctionBody::General(text::starts_with),
         "whether the text starts with `part`",
         ("starts_with(\"abc\", \"ab\")", "true"),
@@ -734,7 +734,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::ends_with",
         "text: string, part: string -> boolean",
-        Lowering::EndsWith,
+        Lowering::Text(TextKernel::EndsWith),
         FunctionBody::General(text::ends_with),
         "whether the text ends with `part`",
         ("ends_with(\"a.csv\", \".csv\")", "true"),
@@ -743,7 +743,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::find",
         "text: string, part: string -> int",
-        Lowering::TreeOnly,
+        Lowering::Text(TextKernel::Find),
         FunctionBody::General(text::find),
         "the byte index of the first occurrence of `part`, or -1",
         ("str::find(\"abcabc\", \"ca\")", "2"),
@@ -752,7 +752,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::replace",
         "text: string, from: string, to: string -> string",
-        Lowering::TreeOnly,
+        Lowering::Text(TextKernel::Replace),
         FunctionBody::General(text::replace),
         "replaces every occurrence of `from`",
         ("replace(\"a-b-c\", \"-\", \"+\")", "\"a+b+c\""),
@@ -761,7 +761,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::split",
         "text: string, separator: string -> tuple",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(text::split),
         "splits at a separator",
         ("split(\"a,b\", \",\")", "(\"a\", \"b\")"),
@@ -771,7 +771,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::part",
         "text: string, separator: string, number: int -> string",
-        Lowering::TreeOnly,
+        Lowering::Text(TextKernel::Part),
         FunctionBody::General(text::part),
         "one field of the split text, counted from 1, or from -1 at the end; empty if missing",
         ("part(\"a/b/c\", \"/\", -1)", "\"c\""),
@@ -781,7 +781,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::left",
         "text: string, count: int -> string",
-        Lowering::TreeOnly,
+        Lowering::Text(TextKernel::Left),
         FunctionBody::General(text::left),
         "the first `count` characters",
         ("left(\"héllo\", 2)", "\"hé\""),
@@ -791,7 +791,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::right",
         "text: string, count: int -> string",
-        Lowering::TreeOnly,
+        Lowering::Text(TextKernel::Right),
         FunctionBody::General(text::right),
         "the last `count` characters",
         ("right(\"hello\", 2)", "\"lo\""),
@@ -801,7 +801,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::pad_left",
         "text: string, width: int, fill: string = \" \" -> string",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(text::pad_left),
         "pads on the left to `width` characters",
         ("pad_left(\"7\", 3, \"0\")", "\"007\""),
@@ -811,7 +811,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::pad_right",
         "text: string, width: int, fill: string = \" \" -> string",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(text::pad_right),
         "pads on the right to `width` characters",
         ("pad_right(\"ab\", 4, \".\")", "\"ab..\""),
@@ -821,7 +821,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::repeat",
         "text: string, count: int -> string",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(text::repeat),
         "repeats the text `count` times",
         ("repeat(\"ab\", 3)", "\"ababab\""),
@@ -831,7 +831,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::reverse",
         "text: string -> string",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(text::reverse),
         "reverses the characters",
         ("reverse(\"abc\")", "\"cba\""),
@@ -840,7 +840,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::char",
         "code: int -> string",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(text::character),
         "the character with a Unicode code point",
         ("char(65)", "\"A\""),
@@ -850,7 +850,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::code",
         "text: string -> int",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(text::code),
         "the code point of the first character",
         ("code(\"A\")", "65"),
@@ -860,7 +860,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::levenshtein",
         "a: string, b: string -> int",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(text::levenshtein),
         "the edit distance in characters",
         ("levenshtein(\"kitten\", \"sitting\")", "3"),
@@ -869,7 +869,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "like",
         "text: string, pattern: string -> boolean",
-        Lowering::TreeOnly,
+        Lowering::Text(TextKernel::Like),
         FunctionBody::General(text::like),
         "SQL `LIKE`: `%` matches any text and `_` one character",
         ("like(\"invoice 17\", \"%17\")", "true"),
@@ -878,7 +878,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::regex_matches",
         "text: string, pattern: string -> boolean",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(patterns::regex_matches),
         "whether a regular expression matches somewhere",
         ("regex_matches(\"ab12\", \"[0-9]+$\")", "true"),
@@ -888,7 +888,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::regex_extract",
         "text: string, pattern: string, group: int = 0 -> string",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(patterns::regex_extract),
         "the first match, or one of its capture groups; empty if there is none",
         ("regex_extract(\"id=17;\", \"id=([0-9]+)\", 1)", "\"17\""),
@@ -898,7 +898,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "str::regex_replace",
         "text: string, pattern: string, to: string -> string",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(patterns::regex_replace),
         "replaces every match; `$1` is the first capture group",
         ("regex_replace(\"a1b22\", \"[0-9]+\", \"#\")", "\"a#b#\""),
@@ -908,7 +908,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "format",
         "pattern: string, value: any, .. -> string",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(layout::format),
         "Python-style formatting, with alignment, width, thousands separators and precision",
         ("format(\"{}: {:,.2} ({:.1%})\", \"sum\", 1234.5, 0.125)", "\"sum: 1,234.50 (12.5%)\""),
@@ -918,7 +918,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "json",
         "text: string, path: string -> any",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(json::json),
         "the value at a path in a JSON string; an array becomes a tuple",
         ("json(\"{\\\"a\\\": [{\\\"b\\\": 7}]}\", \"a[0].b\")", "7"),
@@ -929,7 +929,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
     function(
         "hash",
         "x: any -> int",
-        Lowering::TreeOnly,
+        Lowering::Body,
         FunctionBody::General(text::hash),
         "the first 8 bytes, little-endian, of the BLAKE3 hash of `str(x)`",
         ("(hash(1) == hash(\"1\"))", "true"),

@@ -5,6 +5,7 @@ use super::functions::FunctionInfo;
 use super::meter::{ELEMENT_BYTES, Meter, ValueFailure};
 use super::numbers::out_of_range;
 use super::value::Value;
+use quipu_kernel::text::{self, LikePattern};
 
 /// Bytes of a hash that make an int.
 const HASH_BYTES: usize = 8;
@@ -82,29 +83,19 @@ pub(super) fn part(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome 
     let [text, by, number] = exactly(info, argument)?;
     let (text, by) = (string(info, text)?, string(info, by)?);
     check_separator(info, by)?;
-    let number = int(info, number)?;
-    let steps = usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX);
-    let found = match number {
-        0 => return Err(out_of_range(info, "counts parts from 1, and from -1 backwards")),
-        1.. => text.split(by).nth(steps - 1),
-        _ => text.rsplit(by).nth(steps - 1),
-    };
-    Ok(Value::String(found.unwrap_or_default().into()))
+    let found = text::part(text, by, int(info, number)?);
+    let found = found.ok_or_else(|| out_of_range(info, "counts parts from 1, and from -1 backwards"))?;
+    Ok(Value::String(found.into()))
 }
 
 pub(super) fn left(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let (text, count) = string_and_count(info, argument)?;
-    let end = text.char_indices().nth(count).map_or(text.len(), |(at, _)| at);
-    Ok(Value::String(text[..end].into()))
+    Ok(Value::String(text::left(text, count).into()))
 }
 
 pub(super) fn right(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let (text, count) = string_and_count(info, argument)?;
-    let start = match count.checked_sub(1) {
-        None => text.len(),
-        Some(before) => text.char_indices().rev().nth(before).map_or(0, |(at, _)| at),
-    };
-    Ok(Value::String(text[start..].into()))
+    Ok(Value::String(text::right(text, count).into()))
 }
 
 pub(super) fn repeat(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
@@ -175,56 +166,7 @@ pub(super) fn like(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outc
     let [text, pattern] = strings(info, argument)?;
     // Each character may be tried with each one of the pattern.
     meter.charge(text.len().saturating_mul(pattern.len()))?;
-    let text: Vec<char> = text.chars().collect();
-    Ok(Value::Boolean(is_like(&text, &like_tokens(pattern))))
-}
-
-#[derive(Clone, Copy, PartialEq)]
-enum LikeToken {
-    Any,
-    One,
-    Exactly(char),
-}
-
-fn like_tokens(pattern: &str) -> Vec<LikeToken> {
-    let mut characters = pattern.chars();
-    let mut tokens = Vec::with_capacity(pattern.len());
-    while let Some(character) = characters.next() {
-        tokens.push(match character {
-            '%' => LikeToken::Any,
-            '_' => LikeToken::One,
-            '\\' => LikeToken::Exactly(characters.next().unwrap_or('\\')),
-            _ => LikeToken::Exactly(character),
-        });
-    }
-    tokens
-}
-
-/// Takes as little as possible for each `%`, and goes back to the last one where the rest does not fit.
-fn is_like(text: &[char], pattern: &[LikeToken]) -> bool {
-    let (mut at, mut token) = (0, 0);
-    // Where the last `%` stands, and where what follows it was tried.
-    let mut last: Option<(usize, usize)> = None;
-    while at < text.len() {
-        match pattern.get(token) {
-            Some(LikeToken::Any) => {
-                last = Some((token, at));
-                token += 1;
-            }
-            Some(expected) if *expected == LikeToken::One || *expected == LikeToken::Exactly(text[at]) => {
-                at += 1;
-                token += 1;
-            }
-            _ => match &mut last {
-                Some((any, tried)) => {
-                    *tried += 1;
-                    (at, token) = (*tried, *any + 1);
-                }
-                None => return false,
-            },
-        }
-    }
-    pattern[token..].iter().all(|token| *token == LikeToken::Any)
+    Ok(Value::Boolean(LikePattern::new(pattern).matches(text)))
 }
 
 /// The first 8 bytes, lowest first, of the BLAKE3 hash of the value as text.

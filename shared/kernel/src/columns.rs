@@ -15,13 +15,7 @@ pub fn become_type(column: &mut Column, ty: ColumnType) {
         | (Column::Date(_), ColumnType::Date)
         | (Column::Timestamp(_), ColumnType::Timestamp)
         | (Column::Decimal(_), ColumnType::Decimal(_)) => {}
-        (_, ColumnType::Int) => *column = Column::Int(Vec::new()),
-        (_, ColumnType::Float) => *column = Column::Float(Vec::new()),
-        (_, ColumnType::Boolean) => *column = Column::Boolean(Vec::new()),
-        (_, ColumnType::String) => *column = Column::String(Vec::new()),
-        (_, ColumnType::Date) => *column = Column::Date(Vec::new()),
-        (_, ColumnType::Timestamp) => *column = Column::Timestamp(Vec::new()),
-        (_, ColumnType::Decimal(_)) => *column = Column::Decimal(Vec::new()),
+        _ => *column = Column::of_type(ty),
     }
 }
 
@@ -33,6 +27,59 @@ pub fn make_canonical(values: &mut [u64]) {
     if any {
         for value in values {
             *value = math::canonical(f64::from_bits(*value)).to_bits();
+        }
+    }
+}
+
+/// Replaces `offsets` with the positions of the flags that are set.
+pub fn offsets_of(flags: &[bool], offsets: &mut Vec<u32>) {
+    /// The positions of the set bits of each byte.
+    static POSITIONS: [[u32; 8]; 256] = {
+        let (mut table, mut byte) = ([[0; 8]; 256], 0_usize);
+        while byte < 256 {
+            let (mut rest, mut count) = (byte, 0);
+            while rest != 0 {
+                table[byte][count] = rest.trailing_zeros();
+                (rest, count) = (rest & (rest - 1), count + 1);
+            }
+            byte += 1;
+        }
+        table
+    };
+    offsets.resize(flags.len() + 8, 0);
+    let (words, rest) = bytemuck::cast_slice::<bool, u8>(flags).as_chunks::<8>();
+    let mut last = [0; 8];
+    last[..rest.len()].copy_from_slice(rest);
+    let (mut count, mut first) = (0_usize, 0_u32);
+    for word in words.iter().chain([&last]).map(|word| u64::from_le_bytes(*word)) {
+        // The products collect the eight flags, as bits and as a sum, in the top byte.
+        let positions = &POSITIONS[(word.wrapping_mul(0x0102_0408_1020_4080) >> 56) as usize];
+        offsets[count..][..8].copy_from_slice(&positions.map(|position| first.wrapping_add(position)));
+        count = count.wrapping_add((word.wrapping_mul(0x0101_0101_0101_0101) >> 56) as usize);
+        first = first.wrapping_add(8);
+    }
+    offsets.truncate(count);
+}
+
+/// Returns the least and the greatest value, or `(i64::MAX, i64::MIN)` if there is none.
+#[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
+pub fn bounds(values: &[i64]) -> (i64, i64) {
+    let (mut low, mut high) = (i64::MAX, i64::MIN);
+    for value in values {
+        low = low.min(*value);
+        high = high.max(*value);
+    }
+    (low, high)
+}
+
+#[cfg(test)]
+mod tests {
+    proptest::proptest! {
+        #[test]
+        fn offsets_are_those_of_set_flags(flags: Vec<bool>) {
+            let mut offsets = vec![7; 3];
+            super::offsets_of(&flags, &mut offsets);
+            assert_eq!(offsets, (0..).zip(&flags).filter(|(_, flag)| **flag).map(|(row, _)| row).collect::<Vec<u32>>());
         }
     }
 }

@@ -312,7 +312,7 @@ pub fn nearest_float(units: i128, scale: u8) -> f64 {
     // Both operands are exact, so that the one rounding is the right one; elsewhere the standard library's parser rounds
     // right.
     if units.unsigned_abs() <= EXACT_WHOLE.unsigned_abs() && scale <= EXACT_SCALE_MAX {
-        return units as f64 / power(scale) as f64;
+        return units as i64 as f64 / power(scale) as f64;
     }
     format!("{units}e-{scale}").parse().unwrap_or(f64::NAN)
 }
@@ -326,6 +326,13 @@ pub fn to_int(a: Decimal) -> Option<i64> {
 pub fn mean(total: i256, scale: u8, count: u64) -> Option<f64> {
     if count == 0 {
         return None;
+    }
+    // One division of two exact floats rounds correctly.
+    let divisor = power(scale).checked_mul(count.into()).filter(|divisor| *divisor <= EXACT_WHOLE);
+    if let Some((total, divisor)) =
+        total.to_i128().filter(|total| (-EXACT_WHOLE..=EXACT_WHOLE).contains(total)).zip(divisor)
+    {
+        return Some(total as i64 as f64 / divisor as i64 as f64);
     }
     let (mut rest, count, mut digits) = (total.wrapping_abs(), i256::from(i128::from(count)), String::new());
     let mut places = i32::from(scale);

@@ -17,3 +17,4 @@ pub mod decimal;
 pub mod math;
 pub mod memory;
 pub mod syntax;
+pub mod text;

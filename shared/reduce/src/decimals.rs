@@ -1,19 +1,27 @@
 //! Sums of decimals: exact, whatever the order, and with the places that the values have.
 
 use super::bounded::bounded;
+use super::kernels;
 use super::lanes::Mask;
 use quipu_kernel::decimal;
 use quipu_kernel::decimal::i256;
+use quipu_spec::block::Decimals;
 use quipu_spec::decimal::{DIGITS_MAX, Decimal, POWERS_OF_TEN};
 use serde::Deserializer;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The state of `sum` and `mean` for decimals, by their places.
-#[derive(Clone, Debug, Default, PartialEq)]
+/// The state of `sum` and `mean` for decimals: one sum for each scale.
+#[derive(Clone, Debug, Default)]
 pub(super) struct DecimalSums {
-    parts: BTreeMap<u8, Halves>,
+    /// The scale of the first value.
+    scale: Option<u8>,
+    /// The sum of values of that scale, as far as it fits. Most sums need no more.
+    units: i64,
     count: u64,
+    /// What is added to it.
+    #[expect(clippy::box_collection, reason = "a job holds millions of states, and few have a map")]
+    rest: Option<Box<BTreeMap<u8, Halves>>>,
 }
 
 /// The sums of the values' lower 64 bits and of what is above them: 2^63 rows would fit.
@@ -34,9 +42,14 @@ pub(super) struct DecimalsForm {
 }
 
 impl Halves {
+    fn of(units: i128) -> Self {
+        Self { low: (units as u64).into(), high: units >> 64 }
+    }
+
+    /// Carries the bits of `low` above 64 into `high`, so that equal sums have equal halves.
     fn add(&mut self, other: Self) {
-        self.low = self.low.saturating_add(other.low);
-        self.high = self.high.saturating_add(other.high);
+        let low = Self::of(self.low.saturating_add(other.low));
+        *self = Self { low: low.low, high: self.high.saturating_add(other.high).saturating_add(low.high) };
     }
 }
 
@@ -45,40 +58,80 @@ impl DecimalSums {
         self.count == 0
     }
 
-    pub(super) fn push<M: Mask>(&mut self, values: &[Decimal], mask: M, count: u64) {
-        // Most have the places of the value before.
-        let mut run: Option<(u8, Halves)> = None;
-        for (_, value) in values.iter().enumerate().filter(|(row, _)| mask.valid(*row)) {
-            if let Some((scale, sum)) = run.take_if(|(scale, _)| *scale != value.scale()) {
-                self.add(scale, sum);
+    pub(super) fn heap_bytes(&self) -> usize {
+        // One node of the map.
+        if self.rest.is_some() { 384 } else { 0 }
+    }
+
+    /// Adds the sum of `count` values, if that needs no memory. Otherwise it returns false.
+    #[inline(always)]
+    pub(super) fn add_quickly(&mut self, units: i64, scale: u8, count: u64) -> bool {
+        let Some(sum) = self.units.checked_add(units).filter(|_| self.scale.is_none_or(|own| own == scale)) else {
+            return false;
+        };
+        (self.scale, self.units, self.count) = (Some(scale), sum, self.count.saturating_add(count));
+        true
+    }
+
+    pub(super) fn add_value(&mut self, value: Decimal) {
+        self.add(value.scale(), Halves::of(value.units()));
+        self.count = self.count.saturating_add(1);
+    }
+
+    pub(super) fn push<M: Mask>(&mut self, values: &Decimals, mask: M, count: u64) {
+        match values {
+            Decimals::Scaled { units, scale } => {
+                let (low, high) = kernels::sum_of_halves(units, mask);
+                self.add(*scale, Halves::of(i128::from(low) + (i128::from(high) << 32)));
+                self.count = self.count.saturating_add(count);
             }
-            let (_, sum) = run.get_or_insert((value.scale(), Halves::default()));
-            let units = value.units();
-            sum.low += i128::from(units as u64);
-            sum.high += units >> 64;
+            Decimals::Any(values) => {
+                let valid = values.iter().enumerate().filter(|(row, _)| mask.valid(*row));
+                valid.for_each(|(_, value)| self.add_value(*value));
+            }
         }
-        if let Some((scale, sum)) = run {
-            self.add(scale, sum);
-        }
-        self.count = self.count.saturating_add(count);
     }
 
     fn add(&mut self, scale: u8, sum: Halves) {
-        self.parts.entry(scale).or_default().add(sum);
+        let short = Some(sum.low as i64).filter(|short| Halves::of((*short).into()) == sum);
+        if !short.is_some_and(|short| self.add_quickly(short, scale, 0)) {
+            // The short sum moves along, so that it has room for the next values.
+            let own = self.scale.map(|own| (own, Halves::of(std::mem::take(&mut self.units).into())));
+            for (scale, sum) in own.into_iter().chain([(scale, sum)]) {
+                self.rest.get_or_insert_default().entry(scale).or_default().add(sum);
+            }
+        }
+    }
+
+    /// The sum for each scale, in ascending order of scale.
+    fn parts(&self) -> Vec<(u8, Halves)> {
+        let own = self.scale.map(|scale| (scale, Halves::of(self.units.into())));
+        let Some(rest) = &self.rest else { return own.into_iter().collect() };
+        let mut parts = BTreeMap::clone(rest);
+        own.into_iter().for_each(|(scale, sum)| parts.entry(scale).or_default().add(sum));
+        parts.into_iter().collect()
+    }
+
+    /// The units, the scale and the count of a sum that needs no map.
+    #[inline]
+    pub(super) fn short(&self) -> Option<(i64, u8, u64)> {
+        Some((self.units, self.scale.filter(|_| self.rest.is_none())?, self.count))
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
-        for (scale, sum) in &other.parts {
-            self.add(*scale, *sum);
-        }
+        other.parts().into_iter().for_each(|(scale, sum)| self.add(scale, sum));
         self.count = self.count.saturating_add(other.count);
     }
 
     /// The sum with ints beside it, as units and places; none beyond 256 bits.
     fn total(&self, ints: i128) -> Option<(i256, u8)> {
-        let scale = self.parts.keys().next_back().copied().unwrap_or(0);
+        if let (Some((units, scale, _)), 0) = (self.short(), ints) {
+            return Some((i256::from_i128(units.into()), scale));
+        }
+        let parts = self.parts();
+        let scale = parts.last().map_or(0, |(scale, _)| *scale);
         let mut total = i256::from_i128(ints).checked_mul(i256::from_i128(POWERS_OF_TEN[usize::from(scale)]))?;
-        for (places, sum) in &self.parts {
+        for (places, sum) in &parts {
             let high = i256::from_i128(sum.high).checked_mul(i256::from_i128(1 << 64))?;
             let sum = high.checked_add(i256::from_i128(sum.low))?;
             let unit = i256::from_i128(POWERS_OF_TEN[usize::from(scale - places)]);
@@ -100,7 +153,7 @@ impl DecimalSums {
     }
 
     pub(super) fn to_form(&self) -> (Vec<(u8, i128, i128)>, u64) {
-        (self.parts.iter().map(|(scale, sum)| (*scale, sum.low, sum.high)).collect(), self.count)
+        (self.parts().iter().map(|(scale, sum)| (*scale, sum.low, sum.high)).collect(), self.count)
     }
 
     /// `None` for what no sums have.
@@ -110,8 +163,10 @@ impl DecimalSums {
             let most = u128::from(count) << 64;
             *scale <= DIGITS_MAX && *low >= 0 && low.unsigned_abs() <= most && high.unsigned_abs() <= most
         };
-        let parts = sums.iter().map(|(scale, low, high)| (*scale, Halves { low: *low, high: *high })).collect();
-        (is_sorted && sums.iter().all(fits)).then_some(Self { parts, count })
+        (is_sorted && sums.iter().all(fits)).then_some(())?;
+        let mut all = Self { count, ..Self::default() };
+        sums.iter().for_each(|(scale, low, high)| all.add(*scale, Halves { low: *low, high: *high }));
+        Some(all)
     }
 }
 

@@ -10,6 +10,7 @@ use super::lanes::Mask;
 use super::limits::INPUTS_MAX;
 use quipu_kernel::decimal;
 use quipu_kernel::math;
+use quipu_spec::block::Decimals;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
 use serde::Deserializer;
@@ -224,13 +225,20 @@ impl Extreme {
     /// Takes a block's decimals.
     pub(super) fn push_decimals<M: Mask>(
         &mut self,
-        values: &[Decimal],
+        values: &Decimals,
         mask: M,
         first_row: u64,
         inputs: impl Fn(usize) -> Vec<InputCell>,
     ) {
-        for (i, value) in values.iter().enumerate().filter(|(i, _)| mask.valid(*i)) {
-            self.take(Number::Decimal(*value), first_row + i as u64, || inputs(i));
+        // With one scale, only the block's least and greatest value can win.
+        let ends = if let Decimals::Scaled { units, .. } = values {
+            Some((units, kernels::int_bounds(units, mask)))
+        } else {
+            None
+        };
+        let can_win = |i: &usize| ends.is_none_or(|(units, (low, high))| units[*i] == low || units[*i] == high);
+        for i in (0..values.len()).filter(|i| can_win(i) && mask.valid(*i)) {
+            self.take(Number::Decimal(values.get(i)), first_row + i as u64, || inputs(i));
         }
     }
 

@@ -4,6 +4,7 @@
 //! merged when they have piled up, into files where they are large, and at the end. The states are those of [`aggregators`](super::aggregators), so that neither the order of
 //! rows nor that of merging matters.
 
+mod direct;
 mod keys;
 mod rows;
 mod runs;
@@ -221,13 +222,15 @@ impl GroupReducers {
         self.plan.check_count(self.runs.iter().map(|run| run.groups()).fold(self.table.len(), usize::max))
     }
 
-    /// Takes a block: its keys, the values of each column, and the states of its rows.
+    /// Takes a block: its keys, the values of each column, and the states of its rows. With `offsets`, the block
+    /// holds only those rows of the source's block.
     pub fn push(
         &mut self,
         block: &Block,
         keys: &[KeyColumn<'_>],
         columns: &[&Values],
         states: &[RowState],
+        offsets: Option<&[u32]>,
     ) -> Result<(), ReduceError> {
         // A further pass begins with states that say what to look for.
         for run in std::mem::take(&mut self.runs) {
@@ -239,7 +242,7 @@ impl GroupReducers {
         }
         let groups = self.table.groups_of(keys, states);
         self.states.resize(self.table.len());
-        self.states.push(block, columns, Some(&groups));
+        self.states.push(block, columns, Some(&groups), offsets);
         self.check()
     }
 

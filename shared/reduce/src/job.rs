@@ -128,12 +128,15 @@ impl JobReducers {
         }
     }
 
-    /// Whether a reduction needs the inputs of rows beside their values, or rows one by one.
-    pub fn wants_rows(&self) -> bool {
+    /// Whether a reduction needs the inputs of rows beside their values.
+    pub fn wants_inputs(&self) -> bool {
         match self {
             Self::One(set) => set.wants_inputs(),
-            Self::Several(_) | Self::Groups(_) => true,
-            Self::Further(_, inner) => inner.wants_rows(),
+            Self::Several(columns) => columns.sets.iter().any(ReducerSet::wants_inputs),
+            Self::Groups(groups) => {
+                groups.plan().results.iter().any(|result| parse::ranked_rows(&result.reduction).is_some())
+            }
+            Self::Further(_, inner) => inner.wants_inputs(),
         }
     }
 

@@ -61,7 +61,7 @@ use moments::{MomentTree, Moments};
 use quipu_kernel::calendar::{date_text, timestamp_text};
 use quipu_kernel::decimal::to_float;
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::block::{Block, Column, RowError, RowState, Values};
+use quipu_spec::block::{Block, Column, Decimals, RowError, RowState, Values};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, Reduction, Scalar, float_name};
@@ -213,7 +213,7 @@ impl ReducerSet {
             scratch.mask = mask;
         }
         self.scratch = scratch;
-        self.others.push(block, &[values, second], None);
+        self.others.push(block, &[values, second], None, None);
         Ok(())
     }
 
@@ -317,7 +317,7 @@ impl ReducerSet {
                 self.push_decimals(block, values.first_row, decimals, mask, valid);
                 if self.moments.is_some() || self.histogram.is_some() {
                     scratch.floats.clear();
-                    scratch.floats.extend(decimals.iter().map(|value| to_float(*value)));
+                    scratch.floats.extend(decimals.iter().map(to_float));
                     self.push_as_floats(number, &scratch.floats, mask, valid);
                 }
             }
@@ -364,7 +364,7 @@ impl ReducerSet {
         let decimals_valid = decimals.iter().flatten().count() as u64;
         if decimals_valid > 0 {
             let is_decimal: Vec<bool> = decimals.iter().map(Option::is_some).collect();
-            let values: Vec<Decimal> = decimals.iter().map(|value| value.unwrap_or(Decimal::ZERO)).collect();
+            let values = Decimals::Any(decimals.iter().map(|value| value.unwrap_or(Decimal::ZERO)).collect());
             self.push_decimals(block, first_row, &values, Sparse(&is_decimal), decimals_valid);
         }
         let (ints, int_mask) = split.ints();
@@ -423,7 +423,7 @@ impl ReducerSet {
         self.push_extremes(block, first_row, ints, Number::Int, mask, valid);
     }
 
-    fn push_decimals<M: Mask>(&mut self, block: &Block, first_row: u64, values: &[Decimal], mask: M, valid: u64) {
+    fn push_decimals<M: Mask>(&mut self, block: &Block, first_row: u64, values: &Decimals, mask: M, valid: u64) {
         if valid == 0 {
             return;
         }

@@ -48,6 +48,12 @@ impl Decimal {
         fits.then_some(Self { high: (units >> 64) as i64, low: units as u64, scale })
     }
 
+    /// `units / 10^scale`, for a scale of at most [`DIGITS_MAX`].
+    #[inline]
+    pub(crate) fn of_short(units: i64, scale: u8) -> Self {
+        Self { high: units >> 63, low: units.cast_unsigned(), scale }
+    }
+
     /// The number without its point.
     #[inline]
     pub fn units(self) -> i128 {

@@ -70,7 +70,7 @@ impl FormulaLimits {
         value_bytes_max: 1024 * 1024,
         value_depth_max: 64,
         fuel_max: 1_000_000_000,
-        lookup_bytes_max: 1 << 30,
+        lookup_bytes_max: 1 << 36,
         workbook_bytes_max: 16 << 20,
         job_nodes_max: 1_000_000,
         groups_max: 100_000_000,

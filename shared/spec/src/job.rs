@@ -97,6 +97,10 @@ pub struct JobSpec {
     /// Rows from this number on, counted from 0, are left out without being evaluated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end_row: Option<u64>,
+    /// Lets Parquet output take the unchanged columns of one Parquet file without decoding them, if no row is left out.
+    /// The output then has the row groups of the input.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub copy_chunks: bool,
     /// What the client has warned about, such as a guess about a file; at most 50 texts of 2,000 bytes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -315,6 +319,7 @@ impl JobSpec {
             sort: Vec::new(),
             limit: None,
             end_row: None,
+            copy_chunks: false,
             warnings: Vec::new(),
         }
     }

@@ -7,18 +7,13 @@ use super::{
     CsvCursor, Field, JsonCursor, KeySink, NestedNames, RECORD_BYTES_MAX, STRING_CELL_BYTES_MAX, TableError,
     check_delimiter, scan_object, shorten,
 };
-use quipu_kernel::columns::become_type;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError};
-use quipu_spec::decimal::Decimal;
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, RowFormat, Scalar, TableColumn, TableFormat, TableSchema};
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
-
-/// Strings of one block keep their allocation for the next one up to here; longer ones give it back.
-const STRING_KEPT_BYTES: usize = 256;
 
 /// Reads rows as a schema says.
 #[derive(Debug)]
@@ -119,16 +114,13 @@ impl<'a> TableReader<'a> {
         block.nulls.clear();
         block.nulls.resize(self.wanted.len(), None);
         for (column, wanted) in block.columns.iter_mut().zip(&self.wanted) {
-            prepare(column, wanted.column.ty);
+            column.reset(wanted.column.ty);
         }
         let mut rows = 0;
         while (rows as u64) < BLOCK_ROWS {
             let Some(range) = self.read_row(block, rows)? else { break };
             records.push(range);
             rows += 1;
-        }
-        for column in &mut block.columns {
-            truncate(column, rows);
         }
         for nulls in block.nulls.iter_mut().flatten() {
             nulls.resize(rows, false);
@@ -152,7 +144,7 @@ impl<'a> TableReader<'a> {
                         continue;
                     }
                     let cell = field.map_or(Cow::Borrowed(&b""[..]), |field| field.text(self.bytes));
-                    let result = set_text(&mut block.columns[slot], row, &wanted.column, &cell);
+                    let result = set_text(&mut block.columns[slot], &wanted.column, &cell);
                     note_cell(result, &mut block.nulls[slot], row, &mut fault);
                 }
                 if *becomes_json && fault.is_none() {
@@ -164,8 +156,7 @@ impl<'a> TableReader<'a> {
                 let Some(range) = cursor.next_record() else { return Ok(None) };
                 let mut fault = keys.scan(&self.bytes[range.clone()]);
                 for (slot, wanted) in self.wanted.iter().enumerate() {
-                    let result =
-                        set_json(&mut block.columns[slot], row, &wanted.column, keys.values[wanted.first_slot]);
+                    let result = set_json(&mut block.columns[slot], &wanted.column, keys.values[wanted.first_slot]);
                     note_cell(result, &mut block.nulls[slot], row, &mut fault);
                 }
                 (range, fault)
@@ -228,44 +219,6 @@ fn note_cell(result: Result<bool, RowFault>, nulls: &mut Option<Vec<bool>>, row:
     }
 }
 
-/// Empties the column, and makes it one of the type.
-fn prepare(column: &mut Column, ty: ColumnType) {
-    match (column, ty) {
-        (Column::Int(values), ColumnType::Int)
-        | (Column::Date(values), ColumnType::Date)
-        | (Column::Timestamp(values), ColumnType::Timestamp) => values.clear(),
-        (Column::Float(values), ColumnType::Float) => values.clear(),
-        (Column::Boolean(values), ColumnType::Boolean) => values.clear(),
-        (Column::Decimal(values), ColumnType::Decimal(_)) => values.clear(),
-        // Strings are overwritten one by one.
-        (Column::String(_), ColumnType::String) => {}
-        (column, ty) => become_type(column, ty),
-    }
-}
-
-fn truncate(column: &mut Column, rows: usize) {
-    match column {
-        Column::Int(values) | Column::Date(values) | Column::Timestamp(values) => values.truncate(rows),
-        Column::Float(values) => values.truncate(rows),
-        Column::Boolean(values) => values.truncate(rows),
-        Column::String(values) => values.truncate(rows),
-        Column::Mixed(values) => values.truncate(rows),
-        Column::Decimal(values) => values.truncate(rows),
-    }
-}
-
-/// Sets the string of a row; rows come in order.
-fn set_string(values: &mut Vec<String>, row: usize, text: &str) {
-    match values.get_mut(row) {
-        Some(value) if value.capacity() <= STRING_KEPT_BYTES => {
-            value.clear();
-            value.push_str(text);
-        }
-        Some(value) => *value = text.to_string(),
-        None => values.push(text.to_string()),
-    }
-}
-
 /// Pushes a number that is written as most are; false where the cell has to be looked at more closely.
 fn push_plain(values: &mut Column, raw: &[u8]) -> bool {
     match values {
@@ -276,7 +229,7 @@ fn push_plain(values: &mut Column, raw: &[u8]) -> bool {
 }
 
 /// Sets a cell from text; gives whether it is null. Every column gets a value, whatever the cell holds.
-fn set_text(values: &mut Column, row: usize, column: &TableColumn, cell: &[u8]) -> Result<bool, RowFault> {
+fn set_text(values: &mut Column, column: &TableColumn, cell: &[u8]) -> Result<bool, RowFault> {
     // The result for a numeric or boolean cell whose text does not fit.
     let misfit = || if trim(cell).is_empty() { Ok(true) } else { Err(cell_fault(column, cell)) };
     match values {
@@ -306,7 +259,10 @@ fn set_text(values: &mut Column, row: usize, column: &TableColumn, cell: &[u8]) 
         Column::Decimal(values) => {
             let places = if let ColumnType::Decimal(places) = column.ty { places } else { None };
             let value = spelling::decimal(column.spelling, cell, places);
-            values.push(value.unwrap_or(Decimal::ZERO));
+            match value {
+                Some(value) => values.push(value),
+                None => values.push_filler(),
+            }
             value.map_or_else(misfit, |_| Ok(false))
         }
         Column::Boolean(values) => {
@@ -316,7 +272,7 @@ fn set_text(values: &mut Column, row: usize, column: &TableColumn, cell: &[u8]) 
         }
         Column::String(values) => {
             let result = check_text(column, if column.spelling.trim { trim(cell) } else { cell });
-            set_string(values, row, result.as_ref().map_or("", |text| text));
+            values.push(result.as_ref().map_or("", |text| text));
             result.map(str::is_empty)
         }
         Column::Mixed(_) => Ok(true),
@@ -330,23 +286,21 @@ pub(super) fn scalar_of(column: &TableColumn, text: Option<&str>) -> Result<Scal
         // Also with zeros in front, as in `month=03`.
         return Ok(Scalar::Int(number));
     }
-    let mut values = Column::Int(Vec::new());
-    prepare(&mut values, column.ty);
-    let is_null =
-        set_text(&mut values, 0, column, text.as_bytes()).map_err(|fault| TableError::Parts(fault.message))?;
+    let mut values = Column::of_type(column.ty);
+    let is_null = set_text(&mut values, column, text.as_bytes()).map_err(|fault| TableError::Parts(fault.message))?;
     Ok(if is_null { Scalar::Empty } else { values.get(0) })
 }
 
 /// Sets a cell from a value's JSON text.
-fn set_json(values: &mut Column, row: usize, column: &TableColumn, json: Option<&str>) -> Result<bool, RowFault> {
+fn set_json(values: &mut Column, column: &TableColumn, json: Option<&str>) -> Result<bool, RowFault> {
     let json = json.unwrap_or("null");
     match json.as_bytes() {
         b"null" => {
-            let _ = set_text(values, row, column, b"");
+            let _ = set_text(values, column, b"");
             Ok(true)
         }
-        [b'{', ..] => nested_fault(values, row, column, "an object"),
-        [b'[', ..] => nested_fault(values, row, column, "an array"),
+        [b'{', ..] => nested_fault(values, column, "an object"),
+        [b'[', ..] => nested_fault(values, column, "an array"),
         [b'"', inner @ .., b'"'] => {
             let text = match memchr::memchr(b'\\', inner) {
                 None => Cow::Borrowed(inner),
@@ -354,13 +308,13 @@ fn set_json(values: &mut Column, row: usize, column: &TableColumn, json: Option<
                 Some(_) => match serde_json::from_str::<String>(json) {
                     Ok(text) => Cow::Owned(text.into_bytes()),
                     Err(_) => {
-                        let _ = set_text(values, row, column, b"");
+                        let _ = set_text(values, column, b"");
                         let message = format!("column {:?} holds text with half a surrogate pair", column.variable);
                         return Err(RowFault { code: Code::InvalidUtf8, message });
                     }
                 },
             };
-            let null = set_text(values, row, column, &text)?;
+            let null = set_text(values, column, &text)?;
             match column.ty {
                 // JSON has null for null, so that empty text is text.
                 ColumnType::String => Ok(false),
@@ -368,12 +322,12 @@ fn set_json(values: &mut Column, row: usize, column: &TableColumn, json: Option<
                 _ => Ok(false),
             }
         }
-        token => set_text(values, row, column, token),
+        token => set_text(values, column, token),
     }
 }
 
-fn nested_fault(values: &mut Column, row: usize, column: &TableColumn, what: &str) -> Result<bool, RowFault> {
-    let _ = set_text(values, row, column, b"");
+fn nested_fault(values: &mut Column, column: &TableColumn, what: &str) -> Result<bool, RowFault> {
+    let _ = set_text(values, column, b"");
     let message = format!("column {:?} holds {what}, which a formula can't read", column.variable);
     Err(RowFault { code: Code::CellType, message })
 }

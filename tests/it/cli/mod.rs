@@ -15,6 +15,7 @@ mod lookups;
 mod lsp;
 mod map;
 mod objects;
+mod plans;
 mod rows;
 mod several;
 mod statistics;

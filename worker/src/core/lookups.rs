@@ -24,6 +24,8 @@ type Files = BTreeMap<(Namespace, String), u64>;
 #[derive(Debug)]
 pub(super) struct LookupCache {
     bytes_max: u64,
+    /// Whether jobs come from this process, so that a table may be read from its path.
+    is_embedded: bool,
     /// The one that was used last comes last.
     kept: VecDeque<(Namespace, Arc<LoadedLookup>)>,
     fetches: Vec<LookupFetch>,
@@ -63,8 +65,8 @@ fn total(files: &Files) -> u64 {
 }
 
 impl LookupCache {
-    pub(super) fn new(bytes_max: u64) -> Self {
-        Self { bytes_max, kept: VecDeque::new(), fetches: Vec::new() }
+    pub(super) fn new(bytes_max: u64, is_embedded: bool) -> Self {
+        Self { bytes_max, is_embedded, kept: VecDeque::new(), fetches: Vec::new() }
     }
 
     /// Fails with the reason where the files of a job would not even fit alone.
@@ -139,11 +141,16 @@ impl LookupCache {
         let same = self.kept.iter().position(|(owner, kept)| owner == namespace && kept.lookup() == lookup);
         let loaded = match same {
             Some(place) => self.kept.remove(place)?.1,
+            None if self.is_embedded
+                && let Some(loaded) = LoadedLookup::in_place(lookup) =>
+            {
+                Arc::new(loaded)
+            }
             None if lookup.table.bytes == 0 => Arc::new(LoadedLookup::new(lookup.clone(), Bytes::new())),
             None => {
                 let mut own = self.kept.iter().filter(|(owner, _)| owner == namespace).map(|(_, kept)| kept);
                 let kept = own.find(|kept| kept.lookup().table.digest == lookup.table.digest)?;
-                Arc::new(LoadedLookup::new(lookup.clone(), kept.bytes().clone()))
+                Arc::new(LoadedLookup::new(lookup.clone(), kept.bytes()?.clone()))
             }
         };
         self.kept.push_back((namespace.clone(), Arc::clone(&loaded)));

@@ -197,7 +197,7 @@ impl WorkerCore {
             queue: VecDeque::new(),
             slots,
             outputs: Outputs::default(),
-            lookups: lookups::LookupCache::new(lookup_bytes_max),
+            lookups: lookups::LookupCache::new(lookup_bytes_max, embedded),
         }
     }
 

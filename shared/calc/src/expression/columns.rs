@@ -1,22 +1,18 @@
 //! Columns into a column, block by block.
 
-use super::{CompiledExpression, Expression};
+use super::{ColumnResult, CompiledExpression, Expression};
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch, StringArray};
-use arrow_buffer::{BooleanBuffer, NullBuffer};
+use arrow_array::{Array, RecordBatch};
 use arrow_schema::DataType;
 use quipu_engine::Engine;
 use quipu_kernel::calendar::NO_DATE;
-use quipu_kernel::columns::become_type;
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::block::{Block, Column, RowError, RowState, Values};
+use quipu_spec::block::{Block, Column, RowError, Values};
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::error::Code;
-use quipu_spec::job::{ColumnType, OnError, Scalar, TableColumn};
+use quipu_spec::job::{ColumnType, OnError, TableColumn};
 use quipu_table::columnar::{default_type, fill, reads_as};
-use quipu_table::render::{date_array, decimal_array, timestamp_array};
-use std::sync::Arc;
 
 /// A column that the caller lends: its values, and which of them are null.
 #[derive(Clone, Copy, Debug)]
@@ -80,18 +76,16 @@ impl<'a> ColumnRef<'a> {
 
     /// Copies some rows into a column of a block.
     fn fill(&self, rows: std::ops::Range<usize>, values: &mut Column, nulls: &mut Option<Vec<bool>>) {
-        become_type(values, self.column_type());
+        values.reset(self.column_type());
         match (self.values, values) {
             (Slice::Int(from), Column::Int(to))
             | (Slice::Date(from), Column::Date(to))
             | (Slice::Timestamp(from), Column::Timestamp(to)) => from[rows.clone()].clone_into(to),
             (Slice::Float(from), Column::Float(to)) => from[rows.clone()].clone_into(to),
             (Slice::Boolean(from), Column::Boolean(to)) => from[rows.clone()].clone_into(to),
-            (Slice::Decimal(from), Column::Decimal(to)) => from[rows.clone()].clone_into(to),
-            (Slice::Text(from), Column::String(to)) => fill_text(from[rows.clone()].iter().copied(), to),
-            (Slice::String(from), Column::String(to)) => {
-                fill_text(from[rows.clone()].iter().map(String::as_str), to);
-            }
+            (Slice::Decimal(from), Column::Decimal(to)) => from[rows.clone()].iter().for_each(|value| to.push(*value)),
+            (Slice::Text(from), Column::String(to)) => from[rows.clone()].iter().for_each(|text| to.push(text)),
+            (Slice::String(from), Column::String(to)) => from[rows.clone()].iter().for_each(|text| to.push(text)),
             _ => {}
         }
         *nulls = self.nulls.map(|nulls| nulls[rows].to_vec());
@@ -112,14 +106,6 @@ fn refuse_outside(values: &mut Column, nulls: Option<&[bool]>) -> Vec<usize> {
     }
     refused.retain(|row| !nulls.is_some_and(|nulls| nulls[*row]));
     refused
-}
-
-/// Copies texts into strings, whose allocations are used again.
-fn fill_text<'t>(from: impl ExactSizeIterator<Item = &'t str>, to: &mut Vec<String>) {
-    to.resize_with(from.len(), String::new);
-    for (to, from) in to.iter_mut().zip(from) {
-        from.clone_into(to);
-    }
 }
 
 macro_rules! lends {
@@ -333,125 +319,5 @@ impl ColumnEvaluator {
 impl std::fmt::Debug for ColumnEvaluator {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("ColumnEvaluator").field(&self.expression.text()).finish()
-    }
-}
-
-/// The values of a formula over columns.
-#[derive(Clone, Debug)]
-pub struct ColumnResult {
-    /// One value a row, of one type wherever all valid values are; arbitrary where `valid` says that there is none.
-    pub values: Column,
-    /// Which rows have a value. The others have a null that the formula reads, or failed.
-    pub valid: Vec<bool>,
-    /// The rows that failed, in row order, counted from 0. Beyond the first thousand they have neither code nor message.
-    pub errors: Vec<RowError>,
-    any_valid: bool,
-}
-
-impl ColumnResult {
-    fn empty(ty: Option<ColumnType>) -> Self {
-        let mut values = Column::Float(Vec::new());
-        become_type(&mut values, ty.unwrap_or(ColumnType::Float));
-        Self { values, valid: Vec::new(), errors: Vec::new(), any_valid: false }
-    }
-
-    /// Appends a block's values, whose column may be left empty.
-    fn append(&mut self, block: &mut Values) {
-        let any_valid = block.states.contains(&RowState::Valid);
-        if !any_valid && std::mem::discriminant(&self.values) != std::mem::discriminant(&block.column) {
-            // The block has no valid value, so its column can take the type of the result so far.
-            extend_arbitrary(&mut self.values, block.states.len());
-        } else if !self.any_valid && any_valid && !self.valid.is_empty() {
-            let before = self.valid.len();
-            let first = std::mem::replace(&mut block.column, Column::Float(Vec::new()));
-            self.values = empty_like(&first);
-            extend_arbitrary(&mut self.values, before);
-            extend(&mut self.values, first);
-        } else if self.valid.is_empty() {
-            self.values = std::mem::replace(&mut block.column, Column::Float(Vec::new()));
-        } else {
-            extend(&mut self.values, std::mem::replace(&mut block.column, Column::Float(Vec::new())));
-        }
-        self.any_valid |= any_valid;
-        self.valid.extend(block.states.iter().map(|state| *state == RowState::Valid));
-        self.errors.append(&mut block.errors);
-    }
-
-    /// The value of a row, if there is the row and it has one.
-    pub fn get(&self, row: usize) -> Option<Scalar> {
-        (self.valid.get(row) == Some(&true)).then(|| self.values.get(row))
-    }
-
-    /// The values as an Arrow array of Int64, Float64, Boolean, Utf8, Date32, Timestamp (microseconds of UTC) or Decimal128
-    /// (with the places of the value that has most), with nulls where there is no value.
-    ///
-    /// # Errors
-    /// The values are tuples, or have several types.
-    pub fn into_arrow(self) -> Result<ArrayRef, ColumnError> {
-        let nulls = self.valid.contains(&false).then(|| NullBuffer::new(BooleanBuffer::from(self.valid)));
-        Ok(match self.values {
-            Column::Int(values) => Arc::new(Int64Array::new(values.into(), nulls)),
-            Column::Float(values) => Arc::new(Float64Array::new(values.into(), nulls)),
-            Column::Boolean(values) => Arc::new(BooleanArray::new(values.into(), nulls)),
-            Column::String(values) => {
-                let is_valid = |row: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
-                let texts = values.iter().enumerate().map(|(row, text)| is_valid(row).then_some(text));
-                Arc::new(StringArray::from_iter(texts))
-            }
-            Column::Date(values) => date_array(&values, nulls),
-            Column::Timestamp(values) => timestamp_array(values, nulls),
-            Column::Decimal(values) => {
-                let is_valid = |row: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
-                let valid = values.iter().enumerate().filter(|(row, _)| is_valid(*row));
-                let places = valid.map(|(_, value)| value.scale()).max().unwrap_or(0);
-                decimal_array(&values, nulls, places).map_err(|error| ColumnError::Decimals(error.to_string()))?
-            }
-            Column::Mixed(_) => return Err(ColumnError::Mixed),
-        })
-    }
-}
-
-fn empty_like(column: &Column) -> Column {
-    match column {
-        Column::Int(_) => Column::Int(Vec::new()),
-        Column::Float(_) => Column::Float(Vec::new()),
-        Column::Boolean(_) => Column::Boolean(Vec::new()),
-        Column::String(_) => Column::String(Vec::new()),
-        Column::Mixed(_) => Column::Mixed(Vec::new()),
-        Column::Date(_) => Column::Date(Vec::new()),
-        Column::Timestamp(_) => Column::Timestamp(Vec::new()),
-        Column::Decimal(_) => Column::Decimal(Vec::new()),
-    }
-}
-
-/// Adds rows that have no value.
-fn extend_arbitrary(column: &mut Column, rows: usize) {
-    let len = column.len() + rows;
-    match column {
-        Column::Int(values) | Column::Date(values) | Column::Timestamp(values) => values.resize(len, 0),
-        Column::Float(values) => values.resize(len, 0.0),
-        Column::Boolean(values) => values.resize(len, false),
-        Column::String(values) => values.resize(len, String::new()),
-        Column::Mixed(values) => values.resize(len, Scalar::Empty),
-        Column::Decimal(values) => values.resize(len, Decimal::ZERO),
-    }
-}
-
-/// Appends a column; of two types it becomes mixed.
-pub(super) fn extend(column: &mut Column, more: Column) {
-    match (&mut *column, more) {
-        (Column::Int(values), Column::Int(mut more))
-        | (Column::Date(values), Column::Date(mut more))
-        | (Column::Timestamp(values), Column::Timestamp(mut more)) => values.append(&mut more),
-        (Column::Float(values), Column::Float(mut more)) => values.append(&mut more),
-        (Column::Boolean(values), Column::Boolean(mut more)) => values.append(&mut more),
-        (Column::String(values), Column::String(mut more)) => values.append(&mut more),
-        (Column::Decimal(values), Column::Decimal(mut more)) => values.append(&mut more),
-        (_, more) => {
-            let scalars = |column: &Column| (0..column.len()).map(|row| column.get(row)).collect::<Vec<_>>();
-            let mut values = scalars(column);
-            values.extend(scalars(&more));
-            *column = Column::Mixed(values);
-        }
     }
 }

@@ -6,17 +6,18 @@
 
 mod columns;
 mod reduce;
+mod result_column;
 mod row;
 #[cfg(test)]
 mod tests;
 
-pub use columns::{ColumnError, ColumnEvaluator, ColumnRef, ColumnResult};
+pub use columns::{ColumnError, ColumnEvaluator, ColumnRef};
 pub use reduce::Reducer;
+pub use result_column::{Column, ColumnResult};
 pub use row::RowEvaluator;
 
 use arrow_schema::Schema;
 use quipu_engine::{Plan, RowProgram};
-use quipu_formula::typed::TypedFormula;
 use quipu_formula::{CustomFunction, Definitions, ERRORS_EACH_MAX, Formula, FormulaError, Symbols, ValueRef, declare};
 use quipu_reduce::{ReduceError, ReducerSet, parse_reductions};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
@@ -181,7 +182,7 @@ impl Expression {
 
     /// The type of its values; `None` where that depends on the row, or is not known before a row is seen.
     pub fn result_type(&self) -> Option<ColumnType> {
-        self.inner.plan.typed().ok().map(TypedFormula::column_type)
+        self.inner.plan.typed().ok().and(self.inner.plan.value_type().one())
     }
 
     /// A few lines for people on what it does and may not be meant to, such as a division of ints.

@@ -1,12 +1,12 @@
 //! Columns into a few figures.
 
-use super::columns::{ColumnError, ColumnRef, LentRows, extend};
+use super::columns::{ColumnError, ColumnRef, LentRows};
 use super::{CompiledExpression, Expression};
 use arrow_array::RecordBatch;
 use quipu_engine::Engine;
 use quipu_reduce::{ReduceError, ReducerSet};
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::block::{Block, Column, ERRORS_KEPT_MAX, RowError, RowState, Values};
+use quipu_spec::block::{Block, ERRORS_KEPT_MAX, RowError, RowState, Values};
 use quipu_spec::job::OnError;
 use std::mem;
 
@@ -127,7 +127,7 @@ fn join(block: &mut Block, more: &mut Block) {
                 None => nulls.resize(block.len + more.len, false),
             }
         }
-        extend(values, mem::replace(more_values, Column::Int(Vec::new())));
+        values.append(more_values);
     }
     block.bad_rows.append(&mut more.bad_rows);
     block.len += more.len;

@@ -75,10 +75,17 @@ pub(super) fn write_key(key: &mut Vec<u8>, block: &Block, columns: &[usize], row
         match &block.columns[*column] {
             _ if is_null(block, *column, row) => key.push(KeyTag::Null as u8),
             Column::String(texts) => write_text(key, &texts[row]),
-            Column::Int(ints) => write(key, KeyTag::Whole, &ints[row].to_le_bytes()),
+            Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints) => {
+                write(key, KeyTag::Whole, &ints[row].to_le_bytes())
+            }
             other => write_value(key, &other.get(row)),
         }
     }
+}
+
+/// The value of a key that is one whole number.
+pub(super) fn whole_number(key: &[u8]) -> Option<i64> {
+    Some(i64::from_le_bytes(key.strip_prefix(&[KeyTag::Whole as u8])?.try_into().ok()?))
 }
 
 fn write(key: &mut Vec<u8>, tag: KeyTag, bytes: &[u8]) {

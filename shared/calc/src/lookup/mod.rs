@@ -1,7 +1,9 @@
-//! Lookups: a small table is read whole and indexed by its keys, and each row of a job finds at most one row of it.
+//! Lookups: the needed columns of a table are read and indexed by its keys, and each row of a job finds at most one row of it.
 
 mod index;
+mod key_map;
 mod keys;
+mod table;
 #[cfg(test)]
 mod tests;
 
@@ -18,8 +20,12 @@ use quipu_kernel::memory::{KeptMemory, RunMemory};
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, TableSchema};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
+use quipu_table::columnar::Source;
 use quipu_table::{arrow_schema, check_formula_inputs, check_schema, column_of};
+use std::collections::BTreeSet;
+use std::fs::{File, Metadata};
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Lookups of one job, and keys of one lookup.
@@ -29,11 +35,15 @@ pub(crate) const GROUP_KEY: &str = "_key";
 /// The key of the configuration that bounds the lookups of a job.
 const LIMIT: &str = "limits.formula.lookup_bytes_max";
 
+/// Begins the digest of a table that is identified by its file's metadata, and not by its bytes.
+const IN_PLACE: &str = "file-";
+
 /// The bytes of a lookup's table, and their index once a shard has needed it.
 #[derive(Debug)]
 pub struct LoadedLookup {
     lookup: JobLookup,
-    bytes: Bytes,
+    /// `None` for a table that is read in place.
+    bytes: Option<Bytes>,
     /// Held while the index is built, so that other shards wait for it.
     building: Mutex<()>,
     index: Arc<KeptIndex>,
@@ -58,7 +68,14 @@ impl KeptMemory for KeptIndex {
 impl LoadedLookup {
     /// The lookup with the bytes of its table.
     pub fn new(lookup: JobLookup, bytes: Bytes) -> Self {
-        Self { lookup, bytes, building: Mutex::default(), index: Arc::default() }
+        Self { lookup, bytes: Some(bytes), building: Mutex::default(), index: Arc::default() }
+    }
+
+    /// The lookup for a table of [`describe_file`], which is read from its path. Only a process that trusts the job may
+    /// call this. `None` for other tables.
+    pub fn in_place(lookup: &JobLookup) -> Option<Self> {
+        let is_in_place = lookup.table.path.is_some() && lookup.table.digest.starts_with(IN_PLACE);
+        is_in_place.then(|| Self { bytes: None, ..Self::new(lookup.clone(), Bytes::new()) })
     }
 
     /// What it was loaded for.
@@ -66,9 +83,9 @@ impl LoadedLookup {
         &self.lookup
     }
 
-    /// The bytes of its table.
-    pub fn bytes(&self) -> &Bytes {
-        &self.bytes
+    /// The bytes of its table, unless that is read in place.
+    pub fn bytes(&self) -> Option<&Bytes> {
+        self.bytes.as_ref()
     }
 
     /// Reads the whole table, as the first shard of a job does.
@@ -76,28 +93,70 @@ impl LoadedLookup {
     /// # Errors
     /// A cell does not fit its type, two rows have the same key, or the index takes more than `bytes_max`.
     pub fn check(&self, name: &str, bytes_max: u64) -> Result<(), CompileError> {
-        // As much again for what is being decoded.
-        let memory = RunMemory::new(ByteBudget::new(LIMIT, bytes_max.saturating_mul(2)));
-        let built = LookupIndex::build(&self.lookup, &self.bytes, bytes_max, &memory, &RunControl::default());
-        built.map(drop).map_err(|error| match error {
-            StepError::Run(RunError::Lookup(error)) => of_lookup(name, &error),
-            StepError::Run(error) => of_lookup(name, &refused(error)),
-            StepError::Memory(_) => of_lookup(name, &too_large(bytes_max)),
+        self.build_apart(None, bytes_max, &RunControl::default()).map(drop).map_err(|error| match error {
+            RunError::Lookup(error) => of_lookup(name, &error),
+            error => of_lookup(name, &refused(error)),
         })
     }
 
+    /// Builds the index in a memory budget of its own.
+    fn build_apart(
+        &self,
+        values: Option<&BTreeSet<usize>>,
+        bytes_max: u64,
+        control: &RunControl,
+    ) -> Result<LookupIndex, RunError> {
+        // As much again for what is being decoded.
+        let memory = RunMemory::new(ByteBudget::new(LIMIT, bytes_max.saturating_mul(2)));
+        self.build(values, bytes_max, &memory, control).map_err(|error| match error {
+            StepError::Run(error) => error,
+            StepError::Memory(_) => RunError::Lookup(too_large(bytes_max)),
+        })
+    }
+
+    fn build(
+        &self,
+        values: Option<&BTreeSet<usize>>,
+        bytes_max: u64,
+        memory: &Arc<RunMemory>,
+        control: &RunControl,
+    ) -> Result<LookupIndex, StepError> {
+        let build = |source| LookupIndex::build(&self.lookup, source, values, bytes_max, memory, control);
+        if let Some(bytes) = &self.bytes {
+            return build(Source::bytes(bytes.clone()));
+        }
+        let path = self.lookup.table.path.as_deref().unwrap_or_default();
+        let unreadable = |error: io::Error| RunError::Lookup(table::unreadable(format!("{path}: {error}")));
+        let file = File::open(path).map_err(unreadable)?;
+        let built = build(file.try_clone().and_then(Source::file).map_err(unreadable)?);
+        if identity(&file.metadata().map_err(unreadable)?) != self.lookup.table.digest {
+            return Err(RunError::of_file(path, quipu_table::TableError::Changed).into());
+        }
+        built
+    }
+
+    /// Returns an index that has at least these value columns, by their places among the join's.
     pub(crate) fn index(
         &self,
         name: &str,
+        mut values: BTreeSet<usize>,
         bytes_max: u64,
         memory: &Arc<RunMemory>,
         control: &RunControl,
     ) -> Result<Arc<LookupIndex>, StepError> {
         let _building = self.building.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(index) = &*self.index.lock() {
-            return Ok(Arc::clone(index));
+        let kept = self.index.lock().take();
+        if let Some(index) = kept {
+            // Another job may have read other columns of the same table.
+            values.extend(index.values());
+            if index.values().count() == values.len() {
+                return Ok(Arc::clone(self.index.lock().insert(index)));
+            }
         }
-        let built = LookupIndex::build(&self.lookup, &self.bytes, bytes_max, memory, control);
+        let built = match self.bytes {
+            Some(_) => self.build(Some(&values), bytes_max, memory, control),
+            None => self.build_apart(Some(&values), bytes_max, control).map_err(StepError::Run),
+        };
         let index = Arc::new(built.map_err(|error| match error {
             StepError::Run(RunError::Lookup(error)) => RunError::Lookup(of_lookup(name, &error)).into(),
             error => error,
@@ -116,6 +175,19 @@ pub fn describe_table(schema: TableSchema, bytes: impl Read) -> io::Result<Looku
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(bytes)?;
     Ok(LookupTable { schema, digest: hasher.finalize().to_hex().to_string(), bytes: hasher.count(), path: None })
+}
+
+/// Describes a table for a cluster in this process, without reading it. See [`LoadedLookup::in_place`].
+///
+/// # Errors
+/// The file does not exist.
+pub fn describe_file(schema: TableSchema, path: String) -> io::Result<LookupTable> {
+    let metadata = std::fs::metadata(&path)?;
+    Ok(LookupTable { schema, digest: identity(&metadata), bytes: metadata.len(), path: Some(path) })
+}
+
+fn identity(file: &Metadata) -> String {
+    format!("{IN_PLACE}{}-{}-{}-{}.{}", file.dev(), file.ino(), file.len(), file.mtime(), file.mtime_nsec())
 }
 
 /// Refuses lookups of more bytes than a job may have.

@@ -10,7 +10,7 @@ use quipu_table::infer_bytes;
 
 const BYTES_MAX: u64 = 1 << 30;
 
-/// Its index takes some 800 kB.
+/// Its index takes some 90 kB.
 fn lookup() -> LoadedLookup {
     let keys: Vec<String> = (0..10_000).map(|key| key.to_string()).collect();
     let text = format!("k\n{}\n", keys.join("\n"));
@@ -22,9 +22,10 @@ fn lookup() -> LoadedLookup {
 
 #[test]
 fn index_is_charged_and_makes_room_when_no_run_uses_it() {
-    let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 1_000_000));
+    let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 200_000));
     let (first, second) = (lookup(), lookup());
-    let index = |lookup: &LoadedLookup| lookup.index("l", BYTES_MAX, &memory, &RunControl::default());
+    let index =
+        |lookup: &LoadedLookup| lookup.index("l", Default::default(), BYTES_MAX, &memory, &RunControl::default());
     let Ok(used) = index(&first) else { panic!("no room for one") };
     assert_eq!(memory.budget().used(), used.memory_bytes());
     assert!(matches!(index(&second), Err(StepError::Memory(_))));
@@ -41,6 +42,9 @@ fn cancelled_run_builds_no_index_and_the_next_one_does() {
     let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", BYTES_MAX));
     let (lookup, cancelled) = (lookup(), RunControl::default());
     cancelled.cancel();
-    assert!(matches!(lookup.index("l", BYTES_MAX, &memory, &cancelled), Err(StepError::Run(RunError::Cancelled))));
-    assert!(lookup.index("l", BYTES_MAX, &memory, &RunControl::default()).is_ok());
+    assert!(matches!(
+        lookup.index("l", Default::default(), BYTES_MAX, &memory, &cancelled),
+        Err(StepError::Run(RunError::Cancelled))
+    ));
+    assert!(lookup.index("l", Default::default(), BYTES_MAX, &memory, &RunControl::default()).is_ok());
 }

@@ -42,27 +42,36 @@ impl OpenFile {
         Ok(file)
     }
 
+    /// The one file of a shard, and how messages name it. `None` for a table in several files.
+    pub(super) fn single<'i>(
+        &self,
+        input: &'i ProgramInput,
+        schema: &TableSchema,
+    ) -> Result<Option<(&'i str, Arc<ColumnarFile>)>, StepError> {
+        Ok(Some(match input {
+            ProgramInput::File { file, .. } => (file.path(), self.get(schema, file)?),
+            ProgramInput::Records(bytes) => {
+                let opened = unpack(schema.format, bytes).and_then(|source| ColumnarFile::open(schema.format, source));
+                (UPLOADED, Arc::new(opened.map_err(|error| at(UPLOADED, error))?))
+            }
+            ProgramInput::Pieces(_) | ProgramInput::Generated | ProgramInput::Formulas(_) => return Ok(None),
+        }))
+    }
+
     /// A reader of the rows of a shard, and how messages name its file.
-    fn reader<'i>(
+    pub(super) fn reader<'i>(
         &self,
         input: &'i ProgramInput,
         schema: &TableSchema,
         request: RowsRequest<'_>,
         memory: &Arc<RunMemory>,
     ) -> Result<(&'i str, ColumnarReader), StepError> {
-        let (path, file) = match input {
-            ProgramInput::File { file, .. } => (file.path(), self.get(schema, file)?),
-            ProgramInput::Records(bytes) => {
-                let opened = unpack(schema.format, bytes).and_then(|source| ColumnarFile::open(schema.format, source));
-                (UPLOADED, Arc::new(opened.map_err(|error| at(UPLOADED, error))?))
-            }
-            ProgramInput::Pieces(pieces) => {
-                let parts = (Arc::clone(pieces), Arc::clone(&self.parts));
-                return Ok(("the table", ColumnarReader::of_parts(parts, schema, request, memory)?));
-            }
-            ProgramInput::Generated | ProgramInput::Formulas(_) => {
+        let Some((path, file)) = self.single(input, schema)? else {
+            let ProgramInput::Pieces(pieces) = input else {
                 return Err(RunError::Input("a shard of a columnar table arrived without its file".into()).into());
-            }
+            };
+            let parts = (Arc::clone(pieces), Arc::clone(&self.parts));
+            return Ok(("the table", ColumnarReader::of_parts(parts, schema, request, memory)?));
         };
         // A record batch of an uploaded table keeps the whole input of its shard alive.
         let own: Arc<KeptPages> = Arc::default();
@@ -81,7 +90,7 @@ impl OpenFile {
     }
 }
 
-fn at(path: &str, error: TableError) -> StepError {
+pub(super) fn at(path: &str, error: TableError) -> StepError {
     match error {
         TableError::Memory(_) | TableError::InPart { .. } => error.into(),
         // Another worker would get the same bytes.
@@ -102,8 +111,6 @@ pub(super) struct ColumnarRows {
     /// Where the output is in columns too.
     writer: Option<ChargedWriter>,
     batch: Option<RecordBatch>,
-    /// Whether a text that many rows share is evaluated only once.
-    folds: bool,
 }
 
 impl ColumnarRows {
@@ -115,15 +122,13 @@ impl ColumnarRows {
         memory: &Arc<RunMemory>,
     ) -> Result<Self, StepError> {
         let spec = &*prepared.spec;
-        let reduces = spec.reduces();
         let request = prepared.rows_request(range.clone());
         let decoded = request.columns(schema);
         let (path, reader) = prepared.file.reader(input, schema, request, memory)?;
         let renderer = ColumnsRenderer::new(schema, &prepared.layout, &decoded, spec.format);
         let writer = ChargedWriter::of(prepared, memory)?;
         let reader = reader.for_variables(&prepared.columns);
-        let folds = reduces && prepared.reducers.as_ref().is_some_and(|reducers| !reducers.wants_rows());
-        Ok(Self { path: path.to_owned(), reader, renderer, writer, batch: None, folds })
+        Ok(Self { path: path.to_owned(), reader, renderer, writer, batch: None })
     }
 }
 
@@ -131,17 +136,16 @@ impl Rows for ColumnarRows {
     fn next(&mut self, block: &mut Block) -> Result<bool, StepError> {
         // Frees it before the next one is decoded.
         self.batch = None;
-        self.batch = self.reader.next_block(block, self.folds).map_err(|error| at(&self.path, error))?;
+        self.batch = self.reader.begin_block(block).map_err(|error| at(&self.path, error))?;
         Ok(self.batch.is_some())
     }
 
-    fn repeats(&self) -> Option<&[usize]> {
-        self.reader.repeats()
+    fn is_deferred(&self, column: usize) -> bool {
+        self.reader.is_deferred(column)
     }
 
-    fn unfold(&mut self, block: &mut Block) -> Result<(), StepError> {
-        let Some(batch) = &self.batch else { return Ok(()) };
-        self.reader.unfold(batch, block).map_err(|error| at(&self.path, error))
+    fn load(&mut self, column: usize, offsets: Option<&[u32]>, block: &mut Block) -> Result<(), StepError> {
+        self.reader.load(column, offsets, block).map_err(|error| at(&self.path, error))
     }
 
     fn render(&mut self, block: &Block, values: &[Values], out: &mut ShardText) -> Result<(), StepError> {
@@ -149,8 +153,7 @@ impl Rows for ColumnarRows {
         match &mut self.writer {
             None => Ok(out.write(|out| self.renderer.render(batch, values, out))?),
             Some(writer) => {
-                let columns = batch.columns().iter();
-                let bytes = columns.map(|column| unfolded_bytes(column) + CELL_BYTES * column.len() as u64).sum();
+                let bytes = written_bytes(batch, values);
                 writer.write(bytes, out, |writer, out| writer.write_batch(block.first_row, batch, values, out))
             }
         }
@@ -161,10 +164,16 @@ impl Rows for ColumnarRows {
     }
 }
 
+/// The size of a block's rows as Arrow arrays.
+pub(super) fn written_bytes(batch: &RecordBatch, values: &[Values]) -> u64 {
+    let inputs = batch.columns().iter().map(|column| unfolded_bytes(column) + CELL_BYTES * column.len() as u64);
+    inputs.chain(values.iter().map(|values| column_bytes(&values.column))).sum()
+}
+
 /// The largest size of a value without its text.
 const CELL_BYTES: u64 = 16;
 /// Copies of rows in memory while they are written in columns: as arrays, encoded, and in the output.
-const COPIES_WRITTEN: u64 = 3;
+pub(super) const COPIES_WRITTEN: u64 = 3;
 
 /// A writer of an output in columns, whose memory is charged.
 struct ChargedWriter {
@@ -233,7 +242,7 @@ impl<R: Rows> Rows for RowsInColumns<R> {
 
 pub(super) fn column_bytes(column: &Column) -> u64 {
     let texts = match column {
-        Column::String(texts) => texts.iter().map(String::len).sum::<usize>(),
+        Column::String(texts) => texts.iter().map(str::len).sum::<usize>(),
         Column::Mixed(values) => values.iter().map(scalar_bytes).sum(),
         Column::Decimal(values) => values.len() * size_of::<i64>(),
         Column::Int(_) | Column::Float(_) | Column::Boolean(_) | Column::Date(_) | Column::Timestamp(_) => 0,

@@ -1,6 +1,7 @@
 //! From a spec to a program: what it means is settled here, and nowhere else.
 
 use super::columnar::OpenFile;
+use super::filter::Filter;
 use super::formulas::{FormulaSet, Reduced};
 use super::results::ResultShape;
 use crate::error::CompileError;
@@ -8,7 +9,6 @@ use crate::names::{name_table, text_views};
 use quipu_engine::source::{RowSource, SampleSource, SweepSource, SweptSample};
 use quipu_engine::{FormulaFacts, Plan};
 use quipu_formula::FormulaType;
-use quipu_formula::typed::TypedFormula;
 use quipu_formula::{
     Definitions, ERRORS_EACH_MAX, Formula, FormulaError, FormulaLimits, Symbols, become_type, constant, declare,
 };
@@ -71,6 +71,8 @@ pub struct JobProgram {
     /// The formulas of its rows, with the condition that these must fulfil; `None` for `eval`, whose formulas come with each
     /// shard.
     pub(super) formulas: Option<FormulaSet>,
+    /// The part of the condition that runs before everything else.
+    pub(super) filter: Option<Filter>,
     /// The columns of an output of rows.
     pub(super) layout: OutputLayout,
     /// What is reduced.
@@ -128,6 +130,7 @@ impl JobProgram {
             limits: limits.clone(),
             definitions,
             formulas: None,
+            filter: None,
             layout: OutputLayout::all(0, Vec::new()),
             reduced: Reduced { columns: vec![0], ..Reduced::default() },
             unused: Vec::new(),
@@ -191,6 +194,7 @@ impl JobProgram {
             }
         }
         job.take_output()?;
+        job.filter = job.formulas.as_ref().and_then(|formulas| formulas.filter(&job, tier));
         job.bounds = job.column_bounds().unwrap_or_default();
         if spec.exact && !spec.reduces() {
             return Err(refuse(Code::BadReduction)(&ReduceError::ExactWithoutReductions));
@@ -233,9 +237,11 @@ impl JobProgram {
             let (column, draw, text) = derived[place];
             let formula = self.parse(text)?;
             let plan = Plan::new(&formula, &self.columns, &self.spec.bindings, &self.limits, tier);
-            let ty = plan.typed().map(TypedFormula::column_type).map_err(|untyped| {
-                refuse(Code::BadDraw)(&format!("draw {:?}: it must have one type, but {untyped}", draw.name))
-            })?;
+            let has_one_type = |reason: &dyn Display| {
+                refuse(Code::BadDraw)(&format!("draw {:?}: it must have one type, but {reason}", draw.name))
+            };
+            plan.typed().map_err(|untyped| has_one_type(untyped))?;
+            let ty = plan.value_type().one().ok_or_else(|| has_one_type(&"its type depends on the row"))?;
             (self.columns[column].1, self.variables[column].1) = (ty, ty);
             self.derived.push((column, Arc::new(plan)));
             for next in std::mem::take(&mut waiting[place]) {
@@ -515,7 +521,7 @@ impl JobProgram {
 
     /// Expected nanoseconds of a generated row on one core.
     pub fn row_cost_ns(&self) -> f64 {
-        let derived: f64 = self.derived.iter().map(|(_, plan)| plan.form().cost_ns).sum();
+        let derived: f64 = self.derived.iter().map(|(_, plan)| plan.cost_ns()).sum();
         self.formulas.as_ref().map_or(0.0, FormulaSet::cost_ns) + derived + SOURCE_NS * self.columns.len() as f64
     }
 
@@ -704,6 +710,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
         sort: spec.sort.clone(),
         limit: spec.limit,
         end_row: spec.end_row,
+        copy_chunks: spec.copy_chunks,
         warnings: Vec::new(),
     }
 }

@@ -4,19 +4,20 @@
 //! once. It cannot report a row that fails: a block in which one does is computed formula by formula, each reading the
 //! values of those before it, with the errors that evalexpr gives. Both ways give bit-identical results.
 
-use super::RunControl;
+use super::filter::{Filter, FilterParts};
 use super::sheet::{Sheet, SheetFormula, ValueSource, formulas_of};
 use super::supplied::{Supplied, SupplyRun};
+use super::{JobProgram, RunControl};
 use crate::error::StepError;
 use quipu_engine::{Engine, FormulaFacts, Plan, no_column};
-use quipu_formula::typed::{Join, JoinSource};
+use quipu_formula::typed::{Join, JoinSource, TypedFormula};
 use quipu_formula::{Formula, Symbols};
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
 use quipu_spec::error::Code;
-use quipu_spec::evaluation::EvalTier;
+use quipu_spec::evaluation::{EvalTier, TierChoice};
 use quipu_spec::job::{ColumnType, OnError, Scalar, SymbolPolicy};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
@@ -199,9 +200,52 @@ impl FormulaSet {
         self.condition.as_ref().filter(|condition| condition.stage == 0).map(|condition| condition.plan.formula())
     }
 
+    /// The filter that runs before the formulas. `None` without a condition, or if a formula that it reads can fail: that
+    /// one must see every row.
+    pub(super) fn filter(&self, job: &JobProgram, tier: TierChoice) -> Option<Filter> {
+        let condition = self.condition.as_ref()?;
+        let cannot_fail = |formula: &SetFormula| {
+            let is_plain = |typed: &TypedFormula| !typed.can_fail() && !typed.has_texts() && typed.tests().is_empty();
+            formula.plan.vectorised().is_some_and(is_plain)
+                && !formula.supplied.as_deref().is_some_and(Supplied::can_fail)
+        };
+        let before = self.stages[..condition.stage].iter().flat_map(|stage| &self.formulas[stage.formulas.clone()]);
+        before.into_iter().all(cannot_fail).then_some(())?;
+        let (mut columns, mut computed) = (job.columns.clone(), Vec::new());
+        if let Reads::Chosen(reads) = &condition.reads {
+            columns.iter_mut().for_each(|(name, _)| name.clear());
+            for (source, variable) in reads.iter().zip(&condition.variables) {
+                match source {
+                    ValueSource::Input(column) => columns[*column].clone_from(variable),
+                    ValueSource::Formula(_) => computed.push(&variable.0),
+                }
+            }
+        }
+        let formula = condition.plan.formula();
+        let reads_the_same =
+            |conjunct: &Formula| conjunct.variables().iter().all(|name| formula.variables().contains(name));
+        let conjuncts = formula.conjuncts(&job.limits, &job.definitions).filter(|all| all.iter().all(reads_the_same));
+        let parts = FilterParts {
+            columns: &columns,
+            computed: &computed,
+            parse: &|text| Formula::parse_with(text, &job.limits, &job.definitions).ok().filter(reads_the_same),
+            plan: &|formula| Plan::new(formula, &columns, &job.spec.bindings, &job.limits, tier),
+        };
+        Some(Filter::new(&condition.plan, &conjuncts.unwrap_or_default(), &parts))
+    }
+
+    /// For each of `count` lookups, the columns that formulas read.
+    pub(super) fn looked_up(&self, count: usize) -> Vec<BTreeSet<usize>> {
+        let mut columns = vec![BTreeSet::new(); count];
+        for (lookup, column) in self.formulas.iter().filter_map(|formula| formula.supplied.as_ref()?.cell()) {
+            columns[lookup].insert(column);
+        }
+        columns
+    }
+
     /// Estimated nanoseconds a row on one core.
     pub(super) fn cost_ns(&self) -> f64 {
-        self.programs().map(|(plan, ..)| plan.form().cost_ns).sum()
+        self.programs().map(|(plan, ..)| plan.cost_ns()).sum()
     }
 
     /// The units of evaluation: programs of several formulas, and single ones.
@@ -367,10 +411,21 @@ fn join(formulas: &[SetFormula], range: Range<usize>, kept: &[bool]) -> Option<J
     Some(Joined { plan: Arc::new(plan), reads: Reads::Chosen(reads), values, takes_nulls })
 }
 
+/// Which rows a block holds, and which of them count.
+#[derive(Clone, Copy)]
+pub(super) struct BlockRows<'a> {
+    /// The positions of its rows in the source's block, if a filter has removed others.
+    pub(super) offsets: Option<&'a [u32]>,
+    /// Whether the condition is known to hold for all of them.
+    pub(super) is_tested: bool,
+    /// Rows from this one on are left out. No filter may have run on a block that has such rows.
+    pub(super) end_row: Option<u64>,
+}
+
 /// The formulas of a job while a shard is run.
 pub(super) struct FormulaRun<'a> {
     set: &'a FormulaSet,
-    supplies: SupplyRun<'a>,
+    supplies: SupplyRun,
     memory: &'a Arc<RunMemory>,
     control: &'a Arc<RunControl>,
     /// Made when they are first needed: one a formula, one a stage, one for the condition.
@@ -394,7 +449,7 @@ pub(super) struct FormulaRun<'a> {
 impl<'a> FormulaRun<'a> {
     pub(super) fn new(
         set: &'a FormulaSet,
-        supplies: SupplyRun<'a>,
+        supplies: SupplyRun,
         memory: &'a Arc<RunMemory>,
         control: &'a Arc<RunControl>,
     ) -> Result<Self, StepError> {
@@ -422,11 +477,11 @@ impl<'a> FormulaRun<'a> {
     }
 
     /// Evaluates a block into one set of values for each formula; those that only others of their stage read may be missing.
-    /// Rows from `end_row` on are left out. The block is as before afterwards.
+    /// The block is as before afterwards.
     pub(super) fn evaluate(
         &mut self,
         block: &mut Block,
-        end_row: Option<u64>,
+        BlockRows { offsets, is_tested, end_row }: BlockRows<'_>,
         on_error: OnError,
         values: &mut Vec<Values>,
     ) -> Result<(), StepError> {
@@ -435,7 +490,7 @@ impl<'a> FormulaRun<'a> {
         self.errors.clear();
         let rows = block.first_row..block.first_row + block.len as u64;
         self.selected = end_row.filter(|end| *end < rows.end).map(|end| rows.map(|row| row < end).collect());
-        let tested_at = set.condition.as_ref().map(|condition| condition.stage);
+        let tested_at = set.condition.as_ref().map(|condition| condition.stage).filter(|_| !is_tested);
         let mut failed_in_condition = Vec::new();
         for (stage, formulas) in set.stages.iter().enumerate() {
             if tested_at == Some(stage) {
@@ -443,7 +498,7 @@ impl<'a> FormulaRun<'a> {
             }
             if !self.evaluate_joined(stage, formulas, block, values)? {
                 for place in formulas.formulas.clone() {
-                    self.evaluate_one(place, block, on_error, values)?;
+                    self.evaluate_one(place, block, offsets, on_error, values)?;
                 }
             }
         }
@@ -464,6 +519,11 @@ impl<'a> FormulaRun<'a> {
                         *state = RowState::Null;
                     }
                 }
+            }
+        }
+        if let Some(offsets) = offsets {
+            for error in &mut self.errors {
+                error.row = block.first_row + u64::from(offsets[(error.row - block.first_row) as usize]);
             }
         }
         Ok(())
@@ -519,6 +579,7 @@ impl<'a> FormulaRun<'a> {
         &mut self,
         place: usize,
         block: &mut Block,
+        offsets: Option<&[u32]>,
         on_error: OnError,
         values: &mut [Values],
     ) -> Result<(), StepError> {
@@ -535,7 +596,7 @@ impl<'a> FormulaRun<'a> {
                 lend(reads, block, values, &mut self.view);
                 engine.evaluate(&self.view, selected, on_error, &mut own);
                 if let Some(supplied) = &formula.supplied {
-                    self.supplies.fill(place, supplied, &self.view, on_error, &mut own)?;
+                    self.supplies.fill(supplied, &self.view, offsets, on_error, &mut own);
                 }
                 give_back(reads, block, values, &mut self.view);
             }

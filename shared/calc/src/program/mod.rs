@@ -2,6 +2,8 @@
 
 mod columnar;
 mod compile;
+mod copying;
+mod filter;
 mod fingerprint;
 mod formulas;
 mod output;

@@ -5,7 +5,9 @@
 //! cancelled or its deadline has passed.
 
 use super::columnar::{ColumnarRows, RowsInColumns, column_bytes};
-use super::formulas::{FormulaRun, Reduced};
+use super::copying::CopyingRows;
+use super::filter::{Filter, FilterRun};
+use super::formulas::{BlockRows, FormulaRun, Reduced};
 use super::output::ShardText;
 use super::sheet::ValueSource;
 use super::supplied::SupplyRun;
@@ -15,7 +17,7 @@ use crate::lookup::LoadedLookup;
 use crate::render::{EvalFailure, write_eval_line};
 use bytes::Bytes;
 use quipu_engine::Engine;
-use quipu_formula::{Evaluator, Formula, Symbols};
+use quipu_formula::{Evaluator, Formula, FormulaError, Symbols};
 use quipu_kernel::budget::{Charge, OverBudget};
 use quipu_kernel::memory::RunMemory;
 use quipu_reduce::{JobReducers, KeyColumn, ranked_rows};
@@ -115,6 +117,9 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
         (JobKind::Eval { .. }, ProgramInput::Formulas(formulas)) => run_eval(task, prepared, formulas),
         (JobKind::Map { schema, .. }, _) if schema.format.is_columnar() => {
             let run = || {
+                if let Some(rows) = CopyingRows::open(&task.range, task.input, prepared, schema, task.memory)? {
+                    return Shard::new(task, prepared, 0)?.run(rows);
+                }
                 let rows = ColumnarRows::open(&task.range, task.input, prepared, schema, task.memory)?;
                 Shard::new(task, prepared, 0)?.run(rows)
             };
@@ -157,8 +162,7 @@ fn run_eval(task: &ShardRun<'_>, prepared: &JobProgram, formulas: &[String]) -> 
     let mut failed = 0;
     let mut errors = Vec::new();
     for (row, text) in (task.range.start..).zip(formulas) {
-        let result = Formula::parse_with(text, &prepared.limits, &prepared.definitions).and_then(|formula| {
-            formula.check(&symbols)?;
+        let result = prepared.parse_formula(text, &symbols).and_then(|formula| {
             let mut evaluator = Evaluator::new(&formula, &[], &spec.bindings, &prepared.limits);
             evaluator.end_with(task.control);
             evaluator.evaluate_once()
@@ -188,6 +192,28 @@ fn run_eval(task: &ShardRun<'_>, prepared: &JobProgram, formulas: &[String]) -> 
     Ok(ProgramOutput { tier, rows, failed, errors, bytes, charge, rows_left })
 }
 
+impl JobProgram {
+    fn parse_formula(&self, text: &str, symbols: &Symbols) -> Result<Formula, FormulaError> {
+        let formula = Formula::parse_with(text, &self.limits, &self.definitions)?;
+        formula.check(symbols)?;
+        Ok(formula)
+    }
+
+    /// Evaluates formulas of an `eval` job on this thread, and returns the lines that the job would. It cannot be
+    /// interrupted.
+    pub fn evaluate_formulas(&self, formulas: &[String]) -> Vec<u8> {
+        let bindings = &self.spec.bindings;
+        let symbols = Symbols::new(&[], bindings, &self.spec.symbols);
+        let mut lines = Vec::new();
+        for (row, text) in (0..).zip(formulas) {
+            let evaluate = |formula| Evaluator::new(&formula, &[], bindings, &self.limits).evaluate_once();
+            let result = self.parse_formula(text, &symbols).and_then(evaluate);
+            write_eval_line(&mut lines, row, &result.map_err(|error| EvalFailure::from(&error)));
+        }
+        lines
+    }
+}
+
 fn table_bytes(input: &ProgramInput) -> Result<Bytes, RunError> {
     match input {
         ProgramInput::Records(bytes) => Ok(bytes.clone()),
@@ -205,12 +231,12 @@ fn table_bytes(input: &ProgramInput) -> Result<Bytes, RunError> {
 pub(super) trait Rows {
     /// Fills the next block; false at the end.
     fn next(&mut self, block: &mut Block) -> Result<bool, StepError>;
-    /// If the block has only the distinct rows of the input: for each row of the input its index in the block.
-    fn repeats(&self) -> Option<&[usize]> {
-        None
+    /// Whether the last block still lacks a column.
+    fn is_deferred(&self, _column: usize) -> bool {
+        false
     }
-    /// Fills the last block again, with every row of the input.
-    fn unfold(&mut self, _block: &mut Block) -> Result<(), StepError> {
+    /// Reads a column that the last block lacks: its rows at `offsets`, or all of them. Does nothing for other columns.
+    fn load(&mut self, _column: usize, _offsets: Option<&[u32]>, _block: &mut Block) -> Result<(), StepError> {
         Ok(())
     }
     /// Renders the rows of the block that was filled last.
@@ -305,6 +331,7 @@ impl Rows for TableRows<'_> {
 struct Shard<'a> {
     task: &'a ShardRun<'a>,
     spec: &'a JobSpec,
+    filter: Option<&'a Filter>,
     formulas: FormulaRun<'a>,
     /// What is reduced.
     reduced: &'a Reduced,
@@ -324,6 +351,7 @@ impl<'a> Shard<'a> {
         Ok(Self {
             task,
             spec: &prepared.spec,
+            filter: prepared.filter.as_ref(),
             formulas: FormulaRun::new(
                 formulas,
                 SupplyRun::new(prepared, task.lookups, task.memory, task.control)?,
@@ -345,24 +373,39 @@ impl<'a> Shard<'a> {
         let mut values: Vec<Values> = Vec::new();
         let mut rows_left = 0;
         let JobSpec { on_error, end_row, .. } = *self.spec;
+        let mut filter =
+            self.filter.map(|filter| FilterRun::new(filter, self.task.memory, self.task.control)).transpose()?;
+        let is_grouped = self.reducers.as_mut().is_some_and(|reducers| reducers.groups().is_some());
+        let wants_inputs = self.reducers.as_ref().is_none_or(JobReducers::wants_inputs);
         while rows.next(&mut block)? {
-            if end_row.is_some() && rows.repeats().is_some() {
-                rows.unfold(&mut block)?;
+            let len = block.len as u64;
+            let mut own = BlockRows { offsets: None, is_tested: false, end_row };
+            if let Some(filter) = filter.as_mut().filter(|_| end_row.is_none_or(|end| block.first_row + len <= end)) {
+                own.is_tested = filter.apply(&mut rows, &mut block)?;
+                own.offsets = filter.offsets();
             }
-            self.formulas.evaluate(&mut block, end_row, on_error, &mut values)?;
-            let mut len = block.len as u64;
-            if let Some(repeats) = rows.repeats().filter(|_| end_row.is_none()) {
-                len = repeats.len() as u64;
-                if !self.formulas.errors.is_empty() || !values.iter_mut().all(|values| unfold(values, repeats)) {
-                    rows.unfold(&mut block)?;
-                    self.formulas.evaluate(&mut block, end_row, on_error, &mut values)?;
-                }
-            }
+            (0..block.columns.len()).try_for_each(|column| rows.load(column, own.offsets, &mut block))?;
+            self.formulas.evaluate(&mut block, own, on_error, &mut values)?;
             // The values are incomplete if the run was over before their last row.
             self.task.control.check()?;
-            self.reduce(&block, &mut values)?;
-            self.rows += len;
-            self.task.control.add_rows(len);
+            // Sums of floats depend on the positions of rows in their block, and renderers know no others.
+            if let Some(offsets) = own.offsets.filter(|_| !is_grouped) {
+                let is_needed = |place: usize| self.reducers.is_none() || self.reduced.columns.contains(&place);
+                let evaluated =
+                    values.iter_mut().enumerate().filter(|(_, values)| values.states.len() == offsets.len());
+                evaluated
+                    .filter(|(place, _)| is_needed(*place))
+                    .for_each(|(_, values)| values.spread(offsets, len as usize));
+                if wants_inputs {
+                    block.spread(offsets, len as usize);
+                }
+            }
+            self.reduce(&block, own.offsets, &mut values)?;
+            // Rows beyond the shard are read only to complete a row group. Another shard counts them.
+            let counted = len.min(self.task.range.end.saturating_sub(block.first_row));
+            self.formulas.errors.retain(|error| error.row < self.task.range.end);
+            self.rows += counted;
+            self.task.control.add_rows(counted);
             let errors = &self.formulas.errors;
             self.failed += errors.len() as u64;
             let room = if self.task.control.keeps_errors() { usize::MAX } else { ERRORS_KEPT_MAX - self.errors.len() };
@@ -399,7 +442,7 @@ impl<'a> Shard<'a> {
     }
 
     /// Gives the values to the reducers. A value of a wrong type is a failed row like any other.
-    fn reduce(&mut self, block: &Block, values: &mut [Values]) -> Result<(), StepError> {
+    fn reduce(&mut self, block: &Block, offsets: Option<&[u32]>, values: &mut [Values]) -> Result<(), StepError> {
         let (Some(reducers), reduced) = (&mut self.reducers, self.reduced) else { return Ok(()) };
         let reducers = reducers.current();
         // Each `top` may copy every row of the block.
@@ -427,7 +470,7 @@ impl<'a> Shard<'a> {
                 key.nulls = nulls.as_deref().or(key.nulls);
             }
             let columns: Vec<&Values> = reduced.columns.iter().map(|formula| &values[*formula]).collect();
-            groups.push(block, &keys, &columns, &values[reduced.witness].states).map_err(RunError::Groups)?;
+            groups.push(block, &keys, &columns, &values[reduced.witness].states, offsets).map_err(RunError::Groups)?;
             return Ok(self.task.memory.resize(&mut self.charge, reducers.memory_bytes())?);
         }
         for (column, formula) in reduced.columns.iter().enumerate() {
@@ -470,23 +513,4 @@ fn nulls_of(source: &ValueSource, values: &[Values]) -> Option<Vec<bool>> {
     let states = &values[*formula].states;
     let is_null = |state: &RowState| *state != RowState::Valid;
     states.iter().any(is_null).then(|| states.iter().map(is_null).collect())
-}
-
-/// Copies the values of the distinct rows to all rows of the input. Returns false if the rows have to be evaluated one by
-/// one, for example because a row failed: errors name the row.
-fn unfold(values: &mut Values, repeats: &[usize]) -> bool {
-    fn each<T: Clone>(values: &[T], repeats: &[usize]) -> Vec<T> {
-        repeats.iter().map(|row| values[*row].clone()).collect()
-    }
-    values.column = match &values.column {
-        Column::Int(ints) => Column::Int(each(ints, repeats)),
-        Column::Date(days) => Column::Date(each(days, repeats)),
-        Column::Timestamp(moments) => Column::Timestamp(each(moments, repeats)),
-        Column::Decimal(decimals) => Column::Decimal(each(decimals, repeats)),
-        Column::Float(floats) => Column::Float(each(floats, repeats)),
-        Column::Boolean(booleans) => Column::Boolean(each(booleans, repeats)),
-        Column::String(_) | Column::Mixed(_) => return false,
-    };
-    values.states = each(&values.states, repeats);
-    true
 }

@@ -145,7 +145,7 @@ fn compare(block: &Block, key: SortColumn, a: usize, b: usize) -> Ordering {
         Column::Float(all) => all[a].partial_cmp(&all[b]).unwrap_or_else(|| all[a].is_nan().cmp(&all[b].is_nan())),
         Column::Boolean(all) => all[a].cmp(&all[b]),
         Column::String(all) => all[a].cmp(&all[b]),
-        Column::Decimal(all) => decimal::order(all[a], all[b]),
+        Column::Decimal(all) => decimal::order(all.get(a), all.get(b)),
         // Columns of results have one type.
         Column::Mixed(_) => Ordering::Equal,
     };
@@ -153,19 +153,13 @@ fn compare(block: &Block, key: SortColumn, a: usize, b: usize) -> Ordering {
 }
 
 fn rows_of(block: &Block, rows: &[usize]) -> Block {
-    fn pick<T: Clone>(all: &[T], rows: &[usize]) -> Vec<T> {
-        rows.iter().map(|row| all[*row].clone()).collect()
+    let rows: Vec<u32> = rows.iter().map(|row| *row as u32).collect();
+    let pick = |nulls: &Vec<bool>| rows.iter().map(|row| nulls[*row as usize]).collect();
+    let nulls = block.nulls.iter().map(|nulls| nulls.as_ref().map(pick)).collect();
+    Block {
+        len: rows.len(),
+        columns: block.columns.iter().map(|column| column.gather(&rows)).collect(),
+        nulls,
+        ..Block::default()
     }
-    let column = |column: &Column| match column {
-        Column::Int(all) => Column::Int(pick(all, rows)),
-        Column::Date(all) => Column::Date(pick(all, rows)),
-        Column::Timestamp(all) => Column::Timestamp(pick(all, rows)),
-        Column::Float(all) => Column::Float(pick(all, rows)),
-        Column::Boolean(all) => Column::Boolean(pick(all, rows)),
-        Column::String(all) => Column::String(pick(all, rows)),
-        Column::Decimal(all) => Column::Decimal(pick(all, rows)),
-        Column::Mixed(all) => Column::Mixed(pick(all, rows)),
-    };
-    let nulls = block.nulls.iter().map(|nulls| Some(pick(nulls.as_ref()?, rows))).collect();
-    Block { len: rows.len(), columns: block.columns.iter().map(column).collect(), nulls, ..Block::default() }
 }

@@ -11,7 +11,6 @@ use crate::lookup::{
     JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, check_keys, check_size, converted_keys, of_lookup,
 };
 use quipu_engine::source::{ROWS_MAX, RowSource, SampleSource};
-use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, ERRORS_KEPT_MAX, RowError, RowState, Values};
 use quipu_spec::error::Code;
@@ -148,6 +147,16 @@ impl Supplies {
 }
 
 impl Supplied {
+    /// Whether it can make a row fail.
+    pub(super) fn can_fail(&self) -> bool {
+        matches!(&self.source, Supplier::Row { join, .. } if join.missing == OnMissing::Error)
+    }
+
+    /// The lookup and the column of it, if it is such a column.
+    pub(super) fn cell(&self) -> Option<(usize, usize)> {
+        if let Supplier::Cell { lookup, column } = self.source { Some((lookup, column)) } else { None }
+    }
+
     /// Refuses keys that could find no row; `read` are the types of [`Self::reads`].
     pub(super) fn check(&self, name: &str, read: &[(String, ColumnType)]) -> Result<(), CompileError> {
         let Supplier::Row { compared, wanted, join, .. } = &self.source else { return Ok(()) };
@@ -157,19 +166,16 @@ impl Supplied {
 }
 
 /// The lookups of a job while a shard is run.
-pub(super) struct SupplyRun<'a> {
+pub(super) struct SupplyRun {
     indexes: Vec<Arc<LookupIndex>>,
-    memory: &'a RunMemory,
-    /// The charges of texts that were looked up, by the places of their formulas.
-    texts: BTreeMap<usize, Charge>,
 }
 
-impl<'a> SupplyRun<'a> {
+impl SupplyRun {
     /// `loaded` are the job's lookups in the order of their names.
     pub(super) fn new(
         job: &JobProgram,
         loaded: &[Arc<LoadedLookup>],
-        memory: &'a Arc<RunMemory>,
+        memory: &Arc<RunMemory>,
         control: &RunControl,
     ) -> Result<Self, StepError> {
         if loaded.len() != job.spec.lookups.len() {
@@ -177,22 +183,24 @@ impl<'a> SupplyRun<'a> {
         }
         let bytes_max = job.limits.effective().lookup_bytes_max;
         let mut indexes = Vec::with_capacity(loaded.len());
-        for (name, lookup) in job.spec.lookups.keys().zip(loaded) {
-            indexes.push(lookup.index(name, bytes_max, memory, control)?);
+        let read = job.formulas.as_ref().map(|formulas| formulas.looked_up(loaded.len())).unwrap_or_default();
+        for ((name, lookup), read) in job.spec.lookups.keys().zip(loaded).zip(read) {
+            indexes.push(lookup.index(name, read, bytes_max, memory, control)?);
             check_size(indexes.iter().map(|index| index.memory_bytes()).sum(), bytes_max).map_err(RunError::Lookup)?;
         }
-        Ok(Self { indexes, memory, texts: BTreeMap::new() })
+        Ok(Self { indexes })
     }
 
-    /// Gives the valid rows of `out` their values. `read` has the columns of [`Supplied::reads`].
+    /// Gives the valid rows of `out` their values. `read` has the columns of [`Supplied::reads`]; with `offsets`, only
+    /// for those rows of the source's block.
     pub(super) fn fill(
-        &mut self,
-        place: usize,
+        &self,
         supplied: &Supplied,
         read: &Block,
+        offsets: Option<&[u32]>,
         on_error: OnError,
         out: &mut Values,
-    ) -> Result<(), StepError> {
+    ) {
         match &supplied.source {
             Supplier::Row { lookup, compared, wanted, join } => {
                 let rows = match converted_keys(read, compared, wanted) {
@@ -203,21 +211,15 @@ impl<'a> SupplyRun<'a> {
                     fail_rows(&rows, read, compared, on_error, out);
                 }
             }
-            Supplier::Cell { lookup, column } => {
-                let (rows, text_bytes) = self.indexes[*lookup].cells(*column, read, out);
-                self.texts.remove(&place);
-                self.texts.insert(place, self.memory.charge(text_bytes)?);
-                out.column = self.indexes[*lookup].gather(*column, &rows);
-            }
+            Supplier::Cell { lookup, column } => self.indexes[*lookup].gather(*column, read, out),
             Supplier::Draw(source) => {
-                self.texts.remove(&place);
-                self.texts.insert(place, self.memory.charge(source.text_bytes_max() * read.len as u64)?);
+                let len = offsets.and_then(<[u32]>::last).map_or(read.len, |last| *last as usize + 1);
                 let mut block = Block::default();
-                source.fill(read.first_row, read.len, &mut block);
+                source.fill(read.first_row, len, &mut block);
                 out.column = block.columns.swap_remove(0);
+                offsets.into_iter().for_each(|offsets| out.column.keep(offsets));
             }
         }
-        Ok(())
     }
 }
 

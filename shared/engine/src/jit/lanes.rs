@@ -69,7 +69,7 @@ fn vector_type(ty: RegisterType) -> Type {
         RegisterType::Float => types::F64X2,
         RegisterType::Int | RegisterType::Boolean | RegisterType::Date | RegisterType::Timestamp => types::I64X2,
         // Such formulas are not compiled.
-        RegisterType::Decimal => types::I64X2,
+        RegisterType::Decimal | RegisterType::Text => types::I64X2,
     }
 }
 
@@ -197,9 +197,11 @@ impl<'a, 'f> Body<'a, 'f> {
     pub(crate) fn splat(&mut self, ty: RegisterType, bits: u64) -> Value {
         let one = match ty {
             RegisterType::Float => self.ins().f64const(f64::from_bits(bits)),
-            RegisterType::Int | RegisterType::Date | RegisterType::Timestamp | RegisterType::Decimal => {
-                self.ins().iconst(types::I64, bits as i64)
-            }
+            RegisterType::Int
+            | RegisterType::Date
+            | RegisterType::Timestamp
+            | RegisterType::Decimal
+            | RegisterType::Text => self.ins().iconst(types::I64, bits as i64),
             RegisterType::Boolean => self.ins().iconst(types::I64, -(bits as i64 & 1)),
         };
         self.ins().splat(vector_type(ty), one)
@@ -263,7 +265,14 @@ impl<'a, 'f> Body<'a, 'f> {
                 let bits = self.ins().ineg(mask);
                 self.store_vector(bits, position);
             }
-            (RegisterType::Int | RegisterType::Date | RegisterType::Timestamp | RegisterType::Decimal, ..) => {
+            (
+                RegisterType::Int
+                | RegisterType::Date
+                | RegisterType::Timestamp
+                | RegisterType::Decimal
+                | RegisterType::Text,
+                ..,
+            ) => {
                 let vector = self.vector(register);
                 self.store_vector(vector, position);
             }

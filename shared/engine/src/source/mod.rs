@@ -28,8 +28,9 @@ pub use sweep::SweepSource;
 pub use swept::SweptSample;
 pub use text::{LIST_BYTES_MAX, LIST_LEN_MAX};
 
-use quipu_spec::block::{Block, Column};
+use quipu_spec::block::{Block, Column, Texts};
 use quipu_spec::job::{ColumnType, Scalar};
+use std::sync::Arc;
 
 /// Rows of one job: at a thousand million rows a second, eleven days of one executor.
 pub const ROWS_MAX: u64 = 1_000_000_000_000_000;
@@ -74,7 +75,9 @@ fn list_column(values: &[Scalar], ty: ColumnType) -> Column {
             Column::Boolean(all(values, |v| if let Scalar::Boolean(x) = v { Some(*x) } else { None }))
         }
         ColumnType::String => {
-            Column::String(all(values, |v| if let Scalar::String(x) = v { Some(x.clone()) } else { None }))
+            let texts = all(values, |v| if let Scalar::String(x) = v { Some(x.clone()) } else { None });
+            let dictionary = Arc::new(texts.iter().collect());
+            Column::String(Texts::Coded { dictionary, codes: (0..texts.len() as u32).collect() })
         }
         ColumnType::Date | ColumnType::Timestamp | ColumnType::Decimal(_) => {
             unreachable!("a list has no dates and no decimals")
@@ -85,7 +88,7 @@ fn list_column(values: &[Scalar], ty: ColumnType) -> Column {
 /// Bytes of the longest text in a list; 0 for other types.
 fn longest_text(values: &Column) -> u64 {
     match values {
-        Column::String(texts) => texts.iter().map(String::len).max().unwrap_or_default() as u64,
+        Column::String(texts) => texts.longest() as u64,
         _ => 0,
     }
 }
@@ -121,12 +124,12 @@ fn booleans(column: &mut Column) -> &mut Vec<bool> {
     }
 }
 
-fn strings(column: &mut Column) -> &mut Vec<String> {
-    if !matches!(column, Column::String(_)) {
-        *column = Column::String(Vec::new());
+/// Makes the column one of the strings of `list`, and returns its codes: indexes into the list.
+fn codes<'c>(column: &'c mut Column, list: &Texts) -> &'c mut Vec<u32> {
+    let Texts::Coded { dictionary, .. } = list else { unreachable!("`list_column` made it") };
+    if !matches!(column, Column::String(Texts::Coded { dictionary: own, .. }) if Arc::ptr_eq(own, dictionary)) {
+        *column = Column::String(Texts::Coded { dictionary: Arc::clone(dictionary), codes: Vec::new() });
     }
-    match column {
-        Column::String(buffer) => buffer,
-        _ => unreachable!("it was just made one"),
-    }
+    let Column::String(Texts::Coded { codes, .. }) = column else { unreachable!("it was just made one") };
+    codes
 }

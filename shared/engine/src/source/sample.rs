@@ -19,7 +19,7 @@ use super::philox::Stream;
 use super::quantile::{Bounds, Quantile, Tail, Truncation};
 use super::spread::Spread;
 use super::text::{LIST_LEN_MAX, check_names};
-use super::{DRAWS_MAX, ROWS_MAX, RowSource, begin_block, booleans, floats, ints, list_column, longest_text, strings};
+use super::{DRAWS_MAX, ROWS_MAX, RowSource, begin_block, booleans, codes, floats, ints, list_column, longest_text};
 use multiversion::multiversion;
 use quipu_kernel::math::{Function1, normal};
 use quipu_spec::block::{Block, Column};
@@ -240,11 +240,7 @@ fn fill(law: &Law, stream: Stream, words: Words<'_>, len: usize, column: &mut Co
         Law::Choice(Column::Boolean(values)) => choose(stream, words, len, booleans(column), values),
         Law::Choice(Column::String(values)) => {
             let span = values.len() as u64;
-            pieces(words, len, strings(column), |row, words, piece| {
-                for ((i, slot), word) in (row..).zip(piece).zip(words) {
-                    slot.clone_from(&values[below(stream, span, i, *word) as usize]);
-                }
-            });
+            each(words, len, codes(column, values), |i, word| below(stream, span, i, word) as u32);
         }
         Law::Choice(Column::Mixed(_) | Column::Date(_) | Column::Timestamp(_) | Column::Decimal(_)) => {
             unreachable!("a choice has values of one type, no dates and no decimals")

@@ -3,7 +3,7 @@
 use super::axis::{Points, PointsKind};
 use super::error::SourceError;
 use super::text::check_names;
-use super::{AXES_MAX, ROWS_MAX, RowSource, begin_block, booleans, floats, ints, longest_text, strings};
+use super::{AXES_MAX, ROWS_MAX, RowSource, begin_block, booleans, codes, floats, ints, longest_text};
 use multiversion::multiversion;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column};
@@ -109,7 +109,12 @@ impl RowSource for SweepSource {
                 PointsKind::List(Column::Int(list)) => walk.fill_list(first_row, len, ints(column), list),
                 PointsKind::List(Column::Float(list)) => walk.fill_list(first_row, len, floats(column), list),
                 PointsKind::List(Column::Boolean(list)) => walk.fill_list(first_row, len, booleans(column), list),
-                PointsKind::List(Column::String(list)) => walk.fill_strings(first_row, len, strings(column), list),
+                PointsKind::List(Column::String(list)) => {
+                    let run = |first: u64, out: &mut [u32]| {
+                        out.iter_mut().zip(first as u32..).for_each(|(out, code)| *out = code)
+                    };
+                    walk.fill(first_row, len, codes(column, list), |index| index as u32, run);
+                }
                 PointsKind::List(Column::Mixed(_) | Column::Date(_) | Column::Timestamp(_) | Column::Decimal(_)) => {
                     unreachable!("a list has values of one type, no dates and no decimals")
                 }
@@ -190,20 +195,5 @@ impl Walk {
     fn fill_list<T: Copy + Default>(&self, first_row: u64, rows: usize, out: &mut Vec<T>, list: &[T]) {
         let run = |i: u64, out: &mut [T]| out.copy_from_slice(&list[i as usize..i as usize + out.len()]);
         self.fill(first_row, rows, out, |i| list[i as usize], run);
-    }
-
-    /// Strings keep their buffers.
-    fn fill_strings(&self, first_row: u64, rows: usize, out: &mut Vec<String>, list: &[String]) {
-        out.resize(rows, String::new());
-        let mut index = (first_row / self.stride % self.points.len) as usize;
-        let mut stays = self.stride - first_row % self.stride;
-        for slot in out {
-            slot.clone_from(&list[index]);
-            stays -= 1;
-            if stays == 0 {
-                stays = self.stride;
-                index = if index + 1 == list.len() { 0 } else { index + 1 };
-            }
-        }
     }
 }

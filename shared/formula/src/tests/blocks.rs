@@ -39,7 +39,7 @@ fn numeric_columns_give_a_typed_column() {
     assert_eq!(evaluate("a * 2", &["x", "a"], &block).column, ints(&[2, 4, 6]));
     assert_eq!(evaluate("a > 1", &["x", "a"], &block).column, Column::Boolean(vec![false, true, true]));
     let text = ["1", "2", "3"].map(String::from).to_vec();
-    assert_eq!(evaluate("str::from(a)", &["x", "a"], &block).column, Column::String(text));
+    assert_eq!(evaluate("str::from(a)", &["x", "a"], &block).column, Column::String(text.iter().collect()));
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn columns_hide_bindings_of_the_same_name() {
 #[test]
 fn text_columns_are_metered() {
     let long = "x".repeat(20_000);
-    let block = block(vec![Column::String(vec!["a".into(), long.clone(), "y".repeat(40_000)])]);
+    let block = block(vec![Column::String(["a", &long, &"y".repeat(40_000)].into_iter().collect())]);
     let values = evaluate("s + s", &["s"], &block);
     assert_eq!(values.states, [RowState::Valid, RowState::Hole, RowState::Hole]);
     assert_eq!(values.column.get(0), Scalar::String("aa".into()));

@@ -13,7 +13,7 @@ fn block() -> Block {
         columns: vec![
             Column::Int(vec![8, 0, 3, 0]),
             Column::Int(vec![2, 5, 0, 0]),
-            Column::String(["x", "y", "z", ""].map(String::from).to_vec()),
+            Column::String(["x", "y", "z", ""].into_iter().collect()),
         ],
         nulls: vec![
             Some(vec![false, true, false, true]),

@@ -20,6 +20,8 @@ const DISTRIBUTION_NS: f64 = 500.0;
 /// What a module does is not known.
 const MODULE_NS: f64 = 100.0;
 const TEXT_TEST_NS: f64 = 4.0;
+const TEXT_KERNEL_NS: f64 = 10.0;
+const BODY_NS: f64 = 80.0;
 /// Nanoseconds of one node of evalexpr's tree.
 const TREE_NODE_NS: f64 = 25.0;
 
@@ -45,6 +47,8 @@ fn cost_of(operation: Operation) -> f64 {
         Operation::Constant(_) | Operation::Binary(B::Argument, ..) => 0.0,
         Operation::Binary(B::Call(ExpensiveFunction::Module(_)), ..) => MODULE_NS,
         Operation::Binary(B::Call(ExpensiveFunction::Distribution(_)), ..) => DISTRIBUTION_NS,
+        Operation::Binary(B::Call(ExpensiveFunction::Text(_)), ..) => TEXT_KERNEL_NS,
+        Operation::Binary(B::Call(ExpensiveFunction::Body(_)), ..) => BODY_NS,
         Operation::Unary(
             U::Math(
                 Function1::Erf

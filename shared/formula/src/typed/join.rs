@@ -1,6 +1,8 @@
 //! Merges the intermediate representations of several formulas, so that common subexpressions are computed once.
 
-use super::{Input, Instruction, Operation, Register, TypedFormula};
+use super::lower::{PLACEHOLDERS, intern_after};
+use super::{Input, Instruction, Operation, Register, RegisterType, TypedFormula};
+use quipu_spec::decimal::Decimal;
 use std::collections::HashMap;
 
 /// Where a formula of a join finds one of its columns.
@@ -19,12 +21,16 @@ pub struct Join {
     inputs: Vec<Input>,
     instructions: Vec<Instruction>,
     known: HashMap<Instruction, Register>,
+    decimals: Vec<Decimal>,
 }
 
 impl Join {
     /// Adds a formula whose columns are at `sources`; gives the register of its value. Other formulas' values count as
     /// never null.
     pub fn add(&mut self, typed: &TypedFormula, sources: &[JoinSource]) -> Register {
+        if self.decimals.is_empty() {
+            self.decimals.extend(&typed.decimals[..PLACEHOLDERS]);
+        }
         let mut places: Vec<Register> = Vec::with_capacity(typed.instructions.len());
         for instruction in &typed.instructions {
             let to = |operand: Register| places[operand as usize];
@@ -39,6 +45,12 @@ impl Join {
                         JoinSource::Value(_) => Operation::Constant(0),
                         JoinSource::Column(column) => Operation::Input(self.input(Input { column, ..input })),
                     }
+                }
+                Operation::Constant(index)
+                    if instruction.ty == RegisterType::Decimal && index >= PLACEHOLDERS as u64 =>
+                {
+                    let value = typed.decimals[index as usize];
+                    Operation::Constant(intern_after(&mut self.decimals, PLACEHOLDERS, value) as u64)
                 }
                 Operation::Constant(bits) => Operation::Constant(bits),
                 Operation::Unary(operation, a) => Operation::Unary(operation, to(a)),
@@ -66,23 +78,8 @@ impl Join {
 
     /// The joined form, whose values are in these registers; none without a value.
     pub fn finish(self, results: Vec<Register>) -> Option<TypedFormula> {
-        let Self { inputs, instructions, .. } = self;
-        let (reads, nulls, makes_nulls) = (Vec::new(), None, false);
-        let (decimals, tests, places) = (Vec::new(), Vec::new(), None);
-        let joined = TypedFormula {
-            inputs,
-            instructions,
-            decimals,
-            tests,
-            results,
-            places,
-            reads,
-            nulls,
-            makes_nulls,
-            calls: 0,
-            defers: false,
-            is_mixed: false,
-        };
+        let Self { inputs, instructions, decimals, .. } = self;
+        let joined = TypedFormula { inputs, instructions, decimals, results, ..TypedFormula::default() };
         (!joined.results.is_empty()).then_some(joined)
     }
 }

@@ -1,21 +1,25 @@
 //! The intermediate representation (IR) of a formula: static single assignment over ints, floats, booleans, dates,
-//! timestamps and decimals.
+//! timestamps, decimals and strings.
 //!
 //! [`TypedFormula::new`] lowers evalexpr's tree once the column types are known. Every register has one type, equal
 //! operations share a register, and bindings become constants. No rewrite changes a bit of the result, and no operation
 //! that can fail is removed: a row that fails in evalexpr fails in the IR, and evalexpr then gives its error.
 //!
-//! Strings are supported only in comparisons of a column with constants. A formula with other strings, with tuples as
-//! values, or with a type that depends on the row (other than int or float) is [`Untyped`], with the reason.
+//! A formula with tuples as values, or with a type that depends on the row (other than int or float), is [`Untyped`],
+//! with the reason.
 
+mod body_call;
 mod cost;
 mod fold;
 mod join;
 mod lower;
+mod scaled;
 #[cfg(test)]
 mod tests;
 mod text_test;
 
+pub use crate::lowering::TextKernel;
+pub use body_call::BodyCall;
 pub use fold::{apply_binary, apply_unary};
 pub use join::{Join, JoinSource};
 pub use lower::Untyped;
@@ -48,6 +52,8 @@ pub enum RegisterType {
     Timestamp,
     /// A decimal: more than 64 bits, so that only `quipu-engine`'s interpreter has registers for it.
     Decimal,
+    /// A string. Like decimals, strings are only interpreted.
+    Text,
 }
 
 /// An instruction's value, by the index of the instruction.
@@ -67,7 +73,8 @@ pub struct Instruction {
 pub enum Operation {
     /// A column: its index among [`TypedFormula::inputs`].
     Input(u32),
-    /// A constant: an i64's or f64's bits, 0 and 1 for false and true, or a place in [`TypedFormula::decimals`].
+    /// A constant: an i64's or f64's bits, 0 and 1 for false and true, or an index into [`TypedFormula::decimals`] or
+    /// [`TypedFormula::texts`].
     Constant(u64),
     /// An operation on one register.
     Unary(UnaryOperation, Register),
@@ -209,6 +216,10 @@ pub enum ExpensiveFunction {
     Module(u32),
     /// One of a distribution.
     Distribution(DistributionFunction),
+    /// One of strings that has a column kernel.
+    Text(TextKernel),
+    /// Any other built-in function, by its index in [`crate::FUNCTIONS`]. [`BodyCall`] calls it.
+    Body(u16),
 }
 
 /// A column that the formula reads.
@@ -222,6 +233,20 @@ pub struct Input {
     pub nulls: bool,
     /// Of a column of text, which of [`TypedFormula::tests`] its values answer.
     pub test: Option<usize>,
+    /// The scale of a column of decimals, if its type names one. An int with a scale is read from the units of decimals.
+    pub scale: Option<u8>,
+}
+
+impl Input {
+    /// The values of a column.
+    fn values(column: usize, ty: RegisterType) -> Self {
+        Self { column, ty, nulls: false, test: None, scale: None }
+    }
+
+    /// The null flags of a column.
+    fn nulls(column: usize) -> Self {
+        Self { nulls: true, ..Self::values(column, RegisterType::Boolean) }
+    }
 }
 
 /// A column that the formula mentions in a place where its value counts, even if it is of no use.
@@ -234,14 +259,18 @@ pub struct ReadColumn {
 }
 
 /// A formula in typed form.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TypedFormula {
     inputs: Vec<Input>,
     instructions: Vec<Instruction>,
     decimals: Vec<Decimal>,
+    texts: Vec<String>,
+    has_texts: bool,
     tests: Vec<TextTest>,
     /// The registers of its values: one, or more where formulas were joined.
     results: Vec<Register>,
+    /// In a [`Self::scaled`] formula, the scale of each result that stands for decimals.
+    result_scales: Vec<Option<u8>>,
     places: Option<u8>,
     reads: Vec<ReadColumn>,
     nulls: Option<Box<TypedFormula>>,
@@ -300,6 +329,21 @@ impl TypedFormula {
         &self.decimals
     }
 
+    /// Constants that are strings.
+    pub fn texts(&self) -> &[String] {
+        &self.texts
+    }
+
+    /// Whether it has strings as values, or calls a function's body. Such a formula consumes fuel for its strings.
+    pub fn has_texts(&self) -> bool {
+        self.has_texts
+    }
+
+    /// The scale of the result at this index, if its ints are the units of decimals.
+    pub fn result_scale(&self, index: usize) -> Option<u8> {
+        self.result_scales.get(index).copied().flatten()
+    }
+
     /// Its tests of text columns.
     pub fn tests(&self) -> &[TextTest] {
         &self.tests
@@ -341,6 +385,25 @@ impl TypedFormula {
     /// Whether a row can fail.
     pub fn can_fail(&self) -> bool {
         self.instructions.iter().any(|instruction| instruction.operation.can_fail())
+    }
+
+    /// Whether a row can fail although its strings are short.
+    pub fn can_fail_with_short_texts(&self) -> bool {
+        use TextKernel as K;
+        let operation = |register: Register| self.instructions[register as usize].operation;
+        let is_constant_last = |list| match operation(list) {
+            Operation::Binary(_, _, last) => matches!(operation(last), Operation::Constant(_)),
+            _ => false,
+        };
+        self.instructions.iter().any(|instruction| match instruction.operation {
+            Operation::Binary(BinaryOperation::Call(ExpensiveFunction::Text(kernel)), list, _) => match kernel {
+                K::Compare(_) | K::StartsWith | K::EndsWith | K::Find | K::Len | K::CharLen => false,
+                K::Lowercase | K::Uppercase | K::Trim => false,
+                K::Like => !is_constant_last(list),
+                K::Concat | K::Left | K::Right | K::Substring | K::Part | K::Replace => true,
+            },
+            other => other.can_fail(),
+        })
     }
 }
 
@@ -400,16 +463,16 @@ impl Operation {
 }
 
 impl RegisterType {
-    /// The type of a column's register; `None` for text.
-    pub fn of_column(ty: ColumnType) -> Option<Self> {
+    /// The type of a column's register.
+    pub fn of_column(ty: ColumnType) -> Self {
         match ty {
-            ColumnType::Int => Some(Self::Int),
-            ColumnType::Float => Some(Self::Float),
-            ColumnType::Boolean => Some(Self::Boolean),
-            ColumnType::Date => Some(Self::Date),
-            ColumnType::Timestamp => Some(Self::Timestamp),
-            ColumnType::Decimal(_) => Some(Self::Decimal),
-            ColumnType::String => None,
+            ColumnType::Int => Self::Int,
+            ColumnType::Float => Self::Float,
+            ColumnType::Boolean => Self::Boolean,
+            ColumnType::Date => Self::Date,
+            ColumnType::Timestamp => Self::Timestamp,
+            ColumnType::Decimal(_) => Self::Decimal,
+            ColumnType::String => Self::Text,
         }
     }
 
@@ -422,6 +485,7 @@ impl RegisterType {
             Self::Date => ColumnType::Date,
             Self::Timestamp => ColumnType::Timestamp,
             Self::Decimal => ColumnType::Decimal(None),
+            Self::Text => ColumnType::String,
         }
     }
 
@@ -451,6 +515,7 @@ impl fmt::Display for TypedFormula {
                     RegisterType::Float => write!(f, "{:?}", f64::from_bits(bits))?,
                     RegisterType::Boolean => write!(f, "{}", bits != 0)?,
                     RegisterType::Decimal => write!(f, "{}", self.decimals[bits as usize])?,
+                    RegisterType::Text => write!(f, "{:?}", self.texts[bits as usize])?,
                 },
                 Operation::Unary(UnaryOperation::Math(function), a) => write!(f, "{function:?} %{a}")?,
                 Operation::Unary(UnaryOperation::Date(seen, function), a) => write!(f, "{function:?} %{a}{seen}")?,
@@ -460,6 +525,9 @@ impl fmt::Display for TypedFormula {
                     write!(f, "{function:?} %{a} %{b}{seen}")?;
                 }
                 Operation::Binary(BinaryOperation::Decimal(function), a, b) => write!(f, "{function:?} %{a} %{b}")?,
+                Operation::Binary(BinaryOperation::Call(ExpensiveFunction::Body(index)), a, b) => {
+                    write!(f, "Call({}) %{a} %{b}", crate::FUNCTIONS[usize::from(index)].name)?;
+                }
                 Operation::Binary(BinaryOperation::Whole(function), a, b) => write!(f, "{function:?} %{a} %{b}")?,
                 Operation::Binary(BinaryOperation::Math(function), a, b) => write!(f, "{function:?} %{a} %{b}")?,
                 Operation::Binary(

@@ -123,6 +123,9 @@ impl ExactSum {
     /// The same by one multiplication; false where that does not do, and the sum stays what it is.
     #[inline(always)]
     pub(super) fn add_quickly(&mut self, x: Numeric) -> bool {
+        if let (Numeric::Int(int), 0) = (x, self.exponent) {
+            return self.units.checked_add(int.into()).map(|sum| self.units = sum).is_some();
+        }
         let Some((units, exponent)) = term(x) else { return false };
         if self.units == 0 && matches!(x, Numeric::Float(_)) {
             self.exponent = exponent.wrapping_sub(SPARE_BITS);

@@ -17,10 +17,11 @@ pub(super) use quantiles::{question_of, state_of_sketch};
 use super::ReduceError;
 use super::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
 use quipu_kernel::decimal::to_float;
-use quipu_spec::block::{Block, Column, RowState, Values};
+use quipu_spec::block::{Block, Column, Decimals, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, Scalar};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::borrow::Cow;
 use std::fmt::Debug;
 
 /// The group of a row that is left out.
@@ -33,6 +34,15 @@ struct AggregateRows<'a> {
     values: &'a Values,
     /// The second column of an aggregator that has two; otherwise `values`.
     second: &'a Values,
+    /// Where the rows are in the source's block, if they are a selection of it.
+    offsets: Option<&'a [u32]>,
+}
+
+impl AggregateRows<'_> {
+    /// The global number of a row.
+    fn number(&self, row: usize) -> u64 {
+        self.values.first_row + self.offsets.map_or(row as u64, |offsets| offsets[row].into())
+    }
 }
 
 /// The result of a reduction.
@@ -55,6 +65,11 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
     /// Takes the value of a row as [`Self::add`] would, if that is quick and leaves [`Self::heap_bytes`] as it is.
     #[inline(always)]
     fn add_quickly(&self, _state: &mut Self::State, _x: Numeric) -> bool {
+        false
+    }
+    /// The same for a decimal.
+    #[inline(always)]
+    fn add_units(&self, _state: &mut Self::State, _units: i64, _scale: u8) -> bool {
         false
     }
     /// Takes a block whose rows all have values, if there is a faster way than row by row.
@@ -125,34 +140,33 @@ impl<L: Aggregator> AggregatorStates<L> {
         result
     }
 
-    /// Takes the numbers of a block, each with its group.
+    /// Takes the values of a block, each with its group. Those that `add_quickly` refuses go the general way.
     #[inline(always)]
-    fn push_numbers(&mut self, rows: &AggregateRows<'_>, groups: &[u32], numbers: impl Iterator<Item = Numeric>) {
+    fn push_each<T: Copy>(
+        &mut self,
+        rows: &AggregateRows<'_>,
+        (groups, values): (&[u32], &[T]),
+        add_quickly: impl Fn(&L, &mut L::State, T) -> bool,
+    ) {
         let ahead = self.groups_ahead(groups);
-        for (row, (group, x)) in groups.iter().zip(numbers).enumerate() {
-            self.prefetch(ahead.get(row));
-            // There is no state at `NO_GROUP`.
-            if self.states.get_mut(*group as usize).is_some_and(|state| !self.aggregator.add_quickly(state, x)) {
-                self.add(*group, rows, row);
+        let (aggregator, states, mut refused) = (&self.aggregator, &mut self.states[..], Vec::new());
+        for (row, (group, value)) in groups.iter().zip(values).enumerate() {
+            if let Some(state) = ahead.get(row).and_then(|group| states.get(*group as usize)) {
+                prefetch(state);
             }
+            // There is no state at `NO_GROUP`.
+            if states.get_mut(*group as usize).is_some_and(|state| !add_quickly(aggregator, state, *value)) {
+                refused.push(row);
+            }
+        }
+        for row in refused {
+            self.change(groups[row] as usize, |aggregator, state| aggregator.add(state, rows, row));
         }
     }
 
     /// For each row the group of a later one, where states are so many that they should be fetched early.
     fn groups_ahead<'a>(&self, groups: &'a [u32]) -> &'a [u32] {
         groups.get(ROWS_AHEAD..).filter(|_| is_beyond_cache(&self.states)).unwrap_or_default()
-    }
-
-    #[inline(always)]
-    fn prefetch(&self, group: Option<&u32>) {
-        if let Some(state) = group.and_then(|group| self.states.get(*group as usize)) {
-            prefetch(state);
-        }
-    }
-
-    #[inline(never)]
-    fn add(&mut self, group: u32, rows: &AggregateRows<'_>, row: usize) {
-        self.change(group as usize, |aggregator, state| aggregator.add(state, rows, row));
     }
 }
 
@@ -166,26 +180,32 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
     }
 
     fn push(&mut self, rows: &AggregateRows<'_>, groups: Option<&[u32]>) {
-        let states = &rows.values.states;
-        let is_whole = |states: &[RowState]| super::count_valid(states) == states.len();
-        match (groups, &rows.values.column) {
-            _ if !is_whole(states) || !is_whole(&rows.second.states) => {}
-            (Some(groups), Column::Float(all)) => {
-                return self.push_numbers(rows, groups, all.iter().copied().map(Numeric::Float));
-            }
-            (Some(groups), Column::Int(all)) => {
-                return self.push_numbers(rows, groups, all.iter().copied().map(Numeric::Int));
-            }
-            (None, column) if self.change(0, |aggregator, state| aggregator.add_all(state, column)) => return,
-            _ => {}
+        let (states, column) = ([&rows.values.states, &rows.second.states], &rows.values.column);
+        let is_whole = states.iter().all(|states| super::count_valid(states) == states.len());
+        if is_whole && groups.is_none() && self.change(0, |aggregator, state| aggregator.add_all(state, column)) {
+            return;
         }
-        let ahead = self.groups_ahead(groups.unwrap_or_default());
-        for (row, both) in states.iter().zip(&rows.second.states).enumerate() {
-            self.prefetch(ahead.get(row));
-            let group = groups.map_or(0, |groups| groups[row]);
-            if both == (&RowState::Valid, &RowState::Valid) && group != NO_GROUP {
-                self.change(group as usize, |aggregator, state| aggregator.add(state, rows, row));
+        let mut groups = groups.map_or_else(|| vec![0; states[0].len()].into(), Cow::Borrowed);
+        for states in states.into_iter().filter(|_| !is_whole) {
+            for (group, state) in groups.to_mut().iter_mut().zip(states) {
+                *group = if *state == RowState::Valid { *group } else { NO_GROUP };
             }
+        }
+        let groups = &groups[..];
+        match column {
+            Column::Float(all) => {
+                self.push_each(rows, (groups, all), |own, state, x| own.add_quickly(state, Numeric::Float(x)))
+            }
+            Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => {
+                self.push_each(rows, (groups, all), |own, state, x| own.add_quickly(state, Numeric::Int(x)));
+            }
+            Column::Boolean(all) => {
+                self.push_each(rows, (groups, all), |own, state, x| own.add_quickly(state, Numeric::Int(x.into())));
+            }
+            Column::Decimal(Decimals::Scaled { units, scale }) => {
+                self.push_each(rows, (groups, units), |own, state, units| own.add_units(state, units, *scale));
+            }
+            _ => self.push_each(rows, (groups, groups), |_, _, _| false),
         }
     }
 
@@ -338,12 +358,13 @@ impl Accumulators {
         self.aggregators.iter_mut().for_each(|(.., states)| states.reset(group));
     }
 
-    /// Takes a block whose rows are of these groups, or all of the first one.
-    pub(super) fn push(&mut self, block: &Block, columns: &[&Values], groups: Option<&[u32]>) {
+    /// Takes a block whose rows are of these groups, or all of the first one. With `offsets`, the block holds only those
+    /// rows of the source's block.
+    pub(super) fn push(&mut self, block: &Block, columns: &[&Values], groups: Option<&[u32]>, offsets: Option<&[u32]>) {
         for (column, kind, states) in &mut self.aggregators {
             let second = *column + usize::from(matches!(kind, AggregatorKind::Pair { .. }));
             if let (Some(values), Some(second)) = (columns.get(*column), columns.get(second)) {
-                states.push(&AggregateRows { block, values, second }, groups);
+                states.push(&AggregateRows { block, values, second, offsets }, groups);
             }
         }
     }
@@ -451,12 +472,12 @@ fn take<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
 
 /// [`put`] for a number that mostly is small.
 #[inline]
-pub(super) fn put_count(out: &mut Vec<u8>, count: u64) {
-    match count {
-        ..0x80 => out.push(count as u8),
-        0x80..0x4000 => out.extend_from_slice(&[count as u8 | 0x80, (count >> 7) as u8]),
-        _ => put(out, &count),
+pub(super) fn put_count(out: &mut Vec<u8>, mut count: u64) {
+    while count >= 0x80 {
+        out.push(count as u8 | 0x80);
+        count >>= 7;
     }
+    out.push(count as u8);
 }
 
 #[inline]

@@ -37,7 +37,7 @@ impl Aggregator for EdgeAggregator {
     type State = Option<(u64, InputCell)>;
 
     fn add(&self, state: &mut Self::State, rows: &AggregateRows<'_>, row: usize) {
-        self.offer(state, rows.values.first_row + row as u64, || rows.values.column.get(row).into());
+        self.offer(state, rows.number(row), || rows.values.column.get(row).into());
     }
 
     fn write(&self, state: &Self::State, out: &mut Vec<u8>) {
@@ -160,11 +160,18 @@ impl RankedRow {
 pub(super) struct RankedRows {
     rows: VecDeque<RankedRow>,
     input_bytes: usize,
+    /// The last value of a full list, unless it is a string. Most rows are refused by it, without a look at the list.
+    worst: Option<InputCell>,
 }
 
 impl RankedAggregator {
     fn rows_max(&self) -> usize {
         self.rows.unwrap_or(1) as usize
+    }
+
+    /// How a value compares with one that beats it.
+    fn losing_order(&self) -> Ordering {
+        if self.highest { Ordering::Less } else { Ordering::Greater }
     }
 
     #[inline]
@@ -186,6 +193,8 @@ impl RankedAggregator {
             state.rows.reserve_exact(self.rows_max().min(4));
         }
         state.rows.insert(place, ranked);
+        let worst = state.rows.get(self.rows_max() - 1).map(|worst| &worst.value);
+        state.worst = worst.filter(|worst| !matches!(worst, InputCell::String(_))).cloned();
     }
 }
 
@@ -195,7 +204,25 @@ impl Aggregator for RankedAggregator {
     #[inline]
     fn add(&self, state: &mut RankedRows, rows: &AggregateRows<'_>, row: usize) {
         let inputs = || row_inputs(rows.block, row, self.rows.is_some());
-        self.offer(state, rows.values.column.get(row).into(), rows.values.first_row + row as u64, inputs);
+        self.offer(state, rows.values.column.get(row).into(), rows.number(row), inputs);
+    }
+
+    #[inline(always)]
+    fn add_quickly(&self, state: &mut RankedRows, x: Numeric) -> bool {
+        let order = match (&state.worst, x) {
+            (Some(InputCell::Float(worst)), Numeric::Float(x)) => x.partial_cmp(&f64::from_bits(*worst)),
+            (Some(InputCell::Int(worst) | InputCell::Date(worst) | InputCell::Timestamp(worst)), Numeric::Int(x)) => {
+                Some(x.cmp(worst))
+            }
+            _ => None,
+        };
+        order == Some(self.losing_order())
+    }
+
+    #[inline(always)]
+    fn add_units(&self, state: &mut RankedRows, units: i64, scale: u8) -> bool {
+        let Some(InputCell::Decimal(worst)) = state.worst else { return false };
+        worst.scale() == scale && i128::from(units).cmp(&worst.units()) == self.losing_order()
     }
 
     fn write(&self, state: &RankedRows, out: &mut Vec<u8>) {

@@ -1,10 +1,10 @@
 //! Counts, and what follows from exact sums of values and of their products. Each result is rounded once.
 
 use super::dyadic::{Dyadic, ExactSum, ProductSum};
-use super::{AggregateResult, AggregateRows, Aggregator, Numeric, absorb_count, put, put_count, take};
+use super::{AggregateResult, AggregateRows, Aggregator, Numeric, absorb_count, put, put_count, take, take_count};
 use crate::ReduceError;
 use crate::decimals::DecimalSums;
-use crate::lanes::Dense;
+use quipu_spec::decimal::DIGITS_MAX;
 use quipu_spec::job::{Reduction, Scalar};
 
 #[derive(Clone, Debug)]
@@ -20,6 +20,12 @@ impl Aggregator for CountAggregator {
 
     #[inline(always)]
     fn add_quickly(&self, count: &mut u64, _: Numeric) -> bool {
+        *count += 1;
+        true
+    }
+
+    #[inline(always)]
+    fn add_units(&self, count: &mut u64, _: i64, _: u8) -> bool {
         *count += 1;
         true
     }
@@ -99,15 +105,39 @@ impl Aggregator for DecimalSumAggregator {
 
     fn add(&self, sums: &mut DecimalSums, rows: &AggregateRows<'_>, row: usize) {
         if let Scalar::Decimal(x) = rows.values.column.get(row) {
-            sums.push(&[x], Dense, 1);
+            sums.add_value(x);
         }
     }
 
+    #[inline(always)]
+    fn add_units(&self, sums: &mut DecimalSums, units: i64, scale: u8) -> bool {
+        sums.add_quickly(units, scale, 1)
+    }
+
     fn write(&self, sums: &DecimalSums, out: &mut Vec<u8>) {
-        put(out, &sums.to_form());
+        // Both arms write the same bytes: the parts, each a scale and two zigzag-encoded halves, and the count.
+        match sums.short() {
+            Some((units @ 0.., scale, count)) => {
+                out.extend_from_slice(&[1, scale]);
+                put_count(out, units.cast_unsigned() << 1);
+                out.push(0);
+                put_count(out, count);
+            }
+            _ => put(out, &sums.to_form()),
+        }
     }
 
     fn absorb(&self, sums: &mut DecimalSums, bytes: &mut &[u8]) -> Option<()> {
+        if let [1, scale @ ..=DIGITS_MAX, rest @ ..] = *bytes
+            && let mut rest = rest
+            && let (Some(low), Some(0), Some(count @ 1..)) =
+                (take_count(&mut rest), take_count(&mut rest), take_count(&mut rest))
+            && low.is_multiple_of(2)
+            && sums.add_quickly((low >> 1).cast_signed(), *scale, count)
+        {
+            *bytes = rest;
+            return Some(());
+        }
         let (parts, count): (Vec<_>, u64) = take(bytes)?;
         sums.merge(&DecimalSums::from_form(&parts, count)?);
         Some(())
@@ -122,8 +152,7 @@ impl Aggregator for DecimalSumAggregator {
     }
 
     fn heap_bytes(sums: &DecimalSums) -> usize {
-        // One node of its map.
-        if sums.is_empty() { 0 } else { 384 }
+        sums.heap_bytes()
     }
 }
 

@@ -109,6 +109,7 @@ pub(super) fn append_short(keys: &mut [ShortKey], column: &KeyColumn<'_>, rows: 
             append(keys, nulls, rows, |row| short_int(all[row]));
         }
         Column::String(all) => append(keys, nulls, rows, |row| short_text(&all[row])),
+        Column::Boolean(all) => append(keys, nulls, rows, |row| (u128::from(all[row]) << 120, 1)),
         _ => keys.fill(LONG),
     }
 }

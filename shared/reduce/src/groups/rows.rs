@@ -8,7 +8,6 @@ use crate::aggregators::AggregateResult;
 use quipu_kernel::decimal::with_places;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowState, Values};
-use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, Scalar};
 use quipu_table::render::{
     ColumnarWriter, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, RowRenderer, RowText, columnar_header,
@@ -232,16 +231,9 @@ impl ColumnBuilder {
     }
 
     fn split_off(&mut self, at: usize) -> Self {
-        let column = match &mut self.column {
-            Column::Int(all) => Column::Int(all.split_off(at)),
-            Column::Float(all) => Column::Float(all.split_off(at)),
-            Column::Boolean(all) => Column::Boolean(all.split_off(at)),
-            Column::String(all) => Column::String(all.split_off(at)),
-            Column::Mixed(all) => Column::Mixed(all.split_off(at)),
-            Column::Date(all) => Column::Date(all.split_off(at)),
-            Column::Timestamp(all) => Column::Timestamp(all.split_off(at)),
-            Column::Decimal(all) => Column::Decimal(all.split_off(at)),
-        };
+        let rows: Vec<u32> = (0..self.nulls.len() as u32).collect();
+        let column = self.column.gather(&rows[at..]);
+        self.column.keep(&rows[..at]);
         Self { column, nulls: self.nulls.split_off(at) }
     }
 
@@ -267,11 +259,11 @@ impl ColumnBuilder {
                 true
             }
             (Column::Decimal(all), _) => {
-                all.push(Decimal::ZERO);
+                all.push_filler();
                 false
             }
             (Column::String(all), Scalar::String(x)) => {
-                all.push(x);
+                all.push(&x);
                 true
             }
             (Column::Int(all) | Column::Date(all) | Column::Timestamp(all), _) => {
@@ -287,7 +279,7 @@ impl ColumnBuilder {
                 false
             }
             (Column::String(all), _) => {
-                all.push(String::new());
+                all.push("");
                 false
             }
             (Column::Mixed(all), value) => {

@@ -2,16 +2,15 @@
 //!
 //! It is probed linearly, so that the place of a key follows from its hash and can be fetched ahead.
 
+use super::direct::DirectIndex;
 use super::keys::{PREFIX_BYTES, ShortKey, append_short, prefix, sorted_places, write_key, write_short};
 use crate::aggregators::NO_GROUP;
 use crate::key_column::KeyColumn;
 use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
 use foldhash::quality::RandomState;
-use quipu_spec::block::{Column, RowState};
+use quipu_spec::block::{RowState, spread_rows};
 use std::hash::BuildHasher;
 
-/// Where the key is one int, the groups of those from 0 up to this are found by their place in a list.
-const SMALL_INTS: usize = 1 << 17;
 /// A table has at least so many slots, and two for each group.
 const SLOTS_MIN: usize = 1 << 10;
 /// Marks the number of a group whose key is longer than its prefix.
@@ -49,7 +48,7 @@ pub(super) struct KeyTable {
     /// None, or a power of two.
     slots: Vec<KeySlot>,
     keys: KeyList,
-    small: Vec<u32>,
+    direct: DirectIndex,
     /// The long keys of a block.
     scratch: KeyList,
 }
@@ -158,45 +157,39 @@ impl KeyTable {
     /// The group of each row of a block.
     #[inline(never)]
     pub(super) fn groups_of(&mut self, keys: &[KeyColumn<'_>], states: &[RowState]) -> Vec<u32> {
-        let ints: &[i64] = match keys {
-            [KeyColumn { column: Column::Int(ints) | Column::Date(ints), nulls: None }] => ints,
-            _ => &[],
-        };
-        let known = |(int, state): (&i64, &RowState)| {
-            let group = usize::try_from(*int).ok().and_then(|int| self.small.get(int));
-            *group.filter(|_| *state != RowState::Hole).unwrap_or(&NO_GROUP)
-        };
-        let mut groups: Vec<u32> = ints.iter().zip(states).map(known).collect();
-        groups.resize(states.len(), NO_GROUP);
-        let is_open = |row: &usize| (groups[*row] == NO_GROUP) & (states[*row] != RowState::Hole);
-        // Without a branch, which could not be foreseen where some groups are known.
-        let (mut open, mut count) = (vec![0; states.len()], 0);
-        for row in 0..states.len() {
-            open[count] = row;
-            count += usize::from(is_open(&row));
+        if let Some(cells) = self.direct.cells_of(keys, states) {
+            let mut direct = std::mem::take(&mut self.direct);
+            let groups = direct.groups_of(&cells, |rows| self.look_up(keys, rows));
+            self.direct = direct;
+            return groups;
         }
-        open.truncate(count);
+        let rows: Vec<usize> = (0..states.len()).filter(|row| states[*row] != RowState::Hole).collect();
+        let (mut groups, offsets) = (self.look_up(keys, &rows), Vec::from_iter(rows.iter().map(|row| *row as u32)));
+        if rows.len() < states.len() {
+            spread_rows(&mut groups, &offsets, states.len(), NO_GROUP);
+        }
+        groups
+    }
+
+    /// Returns the groups of these rows from the hash table, which gets those that are new.
+    fn look_up(&mut self, keys: &[KeyColumn<'_>], open: &[usize]) -> Vec<u32> {
+        let mut groups = vec![NO_GROUP; open.len()];
         self.make_room();
         let mut short = vec![(0, 0); open.len()];
-        keys.iter().for_each(|key| append_short(&mut short, key, &open));
+        keys.iter().for_each(|key| append_short(&mut short, key, open));
         let (mut scratch, mut long) = (std::mem::take(&mut self.scratch), Vec::new());
         scratch.bytes.clear();
         scratch.ends.clear();
         let hashes: Vec<u64> = short.iter().map(|(key, _)| self.hasher.hash_one(*key)).collect();
-        for (place, (row, (key, len))) in open.into_iter().zip(short).enumerate() {
+        for (place, (row, (key, len))) in open.iter().zip(short).enumerate() {
             self.look_ahead(&hashes, place);
             if len > PREFIX_BYTES {
-                keys.iter().for_each(|key| write_key(&mut scratch.bytes, key, row));
+                keys.iter().for_each(|key| write_key(&mut scratch.bytes, key, *row));
                 scratch.ends.push(scratch.bytes.len());
-                long.push(row);
+                long.push(place);
                 continue;
             }
-            groups[row] = self.group_of_short(hashes[place], (key, len));
-            if let Some(int) = ints.get(row).and_then(|int| usize::try_from(*int).ok()).filter(|int| *int < SMALL_INTS)
-            {
-                self.small.resize(self.small.len().max(int + 1), NO_GROUP);
-                self.small[int] = groups[row];
-            }
+            groups[place] = self.group_of_short(hashes[place], (key, len));
         }
         // Keys are written first and looked up afterwards: reading a word right after its bytes were written is slow.
         let hashes: Vec<u64> = (0..long.len()).map(|place| self.hash(scratch.get(place))).collect();

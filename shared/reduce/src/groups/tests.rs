@@ -34,7 +34,7 @@ fn values(column: Column, nulls: &[bool]) -> Values {
 fn push(groups: &mut GroupReducers, keys: &[i64], values: &Values) {
     let column = Column::Int(keys.to_vec());
     let states = vec![RowState::Valid; keys.len()];
-    groups.push(&Block::default(), &[KeyColumn { column: &column, nulls: None }], &[values], &states).unwrap();
+    groups.push(&Block::default(), &[KeyColumn { column: &column, nulls: None }], &[values], &states, None).unwrap();
 }
 
 proptest! {
@@ -97,7 +97,7 @@ proptest! {
         shift in 0..64_u32,
         parts in proptest::collection::vec((0..2_usize, proptest::bool::weighted(0.2)), 1..4),
     ) {
-        let columns = [Column::String(vec![text]), Column::Int(vec![int >> shift])];
+        let columns = [Column::String([text].into_iter().collect()), Column::Int(vec![int >> shift])];
         let (mut bytes, mut short) = (Vec::new(), [(0, 0)]);
         for (column, is_null) in parts {
             let key = KeyColumn { column: &columns[column], nulls: Some(&[is_null]) };
@@ -121,8 +121,8 @@ proptest! {
             prop_assert_eq!(Some(floats[0].cmp(&floats[1])), a.partial_cmp(&b));
         }
         prop_assert_eq!(key(Column::Int(vec![i])).cmp(&key(Column::Int(vec![j]))), i.cmp(&j));
-        prop_assert_eq!(key(Column::String(vec![s.clone()])).cmp(&key(Column::String(vec![t.clone()]))), s.cmp(&t));
-        let both = [key(Column::String(vec![t.clone()])), key(Column::Int(vec![i]))].concat();
+        prop_assert_eq!(key(Column::String([&s].into_iter().collect())).cmp(&key(Column::String([&t].into_iter().collect()))), s.cmp(&t));
+        let both = [key(Column::String([&t].into_iter().collect())), key(Column::Int(vec![i]))].concat();
         let types = [ColumnType::String, ColumnType::Int];
         let mut rest = &both[..];
         prop_assert_eq!(types.map(|ty| read_key(&mut rest, ty)), [Some(Scalar::String(t)), Some(Scalar::Int(i))]);
@@ -136,7 +136,9 @@ fn nulls_are_a_group_and_holes_are_none() {
     let nulls = [false, true, false, false];
     let states = [RowState::Valid, RowState::Valid, RowState::Valid, RowState::Hole];
     let values = values(Column::Boolean(vec![true, true, false, true]), &[false; 4]);
-    groups.push(&Block::default(), &[KeyColumn { column: &column, nulls: Some(&nulls) }], &[&values], &states).unwrap();
+    groups
+        .push(&Block::default(), &[KeyColumn { column: &column, nulls: Some(&nulls) }], &[&values], &states, None)
+        .unwrap();
     let text = String::from_utf8(groups.finish(u64::MAX).unwrap()).unwrap();
     assert_eq!(text, "{\"k\":7,\"count\":2,\"mean\":0.5}\n{\"k\":null,\"count\":1,\"mean\":1.0}\n");
 }
@@ -205,10 +207,10 @@ fn short_and_long_keys_are_found_again_in_a_table_that_has_grown() {
     plan.keys[0].1 = ColumnType::String;
     let mut groups = GroupReducers::new(plan).unwrap();
     let mut texts: Vec<String> = (0..600).map(|n| format!("{}{n}", "k".repeat(n % 24))).collect();
-    let (column, values) = (Column::String(texts.clone()), values(Column::Int(vec![1; 600]), &[false; 600]));
+    let (column, values) = (Column::String(texts.iter().collect()), values(Column::Int(vec![1; 600]), &[false; 600]));
     for _ in 0..2 {
         let keys = [KeyColumn { column: &column, nulls: None }];
-        groups.push(&Block::default(), &keys, &[&values], &values.states).unwrap();
+        groups.push(&Block::default(), &keys, &[&values], &values.states, None).unwrap();
     }
     texts.sort();
     let expected: String = texts.iter().map(|text| format!("{{\"k\":\"{text}\",\"count\":2}}\n")).collect();
@@ -256,7 +258,7 @@ fn many_groups(format: RowFormat, mut after_each: impl FnMut(usize, &mut GroupRe
         let column = Column::String(rows().map(|row| key(row * 7_919 % 50_000)).collect());
         let values = values(Column::Float(rows().map(|row| (row as f64).sqrt()).collect()), &[false; 12_000]);
         let mut part = GroupReducers::new(plan.clone()).unwrap();
-        part.push(&Block::default(), &[KeyColumn { column: &column, nulls: None }], &[&values], &values.states)
+        part.push(&Block::default(), &[KeyColumn { column: &column, nulls: None }], &[&values], &values.states, None)
             .unwrap();
         all.append(&part).unwrap();
         after_each(number, &mut all);

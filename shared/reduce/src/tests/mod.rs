@@ -51,7 +51,7 @@ fn push(set: &mut ReducerSet, block: &TestBlock) -> Result<(), quipu_spec::block
         len,
         columns: vec![
             Column::Int((first_row..).take(len).map(|row| row as i64).collect()),
-            Column::String(vec!["text".into(); len]),
+            Column::String(vec!["text"; len].into_iter().collect()),
         ],
         nulls: vec![None, Some((0..len).map(|i| i % 2 == 1).collect())],
         bad_rows: Vec::new(),

@@ -1,6 +1,8 @@
 //! Columns of a file as columns of a block.
 
+use super::unfolded_bytes;
 use crate::STRING_CELL_BYTES_MAX;
+use arrow_array::Array;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{
     ArrowPrimitiveType, Date32Type, Date64Type, Decimal32Type, Decimal64Type, Decimal128Type, Decimal256Type,
@@ -9,20 +11,20 @@ use arrow_array::types::{
     Time64MicrosecondType, Time64NanosecondType, TimestampMicrosecondType, TimestampMillisecondType,
     TimestampNanosecondType, TimestampSecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
 };
-use arrow_array::{Array, OffsetSizeTrait};
 use arrow_schema::{DataType, TimeUnit};
-use quipu_kernel::columns::{become_type, make_canonical};
+use quipu_kernel::columns::{bounds, make_canonical};
 use quipu_kernel::decimal::{nearest_float, of_float, with_places};
 use quipu_kernel::math::canonical;
-use quipu_spec::block::{Column, RowError};
+use quipu_spec::block::{Column, Decimals, RowError, Texts};
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal, POWERS_OF_TEN};
 use quipu_spec::error::Code;
-use quipu_spec::job::{ColumnType, TableColumn};
-use std::ops::RangeInclusive;
+use quipu_spec::job::{ColumnType, Scalar, TableColumn};
+use std::collections::HashMap;
+use std::sync::Arc;
 
-/// Strings of one block keep their allocation for the next one up to here.
-const STRING_KEPT_BYTES: usize = 256;
+/// A block with this many bytes of text is searched for rows that share a string.
+const SHARED_BYTES_MIN: u64 = 1024 * 1024;
 
 const MILLISECONDS_A_DAY: i64 = 86_400_000;
 
@@ -44,21 +46,104 @@ pub fn fill(
         flags
     });
     let cells = Cells { array, column, first_row, nulls: nulls.as_deref() };
-    become_type(values, column.ty);
+    values.reset(column.ty);
     match values {
         Column::Int(values) => cells.ints(values, faults),
-        Column::Date(values) => cells.dates(values, faults),
-        Column::Timestamp(values) => cells.timestamps(values, faults),
+        Column::Date(values) | Column::Timestamp(values) => {
+            cells.ints(values, faults);
+            finish_moments(array.data_type(), column, first_row, values, cells.nulls, faults);
+        }
         Column::Float(values) => cells.floats(values),
         Column::Decimal(values) => cells.exactly(values, faults),
         Column::Boolean(values) => {
-            values.clear();
             values.extend(array.as_boolean_opt().into_iter().flat_map(|array| array.values().iter()));
             values.resize(array.len(), false);
         }
         Column::String(values) => cells.strings(values, faults),
-        Column::Mixed(values) => values.clear(),
+        Column::Mixed(_) => {}
     }
+}
+
+/// Converts stored dates or timestamps to those of formulas, cutting off what is below a microsecond. One that is out of
+/// range is a fault of its row.
+pub(super) fn finish_moments(
+    stored: &DataType,
+    column: &TableColumn,
+    first_row: u64,
+    values: &mut [i64],
+    nulls: Option<&[bool]>,
+    faults: &mut Faults,
+) {
+    // A product that does not fit is out of range too.
+    let multiply =
+        |values: &mut [i64], factor| values.iter_mut().for_each(|value| *value = value.saturating_mul(factor));
+    let is_date = column.ty == ColumnType::Date;
+    match stored {
+        DataType::Date64 if is_date => {
+            values.iter_mut().for_each(|value| *value = value.div_euclid(MILLISECONDS_A_DAY))
+        }
+        _ if is_date => {}
+        DataType::Timestamp(TimeUnit::Second, _) => multiply(values, 1_000_000),
+        DataType::Timestamp(TimeUnit::Millisecond, _) => multiply(values, 1_000),
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => {
+            values.iter_mut().for_each(|value| *value = value.div_euclid(1_000))
+        }
+        _ => {}
+    }
+    let (range, (low, high)) = (if is_date { DATES } else { TIMESTAMPS }, bounds(values));
+    if range.contains(&low) && range.contains(&high) {
+        return;
+    }
+    for (row, value) in values.iter_mut().enumerate().filter(|(_, value)| !range.contains(value)) {
+        *value = 0;
+        if !nulls.is_some_and(|nulls| nulls[row]) {
+            let variable = &column.variable;
+            let message = format!(
+                "column {variable:?} holds a date outside of the years 1 to 9999; --types {variable}=int reads it"
+            );
+            faults.push((row, RowError::new(first_row + row as u64, Code::CellType, message)));
+        }
+    }
+}
+
+pub(super) fn is_valid_moment(value: &Scalar) -> bool {
+    match value {
+        Scalar::Date(days) => DATES.contains(days),
+        Scalar::Timestamp(microseconds) => TIMESTAMPS.contains(microseconds),
+        _ => false,
+    }
+}
+
+/// The fault of a row whose string is too long for a formula.
+pub(super) fn too_long(TableColumn { variable, .. }: &TableColumn, row: u64, len: usize) -> RowError {
+    let message =
+        format!("column {variable:?} holds {len} bytes of text; a formula reads at most {STRING_CELL_BYTES_MAX}");
+    RowError::new(row, Code::CellTooLong, message)
+}
+
+/// If the rows of a column of views have much text and share most of it, returns the first row of each string, and for
+/// each row the index of its string among those.
+fn shared_views(array: &dyn Array) -> Option<(Vec<usize>, Vec<u32>)> {
+    let texts = array.as_string_view_opt().filter(|texts| unfolded_bytes(texts) >= SHARED_BYTES_MIN)?;
+    // Equal views refer to the same bytes.
+    let (mut seen, mut firsts) = (HashMap::new(), Vec::new());
+    let code = |(row, view): (usize, &u128)| {
+        *seen.entry(texts.is_valid(row).then_some(*view)).or_insert_with(|| {
+            firsts.push(row);
+            firsts.len() as u32 - 1
+        })
+    };
+    let codes: Vec<u32> = texts.views().iter().enumerate().map(code).collect();
+    (firsts.len() <= texts.len() / 2).then_some((firsts, codes))
+}
+
+/// The bytes of the strings that [`fill`] copies into a block.
+pub(super) fn copied_bytes(array: &dyn Array) -> u64 {
+    let Some(views) = array.as_string_view_opt().map(|texts| texts.views()) else { return unfolded_bytes(array) };
+    let copied =
+        |row: usize| Some(views[row] as u32 as usize).filter(|len| *len <= STRING_CELL_BYTES_MAX).unwrap_or(0) as u64;
+    shared_views(array)
+        .map_or_else(|| (0..views.len()).map(copied).sum(), |(firsts, _)| firsts.into_iter().map(copied).sum())
 }
 
 struct Cells<'a> {
@@ -114,43 +199,6 @@ impl Cells<'_> {
         values.resize(self.array.len(), 0);
     }
 
-    fn dates(&self, values: &mut Vec<i64>, faults: &mut Faults) {
-        self.ints(values, faults);
-        if *self.array.data_type() == DataType::Date64 {
-            values.iter_mut().for_each(|value| *value = value.div_euclid(MILLISECONDS_A_DAY));
-        }
-        self.refuse_outside(&DATES, values, faults);
-    }
-
-    /// Moments to the microsecond; what is below is cut off.
-    fn timestamps(&self, values: &mut Vec<i64>, faults: &mut Faults) {
-        self.ints(values, faults);
-        let scale = match self.array.data_type() {
-            DataType::Timestamp(TimeUnit::Second, _) => 1_000_000,
-            DataType::Timestamp(TimeUnit::Millisecond, _) => 1_000,
-            DataType::Timestamp(TimeUnit::Nanosecond, _) => {
-                return values.iter_mut().for_each(|value| *value = value.div_euclid(1_000));
-            }
-            _ => 1,
-        };
-        // What does not fit is outside of the range, too.
-        values.iter_mut().for_each(|value| *value = value.saturating_mul(scale));
-        self.refuse_outside(&TIMESTAMPS, values, faults);
-    }
-
-    fn refuse_outside(&self, range: &RangeInclusive<i64>, values: &mut [i64], faults: &mut Faults) {
-        for (row, value) in values.iter_mut().enumerate().filter(|(_, value)| !range.contains(value)) {
-            *value = 0;
-            if !self.is_null(row) {
-                let variable = &self.column.variable;
-                let message = format!(
-                    "column {variable:?} holds a date outside of the years 1 to 9999; --types {variable}=int reads it"
-                );
-                faults.push((row, self.fault(row, Code::CellType, message)));
-            }
-        }
-    }
-
     fn unsigned(&self, values: &mut Vec<i64>, faults: &mut Faults) {
         for (row, value) in self.primitive::<UInt64Type>().iter().enumerate() {
             values.push(value.cast_signed());
@@ -193,13 +241,22 @@ impl Cells<'_> {
     }
 
     /// Numbers with all their digits.
-    fn exactly(&self, values: &mut Vec<Decimal>, faults: &mut Faults) {
-        values.clear();
+    fn exactly(&self, values: &mut Decimals, faults: &mut Faults) {
         let places = if let ColumnType::Decimal(places) = self.column.ty { places } else { None };
+        if let (DataType::Decimal128(_, own), Some(places)) = (self.array.data_type(), places)
+            && u8::try_from(*own) == Ok(places)
+            && let wide = self.primitive::<Decimal128Type>()
+            && wide.iter().fold(true, |fit, units| fit & (i128::from(*units as i64) == *units))
+        {
+            return values.units_mut(places).extend(wide.iter().map(|units| *units as i64));
+        }
         let mut push = |value: Option<Decimal>| {
             let row = values.len();
             let value = value.and_then(|value| places.map_or(Some(value), |places| with_places(value, places)));
-            values.push(value.unwrap_or(Decimal::ZERO));
+            match value {
+                Some(value) => values.push(value),
+                None => values.push_filler(),
+            }
             if value.is_none() && !self.is_null(row) {
                 let (variable, ty) = (&self.column.variable, self.column.ty.name());
                 let message = format!(
@@ -236,7 +293,7 @@ impl Cells<'_> {
                 .for_each(|value| push(Decimal::parse(zmij::Buffer::new().format(*value).as_bytes()))),
             ty => with_integers!(ty, whole, ()),
         }
-        values.resize(self.array.len(), Decimal::ZERO);
+        (values.len()..self.array.len()).for_each(|_| values.push_filler());
     }
 
     /// Decimals rounded to the nearest float.
@@ -252,47 +309,39 @@ impl Cells<'_> {
         }
     }
 
-    fn strings(&self, values: &mut Vec<String>, faults: &mut Faults) {
+    fn strings(&self, values: &mut Texts, faults: &mut Faults) {
         match self.array.data_type() {
-            DataType::Utf8 => self.bytes::<i32>(values, faults),
-            DataType::LargeUtf8 => self.bytes::<i64>(values, faults),
+            DataType::Utf8 => {
+                let texts = self.array.as_string::<i32>();
+                self.texts(values, faults, |row| texts.value(row));
+            }
+            DataType::LargeUtf8 => {
+                let texts = self.array.as_string::<i64>();
+                self.texts(values, faults, |row| texts.value(row));
+            }
             DataType::Utf8View => {
-                let Some(array) = self.array.as_string_view_opt() else { return values.clear() };
-                for row in 0..array.len() {
-                    self.text(values, row, || array.value(row), faults);
-                }
+                let views = self.array.as_string_view();
+                self.texts(values, faults, |row| views.value(row));
             }
-            _ => values.clear(),
-        }
-        values.resize_with(self.array.len(), String::new);
-    }
-
-    fn bytes<O: OffsetSizeTrait>(&self, values: &mut Vec<String>, faults: &mut Faults) {
-        let Some(array) = self.array.as_string_opt::<O>() else { return values.clear() };
-        for row in 0..array.len() {
-            self.text(values, row, || array.value(row), faults);
+            _ => self.texts(values, faults, |_| ""),
         }
     }
 
-    fn text<'t>(&self, values: &mut Vec<String>, row: usize, text: impl FnOnce() -> &'t str, faults: &mut Faults) {
-        let mut text = if self.is_null(row) { "" } else { text() };
-        if text.len() > STRING_CELL_BYTES_MAX {
-            let message = format!(
-                "column {:?} holds {} bytes of text; a formula reads at most {STRING_CELL_BYTES_MAX}",
-                self.column.variable,
-                text.len()
-            );
-            faults.push((row, self.fault(row, Code::CellTooLong, message)));
-            text = "";
-        }
-        match values.get_mut(row) {
-            Some(value) if value.capacity() <= STRING_KEPT_BYTES => {
-                value.clear();
-                value.push_str(text);
+    fn texts<'t>(&self, values: &mut Texts, faults: &mut Faults, text: impl Fn(usize) -> &'t str) {
+        let text = |row| if self.is_null(row) { "" } else { text(row) };
+        let mut checked = |row: usize| match text(row) {
+            long if long.len() > STRING_CELL_BYTES_MAX => {
+                faults.push((row, too_long(self.column, self.first_row + row as u64, long.len())));
+                ""
             }
-            Some(value) => *value = text.to_string(),
-            None => values.push(text.to_string()),
-        }
+            text => text,
+        };
+        let (list, rows) = (values.plain(), 0..self.array.len());
+        let Some((firsts, codes)) = shared_views(self.array) else {
+            return rows.for_each(|row| list.push(checked(row)));
+        };
+        rows.filter(|row| firsts[codes[*row] as usize] != *row).for_each(|row| _ = checked(row));
+        *values = Texts::Coded { dictionary: Arc::new(firsts.into_iter().map(checked).collect()), codes };
     }
 
     fn is_null(&self, row: usize) -> bool {

@@ -1,33 +1,27 @@
 //! A columnar file of either form, and the rows of a shard as blocks.
 
-use super::cells::fill;
+use super::direct::DirectColumn;
 use super::guard::invalid;
 use super::ipc_file::{IpcFile, IpcRows, STREAM_INDEX_BYTES_MAX, is_stream};
-use super::nested::values_of;
 use super::packed::Packing;
-use super::parquet_file::{ParquetFile, ParquetRows, nullable};
-use super::retype::retyped;
+use super::pages::PageCharges;
+use super::parquet_file::{ParquetFile, nullable};
+use super::reader::Batches;
 use super::source::Source;
-use super::{ColumnBound, FOOTER_BYTES_MAX, KeptPages, PIECE_BYTES};
-use crate::{STRING_CELL_BYTES_MAX, TableError, arrow_schema};
+use super::{ColumnBound, ColumnarReader, FOOTER_BYTES_MAX, KeptPages};
+use crate::{TableError, arrow_schema};
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, OffsetSizeTrait, RecordBatch, RecordBatchOptions, UInt64Array};
+use arrow_array::{Array, ArrayRef, OffsetSizeTrait};
 use arrow_schema::{DataType, Schema, SchemaRef};
-use arrow_select::take::take_record_batch;
-use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::block::{Block, Column};
-use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
-use std::collections::HashMap;
+use quipu_spec::job::{ColumnType, TableFormat, TableSchema};
 use std::ops::Range;
 use std::sync::Arc;
 
 /// Bytes of a value of a nested column without its text.
 const NESTED_VALUE_BYTES: u64 = 8;
 
-/// Blocks with at least this many bytes of text are searched for rows that share a text.
-const FOLDED_BYTES_MIN: u64 = 1024 * 1024;
 /// Memory of an open file, as a multiple of its footer's bytes.
 const OPENED_FACTOR: u64 = 8;
 
@@ -39,7 +33,7 @@ pub struct ColumnarFile {
 
 #[derive(Debug)]
 enum ColumnarFormat {
-    Parquet(ParquetFile),
+    Parquet(Arc<ParquetFile>),
     Arrow(Arc<IpcFile>),
 }
 
@@ -50,7 +44,7 @@ impl ColumnarFile {
     /// It is not such a file, or is over a limit.
     pub fn open(format: TableFormat, source: Source) -> Result<Self, TableError> {
         let form = match format {
-            TableFormat::Parquet => ColumnarFormat::Parquet(ParquetFile::open(source)?),
+            TableFormat::Parquet => ColumnarFormat::Parquet(Arc::new(ParquetFile::open(source)?)),
             TableFormat::Arrow => ColumnarFormat::Arrow(Arc::new(IpcFile::open(source)?)),
             other => return Err(invalid(other, "it is not a columnar file")),
         };
@@ -95,6 +89,10 @@ impl ColumnarFile {
             ColumnarFormat::Parquet(file) => file.bytes(),
             ColumnarFormat::Arrow(file) => file.bytes(),
         }
+    }
+
+    pub(super) fn parquet(&self) -> Option<&Arc<ParquetFile>> {
+        if let ColumnarFormat::Parquet(file) = &self.form { Some(file) } else { None }
     }
 
     /// The source of its bytes.
@@ -144,7 +142,7 @@ impl ColumnarFile {
         memory: &Arc<RunMemory>,
         kept: &Arc<KeptPages>,
     ) -> Result<ColumnarReader, TableError> {
-        let columns = request.columns(schema);
+        let mut columns = request.columns(schema);
         let (decode, whole_blocks, range) = (request.decode, request.whole_blocks, request.rows.clone());
         let changed = |what: &str| invalid(schema.format, format_args!("{what}; has the file changed?"));
         let types = self.checked_types(schema)?;
@@ -156,6 +154,22 @@ impl ColumnarFile {
         }
         if let Some(index) = columns.last().filter(|index| **index >= schema.columns.len()) {
             return Err(TableError::BadSchema { reason: format!("there is no column {index}") });
+        }
+        let mut direct = Vec::new();
+        if let (Some(file), Decode::Wanted) = (self.parquet(), decode) {
+            let is_flat = columns.iter().all(|column| !types.field(*column).data_type().is_nested());
+            let gaps = file.gaps(&range, if is_flat { request.bounds } else { &[] });
+            let charges = PageCharges::new(Arc::clone(memory), Arc::clone(kept), BLOCK_ROWS);
+            // Only the Arrow reader cuts a block with long strings into parts.
+            let open = |index: &usize| {
+                let ty = Some(schema.columns[*index].ty).filter(|ty| whole_blocks || *ty != ColumnType::String)?;
+                let is_stored = types.field(*index).data_type() == file.types().field(*index).data_type();
+                DirectColumn::new(file, (*index, ty), (&range, &gaps), &charges).filter(|_| is_stored)
+            };
+            direct = request.wanted.iter().map(open).collect();
+            columns.retain(|column| {
+                !request.wanted.iter().zip(&direct).any(|(own, direct)| own == column && direct.is_some())
+            });
         }
         let room = (memory, kept);
         let batches = match &self.form {
@@ -171,7 +185,7 @@ impl ColumnarFile {
         let types =
             (decode == Decode::AllTyped).then(|| types.project(&columns).map(|types| nullable(&types))).transpose();
         let types = types.map_err(|error| invalid(schema.format, error))?;
-        ColumnarReader::new(schema, request, batches, types, memory)
+        ColumnarReader::new(schema, request, (batches, &columns), direct, types, memory)
     }
 }
 
@@ -218,200 +232,6 @@ pub enum Decode {
     AllTyped,
 }
 
-/// Reads rows, block by block.
-pub struct ColumnarReader {
-    format: TableFormat,
-    batches: Batches,
-    /// The columns that formulas read: where they are in a batch, and what they are. The name of a value within a column is
-    /// its path there.
-    wanted: Vec<(usize, TableColumn)>,
-    /// The wanted types of a batch's columns, if they matter.
-    types: Option<SchemaRef>,
-    whole_blocks: bool,
-    /// Rows that are still to come.
-    rows: Range<u64>,
-    /// Decoded rows that are returned by the next calls.
-    rest: Option<RecordBatch>,
-    memory: Arc<RunMemory>,
-    /// The charge of texts that are copied: into the block, and into columns of the file's types.
-    texts: Charge,
-    /// If the block has only distinct rows: for each decoded row its index in the block.
-    repeats: Option<Vec<usize>>,
-}
-
-enum Batches {
-    /// No column is read: rows only count.
-    Bare,
-    Parquet(Box<ParquetRows>),
-    Arrow(IpcRows),
-    Parts(Box<dyn BatchSource>),
-}
-
-/// Record batches that come from elsewhere than one file.
-pub(crate) trait BatchSource: Send {
-    /// Returns the next batch, which begins with the first of `rows`. With `whole` it ends only where a block does.
-    fn next_batch(&mut self, rows: &Range<u64>, whole: bool) -> Result<RecordBatch, TableError>;
-}
-
-impl ColumnarReader {
-    fn new(
-        schema: &TableSchema,
-        request: RowsRequest<'_>,
-        batches: Batches,
-        types: Option<SchemaRef>,
-        memory: &Arc<RunMemory>,
-    ) -> Result<Self, TableError> {
-        let columns = request.columns(schema);
-        let RowsRequest { wanted, whole_blocks, rows, .. } = request;
-        let slot = |index: &usize| {
-            let slot = columns.iter().position(|column| column == index);
-            let column = schema.columns.get(*index).cloned();
-            slot.zip(column).ok_or_else(|| TableError::BadSchema { reason: format!("there is no column {index}") })
-        };
-        let wanted = wanted.iter().map(slot).collect::<Result<Vec<_>, _>>()?;
-        let (memory, texts) = (Arc::clone(memory), memory.charge(0)?);
-        let format = schema.format;
-        Ok(Self { format, batches, wanted, types, whole_blocks, rows, rest: None, memory, texts, repeats: None })
-    }
-
-    /// Reads from a source of batches; without one, rows are only counted.
-    pub(crate) fn from_source(
-        source: Option<Box<dyn BatchSource>>,
-        schema: &TableSchema,
-        request: RowsRequest<'_>,
-        memory: &Arc<RunMemory>,
-    ) -> Result<Self, TableError> {
-        Self::new(schema, request, source.map_or(Batches::Bare, Batches::Parts), None, memory)
-    }
-
-    /// Reads up to [`BLOCK_ROWS`] rows into the block, with one column for each that is wanted; gives the columns that
-    /// were decoded, and nothing at the end. If `folds` is set and rows share long texts of the
-    /// one wanted column, the block has each text once, and [`Self::repeats`] says which row has which text.
-    ///
-    /// # Errors
-    /// The file is broken, or there is no memory for the rows.
-    pub fn next_block(&mut self, block: &mut Block, folds: bool) -> Result<Option<RecordBatch>, TableError> {
-        if self.rows.is_empty() {
-            return Ok(None);
-        }
-        let decoded = self.rest.take().map_or_else(|| self.decode(), Ok)?;
-        let len = if self.whole_blocks { decoded.num_rows() } else { rows_within(&decoded, PIECE_BYTES) };
-        let batch = decoded.slice(0, len);
-        self.rest = (len < decoded.num_rows()).then(|| decoded.slice(len, decoded.num_rows() - len));
-        let first_row = self.rows.start;
-        self.rows.start += len as u64;
-        let folded = if folds { self.folded(&batch) } else { None };
-        self.repeats = None;
-        match folded {
-            Some((distinct, repeats)) => {
-                self.fill(&distinct, first_row, block)?;
-                self.repeats = Some(repeats);
-            }
-            None => self.fill(&batch, first_row, block)?,
-        }
-        let Some(types) = &self.types else { return Ok(Some(batch)) };
-        // Views into pages are copied.
-        let copies = batch.columns().iter().map(|array| unfolded_bytes(array)).sum();
-        self.memory.grow(&mut self.texts, copies)?;
-        let columns = batch.columns().iter().zip(types.fields());
-        let columns = columns.map(|(array, field)| retyped(array, field.data_type())).collect::<Result<Vec<_>, _>>();
-        let typed = columns.and_then(|columns| RecordBatch::try_new(types.clone(), columns));
-        typed.map(Some).map_err(|error| invalid(self.format, error))
-    }
-
-    /// Says which variable each wanted column is read for: the column's own, or a dotted name of a value within it.
-    pub fn for_variables(mut self, variables: &[(String, ColumnType)]) -> Self {
-        for ((_, column), (variable, ty)) in self.wanted.iter_mut().zip(variables) {
-            if let Some(path) = variable.strip_prefix(&column.variable).filter(|path| !path.is_empty()) {
-                *column = TableColumn::new(path, variable, *ty);
-            }
-        }
-        self
-    }
-
-    /// If the last block has only distinct rows: for each decoded row its index in the block.
-    pub fn repeats(&self) -> Option<&[usize]> {
-        self.repeats.as_deref()
-    }
-
-    /// Fills the block with every row of the last batch.
-    ///
-    /// # Errors
-    /// There is no memory for the rows.
-    pub fn unfold(&mut self, batch: &RecordBatch, block: &mut Block) -> Result<(), TableError> {
-        self.repeats = None;
-        self.fill(batch, block.first_row, block)
-    }
-
-    /// The distinct rows of a batch, and for each row its index among them; nothing if few rows are equal.
-    fn folded(&self, batch: &RecordBatch) -> Option<(RecordBatch, Vec<usize>)> {
-        let [(slot, _)] = &self.wanted[..] else { return None };
-        let texts =
-            batch.column(*slot).as_string_view_opt().filter(|texts| unfolded_bytes(texts) >= FOLDED_BYTES_MIN)?;
-        // Equal views refer to the same bytes.
-        let mut seen = HashMap::new();
-        let mut rows = Vec::new();
-        let mut repeats = Vec::with_capacity(texts.len());
-        for (row, view) in texts.views().iter().enumerate() {
-            let key = texts.is_valid(row).then_some(*view);
-            repeats.push(*seen.entry(key).or_insert_with(|| {
-                rows.push(row as u64);
-                rows.len() - 1
-            }));
-        }
-        let is_worth_it = rows.len() <= texts.len() / 2;
-        let distinct = is_worth_it.then(|| take_record_batch(batch, &UInt64Array::from(rows)))?;
-        Some((distinct.ok()?, repeats))
-    }
-
-    /// Fills the block with the rows of a batch.
-    fn fill(&mut self, batch: &RecordBatch, first_row: u64, block: &mut Block) -> Result<(), TableError> {
-        self.memory.resize(&mut self.texts, 0)?;
-        block.first_row = first_row;
-        block.len = batch.num_rows();
-        block.bad_rows.clear();
-        block.columns.resize_with(self.wanted.len(), || Column::Int(Vec::new()));
-        block.nulls.resize(self.wanted.len(), None);
-        let mut faults = Vec::new();
-        for (index, (slot, column)) in self.wanted.iter().enumerate() {
-            let array = batch.columns().get(*slot).ok_or_else(|| invalid(self.format, "it misses a column"))?;
-            let array = &values_of(array, &column.name).map_err(|error| invalid(self.format, error))?;
-            self.memory.grow(&mut self.texts, copied_bytes(array))?;
-            let (values, nulls) = (&mut block.columns[index], &mut block.nulls[index]);
-            fill(array, column, block.first_row, values, nulls, &mut faults);
-        }
-        // The first fault of each row, by the order of the columns.
-        faults.sort_by_key(|(row, _)| *row);
-        faults.dedup_by_key(|(row, _)| *row);
-        block.bad_rows.extend(faults.into_iter().map(|(_, fault)| fault));
-        Ok(())
-    }
-
-    /// Decodes the next rows.
-    fn decode(&mut self) -> Result<RecordBatch, TableError> {
-        let left = self.rows.end - self.rows.start;
-        let (batch, at_once) = match &mut self.batches {
-            Batches::Bare => {
-                let options = RecordBatchOptions::new().with_row_count(Some(left.min(BLOCK_ROWS) as usize));
-                let bare = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options);
-                (Some(bare.map_err(|error| invalid(self.format, error))?), BLOCK_ROWS)
-            }
-            Batches::Parts(parts) => return parts.next_batch(&self.rows, self.whole_blocks),
-            Batches::Parquet(rows) => (rows.next_batch()?, rows.batch_rows()),
-            Batches::Arrow(rows) => (rows.next_batch()?, rows.batch_rows()),
-        };
-        let batch = batch.filter(|batch| batch.num_rows() as u64 == left.min(at_once));
-        batch.ok_or_else(|| invalid(self.format, "it has fewer rows than its footer says"))
-    }
-}
-
-/// Bytes of the texts that are copied into a block. Texts that are too long for a formula are not copied.
-fn copied_bytes(array: &ArrayRef) -> u64 {
-    let Some(texts) = array.as_string_view_opt() else { return unfolded_bytes(array) };
-    let lengths = texts.views().iter().map(|view| *view as u32 as usize);
-    lengths.filter(|len| *len <= STRING_CELL_BYTES_MAX).sum::<usize>() as u64
-}
-
 /// Bytes of the texts and nested values of a column, counted for each row, even if rows share them.
 pub fn unfolded_bytes(array: &dyn Array) -> u64 {
     let within = |values: &ArrayRef, (first, len): (usize, usize)| {
@@ -447,18 +267,4 @@ pub fn unfolded_bytes(array: &dyn Array) -> u64 {
 fn span<O: OffsetSizeTrait>(offsets: &[O]) -> (usize, usize) {
     let first = offsets.first().map_or(0, |first| first.as_usize());
     (first, offsets.last().map_or(0, |last| last.as_usize()) - first)
-}
-
-/// The number of first rows of a batch whose values have up to `bytes_max` bytes; at least one.
-fn rows_within(batch: &RecordBatch, bytes_max: u64) -> usize {
-    if batch.columns().iter().map(|array| unfolded_bytes(array)).sum::<u64>() <= bytes_max {
-        return batch.num_rows();
-    }
-    let mut bytes = 0;
-    let row_bytes = |row| batch.columns().iter().map(|array| unfolded_bytes(&array.slice(row, 1))).sum::<u64>();
-    let fits = |row: &usize| {
-        bytes += row_bytes(*row);
-        bytes <= bytes_max
-    };
-    (0..batch.num_rows()).take_while(fits).count().max(1)
 }

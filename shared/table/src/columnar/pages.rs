@@ -7,10 +7,12 @@
 use super::PAGE_HEADER_BYTES_MAX;
 use super::buffers::filled;
 use super::codecs::decompress;
+use super::guard::invalid;
 use super::kept::{Decoded, KeptPages};
 use super::levels::{longest_record, longest_text};
 use super::source::SharedSource;
 use super::thrift::{PageHeader, Trouble};
+use crate::TableError;
 use bytes::Bytes;
 use parquet::basic::{Compression, Encoding, Type};
 use parquet::column::page::{Page, PageMetadata, PageReader};
@@ -21,6 +23,7 @@ use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::schema::types::ColumnDescriptor;
 use quipu_kernel::budget::{Charge, OverBudget};
 use quipu_kernel::memory::RunMemory;
+use quipu_spec::job::TableFormat;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -107,6 +110,7 @@ struct PageFacts {
     uncompressed: u32,
     values: u32,
     is_data: bool,
+    has_indexes: bool,
 }
 
 /// Walks over the headers of a chunk's pages.
@@ -143,6 +147,7 @@ fn walk(
             uncompressed: narrow(header.uncompressed),
             values: narrow(header.values),
             is_data: header.is_data(),
+            has_indexes: header.has_indexes,
         });
         at += size;
     }
@@ -150,6 +155,23 @@ fn walk(
         return Err(general(format!("a column has {values} values of {}", chunk.num_values())));
     }
     Ok((pages, charge))
+}
+
+/// Checks that `bytes` are whole pages with as many values as the chunk has.
+pub(super) fn check_headers(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> std::result::Result<(), TableError> {
+    let mut values = 0_i64;
+    while let Ok(header) = PageHeader::read(bytes)
+        && bytes.split_off(..header.header_len + header.compressed as usize).is_some()
+    {
+        values = values.saturating_add(if header.is_data() { header.values } else { 0 });
+    }
+    if bytes.is_empty() && values == chunk.num_values() {
+        return Ok(());
+    }
+    Err(invalid(
+        TableFormat::Parquet,
+        format_args!("column {:?} has a damaged page header", chunk.column_path().string()),
+    ))
 }
 
 /// The place and the first row of each data page.
@@ -205,6 +227,7 @@ pub(super) struct CheckedPages {
     ahead: VecDeque<PageFacts>,
     /// A skipped dictionary that may be requested later.
     deferred: Option<PageFacts>,
+    values_bytes_max: u64,
     _ahead_charge: Charge,
     /// The decoder has a copy of the dictionary as long as it reads the column.
     _dictionary_charge: Option<Arc<Charge>>,
@@ -237,11 +260,27 @@ impl CheckedPages {
             levels,
             value_bytes,
             charges,
+            values_bytes_max: ahead
+                .iter()
+                .filter(|page| !page.has_indexes)
+                .map(|page| page.uncompressed.max(page.size).into())
+                .max()
+                .unwrap_or(0),
             ahead,
             deferred: None,
             _ahead_charge: ahead_charge,
             _dictionary_charge: None,
         })
+    }
+
+    /// The rows of the next page of a flat column; `Some(None)` for a dictionary, and `None` at the end.
+    pub(super) fn next_rows(&self) -> Option<Option<u64>> {
+        self.ahead.front().map(|page| page.is_data.then_some(page.values.into()))
+    }
+
+    /// The size of the chunk's largest page that holds values and not only indexes.
+    pub(super) fn values_bytes_max(&self) -> u64 {
+        self.values_bytes_max
     }
 
     /// Keeps a page charged for as long as a decoder uses it.

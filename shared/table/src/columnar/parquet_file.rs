@@ -106,6 +106,37 @@ impl ParquetFile {
         &self.source
     }
 
+    pub(super) fn shared_source(&self) -> SharedSource {
+        SharedSource(Arc::clone(&self.source))
+    }
+
+    pub(super) fn metadata(&self) -> &ParquetMetaData {
+        &self.metadata
+    }
+
+    pub(super) fn rows_of_group(&self, group: usize) -> Range<u64> {
+        self.starts[group]..self.starts[group + 1]
+    }
+
+    /// The first leaf of a column in the file's schema.
+    pub(super) fn leaf_of(&self, column: usize) -> Option<usize> {
+        let leaves = self.metadata.file_metadata().schema_descr();
+        (0..leaves.num_columns()).find(|leaf| leaves.get_column_root_idx(*leaf) == column)
+    }
+
+    /// The ranges among `rows` that fail one of the bounds, as statistics show. They ascend and do not overlap.
+    pub(super) fn gaps(&self, rows: &Range<u64>, bounds: &[ColumnBound]) -> Arc<[Range<u64>]> {
+        let mut gaps = Vec::new();
+        for number in self.groups_of(rows).filter(|_| !bounds.is_empty()) {
+            let (group, mut next) = (self.metadata.row_group(number), self.starts[number]);
+            for span in spans_of(&(0..group.num_rows().cast_unsigned()), self.excluded_rows(group, bounds)) {
+                gaps.extend((!span.is_read).then_some(next..next + span.rows));
+                next += span.rows;
+            }
+        }
+        gaps.into()
+    }
+
     /// The chunks of the row groups that rows lie in, and everything after the last chunk: indexes and footer.
     pub(super) fn parts_of(&self, rows: &Range<u64>) -> Vec<Range<u64>> {
         let chunks = |group: &RowGroupMetaData| -> Vec<Range<u64>> {
@@ -164,7 +195,7 @@ impl ParquetFile {
         let rows_charge = memory.charge((2 * row_bytes).saturating_mul(batch_rows.min(rows.end - rows.start)))?;
         let charges = PageCharges::new(Arc::clone(memory), Arc::clone(kept), batch_rows);
         let window: Arc<dyn FileReader> = Arc::new(GroupWindow {
-            source: SharedSource(Arc::clone(&self.source)),
+            source: self.shared_source(),
             metadata: ParquetMetaDataBuilder::new(file).set_row_groups(groups).build(),
             charges: Arc::clone(&charges),
         });
@@ -193,9 +224,8 @@ impl ParquetFile {
 
     /// Rows of a group that fail one of the bounds, as statistics show; the ranges may overlap.
     fn excluded_rows(&self, group: &RowGroupMetaData, bounds: &[ColumnBound]) -> Vec<Range<u64>> {
-        let leaves = self.metadata.file_metadata().schema_descr();
         let chunks = bounds.iter().filter_map(|bound| {
-            let leaf = (0..leaves.num_columns()).find(|leaf| leaves.get_column_root_idx(*leaf) == bound.column)?;
+            let leaf = self.leaf_of(bound.column)?;
             Some((bound, group.column(leaf), self.types.field(bound.column).data_type()))
         });
         if chunks.clone().any(|(bound, chunk, ty)| chunk.statistics().is_some_and(|all| bound.excludes(all, ty))) {

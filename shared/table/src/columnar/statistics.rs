@@ -87,7 +87,7 @@ fn of_page(index: &ColumnIndexMetaData, page: usize) -> Option<Statistics> {
 }
 
 /// The least and the greatest value, as formulas see them.
-fn ends(statistics: &Statistics, ty: &DataType) -> Option<[Scalar; 2]> {
+pub(super) fn ends(statistics: &Statistics, ty: &DataType) -> Option<[Scalar; 2]> {
     fn both<T>(of: &ValueStatistics<T>, scalar: impl Fn(&T) -> Option<Scalar>) -> Option<[Scalar; 2]> {
         Some([scalar(of.min_opt()?)?, scalar(of.max_opt()?)?])
     }

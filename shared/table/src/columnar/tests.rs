@@ -128,9 +128,9 @@ fn read(
     let mut reader = reader(&file, schema, wanted, decode, first_row..first_row + rows).unwrap();
     let mut blocks = Vec::new();
     let mut block = Block::default();
-    while let Some(batch) = reader.next_block(&mut block, false).unwrap() {
+    while let Some(batch) = reader.next_block(&mut block).unwrap() {
         assert_eq!(batch.num_rows(), block.len);
-        assert_eq!(batch.num_columns(), if decode == Decode::Wanted { wanted.len() } else { schema.columns.len() });
+        assert!(decode == Decode::Wanted || batch.num_columns() == schema.columns.len());
         blocks.push(block.clone());
     }
     blocks
@@ -146,10 +146,10 @@ fn cells(blocks: &[Block], slot: usize) -> Vec<Option<String>> {
                 Column::Int(values) => values[row].to_string(),
                 Column::Float(values) => values[row].to_string(),
                 Column::Boolean(values) => values[row].to_string(),
-                Column::String(values) => values[row].clone(),
+                Column::String(values) => values[row].to_owned(),
                 Column::Date(values) => date_text(values[row]),
                 Column::Timestamp(values) => timestamp_text(values[row]),
-                Column::Decimal(values) => values[row].to_string(),
+                Column::Decimal(values) => values.get(row).to_string(),
                 Column::Mixed(_) => unreachable!("inputs have types"),
             }));
         }
@@ -201,6 +201,44 @@ fn shards_of_any_row_groups_and_writers_give_the_same_rows() {
                 assert_eq!(found[1].len(), rows as usize);
                 assert!(*expected.get_or_insert_with(|| found.clone()) == found, "{group_rows} {shard_rows}");
             }
+        }
+    }
+}
+
+#[test]
+fn selected_rows_decoded_from_pages_equal_those_of_the_arrow_reader() {
+    let (rows, wanted) = (13_000, Vec::from_iter(0..12));
+    let batch = table(rows as i64);
+    // The last way fills the dictionaries in the middle of a chunk, after which the pages are plain.
+    let small_dictionaries =
+        WriterProperties::builder().set_dictionary_page_size_limit(2_000).set_write_batch_size(100);
+    for properties in ways(5_000).into_iter().chain([small_dictionaries.build()]) {
+        let bytes = written(&batch, properties);
+        let schema = schema(&bytes);
+        let whole = read(&bytes, &schema, &wanted, Decode::All, 0, rows);
+        let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
+        let selections: [fn(u64) -> bool; 5] =
+            [|_| true, |row| row % 7 != 3, |row| row % 11 == 0, |row| row % 2_999 < 2, |row| row > 12_990];
+        for is_selected in selections {
+            let mut reader = reader(&file, &schema, &wanted, Decode::Wanted, 0..rows).unwrap();
+            let (mut block, mut deferred) = (Block::default(), 0);
+            for expected in &whole {
+                reader.begin_block(&mut block).unwrap().unwrap();
+                let offsets: Vec<u32> =
+                    (0..block.len as u32).filter(|row| is_selected(block.first_row + u64::from(*row))).collect();
+                for column in 0..wanted.len() {
+                    let mut expected = cells(std::slice::from_ref(expected), column);
+                    if reader.is_deferred(column) {
+                        deferred += 1;
+                        reader.load(column, Some(&offsets), &mut block).unwrap();
+                        expected = offsets.iter().map(|row| expected[*row as usize].clone()).collect();
+                    }
+                    let found = Block { len: expected.len(), ..block.clone() };
+                    assert_eq!(found.columns[column].len(), expected.len());
+                    assert!(cells(&[found], column) == expected, "column {column} at row {}", block.first_row);
+                }
+            }
+            assert!(deferred >= whole.len(), "no column was decoded from its pages");
         }
     }
 }
@@ -343,7 +381,7 @@ fn survives(format: TableFormat, bytes: Bytes) -> bool {
     let Ok(mut reader) = reader(&file, &inferred.schema, &wanted, Decode::All, 0..rows) else { return false };
     let mut block = Block::default();
     loop {
-        match reader.next_block(&mut block, false) {
+        match reader.next_block(&mut block) {
             Ok(Some(batch)) => assert_eq!(batch.num_rows(), block.len),
             Ok(None) => return true,
             Err(error) => {
@@ -418,7 +456,7 @@ fn dictionaries_that_repeat_a_long_text_come_in_parts() {
         RowsRequest { wanted: &[], decode: Decode::All, kept: None, whole_blocks: false, rows: 0..1_000, bounds: &[] };
     let mut reader = file.read(&schema, request, &memory, &Arc::default()).unwrap();
     let (mut block, mut rows) = (Block::default(), 0);
-    while let Some(batch) = reader.next_block(&mut block, false).unwrap() {
+    while let Some(batch) = reader.next_block(&mut block).unwrap() {
         assert_eq!((block.first_row, block.len), (rows, batch.num_rows()));
         assert!(batch.num_rows() <= 8, "{} rows of a megabyte each", batch.num_rows());
         rows += batch.num_rows() as u64;
@@ -429,7 +467,7 @@ fn dictionaries_that_repeat_a_long_text_come_in_parts() {
 }
 
 #[test]
-fn block_of_copies_is_charged_before_it_is_made_unless_it_is_folded() {
+fn dictionary_entries_are_not_copied_for_each_row() {
     let text: ArrayRef = Arc::new(StringArray::from_iter_values((0..4_096).map(|_| "x".repeat(20_000))));
     let bytes = written(&RecordBatch::try_from_iter([("t", text)]).unwrap(), WriterProperties::default());
     let schema = schema(&bytes);
@@ -447,11 +485,9 @@ fn block_of_copies_is_charged_before_it_is_made_unless_it_is_folded() {
         file.read(&schema, request, &memory, &Arc::default()).unwrap()
     };
     let mut block = Block::default();
-    let Err(TableError::Memory(over)) = open().next_block(&mut block, false) else { panic!("80 MB in 16") };
-    assert_eq!((over.limit, over.is_final()), ("worker.memory_bytes_max", true));
-    let mut reader = open();
-    assert_eq!(reader.next_block(&mut block, true).unwrap().unwrap().num_rows(), 4_096);
-    assert_eq!((block.len, reader.repeats()), (1, Some(&[0; 4_096][..])));
+    assert_eq!(open().next_block(&mut block).unwrap().unwrap().num_rows(), 4_096, "80 MB of text in 16");
+    let Column::String(texts) = &block.columns[0] else { panic!("a column of text") };
+    assert!(texts.len() == 4_096 && texts.iter().all(|text| text.len() == 20_000));
 }
 
 #[test]
@@ -475,7 +511,7 @@ fn pages_are_charged_before_they_are_decompressed_and_kept_for_the_next_shard() 
         let rows = first_row..first_row + BLOCK_ROWS;
         let request =
             RowsRequest { wanted: &[0], decode: Decode::Wanted, kept: None, whole_blocks: true, rows, bounds: &[] };
-        let rows = file.read(&schema, request, &memory, &kept)?.next_block(&mut Block::default(), false)?;
+        let rows = file.read(&schema, request, &memory, &kept)?.next_block(&mut Block::default())?;
         Ok::<_, TableError>((rows.map(|rows| rows.num_rows()), memory, kept))
     };
     let Err(TableError::Memory(over)) = read(4_000_000, 0) else { panic!("a page of 8 MB in 4") };
@@ -503,7 +539,7 @@ fn long_lists_come_row_by_row() {
             RowsRequest { wanted: &[], decode: Decode::All, kept: None, whole_blocks, rows: 0..8, bounds: &[] };
         let mut reader = file.read(&schema, request, &memory, &Arc::default())?;
         let mut batches = Vec::new();
-        while let Some(batch) = reader.next_block(&mut Block::default(), false)? {
+        while let Some(batch) = reader.next_block(&mut Block::default())? {
             batches.push(batch.num_rows());
         }
         Ok::<_, TableError>(batches)
@@ -536,7 +572,7 @@ fn a_compressed_record_batch_is_charged_before_it_is_unpacked() {
             bounds: &[],
         };
         let reader = file.read(&schema, request, &RunMemory::new(ByteBudget::new("little", 4 << 20)), &Arc::default());
-        reader.unwrap().next_block(&mut Block::default(), false).unwrap_err()
+        reader.unwrap().next_block(&mut Block::default()).unwrap_err()
     };
     assert!(matches!(refusal(stream.clone()), TableError::Memory(_)));
     let mut lying = stream.to_vec();

@@ -30,6 +30,8 @@ pub(super) struct PageHeader {
     pub(super) compressed: i64,
     /// Values, nulls included.
     pub(super) values: i64,
+    /// Whether it holds indexes into a dictionary in place of values.
+    pub(super) has_indexes: bool,
     /// Bytes of the header itself.
     pub(super) header_len: usize,
 }
@@ -50,8 +52,12 @@ impl PageHeader {
                 (2, 4..=6) => page.uncompressed = input.integer()?,
                 (3, 4..=6) => page.compressed = input.integer()?,
                 // The headers of data, dictionaries and data in version 2 all begin with the number of values.
-                (5 | 7 | 8, 12) => input.fields(1, |input, id, ty| match (id, ty) {
+                (header @ (5 | 7 | 8), 12) => input.fields(1, |input, id, ty| match (id, ty) {
                     (1, 4..=6) => input.integer().map(|values| page.values = values),
+                    (_, 4..=6) if matches!((header, id), (5, 2) | (8, 4)) => {
+                        // PLAIN_DICTIONARY and RLE_DICTIONARY.
+                        input.integer().map(|encoding| page.has_indexes = matches!(encoding, 2 | 8))
+                    }
                     _ => input.skip(ty, 2),
                 })?,
                 _ => input.skip(ty, 1)?,

@@ -97,7 +97,7 @@ pub fn has_whole_microseconds(
     let request = RowsRequest { wanted: &[], decode: Decode::All, kept, whole_blocks: false, rows, bounds: &[] };
     let memory = RunMemory::new(ByteBudget::new("the search for nanoseconds", SEARCH_BYTES_MAX));
     let mut reader = file.read(&infer_file(format, &file)?.schema, request, &memory, &Arc::default())?;
-    while let Some(batch) = reader.next_block(&mut Block::default(), false)? {
+    while let Some(batch) = reader.next_block(&mut Block::default())? {
         let times = batch.column(0).as_primitive_opt::<TimestampNanosecondType>();
         if times.is_none_or(|times| times.iter().flatten().any(|time| time % 1_000 != 0)) {
             return Ok(false);

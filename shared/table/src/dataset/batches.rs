@@ -156,7 +156,7 @@ impl PartBatches {
 
     fn decode_piece(&mut self, piece: &Piece, sent: Option<&Bytes>) -> Result<Option<RecordBatch>, TableError> {
         let mut rows = self.current.take().map_or_else(|| self.begin(piece, sent), Ok)?;
-        let own = match rows.reader.next_block(&mut Block::default(), false) {
+        let own = match rows.reader.next_block(&mut Block::default()) {
             Ok(Some(own)) => own,
             ended => return rows.part.check(ended),
         };

@@ -134,7 +134,7 @@ impl TableSummary {
                 bounds: &[],
             };
             let mut reader = ColumnarReader::of_parts((pieces, Arc::default()), schema, request, memory)?;
-            while reader.next_block(&mut block, false)?.is_some() {
+            while reader.next_block(&mut block)?.is_some() {
                 summary.add(&block);
             }
         } else {

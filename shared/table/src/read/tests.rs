@@ -44,7 +44,7 @@ fn messages(block: &Block) -> Vec<&str> {
 fn wanted_columns_come_in_the_order_asked_for() {
     let schema = schema(TableFormat::Csv, "i:int f:float b:boolean s:string");
     let (block, records) = read(&schema, &[3, 0], b"1,2.5,true,\"a \"\"b\"\"\"\r\n-7,nan,false, c\n\n,,,\"\"\n");
-    assert_eq!(block.columns[0], Column::String(vec!["a \"b\"".into(), " c".into(), String::new()]));
+    assert_eq!(block.columns[0], Column::String(["a \"b\"", " c", ""].into_iter().collect()));
     assert_eq!(block.columns[1], Column::Int(vec![1, -7, 0]));
     assert_eq!(block.nulls, [Some(vec![false, false, true]), Some(vec![false, false, true])]);
     assert!(block.bad_rows.is_empty());
@@ -64,7 +64,7 @@ fn texts_follow_the_wanted_columns() {
         let (schema, mut block) = (schema(format, "a.f:float i:int"), Block::default());
         let mut reader = TableReader::with_texts(&schema, &[0], &[1, 0], text.as_bytes(), 0).unwrap();
         reader.next_block(&mut block, &mut Vec::new()).unwrap();
-        let strings = |texts: [&str; 2]| Column::String(texts.map(String::from).into());
+        let strings = |texts: [&str; 2]| Column::String(texts.into_iter().collect());
         assert_eq!(block.columns, [Column::Float(vec![1.5, 0.0]), strings(["7", "8"]), strings(["1.50", ""])]);
         assert_eq!(block.nulls, [Some(vec![false, true]), None, Some(vec![false, true])]);
     }
@@ -74,8 +74,11 @@ fn texts_follow_the_wanted_columns() {
 fn bare_nan_and_infinity_are_floats() {
     let schema = schema(TableFormat::Ndjson, "s:string f:float a.1:float");
     let (block, _) = read(&schema, &[0, 1, 2], br#"{"s":"\"NaN","f":-Infinity,"a":[NaN,2]}"#);
-    let expected =
-        [Column::String(vec!["\"NaN".into()]), Column::Float(vec![f64::NEG_INFINITY]), Column::Float(vec![2.0])];
+    let expected = [
+        Column::String(["\"NaN"].into_iter().collect()),
+        Column::Float(vec![f64::NEG_INFINITY]),
+        Column::Float(vec![2.0]),
+    ];
     assert_eq!(block.columns, expected);
 }
 
@@ -157,7 +160,7 @@ fn blocks_follow_each_other_and_buffers_are_used_again() {
     assert_eq!(block.columns[0], Column::Int((4096..4106).map(|i| if i == 4100 { 0 } else { i }).collect()));
     let strings: Vec<String> =
         (4096..4106).map(|i| if i == 4100 { String::new() } else { "s".repeat(i % 400) }).collect();
-    assert_eq!(block.columns[1], Column::String(strings));
+    assert_eq!(block.columns[1], Column::String(strings.iter().collect()));
     assert_eq!(block.nulls[0], Some((4096..4106).map(|i| i == 4100).collect()));
     assert_eq!(reader.next_block(&mut block, &mut records).unwrap(), 0);
     assert_eq!((block.len, records.len(), block.columns[1].len()), (0, 0, 0));
@@ -166,7 +169,7 @@ fn blocks_follow_each_other_and_buffers_are_used_again() {
 #[test]
 fn a_byte_order_mark_within_a_shard_is_text() {
     let (block, records) = read(&schema(TableFormat::Csv, "s:string"), &[0], "\u{feff}x\n".as_bytes());
-    assert_eq!(block.columns[0], Column::String(vec!["\u{feff}x".into()]));
+    assert_eq!(block.columns[0], Column::String(["\u{feff}x"].into_iter().collect()));
     assert_eq!(records, ["\u{feff}x".as_bytes()]);
 }
 
@@ -184,7 +187,7 @@ fn json_values_are_read_by_key() {
     let Column::Float(floats) = &block.columns[1] else { panic!("no floats") };
     assert!(floats[0] == 1.0 && floats[2].is_nan() && floats[3] == f64::NEG_INFINITY);
     assert_eq!(block.columns[2], Column::Boolean(vec![false, false, true, false]));
-    assert_eq!(block.columns[3], Column::String(vec!["a\né".into(), String::new(), String::new(), "1.50".into()]));
+    assert_eq!(block.columns[3], Column::String(["a\né", "", "", "1.50"].into_iter().collect()));
     assert_eq!(
         block.nulls,
         [

@@ -17,7 +17,7 @@ use arrow_schema::{ArrowError, DataType, Field, FieldRef, Schema, SchemaRef, Tim
 use arrow_select::filter::FilterBuilder;
 use quipu_kernel::calendar::{date_text, timestamp_text};
 use quipu_kernel::decimal::with_places;
-use quipu_spec::block::{Block, Column, RowState, Values};
+use quipu_spec::block::{Block, Column, Decimals, RowState, Values};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use quipu_spec::job::{ColumnType, TableSchema};
 use std::sync::Arc;
@@ -108,6 +108,15 @@ impl OutputColumns {
         Self { layout, ..self }
     }
 
+    /// The columns that are not `copied`, for batches that have these inputs. `layout` has the inputs of the table.
+    pub fn without(&self, copied: &[bool], layout: &OutputLayout, inputs: &[usize]) -> Self {
+        let kept = || (0..copied.len()).filter(|column| !copied[*column]);
+        let schema = Arc::new(Schema::new(kept().map(|column| self.schema.field(column).clone()).collect::<Vec<_>>()));
+        let layout =
+            OutputLayout::chosen(kept().map(|column| layout.cells()[column]).collect(), layout.names().to_vec(), 0);
+        Self { schema, layout, results: self.results.clone() }.with_inputs(inputs)
+    }
+
     /// The columns' names and types.
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
@@ -132,10 +141,19 @@ impl OutputColumns {
     /// The values can't have the computed column's type.
     pub fn of_batch(&self, batch: &RecordBatch, values: &[Values]) -> Result<RecordBatch, ArrowError> {
         let arrays = self.arrays(values, |input, _| batch.columns().get(input).cloned().map(Ok))?;
+        self.with_types_of(self.without_holes(arrays, values)?)
+    }
+
+    /// The same, with nulls for the computed values of rows that are left out.
+    pub(super) fn of_every_row(&self, batch: &RecordBatch, values: &[Values]) -> Result<RecordBatch, ArrowError> {
+        self.with_types_of(self.arrays(values, |input, _| batch.columns().get(input).cloned().map(Ok))?)
+    }
+
+    fn with_types_of(&self, arrays: Vec<ArrayRef>) -> Result<RecordBatch, ArrowError> {
         let types = arrays.iter().map(|array| array.data_type().clone());
         let fields = self.schema.fields().iter().zip(types);
         let fields: Vec<Field> = fields.map(|(field, ty)| field.as_ref().clone().with_data_type(ty)).collect();
-        RecordBatch::try_new(Arc::new(Schema::new(fields)), self.without_holes(arrays, values)?)
+        RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)
     }
 
     /// The output's columns; `input` gives those that are inputs, of a type.
@@ -260,7 +278,7 @@ impl ResultColumn {
                     Cell::Null => Ok(Decimal::ZERO),
                     other => Err(misfit(other)),
                 });
-                decimal_array(&values.collect::<Result<Vec<_>, _>>()?, nulls, places)?
+                decimal_array(&values.collect::<Result<Decimals, _>>()?, nulls, places)?
             }
             ResultColumn::Text => Arc::new(cells.map(text_of).collect::<StringArray>()),
         })
@@ -294,12 +312,15 @@ pub fn timestamp_array(values: Vec<i64>, nulls: Option<NullBuffer>) -> ArrayRef 
 }
 
 /// Decimals with so many places, of which none has more.
-pub fn decimal_array(values: &[Decimal], nulls: Option<NullBuffer>, places: u8) -> Result<ArrayRef, ArrowError> {
+pub fn decimal_array(values: &Decimals, nulls: Option<NullBuffer>, places: u8) -> Result<ArrayRef, ArrowError> {
     let units = values.iter().enumerate().map(|(row, value)| {
         if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
             return Ok(0);
         }
-        let fitting = with_places(*value, places).map(Decimal::units);
+        if value.scale() == places {
+            return Ok(value.units());
+        }
+        let fitting = with_places(value, places).map(Decimal::units);
         fitting.ok_or_else(|| {
             let message = format!("{value} needs more than {DIGITS_MAX} digits in a column of {places} decimal places");
             ArrowError::InvalidArgumentError(message)

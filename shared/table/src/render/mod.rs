@@ -10,6 +10,7 @@
 mod batch;
 mod columnar;
 mod columns;
+mod copying;
 mod decimals;
 pub mod delimited;
 mod ipc;
@@ -24,6 +25,7 @@ pub use batch::{OutputColumns, ResultColumn};
 pub use batch::{date_array, decimal_array, timestamp_array};
 pub use columnar::{ColumnarWriter, columnar_header, unit_rows};
 pub use columns::ColumnsRenderer;
+pub use copying::{CopyError, CopyingWriter};
 pub use ipc::IpcJoiner;
 pub use layout::{OutputCell, OutputLayout};
 pub use map::MapRenderer;
@@ -109,8 +111,8 @@ impl<'a> Cell<'a> {
             Column::Boolean(values) => values.get(row).map(|value| Self::Boolean(*value)),
             Column::Date(values) => values.get(row).map(|value| Self::Date(*value)),
             Column::Timestamp(values) => values.get(row).map(|value| Self::Timestamp(*value)),
-            Column::Decimal(values) => values.get(row).map(|value| Self::Decimal(*value)),
-            Column::String(values) => values.get(row).map(|text| Self::Text(text)),
+            Column::Decimal(values) => (row < values.len()).then(|| Self::Decimal(values.get(row))),
+            Column::String(values) => values.get(row).map(Self::Text),
             Column::Mixed(values) => values.get(row).map(Self::from),
         }
         .unwrap_or(Self::Null)

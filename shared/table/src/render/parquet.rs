@@ -17,7 +17,8 @@ use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaDataReader};
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::file::statistics::{Statistics, ValueStatistics};
-use parquet::file::writer::{SerializedFileWriter, SerializedPageWriter, TrackedWrite};
+use parquet::file::writer::{SerializedFileWriter, SerializedPageWriter, SerializedRowGroupWriter, TrackedWrite};
+use parquet::schema::types::ColumnDescPtr;
 use quipu_spec::BLOCK_ROWS;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -42,7 +43,7 @@ pub(crate) fn group_rows(columns: usize) -> u64 {
     blocks.clamp(1, GROUP_BLOCKS_MAX) * BLOCK_ROWS
 }
 
-fn properties(codec: Codec) -> WriterProperties {
+pub(super) fn properties(codec: Codec) -> WriterProperties {
     WriterProperties::builder()
         .set_created_by(format!("quipu version {0} (build {0})", env!("CARGO_PKG_VERSION")))
         .set_compression(codec.of_parquet())
@@ -54,13 +55,13 @@ fn properties(codec: Codec) -> WriterProperties {
 }
 
 /// Returns a writer for batches of `schema` that have passed [`in_parquet_units`].
-fn writer(schema: &Schema, properties: WriterProperties) -> Result<ArrowWriter<Vec<u8>>> {
+pub(super) fn writer(schema: &Schema, properties: WriterProperties) -> Result<ArrowWriter<Vec<u8>>> {
     let (schema, columns) = parquet_schemas(schema)?;
     let options = ArrowWriterOptions::new().with_properties(properties).with_parquet_schema(columns);
     ArrowWriter::try_new_with_options(Vec::new(), Arc::new(schema), options)
 }
 
-fn in_parquet_units(batch: &RecordBatch) -> Result<RecordBatch> {
+pub(super) fn in_parquet_units(batch: &RecordBatch) -> Result<RecordBatch> {
     let fields: Vec<_> = batch.schema_ref().fields().iter().map(with_parquet_units).collect();
     let columns = batch.columns().iter().zip(&fields).map(|(array, field)| converted(array, field, &mut |_| Ok(())));
     let columns = columns.collect::<std::result::Result<_, _>>();
@@ -160,11 +161,56 @@ impl ParquetGroups {
 
 fn write_part(mut writer: ArrowWriter<Vec<u8>>, out: &mut Vec<u8>) -> Result<()> {
     let columns = writer.finish()?.file_metadata().schema_descr().num_columns();
-    let mut part = std::mem::take(writer.inner_mut());
-    declare_type_order(&mut part, columns)?;
-    out.extend_from_slice(&(part.len() as u64).to_le_bytes());
-    out.extend_from_slice(&part);
-    Ok(())
+    let start = begin_part(out);
+    out.extend_from_slice(writer.inner());
+    end_part(out, start, columns)
+}
+
+/// Leaves space for the length of a part, and returns where the part starts.
+pub(super) fn begin_part(out: &mut Vec<u8>) -> usize {
+    out.extend_from_slice(&[0; LENGTH_BYTES]);
+    out.len()
+}
+
+pub(super) fn end_part(out: &mut [u8], start: usize, columns: usize) -> Result<()> {
+    let (before, part) = out.split_at_mut(start);
+    before[start - LENGTH_BYTES..].copy_from_slice(&(part.len() as u64).to_le_bytes());
+    declare_type_order(part, columns)
+}
+
+/// Appends `bytes`, the pages of `chunk`, as the column `leaf` of a row group.
+pub(super) fn append_chunk<W: Write + Send>(
+    group: &mut SerializedRowGroupWriter<'_, W>,
+    bytes: &Bytes,
+    chunk: &ColumnChunkMetaData,
+    leaf: &ColumnDescPtr,
+    rows: u64,
+) -> Result<()> {
+    let start = chunk.byte_range().0.cast_signed();
+    let mut metadata = ColumnChunkMetaData::builder(Arc::clone(leaf))
+        .set_compression(chunk.compression())
+        .set_encodings_mask(*chunk.encodings_mask())
+        .set_num_values(chunk.num_values())
+        .set_total_compressed_size(chunk.compressed_size())
+        .set_total_uncompressed_size(chunk.uncompressed_size())
+        .set_dictionary_page_offset(chunk.dictionary_page_offset().map(|_| 0))
+        .set_data_page_offset(chunk.data_page_offset() - start);
+    if let Some(statistics) = chunk.statistics().filter(|statistics| !statistics.is_min_max_deprecated()) {
+        metadata = metadata.set_statistics(statistics.clone());
+    }
+    group.append_column(bytes, closed(metadata.build()?, rows))
+}
+
+fn closed(metadata: ColumnChunkMetaData, rows_written: u64) -> ColumnCloseResult {
+    let bytes_written = metadata.compressed_size().cast_unsigned();
+    ColumnCloseResult {
+        bytes_written,
+        rows_written,
+        metadata,
+        bloom_filter: None,
+        column_index: None,
+        offset_index: None,
+    }
 }
 
 /// Puts the parts of a result together to one file.
@@ -287,15 +333,7 @@ fn append(
                 Some(codec) => recompressed(&part, column, group.num_rows() as usize, codec)?,
                 None => (part.clone(), column.clone()),
             };
-            let closed = ColumnCloseResult {
-                bytes_written: column.compressed_size().cast_unsigned(),
-                rows_written: group.num_rows().cast_unsigned(),
-                metadata: with_type_order_bounds(column)?,
-                bloom_filter: None,
-                column_index: None,
-                offset_index: None,
-            };
-            next.append_column(&bytes, closed)?;
+            next.append_column(&bytes, closed(with_type_order_bounds(column)?, group.num_rows().cast_unsigned()))?;
         }
         next.close()?;
     }
@@ -313,14 +351,20 @@ fn recompressed(
     let (mut data_at, mut unpacked) = (None, 0);
     for page in SerializedPageReader::new(Arc::new(part.clone()), column, rows, None)? {
         let mut page = page?;
-        if matches!(page, Page::DataPage { .. }) {
+        if page.is_data_page() {
             data_at.get_or_insert(out.bytes_written());
         }
-        let (Page::DataPage { buf, .. } | Page::DictionaryPage { buf, .. }) = &mut page else {
-            return Err(ParquetError::General("a part has a page of version 2".into()));
+        // Copied pages may be of version 2, whose levels are never compressed.
+        let (buf, plain) = match &mut page {
+            Page::DataPage { buf, .. } | Page::DictionaryPage { buf, .. } => (buf, 0),
+            Page::DataPageV2 { buf, rep_levels_byte_len, def_levels_byte_len, is_compressed, .. } => {
+                *is_compressed = true;
+                (buf, *rep_levels_byte_len as usize + *def_levels_byte_len as usize)
+            }
         };
         let len = buf.len();
-        *buf = codec.compress(buf)?.into();
+        let (levels, values) = buf.split_at(plain.min(len));
+        *buf = [levels, &codec.compress(values)?].concat().into();
         unpacked += SerializedPageWriter::new(&mut out).write_page(CompressedPage::new(page, len))?.uncompressed_size;
     }
     let metadata = column

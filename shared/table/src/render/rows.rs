@@ -110,10 +110,7 @@ mod tests {
         Block {
             first_row: 4096,
             len: 4,
-            columns: vec![
-                Column::Int(vec![1, 2, 3, 4]),
-                Column::String(vec!["a,b".into(), String::new(), "c\"".into(), "d".into()]),
-            ],
+            columns: vec![Column::Int(vec![1, 2, 3, 4]), Column::String(["a,b", "", "c\"", "d"].into_iter().collect())],
             nulls: vec![None, Some(vec![false, false, false, true])],
             bad_rows: Vec::new(),
         }
@@ -162,7 +159,7 @@ mod tests {
 
     #[test]
     fn plain_is_the_value_alone() {
-        let texts = Column::String(vec!["a".into(), "b".into(), "c".into(), "d e".into()]);
+        let texts = Column::String(["a", "b", "c", "d e"].into_iter().collect());
         assert_eq!(rendered(RowFormat::Plain, texts), "a\n\nd e\n");
     }
 

@@ -65,7 +65,7 @@ fn another_shard_fetches_for_a_cancelled_one_and_other_bytes_are_refused() {
 #[test]
 fn a_table_without_room_waits_until_no_shard_holds_the_others() {
     let mut bench = Bench::new(4, 4);
-    bench.core.lookups = LookupCache::new(TABLE.len() as u64 + 1);
+    bench.core.lookups = LookupCache::new(TABLE.len() as u64 + 1, false);
     open(&mut bench, "a", 0..1);
     deliver(&mut bench, 0, 0, TABLE);
     open(&mut bench, "b", 1..2);
@@ -83,7 +83,7 @@ fn a_table_without_room_waits_until_no_shard_holds_the_others() {
 #[test]
 fn tables_that_never_have_room_fail_their_job() {
     let mut bench = Bench::new(1, 1);
-    bench.core.lookups = LookupCache::new(TABLE.len() as u64 - 1);
+    bench.core.lookups = LookupCache::new(TABLE.len() as u64 - 1, false);
     open(&mut bench, "a", 0..1);
     let (sent, full) = (bench.sent(), Some(Code::WorkerMemory.into()));
     assert!(matches!(&sent[..], [_, WorkerEvent::ShardFailed { code, .. }] if *code == full), "{sent:?}");

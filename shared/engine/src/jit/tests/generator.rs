@@ -80,7 +80,7 @@ impl Generator {
             RegisterType::Int => self.int(levels),
             RegisterType::Boolean => self.boolean(levels),
             RegisterType::Date | RegisterType::Timestamp => self.date(ty, levels),
-            RegisterType::Decimal => unreachable!("decimals are not compiled"),
+            RegisterType::Decimal | RegisterType::Text => unreachable!("decimals and strings are not compiled"),
         }
     }
 
@@ -91,7 +91,7 @@ impl Generator {
             RegisterType::Boolean => self.one_of(&["p", "q", "true", "false"]),
             RegisterType::Date => self.one_of(&["d", "c", "d", "date(\"1970-01-03\")"]),
             RegisterType::Timestamp => self.one_of(&["t", "u", "t", "timestamp(\"1970-01-01T00:00:00.0001Z\")"]),
-            RegisterType::Decimal => unreachable!("decimals are not compiled"),
+            RegisterType::Decimal | RegisterType::Text => unreachable!("decimals and strings are not compiled"),
         }
         .to_string()
     }

@@ -62,7 +62,7 @@ fn lists_have_one_type() {
     assert_eq!(points("x=3,1,2"), Column::Int(vec![3, 1, 2]));
     assert_eq!(points("x=3, 1.5"), Column::Float(vec![3.0, 1.5]));
     assert_eq!(points("x=true,false"), Column::Boolean(vec![true, false]));
-    assert_eq!(points(r#"x="a,b:c/d","\"q\"""#), Column::String(vec!["a,b:c/d".into(), "\"q\"".into()]));
+    assert_eq!(points(r#"x="a,b:c/d","\"q\"""#), Column::String(["a,b:c/d", "\"q\""].into_iter().collect()));
 }
 
 #[test]
@@ -203,7 +203,7 @@ proptest! {
         let first = first % source.rows();
         let len = len.min((source.rows() - first) as usize);
         // A block that has been used before, with other types.
-        let mut block = Block { columns: vec![Column::String(vec!["old".into(); 9])], ..Block::default() };
+        let mut block = Block { columns: vec![Column::String(["old"; 9].into_iter().collect())], ..Block::default() };
         source.fill(first, len, &mut block);
         let columns = rows(&strings, first, len);
         for i in 0..len {

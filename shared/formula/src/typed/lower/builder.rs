@@ -10,8 +10,11 @@ use crate::typed::{
 };
 use quipu_kernel::decimal::{DecimalFunction, DecimalPair};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
-use quipu_spec::job::{ColumnType, Scalar};
 use std::collections::HashMap;
+
+/// The first decimal constants, 0 and 1, stand only where their value reaches no result: for nulls, and as the harmless
+/// operands of guards. So the bits of a harmless operand mean the same for every type.
+pub(in crate::typed) const PLACEHOLDERS: usize = 2;
 
 /// The instructions emitted so far, and the tables that they index.
 pub(super) struct Builder {
@@ -21,19 +24,21 @@ pub(super) struct Builder {
     known: HashMap<Instruction, Register>,
     /// Decimal constants, which do not fit in the 64 bits of an instruction.
     decimals: Vec<Decimal>,
+    /// String constants. The first one is empty, and stands for nulls.
+    texts: Vec<String>,
     tests: Vec<TextTest>,
 }
 
 impl Builder {
-    /// Creates a builder that holds the decimals among `bindings`. Decimals 0 and 1 come first, so that the bits of a
-    /// harmless operand mean the same for every type.
-    pub(super) fn new(bindings: &[(String, Scalar)]) -> Self {
-        let bound = bindings.iter().filter_map(|(_, value)| match value {
-            Scalar::Decimal(decimal) => Some(*decimal),
-            _ => None,
-        });
-        let decimals = [Decimal::ZERO, Decimal::ONE].into_iter().chain(bound).collect();
-        Self { inputs: Vec::new(), instructions: Vec::new(), known: HashMap::new(), decimals, tests: Vec::new() }
+    pub(super) fn new() -> Self {
+        Self {
+            inputs: Vec::new(),
+            instructions: Vec::new(),
+            known: HashMap::new(),
+            decimals: vec![Decimal::ZERO, Decimal::ONE],
+            texts: vec![String::new()],
+            tests: Vec::new(),
+        }
     }
 
     /// Returns the operation that defines a register.
@@ -52,7 +57,12 @@ impl Builder {
 
     /// Returns the index of a decimal constant, adding it if it is new.
     pub(super) fn intern_decimal(&mut self, value: Decimal) -> usize {
-        intern(&mut self.decimals, value)
+        intern_after(&mut self.decimals, PLACEHOLDERS, value)
+    }
+
+    /// Returns the index of a string constant, adding it if it is new.
+    pub(super) fn intern_text(&mut self, text: &str) -> usize {
+        intern(&mut self.texts, text.to_owned())
     }
 
     /// Returns the index of a text predicate, adding it if it is new.
@@ -62,7 +72,12 @@ impl Builder {
 }
 
 fn intern<T: PartialEq>(table: &mut Vec<T>, value: T) -> usize {
-    table.iter().position(|known| *known == value).unwrap_or_else(|| {
+    intern_after(table, 0, value)
+}
+
+/// Returns the index of a value from `first` on, adding the value if it is not there.
+pub(in crate::typed) fn intern_after<T: PartialEq>(table: &mut Vec<T>, first: usize, value: T) -> usize {
+    (first..table.len()).find(|index| table[*index] == value).unwrap_or_else(|| {
         table.push(value);
         table.len() - 1
     })
@@ -114,7 +129,7 @@ impl Lowerer<'_> {
             Some(ReadColumn { column, is_strict: names.strict.contains(name) && self.binding(name).is_none() })
         };
         let reads = names.inputs.iter().filter_map(read).collect();
-        let Effects { makes_nulls, calls, defers } = self.effects;
+        let Effects { makes_nulls, calls, defers, has_texts, .. } = self.effects;
         let (decimals, tests) = (self.builder.decimals.clone(), self.builder.tests.clone());
         let places = self.most_places(result);
         let results = results.iter().map(|result| renamed[*result as usize]).collect();
@@ -123,8 +138,11 @@ impl Lowerer<'_> {
             inputs,
             instructions,
             decimals,
+            texts: self.builder.texts.clone(),
+            has_texts,
             tests,
             results,
+            result_scales: Vec::new(),
             places,
             reads,
             nulls,
@@ -144,10 +162,7 @@ impl Lowerer<'_> {
             let most = |a: Register, b: Register| at(a).zip(at(b)).map(|(a, b)| a.max(b));
             let places = match instruction.operation {
                 _ if instruction.ty != RegisterType::Decimal => None,
-                Operation::Input(input) => match self.variables[self.builder.inputs[input as usize].column].1 {
-                    ColumnType::Decimal(places) => places,
-                    _ => None,
-                },
+                Operation::Input(input) => self.builder.inputs[input as usize].scale,
                 Operation::Constant(place) => Some(self.builder.decimals[place as usize].scale()),
                 Operation::Unary(UnaryOperation::IntToDecimal, _) => Some(0),
                 Operation::Unary(UnaryOperation::Decimal(DecimalFunction::Round(places, _)), _) => {

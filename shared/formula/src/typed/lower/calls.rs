@@ -1,4 +1,4 @@
-//! Lowers calls of WebAssembly and distribution functions, which consume fuel. `quipu_engine::calls` runs them.
+//! Lowers calls that consume fuel. `quipu_engine::calls` runs them.
 
 use super::{Lowered, Lowerer, untyped};
 use crate::typed::{BinaryOperation, ExpensiveFunction, Operation, Register, RegisterType};
@@ -19,31 +19,36 @@ impl Lowerer<'_> {
                 (ExpensiveFunction::Module(place), own.signature()?)
             }
         };
-        let result = RegisterType::of_column(result)?;
-        self.effects.calls += 1;
-        self.effects.defers = true;
-        Some(self.argument_list(name, parameters, arguments).and_then(|list| {
-            let always = self.constant(1, RegisterType::Boolean)?;
-            self.emit(
-                Operation::Binary(BinaryOperation::Call(function), list, self.guards.active.unwrap_or(always)),
-                result,
-            )
-        }))
+        let arguments = self.converted(name, parameters, arguments);
+        Some(arguments.and_then(|arguments| self.emit_call(function, &arguments, RegisterType::of_column(result))))
     }
 
-    fn argument_list(&mut self, name: &str, parameters: &[ColumnType], arguments: &[Register]) -> Lowered<Register> {
+    /// Emits a call for the rows that evaluate it.
+    pub(super) fn emit_call(
+        &mut self,
+        function: ExpensiveFunction,
+        arguments: &[Register],
+        ty: RegisterType,
+    ) -> Lowered<Register> {
+        self.effects.calls += 1;
+        self.effects.defers = true;
+        let mut list = self.constant(0, RegisterType::Boolean)?;
+        for argument in arguments {
+            list = self.emit(Operation::Binary(BinaryOperation::Argument, list, *argument), RegisterType::Boolean)?;
+        }
+        let always = self.constant(1, RegisterType::Boolean)?;
+        self.emit(Operation::Binary(BinaryOperation::Call(function), list, self.guards.active.unwrap_or(always)), ty)
+    }
+
+    fn converted(&mut self, name: &str, parameters: &[ColumnType], arguments: &[Register]) -> Lowered<Vec<Register>> {
         if parameters.len() != arguments.len() {
             return untyped(format!("{name} has the wrong number of arguments"));
         }
-        let mut list = self.constant(0, RegisterType::Boolean)?;
-        for (wanted, argument) in parameters.iter().zip(arguments) {
-            let argument = match (self.ty(*argument).column_type(), *wanted) {
-                (ColumnType::Int, ColumnType::Float) => self.float(*argument, name)?,
-                (given, wanted) if given == wanted => *argument,
-                (given, wanted) => return untyped(format!("{name} has a {} for a {}", given.name(), wanted.name())),
-            };
-            list = self.emit(Operation::Binary(BinaryOperation::Argument, list, argument), RegisterType::Boolean)?;
-        }
-        Ok(list)
+        let convert = |(wanted, argument): (&ColumnType, &Register)| match (self.ty(*argument).column_type(), *wanted) {
+            (ColumnType::Int, ColumnType::Float) => self.float(*argument, name),
+            (given, wanted) if given == wanted => Ok(*argument),
+            (given, wanted) => untyped(format!("{name} has a {} for a {}", given.name(), wanted.name())),
+        };
+        parameters.iter().zip(arguments).map(convert).collect()
     }
 }

@@ -59,6 +59,7 @@ impl Lowerer<'_> {
     pub(super) fn attempt(&mut self, [value, otherwise]: [&Node; 2]) -> Lowered<Term> {
         let always = self.constant(1, RegisterType::Boolean)?;
         let never = self.constant(0, RegisterType::Boolean)?;
+        self.effects.has_try = true;
         let outer = self.guards.caught.replace(never);
         let (value, assigned) = self.branch(always, value)?;
         let mut fails = std::mem::replace(&mut self.guards.caught, outer).unwrap_or(never);

@@ -211,7 +211,10 @@ impl Lowerer<'_> {
             (Some(a), Some(b), _) => [a, b],
             (Some(a), None, [_, Some(text)]) => [a, self.like(a, &text)?],
             (None, Some(b), [Some(text), _]) => [self.like(b, &text)?, b],
-            _ => return untyped("it has a string"),
+            (.., texts) => {
+                let [a, b] = texts.map(|text| self.text_constant(&text.unwrap_or_default()));
+                [a?, b?].map(|register| Term { register, null: None })
+            }
         };
         Ok((operands, token))
     }
@@ -233,13 +236,13 @@ impl Lowerer<'_> {
         Ok(None)
     }
 
-    /// Parses a string as a date or timestamp, whichever `other` is.
+    /// Lowers a constant string. It is parsed as a date or timestamp if `other` is one.
     fn like(&mut self, other: Term, text: &str) -> Lowered<Term> {
         let ty = self.ty(other.register);
         let found = match ty {
             RegisterType::Date => calendar::parse_date(text.as_bytes()),
             RegisterType::Timestamp => calendar::parse_timestamp(text.as_bytes()),
-            _ => return untyped("it has a string"),
+            _ => return Ok(Term { register: self.text_constant(text)?, null: None }),
         };
         match found {
             Some(value) => Ok(Term { register: self.constant(value.cast_unsigned(), ty)?, null: None }),

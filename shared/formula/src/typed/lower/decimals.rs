@@ -224,7 +224,7 @@ impl Lowerer<'_> {
         // In a branch that is not taken, 0 is divided by 1: no divisor is harmless for all numbers.
         let guard = self.guards.active.take();
         if let Some(guard) = guard {
-            let (zero, one) = (self.decimal(Decimal::ZERO)?, self.decimal(Decimal::ONE)?);
+            let (zero, one) = (self.constant(0, RegisterType::Decimal)?, self.constant(1, RegisterType::Decimal)?);
             (a, b) = (self.select(guard, a, zero)?, self.select(guard, b, one)?);
         }
         let quotient = self.of_decimals(pair, a, b, "divide");

@@ -1,6 +1,6 @@
 //! Lowers function calls, by the [`Lowering`] in the function's table entry.
 //!
-//! Strings and tuples have no registers, so calls with such arguments are recognised on the tree first. All other calls
+//! Calls with tuples, or with strings that must be constant, are recognised on the tree first. Calls of numbers
 //! reach [`Lowerer::builtin`] with their arguments in registers.
 
 use super::{Lowered, Lowerer, Term, untyped};
@@ -38,6 +38,9 @@ impl Lowerer<'_> {
         let Some(info) = self.formula.function(name) else { return unsupported(name) };
         if !info.arguments.takes(arguments.len()) {
             return untyped(format!("{} has the wrong number of arguments", info.name));
+        }
+        if matches!(info.lowering, Lowering::Body | Lowering::Text(_)) || arguments.iter().any(|a| self.is_text(*a)) {
+            return self.text_function(info, arguments);
         }
         self.builtin(info.lowering, info.name, arguments)
     }
@@ -108,11 +111,12 @@ impl Lowerer<'_> {
             L::Timestamp => exactly(name, arguments).and_then(|[a]| self.timestamp_from(name, a)),
             L::DateField(field) => exactly(name, arguments).and_then(|[a]| self.utc_field(field, name, a)),
             // These need constant strings or inline tables, and `call` has found none.
-            L::DateAdd | L::DateDiff | L::StartsWith | L::EndsWith => unsupported(name),
+            L::DateAdd | L::DateDiff => unsupported(name),
             L::Contains | L::Lookup | L::Step | L::Interpolate => unsupported(name),
             // `value` lowers special forms, and `expensive_call` lowers distributions.
             L::Special(_) | L::Distribution(_) => unsupported(name),
-            L::TreeOnly => unsupported(name),
+            // `text_function` lowers these.
+            L::Body | L::Text(_) => unsupported(name),
         }
     }
 

@@ -22,6 +22,8 @@ mod tables;
 mod texts;
 mod variables;
 
+pub(super) use self::builder::{PLACEHOLDERS, intern_after};
+
 use self::builder::Builder;
 use self::guards::Guards;
 use self::variables::{Locals, assigned_operator};
@@ -65,13 +67,17 @@ impl TypedFormula {
             variables,
             bindings,
             places: Places::new(formula.tokens()),
-            builder: Builder::new(bindings),
+            builder: Builder::new(),
             guards: Guards::default(),
             locals: Locals::default(),
             effects: Effects::default(),
         };
         let tree = formula.tree();
         let result = with_levels(tree.depth(), || lowerer.value(tree.root()))?;
+        if lowerer.effects.has_texts && lowerer.effects.has_try && formula.assigns() {
+            // Each `try` copies the variables, for fuel that the engine does not count.
+            return untyped("it has strings, assignments and try");
+        }
         let nulls = result.null.map(|null| Box::new(lowerer.finish(null, false, None)));
         Ok(lowerer.finish(result.register, true, nulls))
     }
@@ -101,6 +107,9 @@ struct Effects {
     calls: u64,
     /// See [`TypedFormula::defers`].
     defers: bool,
+    /// See [`TypedFormula::has_texts`].
+    has_texts: bool,
+    has_try: bool,
 }
 
 /// A value and its null flag. The value is arbitrary in rows where it is null.
@@ -145,7 +154,7 @@ impl Lowerer<'_> {
                 Value::Int(int) => literal(self.constant(*int as u64, RegisterType::Int)),
                 Value::Float(float) => literal(self.constant(float.to_bits(), RegisterType::Float)),
                 Value::Boolean(boolean) => literal(self.constant((*boolean).into(), RegisterType::Boolean)),
-                Value::String(_) => untyped("it has a string"),
+                Value::String(text) => literal(self.text_constant(text)),
                 Value::Tuple(_) | Value::Empty => untyped("it has a tuple"),
             },
             (operator, _) if is_null(operator) => untyped("it computes with null"),

@@ -46,7 +46,7 @@ impl Lowerer<'_> {
     pub(super) fn nulls_of(&mut self, column: usize) -> Lowered<Option<Register>> {
         let name = &self.variables[column].0;
         let is_strict = self.formula.names().strict.contains(name) || self.binding(name).is_some();
-        let input = Input { column, ty: RegisterType::Boolean, nulls: true, test: None };
+        let input = Input::nulls(column);
         if is_strict { Ok(None) } else { self.input(input).map(Some) }
     }
 

@@ -1,7 +1,7 @@
 //! Lowers arithmetic and comparison operators, once their operands are in registers.
 
 use super::{Lowered, Lowerer, untyped};
-use crate::typed::{BinaryOperation, Comparison, Register, RegisterType};
+use crate::typed::{BinaryOperation, Comparison, Register, RegisterType, TextKernel};
 use evalexpr::Operator;
 use quipu_kernel::math;
 use quipu_kernel::math::Function2;
@@ -17,6 +17,7 @@ impl Lowerer<'_> {
             return decimal;
         }
         match operator {
+            Operator::Add if self.is_text(a) => self.text_operator(TextKernel::Concat, a, b),
             Operator::Add => self.arithmetic("+", B::AddInt, B::AddFloat, a, b),
             Operator::Sub => self.arithmetic("-", B::SubInt, B::SubFloat, a, b),
             Operator::Mul => self.arithmetic("*", B::MulInt, B::MulFloat, a, b),
@@ -58,6 +59,9 @@ impl Lowerer<'_> {
         use RegisterType::{Boolean, Date, Float, Int, Timestamp};
         if let Some(compared) = self.decimal_comparison(comparison, a, b) {
             return compared;
+        }
+        if self.is_text(a) || self.is_text(b) {
+            return self.text_operator(TextKernel::Compare(comparison), a, b);
         }
         let is_equality = matches!(comparison, Comparison::Equal | Comparison::NotEqual);
         let operation = match (self.ty(a), self.ty(b)) {

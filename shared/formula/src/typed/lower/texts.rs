@@ -1,14 +1,54 @@
-//! Lowers comparisons of a text column with constant strings. Each becomes a boolean input with a [`TextTest`].
+//! Lowers strings. A comparison of a text column with constants becomes a boolean input with a [`TextTest`]; any other
+//! operation on strings is a call.
 
 use super::{Lowered, Lowerer, Term, untyped};
-use crate::lowering::Lowering;
+use crate::functions::{self, Arguments, FunctionInfo};
+use crate::lowering::{Lowering, TextKernel};
 use crate::tree::unwrapped;
 use crate::typed::text_test::TextTest;
-use crate::typed::{Comparison, Input, RegisterType};
+use crate::typed::{Comparison, ExpensiveFunction, Input, Register, RegisterType};
 use evalexpr::{Node, Operator};
 use quipu_spec::job::{ColumnType, Scalar};
 
 impl Lowerer<'_> {
+    pub(super) fn is_text(&self, register: Register) -> bool {
+        self.ty(register) == RegisterType::Text
+    }
+
+    /// Emits a string constant. Its bits are its index in the table of strings.
+    pub(super) fn text_constant(&mut self, text: &str) -> Lowered<Register> {
+        self.effects.has_texts = true;
+        let index = self.builder.intern_text(text);
+        self.constant(index as u64, RegisterType::Text)
+    }
+
+    /// Lowers an operator of two strings.
+    pub(super) fn text_operator(&mut self, kernel: TextKernel, a: Register, b: Register) -> Lowered<Register> {
+        if !self.is_text(a) || !self.is_text(b) {
+            return untyped("it has an operator between a string and another type");
+        }
+        let ty = if kernel == TextKernel::Concat { RegisterType::Text } else { RegisterType::Boolean };
+        self.emit_call(ExpensiveFunction::Text(kernel), &[a, b], ty)
+    }
+
+    /// Lowers a function as a column kernel if it has one for these types, and otherwise as a call of its body.
+    pub(super) fn text_function(&mut self, info: &FunctionInfo, arguments: &[Register]) -> Lowered<Register> {
+        let is_tuple = info.arguments == Arguments::Any && arguments.len() != 1;
+        let (Some(result), Some(index), false) = (info.result, functions::index_of(info.name), is_tuple) else {
+            return untyped(format!("{} is not computed by the engine", info.name));
+        };
+        let fits = |(place, argument): (usize, &Register)| {
+            let types = info.parameter(place).map_or("", |(_, types)| types);
+            types.split(" or ").any(|ty| ty == self.ty(*argument).name())
+        };
+        let function = match info.lowering {
+            Lowering::Text(kernel) if arguments.iter().enumerate().all(fits) => ExpensiveFunction::Text(kernel),
+            _ => ExpensiveFunction::Body(index as u16),
+        };
+        self.effects.has_texts = true;
+        self.emit_call(function, arguments, RegisterType::of_column(result))
+    }
+
     /// Returns the index of the text column that a node reads.
     fn text_column(&self, node: &Node) -> Option<usize> {
         let Operator::VariableIdentifierRead { identifier } = unwrapped(node).operator() else { return None };
@@ -26,10 +66,10 @@ impl Lowerer<'_> {
             Some(_) => return untyped(format!("nulls of {name} are no text")),
         };
         let place = self.builder.intern_test(test);
-        let input = Input { column, ty: RegisterType::Boolean, nulls: false, test: Some(place) };
+        let input = Input { test: Some(place), ..Input::values(column, RegisterType::Boolean) };
         let register = self.input(input)?;
         let Some(of_nulls) = of_nulls else { return Ok(Term { register, null: self.nulls_of(column)? }) };
-        let is_null = self.input(Input { nulls: true, test: None, ..input })?;
+        let is_null = self.input(Input::nulls(column))?;
         let of_nulls = self.constant(of_nulls.into(), RegisterType::Boolean)?;
         Ok(Term { register: self.select(is_null, of_nulls, register)?, null: None })
     }
@@ -57,10 +97,10 @@ impl Lowerer<'_> {
     pub(super) fn text_call(&mut self, name: &str, nodes: &[Node]) -> Option<Lowered<Term>> {
         let info = self.formula.function(name)?;
         match (info.lowering, nodes) {
-            (Lowering::StartsWith | Lowering::EndsWith, [text, part]) => {
+            (Lowering::Text(kernel @ (TextKernel::StartsWith | TextKernel::EndsWith)), [text, part]) => {
                 let (column, part) = (self.text_column(text)?, self.text(part)?);
                 nodes.iter().for_each(|node| self.skip(node));
-                let is_start = info.lowering == Lowering::StartsWith;
+                let is_start = kernel == TextKernel::StartsWith;
                 Some(self.test(column, if is_start { TextTest::StartsWith(part) } else { TextTest::EndsWith(part) }))
             }
             (Lowering::Contains, [elements, text]) => {

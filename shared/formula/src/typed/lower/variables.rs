@@ -3,9 +3,9 @@
 use super::{Lowered, Lowerer, Term, untyped};
 use crate::definitions::plain_name;
 use crate::functions;
-use crate::typed::{Input, RegisterType};
+use crate::typed::{Input, Register, RegisterType};
 use evalexpr::{Node, Operator};
-use quipu_spec::job::Scalar;
+use quipu_spec::job::{ColumnType, Scalar};
 use std::collections::{BTreeMap, HashMap};
 
 /// The value of an assigned variable; `None` if its type, or whether it is assigned at all, depends on the row.
@@ -62,32 +62,32 @@ impl Locals {
     }
 }
 
-impl Lowerer<'_> {
+impl<'a> Lowerer<'a> {
     pub(super) fn read(&mut self, name: &str) -> Lowered<Term> {
         if let Some(assigned) = self.locals.get(name) {
             return held(name, assigned);
         }
         if let Some(column) = self.variables.iter().position(|(known, _)| known == name) {
-            let Some(ty) = RegisterType::of_column(self.variables[column].1) else {
-                return untyped(format!("the column {name} is text"));
-            };
-            let register = self.input(Input { column, ty, nulls: false, test: None })?;
+            let ty = RegisterType::of_column(self.variables[column].1);
+            let scale = if let ColumnType::Decimal(scale) = self.variables[column].1 { scale } else { None };
+            self.effects.has_texts |= ty == RegisterType::Text;
+            let register = self.input(Input { scale, ..Input::values(column, ty) })?;
             let Some(value) = self.binding(name) else {
                 return Ok(Term { register, null: self.nulls_of(column)? });
             };
-            let (bits, bound) = self.bound(value)?;
-            if bound != ty {
-                return untyped(format!("nulls of {name} are {} where its values are {}", bound.name(), ty.name()));
+            let value = self.bound(value)?;
+            if self.ty(value) != ty {
+                return untyped(format!(
+                    "nulls of {name} are {} where its values are {}",
+                    self.ty(value).name(),
+                    ty.name()
+                ));
             }
-            let is_null = self.input(Input { column, ty: RegisterType::Boolean, nulls: true, test: None })?;
-            let value = self.constant(bits, ty)?;
+            let is_null = self.input(Input::nulls(column))?;
             return Ok(Term { register: self.select(is_null, value, register)?, null: None });
         }
         match self.binding(name) {
-            Some(value) => {
-                let (bits, ty) = self.bound(value)?;
-                Ok(Term { register: self.constant(bits, ty)?, null: None })
-            }
+            Some(value) => Ok(Term { register: self.bound(value)?, null: None }),
             None => match functions::constant(name) {
                 Some(constant) => {
                     Ok(Term { register: self.constant(constant.to_bits(), RegisterType::Float)?, null: None })
@@ -134,13 +134,13 @@ impl Lowerer<'_> {
             return held(name, assigned).map(|held| Some(self.ty(held.register)));
         }
         if let Some((_, ty)) = self.variables.iter().find(|(known, _)| known == name) {
-            return match RegisterType::of_column(*ty) {
-                Some(ty) => Ok(Some(ty)),
-                None => untyped("it reads text"),
-            };
+            return Ok(Some(RegisterType::of_column(*ty)));
         }
         match self.binding(name) {
-            Some(value) => self.bound(value).map(|(_, ty)| Some(ty)),
+            Some(value) => match value.column_type() {
+                Some(ty) => Ok(Some(RegisterType::of_column(ty))),
+                None => untyped("it reads a tuple"),
+            },
             // Assigned first, the name of a constant is a variable like any other.
             None if functions::constant(name).is_some() && self.formula.variables().iter().any(|read| read == name) => {
                 Ok(Some(RegisterType::Float))
@@ -149,24 +149,21 @@ impl Lowerer<'_> {
         }
     }
 
-    fn bound(&self, value: &Scalar) -> Lowered<(u64, RegisterType)> {
+    fn bound(&mut self, value: &Scalar) -> Lowered<Register> {
         match value {
-            Scalar::Int(int) => Ok((*int as u64, RegisterType::Int)),
-            Scalar::Float(float) => Ok((float.to_bits(), RegisterType::Float)),
-            Scalar::Boolean(boolean) => Ok(((*boolean).into(), RegisterType::Boolean)),
-            Scalar::Date(days) => Ok((*days as u64, RegisterType::Date)),
-            Scalar::Timestamp(microseconds) => Ok((*microseconds as u64, RegisterType::Timestamp)),
-            Scalar::Decimal(decimal) => {
-                let place = self.builder.decimals().iter().position(|known| known == decimal).unwrap_or_default();
-                Ok((place as u64, RegisterType::Decimal))
-            }
-            Scalar::String(_) => untyped("it reads text"),
+            Scalar::Int(int) => self.constant(*int as u64, RegisterType::Int),
+            Scalar::Float(float) => self.constant(float.to_bits(), RegisterType::Float),
+            Scalar::Boolean(boolean) => self.constant((*boolean).into(), RegisterType::Boolean),
+            Scalar::Date(days) => self.constant(*days as u64, RegisterType::Date),
+            Scalar::Timestamp(microseconds) => self.constant(*microseconds as u64, RegisterType::Timestamp),
+            Scalar::Decimal(decimal) => self.decimal(*decimal),
+            Scalar::String(text) => self.text_constant(text),
             Scalar::Tuple(_) | Scalar::Empty => untyped("it reads a tuple"),
         }
     }
 
     /// Returns the constant bound to a name. For a column, it replaces nulls.
-    pub(super) fn binding(&self, name: &str) -> Option<&Scalar> {
+    pub(super) fn binding(&self, name: &str) -> Option<&'a Scalar> {
         self.bindings.iter().rfind(|(known, _)| known == name).map(|(_, value)| value)
     }
 

@@ -1,0 +1,159 @@
+"""Table jobs beside DuckDB and polars.
+
+    pip install duckdb polars pyarrow tpchgen-cli
+    python3 benches/tpch tpch      twelve jobs on TPC-H data
+    python3 benches/tpch h2o       the group-by questions of h2o.ai's db-benchmark, on 10^7 rows
+    python3 benches/tpch floats    a sum and one more column, on 4 million rows of floats
+
+All three read the same file and write the result to a file, groups in key order. The results are compared. Quipu's
+time includes its start; the peers run in this process. Each time is the best of several turns.
+"""
+
+import argparse
+import importlib
+import math
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import jobs
+from floor import floor_seconds
+
+ROOT = Path(__file__).resolve().parents[2]
+# The peers add floats in an order that depends on their threads.
+TOLERANCE = 1e-9
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("suite", choices=["tpch", "h2o", "floats"])
+    parser.add_argument("only", nargs="*", help="names of jobs")
+    parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
+    parser.add_argument("--same-as", type=Path, help="another quipu, whose CSV results must be the same bytes")
+    parser.add_argument("--alone", action="store_true", help="run no peers")
+    parser.add_argument("--data", type=Path, default=ROOT / "target/bench-data", help="keeps the generated tables")
+    parser.add_argument("--scale", type=int, default=1, help="the scale factor of TPC-H")
+    parser.add_argument("--threads", type=int, default=2)
+    parser.add_argument("--turns", type=int, default=3)
+    return parser.parse_args()
+
+
+args = parse_arguments()
+os.environ["POLARS_MAX_THREADS"] = str(args.threads)
+duckdb, polars = importlib.import_module("duckdb"), importlib.import_module("polars")
+
+
+def suite() -> list[jobs.Job]:
+    args.data.mkdir(parents=True, exist_ok=True)
+    if args.suite == "tpch":
+        data = args.data / f"tpch-{args.scale}"
+        every = jobs.tpch(data, polars)
+    else:
+        table = args.data / f"{args.suite}.parquet"
+        if not table.exists():
+            query = jobs.h2o_table(10_000_000) if args.suite == "h2o" else jobs.floats_table(4_000_000)
+            duckdb.sql(f"copy ({query}) to '{table}'")
+        every = (jobs.h2o if args.suite == "h2o" else jobs.floats)(table, polars)
+    if unknown := set(args.only) - {job.name for job in every}:
+        sys.exit(f"no job {min(unknown)!r}; there are {', '.join(job.name for job in every)}")
+    chosen = [job for job in every if job.name in args.only or not args.only]
+    for path in {path for job in chosen for path in [job.table, *job.others] if not path.exists()}:
+        generator = Path(sys.executable).with_name("tpchgen-cli")
+        options = ["-s", str(args.scale), "--tables", path.stem, "--output-dir", str(path.parent)]
+        subprocess.run([generator if generator.exists() else generator.name, path.suffix[1:], *options], check=True)
+    return chosen
+
+
+def timed(work: Callable[[], object], out: Path) -> float:
+    out.unlink(missing_ok=True)
+    begun = time.perf_counter()
+    work()
+    return time.perf_counter() - begun
+
+
+def quipu_command(binary: Path, job: jobs.Job, out: Path) -> list[str]:
+    return [str(binary), "map", str(job.table), *job.arguments, "-o", str(out), "-q", "--slots", str(args.threads)]
+
+
+def run_quipu(job: jobs.Job, out: Path) -> float:
+    return timed(lambda: subprocess.run(quipu_command(args.quipu, job, out), check=True), out)
+
+
+def peak_megabytes(job: jobs.Job, out: Path) -> float:
+    """A child inherits the peak of its parent, so a small Python process starts Quipu."""
+    measure = "import os, subprocess, sys; print(os.wait4(subprocess.Popen(sys.argv[1:]).pid, 0)[2].ru_maxrss)"
+    command = [sys.executable, "-S", "-c", measure, *quipu_command(args.quipu, job, out)]
+    return int(subprocess.check_output(command)) * 1024 / 1e6
+
+
+def run_duckdb(job: jobs.Job, out: Path) -> float:
+    # A new connection has no cached pages.
+    with duckdb.connect(config={"threads": args.threads}) as connection:
+        connection.sql("set enable_progress_bar to false")
+        return timed(lambda: connection.sql(f"copy ({job.sql}) to '{out}'"), out)
+
+
+def run_polars(job: jobs.Job, out: Path) -> float:
+    if job.output == "parquet":
+        return timed(lambda: job.frame.sink_parquet(out, compression="snappy"), out)
+    return timed(lambda: job.frame.sink_csv(out), out)
+
+
+def differing_rows(own: str, peer: str) -> int:
+    """Counts the rows in which two queries differ."""
+    types = duckdb.sql(peer).types
+    names = [f"c{place}" for place in range(len(types))]
+
+    def same(name: str, kind: object) -> str:
+        if str(kind) in {"VARCHAR", "BOOLEAN", "DATE"}:
+            return f"a.{name}::varchar is not distinct from b.{name}::varchar"
+        return f"abs(a.{name}::double - b.{name}::double) <= {TOLERANCE} * abs(b.{name}::double) + 1e-15"
+
+    both = f"({own}) a({', '.join(names)}) positional join ({peer}) b({', '.join(names)})"
+    equal = " and ".join(map(same, names, types))
+    return int(duckdb.sql(f"select count(*) from {both} where ({equal}) is not true").fetchall()[0][0])
+
+
+def compare(job: jobs.Job, own: Path, peers: list[Path]) -> None:
+    def source(path: Path) -> str:
+        return f"read_csv('{path}', header = true)" if job.output == "csv" else f"'{path}'"
+
+    for peer in peers:
+        if rows := differing_rows(job.own_shape.format(source(own)), job.peer_shape.format(source(peer))):
+            sys.exit(f"{job.name}: {rows} rows differ from those of {peer.stem}")
+    if args.same_as and job.output == "csv":
+        other = own.with_stem("other")
+        if subprocess.run(quipu_command(args.same_as, job, other), check=False).returncode != 0:
+            print(f"{job.name}: {args.same_as} does not run it", file=sys.stderr)
+        elif other.read_bytes() != own.read_bytes():
+            sys.exit(f"{job.name}: the result differs from that of {args.same_as}")
+
+
+def main() -> None:
+    runners = {"quipu": run_quipu} | ({} if args.alone else {"duckdb": run_duckdb, "polars": run_polars})
+    peers, chosen, ratios = [] if args.alone else ["DuckDB", "polars", "ratio"], suite(), []
+    header = ["job", "Quipu", *peers, "floor", "Quipu's memory"]
+    print(f"| {' | '.join(header)} |\n{'|---' * len(header)}|")
+    for job in chosen:
+        with tempfile.TemporaryDirectory(dir=args.data) as directory:
+            outs = {name: Path(directory, f"{name}.{job.output}") for name in runners}
+            turns = [[run(job, outs[name]) for name, run in runners.items()] for _ in range(args.turns)]
+            own, *others = map(min, zip(*turns, strict=True))
+            compare(job, outs["quipu"], list(outs.values())[1:])
+            memory = peak_megabytes(job, outs["quipu"])
+        cells = [f"{seconds:.3f} s" for seconds in [own, *others]]
+        if others:
+            ratios.append(min(others) / own)
+            cells.append(f"{ratios[-1]:.2f}")
+        floor = sum(floor_seconds(*file) for file in [(job.table, job.columns), *job.others.items()]) / args.threads
+        print(f"| {job.name} | {' | '.join(cells)} | {floor:.3f} s | {math.ceil(memory)} MB |", flush=True)
+    if ratios:
+        print(f"\nThe geometric mean of the ratios is {statistics.geometric_mean(ratios):.2f}.")
+
+
+main()

@@ -1,0 +1,209 @@
+//! The library's results over columns. Blocks have a more compact column type, which may change between releases.
+
+use super::ColumnError;
+use arrow_array::{ArrayRef, BooleanArray, Float64Array, Int64Array, StringArray};
+use arrow_buffer::{BooleanBuffer, NullBuffer};
+use quipu_spec::block::{self, Decimals, RowError, RowState, Values};
+use quipu_spec::decimal::Decimal;
+use quipu_spec::job::{ColumnType, Scalar};
+use quipu_table::render::{date_array, decimal_array, timestamp_array};
+use std::sync::Arc;
+
+/// The values of a formula, one for each row.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Column {
+    /// i64 values.
+    Int(Vec<i64>),
+    /// f64 values.
+    Float(Vec<f64>),
+    /// Booleans.
+    Boolean(Vec<bool>),
+    /// Text.
+    String(Vec<String>),
+    /// Values of mixed types.
+    Mixed(Vec<Scalar>),
+    /// Dates, as [`Scalar::Date`] counts.
+    Date(Vec<i64>),
+    /// Moments, as [`Scalar::Timestamp`] counts.
+    Timestamp(Vec<i64>),
+    /// Decimals, each with places of its own.
+    Decimal(Vec<Decimal>),
+}
+
+impl Column {
+    /// A column of this type without a value.
+    pub fn of_type(ty: ColumnType) -> Self {
+        match ty {
+            ColumnType::Int => Self::Int(Vec::new()),
+            ColumnType::Float => Self::Float(Vec::new()),
+            ColumnType::Boolean => Self::Boolean(Vec::new()),
+            ColumnType::String => Self::String(Vec::new()),
+            ColumnType::Date => Self::Date(Vec::new()),
+            ColumnType::Timestamp => Self::Timestamp(Vec::new()),
+            ColumnType::Decimal(_) => Self::Decimal(Vec::new()),
+        }
+    }
+
+    /// Moves the values of another column to the end of this one, which is mixed afterwards if their types differ.
+    pub fn append(&mut self, other: &mut Self) {
+        match (self, other) {
+            (Self::Int(all), Self::Int(more))
+            | (Self::Date(all), Self::Date(more))
+            | (Self::Timestamp(all), Self::Timestamp(more)) => all.append(more),
+            (Self::Float(all), Self::Float(more)) => all.append(more),
+            (Self::Boolean(all), Self::Boolean(more)) => all.append(more),
+            (Self::String(all), Self::String(more)) => all.append(more),
+            (Self::Decimal(all), Self::Decimal(more)) => all.append(more),
+            (all, more) => {
+                let both = [&*all, &*more].into_iter();
+                *all = Self::Mixed(both.flat_map(|column| (0..column.len()).map(|row| column.get(row))).collect());
+                *more = Self::Mixed(Vec::new());
+            }
+        }
+    }
+
+    /// Number of values.
+    pub fn len(&self) -> usize {
+        match self {
+            Self::Int(v) | Self::Date(v) | Self::Timestamp(v) => v.len(),
+            Self::Float(v) => v.len(),
+            Self::Boolean(v) => v.len(),
+            Self::String(v) => v.len(),
+            Self::Mixed(v) => v.len(),
+            Self::Decimal(v) => v.len(),
+        }
+    }
+
+    /// Whether there is no value.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The value at `index`.
+    pub fn get(&self, index: usize) -> Scalar {
+        match self {
+            Self::Int(v) => Scalar::Int(v[index]),
+            Self::Float(v) => Scalar::Float(v[index]),
+            Self::Boolean(v) => Scalar::Boolean(v[index]),
+            Self::String(v) => Scalar::String(v[index].clone()),
+            Self::Mixed(v) => v[index].clone(),
+            Self::Date(v) => Scalar::Date(v[index]),
+            Self::Timestamp(v) => Scalar::Timestamp(v[index]),
+            Self::Decimal(v) => Scalar::Decimal(v[index]),
+        }
+    }
+}
+
+/// Takes the values out of a block's column.
+fn take_values(column: &mut block::Column) -> Column {
+    use std::mem::take;
+    match column {
+        block::Column::Int(values) => Column::Int(take(values)),
+        block::Column::Float(values) => Column::Float(take(values)),
+        block::Column::Boolean(values) => Column::Boolean(take(values)),
+        block::Column::String(texts) => Column::String(texts.iter().map(String::from).collect()),
+        block::Column::Mixed(values) => Column::Mixed(take(values)),
+        block::Column::Date(values) => Column::Date(take(values)),
+        block::Column::Timestamp(values) => Column::Timestamp(take(values)),
+        block::Column::Decimal(values) => Column::Decimal(values.iter().collect()),
+    }
+}
+
+/// The values of a formula over columns.
+#[derive(Clone, Debug)]
+pub struct ColumnResult {
+    /// One value a row, of one type wherever all valid values are; arbitrary where `valid` says that there is none.
+    pub values: Column,
+    /// Which rows have a value. The others have a null that the formula reads, or failed.
+    pub valid: Vec<bool>,
+    /// The rows that failed, in row order, counted from 0. Beyond the first thousand they have neither code nor message.
+    pub errors: Vec<RowError>,
+    any_valid: bool,
+}
+
+impl ColumnResult {
+    pub(super) fn empty(ty: Option<ColumnType>) -> Self {
+        let values = Column::of_type(ty.unwrap_or(ColumnType::Float));
+        Self { values, valid: Vec::new(), errors: Vec::new(), any_valid: false }
+    }
+
+    /// Appends a block's values, whose column may be left empty.
+    pub(super) fn append(&mut self, block: &mut Values) {
+        let (any_valid, mut more) = (block.states.contains(&RowState::Valid), take_values(&mut block.column));
+        if !any_valid && std::mem::discriminant(&self.values) != std::mem::discriminant(&more) {
+            // The block has no valid value, so its column can take the type of the result so far.
+            extend_arbitrary(&mut self.values, block.states.len());
+        } else if self.valid.is_empty() {
+            self.values = more;
+        } else {
+            if !self.any_valid && any_valid {
+                self.values = empty_like(&more);
+                extend_arbitrary(&mut self.values, self.valid.len());
+            }
+            self.values.append(&mut more);
+        }
+        self.any_valid |= any_valid;
+        self.valid.extend(block.states.iter().map(|state| *state == RowState::Valid));
+        self.errors.append(&mut block.errors);
+    }
+
+    /// The value of a row, if there is the row and it has one.
+    pub fn get(&self, row: usize) -> Option<Scalar> {
+        (self.valid.get(row) == Some(&true)).then(|| self.values.get(row))
+    }
+
+    /// The values as an Arrow array of Int64, Float64, Boolean, Utf8, Date32, Timestamp (microseconds of UTC) or Decimal128
+    /// (with the places of the value that has most), with nulls where there is no value.
+    ///
+    /// # Errors
+    /// The values are tuples, or have several types.
+    pub fn into_arrow(self) -> Result<ArrayRef, ColumnError> {
+        let nulls = self.valid.contains(&false).then(|| NullBuffer::new(BooleanBuffer::from(self.valid)));
+        Ok(match self.values {
+            Column::Int(values) => Arc::new(Int64Array::new(values.into(), nulls)),
+            Column::Float(values) => Arc::new(Float64Array::new(values.into(), nulls)),
+            Column::Boolean(values) => Arc::new(BooleanArray::new(values.into(), nulls)),
+            Column::String(values) => {
+                let is_valid = |row: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
+                let texts = values.iter().enumerate().map(|(row, text)| is_valid(row).then_some(text));
+                Arc::new(StringArray::from_iter(texts))
+            }
+            Column::Date(values) => date_array(&values, nulls),
+            Column::Timestamp(values) => timestamp_array(values, nulls),
+            Column::Decimal(values) => {
+                let is_valid = |row: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
+                let valid = values.iter().enumerate().filter(|(row, _)| is_valid(*row));
+                let places = valid.map(|(_, value)| value.scale()).max().unwrap_or(0);
+                decimal_array(&Decimals::Any(values), nulls, places)
+                    .map_err(|error| ColumnError::Decimals(error.to_string()))?
+            }
+            Column::Mixed(_) => return Err(ColumnError::Mixed),
+        })
+    }
+}
+
+fn empty_like(column: &Column) -> Column {
+    match column {
+        Column::Int(_) => Column::Int(Vec::new()),
+        Column::Float(_) => Column::Float(Vec::new()),
+        Column::Boolean(_) => Column::Boolean(Vec::new()),
+        Column::String(_) => Column::String(Vec::new()),
+        Column::Mixed(_) => Column::Mixed(Vec::new()),
+        Column::Date(_) => Column::Date(Vec::new()),
+        Column::Timestamp(_) => Column::Timestamp(Vec::new()),
+        Column::Decimal(_) => Column::Decimal(Vec::new()),
+    }
+}
+
+/// Adds rows that have no value.
+fn extend_arbitrary(column: &mut Column, rows: usize) {
+    let len = column.len() + rows;
+    match column {
+        Column::Int(values) | Column::Date(values) | Column::Timestamp(values) => values.resize(len, 0),
+        Column::Float(values) => values.resize(len, 0.0),
+        Column::Boolean(values) => values.resize(len, false),
+        Column::String(values) => values.resize(len, String::new()),
+        Column::Mixed(values) => values.resize(len, Scalar::Empty),
+        Column::Decimal(values) => values.resize(len, Decimal::ZERO),
+    }
+}

@@ -1,0 +1,122 @@
+//! Maps the keys of a lookup to its rows.
+
+use super::keys::whole_number;
+use foldhash::quality::RandomState;
+use hashbrown::HashTable;
+use quipu_kernel::columns::bounds;
+use quipu_spec::block::Column;
+use std::hash::BuildHasher;
+
+/// A bitmap of ints may have this many bits for each key.
+const BITS_PER_KEY: u64 = 64;
+
+/// Keys are the bytes of [`super::keys::write_key`]. Values fit in 32 bits.
+#[derive(Debug)]
+pub(super) enum KeyMap {
+    Hashed(HashedKeys),
+    Dense(DenseKeys),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct HashedKeys {
+    /// Its seed is random, so that no table can be made to collide.
+    hasher: RandomState,
+    entries: HashTable<Entry>,
+    /// The keys, one after the other.
+    bytes: Vec<u8>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    start: usize,
+    len: u32,
+    value: u32,
+}
+
+impl Entry {
+    fn key<'b>(&self, bytes: &'b [u8]) -> &'b [u8] {
+        &bytes[self.start..][..self.len as usize]
+    }
+}
+
+/// Ints of a small range, as a bitmap. The number of set bits before a key's bit is its rank among the keys.
+#[derive(Debug)]
+pub(super) struct DenseKeys {
+    low: i64,
+    /// 64 bits, and the number of set bits in the words before.
+    words: Vec<(u64, u32)>,
+    /// The row of each rank; empty if the keys ascend, so that the rank is the row.
+    rows: Vec<u32>,
+}
+
+impl Default for KeyMap {
+    fn default() -> Self {
+        Self::Hashed(HashedKeys::default())
+    }
+}
+
+impl KeyMap {
+    /// Maps each value of a column to its row. `None` unless the values are distinct ints of a small range.
+    pub(super) fn dense(column: &Column) -> Option<Self> {
+        let (Column::Int(keys) | Column::Date(keys) | Column::Timestamp(keys)) = column else { return None };
+        let (low, high) = bounds(keys);
+        let range = Some(high.abs_diff(low)).filter(|range| *range < BITS_PER_KEY * keys.len() as u64)?;
+        let mut map = DenseKeys { low, words: vec![(0, 0); range as usize / 64 + 1], rows: Vec::new() };
+        for offset in keys.iter().map(|key| key.abs_diff(low)) {
+            map.words[offset as usize / 64].0 |= 1 << (offset % 64);
+        }
+        let mut count = 0;
+        for (bits, before) in &mut map.words {
+            (*before, count) = (count, count + bits.count_ones());
+        }
+        (count as usize == keys.len()).then_some(())?;
+        if !keys.is_sorted() {
+            let mut rows = vec![0; keys.len()];
+            for (row, key) in keys.iter().enumerate() {
+                rows[map.get(*key)?] = row as u32;
+            }
+            map.rows = rows;
+        }
+        Some(Self::Dense(map))
+    }
+
+    /// Adds a key to a map that is not dense. If the key is there, returns its value and leaves that as it is.
+    pub(super) fn insert(&mut self, key: &[u8], value: usize) -> Option<usize> {
+        let Self::Hashed(HashedKeys { hasher, entries, bytes }) = self else { unreachable!("a dense map is complete") };
+        let hash = hasher.hash_one(key);
+        if let Some(entry) = entries.find(hash, |entry| entry.key(bytes) == key) {
+            return Some(entry.value as usize);
+        }
+        let entry = Entry { start: bytes.len(), len: key.len() as u32, value: value as u32 };
+        bytes.extend_from_slice(key);
+        entries.insert_unique(hash, entry, |entry| hasher.hash_one(entry.key(bytes)));
+        None
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<usize> {
+        match self {
+            Self::Hashed(HashedKeys { hasher, entries, bytes }) => {
+                entries.find(hasher.hash_one(key), |entry| entry.key(bytes) == key).map(|entry| entry.value as usize)
+            }
+            Self::Dense(map) => map.get(whole_number(key)?),
+        }
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        (match self {
+            // A hash table that grows is in memory one and a half times.
+            Self::Hashed(keys) => keys.entries.allocation_size() * 3 / 2 + keys.bytes.len(),
+            Self::Dense(map) => size_of_val(&*map.words) + size_of_val(&*map.rows),
+        }) as u64
+    }
+}
+
+impl DenseKeys {
+    #[inline]
+    pub(super) fn get(&self, key: i64) -> Option<usize> {
+        let offset = usize::try_from(key.checked_sub(self.low)?).ok()?;
+        let ((bits, before), bit) = (*self.words.get(offset / 64)?, 1 << (offset % 64));
+        let rank = (before + (bits & (bit - 1)).count_ones()) as usize;
+        (bits & bit != 0).then(|| self.rows.get(rank).map_or(rank, |row| *row as usize))
+    }
+}

@@ -1,0 +1,207 @@
+//! Reads columns of a lookup's file into one block, whose strings are all dictionary-encoded.
+
+use super::{check_size, too_large};
+use crate::error::{CompileError, RunError, StepError};
+use quipu_kernel::budget::Charge;
+use quipu_kernel::control::RunControl;
+use quipu_kernel::memory::RunMemory;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::{Block, Column, Decimals, TextList, Texts};
+use quipu_spec::error::Code;
+use quipu_spec::job::TableSchema;
+use quipu_table::columnar::{ColumnarFile, Decode, KeptPages, RowsRequest, Source};
+use quipu_table::{RecordIndexer, TableError, TableReader};
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+/// The other executors wait for a lookup, so a columnar file is read by several threads, each with at least this many rows.
+const THREAD_ROWS_MIN: u64 = 16 * BLOCK_ROWS;
+const THREADS_MAX: u64 = 8;
+
+pub(super) fn unreadable(error: impl ToString) -> CompileError {
+    CompileError::Spec { code: Code::UnreadableTable, message: error.to_string() }
+}
+
+fn failed(error: TableError) -> StepError {
+    match error {
+        TableError::Memory(over) => StepError::Memory(over),
+        error => RunError::Lookup(unreadable(error)).into(),
+    }
+}
+
+/// Returns the `wanted` columns, which take at most `bytes_max`, and their charge.
+pub(super) fn read_table(
+    schema: &TableSchema,
+    wanted: &[usize],
+    source: Source,
+    bytes_max: u64,
+    memory: &Arc<RunMemory>,
+    control: &RunControl,
+) -> Result<(Block, Charge), StepError> {
+    let reading = Reading { schema, wanted, bytes_max, memory, control, bytes: AtomicU64::new(0) };
+    let mut rows = if schema.format.is_columnar() { reading.columnar(source)? } else { reading.text(&source)? };
+    if u32::try_from(rows.block.len).is_err() {
+        return Err(RunError::Lookup(too_large(bytes_max)).into());
+    }
+    rows.finish();
+    Ok((rows.block, rows.charge))
+}
+
+struct Reading<'a> {
+    schema: &'a TableSchema,
+    wanted: &'a [usize],
+    bytes_max: u64,
+    memory: &'a Arc<RunMemory>,
+    control: &'a RunControl,
+    /// The bytes of the rows of all threads.
+    bytes: AtomicU64,
+}
+
+impl Reading<'_> {
+    fn columnar(&self, source: Source) -> Result<TableRows, StepError> {
+        let file = ColumnarFile::open(self.schema.format, source).map_err(failed)?;
+        let cores = std::thread::available_parallelism().map_or(1, usize::from) as u64;
+        let threads = (file.rows() / THREAD_ROWS_MIN).clamp(1, cores.min(THREADS_MAX));
+        let share = file.rows().div_ceil(threads).next_multiple_of(BLOCK_ROWS);
+        let read = |thread: u64| {
+            self.rows_of(&file, (thread * share).min(file.rows())..((thread + 1) * share).min(file.rows()))
+        };
+        std::thread::scope(|scope| {
+            let others: Vec<_> = (1..threads).map(|thread| scope.spawn(move || read(thread))).collect();
+            let mut all = read(0)?;
+            for other in others {
+                let mut more = other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+                more.finish();
+                self.memory.grow(&mut all.charge, more.charge.bytes())?;
+                all.append(&mut more.block);
+            }
+            Ok(all)
+        })
+    }
+
+    fn rows_of(&self, file: &ColumnarFile, rows: Range<u64>) -> Result<TableRows, StepError> {
+        let (mut all, mut block, kept) = (self.no_rows()?, Block::default(), Arc::<KeptPages>::default());
+        if rows.is_empty() && rows.start > 0 {
+            return Ok(all);
+        }
+        self.memory.keep(&kept);
+        let request = RowsRequest {
+            wanted: self.wanted,
+            decode: Decode::Wanted,
+            kept: None,
+            whole_blocks: true,
+            rows,
+            bounds: &[],
+        };
+        let mut reader = file.read(self.schema, request, self.memory, &kept).map_err(failed)?;
+        while reader.next_block(&mut block).map_err(failed)?.is_some() {
+            self.add(&mut all, &mut block)?;
+        }
+        Ok(all)
+    }
+
+    fn text(&self, source: &Source) -> Result<TableRows, StepError> {
+        let bytes = source.read(0, source.len() as usize).map_err(|error| failed(error.into()))?;
+        let (mut all, mut indexer) = (self.no_rows()?, RecordIndexer::new(self.schema).map_err(failed)?);
+        indexer.push(&bytes).map_err(failed)?;
+        // An empty cell is one byte of the file, and up to a decimal in a block.
+        let cells = self.wanted.len() as u64 * indexer.records().min(BLOCK_ROWS);
+        let _block = self.memory.charge(cells * size_of::<crate::Decimal>() as u64)?;
+        let Some(start) = indexer.finish().map_err(failed)?.blocks.first().copied() else { return Ok(all) };
+        let mut reader = TableReader::new(self.schema, self.wanted, &bytes[start as usize..], 0).map_err(failed)?;
+        let (mut block, mut records) = (Block::default(), Vec::new());
+        while reader.next_block(&mut block, &mut records).map_err(failed)? > 0 {
+            self.add(&mut all, &mut block)?;
+        }
+        Ok(all)
+    }
+
+    fn no_rows(&self) -> Result<TableRows, StepError> {
+        let columns = self.wanted.iter().map(|column| Column::of_type(self.schema.columns[*column].ty)).collect();
+        let block = Block { columns, nulls: vec![None; self.wanted.len()], ..Block::default() };
+        Ok(TableRows { block, texts: vec![CodedTexts::default(); self.wanted.len()], charge: self.memory.charge(0)? })
+    }
+
+    fn add(&self, all: &mut TableRows, block: &mut Block) -> Result<(), StepError> {
+        self.control.check()?;
+        if let Some(bad) = block.bad_rows.first() {
+            return Err(RunError::Lookup(unreadable(bad)).into());
+        }
+        all.append(block);
+        let more = all.memory_bytes().saturating_sub(all.charge.bytes());
+        check_size(self.bytes.fetch_add(more, Ordering::Relaxed) + more, self.bytes_max).map_err(RunError::Lookup)?;
+        Ok(self.memory.grow(&mut all.charge, more)?)
+    }
+}
+
+/// Rows while they are collected.
+struct TableRows {
+    /// Its columns of strings are empty until [`Self::finish`].
+    block: Block,
+    texts: Vec<CodedTexts>,
+    charge: Charge,
+}
+
+#[derive(Clone, Default)]
+struct CodedTexts {
+    dictionary: TextList,
+    codes: Vec<u32>,
+    /// The dictionary of the last block that had one, and where its copy starts in `dictionary`.
+    last: (Weak<TextList>, u32),
+}
+
+impl CodedTexts {
+    fn append(&mut self, texts: &Texts) {
+        let first = self.dictionary.len() as u32;
+        match texts {
+            Texts::Plain(list) => {
+                self.dictionary.append(list);
+                self.codes.extend(first..self.dictionary.len() as u32);
+            }
+            Texts::Coded { dictionary, codes } => {
+                if self.last.0.as_ptr() != Arc::as_ptr(dictionary) {
+                    self.dictionary.append(dictionary);
+                    self.last = (Arc::downgrade(dictionary), first);
+                }
+                self.codes.extend(codes.iter().map(|code| self.last.1.wrapping_add(*code)));
+            }
+        }
+    }
+}
+
+impl TableRows {
+    fn append(&mut self, more: &mut Block) {
+        let all = &mut self.block;
+        for (place, column) in more.columns.iter_mut().enumerate() {
+            match column {
+                Column::String(texts) => self.texts[place].append(texts),
+                column => all.columns[place].append(column),
+            }
+            match (more.nulls.get(place).and_then(Option::as_ref), &mut all.nulls[place]) {
+                (Some(nulls), own) => own.get_or_insert_with(|| vec![false; all.len]).extend(nulls),
+                (None, Some(own)) => own.resize(all.len + more.len, false),
+                (None, None) => {}
+            }
+        }
+        all.len += more.len;
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        let bytes = |(column, texts): (&Column, &CodedTexts)| match column {
+            Column::String(_) => texts.dictionary.memory_bytes() + size_of_val(&*texts.codes),
+            Column::Decimal(Decimals::Any(decimals)) => size_of_val(&**decimals),
+            other => other.len() * size_of::<i64>(),
+        };
+        let nulls: usize = self.block.nulls.iter().flatten().map(Vec::len).sum();
+        (nulls + self.block.columns.iter().zip(&self.texts).map(bytes).sum::<usize>()) as u64
+    }
+
+    fn finish(&mut self) {
+        for (column, CodedTexts { dictionary, codes, .. }) in self.block.columns.iter_mut().zip(self.texts.drain(..)) {
+            if !codes.is_empty() {
+                *column = Column::String(Texts::Coded { dictionary: Arc::new(dictionary), codes });
+            }
+        }
+    }
+}

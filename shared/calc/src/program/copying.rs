@@ -1,0 +1,86 @@
+//! Rows of a Parquet file whose unchanged columns are copied into the output without being decoded.
+
+use super::columnar::{COPIES_WRITTEN, at, written_bytes};
+use super::output::ShardText;
+use super::run::Rows;
+use super::{JobProgram, ProgramInput};
+use crate::error::{RunError, StepError};
+use arrow_array::RecordBatch;
+use quipu_kernel::budget::Charge;
+use quipu_kernel::memory::RunMemory;
+use quipu_spec::block::{Block, Values};
+use quipu_spec::job::{JobKind, OnError, RowFormat, TableSchema};
+use quipu_table::columnar::{ChunkCopy, ColumnarReader, Decode, RowsRequest};
+use quipu_table::render::{CopyError, CopyingWriter, OutputCell};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The rows of a shard, and those after it up to the end of its last row group.
+pub(super) struct CopyingRows {
+    path: String,
+    reader: ColumnarReader,
+    writer: CopyingWriter,
+    batch: Option<RecordBatch>,
+    charge: Charge,
+    memory: Arc<RunMemory>,
+}
+
+impl CopyingRows {
+    /// `None` if the job or its file does not allow copies. That is the same for all shards of a job.
+    pub(super) fn open(
+        range: &Range<u64>,
+        input: &ProgramInput,
+        prepared: &JobProgram,
+        schema: &TableSchema,
+        memory: &Arc<RunMemory>,
+    ) -> Result<Option<Self>, StepError> {
+        let (spec, cells) = (&*prepared.spec, prepared.layout.cells());
+        let has_every_row = matches!(spec.kind, JobKind::Map { condition: None, .. })
+            && spec.on_error != OnError::Skip
+            && spec.end_row.is_none();
+        let is_allowed = spec.copy_chunks && spec.format == RowFormat::Parquet && has_every_row;
+        let Some(all) = prepared.output.as_ref().filter(|_| is_allowed) else { return Ok(None) };
+        let file = prepared.file.single(input, schema)?;
+        let Some(copy) = file.and_then(|(_, file)| ChunkCopy::new(&file, cells, all.schema())) else { return Ok(None) };
+
+        let copied: Vec<bool> = copy.copied().collect();
+        let kept = cells.iter().zip(&copied).filter_map(|cell| match cell {
+            (OutputCell::Input(column), false) => Some(*column),
+            _ => None,
+        });
+        let mut request = RowsRequest { kept: Some(kept.collect()), ..prepared.rows_request(range.clone()) };
+        if request.kept.as_ref().is_some_and(Vec::is_empty) {
+            request.decode = Decode::Wanted;
+        }
+        let encoded = all.without(&copied, &prepared.layout, &request.columns(schema));
+        let writer = CopyingWriter::new(copy, all.clone(), encoded, range);
+        request.rows.end = writer.end_row().unwrap_or(0).max(range.end);
+        let (path, reader) = prepared.file.reader(input, schema, request, memory)?;
+        let (path, reader) = (path.to_owned(), reader.for_variables(&prepared.columns));
+        Ok(Some(Self { path, reader, writer, batch: None, charge: memory.charge(0)?, memory: Arc::clone(memory) }))
+    }
+}
+
+impl Rows for CopyingRows {
+    fn next(&mut self, block: &mut Block) -> Result<bool, StepError> {
+        // Frees it before the next one is decoded.
+        self.batch = None;
+        self.batch = self.reader.next_block(block).map_err(|error| at(&self.path, error))?;
+        Ok(self.batch.is_some())
+    }
+
+    fn render(&mut self, block: &Block, values: &[Values], out: &mut ShardText) -> Result<(), StepError> {
+        let Some(batch) = &self.batch else { return Ok(()) };
+        let rows = block.first_row..block.first_row + block.len as u64;
+        // A copied chunk is in memory twice while it is appended.
+        let bytes = COPIES_WRITTEN * written_bytes(batch, values) + 2 * self.writer.copied_bytes(rows.end);
+        self.memory.grow(&mut self.charge, bytes)?;
+        out.append(|out| {
+            self.writer.write(rows, batch, values, out).map_err(|error| match error {
+                CopyError::Input(error) => at(&self.path, error),
+                CopyError::Output(error) => RunError::Output(format!("write rows: {error}")).into(),
+            })
+        })?;
+        Ok(self.memory.resize(&mut self.charge, self.writer.buffered_bytes())?)
+    }
+}

@@ -1,0 +1,244 @@
+//! Applies a condition before anything else is read or computed, and leaves a block with only the rows that remain.
+//!
+//! The conjuncts at the start of a condition that cannot fail run one at a time, each over the rows that the others have
+//! left, and in whatever order is cheapest. The order therefore changes no result and no error. If other conjuncts
+//! follow, the whole condition then runs over the rows that remain.
+
+use super::RunControl;
+use super::run::Rows;
+use crate::error::StepError;
+use quipu_engine::{Engine, Plan};
+use quipu_formula::Formula;
+use quipu_formula::typed::RegisterType;
+use quipu_kernel::columns::offsets_of;
+use quipu_kernel::memory::RunMemory;
+use quipu_spec::block::{Block, Column, RowState, Values, keep_rows};
+use quipu_spec::job::{ColumnType, OnError};
+use std::sync::Arc;
+
+/// Nanoseconds for each row of a column that a step reads.
+const COLUMN_NS: f64 = 1.0;
+/// A condition with more conjuncts is evaluated as a whole.
+const CONJUNCTS_MAX: usize = 32;
+
+/// The steps of a condition.
+#[derive(Debug)]
+pub(super) struct Filter {
+    /// Conjuncts that cannot fail.
+    steps: Vec<FilterStep>,
+    rest: Rest,
+    /// The text columns of the condition. If one has a string longer than `text_bytes_max`, a step might fail.
+    texts: Vec<usize>,
+    text_bytes_max: usize,
+}
+
+/// What is left of a condition after the conjuncts that cannot fail.
+#[derive(Debug)]
+enum Rest {
+    Nothing,
+    /// The whole condition, which reads only columns of the block.
+    Whole(FilterStep),
+    /// The condition reads formulas, and is evaluated among them.
+    Later,
+}
+
+#[derive(Debug)]
+struct FilterStep {
+    plan: Arc<Plan>,
+    columns: Vec<usize>,
+    cost_ns: f64,
+}
+
+/// Makes the parts of a filter.
+pub(super) struct FilterParts<'a> {
+    /// The columns of a block. Those that the condition does not read may have any name that it does not mention.
+    pub(super) columns: &'a [(String, ColumnType)],
+    /// The names that the condition reads from formulas.
+    pub(super) computed: &'a [&'a String],
+    pub(super) parse: &'a dyn Fn(&str) -> Option<Formula>,
+    pub(super) plan: &'a dyn Fn(&Formula) -> Plan,
+}
+
+impl FilterParts<'_> {
+    /// `None` for a formula that reads another one.
+    fn step(&self, formula: &Formula) -> Option<FilterStep> {
+        let mentions = |name: &String| formula.variables().contains(name) || formula.assigned().contains(name);
+        (!self.computed.iter().any(|name| mentions(name))).then_some(())?;
+        let columns: Vec<usize> = (0..self.columns.len()).filter(|column| mentions(&self.columns[*column].0)).collect();
+        let plan = (self.plan)(formula);
+        Some(FilterStep { cost_ns: plan.cost_ns() + COLUMN_NS * columns.len() as f64, plan: Arc::new(plan), columns })
+    }
+}
+
+impl Filter {
+    /// `whole` is the plan of the condition, and `conjuncts` are its operands from left to right.
+    pub(super) fn new(whole: &Plan, conjuncts: &[Formula], parts: &FilterParts<'_>) -> Self {
+        let text_bytes_max = whole.short_text_bytes().filter(|_| conjuncts.len() <= CONJUNCTS_MAX);
+        let cannot_fail = |step: &FilterStep| {
+            let typed = step.plan.typed();
+            typed.is_ok_and(|typed| typed.result_type() == RegisterType::Boolean && !typed.can_fail_with_short_texts())
+        };
+        let leading = conjuncts.iter().map_while(|conjunct| parts.step(conjunct).filter(cannot_fail));
+        let (mut steps, mut count) = (Vec::<FilterStep>::new(), 0);
+        for step in leading.take_while(|_| text_bytes_max.is_some()) {
+            count += 1;
+            // Conjuncts of the same columns, such as the two ends of a range, are cheaper as one.
+            let merged =
+                steps.iter().enumerate().filter(|(_, own)| own.columns == step.columns).find_map(|(index, own)| {
+                    let both = format!("({}\n) && ({}\n)", own.plan.formula().text(), step.plan.formula().text());
+                    Some((index, parts.step(&(parts.parse)(&both)?).filter(cannot_fail)?))
+                });
+            match merged {
+                Some((index, merged)) => steps[index] = merged,
+                None => steps.push(step),
+            }
+        }
+        let rest = match count {
+            1.. if count == conjuncts.len() => Rest::Nothing,
+            _ => parts.step(whole.formula()).map_or(Rest::Later, Rest::Whole),
+        };
+        let is_text = |column: &usize| parts.columns[*column].1 == ColumnType::String;
+        let texts = steps.iter().flat_map(|step| step.columns.iter().copied()).filter(is_text).collect();
+        Self { steps, rest, texts, text_bytes_max: text_bytes_max.unwrap_or(0) }
+    }
+}
+
+/// A filter while a shard is run.
+pub(super) struct FilterRun<'a> {
+    filter: &'a Filter,
+    /// In the order in which they run.
+    steps: Vec<StepRun<'a>>,
+    whole: Option<StepRun<'a>>,
+    selection: Selection,
+}
+
+struct StepRun<'a> {
+    step: &'a FilterStep,
+    engine: Engine,
+    /// The rows that it has tested so far, and those of them that it has removed.
+    tested: u64,
+    removed: u64,
+}
+
+impl StepRun<'_> {
+    /// The cost of removing a row. A step that has not run is taken to remove half of them.
+    fn rank(&self) -> f64 {
+        self.step.cost_ns * (self.tested + 2) as f64 / (self.removed + 1) as f64
+    }
+}
+
+/// The rows that remain of a block.
+#[derive(Default)]
+struct Selection {
+    /// Whether rows have been removed.
+    is_partial: bool,
+    /// The positions of the remaining rows in the source's block.
+    offsets: Vec<u32>,
+    /// Buffers of a step.
+    tested: Values,
+    flags: Vec<bool>,
+    kept: Vec<u32>,
+}
+
+impl<'a> FilterRun<'a> {
+    pub(super) fn new(
+        filter: &'a Filter,
+        memory: &Arc<RunMemory>,
+        control: &Arc<RunControl>,
+    ) -> Result<Self, StepError> {
+        let run = |step: &'a FilterStep| -> Result<_, StepError> {
+            Ok(StepRun { step, engine: Engine::new(&step.plan).of_run(memory, control)?, tested: 0, removed: 0 })
+        };
+        let whole = if let Rest::Whole(step) = &filter.rest { Some(run(step)?) } else { None };
+        Ok(Self {
+            filter,
+            steps: filter.steps.iter().map(run).collect::<Result<_, _>>()?,
+            whole,
+            selection: Selection::default(),
+        })
+    }
+
+    /// Removes rows for which the condition does not hold. Returns whether it holds for all that remain; otherwise the
+    /// caller still has to evaluate it. Columns that `rows` has deferred stay so unless a step reads them.
+    pub(super) fn apply(&mut self, rows: &mut dyn Rows, block: &mut Block) -> Result<bool, StepError> {
+        self.selection.is_partial = false;
+        for column in &self.filter.texts {
+            rows.load(*column, None, block)?;
+        }
+        let is_long = |column: &usize| matches!(&block.columns[*column], Column::String(texts) if texts.longest() > self.filter.text_bytes_max);
+        // A row that could not be read fails whatever the condition says.
+        if !block.bad_rows.is_empty() || self.filter.texts.iter().any(is_long) {
+            return Ok(false);
+        }
+        self.steps.sort_by(|a, b| a.rank().total_cmp(&b.rank()));
+        // Where a conjunct is null, the ones after it are still evaluated and may fail.
+        let keeps_nulls = !matches!(self.filter.rest, Rest::Nothing);
+        for step in &mut self.steps {
+            if !self.selection.narrow(step, keeps_nulls, rows, block)? {
+                return Ok(false);
+            }
+        }
+        match &mut self.whole {
+            Some(whole) => self.selection.narrow(whole, false, rows, block),
+            None => Ok(!keeps_nulls),
+        }
+    }
+
+    /// The positions in the source's block of the rows that the last [`Self::apply`] has left, unless it has left all.
+    pub(super) fn offsets(&self) -> Option<&[u32]> {
+        self.selection.offsets()
+    }
+}
+
+impl Selection {
+    fn offsets(&self) -> Option<&[u32]> {
+        self.is_partial.then_some(&self.offsets)
+    }
+
+    /// Keeps the rows for which a step holds. Returns false, and removes none, if a row fails or has no truth value.
+    fn narrow(
+        &mut self,
+        run: &mut StepRun<'_>,
+        keeps_nulls: bool,
+        rows: &mut dyn Rows,
+        block: &mut Block,
+    ) -> Result<bool, StepError> {
+        if block.len == 0 {
+            return Ok(true);
+        }
+        for column in &run.step.columns {
+            rows.load(*column, self.offsets(), block)?;
+        }
+        run.engine.evaluate(block, None, OnError::Null, &mut self.tested);
+        run.engine.check_memory()?;
+        let Values { column, states, errors, .. } = &self.tested;
+        self.flags.clear();
+        match column {
+            _ if !errors.is_empty() => return Ok(false),
+            Column::Boolean(holds) => {
+                let stays =
+                    |(holds, state): (&bool, &RowState)| if *state == RowState::Valid { *holds } else { keeps_nulls };
+                self.flags.extend(holds.iter().zip(states).map(stays));
+            }
+            _ if states.contains(&RowState::Valid) => return Ok(false),
+            _ => self.flags.resize(block.len, keeps_nulls),
+        }
+        offsets_of(&self.flags, &mut self.kept);
+        run.tested += block.len as u64;
+        run.removed += (block.len - self.kept.len()) as u64;
+        if self.kept.len() == block.len {
+            return Ok(true);
+        }
+        for column in (0..block.columns.len()).filter(|column| !rows.is_deferred(*column)) {
+            block.columns[column].keep(&self.kept);
+            block.nulls.get_mut(column).into_iter().flatten().for_each(|nulls| keep_rows(nulls, &self.kept));
+        }
+        block.len = self.kept.len();
+        if std::mem::replace(&mut self.is_partial, true) {
+            keep_rows(&mut self.offsets, &self.kept);
+        } else {
+            std::mem::swap(&mut self.offsets, &mut self.kept);
+        }
+        Ok(true)
+    }
+}

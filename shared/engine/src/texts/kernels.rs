@@ -1,0 +1,164 @@
+//! The column kernels of string functions. Each gives the value of the function's body, or leaves the row to it.
+
+use super::{CallRows, Operand, Target, TextLanes, watch};
+use crate::lanes::Lanes;
+use memchr::memmem::Finder;
+use quipu_formula::typed::{Comparison, TextKernel};
+use quipu_kernel::text::{self, LikePattern};
+use quipu_spec::block::Texts;
+
+/// The arguments of a kernel, whose types the lowering has checked.
+#[derive(Clone, Copy)]
+struct Arguments<'a>(&'a [Operand<'a>]);
+
+impl<'a> Arguments<'a> {
+    fn text(self, index: usize) -> TextLanes<'a> {
+        if let Some(Operand::Text(texts)) = self.0.get(index) { *texts } else { TextLanes::All("") }
+    }
+
+    fn int(self, index: usize) -> Option<Lanes<'a>> {
+        if let Operand::Bits(_, ints) = self.0.get(index)? { Some(*ints) } else { None }
+    }
+
+    /// An int argument that must not be negative.
+    #[inline(always)]
+    fn count(self, index: usize, row: usize) -> Option<usize> {
+        usize::try_from(self.int(index)?.at(row).cast_signed()).ok()
+    }
+}
+
+pub(super) fn run(kernel: TextKernel, arguments: &[Operand<'_>], rows: &mut CallRows<'_>, target: Target<'_>) {
+    match target {
+        Target::Bits(_, out) => to_bits(kernel, Arguments(arguments), rows, out),
+        Target::Text(out) => to_texts(kernel, Arguments(arguments), rows, out),
+        Target::Decimal(_) => unreachable!("no kernel gives decimals"),
+    }
+}
+
+fn to_bits(kernel: TextKernel, arguments: Arguments<'_>, rows: &mut CallRows<'_>, out: &mut [u64]) {
+    let (a, b) = (arguments.text(0), arguments.text(1));
+    match kernel {
+        TextKernel::Compare(Comparison::Equal) => rows.values(out, |row| Some((a.at(row) == b.at(row)).into())),
+        TextKernel::Compare(comparison) => {
+            rows.values(out, |row| Some(comparison.holds(Some(a.at(row).cmp(b.at(row)))).into()));
+        }
+        TextKernel::StartsWith => rows.values(out, |row| Some(a.at(row).starts_with(b.at(row)).into())),
+        TextKernel::EndsWith => rows.values(out, |row| Some(a.at(row).ends_with(b.at(row)).into())),
+        TextKernel::Len => rows.values(out, |row| Some(a.at(row).len() as u64)),
+        TextKernel::CharLen => rows.values(out, |row| Some(a.at(row).chars().count() as u64)),
+        TextKernel::Find => {
+            let finder = finder_of(b);
+            let found = |row| match &finder {
+                Some(finder) => finder.find(a.at(row).as_bytes()),
+                None => a.at(row).find(b.at(row)),
+            };
+            rows.values(out, |row| Some(found(row).map_or(u64::MAX, |at| at as u64)));
+        }
+        TextKernel::Like => like(a, b, rows, out),
+        _ => unreachable!("the other kernels give strings"),
+    }
+}
+
+fn finder_of(needle: TextLanes<'_>) -> Option<Finder<'_>> {
+    if let TextLanes::All(needle) = needle { Some(Finder::new(needle)) } else { None }
+}
+
+fn like(texts: TextLanes<'_>, patterns: TextLanes<'_>, rows: &mut CallRows<'_>, out: &mut [u64]) {
+    let (fuel, mut is_over) = (rows.limits.fuel, watch(rows.limits.control));
+    let is_paid = |text_bytes: usize, pattern: &str| text_bytes.saturating_mul(pattern.len()) as u64 <= fuel;
+    let TextLanes::All(source) = patterns else {
+        return rows.values(out, |row| {
+            let (text, pattern) = (texts.at(row), patterns.at(row));
+            (is_paid(text.len(), pattern) && !is_over()).then(|| LikePattern::new(pattern).matches(text).into())
+        });
+    };
+    let pattern = LikePattern::new(source);
+    match (texts, pattern.required()) {
+        // One search through the buffer is faster than one for each row, and finds the few rows that can match.
+        (TextLanes::Each(all @ Texts::Plain(list)), Some(finder)) if is_paid(all.longest(), source) => {
+            let (buffer, spans) = list.parts();
+            // No occurrence of the literal starts in this range.
+            let mut free = 0..0;
+            rows.values(out, |row| {
+                let (start, end) = spans[row];
+                if start < end && (start < free.start || start >= free.end) {
+                    free = start..finder.find(&buffer.as_bytes()[start..]).map_or(buffer.len(), |at| start + at);
+                }
+                Some((free.end < end && pattern.matches(list.get(row))).into())
+            });
+        }
+        _ => rows.values(out, |row| {
+            let text = texts.at(row);
+            (is_paid(text.len(), source) && !is_over()).then(|| pattern.matches(text).into())
+        }),
+    }
+}
+
+fn to_texts(kernel: TextKernel, arguments: Arguments<'_>, rows: &mut CallRows<'_>, out: &mut Texts) {
+    let (a, b) = (arguments.text(0), arguments.text(1));
+    match kernel {
+        TextKernel::Concat => rows.texts(out, |row, buffer| {
+            buffer.push_str(a.at(row));
+            push(buffer, b.at(row))
+        }),
+        TextKernel::Lowercase => {
+            rows.texts(out, |row, buffer| {
+                push_in_case(buffer, a.at(row), str::make_ascii_lowercase, str::to_lowercase)
+            });
+        }
+        TextKernel::Uppercase => {
+            rows.texts(out, |row, buffer| {
+                push_in_case(buffer, a.at(row), str::make_ascii_uppercase, str::to_uppercase)
+            });
+        }
+        TextKernel::Trim => rows.texts(out, |row, buffer| push(buffer, a.at(row).trim())),
+        TextKernel::Left => {
+            rows.texts(out, |row, buffer| push(buffer, text::left(a.at(row), arguments.count(1, row)?)))
+        }
+        TextKernel::Right => {
+            rows.texts(out, |row, buffer| push(buffer, text::right(a.at(row), arguments.count(1, row)?)))
+        }
+        TextKernel::Substring => rows.texts(out, |row, buffer| {
+            let text = a.at(row);
+            let end = if arguments.int(2).is_some() { arguments.count(2, row)? } else { text.len() };
+            push(buffer, text.get(arguments.count(1, row)?..end)?)
+        }),
+        TextKernel::Part => rows.texts(out, |row, buffer| {
+            let separator = Some(b.at(row)).filter(|separator| !separator.is_empty())?;
+            push(buffer, text::part(a.at(row), separator, arguments.int(2)?.at(row).cast_signed())?)
+        }),
+        TextKernel::Replace => {
+            let (finder, to, bytes_max) = (finder_of(b), arguments.text(2), rows.limits.text_bytes);
+            rows.texts(out, |row, buffer| {
+                let (mut rest, from, start) = (a.at(row), b.at(row), buffer.len());
+                let find =
+                    |rest: &str| finder.as_ref().map_or_else(|| rest.find(from), |own| own.find(rest.as_bytes()));
+                while let Some(at) = find(rest).filter(|_| !from.is_empty()) {
+                    (buffer.len() - start <= bytes_max).then_some(())?;
+                    buffer.push_str(&rest[..at]);
+                    buffer.push_str(to.at(row));
+                    rest = &rest[at + from.len()..];
+                }
+                push(buffer, rest)
+            });
+        }
+        _ => unreachable!("the other kernels give no strings"),
+    }
+}
+
+#[inline(always)]
+fn push(buffer: &mut String, text: &str) -> Option<()> {
+    buffer.push_str(text);
+    Some(())
+}
+
+#[inline(always)]
+fn push_in_case(buffer: &mut String, text: &str, ascii: fn(&mut str), any: fn(&str) -> String) -> Option<()> {
+    if !text.is_ascii() {
+        return push(buffer, &any(text));
+    }
+    let start = buffer.len();
+    buffer.push_str(text);
+    ascii(&mut buffer[start..]);
+    Some(())
+}

@@ -1,0 +1,313 @@
+//! Runs operations on strings over a block.
+//!
+//! A row in which an operation fails, or builds a long string, is marked, and the tree-walking evaluator decides it. So
+//! nothing here has to give an error, or to count fuel exactly.
+
+mod kernels;
+
+use super::lanes::Lanes;
+use super::wide::DecimalLanes;
+use quipu_formula::ValueRef;
+use quipu_formula::typed::{BodyCall, ExpensiveFunction, RegisterType, TextTest};
+use quipu_kernel::control::RunControl;
+use quipu_spec::block::{TextList, Texts};
+use quipu_spec::decimal::Decimal;
+use quipu_spec::job::Scalar;
+use std::sync::Arc;
+
+/// The bytes of strings that one formula may build for a block. The rows beyond them are marked.
+pub(super) const BLOCK_BYTES_MAX: usize = 8 << 20;
+/// Rows between two checks whether the run is over: each takes a millisecond at most.
+const ROWS_UNCHECKED: usize = 64;
+
+/// A string operand.
+#[derive(Clone, Copy)]
+pub(super) enum TextLanes<'a> {
+    Each(&'a Texts),
+    All(&'a str),
+}
+
+impl<'a> TextLanes<'a> {
+    #[inline(always)]
+    fn at(self, row: usize) -> &'a str {
+        match self {
+            Self::Each(texts) => &texts[row],
+            Self::All(text) => text,
+        }
+    }
+
+    /// Returns the first `rows` rows as a column.
+    pub(super) fn to_column(self, rows: usize) -> Texts {
+        match self {
+            Self::Each(texts) if texts.len() == rows => texts.clone(),
+            Self::Each(texts) => texts.iter().take(rows).collect(),
+            Self::All(text) => Texts::Coded { dictionary: Arc::new([text].iter().collect()), codes: vec![0; rows] },
+        }
+    }
+}
+
+/// An argument of a call.
+#[derive(Clone, Copy)]
+pub(super) enum Operand<'a> {
+    Bits(RegisterType, Lanes<'a>),
+    Decimal(DecimalLanes<'a>),
+    Text(TextLanes<'a>),
+}
+
+impl<'a> Operand<'a> {
+    fn is_constant(self) -> bool {
+        matches!(
+            self,
+            Self::Bits(_, Lanes::All(_)) | Self::Decimal(DecimalLanes::All(_)) | Self::Text(TextLanes::All(_))
+        )
+    }
+
+    fn at(self, row: usize) -> ValueRef<'a> {
+        match self {
+            Self::Text(texts) => ValueRef::String(texts.at(row)),
+            Self::Decimal(decimals) => ValueRef::Decimal(decimals.at(row)),
+            Self::Bits(RegisterType::Float, bits) => ValueRef::Float(f64::from_bits(bits.at(row))),
+            Self::Bits(RegisterType::Boolean, bits) => ValueRef::Boolean(bits.at(row) != 0),
+            Self::Bits(RegisterType::Date, bits) => ValueRef::Date(bits.at(row).cast_signed()),
+            Self::Bits(RegisterType::Timestamp, bits) => ValueRef::Timestamp(bits.at(row).cast_signed()),
+            Self::Bits(_, bits) => ValueRef::Int(bits.at(row).cast_signed()),
+        }
+    }
+}
+
+/// Where the values of a call go.
+pub(super) enum Target<'a> {
+    Bits(RegisterType, &'a mut [u64]),
+    Decimal(&'a mut [Decimal]),
+    Text(&'a mut Texts),
+}
+
+/// What a call may use.
+#[derive(Clone, Copy)]
+pub(super) struct TextLimits<'a> {
+    /// The fuel of the call in one row.
+    pub(super) fuel: u64,
+    /// The longest string that it may build.
+    pub(super) text_bytes: usize,
+    /// The bytes of all strings that it may build.
+    pub(super) block_bytes: usize,
+    pub(super) control: Option<&'a RunControl>,
+}
+
+/// The rows of a call.
+struct CallRows<'a> {
+    limits: TextLimits<'a>,
+    /// Not 0 for a row that is not computed.
+    skipped: &'a [u64],
+    failed: Vec<usize>,
+}
+
+impl CallRows<'_> {
+    /// Writes the value of each row; one without a value has failed.
+    #[inline(always)]
+    fn values<T>(&mut self, out: &mut [T], mut of: impl FnMut(usize) -> Option<T>) {
+        for (row, (out, _)) in out.iter_mut().zip(self.skipped).enumerate().filter(|(_, (_, skipped))| **skipped == 0) {
+            match of(row) {
+                Some(value) => *out = value,
+                None => self.failed.push(row),
+            }
+        }
+    }
+
+    /// The same for strings, which `write` appends to a buffer.
+    #[inline(always)]
+    fn texts(&mut self, out: &mut Texts, mut write: impl FnMut(usize, &mut String) -> Option<()>) {
+        out.clear();
+        let (out, TextLimits { text_bytes, block_bytes, .. }) = (out.plain(), self.limits);
+        for (row, skipped) in self.skipped.iter().enumerate() {
+            let fits = |buffer: &mut String| {
+                let start = buffer.len();
+                *skipped != 0
+                    || (start < block_bytes && write(row, buffer).is_some() && buffer.len() - start <= text_bytes)
+            };
+            if !out.push_with(fits) {
+                self.failed.push(row);
+            }
+        }
+    }
+}
+
+/// Returns a function that says whether the run is over, and looks only every few calls. The values of a run that is
+/// over are not used.
+fn watch(control: Option<&RunControl>) -> impl FnMut() -> bool {
+    let (mut calls, mut is_over) = (0_usize, false);
+    move || {
+        calls += 1;
+        is_over |= calls.is_multiple_of(ROWS_UNCHECKED) && control.is_some_and(|control| control.check().is_err());
+        is_over
+    }
+}
+
+/// Calls a function in the rows that are not `skipped`. Returns the rows that get no value.
+pub(super) fn call(
+    function: ExpensiveFunction,
+    arguments: &[Operand<'_>],
+    skipped: &[u64],
+    limits: TextLimits<'_>,
+    target: Target<'_>,
+) -> Vec<usize> {
+    let combinations = Combinations::of(arguments, skipped).filter(|_| !matches!(target, Target::Decimal(_)));
+    let Some(Combinations { count, columns, codes }) = combinations else {
+        return call_rows(function, arguments, skipped, limits, target);
+    };
+    let mut columns = columns.iter();
+    let combined = |argument: &Operand<'_>| match *argument {
+        Operand::Text(TextLanes::Each(_)) => columns.next().map(|column| Operand::Text(TextLanes::Each(column))),
+        _ => None,
+    };
+    let combined: Vec<Option<Operand<'_>>> = arguments.iter().map(combined).collect();
+    let arguments: Vec<Operand<'_>> =
+        combined.iter().zip(arguments).map(|(own, constant)| own.unwrap_or(*constant)).collect();
+    let run = |target: Target<'_>| call_rows(function, &arguments, &vec![0; count], limits, target);
+    let mut results = Texts::default();
+    let (failed, text_target) = match target {
+        Target::Bits(ty, out) => {
+            let mut values = vec![0; count];
+            let failed = run(Target::Bits(ty, &mut values));
+            out.iter_mut().zip(&codes).for_each(|(out, code)| *out = values[*code as usize]);
+            (failed, None)
+        }
+        Target::Text(out) => (run(Target::Text(&mut results)), Some(out)),
+        Target::Decimal(_) => unreachable!("decimals are computed row by row"),
+    };
+    let has_failed = |row: &usize| skipped[*row] == 0 && failed.binary_search(&(codes[*row] as usize)).is_ok();
+    let failed = if failed.is_empty() { Vec::new() } else { (0..skipped.len()).filter(has_failed).collect() };
+    if let Some(out) = text_target {
+        *out = Texts::Coded { dictionary: Arc::new(std::mem::take(results.plain())), codes };
+    }
+    failed
+}
+
+/// Every combination of the dictionary entries of a call's arguments.
+struct Combinations {
+    count: usize,
+    /// For each argument that is not constant, its string in each combination.
+    columns: Vec<Texts>,
+    /// The combination of each row.
+    codes: Vec<u32>,
+}
+
+impl Combinations {
+    /// `None` unless all arguments are constant or dictionary-encoded, and have fewer combinations than there are rows.
+    fn of(arguments: &[Operand<'_>], skipped: &[u64]) -> Option<Self> {
+        let mut coded = Vec::new();
+        for argument in arguments.iter().filter(|argument| !argument.is_constant()) {
+            let Operand::Text(TextLanes::Each(Texts::Coded { dictionary, codes })) = argument else { return None };
+            coded.push((dictionary, codes));
+        }
+        let count = coded.iter().try_fold(1_usize, |count, (dictionary, _)| count.checked_mul(dictionary.len()))?;
+        if count >= skipped.iter().filter(|skipped| **skipped == 0).count() {
+            return None;
+        }
+        let (mut columns, mut combined, mut stride) = (Vec::new(), vec![0_u32; skipped.len()], 1);
+        for (dictionary, codes) in coded {
+            let size = dictionary.len() as u32;
+            let entries = (0..count as u32).map(|combination| combination / stride % size).collect();
+            columns.push(Texts::Coded { dictionary: Arc::clone(dictionary), codes: entries });
+            combined.iter_mut().zip(codes).for_each(|(all, code)| *all = all.wrapping_add(code.wrapping_mul(stride)));
+            stride *= size;
+        }
+        Some(Self { count, columns, codes: combined })
+    }
+}
+
+fn call_rows(
+    function: ExpensiveFunction,
+    arguments: &[Operand<'_>],
+    skipped: &[u64],
+    limits: TextLimits<'_>,
+    target: Target<'_>,
+) -> Vec<usize> {
+    let mut rows = CallRows { limits, skipped, failed: Vec::new() };
+    match function {
+        ExpensiveFunction::Text(kernel) => kernels::run(kernel, arguments, &mut rows, target),
+        ExpensiveFunction::Body(function) => call_body(function, arguments, &mut rows, target),
+        ExpensiveFunction::Module(_) | ExpensiveFunction::Distribution(_) => unreachable!("they take no strings"),
+    }
+    rows.failed
+}
+
+fn call_body(function: u16, arguments: &[Operand<'_>], rows: &mut CallRows<'_>, target: Target<'_>) {
+    let mut body = BodyCall::new(function, arguments.len(), rows.limits.fuel, rows.limits.text_bytes);
+    let mut is_over = watch(rows.limits.control);
+    let mut value = |row: usize| {
+        arguments.iter().enumerate().for_each(|(index, argument)| body.set(index, argument.at(row)));
+        if is_over() { None } else { body.call() }
+    };
+    match target {
+        Target::Text(out) => rows.texts(out, |row, buffer| {
+            let Scalar::String(text) = value(row)? else { return None };
+            buffer.push_str(&text);
+            Some(())
+        }),
+        Target::Decimal(out) => {
+            rows.values(out, |row| if let Scalar::Decimal(decimal) = value(row)? { Some(decimal) } else { None });
+        }
+        Target::Bits(ty, out) => rows.values(out, |row| match (ty, value(row)?) {
+            (RegisterType::Int, Scalar::Int(int))
+            | (RegisterType::Date, Scalar::Date(int))
+            | (RegisterType::Timestamp, Scalar::Timestamp(int)) => Some(int.cast_unsigned()),
+            (RegisterType::Float, Scalar::Float(float)) => Some(float.to_bits()),
+            (RegisterType::Boolean, Scalar::Boolean(boolean)) => Some(boolean.into()),
+            _ => None,
+        }),
+    }
+}
+
+/// Writes `yes` where the condition is true and `no` elsewhere. Returns the rows that get no value.
+pub(super) fn select(
+    condition: Lanes<'_>,
+    [yes, no]: [TextLanes<'_>; 2],
+    len: usize,
+    limits: TextLimits<'_>,
+    out: &mut Texts,
+) -> Vec<usize> {
+    let is_small = |branch: &TextLanes<'_>| match branch {
+        TextLanes::Each(Texts::Coded { dictionary, .. }) => {
+            dictionary.len() < len && 2 * dictionary.memory_bytes() < limits.block_bytes
+        }
+        TextLanes::Each(Texts::Plain(_)) => false,
+        TextLanes::All(_) => true,
+    };
+    if [yes, no].iter().all(is_small) {
+        let mut dictionary = TextList::default();
+        let [yes, no] = [yes, no].map(|branch| {
+            let first = dictionary.len() as u32;
+            if let TextLanes::Each(Texts::Coded { dictionary: own, codes }) = branch {
+                dictionary.append(own);
+                return (first, &codes[..]);
+            }
+            dictionary.push(branch.at(0));
+            (first, &[][..])
+        });
+        let code = |row| {
+            let (first, codes) = if condition.at(row) == 0 { no } else { yes };
+            first + codes.get(row).copied().unwrap_or(0)
+        };
+        *out = Texts::Coded { dictionary: Arc::new(dictionary), codes: (0..len).map(code).collect() };
+        return Vec::new();
+    }
+    let mut rows = CallRows { limits, skipped: &vec![0; len], failed: Vec::new() };
+    rows.texts(out, |row, buffer| {
+        buffer.push_str(if condition.at(row) == 0 { no.at(row) } else { yes.at(row) });
+        Some(())
+    });
+    rows.failed
+}
+
+/// Answers a test for the first `len` rows.
+pub(super) fn answer(test: &TextTest, texts: &Texts, len: usize, answers: &mut Vec<u64>) {
+    answers.clear();
+    match texts {
+        Texts::Coded { dictionary, codes } if dictionary.len() < len => {
+            let of_entries: Vec<u64> = dictionary.iter().map(|text| test.holds(text).into()).collect();
+            answers.extend(codes[..len].iter().map(|code| of_entries[*code as usize]));
+        }
+        _ => answers.extend(texts.iter().take(len).map(|text| u64::from(test.holds(text)))),
+    }
+}

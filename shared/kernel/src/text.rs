@@ -1,0 +1,177 @@
+//! String functions that allocate nothing. The tree-walking evaluator and the column kernels share them.
+
+use memchr::memmem::Finder;
+
+/// The first `count` characters.
+#[inline]
+pub fn left(text: &str, count: usize) -> &str {
+    match text.get(..count) {
+        Some(start) if start.is_ascii() => start,
+        _ => &text[..text.char_indices().nth(count).map_or(text.len(), |(at, _)| at)],
+    }
+}
+
+/// The last `count` characters.
+#[inline]
+pub fn right(text: &str, count: usize) -> &str {
+    let Some(before) = count.checked_sub(1) else { return "" };
+    &text[text.char_indices().rev().nth(before).map_or(0, |(at, _)| at)..]
+}
+
+/// A part of a split string, counted from 1 or backwards from -1; empty if there are fewer. `None` for part 0.
+pub fn part<'t>(text: &'t str, separator: &str, number: i64) -> Option<&'t str> {
+    let steps = usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX).checked_sub(1)?;
+    let mut characters = separator.chars();
+    // A search for a character needs no set-up.
+    let found = match (characters.next(), characters.next(), number > 0) {
+        (Some(only), None, true) => text.split(only).nth(steps),
+        (Some(only), None, false) => text.rsplit(only).nth(steps),
+        (.., true) => text.split(separator).nth(steps),
+        (.., false) => text.rsplit(separator).nth(steps),
+    };
+    Some(found.unwrap_or_default())
+}
+
+/// A compiled pattern of SQL's `LIKE`: `%` stands for any characters, `_` for one, and a backslash escapes the next one.
+#[derive(Debug)]
+pub struct LikePattern(LikeForm);
+
+#[derive(Debug)]
+enum LikeForm {
+    /// No wildcard.
+    Equal(String),
+    /// Literals between `%`.
+    Literals {
+        prefix: String,
+        inner: Vec<Finder<'static>>,
+        suffix: String,
+    },
+    General(Vec<LikeToken>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum LikeToken {
+    Any,
+    One,
+    Exactly(char),
+}
+
+/// A searcher takes some 300 bytes, so a pattern with more literals is matched character by character.
+const LITERALS_MAX: usize = 16;
+
+impl LikePattern {
+    /// Compiles a pattern. Every string is a valid one.
+    pub fn new(pattern: &str) -> Self {
+        let tokens = like_tokens(pattern);
+        let parts = || tokens.split(|token| *token == LikeToken::Any);
+        if tokens.contains(&LikeToken::One) || parts().count() > LITERALS_MAX {
+            return Self(LikeForm::General(tokens));
+        }
+        let character = |token: &LikeToken| if let LikeToken::Exactly(own) = token { Some(*own) } else { None };
+        let mut literals = parts().map(|part| part.iter().filter_map(character).collect::<String>());
+        let prefix = literals.next().unwrap_or_default();
+        let Some(suffix) = literals.next_back() else { return Self(LikeForm::Equal(prefix)) };
+        let inner = literals.map(|literal| Finder::new(&literal).into_owned()).collect();
+        Self(LikeForm::Literals { prefix, inner, suffix })
+    }
+
+    /// Whether the whole text matches.
+    #[inline]
+    pub fn matches(&self, text: &str) -> bool {
+        match &self.0 {
+            LikeForm::Equal(literal) => text == literal,
+            LikeForm::Literals { prefix, inner, suffix } => {
+                let rest = text.strip_prefix(prefix.as_str()).and_then(|rest| rest.strip_suffix(suffix.as_str()));
+                let found = |rest: &str| {
+                    let mut rest = rest.as_bytes();
+                    inner
+                        .iter()
+                        .all(|finder| finder.find(rest).map(|at| rest = &rest[at + finder.needle().len()..]).is_some())
+                };
+                rest.is_some_and(found)
+            }
+            LikeForm::General(tokens) => matches_tokens(text, tokens),
+        }
+    }
+
+    /// A searcher for the longest literal between two `%`. A text without that literal does not match.
+    pub fn required(&self) -> Option<&Finder<'static>> {
+        let LikeForm::Literals { inner, .. } = &self.0 else { return None };
+        inner.iter().max_by_key(|finder| finder.needle().len()).filter(|finder| !finder.needle().is_empty())
+    }
+}
+
+fn like_tokens(pattern: &str) -> Vec<LikeToken> {
+    let mut characters = pattern.chars();
+    let mut tokens = Vec::with_capacity(pattern.len());
+    while let Some(character) = characters.next() {
+        tokens.push(match character {
+            '%' => LikeToken::Any,
+            '_' => LikeToken::One,
+            '\\' => LikeToken::Exactly(characters.next().unwrap_or('\\')),
+            _ => LikeToken::Exactly(character),
+        });
+    }
+    tokens
+}
+
+/// Lets each `%` take as little as possible, and backtracks to the last one where the rest does not match.
+fn matches_tokens(text: &str, pattern: &[LikeToken]) -> bool {
+    let (mut rest, mut token) = (text.chars(), 0);
+    // The token after the last `%`, and the text at which it was tried.
+    let mut last = None;
+    while let Some(character) = rest.clone().next() {
+        match (pattern.get(token), &mut last) {
+            (Some(LikeToken::Any), _) => {
+                token += 1;
+                last = Some((token, rest.clone()));
+            }
+            (Some(expected), _) if *expected == LikeToken::One || *expected == LikeToken::Exactly(character) => {
+                rest.next();
+                token += 1;
+            }
+            (_, Some((after, tried))) => {
+                tried.next();
+                (rest, token) = (tried.clone(), *after);
+            }
+            (_, None) => return false,
+        }
+    }
+    pattern[token..].iter().all(|token| *token == LikeToken::Any)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The definition of `LIKE`, by recursion.
+    fn is_like(text: &[char], pattern: &[LikeToken]) -> bool {
+        match (pattern, text) {
+            ([], _) => text.is_empty(),
+            ([LikeToken::Any, more @ ..], _) => (0..=text.len()).any(|skipped| is_like(&text[skipped..], more)),
+            ([token, more @ ..], [first, rest @ ..]) => {
+                [LikeToken::One, LikeToken::Exactly(*first)].contains(token) && is_like(rest, more)
+            }
+            (_, []) => false,
+        }
+    }
+
+    #[test]
+    fn like_agrees_with_its_definition() {
+        let words = |letters: &[char], longest: u32| {
+            let word = |len, number: usize| {
+                (0..len).map(|at| letters[number / letters.len().pow(at) % letters.len()]).collect()
+            };
+            (0..=longest)
+                .flat_map(|len| (0..letters.len().pow(len)).map(move |number| word(len, number)))
+                .collect::<Vec<String>>()
+        };
+        let texts = words(&['a', 'é', '%'], 4);
+        for pattern in words(&['a', 'é', '%', '_', '\\'], 5) {
+            let (compiled, tokens) = (LikePattern::new(&pattern), like_tokens(&pattern));
+            for text in &texts {
+                assert_eq!(compiled.matches(text), is_like(&Vec::from_iter(text.chars()), &tokens), "{text} {pattern}");
+            }
+        }
+    }
+}

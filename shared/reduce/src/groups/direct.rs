@@ -1,0 +1,157 @@
+//! Finds groups without hashing: keys that are dictionary codes, booleans or ints of a small range index an array.
+//!
+//! The array is only a cache of the hash table. It is kept for as long as the blocks have the same dictionaries and
+//! stay in its ranges.
+
+use crate::aggregators::NO_GROUP;
+use crate::key_column::KeyColumn;
+use quipu_kernel::columns::bounds;
+use quipu_spec::block::{Column, Decimals, RowState, TextList, Texts};
+use std::sync::Arc;
+
+/// The array fits in the second level of cache.
+const CELLS_MAX: usize = 1 << 18;
+/// A new array may have this many cells for each row of its first block: clearing more would cost more than hashing.
+const CELLS_PER_ROW: usize = 1024;
+/// A cell whose group is being looked up.
+const PENDING: u32 = NO_GROUP - 1;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct DirectIndex {
+    axes: Vec<Axis>,
+    /// The group of each combination of keys, and a last cell for rows that are left out.
+    cells: Vec<u32>,
+}
+
+/// The values of one key that the array has cells for. One more cell stands for null.
+#[derive(Clone, Debug)]
+enum Axis {
+    Dictionary(Arc<TextList>),
+    /// Ints, or the units of decimals of a scale.
+    Range {
+        low: i64,
+        len: usize,
+        scale: u8,
+    },
+    Boolean,
+}
+
+impl Axis {
+    fn of(column: &Column) -> Option<Self> {
+        let (ints, scale) = match column {
+            Column::String(Texts::Coded { dictionary, .. }) => return Some(Self::Dictionary(Arc::clone(dictionary))),
+            Column::Boolean(_) => return Some(Self::Boolean),
+            _ => ints_of(column)?,
+        };
+        let (low, high) = bounds(ints);
+        let len = usize::try_from(high.checked_sub(low)?).ok().filter(|len| *len < CELLS_MAX)? + 1;
+        Some(Self::Range { low, len, scale })
+    }
+
+    fn cells(&self) -> usize {
+        1 + match self {
+            Self::Dictionary(dictionary) => dictionary.len(),
+            Self::Range { len, .. } => *len,
+            Self::Boolean => 2,
+        }
+    }
+
+    fn covers(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Dictionary(own), Self::Dictionary(other)) => Arc::ptr_eq(own, other),
+            (Self::Range { low, len, scale }, Self::Range { low: first, len: count, scale: same }) => {
+                scale == same && low <= first && first.abs_diff(*low).saturating_add(*count as u64) <= *len as u64
+            }
+            (Self::Boolean, Self::Boolean) => true,
+            _ => false,
+        }
+    }
+
+    /// Adds a margin to a range, for the values that later blocks will probably have.
+    fn widened(self) -> Self {
+        let Self::Range { low, len, scale } = self else { return self };
+        let margin = len / 32;
+        low.checked_sub(margin as i64).map_or(self, |low| Self::Range { low, len: len + 2 * margin, scale })
+    }
+
+    /// Extends the cell of each row by this axis.
+    fn extend(&self, key: &KeyColumn<'_>, cells: &mut [u32]) {
+        #[inline(always)]
+        fn each<T>(cells: &mut [u32], size: u32, values: &[T], nulls: Option<&[bool]>, code: impl Fn(&T) -> u32) {
+            let extend = |cell: &mut u32, code: u32| *cell = cell.wrapping_mul(size).wrapping_add(code);
+            let rows = cells.iter_mut().zip(values);
+            match nulls {
+                None => rows.for_each(|(cell, value)| extend(cell, code(value))),
+                Some(nulls) => rows
+                    .zip(nulls)
+                    .for_each(|((cell, value), null)| extend(cell, if *null { size - 1 } else { code(value) })),
+            }
+        }
+        let size = self.cells() as u32;
+        match (self, key.column, ints_of(key.column)) {
+            (_, Column::String(Texts::Coded { codes, .. }), _) => each(cells, size, codes, key.nulls, |code| *code),
+            (_, Column::Boolean(all), _) => each(cells, size, all, key.nulls, |value| (*value).into()),
+            (Self::Range { low, .. }, _, Some((ints, _))) => {
+                each(cells, size, ints, key.nulls, |int| int.wrapping_sub(*low) as u32);
+            }
+            _ => unreachable!("the axis covers the column"),
+        }
+    }
+}
+
+fn ints_of(column: &Column) -> Option<(&[i64], u8)> {
+    match column {
+        Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints) => Some((ints, 0)),
+        Column::Decimal(Decimals::Scaled { units, scale }) => Some((units, *scale)),
+        _ => None,
+    }
+}
+
+impl DirectIndex {
+    /// Returns the cell of each row, or `None` if the keys are not suitable.
+    pub(super) fn cells_of(&mut self, keys: &[KeyColumn<'_>], states: &[RowState]) -> Option<Vec<u32>> {
+        let axes: Vec<Axis> = keys.iter().map(|key| Axis::of(key.column)).collect::<Option<_>>()?;
+        if self.axes.len() != axes.len() || !self.axes.iter().zip(&axes).all(|(own, other)| own.covers(other)) {
+            let axes: Vec<Axis> = axes.into_iter().map(Axis::widened).collect();
+            let cells = axes.iter().try_fold(1_usize, |cells, axis| cells.checked_mul(axis.cells()))?;
+            if cells > CELLS_MAX.min(CELLS_PER_ROW * states.len()) {
+                return None;
+            }
+            self.axes = axes;
+            self.cells.clear();
+            self.cells.resize(cells + 1, NO_GROUP);
+        }
+        let mut cells = vec![0; states.len()];
+        self.axes.iter().zip(keys).for_each(|(axis, key)| axis.extend(key, &mut cells));
+        let left_out = self.cells.len().checked_sub(1)? as u32;
+        for (cell, state) in cells.iter_mut().zip(states) {
+            *cell = if *state == RowState::Hole { left_out } else { *cell };
+        }
+        Some(cells)
+    }
+
+    /// Returns the group of each row. `look_up` gets the first row of each cell that has no group yet, and returns
+    /// their groups.
+    pub(super) fn groups_of(&mut self, cells: &[u32], look_up: impl FnOnce(&[usize]) -> Vec<u32>) -> Vec<u32> {
+        let known = |array: &[u32]| cells.iter().map(|cell| array[*cell as usize]).collect::<Vec<u32>>();
+        let (groups, left_out) = (known(&self.cells), self.cells.len() as u32 - 1);
+        let is_new = |any, (group, cell): (&u32, &u32)| any | (*group == NO_GROUP) & (*cell != left_out);
+        if !groups.iter().zip(cells).fold(false, is_new) {
+            return groups;
+        }
+        // Without a branch, which could not be predicted.
+        let (mut firsts, mut count) = (vec![0; cells.len() + 1], 0);
+        self.cells[left_out as usize] = PENDING;
+        for (row, cell) in cells.iter().enumerate() {
+            let group = &mut self.cells[*cell as usize];
+            firsts[count] = row;
+            count += usize::from(*group == NO_GROUP);
+            *group = PENDING.min(*group);
+        }
+        self.cells[left_out as usize] = NO_GROUP;
+        for (row, group) in firsts.iter().zip(look_up(&firsts[..count])) {
+            self.cells[cells[*row] as usize] = group;
+        }
+        known(&self.cells)
+    }
+}

@@ -1,0 +1,177 @@
+//! The values of one variable or formula in a block.
+
+use super::{Decimals, Texts};
+use crate::decimal::Decimal;
+use crate::job::{ColumnType, Scalar};
+use std::sync::Arc;
+
+/// A column of a block.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Column {
+    /// i64 values.
+    Int(Vec<i64>),
+    /// f64 values.
+    Float(Vec<f64>),
+    /// Booleans.
+    Boolean(Vec<bool>),
+    /// Text.
+    String(Texts),
+    /// Values of mixed types (results only).
+    Mixed(Vec<Scalar>),
+    /// Dates, as [`Scalar::Date`] counts.
+    Date(Vec<i64>),
+    /// Moments, as [`Scalar::Timestamp`] counts.
+    Timestamp(Vec<i64>),
+    /// Decimals.
+    Decimal(Decimals),
+}
+
+impl Column {
+    /// A column of this type without a value.
+    pub fn of_type(ty: ColumnType) -> Self {
+        match ty {
+            ColumnType::Int => Self::Int(Vec::new()),
+            ColumnType::Float => Self::Float(Vec::new()),
+            ColumnType::Boolean => Self::Boolean(Vec::new()),
+            ColumnType::String => Self::String(Texts::default()),
+            ColumnType::Date => Self::Date(Vec::new()),
+            ColumnType::Timestamp => Self::Timestamp(Vec::new()),
+            ColumnType::Decimal(scale) => Self::Decimal(Decimals::with_scale(scale)),
+        }
+    }
+
+    /// Moves the values of another column to the end of this one, which is mixed afterwards if their types differ.
+    pub fn append(&mut self, other: &mut Self) {
+        match (self, other) {
+            (Self::Int(all), Self::Int(more))
+            | (Self::Date(all), Self::Date(more))
+            | (Self::Timestamp(all), Self::Timestamp(more)) => all.append(more),
+            (Self::Float(all), Self::Float(more)) => all.append(more),
+            (Self::Boolean(all), Self::Boolean(more)) => all.append(more),
+            (Self::String(all), Self::String(more)) => all.append(&std::mem::take(more)),
+            (Self::Decimal(all), Self::Decimal(more)) => all.append(more),
+            (all, more) => {
+                let both = [&*all, &*more].into_iter();
+                *all = Self::Mixed(both.flat_map(|column| (0..column.len()).map(|row| column.get(row))).collect());
+                *more = Self::Mixed(Vec::new());
+            }
+        }
+    }
+
+    /// Number of values.
+    #[inline]
+    pub fn len(&self) -> usize {
+        match self {
+            Self::Int(v) | Self::Date(v) | Self::Timestamp(v) => v.len(),
+            Self::Float(v) => v.len(),
+            Self::Boolean(v) => v.len(),
+            Self::String(v) => v.len(),
+            Self::Mixed(v) => v.len(),
+            Self::Decimal(v) => v.len(),
+        }
+    }
+
+    /// Whether there is no value.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The value at `index`, counted from the block's first row.
+    #[inline]
+    pub fn get(&self, index: usize) -> Scalar {
+        match self {
+            Self::Int(v) => Scalar::Int(v[index]),
+            Self::Float(v) => Scalar::Float(v[index]),
+            Self::Boolean(v) => Scalar::Boolean(v[index]),
+            Self::String(v) => Scalar::String(v[index].to_owned()),
+            Self::Mixed(v) => v[index].clone(),
+            Self::Date(v) => Scalar::Date(v[index]),
+            Self::Timestamp(v) => Scalar::Timestamp(v[index]),
+            Self::Decimal(v) => Scalar::Decimal(v.get(index)),
+        }
+    }
+
+    /// Empties the column and makes it one of this type. It keeps its buffers if it has that type already.
+    pub fn reset(&mut self, ty: ColumnType) {
+        match (&mut *self, ty) {
+            (Self::Int(values), ColumnType::Int)
+            | (Self::Date(values), ColumnType::Date)
+            | (Self::Timestamp(values), ColumnType::Timestamp) => values.clear(),
+            (Self::Float(values), ColumnType::Float) => values.clear(),
+            (Self::Boolean(values), ColumnType::Boolean) => values.clear(),
+            (Self::String(texts), ColumnType::String) => texts.clear(),
+            (Self::Decimal(values), ColumnType::Decimal(scale)) => values.clear(scale),
+            _ => *self = Self::of_type(ty),
+        }
+    }
+
+    /// Keeps only the rows at `offsets`, which ascend.
+    pub fn keep(&mut self, offsets: &[u32]) {
+        match self {
+            Self::Int(values)
+            | Self::Date(values)
+            | Self::Timestamp(values)
+            | Self::Decimal(Decimals::Scaled { units: values, .. }) => keep_rows(values, offsets),
+            Self::Float(values) => keep_rows(values, offsets),
+            Self::Boolean(values) => keep_rows(values, offsets),
+            Self::String(texts) => texts.keep(offsets),
+            Self::Mixed(values) => keep_rows(values, offsets),
+            Self::Decimal(Decimals::Any(values)) => keep_rows(values, offsets),
+        }
+    }
+
+    /// The inverse of [`Self::keep`]: moves the values to `offsets` among `len` rows. The others get arbitrary values.
+    pub fn spread(&mut self, offsets: &[u32], len: usize) {
+        match self {
+            Self::Int(values)
+            | Self::Date(values)
+            | Self::Timestamp(values)
+            | Self::Decimal(Decimals::Scaled { units: values, .. }) => spread_rows(values, offsets, len, 0),
+            Self::Float(values) => spread_rows(values, offsets, len, 0.0),
+            Self::Boolean(values) => spread_rows(values, offsets, len, false),
+            Self::String(texts) => texts.spread(offsets, len),
+            Self::Mixed(values) => spread_rows(values, offsets, len, Scalar::Empty),
+            Self::Decimal(Decimals::Any(values)) => spread_rows(values, offsets, len, Decimal::ZERO),
+        }
+    }
+
+    /// Returns the values of these rows, which may repeat and come in any order.
+    pub fn gather(&self, rows: &[u32]) -> Self {
+        fn of<T: Clone>(values: &[T], rows: &[u32]) -> Vec<T> {
+            rows.iter().map(|row| values[*row as usize].clone()).collect()
+        }
+        match self {
+            Self::Int(values) => Self::Int(of(values, rows)),
+            Self::Date(values) => Self::Date(of(values, rows)),
+            Self::Timestamp(values) => Self::Timestamp(of(values, rows)),
+            Self::Float(values) => Self::Float(of(values, rows)),
+            Self::Boolean(values) => Self::Boolean(of(values, rows)),
+            Self::Mixed(values) => Self::Mixed(of(values, rows)),
+            Self::String(Texts::Coded { dictionary, codes }) => {
+                Self::String(Texts::Coded { dictionary: Arc::clone(dictionary), codes: of(codes, rows) })
+            }
+            Self::String(texts) => Self::String(rows.iter().map(|row| &texts[*row as usize]).collect()),
+            Self::Decimal(Decimals::Scaled { units, scale }) => {
+                Self::Decimal(Decimals::Scaled { units: of(units, rows), scale: *scale })
+            }
+            Self::Decimal(Decimals::Any(values)) => Self::Decimal(Decimals::Any(of(values, rows))),
+        }
+    }
+}
+
+/// Keeps only the values at `offsets`, which ascend.
+pub fn keep_rows<T: Clone>(values: &mut Vec<T>, offsets: &[u32]) {
+    let all = &mut values[..];
+    for (to, from) in offsets.iter().enumerate() {
+        all[to] = all[*from as usize].clone();
+    }
+    values.truncate(offsets.len());
+}
+
+/// Moves the values to `offsets`, which ascend, among `len` rows. The other rows get `filler`.
+pub fn spread_rows<T: Clone>(values: &mut Vec<T>, offsets: &[u32], len: usize, filler: T) {
+    values.resize(len, filler);
+    for (from, to) in offsets.iter().enumerate().rev() {
+        values.swap(from, *to as usize);
+    }
+}

@@ -1,0 +1,127 @@
+//! A column of decimals.
+
+use crate::decimal::Decimal;
+
+/// A column of decimals. Both forms mean the same; the first one is computed like a column of ints.
+#[derive(Clone, Debug)]
+pub enum Decimals {
+    /// Values that have one scale and fit in 64 bits.
+    Scaled {
+        /// Each value times `10^scale`.
+        units: Vec<i64>,
+        /// At most [`crate::decimal::DIGITS_MAX`].
+        scale: u8,
+    },
+    /// Any values, each with its own scale.
+    Any(Vec<Decimal>),
+}
+
+impl Default for Decimals {
+    fn default() -> Self {
+        Self::with_scale(None)
+    }
+}
+
+impl Decimals {
+    /// An empty column for values of this scale, if it is known.
+    pub fn with_scale(scale: Option<u8>) -> Self {
+        Self::Scaled { units: Vec::new(), scale: scale.unwrap_or(0) }
+    }
+
+    /// Makes it like [`Self::with_scale`], and keeps its buffer if it can.
+    pub fn clear(&mut self, scale: Option<u8>) {
+        self.units_mut(scale.unwrap_or(0)).clear();
+    }
+
+    /// Makes it a column of this scale and returns its units, which the caller overwrites.
+    pub fn units_mut(&mut self, scale: u8) -> &mut Vec<i64> {
+        let units = if let Self::Scaled { units, .. } = self { std::mem::take(units) } else { Vec::new() };
+        *self = Self::Scaled { units, scale };
+        let Self::Scaled { units, .. } = self else { unreachable!("it was just assigned") };
+        units
+    }
+
+    /// Converts the column to the general form and returns its values.
+    pub fn widen(&mut self) -> &mut Vec<Decimal> {
+        if let Self::Scaled { .. } = self {
+            *self = Self::Any(self.iter().collect());
+        }
+        let Self::Any(values) = self else { unreachable!("it was just assigned") };
+        values
+    }
+
+    /// The number of values.
+    #[inline]
+    pub fn len(&self) -> usize {
+        match self {
+            Self::Scaled { units, .. } => units.len(),
+            Self::Any(values) => values.len(),
+        }
+    }
+
+    /// Whether there is no value.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The value of a row.
+    #[inline]
+    pub fn get(&self, row: usize) -> Decimal {
+        match self {
+            Self::Scaled { units, scale } => Decimal::of_short(units[row], *scale),
+            Self::Any(values) => values[row],
+        }
+    }
+
+    /// The values in row order.
+    #[inline]
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = Decimal> + '_ {
+        (0..self.len()).map(|row| self.get(row))
+    }
+
+    /// Appends a value. The first one sets the scale.
+    #[inline]
+    pub fn push(&mut self, value: Decimal) {
+        if let Self::Scaled { units, scale } = self
+            && (*scale == value.scale() || units.is_empty())
+            && let Ok(short) = i64::try_from(value.units())
+        {
+            *scale = value.scale();
+            return units.push(short);
+        }
+        self.widen().push(value);
+    }
+
+    /// Appends an arbitrary value, for a row that has none.
+    #[inline]
+    pub fn push_filler(&mut self) {
+        match self {
+            Self::Scaled { units, .. } => units.push(0),
+            Self::Any(values) => values.push(Decimal::ZERO),
+        }
+    }
+
+    /// Moves the values of another column to the end of this one.
+    pub fn append(&mut self, other: &mut Self) {
+        match (self, other) {
+            (Self::Scaled { units, scale }, Self::Scaled { units: more, scale: same }) if scale == same => {
+                units.append(more);
+            }
+            (all, more) => std::mem::take(more).iter().for_each(|value| all.push(value)),
+        }
+    }
+}
+
+impl FromIterator<Decimal> for Decimals {
+    fn from_iter<I: IntoIterator<Item = Decimal>>(values: I) -> Self {
+        let mut all = Self::default();
+        values.into_iter().for_each(|value| all.push(value));
+        all
+    }
+}
+
+impl PartialEq for Decimals {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}

@@ -1,0 +1,304 @@
+//! A column of strings, without an allocation for each row.
+
+use super::{keep_rows, spread_rows};
+use std::ops::Index;
+use std::sync::Arc;
+
+/// Strings as spans of one buffer.
+#[derive(Clone, Debug, Default)]
+pub struct TextList {
+    buffer: String,
+    spans: Vec<(usize, usize)>,
+    /// No string is longer.
+    longest: usize,
+}
+
+impl TextList {
+    /// The number of strings.
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.spans.len()
+    }
+
+    /// Whether there is no string.
+    pub fn is_empty(&self) -> bool {
+        self.spans.is_empty()
+    }
+
+    /// The string at an index.
+    #[inline]
+    pub fn get(&self, index: usize) -> &str {
+        let (start, end) = self.spans[index];
+        &self.buffer[start..end]
+    }
+
+    /// The strings in order.
+    #[inline]
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &str> {
+        self.spans.iter().map(|(start, end)| &self.buffer[*start..*end])
+    }
+
+    /// The buffer, and the start and end of each string in it. Other bytes may lie between the strings.
+    pub fn parts(&self) -> (&str, &[(usize, usize)]) {
+        (&self.buffer, &self.spans)
+    }
+
+    /// The bytes that it uses.
+    #[inline]
+    pub fn memory_bytes(&self) -> usize {
+        self.buffer.len() + size_of_val(&*self.spans)
+    }
+
+    /// Removes all strings and keeps the buffers.
+    pub fn clear(&mut self) {
+        self.buffer.clear();
+        self.spans.clear();
+        self.longest = 0;
+    }
+
+    /// Appends a string.
+    #[inline]
+    pub fn push(&mut self, text: &str) {
+        self.push_with(|buffer| {
+            buffer.push_str(text);
+            true
+        });
+    }
+
+    /// Appends the string that `write` appends to the buffer. If `write` returns false, the string is empty instead.
+    #[inline]
+    pub fn push_with(&mut self, write: impl FnOnce(&mut String) -> bool) -> bool {
+        let start = self.buffer.len();
+        let is_written = write(&mut self.buffer);
+        if !is_written {
+            self.buffer.truncate(start);
+        }
+        self.longest = self.longest.max(self.buffer.len() - start);
+        self.spans.push((start, self.buffer.len()));
+        is_written
+    }
+
+    /// Appends spans of `text` with a single copy. They must start and end at its character boundaries.
+    pub fn extend_from_spans(&mut self, text: &str, spans: &[(usize, usize)]) {
+        let base = self.buffer.len();
+        self.buffer.push_str(text);
+        self.longest = spans.iter().map(|(start, end)| end - start).fold(self.longest, usize::max);
+        self.spans.extend(spans.iter().map(|(start, end)| (base + start, base + end)));
+    }
+
+    /// Appends the strings of another list.
+    pub fn append(&mut self, other: &Self) {
+        self.extend_from_spans(&other.buffer, &other.spans);
+    }
+}
+
+impl<S: AsRef<str>> FromIterator<S> for TextList {
+    fn from_iter<I: IntoIterator<Item = S>>(texts: I) -> Self {
+        let mut list = Self::default();
+        texts.into_iter().for_each(|text| list.push(text.as_ref()));
+        list
+    }
+}
+
+/// A column of strings. Both forms mean the same.
+#[derive(Clone, Debug)]
+pub enum Texts {
+    /// One string for each row.
+    Plain(TextList),
+    /// Dictionary-encoded strings.
+    Coded {
+        /// Never empty. It may hold a string twice, and strings that no row has.
+        dictionary: Arc<TextList>,
+        /// For each row, an index into the dictionary.
+        codes: Vec<u32>,
+    },
+}
+
+impl Default for Texts {
+    fn default() -> Self {
+        Self::Plain(TextList::default())
+    }
+}
+
+impl Texts {
+    /// The number of rows.
+    #[inline]
+    pub fn len(&self) -> usize {
+        match self {
+            Self::Plain(list) => list.len(),
+            Self::Coded { codes, .. } => codes.len(),
+        }
+    }
+
+    /// Whether there is no row.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The string of a row, if there is that row.
+    #[inline]
+    pub fn get(&self, row: usize) -> Option<&str> {
+        (row < self.len()).then(|| &self[row])
+    }
+
+    /// The strings in row order.
+    #[inline]
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &str> {
+        (0..self.len()).map(|row| &self[row])
+    }
+
+    /// An upper bound of the length of its strings, in bytes.
+    pub fn longest(&self) -> usize {
+        match self {
+            Self::Plain(list) => list.longest,
+            Self::Coded { dictionary, .. } => dictionary.longest,
+        }
+    }
+
+    /// The bytes that it uses, without those of a dictionary that it shares.
+    pub fn memory_bytes(&self) -> usize {
+        match self {
+            Self::Plain(list) => list.memory_bytes(),
+            Self::Coded { dictionary, codes } if Arc::strong_count(dictionary) > 1 => size_of_val(&**codes),
+            Self::Coded { dictionary, codes } => dictionary.memory_bytes() + size_of_val(&**codes),
+        }
+    }
+
+    /// Removes all rows.
+    pub fn clear(&mut self) {
+        match self {
+            Self::Plain(list) => list.clear(),
+            Self::Coded { .. } => *self = Self::default(),
+        }
+    }
+
+    /// Converts the column to one string for each row, and returns those.
+    #[inline]
+    pub fn plain(&mut self) -> &mut TextList {
+        if let Self::Coded { .. } = self {
+            *self = self.iter().collect();
+        }
+        let Self::Plain(list) = self else { unreachable!("it was just assigned") };
+        list
+    }
+
+    /// Appends a row.
+    #[inline]
+    pub fn push(&mut self, text: &str) {
+        self.plain().push(text);
+    }
+
+    /// Appends the rows of another column.
+    pub fn append(&mut self, other: &Self) {
+        match (&mut *self, other) {
+            (_, Self::Coded { dictionary, codes }) => self.append_coded(dictionary, codes),
+            (Self::Plain(list), Self::Plain(more)) => list.append(more),
+            (Self::Coded { .. }, Self::Plain(_)) => self.merge(other),
+        }
+    }
+
+    /// Appends rows of a dictionary.
+    pub fn append_coded(&mut self, dictionary: &Arc<TextList>, more: &[u32]) {
+        let coded = || Self::Coded { dictionary: Arc::clone(dictionary), codes: more.to_vec() };
+        match self {
+            Self::Coded { dictionary: own, codes } if Arc::ptr_eq(own, dictionary) => codes.extend_from_slice(more),
+            _ if self.is_empty() => *self = coded(),
+            _ => self.merge(&coded()),
+        }
+    }
+
+    /// Gives both columns one new dictionary.
+    fn merge(&mut self, other: &Self) {
+        let (mut list, mut codes) = (TextList::default(), Vec::new());
+        match self {
+            Self::Coded { dictionary, codes: own } if Arc::strong_count(dictionary) == 1 => {
+                (list, codes) = (std::mem::take(Arc::make_mut(dictionary)), std::mem::take(own));
+            }
+            _ => self.copy_into(&mut list, &mut codes),
+        }
+        other.copy_into(&mut list, &mut codes);
+        *self = if list.is_empty() { Self::default() } else { Self::Coded { dictionary: Arc::new(list), codes } };
+    }
+
+    /// Appends its rows to a dictionary and its codes. Copies either its own dictionary or its rows, whichever is smaller.
+    fn copy_into(&self, list: &mut TextList, codes: &mut Vec<u32>) {
+        let first = list.len() as u32;
+        let row_bytes = || self.iter().map(|text| text.len() + size_of::<(usize, usize)>()).sum();
+        match self {
+            Self::Coded { dictionary, codes: own } if dictionary.memory_bytes() < row_bytes() => {
+                list.append(dictionary);
+                return codes.extend(own.iter().map(|code| first + code));
+            }
+            Self::Coded { .. } => self.iter().for_each(|text| list.push(text)),
+            Self::Plain(own) => list.append(own),
+        }
+        codes.extend(first..list.len() as u32);
+    }
+
+    pub(super) fn keep(&mut self, offsets: &[u32]) {
+        match self {
+            Self::Plain(list) => keep_rows(&mut list.spans, offsets),
+            Self::Coded { codes, .. } => keep_rows(codes, offsets),
+        }
+    }
+
+    pub(super) fn spread(&mut self, offsets: &[u32], len: usize) {
+        match self {
+            Self::Plain(list) => spread_rows(&mut list.spans, offsets, len, (0, 0)),
+            Self::Coded { codes, .. } => spread_rows(codes, offsets, len, 0),
+        }
+    }
+}
+
+impl Index<usize> for Texts {
+    type Output = str;
+
+    #[inline]
+    fn index(&self, row: usize) -> &str {
+        match self {
+            Self::Plain(list) => list.get(row),
+            Self::Coded { dictionary, codes } => dictionary.get(codes[row] as usize),
+        }
+    }
+}
+
+impl<S: AsRef<str>> FromIterator<S> for Texts {
+    fn from_iter<I: IntoIterator<Item = S>>(texts: I) -> Self {
+        Self::Plain(texts.into_iter().collect())
+    }
+}
+
+impl PartialEq for Texts {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn coded(entries: &[&str], codes: &[u32]) -> Texts {
+        Texts::Coded { dictionary: Arc::new(entries.iter().collect()), codes: codes.to_vec() }
+    }
+
+    #[test]
+    fn append_keeps_rows_of_any_two_forms() {
+        let forms =
+            [Texts::default(), ["é", ""].iter().collect(), coded(&["a", "b"], &[1, 1, 0]), coded(&["c", "d"], &[1])];
+        for (first, second) in forms.iter().flat_map(|first| forms.iter().map(move |second| (first, second))) {
+            let mut both = first.clone();
+            both.append(second);
+            both.append(first);
+            assert_eq!(both, first.iter().chain(second.iter()).chain(first.iter()).collect());
+        }
+    }
+
+    #[test]
+    fn append_copies_a_repeated_string_once() {
+        let long = "x".repeat(10_000);
+        let mut texts = coded(&[&long], &[0; 100]);
+        texts.append(&coded(&[&long], &[0; 100]));
+        assert!(texts.memory_bytes() < 3 * long.len());
+    }
+}

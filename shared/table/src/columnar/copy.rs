@@ -1,0 +1,102 @@
+//! Copies the column chunks of a Parquet file into an output without decoding them.
+//!
+//! The output then has the row groups of the input. Which columns are copied depends only on the footer, so that all
+//! shards decide alike.
+
+use super::parquet_file::ParquetFile;
+use super::{ColumnarFile, parquet_schemas, with_parquet_units};
+use crate::TableError;
+use crate::render::OutputCell;
+use arrow_schema::{DataType, Schema};
+use bytes::Bytes;
+use parquet::basic::Compression;
+use parquet::file::metadata::ColumnChunkMetaData;
+use parquet::schema::types::ColumnDescriptor;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Smaller row groups, on average, are encoded again as larger ones.
+const GROUP_ROWS_MIN: u64 = 16_384;
+/// A shard holds whole row groups of the output in memory.
+const GROUP_BYTES_MAX: i64 = 64 << 20;
+const GROUP_ROWS_MAX: i64 = 2 << 20;
+
+/// The columns of an output that are copied from its input.
+#[derive(Clone, Debug)]
+pub struct ChunkCopy {
+    file: Arc<ParquetFile>,
+    /// For each column of the output, the leaf of the input that it is copied from.
+    leaves: Vec<Option<usize>>,
+}
+
+impl ChunkCopy {
+    /// For an output that has these cells and types, and every row of the file. `None` if nothing can be copied.
+    pub fn new(file: &ColumnarFile, cells: &[OutputCell], types: &Schema) -> Option<Self> {
+        let file = file.parquet()?;
+        let groups = file.metadata().row_groups();
+        let (_, written) = parquet_schemas(types).ok()?;
+        let is_flat = types.fields().iter().all(|field| !field.data_type().is_nested());
+        (is_flat && file.rows() >= GROUP_ROWS_MIN * groups.len().max(1) as u64).then_some(())?;
+        let leaf = |(place, cell): (usize, &OutputCell)| {
+            let (OutputCell::Input(column), field) = (*cell, types.fields().get(place)?) else { return None };
+            let leaf = file.leaf_of(column).filter(|_| with_parquet_units(field).data_type() == field.data_type())?;
+            let stored = file.metadata().file_metadata().schema_descr().column(leaf);
+            let is_snappy = groups.iter().all(|group| group.column(leaf).compression() == Compression::SNAPPY);
+            (is_snappy && is_alike(&stored, &written.column(place), field.data_type())).then_some(leaf)
+        };
+        let leaves: Vec<Option<usize>> = cells.iter().enumerate().map(leaf).collect();
+        let is_small = groups.iter().all(|group| {
+            let bytes = |cell: &OutputCell| match cell {
+                OutputCell::Input(column) => {
+                    file.leaf_of(*column).map_or(0, |leaf| group.column(leaf).compressed_size())
+                }
+                OutputCell::Computed(_) => 0,
+            };
+            group.num_rows() <= GROUP_ROWS_MAX
+                && cells.iter().map(bytes).fold(0, i64::saturating_add) <= GROUP_BYTES_MAX
+        });
+        (is_small && leaves.iter().any(Option::is_some)).then(|| Self { file: Arc::clone(file), leaves })
+    }
+
+    /// For each column of the output, whether it is copied.
+    pub fn copied(&self) -> impl Iterator<Item = bool> {
+        self.leaves.iter().map(Option::is_some)
+    }
+
+    /// The row groups that begin within `rows`, each with its own rows. A shard of `rows` writes these.
+    pub fn groups_from(&self, rows: &Range<u64>) -> Vec<(usize, Range<u64>)> {
+        let groups = self.file.groups_of(rows).map(|group| (group, self.file.rows_of_group(group)));
+        groups.filter(|(_, own)| rows.contains(&own.start) && !own.is_empty()).collect()
+    }
+
+    /// The bytes of the chunks that are copied from a row group.
+    pub fn bytes(&self, group: usize) -> u64 {
+        let group = self.file.metadata().row_group(group);
+        self.leaves.iter().flatten().map(|leaf| group.column(*leaf).byte_range().1).sum()
+    }
+
+    /// Reads the chunk that a column of the output is copied from, if it is.
+    pub(crate) fn chunk(
+        &self,
+        group: usize,
+        column: usize,
+    ) -> Result<Option<(Bytes, &ColumnChunkMetaData)>, TableError> {
+        let Some(chunk) = self.leaves[column].map(|leaf| self.file.metadata().row_group(group).column(leaf)) else {
+            return Ok(None);
+        };
+        let (start, len) = chunk.byte_range();
+        let bytes = self.file.source().read(start, len as usize)?;
+        super::pages::check_headers(&bytes, chunk)?;
+        Ok(Some((bytes, chunk)))
+    }
+}
+
+/// Whether the pages of one column are valid pages of the other, with the same values of type `ty`.
+fn is_alike(stored: &ColumnDescriptor, written: &ColumnDescriptor, ty: &DataType) -> bool {
+    let layout = |leaf: &ColumnDescriptor| {
+        (leaf.physical_type(), leaf.type_length().max(0), leaf.max_def_level(), leaf.max_rep_level())
+    };
+    // Writers annotate these in different ways.
+    let is_plain = ty.is_integer() || ty.is_decimal() || ty.is_string() || *ty == DataType::Date32;
+    layout(stored) == layout(written) && (is_plain || stored.logical_type_ref() == written.logical_type_ref())
+}

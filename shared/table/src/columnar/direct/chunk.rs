@@ -1,0 +1,266 @@
+//! Reads rows of one column chunk, front to back. A page without a wanted row is not decompressed.
+
+use super::hybrid::{Damaged, Hybrid};
+use super::values::{Storage, append_texts, check_indexes, find_texts};
+use crate::columnar::pages::{CheckedPages, general};
+use bytes::Bytes;
+use parquet::basic::Encoding;
+use parquet::column::page::{Page, PageReader};
+use parquet::errors::{ParquetError, Result};
+use quipu_kernel::columns::offsets_of;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::{Column, TextList, Texts, keep_rows};
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+impl From<Damaged> for ParquetError {
+    fn from(_: Damaged) -> Self {
+        general("a page has damaged or missing values, or text that is not UTF-8")
+    }
+}
+
+/// What has been read of a block's column.
+pub(super) struct Output<'a> {
+    /// The values of the rows that are not null.
+    pub(super) values: &'a mut Column,
+    /// For each row whether it is null.
+    pub(super) nulls: &'a mut Vec<bool>,
+    /// The strings that are too long for a formula: index among the values, and length.
+    pub(super) too_long: Vec<(usize, usize)>,
+}
+
+/// Buffers that are reused from block to block.
+#[derive(Default)]
+pub(super) struct Scratch {
+    levels: Vec<u32>,
+    value_picks: Vec<u32>,
+    indexes: Vec<u32>,
+    spans: Vec<(usize, usize)>,
+}
+
+pub(super) struct ChunkReader {
+    pages: CheckedPages,
+    storage: Storage,
+    is_optional: bool,
+    dictionary: Dictionary,
+    page: Option<DataPage>,
+    /// The row that the page gives next.
+    row: u64,
+    /// The first row of the next page.
+    page_end: u64,
+}
+
+enum Dictionary {
+    None,
+    Numbers(Bytes),
+    /// With the lengths of the entries that are too long for a formula.
+    Texts(Arc<TextList>, HashMap<u32, usize>),
+}
+
+struct DataPage {
+    levels: Option<Hybrid>,
+    values: PageValues,
+}
+
+enum PageValues {
+    /// Those that have not been read.
+    Plain(Bytes),
+    Indexes(Hybrid),
+}
+
+impl ChunkReader {
+    /// For a chunk that begins with `first_row`.
+    pub(super) fn new(pages: CheckedPages, storage: Storage, is_optional: bool, first_row: u64) -> Self {
+        Self {
+            pages,
+            storage,
+            is_optional,
+            dictionary: Dictionary::None,
+            page: None,
+            row: first_row,
+            page_end: first_row,
+        }
+    }
+
+    /// Appends `rows`, or those of them whose distance from `base` is in `picks`. Rows before the end of an earlier call
+    /// cannot be read.
+    pub(super) fn read(
+        &mut self,
+        rows: Range<u64>,
+        (base, mut picks): (u64, Option<&[u32]>),
+        scratch: &mut Scratch,
+        out: &mut Output<'_>,
+    ) -> Result<()> {
+        let mut next = rows.start;
+        loop {
+            let wanted = picks.map_or(next, |picks| picks.first().map_or(rows.end, |pick| base + u64::from(*pick)));
+            if wanted >= rows.end {
+                return Ok(());
+            }
+            self.open_page_of(wanted, scratch)?;
+            next = next.max(self.row);
+            while self.row < next {
+                self.read_page((next - self.row).min(BLOCK_ROWS) as usize, Some(&[]), scratch, out)?;
+            }
+            let (end, shift) = (rows.end.min(self.page_end), (next - base) as u32);
+            let own = picks
+                .as_mut()
+                .and_then(|picks| picks.split_off(..picks.partition_point(|pick| base + u64::from(*pick) < end)));
+            let shifted: Option<Vec<u32>> =
+                own.filter(|_| shift > 0).map(|own| own.iter().map(|pick| pick - shift).collect());
+            self.read_page((end - next) as usize, shifted.as_deref().or(own), scratch, out)?;
+            next = end;
+        }
+    }
+
+    fn open_page_of(&mut self, row: u64, scratch: &mut Scratch) -> Result<()> {
+        while row >= self.page_end {
+            self.page = None;
+            let rows = self.pages.next_rows().ok_or(Damaged)?;
+            (self.row, self.page_end) = (self.page_end, self.page_end + rows.unwrap_or(0));
+            if rows.is_some() && row >= self.page_end {
+                self.pages.skip_next_page()?;
+                continue;
+            }
+            match self.pages.get_next_page()?.ok_or(Damaged)? {
+                Page::DictionaryPage {
+                    buf,
+                    num_values,
+                    encoding: Encoding::PLAIN | Encoding::PLAIN_DICTIONARY,
+                    ..
+                } => {
+                    self.dictionary = self.dictionary_of(buf, num_values as usize, scratch)?;
+                }
+                Page::DictionaryPage { .. } => return Err(Damaged.into()),
+                Page::DataPage { mut buf, encoding, .. } => {
+                    // `CheckedPages` has checked the lengths of the levels.
+                    let len =
+                        buf.first_chunk().filter(|_| self.is_optional).map(|len| u32::from_le_bytes(*len) as usize);
+                    let levels = len.map(|len| buf.split_to(4 + len).split_off(4));
+                    self.page = Some(DataPage::new(levels, buf, encoding)?);
+                }
+                Page::DataPageV2 { mut buf, encoding, rep_levels_byte_len, def_levels_byte_len, .. } => {
+                    let mut levels = buf.split_to(rep_levels_byte_len as usize + def_levels_byte_len as usize);
+                    let levels = self.is_optional.then(|| levels.split_off(rep_levels_byte_len as usize));
+                    self.page = Some(DataPage::new(levels, buf, encoding)?);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn dictionary_of(&self, bytes: Bytes, count: usize, scratch: &mut Scratch) -> Result<Dictionary> {
+        if self.storage != Storage::Text {
+            let len = Some(count * self.storage.width()).filter(|len| *len <= bytes.len()).ok_or(Damaged)?;
+            return Ok(Dictionary::Numbers(bytes.slice(..len)));
+        }
+        let (mut list, mut too_long, mut rest) = (TextList::default(), HashMap::new(), &bytes[..]);
+        while list.len() < count {
+            let first = list.len();
+            let len = find_texts(rest, (count - first).min(BLOCK_ROWS as usize), &mut scratch.spans)?;
+            let refuse = |index, len| _ = too_long.insert((first + index) as u32, len);
+            append_texts(rest.split_off(..len).ok_or(Damaged)?, &scratch.spans, &mut list, refuse)?;
+        }
+        Ok(Dictionary::Texts(Arc::new(list), too_long))
+    }
+
+    /// Consumes `count` rows of the open page, and appends those at `picks`, or all of them.
+    fn read_page(
+        &mut self,
+        count: usize,
+        picks: Option<&[u32]>,
+        scratch: &mut Scratch,
+        out: &mut Output<'_>,
+    ) -> Result<()> {
+        let Scratch { levels, value_picks, indexes, spans } = scratch;
+        let page = self.page.as_mut().ok_or(Damaged)?;
+        self.row += count as u64;
+        let (mut count, mut picks) = (count, picks.filter(|picks| picks.len() < count));
+        if let Some(stream) = &mut page.levels
+            && !stream.skip_run_of(1, count)?
+        {
+            stream.read(count, None, levels)?;
+            let values = levels.iter().filter(|level| **level != 0).count();
+            match picks {
+                None => out.nulls.extend(levels.iter().map(|level| *level == 0)),
+                Some(rows) => {
+                    out.nulls.extend(rows.iter().map(|row| levels[*row as usize] == 0));
+                    let mut is_picked = vec![false; count];
+                    rows.iter().for_each(|row| is_picked[*row as usize] = true);
+                    offsets_of(&Vec::from_iter(levels.iter().map(|level| *level != 0)), value_picks);
+                    keep_rows(&mut is_picked, value_picks);
+                    offsets_of(&is_picked, value_picks);
+                    picks = Some(value_picks);
+                }
+            }
+            count = values;
+        } else {
+            out.nulls.resize(out.nulls.len() + picks.map_or(count, <[u32]>::len), false);
+        }
+        let first = out.values.len();
+        match (&mut page.values, &self.dictionary, &mut *out.values) {
+            (PageValues::Plain(bytes), _, Column::String(texts)) => {
+                let len = find_texts(bytes, count, spans)?;
+                let bytes = bytes.split_to(len);
+                picks.into_iter().for_each(|picks| keep_rows(spans, picks));
+                let refuse = |index, len| out.too_long.push((first + index, len));
+                match texts {
+                    Texts::Plain(list) => append_texts(&bytes, spans, list, refuse)?,
+                    Texts::Coded { .. } => {
+                        let mut more = Texts::default();
+                        append_texts(&bytes, spans, more.plain(), refuse)?;
+                        texts.append(&more);
+                    }
+                }
+            }
+            (PageValues::Plain(bytes), _, numbers) => {
+                let len = Some(count * self.storage.width()).filter(|len| *len <= bytes.len()).ok_or(Damaged)?;
+                self.storage.append_numbers(&bytes.split_to(len), picks, numbers)?;
+            }
+            (PageValues::Indexes(stream), dictionary, values) => {
+                // Unpacking a value among its neighbours costs a quarter of picking it out.
+                let is_dense = picks.is_some_and(|picks| 3 * picks.len() > count);
+                stream.read(count, picks.filter(|_| !is_dense), indexes)?;
+                picks.filter(|_| is_dense).into_iter().for_each(|picks| keep_rows(indexes, picks));
+                match (dictionary, values) {
+                    _ if indexes.is_empty() => {}
+                    (Dictionary::Texts(entries, too_long), Column::String(texts)) => {
+                        check_indexes(indexes, entries.len())?;
+                        texts.append_coded(entries, indexes);
+                        let refused =
+                            (first..).zip(&*indexes).filter_map(|(at, index)| Some((at, *too_long.get(index)?)));
+                        if !too_long.is_empty() {
+                            out.too_long.extend(refused);
+                        }
+                    }
+                    (Dictionary::Numbers(entries), numbers) => {
+                        self.storage.append_numbers(entries, Some(indexes), numbers)?
+                    }
+                    _ => return Err(general("a page refers to a dictionary that its column does not have")),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the pages are too small to hold a string that is too long for a formula.
+    pub(super) fn has_only_short_texts(&self) -> bool {
+        self.pages.values_bytes_max() <= crate::STRING_CELL_BYTES_MAX as u64
+    }
+}
+
+impl DataPage {
+    fn new(levels: Option<Bytes>, values: Bytes, encoding: Encoding) -> Result<Self> {
+        let values = match encoding {
+            Encoding::PLAIN => PageValues::Plain(values),
+            Encoding::PLAIN_DICTIONARY | Encoding::RLE_DICTIONARY => {
+                // A page of nulls may have no bytes at all.
+                let width = values.first().copied();
+                PageValues::Indexes(Hybrid::new(values.slice(usize::from(width.is_some())..), width.unwrap_or(0))?)
+            }
+            other => return Err(general(format!("a page has the encoding {other}, which the footer does not list"))),
+        };
+        Ok(Self { levels: levels.map(|levels| Hybrid::new(levels, 1)).transpose()?, values })
+    }
+}

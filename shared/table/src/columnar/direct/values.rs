@@ -1,0 +1,165 @@
+//! Converts the values of a page into those of a block's column.
+
+use super::hybrid::Damaged;
+use crate::STRING_CELL_BYTES_MAX;
+use arrow_schema::DataType;
+use parquet::basic::Type;
+use parquet::schema::types::ColumnDescriptor;
+use quipu_spec::block::{Column, Decimals, TextList};
+use quipu_spec::job::ColumnType;
+
+/// How the values of a column are stored.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Storage {
+    /// Little-endian, 32 bits.
+    Int32,
+    UInt32,
+    Int64,
+    /// Two's complement in up to eight bytes.
+    BigEndian(usize),
+    Float,
+    Double,
+    Text,
+}
+
+impl Storage {
+    /// Returns `None` unless the column is flat, is read as the type that the file gives it, and is stored in a way that
+    /// this module decodes.
+    pub(super) fn of(leaf: &ColumnDescriptor, stored: &DataType, wanted: ColumnType) -> Option<Self> {
+        use DataType as T;
+        let is_plain = leaf.max_rep_level() == 0 && leaf.max_def_level() <= 1;
+        (is_plain && crate::columnar::default_type(stored) == Some(wanted)).then_some(())?;
+        let is_decimal = matches!(stored, T::Decimal32(_, 0..) | T::Decimal64(_, 0..) | T::Decimal128(_, 0..));
+        Some(match (leaf.physical_type(), stored) {
+            (Type::INT32, T::Int8 | T::Int16 | T::Int32 | T::Date32) => Self::Int32,
+            (Type::INT32, T::UInt32) => Self::UInt32,
+            (Type::INT64, T::Int64 | T::Timestamp(..)) => Self::Int64,
+            (Type::INT32, _) if is_decimal => Self::Int32,
+            (Type::INT64, _) if is_decimal => Self::Int64,
+            (Type::FIXED_LEN_BYTE_ARRAY, _) if is_decimal && (1..=8).contains(&leaf.type_length()) => {
+                Self::BigEndian(leaf.type_length() as usize)
+            }
+            (Type::FLOAT, T::Float32) => Self::Float,
+            (Type::DOUBLE, T::Float64) => Self::Double,
+            (Type::BYTE_ARRAY, T::Utf8 | T::LargeUtf8 | T::Utf8View) => Self::Text,
+            _ => return None,
+        })
+    }
+
+    /// The bytes of a number.
+    pub(super) fn width(self) -> usize {
+        match self {
+            Self::Int32 | Self::UInt32 | Self::Float => 4,
+            Self::Int64 | Self::Double => 8,
+            Self::BigEndian(width) => width,
+            Self::Text => 0,
+        }
+    }
+
+    /// Appends the plain-encoded numbers at `indexes`, or all of them.
+    pub(super) fn append_numbers(
+        self,
+        bytes: &[u8],
+        indexes: Option<&[u32]>,
+        column: &mut Column,
+    ) -> Result<(), Damaged> {
+        fn big_endian<const WIDTH: usize>(bytes: [u8; WIDTH]) -> i64 {
+            let mut word = [0; 8];
+            word[..WIDTH].copy_from_slice(&bytes);
+            i64::from_be_bytes(word) >> (64 - 8 * WIDTH)
+        }
+        let ints = match column {
+            Column::Float(floats) if self == Self::Double => return append(bytes, indexes, floats, f64::from_le_bytes),
+            Column::Float(floats) => return append(bytes, indexes, floats, |word| f32::from_le_bytes(word).into()),
+            Column::Int(ints)
+            | Column::Date(ints)
+            | Column::Timestamp(ints)
+            | Column::Decimal(Decimals::Scaled { units: ints, .. }) => ints,
+            _ => unreachable!("the column was reset to a type of numbers"),
+        };
+        match self {
+            Self::Int32 => append(bytes, indexes, ints, |word| i32::from_le_bytes(word).into()),
+            Self::UInt32 => append(bytes, indexes, ints, |word| u32::from_le_bytes(word).into()),
+            Self::BigEndian(1) => append(bytes, indexes, ints, big_endian::<1>),
+            Self::BigEndian(2) => append(bytes, indexes, ints, big_endian::<2>),
+            Self::BigEndian(3) => append(bytes, indexes, ints, big_endian::<3>),
+            Self::BigEndian(4) => append(bytes, indexes, ints, big_endian::<4>),
+            Self::BigEndian(5) => append(bytes, indexes, ints, big_endian::<5>),
+            Self::BigEndian(6) => append(bytes, indexes, ints, big_endian::<6>),
+            Self::BigEndian(7) => append(bytes, indexes, ints, big_endian::<7>),
+            Self::BigEndian(_) => append(bytes, indexes, ints, i64::from_be_bytes),
+            _ => append(bytes, indexes, ints, i64::from_le_bytes),
+        }
+    }
+}
+
+#[inline(always)]
+fn append<const WIDTH: usize, T: Default>(
+    bytes: &[u8],
+    indexes: Option<&[u32]>,
+    out: &mut Vec<T>,
+    convert: impl Fn([u8; WIDTH]) -> T,
+) -> Result<(), Damaged> {
+    let words = bytes.as_chunks().0;
+    match indexes {
+        None => out.extend(words.iter().map(|word| convert(*word))),
+        Some(indexes) => {
+            check_indexes(indexes, words.len())?;
+            out.extend(
+                indexes.iter().map(|index| words.get(*index as usize).map_or_else(T::default, |word| convert(*word))),
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Fails unless all indexes are below `len`.
+#[multiversion::multiversion(targets("x86_64+avx2"))]
+pub(super) fn check_indexes(indexes: &[u32], len: usize) -> Result<(), Damaged> {
+    let greatest = indexes.iter().fold(0, |greatest, index| greatest.max(*index));
+    if indexes.is_empty() || (greatest as usize) < len { Ok(()) } else { Err(Damaged) }
+}
+
+/// Replaces `spans` with those of the first `count` plain-encoded strings. Returns the bytes that they take.
+pub(super) fn find_texts(bytes: &[u8], count: usize, spans: &mut Vec<(usize, usize)>) -> Result<usize, Damaged> {
+    spans.clear();
+    let mut end = 0_usize;
+    for _ in 0..count {
+        let len = bytes.get(end..).and_then(<[u8]>::first_chunk).ok_or(Damaged)?;
+        let start = end.wrapping_add(4);
+        end = start.wrapping_add(u32::from_le_bytes(*len) as usize);
+        spans.push((start, end));
+    }
+    if end <= bytes.len() { Ok(end) } else { Err(Damaged) }
+}
+
+/// Appends spans of `bytes`. A string that is too long for a formula is appended as an empty one, and `too_long` gets its
+/// index among the spans and its length.
+pub(super) fn append_texts(
+    bytes: &[u8],
+    spans: &[(usize, usize)],
+    list: &mut TextList,
+    mut too_long: impl FnMut(usize, usize),
+) -> Result<(), Damaged> {
+    let (total, longest) = spans
+        .iter()
+        .map(|(start, end)| end - start)
+        .fold((0, 0), |(total, longest), len| (total + len, len.max(longest)));
+    // Lengths below 128 are ASCII, so the strings are valid if all bytes together are.
+    if longest < 0x80
+        && 2 * (total + 4 * spans.len()) >= bytes.len()
+        && let Ok(all) = std::str::from_utf8(bytes)
+        && spans.iter().all(|(start, end)| all.is_char_boundary(*start) && all.is_char_boundary(*end))
+    {
+        list.extend_from_spans(all, spans);
+        return Ok(());
+    }
+    for (index, (start, end)) in spans.iter().enumerate() {
+        let text = std::str::from_utf8(&bytes[*start..*end]).map_err(|_| Damaged)?;
+        if text.len() > STRING_CELL_BYTES_MAX {
+            too_long(index, text.len());
+        }
+        list.push(if text.len() > STRING_CELL_BYTES_MAX { "" } else { text });
+    }
+    Ok(())
+}

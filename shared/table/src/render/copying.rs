@@ -1,0 +1,118 @@
+//! Parquet output whose row groups join chunks that are copied from the input with chunks that are encoded.
+
+use super::parquet::{append_chunk, end_part, in_parquet_units, properties, writer};
+use super::{OutputColumns, parquet::begin_part};
+use crate::TableError;
+use crate::columnar::{ChunkCopy, Codec, parquet_schemas};
+use arrow_array::RecordBatch;
+use bytes::Bytes;
+use parquet::arrow::ArrowWriter;
+use parquet::errors::ParquetError;
+use parquet::file::writer::SerializedFileWriter;
+use quipu_spec::block::Values;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Why a row group could not be written.
+#[derive(Debug, thiserror::Error)]
+pub enum CopyError {
+    /// The input cannot be read.
+    #[error(transparent)]
+    Input(#[from] TableError),
+    /// A value does not fit its column.
+    #[error(transparent)]
+    Output(#[from] ParquetError),
+}
+
+/// Writes the row groups of the input that begin in a shard. It needs all their rows, also those beyond the shard.
+pub struct CopyingWriter {
+    copy: ChunkCopy,
+    all: OutputColumns,
+    /// The columns that are not copied.
+    encoded: OutputColumns,
+    /// The row groups that are still to be written, with their rows.
+    groups: VecDeque<(usize, Range<u64>)>,
+    /// The encoded columns of the first of them.
+    open: Option<ArrowWriter<Vec<u8>>>,
+}
+
+impl CopyingWriter {
+    /// For the shard of `rows`. `encoded` are those of `all` columns that are not copied.
+    pub fn new(copy: ChunkCopy, all: OutputColumns, encoded: OutputColumns, rows: &Range<u64>) -> Self {
+        Self { groups: copy.groups_from(rows).into(), copy, all, encoded, open: None }
+    }
+
+    /// The end of the rows that it needs, if it needs any.
+    pub fn end_row(&self) -> Option<u64> {
+        self.groups.back().map(|(_, rows)| rows.end)
+    }
+
+    /// The bytes that are copied once the rows before `end_row` have been written.
+    pub fn copied_bytes(&self, end_row: u64) -> u64 {
+        self.groups.iter().take_while(|(_, rows)| rows.end <= end_row).map(|(group, _)| self.copy.bytes(*group)).sum()
+    }
+
+    /// The memory of the rows that are not yet part of the output.
+    pub fn buffered_bytes(&self) -> u64 {
+        self.open.as_ref().map_or(0, |open| open.memory_size() as u64)
+    }
+
+    /// Takes a block of `rows` that was decoded as `batch`. A row that has failed is written with nulls.
+    ///
+    /// # Errors
+    /// See [`CopyError`].
+    pub fn write(
+        &mut self,
+        rows: Range<u64>,
+        batch: &RecordBatch,
+        values: &[Values],
+        out: &mut Vec<u8>,
+    ) -> Result<(), CopyError> {
+        while let Some((group, own)) = self.groups.front().filter(|(_, own)| own.start < rows.end).cloned() {
+            if !self.encoded.schema().fields().is_empty() {
+                let (start, end) = (own.start.max(rows.start), own.end.min(rows.end));
+                let batch = self.encoded.of_every_row(batch, values).map_err(ParquetError::from)?;
+                let open = match &mut self.open {
+                    Some(open) => open,
+                    none => none.insert(writer(self.encoded.schema(), properties(Codec::Snappy))?),
+                };
+                open.write(&in_parquet_units(&batch.slice((start - rows.start) as usize, (end - start) as usize))?)?;
+            }
+            if own.end > rows.end {
+                break;
+            }
+            self.groups.pop_front();
+            self.write_group(group, own.end - own.start, out)?;
+        }
+        Ok(())
+    }
+
+    fn write_group(&mut self, group: usize, rows: u64, out: &mut Vec<u8>) -> Result<(), CopyError> {
+        let (mut encoded_bytes, mut encoded) = (Bytes::new(), Vec::new());
+        if let Some(mut open) = self.open.take() {
+            encoded = open.finish()?.row_groups().iter().flat_map(|group| group.columns().to_vec()).collect();
+            encoded_bytes = std::mem::take(open.inner_mut()).into();
+        }
+        out.reserve(encoded_bytes.len() + self.copy.bytes(group) as usize);
+        let (mut encoded, (_, leaves)) = (encoded.iter(), parquet_schemas(self.all.schema())?);
+        let start = begin_part(out);
+        let mut file =
+            SerializedFileWriter::new(&mut *out, leaves.root_schema_ptr(), Arc::new(properties(Codec::Snappy)))?;
+        let mut written = file.next_row_group()?;
+        for (column, leaf) in leaves.columns().iter().enumerate() {
+            let (bytes, chunk) = match self.copy.chunk(group, column)? {
+                Some((bytes, chunk)) => (bytes, chunk),
+                None => {
+                    let chunk = encoded.next().ok_or_else(|| ParquetError::General("a column is missing".into()))?;
+                    let (start, len) = chunk.byte_range();
+                    (encoded_bytes.slice(start as usize..(start + len) as usize), chunk)
+                }
+            };
+            append_chunk(&mut written, &bytes, chunk, leaf, rows)?;
+        }
+        written.close()?;
+        file.close()?;
+        Ok(end_part(out, start, leaves.num_columns())?)
+    }
+}

@@ -1,0 +1,122 @@
+//! The result of a job does not depend on how it is run: on the file's encoding, the order of filters, or a kind of index.
+
+use crate::support::command::run_in;
+use std::fmt::Write;
+use std::fs;
+use tempfile::TempDir;
+
+const TYPES: [&str; 2] = ["--types", "price=decimal(2),rate=decimal(3)"];
+
+/// One table with nulls, as `in.parquet`, which is decoded from its pages, and as `in.arrow`, which is not.
+fn folder(rows: u64) -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let mut table = String::from("id,k,price,rate,x,day,mode,note\n");
+    for row in 0..rows {
+        let mixed = row.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20;
+        let unless = |one_in: u64, text: String| if row % one_in == 1 { String::new() } else { text };
+        let k = unless(13, (mixed % 50).to_string());
+        let price = unless(17, format!("{}.{:02}", mixed % 9_000, mixed % 97));
+        let day = unless(19, format!("2024-{:02}-{:02}", 1 + mixed % 12, 1 + row % 28));
+        let mode = unless(23, ["AIR", "Rail", "ship", "R\u{f6}ad"][(mixed % 4) as usize].to_owned());
+        let x = (mixed % 100_003) as f64 / 7.0;
+        let _ = writeln!(table, "{row},{k},{price},0.{:03},{x:?},{day},{mode},note {}", mixed % 11, mixed % 20_011);
+    }
+    fs::write(folder.path().join("in.csv"), table).unwrap();
+    for file in ["in.parquet", "in.arrow"] {
+        run_in(folder.path(), &[&["map", "in.csv", "--set", "one=1", "-o", file], &TYPES[..]].concat()).ok();
+    }
+    folder
+}
+
+#[test]
+fn filtering_first_changes_no_row_no_sum_and_no_failure() {
+    let folder = folder(20_000);
+    let conditions = [
+        "day >= date(\"2024-03-01\") && k < 7 && day < date(\"2024-09-01\") && rate > dec(\"0.002\")",
+        "like(note, \"%1%7\") && mode != \"AIR\"",
+        // Only rows that the first conjunct leaves, or for which it is null, may fail in the second.
+        "k > 40 && 100 / (id % 500) > 1",
+        "100 / (id % 500) > 1 && k > 40",
+        "k > 100",
+    ];
+    let jobs: [&[&str]; 4] = [
+        &["price * (1 - rate) / k", "--select", "id,mode,result", "-O", "csv"],
+        &["x * 1.1", "--reduce", "count,sum,variance,argmax,top:3"],
+        &["--by", "mode,k", "--agg", "s=sum(price * rate),m=mean(x),n=count(day)", "-O", "csv"],
+        &["--by", "m=to_lowercase(mode) + left(note, 6)", "--agg", "n=count(),top=max(price)", "-O", "csv"],
+    ];
+    for (condition, job) in conditions.into_iter().flat_map(|condition| jobs.map(|job| (condition, job))) {
+        let run =
+            |input: &[&str]| run_in(folder.path(), &[&["map"], job, input, &["--on-error", "skip"]].concat()).ends(0);
+        // A condition that reads a computed column is evaluated as a whole, with the other formulas.
+        let expected = run(&["in.arrow", "--set", &format!("keep={condition}"), "--where", "keep"]).0;
+        for input in [&["in.parquet"][..], &["in.arrow"], &["in.csv", TYPES[0], TYPES[1]]] {
+            assert!(run(&[input, &["--where", condition]].concat()).0 == expected, "{condition} {job:?} {input:?}");
+        }
+    }
+    let failure =
+        |file| run_in(folder.path(), &["map", "x", file, "--where", conditions[2], "--reduce", "sum"]).ends(1).1;
+    assert_eq!(failure("in.parquet"), failure("in.arrow"));
+}
+
+#[test]
+fn keys_of_a_small_range_give_the_groups_and_matches_of_scattered_keys() {
+    let folder = folder(20_000);
+    let run = |args: &[&str]| run_in(folder.path(), args).ok();
+    let scattered = "k * 1000000007000";
+    let values = |csv: String| Vec::from_iter(csv.lines().map(|line| line.split_once(',').unwrap().1.to_owned()));
+    let grouped = |key: &str| {
+        values(run(&[
+            "map",
+            "in.parquet",
+            "--by",
+            &format!("key={key}"),
+            "--agg",
+            "s=sum(price),n=count()",
+            "-O",
+            "csv",
+        ]))
+    };
+    assert_eq!(grouped("k").len(), 52, "a header, 50 keys and null");
+    assert_eq!(grouped("k"), grouped(scattered));
+    let joined = |factor: i64, key: &str| {
+        // Out of order, and without the multiples of 5.
+        let keys = (0..50).map(|row| row * 7 % 50).filter(|k| k % 5 != 0);
+        let rows: String = keys.map(|k| format!("{},name {k}\n", k * factor)).collect();
+        fs::write(folder.path().join("names.csv"), format!("key,name\n{rows}")).unwrap();
+        let key = format!("key={key}");
+        run(&[
+            "map",
+            "in.parquet",
+            "--lookup",
+            "n=names.csv:key",
+            "--set",
+            &key,
+            "--by",
+            "k,n.name",
+            "--agg",
+            "c=count()",
+            "-O",
+            "csv",
+        ])
+    };
+    let dense = joined(1, "k");
+    assert!(dense.contains("\n7,name 7,") && dense.contains("\n10,,"), "{dense}");
+    assert_eq!(dense, joined(1_000_000_007_000, scattered));
+}
+
+#[test]
+fn copied_column_chunks_hold_the_rows_of_their_input() {
+    let folder = folder(150_000);
+    let run = |args: &[&str]| run_in(folder.path(), args).ok();
+    let text = |file: &str| run(&["map", file, "--set", "two=2", "-O", "csv"]);
+    run(&["map", "price * rate", "in.arrow", "-o", "expected.arrow"]);
+    let expected = text("expected.arrow");
+    for codec in ["snappy", "zstd"] {
+        let bytes = ["1", "3"].map(|slots| {
+            run(&["map", "price * rate", "in.parquet", "-o", "out.parquet", "--compression", codec, "--slots", slots]);
+            fs::read(folder.path().join("out.parquet")).unwrap()
+        });
+        assert!(bytes[0] == bytes[1] && text("out.parquet") == expected, "{codec}");
+    }
+}
