@@ -2,12 +2,11 @@
 """Groups beside DuckDB and polars (pip install duckdb polars), and the exact median.
 
     benches/groups.py groups    sum and mean of two expressions in 100, 10,000 and 5 million groups, by ints and by texts
-    benches/groups.py h2o       the group-by questions of h2o.ai's db-benchmark; `h2o q1 q2` for some of them
     benches/groups.py median    the exact median of ten times as many generated values, with its memory
-    benches/groups.py same      the SHA-256 of each of these and of ten formulas: embedded, and on 1, 2 and 4 workers with a kill
+    benches/groups.py same      the SHA-256 of these, of h2o.ai's questions and of ten formulas: embedded, and on 1, 2 and 4 workers with a kill
 
 Each reads the same Parquet file and writes its groups as CSV in the order of their keys; the start of Python is not counted,
-that of Quipu is. Quipu can't state h2o's q7 and q9 in one job, so all three give max and min, and corr, without the last step.
+that of Quipu is.
 """
 import argparse
 import hashlib
@@ -19,7 +18,7 @@ import tempfile
 import time
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-parser.add_argument("what", choices=["groups", "h2o", "median", "same"])
+parser.add_argument("what", choices=["groups", "median", "same"])
 parser.add_argument("only", nargs="*")
 parser.add_argument("--quipu", default=pathlib.Path(__file__).resolve().parent.parent / "target/dist/quipu")
 parser.add_argument("--rows", type=int, default=10_000_000)
@@ -82,13 +81,12 @@ def compare(table):
     import polars
 
     duckdb.sql(f"set threads to {args.threads}; set enable_progress_bar to false")
-    columns, questions = groups(polars.col) if args.what == "groups" else h2o(polars.col, polars)
+    columns, questions = groups(polars.col)
     duckdb.sql(f"copy (select {', '.join(columns)} from range({args.rows}) rows(i)) to '{table}'")
     for name in args.only or questions:
         by, reductions, expressions = questions[name]
-        sql = f"select {by}, {reductions.replace('top(2,v3)', 'max(v3, 2)')} from '{table}' group by {by} order by {by}"
+        sql = f"select {by}, {reductions} from '{table}' group by {by} order by {by}"
         frame = polars.scan_parquet(table).group_by(by.split(",")).agg(expressions).sort(by.split(","))
-        frame = frame.explode("v3") if name == "q8" else frame
         out = f"{table}.csv"
         runs = [
             lambda: quipu("map", table, "--reduce", reductions, "--by", by, "-o", out),

@@ -150,7 +150,8 @@ def main() -> None:
         if others:
             ratios.append(min(others) / own)
             cells.append(f"{ratios[-1]:.2f}")
-        floor = sum(floor_seconds(*file) for file in [(job.table, job.columns), *job.others.items()]) / args.threads
+        files = [(job.table, job.columns), *job.others.items()]
+        floor = min(sum(floor_seconds(*file) for file in files) for _ in range(args.turns)) / args.threads
         print(f"| {job.name} | {' | '.join(cells)} | {floor:.3f} s | {math.ceil(memory)} MB |", flush=True)
     if ratios:
         print(f"\nThe geometric mean of the ratios is {statistics.geometric_mean(ratios):.2f}.")

@@ -28,8 +28,8 @@ use tokio::task::JoinHandle;
 /// Ended jobs that an embedded cluster keeps.
 const JOBS_KEPT_MAX: usize = 1000;
 
-/// The default of `limits.formula.lookup_bytes_max` without a cluster: a quarter of this machine's memory, and at least
-/// a cluster's default.
+/// A value of `limits.formula.lookup_bytes_max` for an embedded cluster: a quarter of this machine's memory, and at least
+/// the default.
 pub fn lookup_bytes_max() -> u64 {
     FormulaLimits::default().lookup_bytes_max.max(memory_bytes_max().unwrap_or(0) / 4)
 }
@@ -91,7 +91,11 @@ impl Embedded {
             weight: 1,
             tier: worker.tier,
         };
-        let memory_bytes_max = worker.memory_bytes(slots, memory_bytes_max());
+        // A default that is made for lookups of the default size grows with their limit.
+        let lookups = limits.formula.effective().lookup_bytes_max;
+        let more = lookups.saturating_sub(FormulaLimits::default().lookup_bytes_max);
+        let memory_bytes_max =
+            worker.memory_bytes(slots, memory_bytes_max()) + if worker.memory_bytes_max == 0 { more } else { 0 };
         let args = WorkerTreeArgs {
             identity,
             embedded: true,

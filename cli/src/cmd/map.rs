@@ -36,7 +36,7 @@ Examples:
 An existing --output file is replaced only when the job succeeds.")]
 pub(crate) struct MapArgs {
     #[command(flatten)]
-    job: MapJob,
+    pub(super) job: MapJob,
 
     /// Start the job while a text table is still uploading; the job fails if the upload is interrupted
     #[arg(long, conflicts_with = "shared", help_heading = "Input")]

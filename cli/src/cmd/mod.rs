@@ -423,6 +423,15 @@ impl Command {
         }
     }
 
+    fn may_have_lookups(&self) -> bool {
+        match self {
+            Self::Map(args) => !args.job.common.lookups.is_empty(),
+            Self::Sweep(args) => !args.job.common.lookups.is_empty(),
+            Self::Sample(args) => !args.job.common.lookups.is_empty(),
+            _ => matches!(self, Self::Run(_) | Self::Check(_)),
+        }
+    }
+
     /// Whether it writes what a cluster keeps.
     fn keeps_data(&self) -> bool {
         self.is_node() || matches!(self, Self::Store(_))
@@ -535,7 +544,7 @@ fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
     {
         return result;
     }
-    if cli.command.needs_runtime() && !cli.command.is_node() {
+    if cli.command.may_have_lookups() {
         context.fit_limits_to_machine();
     }
     let mut runtime = if cli.command.needs_runtime() {

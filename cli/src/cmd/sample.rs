@@ -26,7 +26,7 @@ Examples:
       --correlate a,b=0.7 --method sobol --reduce mean,stddev")]
 pub(crate) struct SampleArgs {
     #[command(flatten)]
-    job: SampleJob,
+    pub(super) job: SampleJob,
     #[command(flatten)]
     limit: LimitArgs,
     #[command(flatten)]

@@ -27,7 +27,7 @@ Examples:
   quipu sweep 'x % 7' --over x=0:1000000:1 --reduce 'histogram(0,7,7)' -o histogram.csv")]
 pub(crate) struct SweepArgs {
     #[command(flatten)]
-    job: SweepJob,
+    pub(super) job: SweepJob,
     #[command(flatten)]
     limit: LimitArgs,
     #[command(flatten)]

@@ -33,9 +33,7 @@ impl Cluster {
     /// its last handle.
     pub async fn embedded(slots: u32) -> Result<Self, Error> {
         let worker = WorkerConfig { slots, ..WorkerConfig::default() };
-        let mut limits = LimitsConfig::default();
-        limits.formula.lookup_bytes_max = crate::embedded::lookup_bytes_max();
-        Self::embedded_within(&worker, &limits).await
+        Self::embedded_within(&worker, &LimitsConfig::default()).await
     }
 
     /// The same with other settings than the default ones: slots, tier and memory of the worker, and the limits.

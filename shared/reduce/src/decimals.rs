@@ -74,16 +74,20 @@ impl DecimalSums {
     }
 
     pub(super) fn add_value(&mut self, value: Decimal) {
-        self.add(value.scale(), Halves::of(value.units()));
-        self.count = self.count.saturating_add(1);
+        self.add_total(value.units(), value.scale(), 1);
+    }
+
+    /// Adds the sum of `count` values.
+    pub(super) fn add_total(&mut self, units: i128, scale: u8, count: u64) {
+        self.add(scale, Halves::of(units));
+        self.count = self.count.saturating_add(count);
     }
 
     pub(super) fn push<M: Mask>(&mut self, values: &Decimals, mask: M, count: u64) {
         match values {
             Decimals::Scaled { units, scale } => {
                 let (low, high) = kernels::sum_of_halves(units, mask);
-                self.add(*scale, Halves::of(i128::from(low) + (i128::from(high) << 32)));
-                self.count = self.count.saturating_add(count);
+                self.add_total(i128::from(low) + (i128::from(high) << 32), *scale, count);
             }
             Decimals::Any(values) => {
                 let valid = values.iter().enumerate().filter(|(row, _)| mask.valid(*row));

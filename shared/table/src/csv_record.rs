@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 /// One field of a record, as bytes of the file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Field {
     start: usize,
     end: usize,
@@ -78,16 +78,56 @@ pub(crate) struct CsvCursor<'a> {
     /// First byte that is not scanned, and the state there.
     scanned: usize,
     state: ScanState,
-    /// Word of the marks at hand: its number, the byte that its lowest bit stands for, and the bits that are left.
-    word: usize,
+    /// Where the last scanned window begins.
     base: usize,
-    left: u64,
+    stops: Stops,
+    /// The first of the window's stops and record ends that have not been read.
+    next_stop: usize,
+    next_end: usize,
+}
+
+/// The marks of a window as lists.
+#[derive(Debug)]
+struct Stops {
+    /// The offset of each delimiter and record end, and room for writing beyond the last one.
+    offsets: Vec<u16>,
+    len: usize,
+    /// The indexes of the record ends among them.
+    ends: Vec<u16>,
+}
+
+/// Lists the marks of the first `words` words.
+#[multiversion::multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
+fn list_stops(marks: &Marks, words: usize, stops: &mut Stops) {
+    stops.ends.clear();
+    let mut len = 0;
+    for (word, (delimiters, ends)) in marks.delimiters.iter().zip(marks.ends).take(words).enumerate() {
+        let (mut bits, mut ends, base) = (delimiters | ends, ends, (word * BLOCK) as u16);
+        while ends != 0 {
+            stops.ends.push(len as u16 + (bits & (ends ^ ends.wrapping_sub(1))).count_ones() as u16 - 1);
+            ends &= ends.wrapping_sub(1);
+        }
+        let count = bits.count_ones() as usize;
+        // Twelve at a time, whether there are so many or not: the end of a loop over single bits is mispredicted.
+        for twelve in stops.offsets[len..].as_chunks_mut::<12>().0 {
+            for offset in twelve {
+                *offset = base.wrapping_add(bits.trailing_zeros() as u16);
+                bits &= bits.wrapping_sub(1);
+            }
+            if bits == 0 {
+                break;
+            }
+        }
+        len += count;
+    }
+    stops.len = len;
 }
 
 impl<'a> CsvCursor<'a> {
     pub(crate) fn new(bytes: &'a [u8], delimiter: u8) -> Self {
         let (marks, state) = (Marks::NONE, ScanState::Open);
-        Self { bytes, delimiter, position: 0, marks, scanned: 0, state, word: 0, base: 0, left: 0 }
+        let stops = Stops { offsets: vec![0; bytes.len().min(WINDOW) + BLOCK], len: 0, ends: Vec::new() };
+        Self { bytes, delimiter, position: 0, marks, scanned: 0, state, base: 0, stops, next_stop: 0, next_end: 0 }
     }
 
     /// The next record; its first `fields_max` fields replace what `fields` held.
@@ -95,57 +135,48 @@ impl<'a> CsvCursor<'a> {
         fields.clear();
         let (mut record_start, mut start, mut count) = (self.position, self.position, 0_usize);
         loop {
-            while self.left == 0 {
-                if !self.next_word() {
-                    let end = self.bytes.len();
-                    self.position = end;
-                    if is_blank_line(&self.bytes[record_start..], self.delimiter) {
-                        fields.clear();
-                        return None;
-                    }
-                    if count < fields_max {
-                        fields.push(Field { start, end });
-                    }
-                    let unclosed = self.state == ScanState::Quoted;
-                    return Some(CsvRecord { range: record_start..end, fields: count + 1, unclosed });
+            let end = self.stops.ends.get(self.next_end).map(|end| usize::from(*end) + 1);
+            let own = &self.stops.offsets[self.next_stop..end.unwrap_or(self.stops.len)];
+            let base = self.base;
+            fields.extend(own[..own.len().min(fields_max.saturating_sub(count))].iter().map(|offset| {
+                let end = base.wrapping_add(usize::from(*offset));
+                Field { start: std::mem::replace(&mut start, end.wrapping_add(1)), end }
+            }));
+            count += own.len();
+            start = own.last().map_or(start, |last| base + usize::from(*last) + 1);
+            if let Some(end) = end {
+                (self.next_stop, self.next_end, self.position) = (end, self.next_end + 1, start);
+                let range = record_start..start - 1;
+                if !is_blank_line(&self.bytes[range.clone()], self.delimiter) {
+                    return Some(CsvRecord { range, fields: count, unclosed: false });
                 }
-            }
-            let at = self.base + self.left.trailing_zeros() as usize;
-            self.left &= self.left.wrapping_sub(1);
-            let is_end = matches!(self.bytes.get(at), Some(b'\n' | b'\r'));
-            if is_end && is_blank_line(&self.bytes[record_start..at], self.delimiter) {
                 // This includes the second half of a line end.
-                (record_start, start, count) = (at + 1, at + 1, 0);
+                (record_start, count) = (start, 0);
                 fields.clear();
-                continue;
-            }
-            if count < fields_max {
-                fields.push(Field { start, end: at });
-            }
-            count += 1;
-            start = at + 1;
-            if is_end {
-                self.position = start;
-                return Some(CsvRecord { range: record_start..at, fields: count, unclosed: false });
+            } else if !self.scan_window() {
+                let end = self.bytes.len();
+                self.position = end;
+                if is_blank_line(&self.bytes[record_start..], self.delimiter) {
+                    fields.clear();
+                    return None;
+                }
+                if count < fields_max {
+                    fields.push(Field { start, end });
+                }
+                let unclosed = self.state == ScanState::Quoted;
+                return Some(CsvRecord { range: record_start..end, fields: count + 1, unclosed });
             }
         }
     }
 
-    /// Goes to the next word of marks; false at the end.
-    fn next_word(&mut self) -> bool {
-        self.word += 1;
-        self.base += BLOCK;
-        if self.base >= self.scanned {
-            let from = self.scanned;
-            let end = self.bytes.len().min(from + WINDOW);
-            if from == end {
-                return false;
-            }
-            self.state = scan(&self.bytes[from..end], self.delimiter, self.state, &mut self.marks);
-            (self.word, self.base, self.scanned) = (0, from, end);
-        }
-        self.left = self.marks.delimiters[self.word] | self.marks.ends[self.word];
-        true
+    /// Replaces the stops with those of the next window; false at the end.
+    fn scan_window(&mut self) -> bool {
+        let window = &self.bytes[self.scanned..self.bytes.len().min(self.scanned + WINDOW)];
+        self.state = scan(window, self.delimiter, self.state, &mut self.marks);
+        list_stops(&self.marks, window.len().div_ceil(BLOCK), &mut self.stops);
+        (self.base, self.scanned) = (self.scanned, self.scanned + window.len());
+        (self.next_stop, self.next_end) = (0, 0);
+        !window.is_empty()
     }
 }
 

@@ -9,6 +9,7 @@ use super::{
 };
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError};
+use quipu_spec::calendar::parse_date;
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, RowFormat, Scalar, TableColumn, TableFormat, TableSchema};
 use std::borrow::Cow;
@@ -35,9 +36,27 @@ struct WantedColumn {
 
 #[derive(Debug)]
 enum RowCursor<'a> {
-    Csv { cursor: Box<CsvCursor<'a>>, fields: Vec<Field>, columns: usize, fields_max: usize, becomes_json: bool },
+    Csv(Box<CsvRows<'a>>),
     Ndjson { cursor: JsonCursor<'a>, keys: Keys<'a> },
 }
+
+#[derive(Debug)]
+struct CsvRows<'a> {
+    cursor: CsvCursor<'a>,
+    /// The first `fields_max` fields of the last record, which should have `columns`.
+    fields: Vec<Field>,
+    fields_max: usize,
+    columns: usize,
+    /// The wanted fields of the rows that are being parsed, row by row.
+    cells: Vec<Field>,
+    becomes_json: bool,
+}
+
+/// So many cells, with their records, stay in the cache between splitting and parsing.
+const CELLS_AT_ONCE: usize = 1024;
+
+/// Faults by their row in the block.
+type Faults = Vec<(usize, RowFault)>;
 
 struct RowFault {
     code: Code,
@@ -77,9 +96,9 @@ impl<'a> TableReader<'a> {
             TableFormat::Csv => {
                 check_delimiter(schema.delimiter)?;
                 let fields_max = wanted.iter().map(|wanted| wanted.index + 1).max().unwrap_or(0);
-                let cursor = Box::new(CsvCursor::new(bytes, schema.delimiter));
-                let columns = schema.columns.len();
-                RowCursor::Csv { cursor, fields: Vec::new(), columns, fields_max, becomes_json: false }
+                let (cursor, columns) = (CsvCursor::new(bytes, schema.delimiter), schema.columns.len());
+                let (fields, cells) = (Vec::new(), Vec::new());
+                RowCursor::Csv(Box::new(CsvRows { cursor, fields, fields_max, columns, cells, becomes_json: false }))
             }
             TableFormat::Ndjson => {
                 RowCursor::Ndjson { cursor: JsonCursor::new(bytes), keys: Keys::new(schema, &wanted) }
@@ -94,12 +113,12 @@ impl<'a> TableReader<'a> {
     /// seen.
     pub fn for_output(mut self, format: RowFormat, names: &[String]) -> Self {
         match (&mut self.form, format) {
-            (RowCursor::Csv { becomes_json, .. }, RowFormat::Ndjson) => *becomes_json = true,
+            (RowCursor::Csv(csv), RowFormat::Ndjson) => csv.becomes_json = true,
             (RowCursor::Ndjson { keys, .. }, RowFormat::Ndjson) => keys.output_names = names.iter().cloned().collect(),
             (RowCursor::Ndjson { keys, .. }, RowFormat::Csv | RowFormat::Parquet | RowFormat::Arrow) => {
                 keys.refuse_new = true;
             }
-            (_, RowFormat::Plain) | (RowCursor::Csv { .. }, _) => {}
+            (_, RowFormat::Plain) | (RowCursor::Csv(_), _) => {}
         }
         self
     }
@@ -116,68 +135,80 @@ impl<'a> TableReader<'a> {
         for (column, wanted) in block.columns.iter_mut().zip(&self.wanted) {
             column.reset(wanted.column.ty);
         }
-        let mut rows = 0;
-        while (rows as u64) < BLOCK_ROWS {
-            let Some(range) = self.read_row(block, rows)? else { break };
-            records.push(range);
-            rows += 1;
-        }
-        for nulls in block.nulls.iter_mut().flatten() {
-            nulls.resize(rows, false);
-        }
-        block.len = rows;
-        self.next_row += rows as u64;
-        Ok(rows)
-    }
-
-    fn read_row(&mut self, block: &mut Block, row: usize) -> Result<Option<Range<usize>>, TableError> {
-        let (range, fault) = match &mut self.form {
-            RowCursor::Csv { cursor, fields, columns, fields_max, becomes_json } => {
-                let Some(record) = cursor.next_record(fields, *fields_max) else { return Ok(None) };
-                let mut fault = csv_fault(&record, *columns);
-                for (slot, wanted) in self.wanted.iter().enumerate() {
-                    let field = fields.get(wanted.index);
-                    let is_plain = wanted.column.spelling.numbers.is_none();
-                    if is_plain
-                        && field.is_some_and(|field| push_plain(&mut block.columns[slot], field.raw(self.bytes)))
-                    {
-                        continue;
-                    }
-                    let cell = field.map_or(Cow::Borrowed(&b""[..]), |field| field.text(self.bytes));
-                    let result = set_text(&mut block.columns[slot], &wanted.column, &cell);
-                    note_cell(result, &mut block.nulls[slot], row, &mut fault);
-                }
-                if *becomes_json && fault.is_none() {
-                    fault = text_fault(&self.bytes[record.range.clone()]);
-                }
-                (record.range, fault)
-            }
+        let mut faults = Faults::new();
+        let Self { bytes, wanted, .. } = self;
+        match &mut self.form {
+            RowCursor::Csv(csv) => while csv.read_rows(bytes, wanted, block, records, &mut faults) {},
             RowCursor::Ndjson { cursor, keys } => {
-                let Some(range) = cursor.next_record() else { return Ok(None) };
-                let mut fault = keys.scan(&self.bytes[range.clone()]);
-                for (slot, wanted) in self.wanted.iter().enumerate() {
-                    let result = set_json(&mut block.columns[slot], &wanted.column, keys.values[wanted.first_slot]);
-                    note_cell(result, &mut block.nulls[slot], row, &mut fault);
+                while let Some(range) = ((records.len() as u64) < BLOCK_ROWS).then(|| cursor.next_record()).flatten() {
+                    let row = records.len();
+                    faults.extend(keys.scan(&bytes[range.clone()]).map(|fault| (row, fault)));
+                    for (slot, wanted) in wanted.iter().enumerate() {
+                        let result = set_json(&mut block.columns[slot], &wanted.column, keys.values[wanted.first_slot]);
+                        note_cell(result, &mut block.nulls[slot], row, &mut faults);
+                    }
+                    records.push(range);
                 }
-                (range, fault)
             }
-        };
-        let number = block.first_row + row as u64;
-        if range.len() as u64 > RECORD_BYTES_MAX {
+        }
+        if let Some((row, range)) = (1..).zip(&*records).find(|(_, range)| range.len() as u64 > RECORD_BYTES_MAX) {
             // The indexer has refused such a file, so that this one is not what was indexed.
-            let place = format!("row {}", number + 1);
-            let line = memchr::memchr_iter(b'\n', &self.bytes[..range.start]).count() as u64 + 1;
             return Err(TableError::RecordTooLong {
-                place,
-                line,
+                place: format!("row {}", block.first_row + row),
+                line: memchr::memchr_iter(b'\n', &self.bytes[..range.start]).count() as u64 + 1,
                 max: RECORD_BYTES_MAX,
                 hint: "has the file changed?",
             });
         }
-        if let Some(RowFault { code, message }) = fault {
-            block.bad_rows.push(RowError::new(number, code, message));
+        let error = |(row, RowFault { code, message })| RowError::new(self.next_row + row as u64, code, message);
+        block.bad_rows.extend(faults.into_iter().map(error));
+        block.len = records.len();
+        for nulls in block.nulls.iter_mut().flatten() {
+            nulls.resize(block.len, false);
         }
-        Ok(Some(range))
+        self.next_row += block.len as u64;
+        Ok(block.len)
+    }
+}
+
+impl CsvRows<'_> {
+    /// Appends some rows to a block: splits their records, then parses one column at a time. Returns whether more may
+    /// follow in this block.
+    fn read_rows(
+        &mut self,
+        bytes: &[u8],
+        wanted: &[WantedColumn],
+        block: &mut Block,
+        records: &mut Vec<Range<usize>>,
+        faults: &mut Faults,
+    ) -> bool {
+        let (first, known) = (records.len(), faults.len());
+        let end = (first + (CELLS_AT_ONCE / wanted.len().max(1)).max(1)).min(BLOCK_ROWS as usize);
+        self.cells.clear();
+        while records.len() < end
+            && let Some(record) = self.cursor.next_record(&mut self.fields, self.fields_max)
+        {
+            if let Some(fault) = csv_fault(&record, self.columns) {
+                faults.push((records.len(), fault));
+            }
+            self.cells.extend(wanted.iter().map(|wanted| self.fields.get(wanted.index).copied().unwrap_or_default()));
+            records.push(record.range);
+        }
+        for (slot, WantedColumn { column, .. }) in wanted.iter().enumerate() {
+            let (values, mut cells) = (&mut block.columns[slot], self.cells.chunks(wanted.len()).map(|row| row[slot]));
+            while let Some(field) = push_plain(values, column, &mut cells, bytes) {
+                let row = values.len();
+                note_cell(set_text(values, column, &field.text(bytes)), &mut block.nulls[slot], row, faults);
+            }
+        }
+        if self.becomes_json {
+            let fault = |row: usize| Some((row, text_fault(&bytes[records[row].clone()])?));
+            faults.extend((first..records.len()).filter_map(fault));
+        }
+        // The first fault of each row.
+        faults[known..].sort_by_key(|(row, _)| *row);
+        faults.dedup_by_key(|(row, _)| *row);
+        records.len() == end && end < BLOCK_ROWS as usize
     }
 }
 
@@ -204,8 +235,8 @@ fn text_fault(record: &[u8]) -> Option<RowFault> {
     Some(RowFault { code: Code::InvalidUtf8, message })
 }
 
-/// Records the result of a cell: whether it is null, and the row's first fault.
-fn note_cell(result: Result<bool, RowFault>, nulls: &mut Option<Vec<bool>>, row: usize, fault: &mut Option<RowFault>) {
+/// Records the result of a cell: whether it is null, or its fault.
+fn note_cell(result: Result<bool, RowFault>, nulls: &mut Option<Vec<bool>>, row: usize, faults: &mut Faults) {
     match result {
         Ok(false) => {}
         Ok(true) => {
@@ -213,18 +244,41 @@ fn note_cell(result: Result<bool, RowFault>, nulls: &mut Option<Vec<bool>>, row:
             nulls.resize(row, false);
             nulls.push(true);
         }
-        Err(found) => {
-            fault.get_or_insert(found);
-        }
+        // A row that has failed needs no second message.
+        Err(_) if faults.last().is_some_and(|(last, _)| *last == row) => {}
+        Err(fault) => faults.push((row, fault)),
     }
 }
 
-/// Pushes a number that is written as most are; false where the cell has to be looked at more closely.
-fn push_plain(values: &mut Column, raw: &[u8]) -> bool {
+/// Pushes cells for as long as they are written in the most common way. Returns the first one that is not.
+fn push_plain(
+    values: &mut Column,
+    column: &TableColumn,
+    cells: &mut impl Iterator<Item = Field>,
+    bytes: &[u8],
+) -> Option<Field> {
+    #[inline(always)]
+    fn numbers<T>(
+        values: &mut Vec<T>,
+        cells: &mut impl Iterator<Item = Field>,
+        parse: impl Fn(Field) -> Option<T>,
+    ) -> Option<Field> {
+        cells.find(|field| parse(*field).map(|value| values.push(value)).is_none())
+    }
+    let is_plain = column.spelling.numbers.is_none();
     match values {
-        Column::Float(values) => plain_float(raw).map(|value| values.push(value)).is_some(),
-        Column::Int(values) => plain_int(raw).map(|value| values.push(value)).is_some(),
-        _ => false,
+        Column::Float(values) if is_plain => numbers(values, cells, |field| plain_float(field.raw(bytes))),
+        Column::Int(values) if is_plain => numbers(values, cells, |field| plain_int(field.raw(bytes))),
+        Column::Date(values) => numbers(values, cells, |field| parse_date(field.raw(bytes))),
+        Column::String(texts) if !column.spelling.trim => {
+            let list = texts.plain();
+            cells.find(|field| {
+                let raw = field.raw(bytes);
+                let is_bare = (1..=STRING_CELL_BYTES_MAX).contains(&raw.len()) && raw[0] != b'"';
+                is_bare.then(|| std::str::from_utf8(raw).ok()).flatten().map(|text| list.push(text)).is_none()
+            })
+        }
+        _ => cells.next(),
     }
 }
 

@@ -216,8 +216,11 @@ impl Selection {
         match column {
             _ if !errors.is_empty() => return Ok(false),
             Column::Boolean(holds) => {
-                let stays =
-                    |(holds, state): (&bool, &RowState)| if *state == RowState::Valid { *holds } else { keeps_nulls };
+                // Without a branch, so that it is vectorised.
+                let stays = |(holds, state): (&bool, &RowState)| {
+                    let is_valid = *state == RowState::Valid;
+                    is_valid & *holds | !is_valid & keeps_nulls
+                };
                 self.flags.extend(holds.iter().zip(states).map(stays));
             }
             _ if states.contains(&RowState::Valid) => return Ok(false),

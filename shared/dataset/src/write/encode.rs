@@ -67,7 +67,7 @@ struct Joined<J>(Option<J>);
 
 impl Encoder for Joined<ParquetJoiner> {
     fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
-        self.0.as_mut().map_or(Ok(Vec::new()), |joiner| joiner.push(bytes)).and_then(|bytes| out.write_all(&bytes))
+        self.0.as_mut().map_or(Ok(()), |joiner| joiner.push_into(bytes, out))
     }
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
         self.0.take().map_or(Ok(Vec::new()), ParquetJoiner::finish).and_then(|bytes| out.write_all(&bytes))

@@ -10,6 +10,7 @@ mod product;
 mod quantiles;
 mod ranked;
 mod sums;
+mod totals;
 
 pub use quantiles::VALUES_KEPT_MAX;
 pub(super) use quantiles::{question_of, state_of_sketch};
@@ -72,6 +73,10 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
     fn add_units(&self, _state: &mut Self::State, _units: i64, _scale: u8) -> bool {
         false
     }
+    /// Whether it needs only the count and the sum of ints or decimals, and has [`Self::add_total`].
+    const TAKES_TOTALS: bool = false;
+    /// Takes `count` ints, or decimals of a scale, by their sum.
+    fn add_total(&self, _state: &mut Self::State, _count: u64, _sum: i64, _scale: u8) {}
     /// Takes a block whose rows all have values, if there is a faster way than row by row.
     fn add_all(&self, _state: &mut Self::State, _column: &Column) -> bool {
         false
@@ -164,6 +169,21 @@ impl<L: Aggregator> AggregatorStates<L> {
         }
     }
 
+    /// Sums a block by group in plain ints, if groups are few and nothing can overflow. Otherwise it takes nothing.
+    fn push_totals(&mut self, groups: &[u32], column: &Column) -> Option<()> {
+        let (values, scale) = match column {
+            Column::Int(ints) => (ints, 0),
+            Column::Decimal(Decimals::Scaled { units, scale }) => (units, *scale),
+            _ => return None,
+        };
+        for (group, [count, sum]) in totals::by_group(groups, values, self.states.len())?.into_iter().enumerate() {
+            if count > 0 {
+                self.change(group, |aggregator, state| aggregator.add_total(state, count.cast_unsigned(), sum, scale));
+            }
+        }
+        Some(())
+    }
+
     /// For each row the group of a later one, where states are so many that they should be fetched early.
     fn groups_ahead<'a>(&self, groups: &'a [u32]) -> &'a [u32] {
         groups.get(ROWS_AHEAD..).filter(|_| is_beyond_cache(&self.states)).unwrap_or_default()
@@ -192,6 +212,9 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
             }
         }
         let groups = &groups[..];
+        if L::TAKES_TOTALS && self.push_totals(groups, column).is_some() {
+            return;
+        }
         match column {
             Column::Float(all) => {
                 self.push_each(rows, (groups, all), |own, state, x| own.add_quickly(state, Numeric::Float(x)))

@@ -12,6 +12,11 @@ pub(super) struct CountAggregator;
 
 impl Aggregator for CountAggregator {
     type State = u64;
+    const TAKES_TOTALS: bool = true;
+
+    fn add_total(&self, count: &mut u64, more: u64, _: i64, _: u8) {
+        *count += more;
+    }
 
     #[inline(always)]
     fn add(&self, count: &mut u64, _: &AggregateRows<'_>, _: usize) {
@@ -51,6 +56,12 @@ pub(super) struct SumAggregator {
 
 impl Aggregator for SumAggregator {
     type State = (u64, ExactSum);
+    const TAKES_TOTALS: bool = true;
+
+    fn add_total(&self, (count, sum): &mut Self::State, more: u64, total: i64, _: u8) {
+        *count += more;
+        sum.add(Numeric::Int(total));
+    }
 
     #[inline(always)]
     fn add(&self, (count, sum): &mut Self::State, rows: &AggregateRows<'_>, row: usize) {
@@ -102,6 +113,11 @@ pub(super) struct DecimalSumAggregator;
 
 impl Aggregator for DecimalSumAggregator {
     type State = DecimalSums;
+    const TAKES_TOTALS: bool = true;
+
+    fn add_total(&self, sums: &mut DecimalSums, count: u64, total: i64, scale: u8) {
+        sums.add_total(total.into(), scale, count);
+    }
 
     fn add(&self, sums: &mut DecimalSums, rows: &AggregateRows<'_>, row: usize) {
         if let Scalar::Decimal(x) = rows.values.column.get(row) {

@@ -1,6 +1,7 @@
 //! The hash table of a shard: gives each key a number, in the order in which they come.
 //!
-//! It is probed linearly, so that the place of a key follows from its hash and can be fetched ahead.
+//! It is probed linearly, so that the place of a key follows from its hash and can be fetched ahead. For as long as
+//! short keys arrive in ascending order, as they do from a sorted file, they are only appended and there are no slots.
 
 use super::direct::DirectIndex;
 use super::keys::{PREFIX_BYTES, ShortKey, append_short, prefix, sorted_places, write_key, write_short};
@@ -45,7 +46,7 @@ const FREE: KeySlot = KeySlot { prefix: [0; PREFIX_BYTES], group: NO_GROUP };
 pub(super) struct KeyTable {
     /// Its seed is random, so that no table is made to collide. Nothing depends on the order of hashes.
     hasher: RandomState,
-    /// None, or a power of two.
+    /// A power of two, or none while the keys ascend.
     slots: Vec<KeySlot>,
     keys: KeyList,
     direct: DirectIndex,
@@ -134,7 +135,16 @@ impl KeyTable {
 
     #[cold]
     fn grow(&mut self) {
-        let more = vec![FREE; SLOTS_MIN.max(2 * self.slots.len())];
+        let more = vec![FREE; SLOTS_MIN.max((2 * self.len() + 1).next_power_of_two())];
+        if self.slots.is_empty() {
+            self.slots = more;
+            for group in 0..self.len() {
+                let (first, _) = self.keys.get(group);
+                let at = self.probe(self.hasher.hash_one(first), |_| false);
+                self.slots[at] = KeySlot { prefix: first.to_ne_bytes(), group: group as u32 };
+            }
+            return;
+        }
         // In this order they fill both halves of the new slots from front to back.
         for slot in std::mem::replace(&mut self.slots, more).into_iter().filter(|slot| slot.group != NO_GROUP) {
             let hash = match slot.group & IS_LONG {
@@ -173,10 +183,13 @@ impl KeyTable {
 
     /// Returns the groups of these rows from the hash table, which gets those that are new.
     fn look_up(&mut self, keys: &[KeyColumn<'_>], open: &[usize]) -> Vec<u32> {
-        let mut groups = vec![NO_GROUP; open.len()];
-        self.make_room();
         let mut short = vec![(0, 0); open.len()];
         keys.iter().for_each(|key| append_short(&mut short, key, open));
+        if let Some(groups) = self.append_ascending(&short) {
+            return groups;
+        }
+        let mut groups = vec![NO_GROUP; open.len()];
+        self.make_room();
         let (mut scratch, mut long) = (std::mem::take(&mut self.scratch), Vec::new());
         scratch.bytes.clear();
         scratch.ends.clear();
@@ -205,8 +218,26 @@ impl KeyTable {
         groups
     }
 
+    /// Returns the groups of these keys if they continue an ascending sequence. Otherwise it changes nothing.
+    fn append_ascending(&mut self, keys: &[ShortKey]) -> Option<Vec<u32>> {
+        let mut last = self.len().checked_sub(1).map(|group| self.keys.get(group).0);
+        let ascends = self.slots.is_empty()
+            && keys.iter().all(|(_, len)| *len <= PREFIX_BYTES)
+            && last.into_iter().chain(keys.iter().map(|(key, _)| *key)).is_sorted();
+        let group_of = |&(key, len): &ShortKey| {
+            if last.replace(key) != Some(key) {
+                write_short(&mut self.keys.bytes, key, len);
+                self.keys.ends.push(self.keys.bytes.len());
+            }
+            self.len() as u32 - 1
+        };
+        ascends.then(|| keys.iter().map(group_of).collect())
+    }
+
     /// Each key with its group, in the order of the keys.
     pub(super) fn sorted(&self) -> impl Iterator<Item = (&[u8], usize)> {
-        sorted_places(self.len(), |group| self.keys.get(group)).map(|group| (self.keys.get(group).1, group))
+        let (in_order, to_sort) = if self.slots.is_empty() { (self.len(), 0) } else { (0, self.len()) };
+        let groups = (0..in_order).chain(sorted_places(to_sort, |group| self.keys.get(group)));
+        groups.map(|group| (self.keys.get(group).1, group))
     }
 }

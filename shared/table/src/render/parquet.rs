@@ -7,7 +7,7 @@
 use crate::columnar::{Codec, converted, parquet_schemas, with_parquet_units};
 use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::column::page::{CompressedPage, Page, PageWriter};
@@ -216,7 +216,7 @@ fn closed(metadata: ColumnChunkMetaData, rows_written: u64) -> ColumnCloseResult
 /// Puts the parts of a result together to one file.
 #[derive(Default)]
 pub struct ParquetJoiner {
-    partial: Vec<u8>,
+    partial: BytesMut,
     /// That of the file, where it is not that of the parts.
     codec: Option<Codec>,
     file: Option<SerializedFileWriter<Written>>,
@@ -255,21 +255,28 @@ impl ParquetJoiner {
     /// # Errors
     /// The bytes are no parts.
     pub fn push(&mut self, bytes: &[u8]) -> io::Result<Vec<u8>> {
+        let mut out = Vec::new();
+        self.push_into(bytes, &mut out).map(|()| out)
+    }
+
+    /// Like [`Self::push`], but writes the next bytes of the file to `out`, and reuses its buffers.
+    ///
+    /// # Errors
+    /// The same, and those of `out`.
+    pub fn push_into(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
         self.partial.extend_from_slice(bytes);
-        let mut at = 0;
-        while let Some(head) = self.partial.get(at..at + LENGTH_BYTES) {
-            let len = head.try_into().map(u64::from_le_bytes).unwrap_or(u64::MAX);
+        while let Some(len) = self.partial.first_chunk().map(|head| u64::from_le_bytes(*head)) {
             if len > PART_BYTES_MAX {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "a row group is longer than any"));
             }
-            let start = at + LENGTH_BYTES;
-            let end = start + len as usize;
-            let Some(part) = self.partial.get(start..end) else { break };
-            append(&mut self.file, &self.written, Bytes::copy_from_slice(part), self.codec).map_err(broken)?;
-            at = end;
+            let Some(end) = Some(LENGTH_BYTES + len as usize).filter(|end| *end <= self.partial.len()) else { break };
+            let part = self.partial.split_to(end).freeze().slice(LENGTH_BYTES..);
+            append(&mut self.file, &self.written, part, self.codec).map_err(broken)?;
+            let mut written = self.written.0.lock().unwrap_or_else(PoisonError::into_inner);
+            out.write_all(&written)?;
+            written.clear();
         }
-        self.partial.drain(..at);
-        Ok(self.written.take())
+        Ok(())
     }
 
     /// The end of the result; gives the rest of the file.
