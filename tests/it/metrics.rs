@@ -80,7 +80,7 @@ fn series(families: &BTreeSet<(String, String)>) -> BTreeSet<String> {
 
 fn used() -> Cluster {
     let cluster = Cluster::start(1);
-    cluster.output(&["sweep", "math::sin(x) * x", "--over", "x=0.0:1.0/600000", "--reduce", "sum", "-O", "json"]);
+    cluster.output(&["sweep", "math::sin(x) * x", "--over", "x=0.0:1.0/24000000", "--reduce", "sum", "-O", "json"]);
     cluster.output(&["eval", "--name", "job", "1 + 2"]);
     cluster.output(&["sweep", "1 / x", "--over", "x=0:10:1", "--on-error", "null", "-O", "csv"]);
     cluster
@@ -95,7 +95,7 @@ fn figures_are_what_was_done() {
         (sum(&text, "quipu_gossip_members", &["state=\"alive\""]) == 1.0).then_some(text)
     });
     let total = |name: &str| sum(&text, name, &[]);
-    assert_eq!(total("quipu_rows_total"), 600_011.0, "{text}");
+    assert_eq!(total("quipu_rows_total"), 24_000_011.0, "{text}");
     assert_eq!(total("quipu_rows_failed_total"), 1.0);
     assert_eq!((total("quipu_jobs_submitted_total"), total("quipu_jobs_pending")), (3.0, 0.0));
     let succeeded = ["namespace=\"default\"", "state=\"succeeded\""];
@@ -132,7 +132,7 @@ fn figures_are_what_was_done() {
     });
     assert_eq!(sum(&text, "quipu_nodes", &["role=\"worker\""]), 0.0);
     assert_eq!(sum(&text, "quipu_workers_lost_total", &[]), 1.0);
-    assert_eq!(sum(&text, "quipu_rows_total", &[]), 600_011.0, "sums stay");
+    assert_eq!(sum(&text, "quipu_rows_total", &[]), 24_000_011.0, "sums stay");
 }
 
 #[test]

@@ -6,7 +6,6 @@ use crate::cmd::workbook::{self, OpenBook};
 use crate::cmd::{Context, Session, argv, parse};
 use crate::failure::{Exit, Failure};
 use clap::{Args, ValueEnum};
-use quipu_calc::engine::JIT_ROWS_MIN;
 use quipu_calc::formula::{FunctionLibrary, add_needed};
 use quipu_calc::program::{FormulaProgram, FormulaSurroundings, RefusedFormula};
 use quipu_spec::error::Code;
@@ -145,7 +144,7 @@ fn plain(program: &FormulaProgram) -> String {
     };
     line("type", ty);
     match tier {
-        EvalTier::Jit => line("tier", &format!("interpreter for {JIT_ROWS_MIN} rows, then JIT")),
+        EvalTier::Jit => line("tier", "interpreter, and JIT in long jobs"),
         EvalTier::Interpreter => line("tier", "interpreter"),
         EvalTier::Evalexpr => line("tier", "evalexpr, row by row"),
     }

@@ -1,6 +1,6 @@
-//! Gives the memory that a node has freed back to the system.
+//! Decides when freed memory goes back to the system: soon on a node, and late in a command that runs one job.
 //!
-//! glibc keeps it, in an arena for each thread, where the others can't use it: so the peaks of different work would add up.
+//! glibc keeps freed memory in an arena for each thread, where the others can't use it: so the peaks of different work would add up.
 
 use std::time::Duration;
 
@@ -10,7 +10,18 @@ const GROWTH_BYTES: u64 = 32 << 20;
 /// Looks after which that is done in any case: what made it grow may have ended since.
 const LOOKS_MAX: u32 = 40;
 
-/// Does so for as long as the process lives.
+/// Keeps freed buffers for the next shard: new pages from the system cost more than the work that fills them.
+pub(crate) fn keep_freed_buffers() {
+    #[cfg(target_env = "gnu")]
+    #[allow(unsafe_code, reason = "a function of the C library")]
+    // SAFETY: `mallopt` takes two numbers, and is called before the process has a second thread.
+    unsafe {
+        nix::libc::mallopt(nix::libc::M_MMAP_THRESHOLD, 16 << 20);
+        nix::libc::mallopt(nix::libc::M_TRIM_THRESHOLD, 64 << 20);
+    }
+}
+
+/// Returns freed memory to the system for as long as the process lives.
 pub(crate) fn keep_trimmed() {
     let work = || {
         loop {

@@ -26,6 +26,10 @@ pub(crate) struct LimitArgs {
 }
 
 impl LimitArgs {
+    pub(crate) fn is_given(self) -> bool {
+        self.limit.is_some()
+    }
+
     /// Gives a job with groups its limit. For one with rows, takes its order and returns the rows to keep.
     pub(crate) fn apply(self, spec: &mut JobSpec) -> Result<Option<RowWindow>, Failure> {
         if !spec.by.is_empty() {
@@ -52,8 +56,9 @@ pub(crate) async fn run(
 ) -> Result<JobView, Failure> {
     warnings::review(session, &mut spec)?;
     let mut attempt = Attempt::run(session, &spec, window, args.key(1), args).await?;
-    // A shard with a failing row has no output, so the rows before that one are asked for again.
-    let may_be_past_limit = attempt.failure.is_some() && window.sort.is_empty() && spec.on_error == OnError::Fail;
+    // The first failed row may be past the limit, so the rows before it are asked for again.
+    let has_stopped = attempt.is_full || (attempt.failure.is_some() && spec.on_error == OnError::Fail);
+    let may_be_past_limit = has_stopped && window.sort.is_empty();
     if let Some(error) = attempt.job.row_errors.first().filter(|_| may_be_past_limit) {
         spec.end_row = Some(error.row);
         let before = Attempt::run(session, &spec, window, args.key(2), args).await?;

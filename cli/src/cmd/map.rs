@@ -81,14 +81,30 @@ pub(crate) struct MapJob {
     pub(crate) common: RowJobArgs,
 }
 
+/// When a job may start.
+#[derive(Clone, Copy, PartialEq)]
+enum JobStart {
+    AfterInput,
+    DuringUpload,
+    /// While its table is being unpacked or converted.
+    DuringCopy,
+}
+
 impl MapArgs {
     pub(crate) async fn run(mut self, context: &Context) -> Result<(), Failure> {
         self.job.settle_arguments()?;
         self.rejects.check(self.job.common.rows.on_error())?;
+        let has_limit = self.limit.is_given();
         let plan = RowsPlan::new(context, &self.job.common, self.output, self.limit)?.staged(context, self.dataset)?;
         let session = Session::open(context).await?;
+        let start = match session.remote {
+            true if self.pipelined => JobStart::DuringUpload,
+            // These must see the end of the file before anything is written.
+            false if !has_limit && !session.ui.is_strict() => JobStart::DuringCopy,
+            _ => JobStart::AfterInput,
+        };
         // The table may be a temporary file, so it lives until the job has ended.
-        let (spec, tables) = self.job.spec_with(context, &session, plan.rows(), self.pipelined).await?;
+        let (spec, tables) = self.job.spec_with(context, &session, plan.rows(), start).await?;
         self.rejects.run((context, &session), plan, (spec, &tables[0], &tables[1..]), &self.job.common.job).await
     }
 }
@@ -153,16 +169,16 @@ impl MapJob {
         session: &Session,
         format: RowFormat,
     ) -> Result<(JobSpec, Vec<InputTable>), Failure> {
-        self.spec_with(context, session, format, false).await
+        self.spec_with(context, session, format, JobStart::AfterInput).await
     }
 
-    /// The same; if `is_pipelined`, the upload of its table may still be under way.
+    /// The same for a job that may start early.
     async fn spec_with(
         &self,
         context: &Context,
         session: &Session,
         format: RowFormat,
-        is_pipelined: bool,
+        start: JobStart,
     ) -> Result<(JobSpec, Vec<InputTable>), Failure> {
         let column = &self.common.rows.column;
         let kind = JobKind::Map {
@@ -187,6 +203,7 @@ impl MapJob {
             // A total may need every file, and a computed column may replace the values of a partition.
             usage.condition = Conjuncts::default();
         }
+        usage.may_overlap = start == JobStart::DuringCopy && !has_totals && spec.lookups.is_empty();
         let table = InputTable::open_for(&session.signals, limits, self.input.clone(), usage).await?;
         table.tell(session, self.input.verbose);
         if let JobKind::Map { schema, .. } = &mut spec.kind {
@@ -206,7 +223,7 @@ impl MapJob {
         spec.copy_chunks = format == RowFormat::Parquet && table.schema.format == TableFormat::Parquet;
         fit_empty_columns(&mut spec, &table.empty, &session.formula_limits);
         if let JobKind::Map { input, .. } = &mut spec.kind {
-            *input = if is_pipelined && !has_totals {
+            *input = if start == JobStart::DuringUpload && !has_totals {
                 table.begin_hand_over(session).await?
             } else {
                 table.hand_over(session).await?

@@ -466,7 +466,7 @@ const WATCHED_LOG_LEVEL: &str = "error,quipu_node::objects=warn";
 /// Runs the command line.
 pub(crate) fn main() -> ExitCode {
     completions::answer_shell();
-    if let Some(cli) = parse_eval() {
+    if let Some(cli) = parse_common() {
         return start(cli);
     }
     // To build and to free all commands takes longer than a formula, so one is done once and the other never.
@@ -498,12 +498,16 @@ pub(crate) fn main() -> ExitCode {
     start(cli)
 }
 
-/// Parses `quipu eval` without building the other commands, which takes longer than the rest of it. Returns `None` for
+/// Parses `quipu eval` and `quipu map` without building the other commands, which takes milliseconds. Returns `None` for
 /// other commands, for help and for errors.
-fn parse_eval() -> Option<Cli> {
-    std::env::args_os().nth(1).filter(|command| command == "eval")?;
-    let eval = <eval::EvalArgs as clap::Args>::augment_args(clap::Command::new("eval"));
-    let root = <Globals as clap::Args>::augment_args(clap::Command::new("quipu")).subcommand(eval);
+fn parse_common() -> Option<Cli> {
+    use clap::{Args, Command};
+    let command = match std::env::args_os().nth(1)?.to_str()? {
+        "eval" => eval::EvalArgs::augment_args(Command::new("eval")),
+        "map" => map::MapArgs::augment_args(Command::new("map")),
+        _ => return None,
+    };
+    let root = Globals::augment_args(Command::new("quipu")).subcommand(command);
     let arguments = argv::mark_formulas(std::env::args_os(), &root);
     Cli::from_arg_matches_mut(&mut root.try_get_matches_from(arguments).ok()?).ok()
 }
@@ -527,6 +531,9 @@ fn start(cli: Cli) -> ExitCode {
 }
 
 fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
+    if matches!(cli.command, Command::Map(_)) {
+        heap::keep_freed_buffers();
+    }
     let (sources, loaded) = cli.globals.load(&cli.command)?;
     for warning in &loaded.warnings {
         ui.alert(warning);

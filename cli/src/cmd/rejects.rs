@@ -43,7 +43,16 @@ impl RejectArgs {
     ) -> Result<(), Failure> {
         let out = self.rejects.as_deref().map(|path| Destination::open(Some(path))).transpose()?;
         session.signals.leftover(out.as_ref().and_then(Destination::temporary));
-        let job = match plan.run_to_end(session, spec.clone(), args).await {
+        let ended = plan.run_to_end(session, spec.clone(), args).await;
+        // A damaged file is the better explanation of a failure.
+        let has_read = ended
+            .as_ref()
+            .err()
+            .is_none_or(|failure| failure.place.is_none() && matches!(failure.exit, Exit::Evaluation | Exit::Data));
+        if let Some(copy) = table.take_unfinished().filter(|_| has_read) {
+            blocking(&session.signals, move || Ok(copy.finish()?)).await?.iter().for_each(|text| session.ui.warn(text));
+        }
+        let job = match ended {
             Ok(job) => job,
             Err(failure) => return Err(explained(context, session, failure, &spec, table).await),
         };

@@ -43,6 +43,10 @@ impl Terminal {
         self.say_unless_quiet(format_args!("warning: {text}"));
     }
 
+    pub(crate) fn is_strict(&self) -> bool {
+        self.warnings.is_strict
+    }
+
     /// Fails under `--strict` if there has been a warning.
     pub(crate) fn check_strict(&self) -> Result<(), Failure> {
         let given = self.warnings.given();

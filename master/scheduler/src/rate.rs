@@ -6,6 +6,8 @@ use super::types::{JobPlan, SchedulerConfig};
 const RATE_WEIGHT: f64 = 0.3;
 /// Before a rate is known, shards at the end of a job are at least this part of the first ones.
 const INITIAL_ROWS_DIVISOR_MAX: u64 = 8;
+/// The time factor of a job does not make its last shards larger than this part of a slot's rows.
+const SLOT_SHARDS_MIN: u64 = 8;
 
 /// A moving average over completed shards.
 #[derive(Clone, Debug)]
@@ -63,6 +65,7 @@ pub(super) fn shard_rows(
             rate.rows_in_ms(config.shard_min_ms * plan.time_factor),
         ),
     };
+    let floor = (plan.rows_known / (SLOT_SHARDS_MIN * slots.max(1))).clamp(floor / plan.time_factor.max(1), floor);
     let rows = wanted.min(guided.max(floor));
     (rows / plan.granule * plan.granule).max(plan.granule)
 }

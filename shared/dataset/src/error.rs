@@ -127,7 +127,10 @@ impl DatasetError {
 
     /// An error while a file is decompressed, decoded or converted.
     pub(crate) fn convert(name: &str, error: io::Error) -> Self {
-        Self::object_or(name, error, |error| Self::data(format!("{name}: {error}")))
+        Self::object_or(name, error, |error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => Self::data(format!("{name}: {error}; is the file truncated?")),
+            _ => Self::data(format!("{name}: {error}")),
+        })
     }
 
     /// Unwraps the object store's error if `error` carries one, and calls `otherwise` if not.

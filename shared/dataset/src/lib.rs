@@ -25,8 +25,8 @@ pub use output_file::OutputFile;
 pub use quipu_calc::table::columnar::Codec;
 pub use quipu_node::config::{Config, LimitsConfig};
 pub use read::{
-    Dialect, LocalTable, OpenDataset, Quote, ReadOptions, TableUse, TextEncoding, format_of_extension, names_files,
-    open, words_of,
+    Dialect, LocalTable, OpenDataset, Quote, ReadOptions, TableUse, TextEncoding, UnfinishedCopy, format_of_extension,
+    names_files, open, words_of,
 };
 pub use storage::SharedStorage;
 pub use write::{DatasetWriter, OutputTarget, PendingCommit, WriteOptions, is_folder, split};

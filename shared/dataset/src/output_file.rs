@@ -12,7 +12,7 @@ use tempfile::NamedTempFile;
 /// Output is written in chunks of this size.
 const BUFFER_BYTES: usize = 128 * 1024;
 /// After this many bytes a file is synced in the background, so that little is left to do in the end.
-const SYNC_BYTES: usize = 64 * 1024 * 1024;
+const SYNC_BYTES: usize = 4 * 1024 * 1024;
 
 /// A file that is replaced atomically by [`commit`](Self::commit). Dropping it instead keeps the old file and leaves nothing behind.
 pub struct OutputFile {
@@ -141,7 +141,7 @@ impl Write for OutputFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut self.target {
             Target::File { temporary, syncing } => {
-                let written = temporary.write(bytes)?;
+                let written = temporary.write(&bytes[..bytes.len().min(SYNC_BYTES)])?;
                 syncing.written(temporary.get_ref().as_file(), written)?;
                 Ok(written)
             }

@@ -11,7 +11,9 @@ use quipu_kernel::control::RunControl;
 use quipu_kernel::math::DistributionFunction;
 use std::sync::Arc;
 
-/// Rows between two looks at whether the run is over: each takes a millisecond at most.
+/// The most rows that a module takes in one call. A register of so many decimals is 24 KiB, so a few fit in the L2 cache.
+pub(super) const CHUNK_ROWS: usize = 1024;
+/// Rows between two checks whether the run is over: each takes a millisecond at most.
 const ROWS_UNCHECKED: usize = 32;
 
 /// What the calls of one engine need.
@@ -59,8 +61,15 @@ impl CallContext {
             #[cfg(feature = "wasm")]
             ExpensiveFunction::Module(place) => {
                 let module = self.functions[place as usize].module().expect("only modules say their types");
-                let argument = |place: usize, column: &mut [u64]| arguments[place].write(column);
-                module.call_rows(argument, &skipped, out, (self.units, self.control.as_ref()), failed);
+                let (mut failed, limits) = (failed, (self.units, self.control.as_ref()));
+                for (out, first) in out.chunks_mut(CHUNK_ROWS).zip((0..).step_by(CHUNK_ROWS)) {
+                    let rows = first..first + out.len();
+                    let argument = |place: usize, column: &mut [u64]| match arguments[place] {
+                        Lanes::Each(values) => column.copy_from_slice(&values[rows.clone()]),
+                        Lanes::All(value) => column.fill(value),
+                    };
+                    module.call_rows(argument, &skipped[rows.clone()], out, limits, |row| failed(first + row));
+                }
             }
             #[cfg(not(feature = "wasm"))]
             ExpensiveFunction::Module(_) => unreachable!("no module can be defined"),

@@ -8,6 +8,7 @@ use quipu_formula::typed::{BinaryOperation, Comparison, UnaryOperation};
 use quipu_kernel::calendar::{DateField, DateFunction, DatePair, DateUnit, Precision};
 use quipu_kernel::math;
 use quipu_kernel::math::{Argument, TWO_63};
+use quipu_spec::decimal::Decimal;
 
 /// An operand over a chunk.
 #[derive(Clone, Copy, Debug)]
@@ -135,6 +136,23 @@ fn checked(
 #[inline(always)]
 fn or_failed(value: Option<i64>) -> (u64, u64) {
     value.map_or((0, 1), |value| (value as u64, 0))
+}
+
+/// A decimal operand over a chunk.
+#[derive(Clone, Copy)]
+pub(super) enum DecimalLanes<'a> {
+    Each(&'a [Decimal]),
+    All(Decimal),
+}
+
+impl DecimalLanes<'_> {
+    #[inline(always)]
+    pub(super) fn at(self, row: usize) -> Decimal {
+        match self {
+            Self::Each(values) => values[row],
+            Self::All(value) => value,
+        }
+    }
 }
 
 impl Lanes<'_> {

@@ -15,9 +15,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
-/// Rows of a formula that a process interprets before it compiles it: compiling a short formula costs 0.15 to
-/// 0.3 ms, which that many rows take too, so a run is never much more expensive than with the better choice.
+/// The fewest rows of a formula that a process interprets before it compiles it.
 pub const JIT_ROWS_MIN: u64 = 100_000;
+/// It also interprets this many operations first. They take about 10 ms, of which the JIT would save as much as
+/// compiling costs.
+const JIT_OPERATIONS_MIN: u64 = 40_000_000;
 
 /// Facts about a formula that are known before it is evaluated.
 #[derive(Clone, Debug, PartialEq)]
@@ -254,7 +256,12 @@ impl Plan {
             TierChoice::Auto if rows < FEW_ROWS => EvalTier::Evalexpr,
             TierChoice::Auto => {
                 let before = self.rows.fetch_add(rows as u64, Ordering::Relaxed);
-                if before < JIT_ROWS_MIN { EvalTier::Interpreter } else { self.jit_or_interpreter() }
+                let operations = self.typed.as_ref().map_or(1, |typed| typed.instructions().len().max(1)) as u64;
+                if before < JIT_ROWS_MIN + JIT_OPERATIONS_MIN / operations {
+                    EvalTier::Interpreter
+                } else {
+                    self.jit_or_interpreter()
+                }
             }
         }
     }

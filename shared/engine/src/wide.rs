@@ -4,10 +4,10 @@
 //! Like [`super::interpreter`], it runs one operation at a time over a chunk of rows, and it uses the same loops for
 //! other types. The JIT does not compile these formulas.
 
-use super::calls::{CallContext, skipped_rows};
+use super::calls::{CHUNK_ROWS, CallContext, skipped_rows};
 use super::interpreter::{REGISTERS_MAX, RegisterProgram, Registers};
-use super::lanes::{self, Lanes, RowChecks};
-use super::texts::{self, Operand, Target, TextLanes};
+use super::lanes::{self, DecimalLanes, Lanes, RowChecks};
+use super::texts::{self, CallArgument, Target, TextLanes};
 use quipu_formula::typed::{
     BinaryOperation, ExpensiveFunction, Instruction, Operation, Register, RegisterType, TypedFormula, UnaryOperation,
 };
@@ -17,9 +17,6 @@ use quipu_kernel::decimal::DecimalPair;
 use quipu_spec::block::Texts;
 use quipu_spec::decimal::Decimal;
 use std::ops::Range;
-
-/// Rows of a chunk: a register of it is 24 KiB, and a few of them fit into the second level of cache.
-const CHUNK_ROWS: usize = 1024;
 
 /// A typed formula, ready to be interpreted. Shared by threads.
 #[derive(Debug)]
@@ -64,13 +61,6 @@ pub(super) enum ResultSlots<'a, 'b> {
     Decimals(&'a mut [Decimal]),
     /// With the number of rows.
     Texts(&'a mut Texts, usize),
-}
-
-/// An operand over a chunk.
-#[derive(Clone, Copy)]
-pub(super) enum DecimalLanes<'a> {
-    Each(&'a [Decimal]),
-    All(Decimal),
 }
 
 impl Interpreted {
@@ -247,11 +237,11 @@ impl WideProgram {
             }
             (Operation::Binary(BinaryOperation::Call(function), list, taken), RowChecks::Mark(marks), target) => {
                 let operand = |register: Register| match self.instructions[register as usize].ty {
-                    RegisterType::Text => Operand::Text(texts(register)),
-                    RegisterType::Decimal => Operand::Decimal(self.decimals(register, registers, inputs, rows)),
-                    ty => Operand::Bits(ty, bits(register)),
+                    RegisterType::Text => CallArgument::Text(texts(register)),
+                    RegisterType::Decimal => CallArgument::Decimal(self.decimals(register, registers, inputs, rows)),
+                    ty => CallArgument::Bits(ty, bits(register)),
                 };
-                let arguments: Vec<Operand<'_>> = self.arguments(list).into_iter().map(operand).collect();
+                let arguments: Vec<CallArgument<'_>> = self.arguments(list).into_iter().map(operand).collect();
                 texts::call(function, &arguments, &skipped_rows(marks, bits(taken)), limits, target)
             }
             _ => unreachable!("the rows of formulas with calls are marked"),
@@ -395,16 +385,6 @@ impl WideProgram {
                 false
             }
             Operation::Input(_) | Operation::Constant(_) => false,
-        }
-    }
-}
-
-impl DecimalLanes<'_> {
-    #[inline(always)]
-    pub(super) fn at(self, row: usize) -> Decimal {
-        match self {
-            Self::Each(values) => values[row],
-            Self::All(value) => value,
         }
     }
 }

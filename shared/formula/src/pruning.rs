@@ -10,7 +10,7 @@ use quipu_spec::job::{Scalar, SymbolPolicy};
 use std::sync::Arc;
 
 /// The parts of a condition between its `&&`: a row is left out unless all are true.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Conjuncts {
     formulas: Vec<Formula>,
     symbols: SymbolPolicy,

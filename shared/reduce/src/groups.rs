@@ -16,21 +16,26 @@ pub use runs::{RunFile, RunStorage};
 use super::aggregators::{Accumulators, PassNeed};
 use super::job::{JobReducers, NamedResult};
 use super::key_column::KeyColumn;
+use super::prefetch::prefetch;
 use super::{PARTIAL_BYTES_MAX, REDUCTIONS_MAX, ReduceError, parse};
 use bytes::Bytes;
 use quipu_spec::block::{Block, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, RowFormat};
-use runs::{RangeGroups, RunEntry, RunWriter, SortedRun, entries_of, for_ranges, write_entry};
+use runs::{RangeGroups, RunEntry, RunWriter, SortedRun, are_disjoint, entries_of, for_ranges, write_entry};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use table::KeyTable;
 
 /// A shard whose groups take more memory ends after the current block, and its other rows go to a new shard.
-const SHARD_BYTES_MAX: u64 = 24 << 20;
+const SHARD_BYTES_MAX: u64 = 32 << 20;
+/// Entries whose bytes are fetched into the cache together.
+const WRITTEN_AT_ONCE: usize = 64;
 /// Runs are left as they are up to so many, and so many bytes.
 const RUNS_MAX: usize = 512;
 const UNMERGED_BYTES_MIN: usize = 16 << 20;
-/// The same for runs in files, each of which is open.
+/// Merging runs without common keys only copies them, so they may take this many times as much.
+const DISJOINT_FACTOR: usize = 4;
+/// The most runs in files, each of which is open.
 const FILES_MAX: usize = 16;
 
 /// What is reduced by what, and how results are written.
@@ -247,14 +252,26 @@ impl GroupReducers {
     }
 
     fn write_table(&self, out: &mut Vec<u8>) {
-        // States are written as they lie in memory; their bytes are few enough to be put in order within the cache.
-        let (mut states, mut starts) = (Vec::new(), vec![0]);
+        // States are encoded in the order in which they lie in memory; their bytes are cheaper to visit in key order.
+        let (mut states, mut starts) =
+            (Vec::with_capacity(self.states.memory_bytes()), Vec::with_capacity(self.table.len() + 1));
+        starts.push(0);
         for group in 0..self.table.len() {
             self.states.write(group, &mut states);
             starts.push(states.len());
         }
         out.reserve(states.len() + self.table.key_bytes() + 4 * self.table.len());
-        self.table.sorted().for_each(|(key, group)| write_entry(out, key, &states[starts[group]..starts[group + 1]]));
+        let mut entries = self.table.sorted().map(|(key, group)| (key, &states[starts[group]..starts[group + 1]]));
+        let mut batch = Vec::with_capacity(WRITTEN_AT_ONCE);
+        loop {
+            batch.clear();
+            batch.extend(entries.by_ref().take(WRITTEN_AT_ONCE));
+            if batch.is_empty() {
+                return;
+            }
+            batch.iter().flat_map(|(key, own)| [key.first(), own.first()]).flatten().for_each(prefetch);
+            batch.iter().for_each(|(key, own)| write_entry(out, key, own));
+        }
     }
 
     /// All groups as runs.
@@ -286,7 +303,9 @@ impl GroupReducers {
         // Only merging tells whether there are too many.
         let is_suspect = self.runs.iter().map(|run| run.groups() as u64).sum::<u64>() / 2 > self.plan.groups_max;
         let are_many = self.runs.len() > RUNS_MAX || self.files() > FILES_MAX;
-        self.can_compact() && (is_suspect || are_many || self.run_bytes() > self.merge_at_bytes)
+        let bytes = self.run_bytes();
+        let are_large = || bytes > DISJOINT_FACTOR * UNMERGED_BYTES_MIN || !are_disjoint(&self.runs);
+        self.can_compact() && (is_suspect || are_many || (bytes > self.merge_at_bytes && are_large()))
     }
 
     /// Merges the runs into one in memory.

@@ -3,8 +3,8 @@
 use super::groups::GroupReducers;
 use super::partial::ReductionForm;
 use super::{ReduceError, ReducerSet, parse};
-use quipu_spec::block::{Block, RowError, Values};
-use quipu_spec::job::{ColumnType, Reduction};
+use quipu_spec::block::{Block, Column, RowError, RowState, Values};
+use quipu_spec::job::{ColumnType, Reduction, Scalar};
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
 
@@ -138,6 +138,29 @@ impl JobReducers {
             }
             Self::Further(_, inner) => inner.wants_inputs(),
         }
+    }
+
+    /// Whether these values give the same partial wherever they stand in their block: they are ints or decimals, which are
+    /// only counted and summed.
+    pub fn ignores_positions(&self, values: &Values) -> bool {
+        let only_sums = |set: &ReducerSet| {
+            set.reductions
+                .iter()
+                .all(|reduction| matches!(reduction, Reduction::Count | Reduction::Sum | Reduction::Mean))
+        };
+        let only_sums = match self {
+            Self::One(set) => only_sums(set),
+            Self::Several(columns) => columns.sets.iter().all(only_sums),
+            Self::Groups(_) | Self::Further(..) => false,
+        };
+        let is_exact = |(value, state): (&Scalar, &RowState)| {
+            matches!(value, Scalar::Int(_) | Scalar::Decimal(_)) || *state != RowState::Valid
+        };
+        only_sums
+            && match &values.column {
+                Column::Mixed(mixed) => mixed.iter().zip(&values.states).all(is_exact),
+                column => matches!(column, Column::Int(_) | Column::Decimal(_)),
+            }
     }
 
     /// The partial as bytes: the same for the same rows, whatever the order of pushing and merging.

@@ -568,7 +568,7 @@ impl ReducerSet {
                     estimate.cast_unsigned().min(self.count).into()
                 }
                 AggregateResult::Scalar(value) => cell_json(&value.into()),
-                AggregateResult::Json(value) => value,
+                AggregateResult::Json(text) => serde_json::from_str(&text).map_err(|_| ReduceError::DAMAGED)?,
             },
         })
     }
@@ -646,9 +646,13 @@ fn row_inputs(block: &Block, i: usize, wanted: bool) -> Vec<InputCell> {
     if !wanted {
         return Vec::new();
     }
-    let null = |c: usize| block.nulls.get(c).and_then(Option::as_ref).is_some_and(|nulls| nulls[i]);
-    let cell = |(c, column): (usize, &Column)| if null(c) { InputCell::Empty } else { column.get(i).into() };
-    block.columns.iter().enumerate().map(cell).collect()
+    (0..block.columns.len()).map(|column| input_cell(block, column, i)).collect()
+}
+
+#[inline]
+fn input_cell(block: &Block, column: usize, row: usize) -> InputCell {
+    let is_null = block.nulls.get(column).and_then(Option::as_ref).is_some_and(|nulls| nulls[row]);
+    if is_null { InputCell::Empty } else { block.columns[column].get(row).into() }
 }
 
 fn number_json(number: Number) -> Value {

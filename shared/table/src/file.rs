@@ -1,11 +1,12 @@
 //! A table's file that is read while others may write to it.
 
 use super::infer::csv_headers;
-use super::{BOM, HEADER_BYTES_MAX, TableError};
+use super::{BOM, GrowingFile, HEADER_BYTES_MAX, TableError};
 use quipu_spec::job::{FileVersion, TableFormat, TableSchema};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::sync::Arc;
 
 /// A file that is open, in one version: whoever reads bytes of it asks afterwards whether it is still that one.
 #[derive(Debug)]
@@ -13,6 +14,7 @@ pub struct TableFile {
     path: String,
     file: File,
     version: FileVersion,
+    growing: Option<Arc<GrowingFile>>,
 }
 
 impl TableFile {
@@ -22,7 +24,7 @@ impl TableFile {
     /// The file has another version.
     pub fn new(path: String, file: File, version: Option<FileVersion>) -> Result<Self, TableError> {
         let version = version.map_or_else(|| version_of(&file), Ok)?;
-        let opened = Self { path, file, version };
+        let opened = Self { growing: GrowingFile::find(&file)?, path, file, version };
         opened.check()?;
         Ok(opened)
     }
@@ -47,10 +49,18 @@ impl TableFile {
     /// # Errors
     /// The file was written to.
     pub fn check(&self) -> Result<(), TableError> {
-        match version_of(&self.file)? == self.version {
+        match self.growing.is_some() || version_of(&self.file)? == self.version {
             true => Ok(()),
             false => Err(TableError::Changed),
         }
+    }
+
+    /// Whether its end is the end of the table. That is so unless it is a [`GrowingFile`].
+    ///
+    /// # Errors
+    /// It will never be complete.
+    pub fn is_complete(&self) -> Result<bool, TableError> {
+        Ok(self.growing.as_ref().map_or(Ok(true), |growing| growing.is_complete())?)
     }
 
     /// Bytes at a place.

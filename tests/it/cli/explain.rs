@@ -20,14 +20,15 @@ fn typed_formula_shows_its_form_tier_and_cost() {
 }
 
 #[test]
-fn formula_of_text_says_why_it_stays_with_evalexpr() {
-    let shown = explained(&["x * len(name)", "--types", "name=string"]);
+fn formula_without_a_typed_form_says_why_it_stays_with_evalexpr() {
+    assert_eq!(explained(&["x * len(name)", "--types", "name=string"])["tier"], "interpreter");
+    let shown = explained(&["x * len((x, 2))"]);
     assert_eq!(shown["tier"], "evalexpr");
-    assert_eq!(shown["because"], "the column name is text at character 9");
+    assert_eq!(shown["because"], "len is not computed by the engine at character 5");
     assert_eq!(shown["type"], "float");
     assert_eq!(explained(&["if(x > 0, x, name)", "--types", "name=string"])["type"], Value::Null);
-    let plain = run(&["explain", "x * len(name)", "--types", "name=string"]).ok();
-    assert!(plain.contains("because  the column name is text at character 9"), "{plain}");
+    let plain = run(&["explain", "x * len((x, 2))"]).ok();
+    assert!(plain.contains("because  len is not computed by the engine at character 5"), "{plain}");
 }
 
 #[test]

@@ -40,10 +40,10 @@ fn filtering_first_changes_no_row_no_sum_and_no_failure() {
         "k > 100",
     ];
     let jobs: [&[&str]; 4] = [
-        &["price * (1 - rate) / k", "--select", "id,mode,result", "-O", "csv"],
-        &["x * 1.1", "--reduce", "count,sum,variance,argmax,top:3"],
-        &["--by", "mode,k", "--agg", "s=sum(price * rate),m=mean(x),n=count(day)", "-O", "csv"],
-        &["--by", "m=to_lowercase(mode) + left(note, 6)", "--agg", "n=count(),top=max(price)", "-O", "csv"],
+        &["--set", "result=divide(price * (1 - rate), k, 2)", "--select", "id,mode,result", "-O", "csv"],
+        &["--set", "y=x * 1.1", "--reduce", "count(y),sum(y),variance(y),argmax(y),sum(price)"],
+        &["--by", "mode,k", "--reduce", "s=sum(price * rate),m=mean(x),n=count(day)", "-O", "csv"],
+        &["--by", "to_lowercase(mode) + left(note, 6)", "--reduce", "n=count(*),top=max(price)", "-O", "csv"],
     ];
     for (condition, job) in conditions.into_iter().flat_map(|condition| jobs.map(|job| (condition, job))) {
         let run =
@@ -66,16 +66,7 @@ fn keys_of_a_small_range_give_the_groups_and_matches_of_scattered_keys() {
     let scattered = "k * 1000000007000";
     let values = |csv: String| Vec::from_iter(csv.lines().map(|line| line.split_once(',').unwrap().1.to_owned()));
     let grouped = |key: &str| {
-        values(run(&[
-            "map",
-            "in.parquet",
-            "--by",
-            &format!("key={key}"),
-            "--agg",
-            "s=sum(price),n=count()",
-            "-O",
-            "csv",
-        ]))
+        values(run(&["map", "in.parquet", "--by", key, "--reduce", "s=sum(price),n=count(*)", "-O", "csv"]))
     };
     assert_eq!(grouped("k").len(), 52, "a header, 50 keys and null");
     assert_eq!(grouped("k"), grouped(scattered));
@@ -94,8 +85,8 @@ fn keys_of_a_small_range_give_the_groups_and_matches_of_scattered_keys() {
             &key,
             "--by",
             "k,n.name",
-            "--agg",
-            "c=count()",
+            "--reduce",
+            "c=count(*)",
             "-O",
             "csv",
         ])
@@ -103,6 +94,46 @@ fn keys_of_a_small_range_give_the_groups_and_matches_of_scattered_keys() {
     let dense = joined(1, "k");
     assert!(dense.contains("\n7,name 7,") && dense.contains("\n10,,"), "{dense}");
     assert_eq!(dense, joined(1_000_000_007_000, scattered));
+}
+
+#[test]
+fn rows_after_a_failed_one_are_never_written() {
+    let folder = tempfile::tempdir().unwrap();
+    let rows: String = (0..200_000).map(|row| format!("{row},{}\n", u8::from(row != 3))).collect();
+    fs::write(folder.path().join("in.csv"), format!("i,a\n{rows}")).unwrap();
+    // A later shard ends first only in some runs.
+    for _ in 0..5 {
+        let job = ["map", "in.csv", "--set", "z=i % a", "-O", "csv", "--slots", "4"];
+        assert_eq!(run_in(folder.path(), &job).ends(1).0.lines().nth(1), None);
+        assert!(run_in(folder.path(), &[&job[..], &["--limit", "10"]].concat()).ends(1).1.contains("row 4"));
+    }
+    let limited = |limit| {
+        let job = ["map", "i % a", "in.csv", "--on-error", "skip", "--strict", "--limit", limit];
+        run_in(folder.path(), &job)
+    };
+    assert_eq!(limited("3").ok().lines().count(), 4);
+    assert!(limited("4").fails(65).contains("rows failed"));
+}
+
+#[test]
+fn a_job_that_starts_while_its_file_is_unpacked_sees_all_of_it() {
+    let folder = tempfile::tempdir().unwrap();
+    // 60 MB, as members of 1,000 rows.
+    let member = |text: String| {
+        let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        std::io::Write::write_all(&mut packed, text.as_bytes()).unwrap();
+        packed.finish().unwrap()
+    };
+    let rows = member(format!("{},3\n", "a".repeat(997)).repeat(1_000)).repeat(60);
+    let whole = [member("item,qty\n".into()), rows, member("Total,180000\n".into())].concat();
+    let job = ["map", "in.csv.gz", "--reduce", "sum(qty)", "-O", "plain"];
+    fs::write(folder.path().join("in.csv.gz"), &whole).unwrap();
+    let (sum, warning) = run_in(folder.path(), &job).ends(0);
+    assert!(sum == "360000\n" && warning.contains("--skip-footer"), "{sum} {warning}");
+    fs::write(folder.path().join("in.csv.gz"), &whole[..whole.len() - 100]).unwrap();
+    let error = run_in(folder.path(), &job).fails(65);
+    assert_eq!(error, run_in(folder.path(), &[&job[..], &["--strict"]].concat()).fails(65));
+    assert!(error.contains("in.csv.gz"), "{error}");
 }
 
 #[test]

@@ -180,7 +180,9 @@ fn hostile_workbooks_are_refused_by_name() {
 fn a_chain_of_ten_thousand_cells_runs_where_there_is_memory() {
     let chain = lines(10_000, |at| format!("let.c{at} = 'c{} + 1.0'", at + 1));
     let desk = Desk::new(&format!("{chain}\nlet.c10000 = 'x'\nreduce.most = 'max(c0)'"));
-    assert!(desk.run("run b.toml --slots 1").fails(65).contains("worker.memory_bytes_max"));
+    // Without a cluster, the memory of a workbook grows with the limit for lookups.
+    let desk = desk.with("less.toml", "limits.formula.lookup_bytes_max = 1000000");
+    assert!(desk.run("run b.toml --slots 1 --config less.toml").fails(65).contains("worker.memory_bytes_max"));
     let desk = desk.with("more.toml", "worker.memory_bytes_max = 500000000");
     assert_eq!(desk.run("run b.toml -O plain --config more.toml").ok(), "10008.0\n");
 }

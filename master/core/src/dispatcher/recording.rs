@@ -65,6 +65,7 @@ impl Recorder {
             && let Some(entry) = ctx.args.jobs.get(lease.job)
         {
             // In memory: a dispatcher that dies would lose the rows on their way back from the store.
+            entry.end_results_before(&completion.errors);
             entry.results.commit(rows.first_row, rows.rows, in_memory);
         }
         self.proposed += 1;

@@ -146,9 +146,11 @@ impl Found {
     pub fn read(opener: &JobOpener, entry: &JobEntry) -> Result<Self, StoreError> {
         Ok(match opener.store.job(entry.id)? {
             Some(record) if record.state == JobState::Queued => {
-                entry.results.find_recorded()?;
                 let recorded = opener.recorded(entry.id, &entry.admitted);
-                Self::Unfinished(Box::new(recorded.map_err(|error| StoreError::Stopped(error.message))?))
+                let recorded = recorded.map_err(|error| StoreError::Stopped(error.message))?;
+                entry.end_results_before(&recorded.progress.errors);
+                entry.results.find_recorded()?;
+                Self::Unfinished(Box::new(recorded))
             }
             Some(record) => Self::Ended(Box::new(record), opener.store.result(entry.id)?),
             None => Self::Gone,

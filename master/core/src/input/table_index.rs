@@ -19,7 +19,7 @@ use std::sync::{OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 const READ_BYTES: usize = 1024 * 1024;
-/// Pause before more bytes of an upload are looked for.
+/// Pause before more bytes of an upload or a growing file are looked for.
 const ARRIVAL_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,10 +164,14 @@ impl TableIndex {
         if self.place.version.is_some() {
             table.check_columns(&self.schema)?;
         }
-        let read = |buffer: &mut [u8]| match table.file().read(buffer) {
-            Ok(0) => table.check().map(|()| Some(0)),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(None),
-            read => Ok(Some(read?)),
+        let read = |buffer: &mut [u8]| match (table.is_complete()?, table.file().read(buffer)) {
+            (true, Ok(0)) => table.check().map(|()| Some(0)),
+            (false, Ok(0)) => {
+                std::thread::sleep(ARRIVAL_PAUSE);
+                Ok(None)
+            }
+            (_, Err(error)) if error.kind() == io::ErrorKind::Interrupted => Ok(None),
+            (_, read) => Ok(Some(read?)),
         };
         self.read_rows(read, report)
     }

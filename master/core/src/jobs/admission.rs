@@ -58,8 +58,9 @@ const COLUMNAR_ROWS: u64 = 8 * BLOCK_ROWS;
 /// Rows of a shard of an uploaded table in columns: its row groups are pulled as a whole, and many writers make them of
 /// this size, so that none is pulled twice.
 const PULLED_COLUMNAR_ROWS: u64 = 30 * BLOCK_ROWS;
-/// Each shard of a table finds, sorts and sends its groups anew: in short ones that is most of the work.
-const GROUPED_TIME_FACTOR: u64 = 8;
+/// Each shard of a table sorts and sends its groups anew, and decompresses the dictionaries of the row group in which it
+/// begins. In short shards that is most of the work.
+const TABLE_TIME_FACTOR: u64 = 8;
 /// Rows of a shard whose output is cached, where nothing else bounds them; more where a job would have more shards than these.
 const CACHED_ROWS: u64 = 64 * BLOCK_ROWS;
 const CACHED_SHARDS: u64 = 4_096;
@@ -450,12 +451,14 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         _ if pulled => PULLED_COLUMNAR_ROWS,
         (_, unit) => unit.unwrap_or(BLOCK_ROWS),
     };
+    let reduces = program.reducers().is_some();
     let initial_rows = match &spec.kind {
         JobKind::Eval { .. } => EVAL_INITIAL_ROWS,
         JobKind::Map { .. } if pulled => PULLED_COLUMNAR_ROWS,
-        JobKind::Map { .. } if in_columns && !spec.by.is_empty() => {
-            let rows = (GROUPED_TIME_FACTOR as f64 * INITIAL_NS / program.row_cost_ns()) as u64;
-            rows.clamp(COLUMNAR_ROWS, GROUPED_TIME_FACTOR * COLUMNAR_ROWS).next_multiple_of(BLOCK_ROWS)
+        JobKind::Map { .. } if in_columns && reduces => {
+            let factor = if spec.by.is_empty() { TABLE_TIME_FACTOR } else { TABLE_TIME_FACTOR * TABLE_TIME_FACTOR };
+            let rows = (factor as f64 * INITIAL_NS / program.row_cost_ns()) as u64;
+            rows.clamp(COLUMNAR_ROWS, factor * COLUMNAR_ROWS).next_multiple_of(BLOCK_ROWS)
         }
         JobKind::Map { .. } => unit_rows.unwrap_or(if in_columns { COLUMNAR_ROWS } else { BLOCK_ROWS }),
         // A few milliseconds by the formula's price, before a rate is measured.
@@ -465,7 +468,6 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
             .next_multiple_of(granule),
     };
     let target_rows = (SHARD_BYTES_TARGET / program.row_bytes().max(1)).max(1).next_multiple_of(BLOCK_ROWS);
-    let reduces = program.reducers().is_some();
     let shard_rows_max = match &spec.kind {
         _ if !reduces && spec.format == RowFormat::Parquet => granule,
         JobKind::Eval { .. } => EVAL_SHARD_ROWS_MAX,
@@ -495,10 +497,9 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         rows_final: program.rows().is_some(),
         initial_rows,
         shard_rows_max,
-        time_factor: if spec.by.is_empty() || !matches!(spec.kind, JobKind::Map { .. }) {
-            1
-        } else {
-            GROUPED_TIME_FACTOR
+        time_factor: match spec.kind {
+            JobKind::Map { .. } if !spec.by.is_empty() => TABLE_TIME_FACTOR,
+            _ => 1,
         },
         fail_fast: spec.on_error == OnError::Fail && !matches!(spec.kind, JobKind::Eval { .. }),
         deadline_at: None,

@@ -21,6 +21,7 @@ use quipu_master_store::progress::{Progress, merge_partial};
 use quipu_master_store::record::JobRecord;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_spec::access::Namespace;
+use quipu_spec::block::RowError;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -194,6 +195,13 @@ impl JobEntry {
             (recorded.progress.failed, recorded.progress.errors.clone())
         };
         self.update(|view| (view.rows_failed, view.row_errors) = (failed, errors));
+    }
+
+    /// Ends the streamed results before the first of these failed rows, if it fails the job.
+    pub fn end_results_before(&self, errors: &[RowError]) {
+        if let Some(error) = errors.first().filter(|_| self.admitted.plan.fail_fast) {
+            self.results.end_before(error.row);
+        }
     }
 
     pub fn age_ms(&self) -> u64 {

@@ -113,6 +113,7 @@ impl JobOpener {
         };
         let age = Duration::from_millis(unix_ms().saturating_sub(record.fixed.submitted_at_ms));
         let mut entry = JobEntry::new(job, &record, age, admitted, recorded, Arc::new(results), index);
+        entry.end_results_before(&entry.recorded().progress.errors);
         entry.recheck = recheck;
         entry.lookups = Arc::new(LookupFiles::open(self, &entry.admitted.spec)?);
         Ok(entry)

@@ -65,6 +65,8 @@ struct ResultParts {
     /// By first row: number of rows, and where they are.
     segments: BTreeMap<u64, (u64, StoredRows)>,
     end: Option<ResultsEnd>,
+    /// The lowest row that fails the job. Readers get nothing from its shard on, so that their rows have no gap.
+    failed_row: Option<u64>,
     /// Whether the only reader of results in memory has come.
     taken: bool,
     /// The reader has taken the rows before this one.
@@ -328,6 +330,12 @@ impl ResultLog {
             tracing::warn!(%error, "truncate a result file");
         }
         bytes
+    }
+
+    /// Notes a row that fails the job. Call it before the row's shard is committed or found.
+    pub fn end_before(&self, row: u64) {
+        let mut inner = self.lock();
+        inner.failed_row = Some(inner.failed_row.map_or(row, |earlier| earlier.min(row)));
     }
 
     pub fn commit(&self, first_row: u64, rows: u64, stored: StoredRows) {
@@ -749,6 +757,7 @@ impl Reader {
         } else {
             inner.segments.remove(&self.row)
         };
+        let segment = segment.filter(|(rows, _)| inner.failed_row.is_none_or(|failed| self.row + rows <= failed));
         match (segment, &inner.end) {
             (Some((rows, stored)), _) => Next::Segment(rows, stored),
             (None, Some(ResultsEnd::Rows(rows))) if self.row < *rows => Next::Wait,
@@ -802,6 +811,18 @@ mod tests {
         });
         put(&log, 0, "ab");
         assert_eq!(reader.await.expect("no panic").expect("rows"), b"abcd");
+    }
+
+    #[tokio::test]
+    async fn nothing_follows_the_shard_that_fails_the_job() {
+        let log = Arc::new(ResultLog::in_memory(Bytes::new(), |_| {}));
+        put(&log, 4, "ef");
+        log.end_before(3);
+        log.commit(2, 2, StoredRows::Memory(Bytes::new()));
+        put(&log, 0, "ab");
+        log.finish_error(ServiceError::new(Code::SpoolFull, "any error"));
+        let read: Vec<_> = log.read().expect("first read").map(Result::ok).collect().await;
+        assert_eq!(read, [Some(Bytes::from_static(b"ab")), None]);
     }
 
     #[tokio::test]

@@ -193,8 +193,8 @@ mod tests {
 
     #[test]
     fn formula_without_a_typed_form_says_why_and_several_have_none() {
-        let form = form_of(r#"{"eval":{"formulas":["\"a\" + \"b\""]}}"#).unwrap();
-        assert_eq!(form.value_type.as_deref(), Some("string"));
+        let form = form_of(r#"{"eval":{"formulas":["len((1, 2))"]}}"#).unwrap();
+        assert_eq!(form.value_type.as_deref(), Some("int"));
         assert!(form.lines.is_empty() && form.because.is_some());
         assert!(form_of(r#"{"eval":{"formulas":["1","2"]}}"#).is_none());
     }

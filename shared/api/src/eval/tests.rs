@@ -130,7 +130,9 @@ fn a_check_tells_what_explain_does() {
     assert!(answer.notes[0].contains("drops the fraction"), "{:?}", answer.notes);
     assert!(answer.cost_ns_per_row.unwrap() > 0.0 && answer.typed_form.unwrap().len() > 2);
     let text = check(r#"{"formula":"str::to_uppercase(name)","types":{"name":"string"}}"#);
-    assert!(text.valid && text.ty == Some(ColumnType::String) && text.because.is_some() && text.typed_form.is_none());
+    assert!(text.valid && text.ty == Some(ColumnType::String) && text.because.is_none() && text.typed_form.is_some());
+    let tuple = check(r#"{"formula":"len((x, 2))"}"#);
+    assert!(tuple.valid && tuple.because.is_some() && tuple.typed_form.is_none());
 }
 
 #[test]

@@ -13,7 +13,7 @@ mod tests;
 
 pub use columns::{ColumnError, ColumnEvaluator, ColumnRef};
 pub use reduce::Reducer;
-pub use result_column::{Column, ColumnResult};
+pub use result_column::{ColumnResult, ResultValues as Column};
 pub use row::RowEvaluator;
 
 use arrow_schema::Schema;

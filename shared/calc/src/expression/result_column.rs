@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// The values of a formula, one for each row.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Column {
+pub enum ResultValues {
     /// i64 values.
     Int(Vec<i64>),
     /// f64 values.
@@ -30,7 +30,7 @@ pub enum Column {
     Decimal(Vec<Decimal>),
 }
 
-impl Column {
+impl ResultValues {
     /// A column of this type without a value.
     pub fn of_type(ty: ColumnType) -> Self {
         match ty {
@@ -95,17 +95,17 @@ impl Column {
 }
 
 /// Takes the values out of a block's column.
-fn take_values(column: &mut block::Column) -> Column {
+fn take_values(column: &mut block::Column) -> ResultValues {
     use std::mem::take;
     match column {
-        block::Column::Int(values) => Column::Int(take(values)),
-        block::Column::Float(values) => Column::Float(take(values)),
-        block::Column::Boolean(values) => Column::Boolean(take(values)),
-        block::Column::String(texts) => Column::String(texts.iter().map(String::from).collect()),
-        block::Column::Mixed(values) => Column::Mixed(take(values)),
-        block::Column::Date(values) => Column::Date(take(values)),
-        block::Column::Timestamp(values) => Column::Timestamp(take(values)),
-        block::Column::Decimal(values) => Column::Decimal(values.iter().collect()),
+        block::Column::Int(values) => ResultValues::Int(take(values)),
+        block::Column::Float(values) => ResultValues::Float(take(values)),
+        block::Column::Boolean(values) => ResultValues::Boolean(take(values)),
+        block::Column::String(texts) => ResultValues::String(texts.iter().map(String::from).collect()),
+        block::Column::Mixed(values) => ResultValues::Mixed(take(values)),
+        block::Column::Date(values) => ResultValues::Date(take(values)),
+        block::Column::Timestamp(values) => ResultValues::Timestamp(take(values)),
+        block::Column::Decimal(values) => ResultValues::Decimal(values.iter().collect()),
     }
 }
 
@@ -113,7 +113,7 @@ fn take_values(column: &mut block::Column) -> Column {
 #[derive(Clone, Debug)]
 pub struct ColumnResult {
     /// One value a row, of one type wherever all valid values are; arbitrary where `valid` says that there is none.
-    pub values: Column,
+    pub values: ResultValues,
     /// Which rows have a value. The others have a null that the formula reads, or failed.
     pub valid: Vec<bool>,
     /// The rows that failed, in row order, counted from 0. Beyond the first thousand they have neither code nor message.
@@ -123,7 +123,7 @@ pub struct ColumnResult {
 
 impl ColumnResult {
     pub(super) fn empty(ty: Option<ColumnType>) -> Self {
-        let values = Column::of_type(ty.unwrap_or(ColumnType::Float));
+        let values = ResultValues::of_type(ty.unwrap_or(ColumnType::Float));
         Self { values, valid: Vec::new(), errors: Vec::new(), any_valid: false }
     }
 
@@ -160,50 +160,52 @@ impl ColumnResult {
     pub fn into_arrow(self) -> Result<ArrayRef, ColumnError> {
         let nulls = self.valid.contains(&false).then(|| NullBuffer::new(BooleanBuffer::from(self.valid)));
         Ok(match self.values {
-            Column::Int(values) => Arc::new(Int64Array::new(values.into(), nulls)),
-            Column::Float(values) => Arc::new(Float64Array::new(values.into(), nulls)),
-            Column::Boolean(values) => Arc::new(BooleanArray::new(values.into(), nulls)),
-            Column::String(values) => {
+            ResultValues::Int(values) => Arc::new(Int64Array::new(values.into(), nulls)),
+            ResultValues::Float(values) => Arc::new(Float64Array::new(values.into(), nulls)),
+            ResultValues::Boolean(values) => Arc::new(BooleanArray::new(values.into(), nulls)),
+            ResultValues::String(values) => {
                 let is_valid = |row: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
                 let texts = values.iter().enumerate().map(|(row, text)| is_valid(row).then_some(text));
                 Arc::new(StringArray::from_iter(texts))
             }
-            Column::Date(values) => date_array(&values, nulls),
-            Column::Timestamp(values) => timestamp_array(values, nulls),
-            Column::Decimal(values) => {
+            ResultValues::Date(values) => date_array(&values, nulls),
+            ResultValues::Timestamp(values) => timestamp_array(values, nulls),
+            ResultValues::Decimal(values) => {
                 let is_valid = |row: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
                 let valid = values.iter().enumerate().filter(|(row, _)| is_valid(*row));
                 let places = valid.map(|(_, value)| value.scale()).max().unwrap_or(0);
                 decimal_array(&Decimals::Any(values), nulls, places)
                     .map_err(|error| ColumnError::Decimals(error.to_string()))?
             }
-            Column::Mixed(_) => return Err(ColumnError::Mixed),
+            ResultValues::Mixed(_) => return Err(ColumnError::Mixed),
         })
     }
 }
 
-fn empty_like(column: &Column) -> Column {
+fn empty_like(column: &ResultValues) -> ResultValues {
     match column {
-        Column::Int(_) => Column::Int(Vec::new()),
-        Column::Float(_) => Column::Float(Vec::new()),
-        Column::Boolean(_) => Column::Boolean(Vec::new()),
-        Column::String(_) => Column::String(Vec::new()),
-        Column::Mixed(_) => Column::Mixed(Vec::new()),
-        Column::Date(_) => Column::Date(Vec::new()),
-        Column::Timestamp(_) => Column::Timestamp(Vec::new()),
-        Column::Decimal(_) => Column::Decimal(Vec::new()),
+        ResultValues::Int(_) => ResultValues::Int(Vec::new()),
+        ResultValues::Float(_) => ResultValues::Float(Vec::new()),
+        ResultValues::Boolean(_) => ResultValues::Boolean(Vec::new()),
+        ResultValues::String(_) => ResultValues::String(Vec::new()),
+        ResultValues::Mixed(_) => ResultValues::Mixed(Vec::new()),
+        ResultValues::Date(_) => ResultValues::Date(Vec::new()),
+        ResultValues::Timestamp(_) => ResultValues::Timestamp(Vec::new()),
+        ResultValues::Decimal(_) => ResultValues::Decimal(Vec::new()),
     }
 }
 
 /// Adds rows that have no value.
-fn extend_arbitrary(column: &mut Column, rows: usize) {
+fn extend_arbitrary(column: &mut ResultValues, rows: usize) {
     let len = column.len() + rows;
     match column {
-        Column::Int(values) | Column::Date(values) | Column::Timestamp(values) => values.resize(len, 0),
-        Column::Float(values) => values.resize(len, 0.0),
-        Column::Boolean(values) => values.resize(len, false),
-        Column::String(values) => values.resize(len, String::new()),
-        Column::Mixed(values) => values.resize(len, Scalar::Empty),
-        Column::Decimal(values) => values.resize(len, Decimal::ZERO),
+        ResultValues::Int(values) | ResultValues::Date(values) | ResultValues::Timestamp(values) => {
+            values.resize(len, 0);
+        }
+        ResultValues::Float(values) => values.resize(len, 0.0),
+        ResultValues::Boolean(values) => values.resize(len, false),
+        ResultValues::String(values) => values.resize(len, String::new()),
+        ResultValues::Mixed(values) => values.resize(len, Scalar::Empty),
+        ResultValues::Decimal(values) => values.resize(len, Decimal::ZERO),
     }
 }

@@ -76,7 +76,7 @@ pub(super) fn write_key(key: &mut Vec<u8>, block: &Block, columns: &[usize], row
             _ if is_null(block, *column, row) => key.push(KeyTag::Null as u8),
             Column::String(texts) => write_text(key, &texts[row]),
             Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints) => {
-                write(key, KeyTag::Whole, &ints[row].to_le_bytes())
+                write(key, KeyTag::Whole, &ints[row].to_le_bytes());
             }
             other => write_value(key, &other.get(row)),
         }

@@ -18,6 +18,8 @@ use std::sync::{Arc, Weak};
 /// The other executors wait for a lookup, so a columnar file is read by several threads, each with at least this many rows.
 const THREAD_ROWS_MIN: u64 = 16 * BLOCK_ROWS;
 const THREADS_MAX: u64 = 8;
+/// The most address space that is reserved for rows before they are read.
+const RESERVED_BYTES_MAX: u64 = 256 << 20;
 
 pub(super) fn unreadable(error: impl ToString) -> CompileError {
     CompileError::Spec { code: Code::UnreadableTable, message: error.to_string() }
@@ -85,6 +87,9 @@ impl Reading<'_> {
         if rows.is_empty() && rows.start > 0 {
             return Ok(all);
         }
+        // The first thread collects the rows of all. A footer may claim any number.
+        let expected = if rows.start == 0 { file.rows() } else { rows.end - rows.start };
+        all.reserve(expected.min(self.bytes_max.min(RESERVED_BYTES_MAX) / 8 / self.wanted.len().max(1) as u64) as usize);
         self.memory.keep(&kept);
         let request = RowsRequest {
             wanted: self.wanted,
@@ -171,6 +176,18 @@ impl CodedTexts {
 }
 
 impl TableRows {
+    fn reserve(&mut self, rows: usize) {
+        for (column, texts) in self.block.columns.iter_mut().zip(&mut self.texts) {
+            match column {
+                Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints) => ints.reserve(rows),
+                Column::Decimal(Decimals::Scaled { units, .. }) => units.reserve(rows),
+                Column::Float(floats) => floats.reserve(rows),
+                Column::String(_) => texts.codes.reserve(rows),
+                _ => {}
+            }
+        }
+    }
+
     fn append(&mut self, more: &mut Block) {
         let all = &mut self.block;
         for (place, column) in more.columns.iter_mut().enumerate() {

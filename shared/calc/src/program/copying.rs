@@ -41,7 +41,11 @@ impl CopyingRows {
         let is_allowed = spec.copy_chunks && spec.format == RowFormat::Parquet && has_every_row;
         let Some(all) = prepared.output.as_ref().filter(|_| is_allowed) else { return Ok(None) };
         let file = prepared.file.single(input, schema)?;
-        let Some(copy) = file.and_then(|(_, file)| ChunkCopy::new(&file, cells, all.schema())) else { return Ok(None) };
+        let passed_on = |cell: &OutputCell| if let OutputCell::Input(column) = *cell { Some(column) } else { None };
+        let inputs: Vec<Option<usize>> = cells.iter().map(passed_on).collect();
+        let Some(copy) = file.and_then(|(_, file)| ChunkCopy::new(&file, &inputs, all.schema())) else {
+            return Ok(None);
+        };
 
         let copied: Vec<bool> = copy.copied().collect();
         let kept = cells.iter().zip(&copied).filter_map(|cell| match cell {

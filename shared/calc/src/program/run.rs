@@ -390,12 +390,14 @@ impl<'a> Shard<'a> {
             self.task.control.check()?;
             // Sums of floats depend on the positions of rows in their block, and renderers know no others.
             if let Some(offsets) = own.offsets.filter(|_| !is_grouped) {
-                let is_needed = |place: usize| self.reducers.is_none() || self.reduced.columns.contains(&place);
-                let evaluated =
-                    values.iter_mut().enumerate().filter(|(_, values)| values.states.len() == offsets.len());
-                evaluated
-                    .filter(|(place, _)| is_needed(*place))
-                    .for_each(|(_, values)| values.spread(offsets, len as usize));
+                for (place, values) in values.iter_mut().enumerate() {
+                    let is_needed = |reducers: &JobReducers| {
+                        self.reduced.columns.contains(&place) && !reducers.ignores_positions(values)
+                    };
+                    if values.states.len() == offsets.len() && self.reducers.as_ref().is_none_or(is_needed) {
+                        values.spread(offsets, len as usize);
+                    }
+                }
                 if wants_inputs {
                     block.spread(offsets, len as usize);
                 }

@@ -342,6 +342,13 @@ impl JobProgram {
             results.push(result);
         }
         let untyped = |name: &str| {
+            if let Some((key, formula)) = name.split_once('=').filter(|(key, formula)| {
+                quipu_table::is_identifier(key.trim()) && !formula.starts_with('=') && !formula.contains(';')
+            }) {
+                let message =
+                    format!("{name} is an assignment; to name a key, write --let '{key}={formula}' --by {key}");
+                return refuse(Code::WrongType)(&message);
+            }
             let message = format!(
                 "the type of {name} depends on the row, so it can't be a group key or be reduced by group; write 0.0 \
                  for 0 beside floats, or float(..) or str(..) around it"

@@ -12,9 +12,9 @@ use flate2::bufread::MultiGzDecoder;
 use lzma_rust2::XzReader;
 use quipu_calc::table::TextLayout;
 use quipu_spec::job::{DateOrder, NumberFormat, TableFormat};
-use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::str::Utf8Error;
+use std::sync::{Arc, OnceLock};
 
 /// Bytes that are sampled to detect a file's format.
 pub(super) const HEAD_BYTES: usize = 64 * 1024;
@@ -82,13 +82,17 @@ impl Arrangement {
     }
 }
 
-/// What was detected while a file was copied.
+type Guessed = Arc<OnceLock<&'static Encoding>>;
+/// Writes the copy of a file.
+pub(super) type WriteCopy<'a> = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'a>;
+
+/// What was detected in a file that is copied.
 pub(super) struct MadeCopy {
     /// Its delimiter, if it is CSV.
     pub(super) delimiter: Option<u8>,
     pub(super) notes: Vec<String>,
-    /// The encoding that was guessed, unless it is UTF-8.
-    pub(super) guessed: Option<&'static Encoding>,
+    /// The encoding that was guessed, unless it is UTF-8. It is known only when the copy is complete.
+    pub(super) guessed: Guessed,
     /// Whether every row keeps its line number.
     pub(super) keeps_lines: bool,
 }
@@ -247,14 +251,19 @@ impl Dialect {
         layout
     }
 
-    /// Copies a table into the format that workers read.
+    /// Reads the head of a table. Returns what it shows, and the work that copies the table into the format that
+    /// workers read.
     ///
     /// # Errors
     /// If the file is damaged or does not match the dialect.
-    pub(super) fn copy(&self, source: impl Read, facts: &FileFacts<'_>, out: impl Write) -> io::Result<MadeCopy> {
+    pub(super) fn begin_copy<'a>(
+        &self,
+        source: impl Read + Send + 'a,
+        facts: &FileFacts<'_>,
+    ) -> io::Result<(MadeCopy, WriteCopy<'a>)> {
         let (head, source) = with_head(source)?;
         let compression = Compression::of(&head);
-        let unpacked: Box<dyn Read + '_> = match compression {
+        let unpacked: Box<dyn Read + Send + 'a> = match compression {
             Some(Compression::Gzip) => Box::new(MultiGzDecoder::new(source)),
             Some(Compression::Zstandard) => Box::new(ZstdFrames::new(source)),
             Some(Compression::Bzip2) => Box::new(MultiBzDecoder::new(source)),
@@ -263,17 +272,19 @@ impl Dialect {
         };
         let mut notes =
             Vec::from_iter(compression.map(|kind| format!("it is compressed with {kind:?}").to_lowercase()));
-        let guessed = Cell::new(None);
+        let guessed = Guessed::default();
         let (head, unpacked) = with_head(unpacked)?;
         let unmarked = unmarked_utf16(&head).filter(|_| Encoding::for_bom(&head).is_none());
-        let (unpacked, encoding): (Box<dyn Read + '_>, _) = match (self.encoding, unmarked) {
+        let (unpacked, encoding): (Box<dyn Read + Send + 'a>, _) = match (self.encoding, unmarked) {
             _ if head.starts_with(b"\xff\xfe\0\0") => {
                 return Err(io::Error::other("it is UTF-32, which is not supported; save it as UTF-8"));
             }
             (Some(TextEncoding::Named(encoding)), _) => {
                 (Box::new(unpacked), Some(encoding).filter(|own| *own != UTF_8))
             }
-            (Some(TextEncoding::Auto), None) => (Box::new(Guessing::new(Box::new(unpacked), &guessed)), None),
+            (Some(TextEncoding::Auto), None) => {
+                (Box::new(Guessing::new(Box::new(unpacked), Arc::clone(&guessed))), None)
+            }
             (_, encoding) => {
                 notes.extend(encoding.map(|encoding| format!("it is {}", encoding.name())));
                 (Box::new(unpacked), encoding)
@@ -292,33 +303,44 @@ impl Dialect {
             }
         }
         let (head, mut text) = with_head(decoded)?;
-        let mut out = BufWriter::with_capacity(HEAD_BYTES, out);
         let arrangement = self.arrangement(&head, head.len() < HEAD_BYTES, facts)?;
-        let mut keeps_lines = self.skip_lines.unwrap_or(0) == 0;
-        match &arrangement {
-            Arrangement::Native => drop(io::copy(&mut text, &mut out)?),
+        let is_rewritten = match &arrangement {
+            Arrangement::Native => false,
             Arrangement::Json(rows) => {
-                rows.write_lines(text, &mut out)?;
-                keeps_lines = false;
                 if let JsonRows::Below { key, is_chosen: false } = rows {
                     notes.push(format!("its rows are those under the key {key:?}"));
                 }
+                true
             }
             Arrangement::Csv(layout) => {
-                io::copy(&mut text.by_ref().take(layout.start as u64), &mut io::sink())?;
                 notes.extend(layout_notes(layout, &head));
-                if self.rewrites_cells() || layout.width.is_some() || layout.has_padded_quotes {
-                    rewrite(self, *layout, &mut text, &mut out)?;
-                    keeps_lines = false;
-                } else {
-                    // Blank lines in place of the title keep the line numbers of the rows.
-                    out.write_all(&Vec::from_iter(head[..layout.start].iter().copied().filter(|byte| *byte == b'\n')))?;
-                    io::copy(&mut text, &mut out)?;
+                self.rewrites_cells() || layout.width.is_some() || layout.has_padded_quotes
+            }
+        };
+        let keeps_lines = self.skip_lines.unwrap_or(0) == 0 && !is_rewritten;
+        let (made, dialect) =
+            (MadeCopy { delimiter: arrangement.delimiter(), notes, guessed, keeps_lines }, self.clone());
+        let write = move |out: &mut dyn Write| {
+            let mut out = BufWriter::with_capacity(HEAD_BYTES, out);
+            match arrangement {
+                Arrangement::Native => drop(io::copy(&mut text, &mut out)?),
+                Arrangement::Json(rows) => rows.write_lines(text, &mut out)?,
+                Arrangement::Csv(layout) => {
+                    io::copy(&mut text.by_ref().take(layout.start as u64), &mut io::sink())?;
+                    if is_rewritten {
+                        rewrite(&dialect, layout, &mut text, &mut out)?;
+                    } else {
+                        // Blank lines in place of the title keep the line numbers of the rows.
+                        out.write_all(&Vec::from_iter(
+                            head[..layout.start].iter().copied().filter(|byte| *byte == b'\n'),
+                        ))?;
+                        io::copy(&mut text, &mut out)?;
+                    }
                 }
             }
-        }
-        out.flush()?;
-        Ok(MadeCopy { delimiter: arrangement.delimiter(), notes, guessed: guessed.get(), keeps_lines })
+            out.flush()
+        };
+        Ok((made, Box::new(write)))
     }
 }
 
@@ -334,13 +356,13 @@ fn layout_notes(layout: &TextLayout, head: &[u8]) -> impl Iterator<Item = String
 /// Passes UTF-8 and UTF-16 with a byte order mark through, and decodes anything else as windows-1252. ASCII is the same
 /// in UTF-8 and windows-1252, so the decision waits for the first non-ASCII byte.
 struct Guessing<'a> {
-    source: BufReader<Box<dyn Read + 'a>>,
+    source: BufReader<Box<dyn Read + Send + 'a>>,
     is_chosen: bool,
-    guessed: &'a Cell<Option<&'static Encoding>>,
+    guessed: Guessed,
 }
 
 impl<'a> Guessing<'a> {
-    fn new(source: Box<dyn Read + 'a>, guessed: &'a Cell<Option<&'static Encoding>>) -> Self {
+    fn new(source: Box<dyn Read + Send + 'a>, guessed: Guessed) -> Self {
         Self { source: BufReader::with_capacity(HEAD_BYTES, source), is_chosen: false, guessed }
     }
 
@@ -348,8 +370,8 @@ impl<'a> Guessing<'a> {
         let (head, rest) = with_head(std::mem::replace(&mut self.source, BufReader::new(Box::new(io::empty()))))?;
         let is_cut = |error: Utf8Error| error.error_len().is_none() && head.len() == HEAD_BYTES;
         let is_unicode = Encoding::for_bom(&head).is_some() || str::from_utf8(&head).err().is_none_or(is_cut);
-        self.guessed.set((!is_unicode).then_some(WINDOWS_1252));
-        let decoded = DecodeReaderBytesBuilder::new().encoding(self.guessed.get()).bom_sniffing(false).build(rest);
+        let encoding = (!is_unicode).then(|| *self.guessed.get_or_init(|| WINDOWS_1252));
+        let decoded = DecodeReaderBytesBuilder::new().encoding(encoding).bom_sniffing(false).build(rest);
         self.source = BufReader::new(Box::new(decoded));
         self.is_chosen = true;
         Ok(())
@@ -430,7 +452,10 @@ mod tests {
         let format = |head: &[u8]| Some(if head.starts_with(b"{") { TableFormat::Ndjson } else { TableFormat::Csv });
         let (usage, mut text) = (&TableUse::default(), Vec::new());
         let facts = FileFacts { format: &format, delimiter: None, extension: "", avoids_copy: false, usage };
-        dialect(options).copy(bytes, &facts, &mut text).map_err(|error| error.to_string())?;
+        dialect(options)
+            .begin_copy(bytes, &facts)
+            .and_then(|(_, write)| write(&mut text))
+            .map_err(|error| error.to_string())?;
         Ok(String::from_utf8(text).unwrap())
     }
 

@@ -12,7 +12,7 @@ const FRAME_BYTES_MAX: u64 = 32 << 20;
 const THREADS_MAX: usize = 8;
 
 pub(super) struct ZstdFrames<'a> {
-    source: Box<dyn Read + 'a>,
+    source: Box<dyn Read + Send + 'a>,
     /// Whether `source` is a streaming decoder for the rest of the file.
     is_stream: bool,
     /// Compressed input; the bytes after its position are not yet decompressed.
@@ -21,7 +21,7 @@ pub(super) struct ZstdFrames<'a> {
 }
 
 impl<'a> ZstdFrames<'a> {
-    pub(super) fn new(source: impl Read + 'a) -> Self {
+    pub(super) fn new(source: impl Read + Send + 'a) -> Self {
         Self { source: Box::new(source), is_stream: false, packed: Cursor::default(), unpacked: VecDeque::new() }
     }
 

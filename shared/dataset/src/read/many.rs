@@ -37,7 +37,7 @@ impl PartReader<'_> {
         let (columns, files) = self.path_columns(files, !(is_one || self.options.no_partitions), &written);
         let (parts, mut inferred) = if let ([(file, _)], []) = (&files[..], &columns[..]) {
             let failure = |error: TableError| DatasetError::Table(error.in_part(&file.name));
-            let ready = self.prepare(file, Vec::new())?;
+            let ready = self.prepare(file, Vec::new(), self.options.usage.may_overlap)?;
             let mut inferred = self.infer(&ready, INFER_ROWS_MAX).map_err(failure)?;
             restore_types(&file.name, &mut inferred, &written);
             inferred.apply_types(&self.options.types_text()).map_err(failure)?;
@@ -249,7 +249,7 @@ impl PartReader<'_> {
         let threads = if is_far { cores.max(OPENED_AT_ONCE) } else { cores };
         let has_failed = std::sync::OnceLock::new();
         let look = |(file, values): &Valued| -> Result<_, DatasetError> {
-            let ready = self.prepare(file, values.clone())?;
+            let ready = self.prepare(file, values.clone(), false)?;
             let Some(inferred) = self.infer_unless_empty(&ready, ROWS_OF_EACH)? else { return Ok(None) };
             check_own_columns(file, &inferred, keys)?;
             Ok(Some((ready, inferred)))

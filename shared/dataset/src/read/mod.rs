@@ -1,5 +1,6 @@
 //! Opens a table: finds its files, copies those that workers cannot read in place, and infers the schema.
 
+mod copying;
 mod dialect;
 mod find;
 mod frames;
@@ -23,7 +24,7 @@ pub use part::format_of_extension;
 use crate::cancel::Cancel;
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
-use part::PartReader;
+use part::{PartReader, ReadyPart};
 use quipu_calc::table::dataset::{DatasetIndex, given_type};
 use quipu_calc::table::{self, NOTES_MAX, TableWarning};
 use quipu_node::config::Config;
@@ -32,7 +33,7 @@ use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableInput, TableSch
 use quipu_spec::lookup::LookupJoin;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use tempfile::TempPath;
 
 /// Opens files, directories, glob patterns and URLs as one table; `-` is standard input. Blocks.
@@ -71,11 +72,37 @@ pub struct OpenDataset {
     storage: SharedStorage,
     /// Keeps the temporary copies alive.
     _copies: Vec<TempPath>,
+    unfinished: Mutex<Option<UnfinishedCopy>>,
+}
+
+/// The only part of a table, whose copy is still being written.
+pub struct UnfinishedCopy {
+    ready: ReadyPart,
+    options: ReadOptions,
+    /// The warnings of its head.
+    known: Vec<String>,
+}
+
+impl UnfinishedCopy {
+    /// Waits until the copy is complete, and returns the warnings that the end of the file gives.
+    ///
+    /// # Errors
+    /// The file is damaged, or exceeds a limit.
+    pub fn finish(self) -> Result<Vec<String>, DatasetError> {
+        let Self { mut ready, options, known } = self;
+        if let Some(copy) = ready.background.take() {
+            copy.finish().map_err(|error| DatasetError::convert(&ready.part.name, error))?;
+        }
+        let cancel = Cancel::default();
+        let reader = PartReader::new(&options, SharedStorage::of_user(&options.limits), &cancel);
+        let warnings = reader.infer_unless_empty(&ready, table::INFER_ROWS_MAX)?.map(|inferred| inferred.warnings);
+        Ok(warnings.into_iter().flatten().map(|warning| warning.text).filter(|text| !known.contains(text)).collect())
+    }
 }
 
 impl OpenDataset {
     fn read(paths: &[PathBuf], reader: PartReader<'_>) -> Result<Self, DatasetError> {
-        let (ready, inferred) = reader.table(paths)?;
+        let (mut ready, inferred) = reader.table(paths)?;
         let PartReader { options, storage, .. } = reader;
         let usage = &options.usage;
         let name = if let [one] = &ready[..] { one.part.name.clone() } else { format!("{} files", ready.len()) };
@@ -97,6 +124,7 @@ impl OpenDataset {
         };
         let used: BTreeSet<&String> = schema.columns.iter().filter(is_used).map(|column| &column.name).collect();
         let applies = |warning: &TableWarning| warning.column.as_ref().is_none_or(|name| used.contains(name));
+        let known = inferred.warnings.iter().map(|warning| warning.text.clone()).collect();
         let (applying, others): (Vec<_>, Vec<_>) = inferred.warnings.into_iter().partition(applies);
         let texts = |warnings: Vec<TableWarning>| warnings.into_iter().take(NOTES_MAX).map(|warning| warning.text);
         let warnings: Vec<String> = texts(applying).collect();
@@ -109,9 +137,29 @@ impl OpenDataset {
         // `surprise` says more about a column that the job does find.
         let advice = advice.filter(|_| !hints.iter().any(|(variable, _)| words.contains(&variable.to_lowercase())));
         let is_spreadsheet = ready.iter().all(|ready| ready.sheet.is_some());
-        let (parts, copies): (_, Vec<_>) = ready.into_iter().map(|ready| (ready.part, ready.copy)).unzip();
-        let _copies = copies.into_iter().flatten().collect();
-        Ok(Self { parts, name, schema, empty, notes, warnings, advice, is_spreadsheet, hints, storage, _copies })
+        let parts = ready.iter().map(|ready| ready.part.clone()).collect();
+        let _copies = ready.iter_mut().filter_map(|ready| ready.copy.take()).collect();
+        let growing = ready.pop().filter(|ready| ready.background.is_some());
+        let unfinished = Mutex::new(growing.map(|ready| UnfinishedCopy { ready, options: options.clone(), known }));
+        Ok(Self {
+            parts,
+            name,
+            schema,
+            empty,
+            notes,
+            warnings,
+            advice,
+            is_spreadsheet,
+            hints,
+            storage,
+            _copies,
+            unfinished,
+        })
+    }
+
+    /// Takes the copy that is still being written, if [`TableUse::may_overlap`] has left one.
+    pub fn take_unfinished(&self) -> Option<UnfinishedCopy> {
+        self.unfinished.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// If every range of a lookup is open-ended, gives the end column the type of the start column.

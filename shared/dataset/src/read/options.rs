@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 const TEXT_FUNCTIONS: [&str; 8] = ["number", "date_parse", "timestamp_parse", "dec", "int", "float", "len", "is_null"];
 
 /// How to read a table. By default the format, compression, delimiter and column types are detected.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct ReadOptions {
     /// The format of every file; detected from its first bytes or its extension if `None`.
     pub format: Option<TableFormat>,
@@ -54,7 +54,7 @@ impl ReadOptions {
 }
 
 /// How a job uses its table, which determines the columns and files that are read.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct TableUse {
     /// The names of computed columns.
     pub computed: Vec<String>,
@@ -73,6 +73,9 @@ pub struct TableUse {
     pub bindings: Vec<(String, Scalar)>,
     /// Columns whose nulls are replaced before formulas see them.
     pub replaced_nulls: Vec<String>,
+    /// Whether the job runs in this process and reads every row, so that it can start while a single text file is still
+    /// being unpacked or converted. See [`OpenDataset::take_unfinished`](crate::OpenDataset::take_unfinished).
+    pub may_overlap: bool,
 }
 
 impl TableUse {

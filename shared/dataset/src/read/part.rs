@@ -1,7 +1,8 @@
 //! Prepares one file of a table: detects its format, converts it if workers cannot read it in place, and infers its
 //! schema.
 
-use super::dialect::{BOM, FileFacts, HEAD_BYTES};
+use super::copying::{BackgroundCopy, BoundedCopy};
+use super::dialect::{BOM, FileFacts, HEAD_BYTES, TextEncoding};
 use super::find::{FileOrigin, FoundFile};
 use super::options::{ReadOptions, TableUse};
 use super::sheet::{SheetFacts, sheet_to_csv};
@@ -18,11 +19,11 @@ use quipu_node::objects::ObjectError;
 use quipu_spec::dataset::{PartPlace, TablePart};
 use quipu_spec::job::TableFormat;
 use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use std::io::{self, BufReader, BufWriter, Read, Seek};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use tempfile::TempPath;
 
 /// Bytes per request while an object is copied.
@@ -69,6 +70,8 @@ pub(super) struct ReadyPart {
     pub(super) advice: Option<String>,
     /// Keeps its temporary copy.
     pub(super) copy: Option<TempPath>,
+    /// Set while that copy is being written.
+    pub(super) background: Option<BackgroundCopy>,
 }
 
 /// Prepares files according to the options. Blocks.
@@ -77,33 +80,9 @@ pub(super) struct PartReader<'a> {
     pub(super) storage: SharedStorage,
     pub(super) cancel: &'a Cancel,
     /// Bytes of all copies so far.
-    pub(super) copied: AtomicU64,
+    pub(super) copied: Arc<AtomicU64>,
     /// For text files, and for sheets.
     rules: [Arc<InferRules>; 2],
-}
-
-/// A temporary file that takes no more than is left of `limits.table_copy_bytes_max`.
-struct BoundedCopy<'r> {
-    file: &'r File,
-    reader: &'r PartReader<'r>,
-}
-
-impl Write for BoundedCopy<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.reader.cancel.is_cancelled() {
-            return Err(io::Error::other(DatasetError::Cancelled));
-        }
-        let (len, max) = (bytes.len() as u64, self.reader.options.limits.table_copy_bytes_max);
-        if self.reader.copied.fetch_add(len, Ordering::Relaxed) + len > max {
-            let problem = format!("unpacked, the table takes more than {max} bytes (limits.table_copy_bytes_max)");
-            return Err(io::Error::other(problem));
-        }
-        self.file.write_all(bytes).map(|()| bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 fn object_error(error: &io::Error) -> Option<&ObjectError> {
@@ -133,16 +112,16 @@ fn place_of(path: &Path) -> Option<PartPlace> {
 }
 
 /// The first bytes of a file, a reader of the rest, and its location if workers can read it in place.
-type Begun = (Vec<u8>, Box<dyn Read>, Option<PartPlace>);
+type Begun = (Vec<u8>, Box<dyn Read + Send>, Option<PartPlace>);
 
 impl<'a> PartReader<'a> {
     pub(super) fn new(options: &'a ReadOptions, storage: SharedStorage, cancel: &'a Cancel) -> Self {
         let rules = [false, true].map(|is_sheet| Arc::new(options.infer_rules(is_sheet)));
-        Self { options, storage, cancel, copied: 0.into(), rules }
+        Self { options, storage, cancel, copied: Arc::default(), rules }
     }
 
     fn begin(&self, origin: &FileOrigin) -> io::Result<Begun> {
-        let (mut rest, place): (Box<dyn Read>, _) = match origin {
+        let (mut rest, place): (Box<dyn Read + Send>, _) = match origin {
             FileOrigin::Stdin => (Box::new(io::stdin()), None),
             FileOrigin::Path(path) => {
                 let file = File::open(path)?;
@@ -169,8 +148,20 @@ impl<'a> PartReader<'a> {
         Ok((head_of(&mut rest)?, rest, place))
     }
 
-    /// Detects a file's format, and converts it into a temporary copy if necessary.
-    pub(super) fn prepare(&self, file: &FoundFile, values: Vec<Option<String>>) -> Result<ReadyPart, DatasetError> {
+    fn bounded(&self, file: &File) -> io::Result<BoundedCopy> {
+        let (cancel, copied) = (self.cancel.clone(), Arc::clone(&self.copied));
+        let bytes_max = self.options.limits.table_copy_bytes_max;
+        Ok(BoundedCopy { file: file.try_clone()?, cancel, copied, bytes_max, growing: None })
+    }
+
+    /// Detects a file's format, and converts it into a temporary copy if necessary. With `may_overlap`, a long copy of
+    /// text is still being written when this returns.
+    pub(super) fn prepare(
+        &self,
+        file: &FoundFile,
+        values: Vec<Option<String>>,
+        may_overlap: bool,
+    ) -> Result<ReadyPart, DatasetError> {
         if self.cancel.is_cancelled() {
             return Err(DatasetError::Cancelled);
         }
@@ -201,7 +192,16 @@ impl<'a> PartReader<'a> {
         let ready = |part, head: &[u8], delimiter: Option<u8>| -> Result<_, DatasetError> {
             let options = InferOptions { format: format(head)?, delimiter: delimiter.unwrap_or(b',') };
             let advice = (options.format == TableFormat::Csv).then(|| self.header_advice(head)).flatten();
-            Ok(ReadyPart { part, options, remarks: Vec::new(), warnings: Vec::new(), sheet: None, advice, copy: None })
+            Ok(ReadyPart {
+                part,
+                options,
+                remarks: Vec::new(),
+                warnings: Vec::new(),
+                sheet: None,
+                advice,
+                copy: None,
+                background: None,
+            })
         };
         if let Some(place) = place.filter(|_| !is_workbook)
             && let Some(arrangement) = self.options.dialect.in_place(&head, &facts).map_err(data)?
@@ -220,23 +220,33 @@ impl<'a> PartReader<'a> {
         let (out, copy) = tempfile::Builder::new().prefix("quipu-input-").tempfile().map_err(no_copy)?.into_parts();
         self.cancel.remove_on_cancel(copy.to_path_buf());
         let place = place_of(&copy).ok_or_else(|| no_copy(io::ErrorKind::InvalidFilename.into()))?;
-        let (mut source, mut sheet): (Box<dyn Read>, _) = (Box::new(io::Cursor::new(head).chain(rest)), None);
+        let (mut source, mut sheet): (Box<dyn Read + Send>, _) = (Box::new(io::Cursor::new(head).chain(rest)), None);
         if is_workbook {
             let (text, found) = self.sheet(source).map_err(data)?;
             (source, sheet) = (Box::new(text), Some(found));
         }
-        let out = BoundedCopy { file: &out, reader: self };
+        let mut out = self.bounded(&out).map_err(no_copy)?;
         let dialect = if is_workbook { &self.options.dialect.for_workbook() } else { &self.options.dialect };
-        let made = dialect.copy(source, &facts, out).map_err(data)?;
+        let (made, write) = dialect.begin_copy(source, &facts).map_err(data)?;
+        let mut background = match may_overlap && !matches!(dialect.encoding, Some(TextEncoding::Auto)) {
+            true => BackgroundCopy::start(write, out).map_err(data)?,
+            false => write(&mut out).map(|()| None).map_err(data)?,
+        };
         let head = File::open(&copy).and_then(head_of).map_err(read)?;
         let part = TablePart { name, place, values, rewritten: is_workbook || !made.keeps_lines };
         let ready = ready(part, &head, made.delimiter)?;
-        let guessed = made.guessed.map(|encoding| format!("it is not UTF-8, and is read as {}", encoding.name()));
+        // A columnar file is read from its end.
+        background
+            .take_if(|_| ready.options.format.is_columnar())
+            .map_or(Ok(()), BackgroundCopy::finish)
+            .map_err(data)?;
+        let guessed = made.guessed.get().map(|encoding| format!("it is not UTF-8, and is read as {}", encoding.name()));
         Ok(ReadyPart {
             remarks: sheet.iter().flat_map(|sheet| sheet.notes.clone()).chain(made.notes).collect(),
             warnings: sheet.iter().flat_map(|sheet| sheet.warnings.clone()).chain(guessed).collect(),
             sheet,
             copy: Some(copy),
+            background,
             ..ready
         })
     }
@@ -256,8 +266,8 @@ impl<'a> PartReader<'a> {
     fn sheet(&self, mut workbook: impl Read) -> io::Result<(File, SheetFacts)> {
         // An archive is read from its end, which a pipe does not allow.
         let (archive, mut text) = (tempfile::tempfile()?, tempfile::tempfile()?);
-        io::copy(&mut workbook, &mut BoundedCopy { file: &archive, reader: self })?;
-        let (archive, out) = (BufReader::new(archive), BufWriter::new(BoundedCopy { file: &text, reader: self }));
+        io::copy(&mut workbook, &mut self.bounded(&archive)?)?;
+        let (archive, out) = (BufReader::new(archive), BufWriter::new(self.bounded(&text)?));
         let convert = || sheet_to_csv(archive, self.options.sheet.as_deref(), self.options.limits.sheet_bytes_max, out);
         let facts =
             catch_unwind(AssertUnwindSafe(convert)).map_err(|_| io::Error::other("the spreadsheet is damaged"))??;
@@ -278,7 +288,7 @@ impl<'a> PartReader<'a> {
         let is_named = |name: &str| self.options.usage.names(name);
         // The tail of each of many objects would cost a request.
         let is_far = matches!(ready.part.place, PartPlace::Object(_)) && rows < INFER_ROWS_MAX;
-        if ready.options.format == TableFormat::Csv && (is_whole || !is_far) {
+        if ready.options.format == TableFormat::Csv && (is_whole || !is_far) && ready.background.is_none() {
             let read_tail = || source.read_up_to(source.len().saturating_sub(TAIL_BYTES as u64), TAIL_BYTES);
             let tail = (!is_whole).then(read_tail).transpose()?;
             inferred.warnings.extend(totals_warning(&inferred.schema, &head, tail.as_deref(), &is_named));

@@ -134,7 +134,10 @@ impl Syntax {
             if bytes.is_empty() && state != State::Quoted {
                 return Ok(record.finish(is_quoted));
             }
-            if bytes.is_empty() || (record.text.len() + record.ends.len()) as u64 > RECORD_BYTES_MAX {
+            if bytes.is_empty() {
+                return Err(io::Error::other("a quote is opened and never closed; --quote none takes quotes as text"));
+            }
+            if (record.text.len() + record.ends.len()) as u64 > RECORD_BYTES_MAX {
                 return Err(io::Error::other(format!(
                     "a row has no end within {RECORD_BYTES_MAX} bytes; is a quote never closed? --quote none takes quotes as text"
                 )));

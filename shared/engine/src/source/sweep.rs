@@ -111,7 +111,7 @@ impl RowSource for SweepSource {
                 PointsKind::List(Column::Boolean(list)) => walk.fill_list(first_row, len, booleans(column), list),
                 PointsKind::List(Column::String(list)) => {
                     let run = |first: u64, out: &mut [u32]| {
-                        out.iter_mut().zip(first as u32..).for_each(|(out, code)| *out = code)
+                        out.iter_mut().zip(first as u32..).for_each(|(out, code)| *out = code);
                     };
                     walk.fill(first_row, len, codes(column, list), |index| index as u32, run);
                 }

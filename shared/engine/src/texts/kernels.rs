@@ -1,6 +1,6 @@
 //! The column kernels of string functions. Each gives the value of the function's body, or leaves the row to it.
 
-use super::{CallRows, Operand, Target, TextLanes, watch};
+use super::{CallArgument, CallRows, Target, TextLanes, watch};
 use crate::lanes::Lanes;
 use memchr::memmem::Finder;
 use quipu_formula::typed::{Comparison, TextKernel};
@@ -9,15 +9,15 @@ use quipu_spec::block::Texts;
 
 /// The arguments of a kernel, whose types the lowering has checked.
 #[derive(Clone, Copy)]
-struct Arguments<'a>(&'a [Operand<'a>]);
+struct Arguments<'a>(&'a [CallArgument<'a>]);
 
 impl<'a> Arguments<'a> {
     fn text(self, index: usize) -> TextLanes<'a> {
-        if let Some(Operand::Text(texts)) = self.0.get(index) { *texts } else { TextLanes::All("") }
+        if let Some(CallArgument::Text(texts)) = self.0.get(index) { *texts } else { TextLanes::All("") }
     }
 
     fn int(self, index: usize) -> Option<Lanes<'a>> {
-        if let Operand::Bits(_, ints) = self.0.get(index)? { Some(*ints) } else { None }
+        if let CallArgument::Bits(_, ints) = self.0.get(index)? { Some(*ints) } else { None }
     }
 
     /// An int argument that must not be negative.
@@ -27,7 +27,7 @@ impl<'a> Arguments<'a> {
     }
 }
 
-pub(super) fn run(kernel: TextKernel, arguments: &[Operand<'_>], rows: &mut CallRows<'_>, target: Target<'_>) {
+pub(super) fn run(kernel: TextKernel, arguments: &[CallArgument<'_>], rows: &mut CallRows<'_>, target: Target<'_>) {
     match target {
         Target::Bits(_, out) => to_bits(kernel, Arguments(arguments), rows, out),
         Target::Text(out) => to_texts(kernel, Arguments(arguments), rows, out),
@@ -113,10 +113,10 @@ fn to_texts(kernel: TextKernel, arguments: Arguments<'_>, rows: &mut CallRows<'_
         }
         TextKernel::Trim => rows.texts(out, |row, buffer| push(buffer, a.at(row).trim())),
         TextKernel::Left => {
-            rows.texts(out, |row, buffer| push(buffer, text::left(a.at(row), arguments.count(1, row)?)))
+            rows.texts(out, |row, buffer| push(buffer, text::left(a.at(row), arguments.count(1, row)?)));
         }
         TextKernel::Right => {
-            rows.texts(out, |row, buffer| push(buffer, text::right(a.at(row), arguments.count(1, row)?)))
+            rows.texts(out, |row, buffer| push(buffer, text::right(a.at(row), arguments.count(1, row)?)));
         }
         TextKernel::Substring => rows.texts(out, |row, buffer| {
             let text = a.at(row);

@@ -5,8 +5,7 @@
 
 mod kernels;
 
-use super::lanes::Lanes;
-use super::wide::DecimalLanes;
+use super::lanes::{DecimalLanes, Lanes};
 use quipu_formula::ValueRef;
 use quipu_formula::typed::{BodyCall, ExpensiveFunction, RegisterType, TextTest};
 use quipu_kernel::control::RunControl;
@@ -48,13 +47,13 @@ impl<'a> TextLanes<'a> {
 
 /// An argument of a call.
 #[derive(Clone, Copy)]
-pub(super) enum Operand<'a> {
+pub(super) enum CallArgument<'a> {
     Bits(RegisterType, Lanes<'a>),
     Decimal(DecimalLanes<'a>),
     Text(TextLanes<'a>),
 }
 
-impl<'a> Operand<'a> {
+impl<'a> CallArgument<'a> {
     fn is_constant(self) -> bool {
         matches!(
             self,
@@ -146,7 +145,7 @@ fn watch(control: Option<&RunControl>) -> impl FnMut() -> bool {
 /// Calls a function in the rows that are not `skipped`. Returns the rows that get no value.
 pub(super) fn call(
     function: ExpensiveFunction,
-    arguments: &[Operand<'_>],
+    arguments: &[CallArgument<'_>],
     skipped: &[u64],
     limits: TextLimits<'_>,
     target: Target<'_>,
@@ -156,12 +155,14 @@ pub(super) fn call(
         return call_rows(function, arguments, skipped, limits, target);
     };
     let mut columns = columns.iter();
-    let combined = |argument: &Operand<'_>| match *argument {
-        Operand::Text(TextLanes::Each(_)) => columns.next().map(|column| Operand::Text(TextLanes::Each(column))),
+    let combined = |argument: &CallArgument<'_>| match *argument {
+        CallArgument::Text(TextLanes::Each(_)) => {
+            columns.next().map(|column| CallArgument::Text(TextLanes::Each(column)))
+        }
         _ => None,
     };
-    let combined: Vec<Option<Operand<'_>>> = arguments.iter().map(combined).collect();
-    let arguments: Vec<Operand<'_>> =
+    let combined: Vec<Option<CallArgument<'_>>> = arguments.iter().map(combined).collect();
+    let arguments: Vec<CallArgument<'_>> =
         combined.iter().zip(arguments).map(|(own, constant)| own.unwrap_or(*constant)).collect();
     let run = |target: Target<'_>| call_rows(function, &arguments, &vec![0; count], limits, target);
     let mut results = Texts::default();
@@ -194,10 +195,10 @@ struct Combinations {
 
 impl Combinations {
     /// `None` unless all arguments are constant or dictionary-encoded, and have fewer combinations than there are rows.
-    fn of(arguments: &[Operand<'_>], skipped: &[u64]) -> Option<Self> {
+    fn of(arguments: &[CallArgument<'_>], skipped: &[u64]) -> Option<Self> {
         let mut coded = Vec::new();
         for argument in arguments.iter().filter(|argument| !argument.is_constant()) {
-            let Operand::Text(TextLanes::Each(Texts::Coded { dictionary, codes })) = argument else { return None };
+            let CallArgument::Text(TextLanes::Each(Texts::Coded { dictionary, codes })) = argument else { return None };
             coded.push((dictionary, codes));
         }
         let count = coded.iter().try_fold(1_usize, |count, (dictionary, _)| count.checked_mul(dictionary.len()))?;
@@ -218,7 +219,7 @@ impl Combinations {
 
 fn call_rows(
     function: ExpensiveFunction,
-    arguments: &[Operand<'_>],
+    arguments: &[CallArgument<'_>],
     skipped: &[u64],
     limits: TextLimits<'_>,
     target: Target<'_>,
@@ -232,7 +233,7 @@ fn call_rows(
     rows.failed
 }
 
-fn call_body(function: u16, arguments: &[Operand<'_>], rows: &mut CallRows<'_>, target: Target<'_>) {
+fn call_body(function: u16, arguments: &[CallArgument<'_>], rows: &mut CallRows<'_>, target: Target<'_>) {
     let mut body = BodyCall::new(function, arguments.len(), rows.limits.fuel, rows.limits.text_bytes);
     let mut is_over = watch(rows.limits.control);
     let mut value = |row: usize| {

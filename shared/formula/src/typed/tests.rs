@@ -107,17 +107,13 @@ fn tests_of_text_columns_are_inputs() {
 #[test]
 fn what_it_does_not_take_has_a_reason_and_a_place() {
     for (text, reason) in [
-        ("s + \"a\" == \"ba\"", "the column s is text at character 1"),
-        ("s == t + \"a\"", "the column s is text at character 1"),
-        ("x + len(s)", "the column s is text at character 9"),
-        ("t", "it reads text at character 1"),
         ("if(b, 1, true)", "the type of if depends on the row: int or boolean at character 1"),
         ("x = min(i, x); x", "whether x keeps its type depends on the row at character 3"),
         ("(x, y)", "its value is a tuple"),
         ("x + b", "+ of a boolean fails in every row at character 3"),
         ("b && i", "&& takes booleans: with ints it fails in every row at character 3"),
         ("a = 1; a = 1.5; a", "a variable that holds int is assigned float, which fails in every row at character 10"),
-        ("typeof(x)", "typeof is not computed by the engine at character 1"),
+        ("len((x, y))", "len is not computed by the engine at character 1"),
         ("unknown", "it reads an unknown variable at character 1"),
         ("if(b, (u = x; 0), 0); u", "what u holds depends on the row at character 23"),
         ("a = 1", "an assignment has no value"),

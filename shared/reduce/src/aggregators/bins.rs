@@ -89,7 +89,7 @@ impl Aggregator for BinsAggregator {
     fn result(&self, state: &BinsState, _: &Reduction) -> Result<AggregateResult, ReduceError> {
         self.edges(state)?;
         let histogram = state.counted().ok_or(ReduceError::NeedsPasses("a histogram without edges"))?;
-        Ok(AggregateResult::Json(histogram.to_json()))
+        Ok(AggregateResult::Json(histogram.to_json().to_string()))
     }
 
     fn heap_bytes(state: &BinsState) -> usize {

@@ -152,7 +152,7 @@ impl ExactSum {
         }
     }
 
-    fn add_any(&mut self, units: i128, exponent: i32) {
+    pub(super) fn add_any(&mut self, units: i128, exponent: i32) {
         if units == 0 {
             return;
         }
@@ -269,6 +269,32 @@ impl ProductSum {
         let (units, exponent) = (i128::from(a.0).wrapping_mul(b.0.into()), a.1 + b.1);
         low.add_short(units & ((1 << SHIFT_MAX) - 1), exponent);
         high.add_short(units >> SHIFT_MAX, exponent + SHIFT_MAX as i32);
+    }
+
+    /// Adds the total of int products whose magnitudes are below 2^62, so many of which are `negative`. Each half becomes
+    /// what [`Self::add`] would make it, so that the state has the same bytes.
+    pub(super) fn add_total(&mut self, total: i64, negative: i64) {
+        self.0[0].add_any(i128::from(total) + (i128::from(negative) << SHIFT_MAX), 0);
+        self.0[1].add_any((-negative).into(), SHIFT_MAX as i32);
+    }
+
+    /// Returns the units of both halves after adding the square of `x`, if their exponents can stay. See [`Self::set`].
+    #[inline(always)]
+    pub(super) fn with_square(&self, x: Numeric) -> Option<[i128; 2]> {
+        let (units, exponent) = term(x)?;
+        let square = i128::from(units).wrapping_mul(units.into());
+        let plus = |half: &ExactSum, units: i128, exponent: i32| {
+            let shift =
+                Some(exponent.wrapping_sub(half.exponent).cast_unsigned()).filter(|shift| *shift <= SHIFT_MAX)?;
+            half.units.checked_add(units << shift)
+        };
+        let low = plus(&self.0[0], square & ((1 << SHIFT_MAX) - 1), 2 * exponent)?;
+        Some([low, plus(&self.0[1], square >> SHIFT_MAX, 2 * exponent + SHIFT_MAX as i32)?])
+    }
+
+    #[inline(always)]
+    pub(super) fn set(&mut self, units: [i128; 2]) {
+        [self.0[0].units, self.0[1].units] = units;
     }
 
     pub(super) fn total(&self) -> Option<Dyadic> {

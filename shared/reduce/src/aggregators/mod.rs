@@ -24,6 +24,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
 use std::fmt::Debug;
+use totals::{Needs, Totals, TotalsLayout};
 
 /// The group of a row that is left out.
 pub(super) const NO_GROUP: u32 = u32::MAX;
@@ -49,7 +50,8 @@ impl AggregateRows<'_> {
 /// The result of a reduction.
 pub(super) enum AggregateResult {
     Scalar(Scalar),
-    Json(serde_json::Value),
+    /// As text.
+    Json(String),
 }
 
 impl From<Option<f64>> for AggregateResult {
@@ -73,10 +75,10 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
     fn add_units(&self, _state: &mut Self::State, _units: i64, _scale: u8) -> bool {
         false
     }
-    /// Whether it needs only the count and the sum of ints or decimals, and has [`Self::add_total`].
-    const TAKES_TOTALS: bool = false;
-    /// Takes `count` ints, or decimals of a scale, by their sum.
-    fn add_total(&self, _state: &mut Self::State, _count: u64, _sum: i64, _scale: u8) {}
+    /// What it needs of its rows, if [`Totals`] can collect that.
+    const NEEDS: Option<Needs> = None;
+    /// Takes rows by their totals.
+    fn add_totals(&self, _state: &mut Self::State, _layout: TotalsLayout, _totals: &[i64]) {}
     /// Takes a block whose rows all have values, if there is a faster way than row by row.
     fn add_all(&self, _state: &mut Self::State, _column: &Column) -> bool {
         false
@@ -86,6 +88,12 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
     /// Merges the state at the front of `bytes`; `None` if there is none.
     fn absorb(&self, state: &mut Self::State, bytes: &mut &[u8]) -> Option<()>;
     fn result(&self, state: &Self::State, reduction: &Reduction) -> Result<AggregateResult, ReduceError>;
+    /// The result as units and scale, if it is an int or a decimal that is known without more work.
+    fn short_result(&self, _state: &Self::State, _reduction: &Reduction) -> Option<(i64, u8)> {
+        None
+    }
+    /// Begins to bring what the state points to into the cache.
+    fn prefetch_heap(_state: &Self::State) {}
     /// Memory beside the state itself.
     fn heap_bytes(_state: &Self::State) -> usize {
         0
@@ -114,6 +122,7 @@ trait AnyStates: Debug + Send + Sync {
     fn write(&self, group: usize, out: &mut Vec<u8>);
     fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()>;
     fn result(&self, group: usize, reduction: &Reduction) -> Result<AggregateResult, ReduceError>;
+    fn short_result(&self, group: usize, reduction: &Reduction) -> Option<(i64, u8)>;
     fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed;
     fn reset(&mut self, group: usize);
     fn memory_bytes(&self) -> usize;
@@ -128,13 +137,19 @@ impl Clone for Box<dyn AnyStates> {
 #[derive(Clone, Debug)]
 struct AggregatorStates<L: Aggregator> {
     aggregator: L,
+    groups: usize,
+    /// The states of the first groups. A group needs none for as long as `totals` have all its rows.
     states: Vec<L::State>,
+    totals: Totals,
     heap_bytes: usize,
 }
 
 impl<L: Aggregator> AggregatorStates<L> {
     #[inline(always)]
     fn change<T>(&mut self, group: usize, change: impl FnOnce(&L, &mut L::State) -> T) -> T {
+        if group >= self.states.len() {
+            self.make_states();
+        }
         let state = &mut self.states[group];
         let before = L::heap_bytes(state);
         let result = change(&self.aggregator, state);
@@ -153,6 +168,7 @@ impl<L: Aggregator> AggregatorStates<L> {
         (groups, values): (&[u32], &[T]),
         add_quickly: impl Fn(&L, &mut L::State, T) -> bool,
     ) {
+        self.make_states();
         let ahead = self.groups_ahead(groups);
         let (aggregator, states, mut refused) = (&self.aggregator, &mut self.states[..], Vec::new());
         for (row, (group, value)) in groups.iter().zip(values).enumerate() {
@@ -164,24 +180,48 @@ impl<L: Aggregator> AggregatorStates<L> {
                 refused.push(row);
             }
         }
-        for row in refused {
+        for (place, row) in refused.iter().copied().enumerate() {
+            if let Some(later) = refused.get(place + ROWS_AHEAD / 2).filter(|_| !ahead.is_empty()) {
+                L::prefetch_heap(&self.states[groups[*later] as usize]);
+            }
             self.change(groups[row] as usize, |aggregator, state| aggregator.add(state, rows, row));
         }
     }
 
-    /// Sums a block by group in plain ints, if groups are few and nothing can overflow. Otherwise it takes nothing.
-    fn push_totals(&mut self, groups: &[u32], column: &Column) -> Option<()> {
-        let (values, scale) = match column {
-            Column::Int(ints) => (ints, 0),
-            Column::Decimal(Decimals::Scaled { units, scale }) => (units, *scale),
-            _ => return None,
-        };
-        for (group, [count, sum]) in totals::by_group(groups, values, self.states.len())?.into_iter().enumerate() {
-            if count > 0 {
-                self.change(group, |aggregator, state| aggregator.add_total(state, count.cast_unsigned(), sum, scale));
-            }
+    fn make_states(&mut self) {
+        self.states.resize_with(self.groups, Default::default);
+    }
+
+    /// Adds a block to the totals. Returns `None`, and takes nothing, if its values do not allow that.
+    fn push_totals(&mut self, rows: &AggregateRows<'_>, groups: &[u32]) -> Option<()> {
+        let terms = self.totals.terms(L::NEEDS?, [&rows.values.column, &rows.second.column], groups.len())?;
+        if !self.totals.accepts(&terms) {
+            self.move_totals();
+        }
+        for row in self.totals.add(terms, groups, self.groups) {
+            self.change(groups[row] as usize, |aggregator, state| aggregator.add(state, rows, row));
         }
         Some(())
+    }
+
+    /// Moves the totals to the states.
+    fn move_totals(&mut self) {
+        let totals = std::mem::take(&mut self.totals);
+        for group in 0..self.groups {
+            if let Some((layout, own)) = totals.of(group) {
+                self.change(group, |aggregator, state| aggregator.add_totals(state, layout, own));
+            }
+        }
+    }
+
+    /// The state of a group, with the rows in its totals.
+    #[inline(always)]
+    fn state(&self, group: usize) -> Cow<'_, L::State> {
+        let mut state = self.states.get(group).map_or_else(|| Cow::Owned(L::State::default()), Cow::Borrowed);
+        if let Some((layout, totals)) = L::NEEDS.and_then(|_| self.totals.of(group)) {
+            self.aggregator.add_totals(state.to_mut(), layout, totals);
+        }
+        state
     }
 
     /// For each row the group of a later one, where states are so many that they should be fetched early.
@@ -196,7 +236,7 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
     }
 
     fn resize(&mut self, groups: usize) {
-        self.states.resize_with(groups, Default::default);
+        self.groups = groups;
     }
 
     fn push(&mut self, rows: &AggregateRows<'_>, groups: Option<&[u32]>) {
@@ -212,12 +252,12 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
             }
         }
         let groups = &groups[..];
-        if L::TAKES_TOTALS && self.push_totals(groups, column).is_some() {
+        if self.push_totals(rows, groups).is_some() {
             return;
         }
         match column {
             Column::Float(all) => {
-                self.push_each(rows, (groups, all), |own, state, x| own.add_quickly(state, Numeric::Float(x)))
+                self.push_each(rows, (groups, all), |own, state, x| own.add_quickly(state, Numeric::Float(x)));
             }
             Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => {
                 self.push_each(rows, (groups, all), |own, state, x| own.add_quickly(state, Numeric::Int(x)));
@@ -233,7 +273,7 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
     }
 
     fn write(&self, group: usize, out: &mut Vec<u8>) {
-        self.aggregator.write(&self.states[group], out);
+        self.aggregator.write(&self.state(group), out);
     }
 
     fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()> {
@@ -241,11 +281,15 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
     }
 
     fn result(&self, group: usize, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
-        self.aggregator.result(&self.states[group], reduction)
+        self.aggregator.result(&self.state(group), reduction)
+    }
+
+    fn short_result(&self, group: usize, reduction: &Reduction) -> Option<(i64, u8)> {
+        self.aggregator.short_result(self.states.get(group).filter(|_| self.totals.is_empty())?, reduction)
     }
 
     fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed {
-        let (state, need) = match self.aggregator.next_pass(&self.states[group]) {
+        let (state, need) = match self.aggregator.next_pass(&self.state(group)) {
             None => (L::State::default(), PassNeed::Nothing),
             Some((state, false)) => (state, PassNeed::Settled),
             Some((state, true)) => (state, PassNeed::Wanted),
@@ -255,11 +299,14 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
     }
 
     fn reset(&mut self, group: usize) {
+        if !self.totals.is_empty() {
+            self.move_totals();
+        }
         self.change(group, |_, state| *state = L::State::default());
     }
 
     fn memory_bytes(&self) -> usize {
-        size_of_val(&*self.states) + self.heap_bytes
+        size_of_val(&*self.states) + self.totals.memory_bytes() + self.heap_bytes
     }
 }
 
@@ -313,7 +360,13 @@ impl AggregatorKind {
         exact: bool,
     ) -> Box<dyn AnyStates> {
         fn of<L: Aggregator>(aggregator: L) -> Box<dyn AnyStates> {
-            Box::new(AggregatorStates { aggregator, states: Vec::new(), heap_bytes: 0 })
+            Box::new(AggregatorStates {
+                aggregator,
+                groups: 0,
+                states: Vec::new(),
+                totals: Totals::default(),
+                heap_bytes: 0,
+            })
         }
         match self {
             Self::Count => of(sums::CountAggregator),
@@ -412,6 +465,13 @@ impl Accumulators {
     /// The place of a reduction among the results.
     pub(super) fn place(&self, reduction: &Reduction) -> Option<usize> {
         self.results.iter().position(|(_, known)| known == reduction)
+    }
+
+    /// See [`Aggregator::short_result`].
+    #[inline]
+    pub(super) fn short_result(&self, group: usize, place: usize) -> Option<(i64, u8)> {
+        let (aggregator, reduction) = &self.results[place];
+        self.aggregators[*aggregator].2.short_result(group, reduction)
     }
 
     pub(super) fn result(&self, group: usize, place: usize) -> Result<AggregateResult, ReduceError> {

@@ -234,6 +234,17 @@ impl Aggregator for QuantileAggregator {
         state.push(&[Numeric::at(rows.values, row).float()]);
     }
 
+    #[inline(always)]
+    fn add_quickly(&self, state: &mut QuantileState, x: Numeric) -> bool {
+        let has_room = state.values.len() < state.values.capacity().min(VALUES_KEPT_MAX);
+        let is_kept = has_room && state.sketch.is_none() && state.windows.is_empty();
+        if is_kept {
+            state.values.push(x.float());
+            state.count += 1;
+        }
+        is_kept
+    }
+
     fn add_all(&self, state: &mut QuantileState, column: &Column) -> bool {
         let Column::Float(floats) = column else { return false };
         state.push(floats);

@@ -1,12 +1,18 @@
 //! Aggregators that choose among values, by their rows or by their order. Of equal values the one in the lowest row comes first.
 
-use super::{AggregateResult, AggregateRows, Aggregator, Numeric, SIGN, of_ordered_bits, ordered_bits, put, take};
+use super::{
+    AggregateResult, AggregateRows, Aggregator, Numeric, SIGN, of_ordered_bits, ordered_bits, put, put_count, take,
+};
 use crate::extremes::InputCell;
-use crate::{ReduceError, cell_json, row_inputs, row_json};
+use crate::limits::INPUTS_MAX;
+use crate::prefetch::prefetch;
+use crate::{ReduceError, cell_json, input_cell};
 use quipu_kernel::{decimal, math};
+use quipu_spec::block::Block;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, Reduction, Scalar};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
+use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -141,17 +147,36 @@ pub(super) struct RankedAggregator {
     pub(super) inputs: Arc<[String]>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// Inputs up to this length need no allocation.
+const INLINE_BYTES: usize = 24;
+
+#[derive(Clone, Debug)]
 struct RankedRow {
     value: InputCell,
     row: u64,
-    #[serde(deserialize_with = "crate::extremes::bounded_cells")]
-    inputs: Vec<InputCell>,
+    /// The row's input cells, encoded as they are in a partial.
+    inputs: SmallVec<[u8; INLINE_BYTES]>,
 }
+
+/// The first cells of a row, which are encoded like [`RowInputs`].
+struct RowCells<'a> {
+    block: &'a Block,
+    columns: usize,
+    row: usize,
+}
+
+impl Serialize for RowCells<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq((0..self.columns).map(|column| input_cell(self.block, column, self.row)))
+    }
+}
+
+#[derive(Deserialize)]
+struct RowInputs(#[serde(deserialize_with = "crate::extremes::bounded_cells")] Vec<InputCell>);
 
 impl RankedRow {
     fn heap_bytes(&self) -> usize {
-        size_of_val(&*self.inputs) + self.inputs.iter().map(text_bytes).sum::<usize>()
+        if self.inputs.spilled() { self.inputs.capacity() } else { 0 }
     }
 }
 
@@ -160,8 +185,29 @@ impl RankedRow {
 pub(super) struct RankedRows {
     rows: VecDeque<RankedRow>,
     input_bytes: usize,
-    /// The last value of a full list, unless it is a string. Most rows are refused by it, without a look at the list.
-    worst: Option<InputCell>,
+    /// The last value of a full list. Most rows are refused by it, without a look at the list.
+    worst: Threshold,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Threshold {
+    #[default]
+    None,
+    Float(f64),
+    Int(i64),
+    /// Units and scale.
+    Decimal(i64, u8),
+}
+
+impl Threshold {
+    fn of(value: &InputCell) -> Self {
+        match *value {
+            InputCell::Float(bits) => Self::Float(f64::from_bits(bits)),
+            InputCell::Int(int) | InputCell::Date(int) | InputCell::Timestamp(int) => Self::Int(int),
+            InputCell::Decimal(x) => x.units().try_into().map_or(Self::None, |units| Self::Decimal(units, x.scale())),
+            _ => Self::None,
+        }
+    }
 }
 
 impl RankedAggregator {
@@ -175,7 +221,13 @@ impl RankedAggregator {
     }
 
     #[inline]
-    fn offer(&self, state: &mut RankedRows, value: InputCell, row: u64, inputs: impl FnOnce() -> Vec<InputCell>) {
+    fn offer(
+        &self,
+        state: &mut RankedRows,
+        value: InputCell,
+        row: u64,
+        inputs: impl FnOnce() -> SmallVec<[u8; INLINE_BYTES]>,
+    ) {
         let is_better = |known: &RankedRow| {
             let by_value = if self.highest { order(&value, &known.value) } else { order(&known.value, &value) };
             by_value.then(known.row.cmp(&row)).is_lt()
@@ -193,8 +245,23 @@ impl RankedAggregator {
             state.rows.reserve_exact(self.rows_max().min(4));
         }
         state.rows.insert(place, ranked);
-        let worst = state.rows.get(self.rows_max() - 1).map(|worst| &worst.value);
-        state.worst = worst.filter(|worst| !matches!(worst, InputCell::String(_))).cloned();
+        state.worst = state.rows.get(self.rows_max() - 1).map_or(Threshold::None, |worst| Threshold::of(&worst.value));
+    }
+}
+
+/// A row of the result of `top` or `bottom`.
+#[derive(Serialize)]
+struct RowJson<'a> {
+    value: serde_json::Value,
+    row: u64,
+    inputs: NamedCells<'a>,
+}
+
+struct NamedCells<'a>(&'a [String], Vec<InputCell>);
+
+impl Serialize for NamedCells<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().zip(self.1.iter().map(cell_json)))
     }
 }
 
@@ -203,17 +270,25 @@ impl Aggregator for RankedAggregator {
 
     #[inline]
     fn add(&self, state: &mut RankedRows, rows: &AggregateRows<'_>, row: usize) {
-        let inputs = || row_inputs(rows.block, row, self.rows.is_some());
+        let columns = if self.rows.is_some() { rows.block.columns.len() } else { 0 };
+        let inputs = || {
+            let cells = RowCells { block: rows.block, columns, row };
+            postcard::to_slice(&cells, &mut [0; INLINE_BYTES]).map(|short| SmallVec::from_slice(short)).unwrap_or_else(
+                |_| {
+                    let mut long = Vec::new();
+                    put(&mut long, &cells);
+                    SmallVec::from_vec(long)
+                },
+            )
+        };
         self.offer(state, rows.values.column.get(row).into(), rows.number(row), inputs);
     }
 
     #[inline(always)]
     fn add_quickly(&self, state: &mut RankedRows, x: Numeric) -> bool {
-        let order = match (&state.worst, x) {
-            (Some(InputCell::Float(worst)), Numeric::Float(x)) => x.partial_cmp(&f64::from_bits(*worst)),
-            (Some(InputCell::Int(worst) | InputCell::Date(worst) | InputCell::Timestamp(worst)), Numeric::Int(x)) => {
-                Some(x.cmp(worst))
-            }
+        let order = match (state.worst, x) {
+            (Threshold::Float(worst), Numeric::Float(x)) => x.partial_cmp(&worst),
+            (Threshold::Int(worst), Numeric::Int(x)) => Some(x.cmp(&worst)),
             _ => None,
         };
         order == Some(self.losing_order())
@@ -221,28 +296,43 @@ impl Aggregator for RankedAggregator {
 
     #[inline(always)]
     fn add_units(&self, state: &mut RankedRows, units: i64, scale: u8) -> bool {
-        let Some(InputCell::Decimal(worst)) = state.worst else { return false };
-        worst.scale() == scale && i128::from(units).cmp(&worst.units()) == self.losing_order()
+        matches!(state.worst, Threshold::Decimal(worst, own) if own == scale && units.cmp(&worst) == self.losing_order())
     }
 
     fn write(&self, state: &RankedRows, out: &mut Vec<u8>) {
-        put(out, &state.rows);
+        put_count(out, state.rows.len() as u64);
+        for ranked in &state.rows {
+            put(out, &(&ranked.value, ranked.row));
+            out.extend_from_slice(&ranked.inputs);
+        }
     }
 
     fn absorb(&self, state: &mut RankedRows, bytes: &mut &[u8]) -> Option<()> {
         for _ in 0..take::<usize>(bytes).filter(|rows| *rows <= self.rows_max())? {
-            let RankedRow { value, row, inputs } = take(bytes)?;
-            self.offer(state, value, row, || inputs);
+            let (value, row) = take(bytes)?;
+            let inputs = *bytes;
+            for _ in 0..take::<usize>(bytes).filter(|cells| *cells <= INPUTS_MAX)? {
+                take::<InputCell>(bytes)?;
+            }
+            self.offer(state, value, row, || SmallVec::from_slice(&inputs[..inputs.len() - bytes.len()]));
         }
         Some(())
     }
 
     fn result(&self, state: &RankedRows, _: &Reduction) -> Result<AggregateResult, ReduceError> {
-        let json = |ranked: &RankedRow| row_json(cell_json(&ranked.value), ranked.row, &self.inputs, &ranked.inputs);
-        Ok(match self.rows {
-            Some(_) => AggregateResult::Json(state.rows.iter().map(json).collect()),
-            None => result_of(state.rows.front().map(|best| &best.value)),
-        })
+        if self.rows.is_none() {
+            return Ok(result_of(state.rows.front().map(|best| &best.value)));
+        }
+        let json = |ranked: &RankedRow| {
+            let RowInputs(cells) = take(&mut &ranked.inputs[..]).ok_or(ReduceError::DAMAGED)?;
+            Ok(RowJson { value: cell_json(&ranked.value), row: ranked.row, inputs: NamedCells(&self.inputs, cells) })
+        };
+        let rows = state.rows.iter().map(json).collect::<Result<Vec<_>, ReduceError>>()?;
+        serde_json::to_string(&rows).map(AggregateResult::Json).map_err(|_| ReduceError::DAMAGED)
+    }
+
+    fn prefetch_heap(state: &RankedRows) {
+        [state.rows.front(), state.rows.back()].into_iter().flatten().for_each(prefetch);
     }
 
     fn heap_bytes(state: &RankedRows) -> usize {

@@ -1,6 +1,7 @@
 //! Counts, and what follows from exact sums of values and of their products. Each result is rounded once.
 
 use super::dyadic::{Dyadic, ExactSum, ProductSum};
+use super::totals::{FLOAT_TERM_BITS, Needs, TotalsLayout};
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric, absorb_count, put, put_count, take, take_count};
 use crate::ReduceError;
 use crate::decimals::DecimalSums;
@@ -12,27 +13,16 @@ pub(super) struct CountAggregator;
 
 impl Aggregator for CountAggregator {
     type State = u64;
-    const TAKES_TOTALS: bool = true;
+    const NEEDS: Option<Needs> = Some(Needs::Count);
 
-    fn add_total(&self, count: &mut u64, more: u64, _: i64, _: u8) {
-        *count += more;
+    #[inline(always)]
+    fn add_totals(&self, count: &mut u64, _: TotalsLayout, totals: &[i64]) {
+        *count += totals[0].cast_unsigned();
     }
 
     #[inline(always)]
     fn add(&self, count: &mut u64, _: &AggregateRows<'_>, _: usize) {
         *count += 1;
-    }
-
-    #[inline(always)]
-    fn add_quickly(&self, count: &mut u64, _: Numeric) -> bool {
-        *count += 1;
-        true
-    }
-
-    #[inline(always)]
-    fn add_units(&self, count: &mut u64, _: i64, _: u8) -> bool {
-        *count += 1;
-        true
     }
 
     fn write(&self, count: &u64, out: &mut Vec<u8>) {
@@ -41,6 +31,10 @@ impl Aggregator for CountAggregator {
 
     fn absorb(&self, count: &mut u64, bytes: &mut &[u8]) -> Option<()> {
         absorb_count(count, bytes)
+    }
+
+    fn short_result(&self, count: &u64, _: &Reduction) -> Option<(i64, u8)> {
+        Some((count.cast_signed(), 0))
     }
 
     fn result(&self, count: &u64, _: &Reduction) -> Result<AggregateResult, ReduceError> {
@@ -56,11 +50,17 @@ pub(super) struct SumAggregator {
 
 impl Aggregator for SumAggregator {
     type State = (u64, ExactSum);
-    const TAKES_TOTALS: bool = true;
+    const NEEDS: Option<Needs> = Some(Needs::Sum);
 
-    fn add_total(&self, (count, sum): &mut Self::State, more: u64, total: i64, _: u8) {
-        *count += more;
-        sum.add(Numeric::Int(total));
+    #[inline(always)]
+    fn add_totals(&self, (count, sum): &mut Self::State, layout: TotalsLayout, totals: &[i64]) {
+        *count += totals[0].cast_unsigned();
+        match layout {
+            TotalsLayout::Floats { exponent } => {
+                sum.add_any((i128::from(totals[1]) << FLOAT_TERM_BITS) + i128::from(totals[2]), exponent);
+            }
+            _ => sum.add(Numeric::Int(totals[1])),
+        }
     }
 
     #[inline(always)]
@@ -84,6 +84,10 @@ impl Aggregator for SumAggregator {
     fn absorb(&self, (count, sum): &mut Self::State, bytes: &mut &[u8]) -> Option<()> {
         absorb_count(count, bytes)?;
         sum.absorb(bytes)
+    }
+
+    fn short_result(&self, (_, sum): &Self::State, reduction: &Reduction) -> Option<(i64, u8)> {
+        (matches!(reduction, Reduction::Sum) && !self.floats).then(|| Some((sum.int()?.try_into().ok()?, 0)))?
     }
 
     fn result(&self, (count, sum): &Self::State, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
@@ -113,10 +117,16 @@ pub(super) struct DecimalSumAggregator;
 
 impl Aggregator for DecimalSumAggregator {
     type State = DecimalSums;
-    const TAKES_TOTALS: bool = true;
+    const NEEDS: Option<Needs> = Some(Needs::DecimalSum);
 
-    fn add_total(&self, sums: &mut DecimalSums, count: u64, total: i64, scale: u8) {
-        sums.add_total(total.into(), scale, count);
+    #[inline(always)]
+    fn add_totals(&self, sums: &mut DecimalSums, layout: TotalsLayout, totals: &[i64]) {
+        let (count, units) = (totals[0].cast_unsigned(), totals[1]);
+        if let TotalsLayout::Ints { scale } = layout
+            && !sums.add_quickly(units, scale, count)
+        {
+            sums.add_total(units.into(), scale, count);
+        }
     }
 
     fn add(&self, sums: &mut DecimalSums, rows: &AggregateRows<'_>, row: usize) {
@@ -159,6 +169,10 @@ impl Aggregator for DecimalSumAggregator {
         Some(())
     }
 
+    fn short_result(&self, sums: &DecimalSums, reduction: &Reduction) -> Option<(i64, u8)> {
+        sums.short().filter(|_| matches!(reduction, Reduction::Sum)).map(|(units, scale, _)| (units, scale))
+    }
+
     fn result(&self, sums: &DecimalSums, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
         Ok(match reduction {
             Reduction::Mean if sums.is_empty() => None.into(),
@@ -188,6 +202,21 @@ pub(super) struct SpreadAggregator;
 
 impl Aggregator for SpreadAggregator {
     type State = (u64, ExactSum, ProductSum);
+    const NEEDS: Option<Needs> = Some(Needs::Products);
+
+    fn add_totals(&self, (count, sum, squares): &mut Self::State, _: TotalsLayout, totals: &[i64]) {
+        *count += totals[0].cast_unsigned();
+        sum.add(Numeric::Int(totals[1]));
+        squares.add_total(totals[3], 0);
+    }
+
+    #[inline(always)]
+    fn add_quickly(&self, (count, sum, squares): &mut Self::State, x: Numeric) -> bool {
+        let Some(sum_of_squares) = squares.with_square(x).filter(|_| sum.add_quickly(x)) else { return false };
+        squares.set(sum_of_squares);
+        *count += 1;
+        true
+    }
 
     #[inline(always)]
     fn add(&self, (count, sum, squares): &mut Self::State, rows: &AggregateRows<'_>, row: usize) {
@@ -262,6 +291,17 @@ impl PairSums {
 
 impl Aggregator for PairAggregator {
     type State = PairSums;
+    const NEEDS: Option<Needs> = Some(Needs::Products);
+
+    fn add_totals(&self, state: &mut PairSums, _: TotalsLayout, totals: &[i64]) {
+        state.count += totals[0].cast_unsigned();
+        state.sums.iter_mut().zip(&totals[1..]).for_each(|(sum, total)| sum.add(Numeric::Int(*total)));
+        state.products[0].add_total(totals[3], totals[6]);
+        if self.squares {
+            state.products[1].add_total(totals[4], 0);
+            state.products[2].add_total(totals[5], 0);
+        }
+    }
 
     #[inline(always)]
     fn add(&self, state: &mut PairSums, rows: &AggregateRows<'_>, row: usize) {

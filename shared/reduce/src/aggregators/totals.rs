@@ -1,42 +1,233 @@
-//! Counts and sums the ints of a block by group, for blocks with few groups.
+//! Running totals by group in plain 64-bit ints, in front of the exact states.
+//!
+//! A row becomes a few small ints, its terms, which are added to the cell of its group without a check. A bound on all
+//! terms so far proves that no cell has overflowed. The totals are exact, so a state is the same with or without them.
 
+use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
+use multiversion::multiversion;
 use quipu_kernel::columns::bounds;
+use quipu_spec::block::{Column, Decimals};
 
-/// Cells for the groups, and one for the rows that are left out.
-const CELLS: usize = 256;
-/// Consecutive rows add to different copies of a cell, so that no addition waits for the one before it.
-const LANES: usize = 4;
+/// A float is split into two terms of this many bits.
+pub(super) const FLOAT_TERM_BITS: i32 = 42;
+/// Later floats may be this many bits larger than those that chose the unit.
+const FLOAT_HEADROOM_BITS: i32 = 2;
+/// If they are more than this many bits smaller than the unit allows, an outlier chose it.
+const FLOAT_SLACK_BITS: i32 = 24;
+/// Floats are split only if the greatest has an exponent within this, so that nothing overflows or is subnormal.
+const FLOAT_EXPONENT_MAX: i32 = 900;
+/// With fewer groups, consecutive rows add to different copies of a cell, so that no addition waits for the last one.
+const FEW_GROUPS: usize = 16;
+const COPIES: usize = 4;
 
-/// Returns the count and the sum of each of `count` groups. Rows of any other group are left out. Returns `None` if
-/// there are too many groups for so few rows, or a sum might overflow.
-pub(super) fn by_group(groups: &[u32], values: &[i64], count: usize) -> Option<Vec<[i64; 2]>> {
-    (count < CELLS && values.len() >= LANES * CELLS && groups.len() == values.len()).then_some(())?;
-    let (low, high) = bounds(values);
-    low.checked_abs()?.max(high).checked_mul(values.len() as i64)?;
-    let mut lanes = [[[0_i64; 2]; LANES]; CELLS];
-    let mut add = |lane: usize, group: u32, value: i64| {
-        let cell = &mut lanes[(group as usize).min(CELLS - 1)][lane];
-        *cell = [cell[0].wrapping_add(1), cell[1].wrapping_add(value)];
-    };
-    let ((groups, last_groups), (values, last_values)) = (groups.as_chunks::<LANES>(), values.as_chunks::<LANES>());
-    for (groups, values) in groups.iter().zip(values) {
-        (0..LANES).for_each(|lane| add(lane, groups[lane], values[lane]));
-    }
-    last_groups.iter().zip(last_values).for_each(|(group, value)| add(0, *group, *value));
-    Some(lanes[..count].iter().map(|cells| [0, 1].map(|part| cells.iter().map(|cell| cell[part]).sum())).collect())
+/// What an aggregator needs of its rows.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Needs {
+    Count,
+    /// The sum of ints or floats.
+    Sum,
+    DecimalSum,
+    /// The sums of two columns, of their products and of their squares.
+    Products,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::by_group;
-    use crate::aggregators::NO_GROUP;
+/// What the totals of a cell mean. The first one is always the count of rows.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) enum TotalsLayout {
+    #[default]
+    Count,
+    /// The sum of ints, or of the units of decimals.
+    Ints { scale: u8 },
+    /// The sum of floats is `high * 2^(exponent + FLOAT_TERM_BITS) + low * 2^exponent`.
+    Floats { exponent: i32 },
+    /// The sums of y, x, xy, yy and xx, for ints, and the count of negative xy.
+    Products,
+}
 
-    #[test]
-    fn totals_leave_out_rows_and_never_overflow() {
-        let groups: Vec<u32> = (0..2_003).map(|row| [0, 2, NO_GROUP][row % 3]).collect();
-        assert_eq!(by_group(&groups, &[-5; 2_003], 3), Some(vec![[668, -3_340], [0, 0], [668, -3_340]]));
-        for extreme in [i64::MIN, i64::MAX / 2_000, i64::MIN / 2_000] {
-            assert_eq!(by_group(&groups, &[extreme; 2_003], 3), None);
+impl TotalsLayout {
+    fn width(self) -> usize {
+        match self {
+            Self::Count => 1,
+            Self::Ints { .. } => 2,
+            Self::Floats { .. } => 3,
+            Self::Products => 7,
         }
+    }
+}
+
+/// How a block can be added.
+#[derive(Clone, Copy)]
+pub(super) struct BlockTerms<'a> {
+    layout: TotalsLayout,
+    /// No total grows by more than this.
+    bound: i64,
+    ints: [&'a [i64]; 2],
+    floats: &'a [f64],
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Totals {
+    layout: TotalsLayout,
+    /// No total has a greater magnitude.
+    bound: i64,
+    cells: Vec<i64>,
+}
+
+impl Totals {
+    /// Returns `None` if the values are of another type, or too large.
+    pub(super) fn terms<'a>(
+        &self,
+        needs: Needs,
+        [first, second]: [&'a Column; 2],
+        rows: usize,
+    ) -> Option<BlockTerms<'a>> {
+        let greatest = |ints: &[i64]| {
+            let (low, high) = bounds(ints);
+            Some(low.checked_abs()?.max(high).max(1))
+        };
+        let (mut ints, mut floats): ([&[i64]; 2], &[f64]) = Default::default();
+        let (layout, term_max) = match (needs, first, second) {
+            (Needs::Count, ..) => (TotalsLayout::Count, 1),
+            (Needs::Sum, Column::Int(units), _) => {
+                ints[0] = units;
+                (TotalsLayout::Ints { scale: 0 }, greatest(units)?)
+            }
+            (Needs::DecimalSum, Column::Decimal(Decimals::Scaled { units, scale }), _) => {
+                ints[0] = units;
+                (TotalsLayout::Ints { scale: *scale }, greatest(units)?)
+            }
+            (Needs::Sum, Column::Float(all), _) => {
+                floats = all;
+                (TotalsLayout::Floats { exponent: self.exponent_for(all)? }, 1 << FLOAT_TERM_BITS)
+            }
+            (Needs::Products, Column::Int(y), Column::Int(x)) => {
+                ints = [y, x];
+                (
+                    TotalsLayout::Products,
+                    greatest(y)?.max(greatest(x)?).checked_pow(2).filter(|square| *square < 1 << 62)?,
+                )
+            }
+            _ => return None,
+        };
+        Some(BlockTerms { layout, bound: term_max.checked_mul(rows as i64)?, ints, floats })
+    }
+
+    /// Keeps the current unit if it suits these floats.
+    fn exponent_for(&self, floats: &[f64]) -> Option<i32> {
+        // Every value is below 2^top. Infinities and NaN have the greatest exponent.
+        let top = (greatest_magnitude(floats) >> 52) as i32 - 1022;
+        match self.layout {
+            TotalsLayout::Floats { exponent }
+                if (0..=FLOAT_SLACK_BITS).contains(&(exponent + 2 * FLOAT_TERM_BITS - top)) =>
+            {
+                Some(exponent)
+            }
+            _ => (top.abs() <= FLOAT_EXPONENT_MAX).then_some(top + FLOAT_HEADROOM_BITS - 2 * FLOAT_TERM_BITS),
+        }
+    }
+
+    /// Whether these terms can be added. Otherwise the totals must be moved to the states first.
+    pub(super) fn accepts(&self, terms: &BlockTerms<'_>) -> bool {
+        self.cells.is_empty() || (self.layout == terms.layout && self.bound.checked_add(terms.bound).is_some())
+    }
+
+    /// Adds each row to its group, if that is below `count`. Returns the rows whose floats have bits below the unit, and
+    /// which were not added.
+    pub(super) fn add(&mut self, terms: BlockTerms<'_>, groups: &[u32], count: usize) -> Vec<usize> {
+        let BlockTerms { layout, bound, ints: [y, x], floats } = terms;
+        (self.layout, self.bound) = (layout, self.bound + bound);
+        self.cells.resize(count * layout.width(), 0);
+        match layout {
+            TotalsLayout::Count => scatter(&mut self.cells, groups, std::iter::repeat([1])),
+            TotalsLayout::Ints { .. } => scatter(&mut self.cells, groups, y.iter().map(|y| [1, *y])),
+            TotalsLayout::Products => {
+                let terms = |(&y, &x): (&i64, &i64)| {
+                    let xy = x.wrapping_mul(y);
+                    [1, y, x, xy, y.wrapping_mul(y), x.wrapping_mul(x), (xy < 0).into()]
+                };
+                scatter(&mut self.cells, groups, y.iter().zip(x).map(terms));
+            }
+            TotalsLayout::Floats { exponent } => {
+                let (split, mut refused) = (FloatSplit::new(exponent), Vec::new());
+                let terms = floats.iter().enumerate().map(|(row, x)| {
+                    split.terms(*x).unwrap_or_else(|| {
+                        refused.push(row);
+                        [0; 3]
+                    })
+                });
+                scatter(&mut self.cells, groups, terms);
+                refused.retain(|row| (groups[*row] as usize) < count);
+                return refused;
+            }
+        }
+        Vec::new()
+    }
+
+    /// The totals of a group, unless it has no rows here.
+    #[inline(always)]
+    pub(super) fn of(&self, group: usize) -> Option<(TotalsLayout, &[i64])> {
+        let width = self.layout.width();
+        Some((self.layout, self.cells.get(group * width..(group + 1) * width).filter(|cell| cell[0] > 0)?))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.cells.is_empty()
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of_val(&*self.cells)
+    }
+}
+
+#[inline(always)]
+fn scatter<const N: usize>(cells: &mut [i64], groups: &[u32], terms: impl Iterator<Item = [i64; N]>) {
+    let cells = cells.as_chunks_mut::<N>().0;
+    let add = |cell: &mut [i64; N], terms: [i64; N]| *cell = std::array::from_fn(|at| cell[at].wrapping_add(terms[at]));
+    if cells.len() < FEW_GROUPS {
+        let mut copies = [[[0; N]; COPIES]; FEW_GROUPS];
+        for (row, (group, terms)) in groups.iter().zip(terms).enumerate() {
+            add(&mut copies[(*group as usize).min(FEW_GROUPS - 1)][row % COPIES], terms);
+        }
+        return cells.iter_mut().zip(copies).for_each(|(cell, own)| own.into_iter().for_each(|copy| add(cell, copy)));
+    }
+    let ahead = groups.get(ROWS_AHEAD..).filter(|_| is_beyond_cache(cells)).unwrap_or_default();
+    for (row, (group, terms)) in groups.iter().zip(terms).enumerate() {
+        if let Some(cell) = ahead.get(row).and_then(|group| cells.get(*group as usize)) {
+            prefetch(cell);
+        }
+        if let Some(cell) = cells.get_mut(*group as usize) {
+            add(cell, terms);
+        }
+    }
+}
+
+/// The bits of the greatest absolute value.
+#[multiversion(targets("x86_64+avx2"))]
+fn greatest_magnitude(floats: &[f64]) -> i64 {
+    floats.iter().fold(0, |greatest, x| greatest.max(x.abs().to_bits().cast_signed()))
+}
+
+/// Rounds a float to a multiple of a power of two by adding a large constant, whose low bits then hold that multiple
+/// (Rump, Ogita and Oishi, "Accurate floating-point summation", 2008).
+struct FloatSplit {
+    high: f64,
+    low: f64,
+}
+
+impl FloatSplit {
+    fn new(exponent: i32) -> Self {
+        // 1.5 * 2^(unit + 52), whose last bit is worth 2^unit.
+        let constant = |unit: i32| f64::from_bits(((unit + 52 + 1023) as u64) << 52 | 1 << 51);
+        Self { high: constant(exponent + FLOAT_TERM_BITS), low: constant(exponent) }
+    }
+
+    /// Returns `None` if the two terms are not all of the value.
+    #[inline(always)]
+    fn terms(&self, x: f64) -> Option<[i64; 3]> {
+        let units = |sum: f64, constant: f64| sum.to_bits().wrapping_sub(constant.to_bits()).cast_signed();
+        let high = x + self.high;
+        let rest = x - (high - self.high);
+        let low = rest + self.low;
+        (low - self.low == rest).then(|| [1, units(high, self.high), units(low, self.low)])
     }
 }

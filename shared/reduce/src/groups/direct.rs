@@ -124,8 +124,10 @@ impl DirectIndex {
         let mut cells = vec![0; states.len()];
         self.axes.iter().zip(keys).for_each(|(axis, key)| axis.extend(key, &mut cells));
         let left_out = self.cells.len().checked_sub(1)? as u32;
-        for (cell, state) in cells.iter_mut().zip(states) {
-            *cell = if *state == RowState::Hole { left_out } else { *cell };
+        if crate::count_valid(states) < states.len() {
+            for (cell, state) in cells.iter_mut().zip(states) {
+                *cell = if *state == RowState::Hole { left_out } else { *cell };
+            }
         }
         Some(cells)
     }

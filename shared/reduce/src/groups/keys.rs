@@ -140,8 +140,7 @@ pub(super) fn read_key(key: &mut &[u8], ty: ColumnType) -> Option<Scalar> {
             Scalar::Decimal(Decimal::new(units.wrapping_div(scaling(places)).to_i128()?, places)?)
         }
         _ => {
-            let (sign, len) = if tag < INT { (-1_i64, !tag - INT) } else { (0, tag - INT) };
-            let int = key.split_off(..usize::from(len))?.iter().fold(sign, |int, byte| int << 8 | i64::from(*byte));
+            let int = read_int(tag, key)?;
             match ty {
                 ColumnType::Date => Scalar::Date(int),
                 ColumnType::Timestamp => Scalar::Timestamp(int),
@@ -149,6 +148,19 @@ pub(super) fn read_key(key: &mut &[u8], ty: ColumnType) -> Option<Scalar> {
             }
         }
     })
+}
+
+#[inline(always)]
+fn read_int(tag: u8, key: &mut &[u8]) -> Option<i64> {
+    let (sign, len) = if tag < INT { (-1_i64, !tag - INT) } else { (0, tag - INT) };
+    Some(key.split_off(..usize::from(len))?.iter().fold(sign, |int, byte| int << 8 | i64::from(*byte)))
+}
+
+/// Takes an int from the front of a key. Takes nothing if there is a null, or no whole int.
+#[inline(always)]
+pub(super) fn take_int(key: &mut &[u8]) -> Option<i64> {
+    let (tag, mut rest) = key.split_first().filter(|(tag, _)| **tag != NULL)?;
+    read_int(*tag, &mut rest).inspect(|_| *key = rest)
 }
 
 /// The places of so many keys, which come with their prefixes, in the order of the keys.

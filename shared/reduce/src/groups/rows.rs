@@ -1,13 +1,13 @@
 //! Groups as the rows of a job's result.
 
-use super::keys::read_key;
+use super::keys::{read_key, take_int};
 use super::runs::{RangeGroups, SortedRun, for_ranges};
 use super::{GroupPlan, RowsSink};
 use crate::ReduceError;
 use crate::aggregators::AggregateResult;
 use quipu_kernel::decimal::with_places;
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::block::{Block, Column, RowState, Values};
+use quipu_spec::block::{Block, Column, Decimals, RowState, Values};
 use quipu_spec::job::{ColumnType, Scalar};
 use quipu_table::render::{
     ColumnarWriter, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, RowRenderer, RowText, columnar_header,
@@ -168,7 +168,16 @@ impl<'a> GroupRows<'a> {
             super::merge_entries(&mut states, entries)?;
             let mut key = entries[0].key;
             for (place, (column, (_, ty))) in columns.iter_mut().zip(&self.types).enumerate() {
-                let value = match place.checked_sub(self.plan.keys.len()) {
+                let result = place.checked_sub(self.plan.keys.len());
+                let short = match (result, ty) {
+                    (None, ColumnType::Int) => take_int(&mut key).map(|int| (int, 0)),
+                    (Some(result), ColumnType::Int | ColumnType::Decimal(Some(_))) => states.short_result(0, result),
+                    _ => None,
+                };
+                if short.is_some_and(|(units, scale)| column.push_short(units, scale, *ty)) {
+                    continue;
+                }
+                let value = match result {
                     None => read_key(&mut key, *ty).ok_or(ReduceError::DAMAGED)?,
                     Some(result) => match (states.result(0, result)?, ty) {
                         // The sum of no decimals has no places of its own.
@@ -176,7 +185,7 @@ impl<'a> GroupRows<'a> {
                             Scalar::Decimal(with_places(x, *places).unwrap_or(x))
                         }
                         (AggregateResult::Scalar(value), _) => value,
-                        (AggregateResult::Json(value), _) => Scalar::String(value.to_string()),
+                        (AggregateResult::Json(value), _) => Scalar::String(value),
                     },
                 };
                 if let Scalar::String(text) = &value {
@@ -235,6 +244,22 @@ impl ColumnBuilder {
         let column = self.column.gather(&rows[at..]);
         self.column.keep(&rows[..at]);
         Self { column, nulls: self.nulls.split_off(at) }
+    }
+
+    /// Pushes an int, or a decimal that has the scale of `ty`. Returns false for other decimals.
+    #[inline(always)]
+    fn push_short(&mut self, value: i64, own: u8, ty: ColumnType) -> bool {
+        match &mut self.column {
+            Column::Int(all) => all.push(value),
+            Column::Decimal(Decimals::Scaled { units, scale })
+                if *scale == own && ty == ColumnType::Decimal(Some(own)) =>
+            {
+                units.push(value);
+            }
+            _ => return false,
+        }
+        self.nulls.push(false);
+        true
     }
 
     /// A value of another type counts as null.

@@ -257,6 +257,16 @@ impl<'a> RunWriter<'a> {
     }
 }
 
+/// Whether each run ends, give or take its last span, before the next one begins. Runs of a sorted table do.
+pub(super) fn are_disjoint(runs: &[Arc<SortedRun>]) -> bool {
+    fn ends(index: &RunIndex) -> Option<[RunEntry<'_>; 2]> {
+        Some([index.first_of(index.spans.first()?)?, index.first_of(index.spans.last()?)?])
+    }
+    let mut ends: Vec<_> = runs.iter().filter_map(|run| ends(&run.index)).collect();
+    ends.sort_by(|a, b| a[0].order(&b[0]));
+    ends.windows(2).all(|pair| pair[0][1].order(&pair[1][0]).is_lt())
+}
+
 /// The groups of a range of keys in their order, each with its entries in all runs.
 pub(super) type RangeGroups<'a, 'b> = &'b mut dyn Iterator<Item = &'a [RunEntry<'a>]>;
 

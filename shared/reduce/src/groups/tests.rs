@@ -37,7 +37,54 @@ fn push(groups: &mut GroupReducers, keys: &[i64], values: &Values) {
     groups.push(&Block::default(), &[KeyColumn { column: &column, nulls: None }], &[values], &states, None).unwrap();
 }
 
+/// The partial of blocks whose values are pushed as typed columns, or one by one.
+fn partial_of(ty: ColumnType, reductions: &[Reduction], blocks: &[Vec<(i64, Scalar)>], is_typed: bool) -> Vec<u8> {
+    let plan = GroupPlan { columns: vec![ty; 2], ..plan(ty, reductions) };
+    let mut groups = GroupReducers::new(plan).unwrap();
+    for rows in blocks {
+        let (keys, scalars): (Vec<i64>, Vec<Scalar>) = rows.iter().cloned().unzip();
+        let nulls: Vec<bool> = (0..rows.len()).map(|row| row % 7 == 3).collect();
+        let columns = [scalars.clone(), scalars.into_iter().rev().collect()].map(|all| match is_typed {
+            true => values(super::column_of_values(ty, &mut all.into_iter()).0, &nulls),
+            false => values(Column::Mixed(all), &nulls),
+        });
+        let keys = [KeyColumn { column: &Column::Int(keys), nulls: None }];
+        groups.push(&Block::default(), &keys, &columns.each_ref(), &vec![RowState::Valid; rows.len()], None).unwrap();
+    }
+    groups.to_bytes(Vec::new())
+}
+
 proptest! {
+    #[test]
+    fn running_totals_give_the_partial_of_single_values(
+        keys in proptest::sample::select(vec![3, 40]),
+        // Each block has a magnitude, and each value is up to 2^40 times smaller.
+        blocks in proptest::collection::vec(
+            (0..64_u32, proptest::collection::vec((0..40_i64, any::<i64>(), 0..40_u32), 1..50)),
+            1..8,
+        ),
+    ) {
+        use Reduction::{Corr, Count, Cov, Median, Sum, Top, Variance};
+        type Value = fn(i64, u32, u32) -> Scalar;
+        let decimal: Value = |x, magnitude, _| {
+            Scalar::Decimal(quipu_spec::decimal::Decimal::new((x >> magnitude).into(), 2).unwrap())
+        };
+        let cases: [(ColumnType, Vec<Reduction>, Value); 3] = [
+            (ColumnType::Int, vec![Count, Sum, Variance, Cov, Corr], |x, magnitude, _| Scalar::Int(x >> magnitude)),
+            (ColumnType::Decimal(Some(2)), vec![Count, Sum], decimal),
+            (ColumnType::Float, vec![Sum, Variance, Median, Top { rows: 2 }], |x, magnitude, less| {
+                Scalar::Float(x as f64 / (1_u128 << (magnitude + less)) as f64)
+            }),
+        ];
+        for (ty, reductions, value) in cases {
+            let rows = |(magnitude, rows): &(u32, Vec<(i64, i64, u32)>)| {
+                rows.iter().map(|(key, x, less)| (key % keys, value(*x, *magnitude, *less))).collect()
+            };
+            let blocks: Vec<Vec<(i64, Scalar)>> = blocks.iter().map(rows).collect();
+            prop_assert!(partial_of(ty, &reductions, &blocks, true) == partial_of(ty, &reductions, &blocks, false));
+        }
+    }
+
     #[test]
     fn each_group_has_the_exact_reductions_of_its_rows(
         rows in proptest::collection::vec((0..4_i64, any::<f64>(), any::<bool>()), 1..60),

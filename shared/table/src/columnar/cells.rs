@@ -80,13 +80,13 @@ pub(super) fn finish_moments(
     let is_date = column.ty == ColumnType::Date;
     match stored {
         DataType::Date64 if is_date => {
-            values.iter_mut().for_each(|value| *value = value.div_euclid(MILLISECONDS_A_DAY))
+            values.iter_mut().for_each(|value| *value = value.div_euclid(MILLISECONDS_A_DAY));
         }
         _ if is_date => {}
         DataType::Timestamp(TimeUnit::Second, _) => multiply(values, 1_000_000),
         DataType::Timestamp(TimeUnit::Millisecond, _) => multiply(values, 1_000),
         DataType::Timestamp(TimeUnit::Nanosecond, _) => {
-            values.iter_mut().for_each(|value| *value = value.div_euclid(1_000))
+            values.iter_mut().for_each(|value| *value = value.div_euclid(1_000));
         }
         _ => {}
     }

@@ -6,7 +6,6 @@
 use super::parquet_file::ParquetFile;
 use super::{ColumnarFile, parquet_schemas, with_parquet_units};
 use crate::TableError;
-use crate::render::OutputCell;
 use arrow_schema::{DataType, Schema};
 use bytes::Bytes;
 use parquet::basic::Compression;
@@ -30,15 +29,16 @@ pub struct ChunkCopy {
 }
 
 impl ChunkCopy {
-    /// For an output that has these cells and types, and every row of the file. `None` if nothing can be copied.
-    pub fn new(file: &ColumnarFile, cells: &[OutputCell], types: &Schema) -> Option<Self> {
+    /// For an output that has every row of the file, these types, and in `cells` the input columns that it passes on.
+    /// `None` if nothing can be copied.
+    pub fn new(file: &ColumnarFile, cells: &[Option<usize>], types: &Schema) -> Option<Self> {
         let file = file.parquet()?;
         let groups = file.metadata().row_groups();
         let (_, written) = parquet_schemas(types).ok()?;
         let is_flat = types.fields().iter().all(|field| !field.data_type().is_nested());
         (is_flat && file.rows() >= GROUP_ROWS_MIN * groups.len().max(1) as u64).then_some(())?;
-        let leaf = |(place, cell): (usize, &OutputCell)| {
-            let (OutputCell::Input(column), field) = (*cell, types.fields().get(place)?) else { return None };
+        let leaf = |(place, cell): (usize, &Option<usize>)| {
+            let (column, field) = ((*cell)?, types.fields().get(place)?);
             let leaf = file.leaf_of(column).filter(|_| with_parquet_units(field).data_type() == field.data_type())?;
             let stored = file.metadata().file_metadata().schema_descr().column(leaf);
             let is_snappy = groups.iter().all(|group| group.column(leaf).compression() == Compression::SNAPPY);
@@ -46,14 +46,9 @@ impl ChunkCopy {
         };
         let leaves: Vec<Option<usize>> = cells.iter().enumerate().map(leaf).collect();
         let is_small = groups.iter().all(|group| {
-            let bytes = |cell: &OutputCell| match cell {
-                OutputCell::Input(column) => {
-                    file.leaf_of(*column).map_or(0, |leaf| group.column(leaf).compressed_size())
-                }
-                OutputCell::Computed(_) => 0,
-            };
+            let bytes = |cell: &Option<usize>| Some(group.column(file.leaf_of((*cell)?)?).compressed_size());
             group.num_rows() <= GROUP_ROWS_MAX
-                && cells.iter().map(bytes).fold(0, i64::saturating_add) <= GROUP_BYTES_MAX
+                && cells.iter().filter_map(bytes).fold(0, i64::saturating_add) <= GROUP_BYTES_MAX
         });
         (is_small && leaves.iter().any(Option::is_some)).then(|| Self { file: Arc::clone(file), leaves })
     }

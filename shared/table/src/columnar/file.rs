@@ -7,9 +7,10 @@ use super::packed::Packing;
 use super::pages::PageCharges;
 use super::parquet_file::{ParquetFile, nullable};
 use super::reader::Batches;
+use super::schema::infer_types;
 use super::source::Source;
 use super::{ColumnBound, ColumnarReader, FOOTER_BYTES_MAX, KeptPages};
-use crate::{TableError, arrow_schema};
+use crate::{Inferred, TableError, arrow_schema};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, OffsetSizeTrait};
 use arrow_schema::{DataType, Schema, SchemaRef};
@@ -35,6 +36,18 @@ pub struct ColumnarFile {
 enum ColumnarFormat {
     Parquet(Arc<ParquetFile>),
     Arrow(Arc<IpcFile>),
+}
+
+/// Returns the schema of a columnar file, without reading any value.
+///
+/// # Errors
+/// The file does not have this `format`, or has too many columns.
+pub fn infer_columnar(format: TableFormat, source: Source) -> Result<Inferred, TableError> {
+    infer_file(format, &ColumnarFile::open(format, source)?)
+}
+
+pub(crate) fn infer_file(format: TableFormat, file: &ColumnarFile) -> Result<Inferred, TableError> {
+    infer_types(format, file.types(), file.rows())
 }
 
 impl ColumnarFile {

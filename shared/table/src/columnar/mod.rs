@@ -14,6 +14,7 @@ mod convert;
 mod copy;
 mod direct;
 mod file;
+mod footers;
 mod guard;
 mod ipc_file;
 mod kept;
@@ -35,13 +36,14 @@ mod times;
 
 pub use codecs::Codec;
 pub use copy::ChunkCopy;
-pub use file::{ColumnarFile, Decode, RowsRequest};
+pub(crate) use file::infer_file;
+pub use file::{ColumnarFile, Decode, RowsRequest, infer_columnar};
 pub use ipc_file::is_arrow_stream;
 pub use kept::KeptPages;
 pub use packed::{Packing, unpack};
 pub(crate) use reader::BatchSource;
 pub use reader::ColumnarReader;
-pub use schema::{arrow_schema, check_formula_inputs, check_text_output, infer_columnar};
+pub use schema::{arrow_schema, check_formula_inputs, check_text_output};
 pub use source::Source;
 pub use spellings::same_name;
 pub use statistics::ColumnBound;
@@ -54,7 +56,7 @@ pub(crate) use convert::{converted, digits_and_scale, null_bytes, numbered as nu
 pub use file::unfolded_bytes;
 pub(crate) use guard::name as format_name;
 pub(crate) use logical::{parquet_schemas, with_parquet_units};
-pub(crate) use schema::{check_columnar, conflict_field, conflict_in, encode as encode_types, infer_file, is_conflict};
+pub(crate) use schema::{check_columnar, conflict_field, conflict_in, encode as encode_types, is_conflict};
 pub use schema::{default_type, reads_as};
 pub(crate) use spellings::Spellings;
 

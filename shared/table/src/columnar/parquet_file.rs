@@ -44,7 +44,7 @@ const TAIL_BYTES: usize = 8;
 #[derive(Debug)]
 pub(super) struct ParquetFile {
     source: Arc<Source>,
-    metadata: ParquetMetaData,
+    metadata: Arc<ParquetMetaData>,
     /// The types of the columns, with dictionaries resolved.
     types: SchemaRef,
     /// The same without what [`annotated`] adds, as the stored jobs of earlier releases have them.
@@ -73,11 +73,13 @@ impl ParquetFile {
             .checked_sub(footer_bytes)
             .ok_or_else(|| bad(format!("its footer has {footer_bytes} bytes, more than the file")))?;
         let footer = read(footer_at, footer_bytes as usize)?;
-        check_footer(&footer).map_err(|trouble| match trouble {
-            Trouble::Short => bad("its footer is cut off".into()),
-            Trouble::Bad(reason) => bad(format!("its footer: {reason}")),
+        let metadata = super::footers::decoded(&footer, footer_at, || {
+            check_footer(&footer).map_err(|trouble| match trouble {
+                Trouble::Short => bad("its footer is cut off".into()),
+                Trouble::Bad(reason) => bad(format!("its footer: {reason}")),
+            })?;
+            guarded(FORMAT, || decode_footer(&footer, footer_at))
         })?;
-        let metadata = guarded(FORMAT, || decode_footer(&footer, footer_at))?;
         let starts = check_size(&metadata, footer_at)?;
         let file = metadata.file_metadata();
         let stored = guarded(FORMAT, || parquet_to_arrow_schema(file.schema_descr(), file.key_value_metadata()))?;

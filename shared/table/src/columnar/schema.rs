@@ -1,8 +1,6 @@
 //! The columns of such a file as formulas see them, and the form in which their types travel with a job.
 
-use super::file::ColumnarFile;
 use super::guard::{guarded, name};
-use super::source::Source;
 use crate::{COLUMNS_MAX, HEADER_BYTES_MAX, Inferred, NOTES_MAX, TableError, TableWarning, names, shorten};
 use arrow_schema::{DataType, Field, FieldRef, Fields, IntervalUnit, Schema};
 use base64::Engine;
@@ -16,16 +14,8 @@ const TYPES_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The metadata key of a field whose files have no common type. Its value is the error for a job that reads the field.
 const CONFLICT: &str = "quipu:conflict";
 
-/// The schema of a columnar file; no value is looked at.
-///
-/// # Errors
-/// The file does not have this `format`, or has too many columns.
-pub fn infer_columnar(format: TableFormat, source: Source) -> Result<Inferred, TableError> {
-    infer_file(format, &ColumnarFile::open(format, source)?)
-}
-
-pub(crate) fn infer_file(format: TableFormat, file: &ColumnarFile) -> Result<Inferred, TableError> {
-    let types = file.types();
+/// The columns that formulas see in a file of these `types` and so many `rows`.
+pub(super) fn infer_types(format: TableFormat, types: &Schema, rows: u64) -> Result<Inferred, TableError> {
     if types.fields().len() > COLUMNS_MAX {
         return Err(TableError::TooManyColumns { max: COLUMNS_MAX });
     }
@@ -71,7 +61,7 @@ pub(crate) fn infer_file(format: TableFormat, file: &ColumnarFile) -> Result<Inf
     let schema = TableSchema { format, delimiter: b',', columns, arrow: Some(arrow) };
     Ok(Inferred {
         schema,
-        rows_seen: file.rows(),
+        rows_seen: rows,
         is_whole: true,
         empty: Vec::new(),
         notes,

@@ -1,8 +1,8 @@
 //! What formulas do not see of a stored timestamp: its time zone and its nanoseconds.
 
-use super::file::{ColumnarFile, Decode, RowsRequest};
+use super::file::{ColumnarFile, Decode, RowsRequest, infer_file};
 use super::nested::nested_field;
-use super::schema::{arrow_schema, infer_file};
+use super::schema::arrow_schema;
 use super::source::Source;
 use super::spellings::same_name;
 use crate::{TableError, words};

@@ -94,7 +94,10 @@ impl CopyingWriter {
             encoded = open.finish()?.row_groups().iter().flat_map(|group| group.columns().to_vec()).collect();
             encoded_bytes = std::mem::take(open.inner_mut()).into();
         }
-        out.reserve(encoded_bytes.len() + self.copy.bytes(group) as usize);
+        // With room for the footer, so that the chunks are not moved again.
+        out.reserve(
+            encoded_bytes.len() + self.copy.bytes(group) as usize + 1024 * (1 + self.all.schema().fields().len()),
+        );
         let (mut encoded, (_, leaves)) = (encoded.iter(), parquet_schemas(self.all.schema())?);
         let start = begin_part(out);
         let mut file =

@@ -2,6 +2,28 @@
 
 use std::io::Write;
 
+/// Writes `units / 10^scale` with `scale` places, at most 18. For a scale of 0 that is the int.
+#[inline(always)]
+pub(super) fn write_units(out: &mut Vec<u8>, units: i64, scale: u8) {
+    let (mut rest, places) = (units.unsigned_abs(), usize::from(scale));
+    let digits = (rest.checked_ilog10().unwrap_or(0) as usize).max(places) + 1;
+    let (start, sign, point) = (out.len(), usize::from(units < 0), usize::from(places > 0));
+    // A copy of a fixed length is no call.
+    out.extend_from_slice(&[b'-'; 24]);
+    out.truncate(start + sign + digits + point);
+    let (whole, fraction) = out[start + sign..].split_at_mut(digits - places);
+    let mut fill = |part: &mut [u8]| {
+        for digit in part.iter_mut().rev() {
+            (*digit, rest) = (b'0' | (rest % 10) as u8, rest / 10);
+        }
+    };
+    if let [dot, fraction @ ..] = fraction {
+        *dot = b'.';
+        fill(fraction);
+    }
+    fill(whole);
+}
+
 /// A decimal's digits with the point where its scale has it.
 pub(super) fn write_decimal(out: &mut Vec<u8>, digits: &str, scale: i8) {
     let (sign, digits) = digits.strip_prefix('-').map_or(("", digits), |digits| ("-", digits));
@@ -21,7 +43,19 @@ pub(super) fn write_decimal(out: &mut Vec<u8>, digits: &str, scale: i8) {
 
 #[cfg(test)]
 mod tests {
-    use super::write_decimal;
+    use super::{write_decimal, write_units};
+
+    proptest::proptest! {
+        #[test]
+        fn units_are_written_as_their_decimal(units: i64, shift in 0..64_u32, scale in 0..=18_u8) {
+            for units in [units >> shift, i64::MIN] {
+                let mut out = b"x".to_vec();
+                write_units(&mut out, units, scale);
+                let expected = quipu_spec::decimal::Decimal::new(units.into(), scale).unwrap();
+                assert_eq!(String::from_utf8(out).unwrap(), format!("x{expected}"));
+            }
+        }
+    }
 
     fn text(write: impl FnOnce(&mut Vec<u8>)) -> String {
         let mut out = Vec::new();

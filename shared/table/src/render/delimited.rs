@@ -234,6 +234,7 @@ fn continues_number(before: u8, byte: u8) -> bool {
 
 /// Returns false only if no cell is a formula. The loop has no branches, so that it is vectorised. It clears records that
 /// have no cell with a leading sign, and records that have only numbers.
+#[multiversion::multiversion(targets("x86_64+avx2"))]
 fn may_have_formula(records: &[u8], delimiter: u8) -> bool {
     let Some((&first, rest)) = records.split_first() else { return false };
     let (mut signs, mut minuses, mut texts) = (0_u8, 0_u8, 0_u8);

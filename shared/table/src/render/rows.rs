@@ -1,8 +1,9 @@
 //! Generated rows (sweep, sample) as text.
 
+use super::decimals::write_units;
 use super::layout::{computed, object_keys};
 use super::{Cell, OutputCell, OutputLayout, RowText, end_csv_line, write_csv_text};
-use quipu_spec::block::{Block, Values};
+use quipu_spec::block::{Block, Column, Decimals, Values};
 use quipu_spec::job::RowFormat;
 
 /// Writes rows of inputs and computed columns.
@@ -32,6 +33,7 @@ impl RowRenderer {
     /// Appends the block's rows, whose `values` are those of each formula; holes are left out, nulls are empty or null.
     /// Returns false if there is no room for all of them; further calls append the rest.
     pub fn render(&mut self, block: &Block, values: &[Values], out: &mut RowText) -> bool {
+        let units: Vec<_> = self.layout.cells().iter().map(|cell| units_of(block, *cell)).collect();
         for row in out.rows_left(self.layout.rows(values)) {
             let start = out.len();
             if self.layout.is_hole(values, row) {
@@ -44,11 +46,14 @@ impl RowRenderer {
             let cells = self.layout.cells().iter().copied().map(cell);
             match self.format {
                 RowFormat::Csv => {
-                    for (index, cell) in cells.enumerate() {
+                    for (index, (own, units)) in self.layout.cells().iter().zip(&units).enumerate() {
                         if index > 0 {
                             out.push(b',');
                         }
-                        cell.csv(out, b',');
+                        match units.and_then(|(units, scale)| Some((*units.get(row)?, scale))) {
+                            Some((units, scale)) => write_units(out, units, scale),
+                            None => cell(*own).csv(out, b','),
+                        }
                     }
                     end_csv_line(out, start);
                 }
@@ -76,6 +81,16 @@ impl RowRenderer {
             }
         }
         out.end_block()
+    }
+}
+
+/// The values and the scale of an input column of ints or short decimals that has no nulls.
+fn units_of(block: &Block, cell: OutputCell) -> Option<(&[i64], u8)> {
+    let OutputCell::Input(index) = cell else { return None };
+    match block.columns.get(index).filter(|_| block.nulls.get(index).is_none_or(Option::is_none))? {
+        Column::Int(ints) => Some((ints, 0)),
+        Column::Decimal(Decimals::Scaled { units, scale: scale @ ..=18 }) => Some((units, *scale)),
+        _ => None,
     }
 }
 

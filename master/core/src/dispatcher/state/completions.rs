@@ -212,6 +212,7 @@ impl DispatcherState {
             return self.fail_job(done.job, error);
         }
         if let Some(stored) = stored {
+            entry.end_results_before(&done.errors);
             entry.results.commit(done.first_row, done.rows, stored.clone());
         }
         if let Some(recheck) = &entry.recheck {

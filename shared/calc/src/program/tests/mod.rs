@@ -89,10 +89,13 @@ fn rows_that_do_not_fit_fail_by_name() {
 
 #[test]
 fn texts_that_a_formula_makes_are_charged() {
+    // A function of the one text is computed once.
     let program = long_rows(4_096, "str::to_uppercase(text)", RowFormat::Plain, vec![Reduction::Count]);
-    // The block's own texts take 123 MB, and as much the values.
+    assert_eq!(run(&program, 0..4_096, &memory(150 * MEGABYTE)).unwrap().rows, 4_096);
+    let program = long_rows(4_096, "text + str::from(n)", RowFormat::Plain, vec![Reduction::Count]);
+    // 123 MB are reserved for the block's own texts, and the values take as much.
     assert!(run(&program, 0..4_096, &memory(150 * MEGABYTE)).is_err());
-    assert_eq!(run(&program, 0..4_096, &memory(260 * MEGABYTE)).unwrap().rows, 4_096);
+    assert_eq!(run(&program, 0..4_096, &memory(400 * MEGABYTE)).unwrap().rows, 4_096);
 }
 
 #[test]

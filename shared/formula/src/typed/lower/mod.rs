@@ -73,7 +73,8 @@ impl TypedFormula {
             effects: Effects::default(),
         };
         let tree = formula.tree();
-        let result = with_levels(tree.depth(), || lowerer.value(tree.root()))?;
+        // A level of lowering takes up to 5 KiB without optimisation.
+        let result = with_levels(2 * tree.depth(), || lowerer.value(tree.root()))?;
         if lowerer.effects.has_texts && lowerer.effects.has_try && formula.assigns() {
             // Each `try` copies the variables, for fuel that the engine does not count.
             return untyped("it has strings, assignments and try");

@@ -21,7 +21,7 @@ impl From<Damaged> for ParquetError {
 }
 
 /// What has been read of a block's column.
-pub(super) struct Output<'a> {
+pub(super) struct DecodedCells<'a> {
     /// The values of the rows that are not null.
     pub(super) values: &'a mut Column,
     /// For each row whether it is null.
@@ -32,7 +32,7 @@ pub(super) struct Output<'a> {
 
 /// Buffers that are reused from block to block.
 #[derive(Default)]
-pub(super) struct Scratch {
+pub(super) struct PageBuffers {
     levels: Vec<u32>,
     value_picks: Vec<u32>,
     indexes: Vec<u32>,
@@ -89,8 +89,8 @@ impl ChunkReader {
         &mut self,
         rows: Range<u64>,
         (base, mut picks): (u64, Option<&[u32]>),
-        scratch: &mut Scratch,
-        out: &mut Output<'_>,
+        scratch: &mut PageBuffers,
+        out: &mut DecodedCells<'_>,
     ) -> Result<()> {
         let mut next = rows.start;
         loop {
@@ -114,7 +114,7 @@ impl ChunkReader {
         }
     }
 
-    fn open_page_of(&mut self, row: u64, scratch: &mut Scratch) -> Result<()> {
+    fn open_page_of(&mut self, row: u64, scratch: &mut PageBuffers) -> Result<()> {
         while row >= self.page_end {
             self.page = None;
             let rows = self.pages.next_rows().ok_or(Damaged)?;
@@ -150,7 +150,7 @@ impl ChunkReader {
         Ok(())
     }
 
-    fn dictionary_of(&self, bytes: Bytes, count: usize, scratch: &mut Scratch) -> Result<Dictionary> {
+    fn dictionary_of(&self, bytes: Bytes, count: usize, scratch: &mut PageBuffers) -> Result<Dictionary> {
         if self.storage != Storage::Text {
             let len = Some(count * self.storage.width()).filter(|len| *len <= bytes.len()).ok_or(Damaged)?;
             return Ok(Dictionary::Numbers(bytes.slice(..len)));
@@ -170,10 +170,10 @@ impl ChunkReader {
         &mut self,
         count: usize,
         picks: Option<&[u32]>,
-        scratch: &mut Scratch,
-        out: &mut Output<'_>,
+        scratch: &mut PageBuffers,
+        out: &mut DecodedCells<'_>,
     ) -> Result<()> {
-        let Scratch { levels, value_picks, indexes, spans } = scratch;
+        let PageBuffers { levels, value_picks, indexes, spans } = scratch;
         let page = self.page.as_mut().ok_or(Damaged)?;
         self.row += count as u64;
         let (mut count, mut picks) = (count, picks.filter(|picks| picks.len() < count));
@@ -235,7 +235,7 @@ impl ChunkReader {
                         }
                     }
                     (Dictionary::Numbers(entries), numbers) => {
-                        self.storage.append_numbers(entries, Some(indexes), numbers)?
+                        self.storage.append_numbers(entries, Some(indexes), numbers)?;
                     }
                     _ => return Err(general("a page refers to a dictionary that its column does not have")),
                 }

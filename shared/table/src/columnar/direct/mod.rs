@@ -14,9 +14,9 @@ use super::guard::guarded;
 use super::pages::{CheckedPages, PageCharges};
 use super::parquet_file::ParquetFile;
 use super::statistics::ends;
-use crate::TableError;
+use crate::{TableError, shorten};
 use arrow_schema::DataType;
-use chunk::{ChunkReader, Output, Scratch};
+use chunk::{ChunkReader, DecodedCells, PageBuffers};
 use parquet::basic::Encoding;
 use parquet::file::metadata::ColumnChunkMetaData;
 use quipu_kernel::columns::{make_canonical, offsets_of};
@@ -39,7 +39,7 @@ pub(super) struct DirectColumn {
     charges: Arc<PageCharges>,
     /// With the number of its row group.
     chunk: Option<(usize, ChunkReader)>,
-    scratch: Scratch,
+    scratch: PageBuffers,
 }
 
 impl DirectColumn {
@@ -62,7 +62,7 @@ impl DirectColumn {
             |chunk: &ColumnChunkMetaData| chunk.encodings().next().is_some() && chunk.encodings().all(is_known);
         groups.clone().all(|group| is_supported(file.metadata().row_group(group).column(leaf))).then_some(())?;
         let (file, gaps, charges) = (Arc::clone(file), Arc::clone(gaps), Arc::clone(charges));
-        Some(Self { file, leaf, stored, storage, groups, gaps, charges, chunk: None, scratch: Scratch::default() })
+        Some(Self { file, leaf, stored, storage, groups, gaps, charges, chunk: None, scratch: PageBuffers::default() })
     }
 
     /// Whether no cell of these rows can fail its row. Only then may some of them be left unread.
@@ -91,7 +91,7 @@ impl DirectColumn {
         values.reset(column.ty);
         let mut flags = nulls.take().unwrap_or_default();
         flags.clear();
-        let mut out = Output { values, nulls: &mut flags, too_long: Vec::new() };
+        let mut out = DecodedCells { values, nulls: &mut flags, too_long: Vec::new() };
         self.guarded(|this| this.read_rows(&rows, offsets, &mut out))?;
         let (mut refused, mut present) = (out.too_long, Vec::new());
         if values.len() < flags.len() {
@@ -115,7 +115,7 @@ impl DirectColumn {
         &mut self,
         rows: &Range<u64>,
         mut offsets: Option<&[u32]>,
-        out: &mut Output<'_>,
+        out: &mut DecodedCells<'_>,
     ) -> parquet::errors::Result<()> {
         let mut next = rows.start;
         while next < rows.end {
@@ -142,7 +142,7 @@ impl DirectColumn {
         Ok(())
     }
 
-    fn open(&mut self, number: usize) -> parquet::errors::Result<(&mut ChunkReader, &mut Scratch)> {
+    fn open(&mut self, number: usize) -> parquet::errors::Result<(&mut ChunkReader, &mut PageBuffers)> {
         let chunk = match self.chunk.take_if(|(open, _)| *open == number) {
             Some(open) => open,
             None => {
@@ -165,7 +165,12 @@ impl DirectColumn {
 
     fn guarded<T>(&mut self, read: impl FnOnce(&mut Self) -> parquet::errors::Result<T>) -> Result<T, TableError> {
         self.charges.begin();
-        let result = guarded(TableFormat::Parquet, || read(self));
+        let result = guarded(TableFormat::Parquet, || {
+            read(self).map_err(|error| {
+                let column = self.file.metadata().file_metadata().schema_descr().column(self.leaf);
+                format!("column {}: {error}", shorten(column.name().as_bytes()))
+            })
+        });
         result.map_err(|error| self.charges.take_refused().map_or(error, TableError::Memory))
     }
 }

@@ -19,7 +19,7 @@ fn encoded(values: &[u32; 200], width: usize) -> Bytes {
 fn values_of_every_width_are_read_from_any_position() {
     for width in 0..=32 {
         let values: [u32; 200] =
-            std::array::from_fn(|index| ((index as u64 + 1) * 0x9e37_79b9 & ((1 << width) - 1)) as u32);
+            std::array::from_fn(|index| (((index as u64 + 1) * 0x9e37_79b9) & ((1 << width) - 1)) as u32);
         let expected = [&[values[0]; 5], &values[..]].concat();
         for cut in [0, 3, 5, 6, 13, 100, 205] {
             let mut stream = Hybrid::new(encoded(&values, width), width as u8).unwrap();

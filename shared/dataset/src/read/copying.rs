@@ -1,0 +1,83 @@
+//! Writes the temporary copy of a file: within a limit, and on request while its job already runs.
+
+use super::dialect::WriteCopy;
+use crate::cancel::Cancel;
+use crate::error::DatasetError;
+use quipu_calc::table::{GrowingFile, INFER_BYTES_MAX};
+use std::fs::File;
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+/// A copy of this length has more than any sample that types are inferred from.
+const SAMPLED_BYTES: u64 = INFER_BYTES_MAX as u64 + (4 << 20);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// A temporary file that takes no more than is left of `limits.table_copy_bytes_max`.
+pub(super) struct BoundedCopy {
+    pub(super) file: File,
+    pub(super) cancel: Cancel,
+    /// Bytes of all copies of the table so far.
+    pub(super) copied: Arc<AtomicU64>,
+    pub(super) bytes_max: u64,
+    /// Set if it is written in the background.
+    pub(super) growing: Option<Arc<GrowingFile>>,
+}
+
+impl Write for BoundedCopy {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.cancel.is_cancelled() || self.growing.as_ref().is_some_and(|file| file.is_complete().is_err()) {
+            return Err(io::Error::other(DatasetError::Cancelled));
+        }
+        let (len, max) = (bytes.len() as u64, self.bytes_max);
+        if self.copied.fetch_add(len, Ordering::Relaxed) + len > max {
+            let problem = format!("unpacked, the table takes more than {max} bytes (limits.table_copy_bytes_max)");
+            return Err(io::Error::other(problem));
+        }
+        self.file.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Tells readers that the copy has failed, unless it is complete by then.
+struct FailOnDrop(Arc<GrowingFile>);
+
+impl Drop for FailOnDrop {
+    fn drop(&mut self) {
+        self.0.end(false);
+    }
+}
+
+/// A copy that a thread is writing. Dropping it stops the thread.
+pub(super) struct BackgroundCopy {
+    thread: JoinHandle<io::Result<()>>,
+    _growing: FailOnDrop,
+}
+
+impl BackgroundCopy {
+    /// Blocks until types can be inferred from the copy. Returns `None` if it is complete by then.
+    pub(super) fn start(write: WriteCopy<'static>, mut out: BoundedCopy) -> io::Result<Option<Self>> {
+        let (growing, file) = (GrowingFile::new(&out.file)?, out.file.try_clone()?);
+        out.growing = Some(Arc::clone(&growing));
+        let own = FailOnDrop(Arc::clone(&growing));
+        let thread = std::thread::Builder::new().spawn(move || write(&mut out).inspect(|()| own.0.end(true)))?;
+        let copy = Self { thread, _growing: FailOnDrop(growing) };
+        while !copy.thread.is_finished() {
+            if file.metadata()?.len() >= SAMPLED_BYTES {
+                return Ok(Some(copy));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        copy.finish().map(|()| None)
+    }
+
+    /// Waits for the end.
+    pub(super) fn finish(self) -> io::Result<()> {
+        self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+}
