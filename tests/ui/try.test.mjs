@@ -110,7 +110,7 @@ test('a job that fails says why', async () => {
 test('a formula with a script in it is text', async () => {
   const hostile = '"<script>alert(1)</script><img src=x onerror=alert(2)>"';
   await type(hostile);
-  await page.locator('#verdict', { hasText: 'row by row' }).waitFor();
+  await page.locator('#verdict', { hasText: 'string' }).waitFor();
   await page.getByRole('button', { name: 'Evaluate' }).click();
   await page.locator('#value', { hasText: '<script>alert(1)</script>' }).waitFor();
   assert.equal(await page.locator('#answer img, #answer script, #mirror img').count(), 0);
