@@ -95,7 +95,7 @@ fn texts_that_a_formula_makes_are_charged() {
     let program = long_rows(4_096, "text + str::from(n)", RowFormat::Plain, vec![Reduction::Count]);
     // 123 MB are reserved for the block's own texts, and the values take as much.
     assert!(run(&program, 0..4_096, &memory(150 * MEGABYTE)).is_err());
-    assert_eq!(run(&program, 0..4_096, &memory(400 * MEGABYTE)).unwrap().rows, 4_096);
+    assert_eq!(run(&program, 0..4_096, &memory(260 * MEGABYTE)).unwrap().rows, 4_096);
 }
 
 #[test]
