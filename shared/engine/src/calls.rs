@@ -11,7 +11,7 @@ use quipu_kernel::control::RunControl;
 use quipu_kernel::math::DistributionFunction;
 use std::sync::Arc;
 
-/// The most rows that a module takes in one call. A register of so many decimals is 24 KiB, so a few fit in the L2 cache.
+/// The most rows that a module takes in one call. A decimal register of this length is 24 KiB, so a few fit in L2.
 pub(super) const CHUNK_ROWS: usize = 1024;
 /// Rows between two checks whether the run is over: each takes a millisecond at most.
 const ROWS_UNCHECKED: usize = 32;

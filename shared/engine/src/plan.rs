@@ -17,8 +17,7 @@ use std::sync::{Arc, LazyLock};
 
 /// The fewest rows of a formula that a process interprets before it compiles it.
 pub const JIT_ROWS_MIN: u64 = 100_000;
-/// It also interprets this many operations first. They take about 10 ms, of which the JIT would save as much as
-/// compiling costs.
+/// It also interprets this many operations first, as compiling costs a short job more than it saves.
 const JIT_OPERATIONS_MIN: u64 = 40_000_000;
 
 /// Facts about a formula that are known before it is evaluated.

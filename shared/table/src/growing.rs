@@ -1,7 +1,7 @@
 //! Files that this process is still appending to, so that its embedded cluster can already read them.
 //!
-//! A job names its table by path. Whoever opens such a file as a [`TableFile`](crate::TableFile) finds it here, takes
-//! its growth for no change, and learns when it is complete.
+//! A job names its table by path. A [`TableFile`](crate::TableFile) looks its file up in this registry, so that it does
+//! not report the growth as a modification, and can tell when the file is complete.
 
 use std::fs::File;
 use std::io;

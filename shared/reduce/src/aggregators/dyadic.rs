@@ -271,8 +271,8 @@ impl ProductSum {
         high.add_short(units >> SHIFT_MAX, exponent + SHIFT_MAX as i32);
     }
 
-    /// Adds the total of int products whose magnitudes are below 2^62, so many of which are `negative`. Each half becomes
-    /// what [`Self::add`] would make it, so that the state has the same bytes.
+    /// Adds the total of int products whose magnitudes are below 2^62; `negative` counts the negative ones. Each half
+    /// becomes what [`Self::add`] would make it, so that the state has the same bytes.
     pub(super) fn add_total(&mut self, total: i64, negative: i64) {
         self.0[0].add_any(i128::from(total) + (i128::from(negative) << SHIFT_MAX), 0);
         self.0[1].add_any((-negative).into(), SHIFT_MAX as i32);

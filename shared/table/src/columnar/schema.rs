@@ -14,7 +14,7 @@ const TYPES_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The metadata key of a field whose files have no common type. Its value is the error for a job that reads the field.
 const CONFLICT: &str = "quipu:conflict";
 
-/// The columns that formulas see in a file of these `types` and so many `rows`.
+/// Builds the schema that formulas see from a file's Arrow types and row count.
 pub(super) fn infer_types(format: TableFormat, types: &Schema, rows: u64) -> Result<Inferred, TableError> {
     if types.fields().len() > COLUMNS_MAX {
         return Err(TableError::TooManyColumns { max: COLUMNS_MAX });
