@@ -92,19 +92,16 @@ impl Ending {
     pub fn publish(&self, ctx: &Context, spans: &mut JobSpans, job: JobId) {
         let Some(entry) = ctx.job(job) else { return };
         let Self { state, error, result, only_row } = self;
+        let shards_done = entry.recorded().progress.shards;
         entry.update(|view| {
             if let Some(row) = only_row {
                 view.rows_failed = 1;
                 view.row_errors.retain(|error| error.row == *row);
             }
-            (view.shards.queued, view.shards.leased) = (0, 0);
+            (view.shards.queued, view.shards.leased, view.shards.done) = (0, 0, shards_done);
         });
         let became = entry.become_state(*state, error.clone());
-        spans.end(job, || {
-            let mut view = entry.view();
-            view.shards.done = entry.recorded().progress.shards;
-            view
-        });
+        spans.end(job, || entry.view());
         if became {
             let (view, trace_id) = (entry.view(), trace_id_of(entry.traceparent.as_deref()));
             if state.is_final() {

@@ -297,6 +297,18 @@ fn ready(bytes: &[u8]) -> Payload {
 }
 
 #[tokio::test]
+async fn final_view_counts_the_last_shard() {
+    let bench = Bench::start(10, |kv| kv).await;
+    let job = bench.submit(sweep(1)).await;
+    let mut worker = bench.join(1, 1).await;
+    let (lease, _, rows, _) = worker.leased().await;
+    let mut views = bench.jobs().get(job).expect("it is served").subscribe();
+    worker.complete(lease, rows, Vec::new(), Payload::Inline(Bytes::from_static(b"0\n")));
+    let view = views.wait_for(|view| view.state.is_final()).await.expect("it ends").clone();
+    assert_eq!((view.state, view.shards.done), (JobState::Succeeded, 1));
+}
+
+#[tokio::test]
 async fn bytes_of_tables_and_of_outputs_do_not_wait_for_the_dispatcher() {
     let bench = Bench::start(10, |kv| kv).await;
     let (job, _) = bench.submit_table(b"x\n1\n2\n3\n").await;

@@ -37,14 +37,13 @@ impl DispatcherState {
             let recorded = entry.recorded();
             (recorded.progress.rows(), recorded.progress.shards)
         };
-        let counts = self.core.job_counts(job).map(|counts| ShardCounts { done: shards, ..counts });
+        // The scheduler forgets a job at its last completion, before that is recorded.
+        let counts = self.core.job_counts(job);
         entry.update(|view| {
             if !view.state.is_final() {
                 view.rows_done = view.rows_total.map_or(done + running, |total| (done + running).min(total));
-                if let Some(counts) = counts {
-                    let ShardCounts { verified, verified_alone, .. } = view.shards;
-                    view.shards = ShardCounts { verified, verified_alone, ..counts };
-                }
+                let ShardCounts { verified, verified_alone, .. } = view.shards;
+                view.shards = ShardCounts { done: shards, verified, verified_alone, ..counts.unwrap_or(view.shards) };
             }
         });
     }
