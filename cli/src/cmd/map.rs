@@ -221,7 +221,7 @@ impl MapJob {
         // Bound to a column, a value stands for its nulls.
         spec.bindings.extend(self.null_as.iter().cloned());
         spec.copy_chunks = format == RowFormat::Parquet && table.schema.format == TableFormat::Parquet;
-        fit_empty_columns(&mut spec, &table.empty, &session.formula_limits);
+        fit_empty_columns(&mut spec, &table.empty, &tables, &session.formula_limits);
         if let JobKind::Map { input, .. } = &mut spec.kind {
             *input = if start == JobStart::DuringUpload && !has_totals {
                 table.begin_hand_over(session).await?

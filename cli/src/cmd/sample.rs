@@ -138,6 +138,7 @@ impl SampleJob {
         };
         let mut spec = JobSpec { over: self.over.clone(), ..self.common.spec(context, kind, format)? };
         let tables = self.common.lookups.attach(session, &mut spec, None).await?;
+        crate::cmd::input::fit_empty_columns(&mut spec, &[], &tables, &session.formula_limits);
         crate::cmd::totals::bind(session, &mut spec, &self.common.job).await?;
         Ok((spec, tables))
     }

@@ -97,6 +97,7 @@ impl SweepJob {
         };
         let mut spec = self.common.spec(context, kind, format)?;
         let mut tables = self.common.lookups.attach(session, &mut spec, None).await?;
+        crate::cmd::input::fit_empty_columns(&mut spec, &[], &tables, &session.formula_limits);
         tables.extend(points);
         totals::bind(session, &mut spec, &self.common.job).await?;
         Ok((spec, tables))

@@ -80,6 +80,31 @@ fn what_is_wrong_with_a_lookup_is_named() {
 }
 
 #[test]
+fn columns_without_values_take_the_type_that_formulas_need() {
+    let folder = folder();
+    fs::write(folder.path().join("none.csv"), "currency,since,rate\n").unwrap();
+    fs::write(folder.path().join("blank.csv"), "currency,rate\nEUR,\n").unwrap();
+    for (formula, lookup) in [
+        ("v=price*r.rate", "r=none.csv:currency"),
+        ("v=price*r.rate", "r=none.csv:currency,since<=day"),
+        ("v=price*r.rate", "r=none.csv:since=price"),
+        ("v=price*r", "r=blank.csv:currency"),
+    ] {
+        let args = ["map", "sales.csv", "-O", "ndjson", "--select", "v", "-q", "--set", formula, "--lookup", lookup];
+        assert_eq!(values(&run_in(folder.path(), &args).ok()), "null null null null null", "{lookup}");
+    }
+}
+
+#[test]
+fn long_parquet_table_keeps_its_rows_in_order() {
+    let folder = folder();
+    let make = ["sweep", "id * 3", "--over", "id=0:2300000:1", "--as", "v", "-o", "long.parquet"];
+    run_in(folder.path(), &make).ok();
+    let line = "sweep t-3*id==0 --over id=0:2300000:997 --lookup t=long.parquet:id --reduce all,count -O plain";
+    assert_eq!(run_in(folder.path(), &line.split(' ').collect::<Vec<_>>()).ok(), "true\n2307\n");
+}
+
+#[test]
 fn the_limit_bounds_the_file_and_its_rows_in_memory() {
     let folder = folder();
     for limit in [10, 100] {

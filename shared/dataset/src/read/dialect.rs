@@ -473,6 +473,7 @@ mod tests {
             ("--null NA,-", "a,b\nNA,-\nNAN, NA \n", "a,b\n\"\",\nNAN,\n"),
             ("--decimal , --no-header", "1,5;2,5\n3,5;4,5\n", "c1;c2\n1,5;2,5\n3,5;4,5\n"),
             ("--null NA", "a,b\r\n\"1.10\",\"x\"\"\"\r\n , \r\n", "a,b\n\"1.10\",\"x\"\"\"\n"),
+            ("", "{\"a\":1}\r{\"a\":\"x y\"}\r", "{\"a\":1}\n{\"a\":\"x y\"}\n"),
             ("--skip-footer 2", "a\n1\n2\n\n3\n", "a\n1\n"),
             ("", "Title\n\na,b\n1,2\n", "\n\na,b\n1,2\n"),
             ("", "a,b\n1,2,\n3,,\n", "a,b\n1,2\n3,\n"),

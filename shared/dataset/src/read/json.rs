@@ -12,7 +12,7 @@ const KEYS_LISTED_MAX: usize = 10;
 pub(super) enum JsonRows {
     /// In one array.
     Array,
-    /// In objects that take several lines each.
+    /// In objects that take several lines each, or whose lines end with carriage returns alone.
     Objects,
     /// In an array under a key of one object.
     Below {
@@ -37,11 +37,17 @@ fn is_indented(head: &[u8]) -> bool {
     )
 }
 
+/// Returns whether the first line ends with a carriage return alone.
+fn has_bare_returns(head: &[u8]) -> bool {
+    let first_line = head.trim_ascii_start().split(|byte| *byte == b'\n').next().unwrap_or_default();
+    first_line.trim_ascii_end().contains(&b'\r')
+}
+
 impl JsonRows {
     /// Looks at the start of a file of objects. `is_named` tells whether the job names a key; an object on one line is a
     /// row itself if it has such a key, or if `is_lines` says that the file is JSON lines.
     pub(super) fn of(head: &[u8], is_lines: bool, is_named: &dyn Fn(&str) -> bool) -> Option<Self> {
-        let is_indented = is_indented(head);
+        let is_indented = is_indented(head) || has_bare_returns(head);
         let whole_objects = is_indented.then_some(Self::Objects);
         if is_lines && !is_indented {
             return None;
