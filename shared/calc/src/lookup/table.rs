@@ -17,6 +17,8 @@ use std::sync::{Arc, Weak};
 
 /// The other executors wait for a lookup, so a columnar file is read by several threads, each with at least this many rows.
 const THREAD_ROWS_MIN: u64 = 16 * BLOCK_ROWS;
+/// The rows of each further thread are in memory twice while they are appended, so a long file is read in rounds.
+const THREAD_ROWS_MAX: u64 = 256 * BLOCK_ROWS;
 const THREADS_MAX: u64 = 8;
 /// The most address space that is reserved for rows before they are read.
 const RESERVED_BYTES_MAX: u64 = 256 << 20;
@@ -65,31 +67,39 @@ impl Reading<'_> {
         let file = ColumnarFile::open(self.schema.format, source).map_err(failed)?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from) as u64;
         let threads = (file.rows() / THREAD_ROWS_MIN).clamp(1, cores.min(THREADS_MAX));
-        let share = file.rows().div_ceil(threads).next_multiple_of(BLOCK_ROWS);
-        let read = |thread: u64| {
-            self.rows_of(&file, (thread * share).min(file.rows())..((thread + 1) * share).min(file.rows()))
-        };
-        std::thread::scope(|scope| {
-            let others: Vec<_> = (1..threads).map(|thread| scope.spawn(move || read(thread))).collect();
-            let mut all = read(0)?;
-            for other in others {
-                let mut more = other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-                more.finish();
-                self.memory.grow(&mut all.charge, more.charge.bytes())?;
-                all.append(&mut more.block);
-            }
-            Ok(all)
-        })
+        let share = file.rows().div_ceil(threads).next_multiple_of(BLOCK_ROWS).clamp(BLOCK_ROWS, THREAD_ROWS_MAX);
+        let part = |number: u64| (number * share).min(file.rows())..((number + 1) * share).min(file.rows());
+        let mut all = self.no_rows()?;
+        self.reserve(&mut all, file.rows());
+        for first in (0..file.rows().div_ceil(share).max(1)).step_by(threads as usize) {
+            let read_apart = |rows: Range<u64>| -> Result<TableRows, StepError> {
+                let mut more = self.no_rows()?;
+                self.reserve(&mut more, rows.end - rows.start);
+                self.read_rows(&file, rows, &mut more).map(|()| more)
+            };
+            std::thread::scope(|scope| -> Result<(), StepError> {
+                let others = (first + 1..first + threads).map(part).filter(|rows| !rows.is_empty());
+                let others: Vec<_> = others.map(|rows| scope.spawn(move || read_apart(rows))).collect();
+                self.read_rows(&file, part(first), &mut all)?;
+                for other in others {
+                    let mut more = other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+                    more.finish();
+                    self.memory.grow(&mut all.charge, more.charge.bytes())?;
+                    all.append(&mut more.block);
+                }
+                Ok(())
+            })?;
+        }
+        Ok(all)
     }
 
-    fn rows_of(&self, file: &ColumnarFile, rows: Range<u64>) -> Result<TableRows, StepError> {
-        let (mut all, mut block, kept) = (self.no_rows()?, Block::default(), Arc::<KeptPages>::default());
-        if rows.is_empty() && rows.start > 0 {
-            return Ok(all);
-        }
-        // The first thread collects the rows of all. A footer may claim any number.
-        let expected = if rows.start == 0 { file.rows() } else { rows.end - rows.start };
-        all.reserve(expected.min(self.bytes_max.min(RESERVED_BYTES_MAX) / 8 / self.wanted.len().max(1) as u64) as usize);
+    /// Reserves space for rows, within bounds: a footer may claim any number.
+    fn reserve(&self, all: &mut TableRows, rows: u64) {
+        all.reserve(rows.min(self.bytes_max.min(RESERVED_BYTES_MAX) / 8 / self.wanted.len().max(1) as u64) as usize);
+    }
+
+    fn read_rows(&self, file: &ColumnarFile, rows: Range<u64>, all: &mut TableRows) -> Result<(), StepError> {
+        let (mut block, kept) = (Block::default(), Arc::<KeptPages>::default());
         self.memory.keep(&kept);
         let request = RowsRequest {
             wanted: self.wanted,
@@ -101,9 +111,9 @@ impl Reading<'_> {
         };
         let mut reader = file.read(self.schema, request, self.memory, &kept).map_err(failed)?;
         while reader.next_block(&mut block).map_err(failed)?.is_some() {
-            self.add(&mut all, &mut block)?;
+            self.add(all, &mut block)?;
         }
-        Ok(all)
+        Ok(())
     }
 
     fn text(&self, source: &Source) -> Result<TableRows, StepError> {
