@@ -1,4 +1,4 @@
-//! Any bytes as two files of a table, in any form: `cargo +nightly fuzz run dataset fuzz/corpus/dataset fuzz/seeds/dataset`.
+//! Any bytes as two files of a table, in any form.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Any bytes as a workbook: `cargo +nightly fuzz run sheet fuzz/corpus/sheet fuzz/seeds/sheet`.
+//! Any bytes as a workbook.
 
 #![no_main]
 
