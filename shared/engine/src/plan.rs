@@ -17,7 +17,8 @@ use std::sync::{Arc, LazyLock};
 
 /// The fewest rows of a formula that a process interprets before it compiles it.
 pub const JIT_ROWS_MIN: u64 = 100_000;
-/// It also interprets this many operations first, as compiling costs a short job more than it saves.
+/// Unless the job is known to be that long, it also interprets this many operations first: compiling costs a short job more
+/// than it saves.
 const JIT_OPERATIONS_MIN: u64 = 40_000_000;
 
 /// Facts about a formula that are known before it is evaluated.
@@ -49,6 +50,8 @@ pub struct Plan {
     scaled: Option<Box<Plan>>,
     /// Rows so far, of all executors.
     rows: AtomicU64,
+    /// The rows of the job; 0 if they are not known.
+    job_rows: u64,
     /// With checks, and without.
     #[cfg(feature = "jit")]
     compiled: [OnceLock<Option<Compiled>>; 2],
@@ -88,12 +91,21 @@ impl Plan {
             nulls: nulls.flatten(),
             scaled: None,
             rows: AtomicU64::new(0),
+            job_rows: 0,
             #[cfg(feature = "jit")]
             compiled: Default::default(),
         };
         let scaled = plan.vectorised().filter(|_| plan.interpreter.is_some()).and_then(TypedFormula::scaled);
         plan.scaled = scaled.and_then(|scaled| Self::of_typed(scaled, &plan)).map(Box::new);
         plan
+    }
+
+    /// Sets the number of the job's rows, if it is known, so that a long job is compiled early.
+    #[must_use]
+    pub fn for_rows(mut self, rows: Option<u64>) -> Self {
+        self.job_rows = rows.unwrap_or(0);
+        self.scaled = self.scaled.map(|scaled| Box::new(scaled.for_rows(rows)));
+        self
     }
 
     /// For formulas that were joined to one typed form. `like` is one of them; none if they need too many registers.
@@ -116,6 +128,7 @@ impl Plan {
             nulls: None,
             scaled: None,
             rows: AtomicU64::new(0),
+            job_rows: like.job_rows,
             #[cfg(feature = "jit")]
             compiled: Default::default(),
         })
@@ -256,7 +269,7 @@ impl Plan {
             TierChoice::Auto => {
                 let before = self.rows.fetch_add(rows as u64, Ordering::Relaxed);
                 let operations = self.typed.as_ref().map_or(1, |typed| typed.instructions().len().max(1)) as u64;
-                if before < JIT_ROWS_MIN + JIT_OPERATIONS_MIN / operations {
+                if before < JIT_ROWS_MIN || before.max(self.job_rows) < JIT_ROWS_MIN + JIT_OPERATIONS_MIN / operations {
                     EvalTier::Interpreter
                 } else {
                     self.jit_or_interpreter()
@@ -323,5 +336,25 @@ impl Plan {
 impl std::fmt::Debug for Plan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Plan").field("formula", &self.formula.text()).finish_non_exhaustive()
+    }
+}
+
+#[cfg(all(test, feature = "jit"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn job_that_is_known_to_be_long_is_compiled_early() {
+        let limits = FormulaLimits::default();
+        let (formula, columns) = (Formula::parse("x * x + 1.0", &limits).unwrap(), [("x".into(), ColumnType::Float)]);
+        for (rows, expected) in [
+            (None, EvalTier::Interpreter),
+            (Some(1_000_000), EvalTier::Interpreter),
+            (Some(100_000_000), EvalTier::Jit),
+        ] {
+            let plan = Plan::new(&formula, &columns, &[], &limits, TierChoice::Auto).for_rows(rows);
+            assert_eq!(plan.tier(JIT_ROWS_MIN as usize), EvalTier::Interpreter);
+            assert_eq!(plan.tier(4_096), expected, "{rows:?}");
+        }
     }
 }

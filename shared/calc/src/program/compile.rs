@@ -236,7 +236,8 @@ impl JobProgram {
         while let Some(place) = ready.pop() {
             let (column, draw, text) = derived[place];
             let formula = self.parse(text)?;
-            let plan = Plan::new(&formula, &self.columns, &self.spec.bindings, &self.limits, tier);
+            let plan =
+                Plan::new(&formula, &self.columns, &self.spec.bindings, &self.limits, tier).for_rows(self.rows());
             let has_one_type = |reason: &dyn Display| {
                 refuse(Code::BadDraw)(&format!("draw {:?}: it must have one type, but {reason}", draw.name))
             };
@@ -292,7 +293,9 @@ impl JobProgram {
         let read = read.map(|(place, _)| place).collect();
         self.layout = OutputLayout::all(self.own_columns(), vec![(0, name.to_owned())]);
         self.take_columns(&read)?;
-        let plan = |formula: &Formula| Plan::new(formula, &self.columns, &spec.bindings, &self.limits, tier);
+        let plan = |formula: &Formula| {
+            Plan::new(formula, &self.columns, &spec.bindings, &self.limits, tier).for_rows(self.rows())
+        };
         self.formulas = Some(FormulaSet::of_one(plan(&formula), condition.as_ref().map(plan)));
         Ok(())
     }

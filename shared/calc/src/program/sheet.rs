@@ -56,6 +56,8 @@ pub(super) struct SheetSurroundings<'a> {
     pub(super) definitions: &'a Arc<Definitions>,
     pub(super) limits: &'a FormulaLimits,
     pub(super) tier: TierChoice,
+    /// The job's rows, if they are known.
+    pub(super) rows: Option<u64>,
     pub(super) supplied: &'a HashMap<String, Arc<Supplied>>,
 }
 
@@ -218,6 +220,7 @@ impl JobProgram {
             limits: &self.limits,
             supplied: &supplies.values,
             tier,
+            rows: self.rows(),
         };
         let sheet = Sheet::new(&formulas, &around)?;
         let condition = condition.map(|condition| sheet.check(condition, &around)).transpose()?;
@@ -614,7 +617,7 @@ fn check(
         symbols.variables = every.chain(bound).chain(names.into_iter().map(|name| (name.clone(), None))).collect();
     }
     formula.check(&symbols).map_err(refused)?;
-    let plan = Plan::new(formula, &variables, &bindings, around.limits, around.tier);
+    let plan = Plan::new(formula, &variables, &bindings, around.limits, around.tier).for_rows(around.rows);
     let supplied = around.supplied.get(name).cloned();
     supplied.iter().try_for_each(|supplied| supplied.check(name, &variables))?;
     let ty = supplied.as_ref().map_or(plan.value_type().one(), |supplied| Some(supplied.ty));
