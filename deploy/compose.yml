@@ -47,18 +47,18 @@ services:
   master-1:
     <<: *node
     build: {context: .., dockerfile: deploy/Dockerfile}
-    command: master --data-dir /data --node-id master-1 --host-name master-1 --host-name localhost
+    command: master --expect 3 --data-dir /data --node-id master-1 --host-name master-1 --host-name localhost
     volumes: ["secret:/secret:ro", "master-1:/data"]
     ports: ["127.0.0.1:7402:7402"]
 
   master-2:
     <<: *node
-    command: master --data-dir /data --node-id master-2 --host-name master-2 --join
+    command: master --expect 3 --data-dir /data --node-id master-2 --host-name master-2
     volumes: ["secret:/secret:ro", "master-2:/data"]
 
   master-3:
     <<: *node
-    command: master --data-dir /data --node-id master-3 --host-name master-3 --join
+    command: master --expect 3 --data-dir /data --node-id master-3 --host-name master-3
     volumes: ["secret:/secret:ro", "master-3:/data"]
 
   worker:

@@ -8,6 +8,7 @@ mod job;
 mod masters;
 mod nodes;
 mod partition;
+mod quorum;
 mod runbook;
 #[path = "../support/mod.rs"]
 mod support;

@@ -44,6 +44,7 @@ fn first_process_of_a_container_waits_for_orphans_and_obeys_signals() {
     inside.args(["--pid", "--target", &first.to_string()]).arg(quipu().get_program());
     copy_environment(&quipu(), &mut inside);
     assert_eq!(health(&mut inside), Some(0));
+    assert_eq!(inside.arg("--ready").output().expect("it runs").status.code(), Some(0));
     assert_eq!(
         health(Command::new("unshare").args(CONTAINER).arg(quipu().get_program())),
         Some(69),

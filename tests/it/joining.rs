@@ -40,6 +40,27 @@ fn start(cluster: &Cluster, command: Command, log: &str) -> Node {
 }
 
 #[test]
+fn worker_with_a_token_survives_the_restart_of_its_pod() {
+    let cluster = Cluster::master();
+    let (token, folder) = (join_token(&cluster, &["--uses", "2"]), cluster.folder.path().join("guest"));
+    let restart = |node: Node, change: &dyn Fn(), log: &str| {
+        drop(node);
+        wait_for("its loss", START_PATIENCE, || cluster.node_state("guest").filter(|state| state != "up"));
+        change();
+        start(&cluster, guest(&cluster, "guest", &token), log)
+    };
+    let node = start(&cluster, guest(&cluster, "guest", &token), "first.log");
+    let open = || fs::set_permissions(folder.join("worker.pem"), fs::Permissions::from_mode(0o660)).expect("opened");
+    let node = restart(node, &open, "opened.log");
+    let _node = restart(node, &|| fs::remove_dir_all(&folder).expect("removed"), "emptied.log");
+
+    fs::remove_dir_all(&folder).expect("removed");
+    let twin = guest(&cluster, "guest", &token).output().expect("ends");
+    assert_eq!(twin.status.code(), NOT_ALLOWED, "{twin:?}");
+    assert!(stderr(&twin).contains("also revokes the token"), "{twin:?}");
+}
+
+#[test]
 fn worker_joins_with_a_token_works_and_is_expelled() {
     let mut cluster = Cluster::master();
     let token = join_token(&cluster, &["--zone", "rack-2"]);

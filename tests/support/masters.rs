@@ -13,7 +13,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 /// Masters of a cluster. Hosts are numbered masters first, then workers.
@@ -34,6 +34,8 @@ pub struct Ensemble {
     /// The node ids of the workers, each of which is used once.
     names: BTreeMap<usize, String>,
     pub site: Site,
+    /// Whether masters start with `--expect`. Otherwise the first founds the log, and the others join it.
+    pub expects: bool,
     /// What nodes are started with from now on.
     pub settings: Vec<(&'static str, &'static str)>,
     /// By host, where it is not the build under test, and not the true time.
@@ -68,6 +70,7 @@ impl Ensemble {
             masters,
             names,
             site,
+            expects: false,
             settings,
             builds,
             clocks,
@@ -95,7 +98,7 @@ impl Ensemble {
     }
 
     /// For HTTP, links, gossip and the other masters.
-    fn addresses(&self, master: usize) -> [String; 4] {
+    pub fn addresses(&self, master: usize) -> [String; 4] {
         std::array::from_fn(|port| format!("{}:{}", self.ip(master), self.ports[4 * master + port]))
     }
 
@@ -111,7 +114,7 @@ impl Ensemble {
         self.home(master).join("disk/data")
     }
 
-    fn launch(&mut self, host: usize, name: &str, args: &[&str]) -> Node {
+    pub fn launch(&mut self, host: usize, name: &str, args: &[&str]) -> Node {
         let mut command = self.builds.get(&host).map_or_else(quipu, |build| of_build(build));
         command.args(args).args(["--node-id", name, "--advertise", &self.ip(host), "--log-format", "json"]);
         command.arg("--secret-file").arg(self.folder.path().join("secret")).envs(self.settings.iter().copied());
@@ -145,11 +148,45 @@ impl Ensemble {
         self.start_alone(master, &[&["--peers", &peers], more].concat());
     }
 
-    /// Starts a master, unless it runs. The first one begins the log.
+    /// Starts a master, unless it runs.
     pub fn start(&mut self, master: usize) {
         if !self.masters.contains_key(&master) {
-            self.start_with(master, if master == 0 { &[] } else { &["--join"] });
+            let more: &[&str] = match (self.expects, master) {
+                (true, _) => &["--expect", "3"],
+                (false, 0) => &[],
+                (false, _) => &["--join"],
+            };
+            self.start_with(master, more);
         }
+    }
+
+    /// Gives each master the ports for workers and masters that the next one had. No master may run.
+    pub fn swap_addresses(&mut self) {
+        for port in [1, 3] {
+            self.ports.swap(port, 4 + port);
+            self.ports.swap(4 + port, 8 + port);
+        }
+    }
+
+    /// Replaces the directory `to` with a copy of `from`.
+    pub fn copy_directory(from: &Path, to: &Path) {
+        let _ = fs::remove_dir_all(to);
+        fs::create_dir_all(to.parent().expect("a parent")).expect("folder");
+        assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp runs").success());
+    }
+
+    /// Blocks every sync of a master until the result is dropped. `None` without strace, or the right to trace.
+    pub fn hang_disk(&self, master: usize) -> Option<Node> {
+        let pid = self.masters[&master].pid().to_string();
+        let mut strace = Command::new("strace");
+        strace.args(["-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-p", &pid]);
+        strace.args(["-e", "inject=fsync,fdatasync:delay_enter=300s"]);
+        Command::new("strace").arg("-V").output().ok()?;
+        let mut node = Node::launch(strace, self.home(master).join("strace"));
+        let is_attached = wait_for("strace", START_PATIENCE, || {
+            node.logged().contains("attached").then_some(true).or_else(|| node.last_words().map(|_| false))
+        });
+        is_attached.then_some(node)
     }
 
     pub fn start_worker(&mut self, worker: usize) {

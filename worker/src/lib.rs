@@ -12,6 +12,7 @@ pub mod core;
 pub mod executor;
 pub mod message;
 pub mod node;
+mod referral;
 mod search;
 mod sink;
 pub mod task;

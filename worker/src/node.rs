@@ -5,6 +5,7 @@ use crate::allegiance::{Allegiance, Choice};
 use crate::cache::ShardCache;
 use crate::core::{CoreEvent, Retirement, WorkerIdentity};
 use crate::message::{AgentMessage, SendToMaster};
+use crate::referral::{ASK_PERIOD, FollowerAction, Referral};
 use crate::search::{SearchPlace, warn_while_alone};
 use crate::tree::{WorkerTree, WorkerTreeArgs};
 use quipu_dataset::SharedStorage;
@@ -14,7 +15,7 @@ use quipu_net::membership::{
 };
 use quipu_net::names::watch_addresses;
 use quipu_net::trust::WorkerCredentials;
-use quipu_net::wire::WorkerCommand;
+use quipu_net::wire::{WorkerCommand, WorkerEvent};
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::ids::{NodeId, Role};
 use ractor::ActorRef;
@@ -86,6 +87,8 @@ pub struct WorkerNode {
     node_id: NodeId,
     /// Whether a master has taken this worker into its schedule.
     linked: Arc<watch::Sender<bool>>,
+    /// Set if it dials fixed addresses.
+    referral: Option<Referral>,
     drain_patience: Duration,
     master_patience: Duration,
 }
@@ -106,6 +109,7 @@ impl WorkerNode {
             tier: config.tier,
         };
         let node_id = identity.node_id.clone();
+        let (linked, mut referral) = (Arc::new(watch::Sender::new(false)), None);
         let (gossip, masters, place) = match config.masters {
             MasterSearch::Gossip(gossip) => {
                 let seeds = gossip.seeds.clone();
@@ -114,7 +118,11 @@ impl WorkerNode {
                 (Some(gossip.clone()), masters, SearchPlace::Gossip { gossip, seeds })
             }
             MasterSearch::Dial(masters) => {
-                (None, watch_addresses(masters.clone(), RESOLVE_PERIOD), SearchPlace::Links(masters))
+                let is_linked = linked.subscribe();
+                let configured = watch_addresses(masters.clone(), RESOLVE_PERIOD, move || !*is_linked.borrow());
+                let (own, dialed) = Referral::new(configured);
+                referral = Some(own);
+                (None, dialed, SearchPlace::Links(masters))
             }
         };
         let trust = Arc::clone(&config.link.trust);
@@ -135,10 +143,9 @@ impl WorkerNode {
             before_task: None,
         };
         let tree = WorkerTree::start(args).await?;
-        let linked = Arc::new(watch::Sender::new(false));
         tokio::spawn(warn_while_alone(place, linked.subscribe()));
         let (drain_patience, master_patience) = (config.drain_patience, config.master_patience);
-        Ok(Self { gossip, certificate, link, tree, node_id, linked, drain_patience, master_patience })
+        Ok(Self { gossip, certificate, link, tree, node_id, linked, referral, drain_patience, master_patience })
     }
 
     /// Address of its gossip, if it takes part in any.
@@ -159,7 +166,8 @@ impl WorkerNode {
         let (master_sender, master) = watch::channel(None);
         let allegiance = Allegiance::new(self.master_patience);
         let linked = Arc::clone(&self.linked);
-        let pump = tokio::spawn(pump(Arc::clone(&self.link), self.tree.agent(), master_sender, allegiance, linked));
+        let (link, referral) = (Arc::clone(&self.link), self.referral.take());
+        let pump = tokio::spawn(pump(link, self.tree.agent(), master_sender, allegiance, linked, referral));
         let outcome = tokio::select! {
             () = shutdown => {
                 tracing::info!(node_id = %self.node_id, "draining");
@@ -259,7 +267,10 @@ async fn pump(
     current: watch::Sender<Option<PeerId>>,
     mut allegiance: Allegiance,
     is_linked: Arc<watch::Sender<bool>>,
+    mut referral: Option<Referral>,
 ) {
+    let mut questions = tokio::time::interval(ASK_PERIOD);
+    questions.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut linked: BTreeMap<PeerId, LinkedMaster> = BTreeMap::new();
     let mut waits_until: Option<Instant> = None;
     // The first agent is there already.
@@ -271,7 +282,19 @@ async fn pump(
                 None => std::future::pending().await,
             }
         };
+        let is_searching = referral.is_some() && current.borrow().is_none();
         let event = tokio::select! {
+            _ = questions.tick(), if is_searching => {
+                let action = referral.as_mut().map(Referral::tick);
+                for (peer, _) in linked.iter().filter(|(_, master)| master.leads.is_none()) {
+                    match action {
+                        Some(FollowerAction::Close) => link.close(*peer),
+                        // A question that is not sent is repeated.
+                        _ => drop(link.send(*peer, WorkerEvent::LeaderWanted)),
+                    }
+                }
+                continue;
+            }
             event = link.recv() => match event {
                 Some(event) => Some(event),
                 None => return,
@@ -300,6 +323,12 @@ async fn pump(
                     tracing::warn!("the link to the master is closed");
                     leave(&current, &is_linked, &mut allegiance, &agents);
                 }
+            }
+            Some(LinkEvent::Frame { message: WorkerCommand::DialLeader { address }, .. }) => {
+                if let Some(referral) = &mut referral {
+                    referral.named(address);
+                }
+                continue;
             }
             Some(LinkEvent::Frame { peer, message }) => {
                 if *current.borrow() == Some(peer) {
@@ -344,6 +373,7 @@ async fn pump(
                     _ => tracing::info!(%address, %store, "working for this master"),
                 }
                 allegiance.serves(*master);
+                referral.iter_mut().for_each(Referral::served);
                 current.send_replace(Some(peer));
                 tell(&agents, AgentMessage::Connected(sender(&link, peer)));
             }

@@ -40,8 +40,8 @@ impl SearchPlace {
         let (gossip, seeds) = match self {
             Self::Links(masters) => {
                 return format!(
-                    "no link to {}: is that the master's RPC address (master --rpc, by default port 7401), and is it \
-                     reachable from here? See the `dial a master` log lines",
+                    "no link to a leader through {}: is that a master's RPC address (master --rpc, by default port 7401), \
+                     is it reachable from here, and is there a leader? See the `dial a master` log lines",
                     masters.join(", ")
                 );
             }

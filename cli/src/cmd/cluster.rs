@@ -5,7 +5,7 @@ use crate::failure::{Exit, Failure};
 use quipu_net::trust::{Authority, ClusterSecret};
 use quipu_node::config::{Config, parse_ip};
 use quipu_sdk::Cluster;
-use quipu_sdk::client::ClientConfig;
+use quipu_sdk::client::{ClientConfig, HttpClient};
 use quipu_spec::trace::TraceParent;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,11 +21,16 @@ pub(crate) async fn open(settings: &Config, ui: Terminal, trace: TraceParent) ->
             trust(settings, &mut config)?;
             config.trace = Some(trace);
             config.namespace.clone_from(&settings.client.namespace);
-            let told = AtomicBool::new(ui.quiet);
+            let (told, is_several) = (AtomicBool::new(ui.quiet), url.contains(','));
             config.on_away = Some(Arc::new(move |job_goes_on| {
                 if !told.swap(true, Ordering::Relaxed) {
                     let job = if job_goes_on { " (the job continues)" } else { "" };
-                    ui.say(format_args!("the master is unreachable; waiting for it{job}"));
+                    let what = if is_several {
+                        "no leader is reachable; waiting for one"
+                    } else {
+                        "the master is unreachable; waiting for it"
+                    };
+                    ui.say(format_args!("{what}{job}"));
                 }
             }));
             Ok(Cluster::connect(config)?)
@@ -52,6 +57,14 @@ fn secret_file(settings: &Config) -> Option<PathBuf> {
 fn user_cache() -> Option<PathBuf> {
     let folder = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     Some(folder("XDG_CACHE_HOME").or_else(|| Some(folder("HOME")?.join(".cache")))?.join("quipu"))
+}
+
+/// Returns a client for the masters at `urls`, with the token and the CA that derive from the secret file.
+pub(crate) fn with_secret(settings: &Config, urls: &str, secret_file: &Path) -> Result<HttpClient, Failure> {
+    let (mut settings, mut config) = (settings.clone(), ClientConfig::new(urls, None));
+    (settings.client, settings.cluster.secret_file) = (Default::default(), Some(secret_file.to_owned()));
+    trust(&settings, &mut config)?;
+    Ok(HttpClient::new(config)?)
 }
 
 /// Reads token and CA from their files, and derives missing ones from the secret.

@@ -1,31 +1,63 @@
-//! `quipu health`: the health check of a container, which has neither a shell nor curl, and whose worker has no port.
+//! `quipu health`: the probes of a container, which has neither a shell nor curl, and whose worker has no port.
 
 use crate::failure::{Exit, Failure};
 use std::io::{self, Write};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 
-const ANSWER: &[u8] = b"ready\n";
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// After a connection that could not be accepted, as when no file is left.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Check that the node in this container is ready and responding
+/// Whether this process has printed its ready line.
+static HAS_STARTED: AtomicBool = AtomicBool::new(false);
+/// Whether this process can work now.
+static IS_READY: OnceLock<Box<dyn Fn() -> bool + Send + Sync>> = OnceLock::new();
+
+/// A node's answer. Each state implies the earlier ones.
+#[derive(Clone, Copy, Debug)]
+enum ProbeState {
+    Live,
+    Started,
+    Ready,
+}
+
+/// Check the node in this container
 ///
-/// Exits with 0 if it is, and with 69 otherwise. A master is ready when it serves requests, and a worker when a master
-/// has accepted it.
+/// Exits with 0 if the node has started and responds, and with 69 otherwise. A master has started when it first serves
+/// requests, and a worker when a master first accepts it.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
-  docker exec quipu-worker-1 quipu health")]
-pub(crate) struct HealthArgs {}
+  docker exec quipu-worker-1 quipu health
+  kubectl exec quipu-master-0 -- quipu health --ready")]
+pub(crate) struct HealthArgs {
+    /// Liveness: only require that the process responds, even if it has no master or leader
+    #[arg(long, conflicts_with = "ready")]
+    live: bool,
+    /// Readiness: also require that a worker has a master now, or that a master has caught up and knows the leader
+    #[arg(long)]
+    ready: bool,
+}
 
 impl HealthArgs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let answer = async { UnixStream::connect(socket()?).await?.read_exact(&mut [0; ANSWER.len()]).await };
-        match tokio::time::timeout(PATIENCE, answer).await {
-            Ok(Ok(_)) => io::stdout().write_all(ANSWER).map_err(|error| Failure::write(&error, &"standard output")),
+        let (wanted, word) = match (self.live, self.ready) {
+            (true, _) => (ProbeState::Live, "live"),
+            (_, true) => (ProbeState::Ready, "ready"),
+            _ => (ProbeState::Started, "ready"),
+        };
+        let answer = async { UnixStream::connect(socket()?).await?.read_u8().await };
+        match tokio::time::timeout(TIMEOUT, answer).await {
+            Ok(Ok(state)) if state >= wanted as u8 => {
+                writeln!(io::stdout(), "{word}").map_err(|error| Failure::write(&error, &"standard output"))
+            }
+            Ok(Ok(_)) => {
+                Err(Failure::new(Exit::Unavailable, "the node of this container is not ready; its log says why"))
+            }
             Ok(Err(_)) => Err(Failure::new(Exit::Unavailable, "no node of this container is ready")
                 .hint("outside a container, `quipu status` shows the state of a cluster")),
             Err(_) => Err(Failure::new(Exit::Unavailable, "the node of this container does not answer")),
@@ -33,13 +65,13 @@ impl HealthArgs {
     }
 }
 
-/// An abstract name, which needs no folder to write to. Containers may share a network, so it has their processes' namespace.
+/// An abstract name, which needs no directory to write to. Containers may share a network, so it has their PID namespace.
 fn socket() -> io::Result<String> {
     Ok(format!("\0quipu-health-{}", std::fs::read_link("/proc/self/ns/pid")?.display()))
 }
 
-/// Answers health checks from now on, if this node is the child of the first process.
-pub(super) fn answer() {
+/// Answers probes from now on, if this node is the child of the first process. A second call has no effect.
+pub(super) fn serve() {
     if std::os::unix::process::parent_id() != 1 {
         return;
     }
@@ -47,9 +79,27 @@ pub(super) fn answer() {
     tokio::spawn(async move {
         loop {
             match listener.accept().await {
-                Ok((mut asker, _)) => drop(asker.write_all(ANSWER).await),
+                Ok((mut probe, _)) => drop(probe.write_u8(state() as u8).await),
                 Err(_) => tokio::time::sleep(PAUSE).await,
             }
         }
     });
+}
+
+fn state() -> ProbeState {
+    match (HAS_STARTED.load(Ordering::Relaxed), IS_READY.get().is_none_or(|is_ready| is_ready())) {
+        (false, _) => ProbeState::Live,
+        (true, false) => ProbeState::Started,
+        (true, true) => ProbeState::Ready,
+    }
+}
+
+pub(super) fn started() {
+    HAS_STARTED.store(true, Ordering::Relaxed);
+    serve();
+}
+
+/// Sets the check of readiness.
+pub(super) fn follow(is_ready: impl Fn() -> bool + Send + Sync + 'static) {
+    IS_READY.get_or_init(|| Box::new(is_ready));
 }

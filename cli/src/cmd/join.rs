@@ -5,6 +5,7 @@ use crate::failure::{Exit, Failure};
 use quipu_net::link::{JoinError, join};
 use quipu_net::trust::{JoinToken, SecretError, WorkerCredentials, read_guarded};
 use quipu_node::config::Config;
+use quipu_node::private::own_folder;
 use quipu_spec::ids::{NodeId, Role};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -33,7 +34,13 @@ impl Joining {
             let problem = "a worker that joins with a token uses neither the cluster's secret nor its own certificate";
             return Err(Failure::new(Exit::Config, problem).hint("leave out --secret-file and --tls-cert, or --join"));
         }
-        let file = state_folder(&config.cluster)?.join(CREDENTIALS_FILE);
+        let folder = state_folder(&config.cluster)?;
+        let file = folder.join(CREDENTIALS_FILE);
+        if file.exists() {
+            // Kubernetes gives the group access to a volume's files at each mount.
+            own_folder(&folder, |name| name == CREDENTIALS_FILE)
+                .map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
+        }
         let wanted = config.worker.node_id.as_ref();
         let is_good = |kept: &WorkerCredentials| {
             kept.expires_at() > SystemTime::now() && wanted.is_none_or(|node| *node == kept.worker().node_id)

@@ -3,8 +3,9 @@
 use super::reload::Follower;
 use super::serve::{
     Lifeline, NodeParts, certificate_files, check_reach, export_traces, print_ready, secret_file, shutdown,
+    until_a_seed_resolves,
 };
-use super::{Context, Session, parse};
+use super::{Context, Session, health, parse};
 use crate::cmd::job::print_list;
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
@@ -15,9 +16,9 @@ use quipu_api::service::{Code, MasterChange, MasterView, ServiceError};
 use quipu_calc::formula::{Definitions, split_definitions};
 use quipu_master::node::{MasterNode, MasterNodeConfig, MasterNodeError};
 use quipu_master_core::eval::{EvalConfig, EvalEngine};
-use quipu_master_replication::{PeersConfig, PeersError};
+use quipu_master_replication::{Bootstrap, LogEnd, PeersConfig};
 use quipu_master_server::http::{HttpConfig, HttpError};
-use quipu_master_store::StoreError;
+use quipu_master_store::{Layout, StoreError};
 use quipu_net::link::LinkConfig;
 use quipu_net::trust::{CertificateFiles, ClusterSecret};
 use quipu_node::config::{Config, GOSSIP_PORT, HTTP_PORT, Overrides, PEERS_PORT, RPC_PORT, parse_ip};
@@ -37,8 +38,8 @@ Examples:
   quipu master
   quipu master --http 0.0.0.0:7402 --rpc 0.0.0.0:7401 --gossip 0.0.0.0:7400 --advertise 10.0.0.1 \\
       --secret-file /etc/quipu/secret --data-dir /var/lib/quipu
-  quipu master --http 10.0.0.2 --rpc 10.0.0.2 --gossip 10.0.0.2 --peers 10.0.0.2 \\
-      --join --seed 10.0.0.1:7400 --secret-file /etc/quipu/secret --data-dir /var/lib/quipu
+  quipu master --expect 3 --node-id master-2 --http 10.0.0.2 --rpc 10.0.0.2 --gossip 10.0.0.2 \\
+      --seed 10.0.0.1:7400 --secret-file /etc/quipu/secret --data-dir /var/lib/quipu
   quipu master list
   quipu master transfer master-2
   quipu master remove master-3
@@ -67,9 +68,17 @@ pub(crate) struct MasterArgs {
 
     /// Listen address for other masters, for high availability; port 0 picks a free port
     ///
-    /// The first master starts the replicated job log with its existing jobs. The others use --join.
+    /// Without --expect or --join, a master that belongs to no replicated job log founds one.
     #[arg(long, value_name = "ADDR", value_parser = parse::address::<PEERS_PORT>)]
     peers: Option<SocketAddr>,
+
+    /// Number of masters; give it to every master at every start
+    ///
+    /// They found one replicated job log when N of them see each other and none knows of an existing one. One of them
+    /// may have the jobs of a single master or a backup. A master with an empty data directory joins, and replaces the
+    /// member with its --node-id. --peers defaults to port 7403 on the IP of --rpc.
+    #[arg(long, value_name = "N", conflicts_with_all = ["join", "standby", "replace"])]
+    expect: Option<u16>,
 
     /// Join the replicated job log of the masters found through --seed
     ///
@@ -149,8 +158,9 @@ pub(crate) enum MasterCommand {
     },
     /// Report the health of the masters, with advice if it is degraded
     ///
-    /// The contacted master answers even without a leader. Exit codes: 0 if all are healthy; 75 if there is a leader
-    /// but a master is unreachable, degraded or missing results; 69 if there is no leader.
+    /// The contacted master answers even without a leader. Exit codes: 0 if all are healthy and one more could be lost;
+    /// 75 if there is a leader, but a master is unreachable, degraded or missing results, or fewer than three vote; 69 if
+    /// there is no leader.
     #[command(after_long_help = "Examples:\n  quipu master status\n  quipu master status -O json")]
     Status {
         /// Output format
@@ -178,7 +188,7 @@ pub(crate) enum MasterCommand {
     },
     /// Remove a master from the cluster, whether or not it is running
     ///
-    /// To replace it, start `quipu master --join` with an empty data directory.
+    /// To replace it, start a master with a new data directory and --expect or --join.
     Remove {
         /// The master's node ID
         #[arg(value_name = "NODE")]
@@ -233,7 +243,13 @@ fn verdict(masters: &[MasterView]) -> Result<(), Failure> {
         let missing = master.missing.filter(|missing| *missing > 0)?;
         Some(format!("master {} still lacks {missing} outputs or uploads", master.id))
     };
-    let wrong: Vec<String> = masters.iter().filter_map(|master| master.warning().or_else(|| lacks(master))).collect();
+    let mut wrong: Vec<String> =
+        masters.iter().filter_map(|master| master.warning().or_else(|| lacks(master))).collect();
+    if let voters @ 1..3 = masters.iter().filter(|master| master.votes).count() {
+        wrong.push(format!(
+            "the loss of a master would stop the cluster: {voters} vote, and tolerating one failure takes 3"
+        ));
+    }
     if wrong.is_empty() { Ok(()) } else { Err(Failure::new(Exit::TryAgain, wrong.join("; "))) }
 }
 
@@ -278,6 +294,7 @@ impl MasterArgs {
             .set("--rpc", "master.rpc", self.rpc)
             .set("--gossip", "master.gossip", self.gossip)
             .set("--peers", "master.peers", self.peers)
+            .set("--expect", "master.expect", self.expect)
             .set("--join", "master.join", self.join.then_some(true))
             .set("--standby", "master.standby", self.standby.then_some(true))
             .set("--replace", "master.replace", self.replace.as_ref())
@@ -307,7 +324,8 @@ impl MasterArgs {
         let node_id = config.master.node_id.clone();
         let parts = NodeParts::new(config, Role::Master, node_id, config.master.gossip, 0).await?;
         check_reach(&parts.gossip).await?;
-        let shutdown = shutdown(&self.lifeline)?;
+        let shutdown = shutdown(&self.lifeline)?.shared();
+        health::serve();
         let identity = parts.gossip.identity.clone();
         export_traces(config, &identity)?;
         super::heap::keep_trimmed();
@@ -364,11 +382,15 @@ impl MasterArgs {
         tokio::spawn(Arc::clone(&trust).keep_renewed());
         let mut link = LinkConfig::new(parts.trust);
         link.limits.refusals_logged_per_s_max = config.limits.stranger_logs_per_s_max;
-        let join = config.master.join;
-        let bind = config.master.peers.or_else(|| join.then(|| (Ipv4Addr::LOCALHOST, PEERS_PORT).into()));
+        let (bootstrap, default_ip) = match (config.master.expect, config.master.join) {
+            (Some(count), _) => (Bootstrap::Expect(count), Some(config.master.rpc.ip())),
+            (None, true) => (Bootstrap::Join, Some(Ipv4Addr::LOCALHOST.into())),
+            (None, false) => (Bootstrap::Found, None),
+        };
+        let bind = config.master.peers.or(default_ip.map(|ip| SocketAddr::new(ip, PEERS_PORT)));
         let peers = bind.map(|bind| PeersConfig {
             bind,
-            join,
+            bootstrap,
             standby: config.master.standby,
             replace: config.master.replace.clone(),
             election_ms: config.master.election_ms,
@@ -381,6 +403,13 @@ impl MasterArgs {
             )
             .hint("give --data-dir: without it, this master would have a new identity at every start"));
         }
+        let data_dir = data_dir.unwrap_or_default();
+        if peers.is_some() && bootstrap == Bootstrap::Found && !Layout::new(&data_dir).store().exists() {
+            tokio::select! {
+                () = until_a_seed_resolves(&config.gossip.seeds) => {}
+                () = shutdown.clone() => return Ok(()),
+            }
+        }
         let node = MasterNode::start(MasterNodeConfig {
             gossip: parts.gossip,
             link,
@@ -388,17 +417,19 @@ impl MasterArgs {
             http,
             limits: config.limits.clone(),
             scheduler: config.scheduler.clone(),
+            scale: config.scale,
             namespaces: config.namespaces.clone(),
             shared_paths: config.cluster.shared_paths.clone(),
             stores: config.master_stores().into(),
             functions: functions.into_iter().collect(),
             webhook_hosts: config.master.webhook_hosts.clone(),
             webhook_key: Arc::new(webhook_key),
-            data_dir: data_dir.unwrap_or_default(),
+            data_dir,
             peers,
         })
         .await
         .map_err(failure)?;
+        health::follow(node.readiness());
         let tuner = node.tuner();
         let follower = Follower::new(Role::Master, context.sources.clone(), context.loaded.clone()).showing(settings);
         let mut follower = follower.watch(certificate_files(config), move || trust.renew());
@@ -420,14 +451,19 @@ impl MasterArgs {
         let apply = move |config: &Config| tuner.apply(&config.limits, &config.scheduler, &config.namespaces);
         follower.spawn(apply).map_err(|error| failed(&error))?;
         let url = format!("{}://{}", if secure { "https" } else { "http" }, node.http_addr());
-        let shutdown = shutdown.shared();
         tokio::select! {
-            () = node.joined() => {
+            has_joined = node.joined() => if has_joined {
                 print_ready(&identity, Some(url), Some(node.rpc_addr()), Some(node.gossip_addr()))?;
-            }
+            },
             () = shutdown.clone() => {}
         }
-        node.run(shutdown).await.map_err(failure)
+        node.run(shutdown).await.map_err(|error| match &error {
+            // The next start joins the other log.
+            MasterNodeError::OtherStore { contents: None, .. } if config.master.expect.is_some() => {
+                Failure::new(Exit::TryAgain, error.to_string())
+            }
+            _ => failure(error),
+        })
     }
 }
 
@@ -453,8 +489,8 @@ fn make_room_for_connections(connections: usize) {
 fn failure(error: MasterNodeError) -> Failure {
     let exit = match &error {
         MasterNodeError::Http(HttpError::BasePath(_))
-        | MasterNodeError::Rival(_)
-        | MasterNodeError::Peers(PeersError::HasJobs)
+        | MasterNodeError::OtherStore { .. }
+        | MasterNodeError::LogEnded(LogEnd::Cloned(_))
         | MasterNodeError::Store(
             StoreError::Locked { .. } | StoreError::Open { .. } | StoreError::Format { .. } | StoreError::Shared { .. },
         ) => Exit::Config,

@@ -3,6 +3,7 @@
 use super::service_manager;
 use super::signals::StopRequests;
 use crate::failure::{Exit, Failure};
+use futures_util::future::join_all;
 use quipu_net::membership::{GossipConfig, Identity};
 use quipu_net::trust::{
     CertificateFiles, ClusterSecret, NodeTrust, OwnCertificate, Pki, install_crypto_provider, node_name,
@@ -121,6 +122,21 @@ fn source_towards(target: SocketAddr) -> Option<IpAddr> {
 /// The addresses of `HOST:PORT`; `None` if they are not known now.
 async fn resolved(place: &str) -> Option<Vec<SocketAddr>> {
     timeout(RESOLVE_PATIENCE, lookup_host(place)).await.ok()?.ok().map(Iterator::collect)
+}
+
+/// Waits until the name of a seed resolves, if there are seeds. Before that, a master that would found a job log cannot
+/// learn of an existing one.
+pub(crate) async fn until_a_seed_resolves(seeds: &[String]) {
+    let mut is_logged = false;
+    while !seeds.is_empty() && join_all(seeds.iter().map(|seed| resolved(seed))).await.iter().all(Option::is_none) {
+        if !std::mem::replace(&mut is_logged, true) {
+            tracing::warn!(
+                seeds = seeds.join(", "),
+                "no seed resolves; waiting, because the cluster may already have a job log. --expect 1 founds one without them"
+            );
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
 }
 
 /// Refuses gossip that can reach none of its seeds, whatever they are.

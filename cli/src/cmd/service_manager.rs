@@ -29,7 +29,7 @@ pub(crate) fn starting(status: &str) {
 
 /// It serves. From now on the manager also hears that the runtime is alive, if it wants to.
 pub(crate) fn ready(status: &str) {
-    super::health::answer();
+    super::health::started();
     tell(&[NotifyState::Ready, NotifyState::Status(status)]);
     if let Some(patience) = sd_notify::watchdog_enabled() {
         tokio::spawn(async move {

@@ -7,8 +7,11 @@ use crate::output::harmless::write_pretty_json;
 use clap::{Args, Subcommand};
 use quipu_master_replication::raft::recover;
 use quipu_master_store::backup::{Transferred, export, import};
+use quipu_master_store::contents::time_text;
+use quipu_master_store::reads::Reads;
+use quipu_master_store::sequencer::unix_ms;
 use quipu_master_store::verify::{Compacted, StoreReport, compact, stats, verify};
-use quipu_master_store::{Layout, StoreError};
+use quipu_master_store::{Layout, Opened, StoreError};
 use quipu_node::config::Overrides;
 use serde::Serialize;
 use std::fs::File;
@@ -53,7 +56,9 @@ pub(crate) enum StoreCommand {
     /// Restore an exported file into a data directory
     ///
     /// The directory must not contain a store. A corrupt backup is rejected and leaves nothing behind. The restored
-    /// store gets a new ID, so it does not accept results that workers computed for the old one.
+    /// store gets a new ID, so it does not accept results that workers computed for the old one. New jobs,
+    /// schedules and tokens get IDs far above any that the old one can have issued. Every token in the backup is valid,
+    /// even if it was revoked later; the command lists them.
     Import(ImportArgs),
     /// Recover from a loss of quorum by making this master the only member
     ///
@@ -81,8 +86,8 @@ pub(crate) struct VerifyArgs {
 
     /// Accept the loss of acknowledged writes, and continue with the remaining data
     ///
-    /// A master refuses to start on a store that has lost writes. With this flag the lost jobs stay lost, and job IDs
-    /// may be reused.
+    /// A master refuses to start on a store that has lost writes. With this flag the lost jobs stay lost, and their IDs
+    /// are skipped.
     #[arg(long)]
     accept_loss: bool,
 }
@@ -99,7 +104,7 @@ pub(crate) struct ExportArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// The exported file
+    /// The exported file; - is standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
@@ -166,11 +171,56 @@ impl StoreCommand {
                 print(format, &done, transferred(done, &args.file))
             }
             Self::Import(args) => {
-                File::open(&args.file).map_err(|error| Failure::read(&error, &args.file.display()))?;
-                let done = import(&args.file, &data_dir).map_err(|error| failure(&error))?;
-                print(format, &done, transferred(done, &Layout::new(&data_dir).data_dir))
+                let file = if args.file == Path::new("-") { Path::new("/dev/stdin") } else { &args.file };
+                if file == args.file {
+                    File::open(file).map_err(|error| Failure::read(&error, &file.display()))?;
+                }
+                let done = import(file, &data_dir).and_then(|done| Imported::read(done, &data_dir));
+                let done = done.map_err(|error| failure(&error))?;
+                let mut lines = transferred(done.transferred, &Layout::new(&data_dir).data_dir);
+                lines.push(("last write", time_text(done.last_write_ms)));
+                print(format, &done, lines)?;
+                if !done.valid_tokens.is_empty() {
+                    let tokens: Vec<_> =
+                        done.valid_tokens.iter().map(|own| format!("{} ({})", own.id, own.name)).collect();
+                    context.ui.alert(&format!(
+                        "these tokens are valid, even if they were revoked after the backup: {}; `quipu token revoke ID` \
+                         revokes one",
+                        tokens.join(", ")
+                    ));
+                }
+                Ok(())
             }
         }
+    }
+}
+
+/// The report of an import.
+#[derive(Serialize)]
+struct Imported {
+    #[serde(flatten)]
+    transferred: Transferred,
+    last_write_ms: u64,
+    valid_tokens: Vec<RestoredToken>,
+}
+
+#[derive(Serialize)]
+struct RestoredToken {
+    id: u64,
+    name: String,
+}
+
+impl Imported {
+    fn read(transferred: Transferred, data_dir: &Path) -> Result<Self, StoreError> {
+        let (store, now_ms) = (Opened::existing(data_dir)?, unix_ms());
+        let of_clients =
+            store.tokens()?.into_iter().filter(|(_, token)| token.expires_at_ms.is_none_or(|at| at > now_ms));
+        let of_workers =
+            store.join_tokens()?.into_iter().filter(|(_, own)| own.uses_left > 0 && own.expires_at_ms > now_ms);
+        let named =
+            of_clients.map(|(id, token)| (id, token.name)).chain(of_workers.map(|(id, _)| (id, "join token".into())));
+        let valid_tokens = named.map(|(id, name)| RestoredToken { id: id.0, name }).collect();
+        Ok(Self { transferred, last_write_ms: store.head().last_ms, valid_tokens })
     }
 }
 

@@ -7,7 +7,9 @@ use crate::up::fleet::{self, FleetEnd, FleetError, FleetPlan, LogTarget, Up, Wor
 use crate::up::hosts::{self, Host};
 use crate::up::launch::{Common, MasterPlan, PeersPlan, bind_for, node_id_of, split_ssh};
 use crate::up::policy::RestartPolicy;
+use crate::up::scaling::{self, WorkerRange};
 use clap::Args;
+use quipu_api::scale::ScaleBounds;
 use quipu_master_store::FURTHER_MASTER;
 use quipu_net::trust::ClusterSecret;
 use quipu_node::config::{
@@ -24,11 +26,9 @@ use tokio::sync::watch;
 /// Default number of workers on this machine: one may die.
 const WORKERS: u32 = 2;
 /// Masters that share a job log at most.
-const MASTERS_MAX: i64 = quipu_master_replication::members::MASTERS_MAX as i64;
+const MASTERS_MAX: i64 = quipu_node::config::MASTERS_MAX as i64;
 /// Between the ports of one master and those of the next.
 const PORTS_APART: u16 = 10;
-/// Workers of this machine at most: each is a process with its own threads.
-const WORKERS_MAX: i64 = 1024;
 /// Longest hosts file that is read: its lines are short.
 const HOSTS_BYTES_MAX: u64 = 1 << 20;
 /// Longest time of an option, in seconds: a day.
@@ -47,6 +47,7 @@ const SECONDS_MAX: u64 = 86_400;
 Examples:
   quipu up
   quipu up --workers 4 --slots-per-worker 2 --http 127.0.0.1:7402 --log-dir logs
+  quipu up --workers 1..8
   quipu up --masters 3 --workers 4 --data-dir /var/lib/quipu
   quipu up --hosts hosts.txt --advertise 10.0.0.1 --ssh 'ssh -i ~/.ssh/cluster' --remote-quipu /opt/quipu/bin/quipu
 
@@ -68,9 +69,12 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=MASTERS_MAX))]
     masters: Option<u16>,
 
-    /// Number of workers on this machine [default: 2, or none with --hosts]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=WORKERS_MAX))]
-    workers: Option<u32>,
+    /// Number of workers on this machine, or a range such as 1..8 to autoscale [default: 2, or none with --hosts]
+    ///
+    /// With a range, workers are started for the backlog and drained when they are no longer needed. The `scale` section
+    /// of the configuration has the times.
+    #[arg(long, value_name = "N")]
+    workers: Option<WorkerRange>,
 
     /// Slots of each local worker [default: the cores, divided among the workers]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
@@ -136,14 +140,23 @@ impl UpArgs {
         let secret_file = secret_file(context)?;
         let secret = ClusterSecret::load_or_create(&secret_file).map_err(|error| secret::failure(&error))?;
         let secret_file = std::path::absolute(&secret_file).unwrap_or(secret_file);
-        let plan = self.plan(context, &secret).await?;
+        let (wanted, followed) = watch::channel(0);
+        let plan = self.plan(context, &secret, followed).await?;
         plan.masters.iter().try_for_each(check_ports)?;
         let (masters, workers) = (plan.masters.len(), plan.workers.len());
+        let spares = plan.spare_workers.len();
+        let bounds = ScaleBounds { min: Some(workers as u32), max: Some((workers + spares) as u32) };
         // Until the end, so that the name goes with the cluster.
         let mut local = None;
         let end = fleet::run(plan, interrupts, |up| {
             local = hold_context(context.config(), up, &secret_file);
             announce(context, up, (masters, workers), &secret_file, local.is_some());
+            if let Some(urls) = up.http.as_ref().filter(|_| spares > 0) {
+                match super::cluster::with_secret(context.config(), urls, &secret_file) {
+                    Ok(client) => drop(tokio::spawn(scaling::poll(client, bounds, wanted))),
+                    Err(failure) => tracing::error!(error = failure.message, "workers are not scaled"),
+                }
+            }
         });
         let end = end.await;
         drop(local);
@@ -153,7 +166,12 @@ impl UpArgs {
         }
     }
 
-    async fn plan(&self, context: &Context, secret: &ClusterSecret) -> Result<FleetPlan, Failure> {
+    async fn plan(
+        &self,
+        context: &Context,
+        secret: &ClusterSecret,
+        wanted: watch::Receiver<usize>,
+    ) -> Result<FleetPlan, Failure> {
         let config = context.config();
         let json = config.log.format == LogFormat::Json;
         let common = Common {
@@ -179,6 +197,7 @@ impl UpArgs {
             peers: None,
         };
         let mut workers = self.workers_here(config.worker.slots, master.gossip.ip());
+        let spare_workers = workers.split_off(self.workers.map_or(workers.len(), |range| range.min as usize));
         let failed = |error: io::Error| Failure::new(Exit::Internal, format!("prepare the masters: {error}"));
         let (masters, temporary) = match self.masters {
             None => (vec![master], None),
@@ -202,6 +221,8 @@ impl UpArgs {
             common,
             masters,
             workers,
+            spare_workers,
+            wanted,
             secret: Arc::new(secret.to_lines()),
             policy: RestartPolicy { restarts_max: self.restarts_max, ..RestartPolicy::default() },
             start_patience: Duration::from_secs(self.start_timeout),
@@ -212,7 +233,7 @@ impl UpArgs {
     }
 
     fn workers_here(&self, slots_configured: u32, gossip: IpAddr) -> Vec<WorkerSpec> {
-        let count = self.workers.unwrap_or(if self.hosts.is_some() { 0 } else { WORKERS });
+        let count = self.workers.map_or(if self.hosts.is_some() { 0 } else { WORKERS }, |range| range.max);
         let cores = std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
         let configured = (slots_configured > 0).then_some(slots_configured);
         let slots = self.slots_per_worker.or(configured).unwrap_or_else(|| (cores / count.max(1)).max(1));

@@ -138,6 +138,7 @@ impl WorkerArgs {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let config = context.config();
         let begun = Instant::now();
+        super::health::serve();
         let failed = |error: &dyn std::fmt::Display| Failure::new(Exit::Internal, error.to_string());
         let slots = match config.worker.slots {
             0 => std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1)),
@@ -207,6 +208,8 @@ impl WorkerArgs {
         let seeds = if config.worker.masters.is_empty() { &config.gossip.seeds[..] } else { &[] };
         service_manager::starting("looking for a master");
         let (gossip, mut linked) = (node.gossip_addr(), node.linked());
+        let is_linked = node.linked();
+        super::health::follow(move || *is_linked.borrow());
         let mut running = std::pin::pin!(node.run(shutdown));
         tokio::select! {
             outcome = &mut running => return outcome.map_err(failure),

@@ -52,6 +52,10 @@ pub(crate) struct FleetPlan {
     /// One, or several that share a job log.
     pub(crate) masters: Vec<MasterPlan>,
     pub(crate) workers: Vec<WorkerSpec>,
+    /// Further workers, which run only while they are wanted.
+    pub(crate) spare_workers: Vec<WorkerSpec>,
+    /// The wanted number of all workers.
+    pub(crate) wanted: watch::Receiver<usize>,
     /// The cluster's secrets, one on each line.
     pub(crate) secret: Arc<Zeroizing<String>>,
     pub(crate) policy: RestartPolicy,
@@ -143,12 +147,15 @@ struct Fleet {
     master_orders: watch::Sender<NodeOrder>,
     workers: JoinSet<()>,
     worker_orders: watch::Sender<NodeOrder>,
+    /// The orders of each spare worker. One without a receiver does not run.
+    spare_orders: Vec<watch::Sender<NodeOrder>>,
 }
 
 impl Fleet {
     async fn new(plan: &FleetPlan) -> Result<Self, FleetError> {
         let masters = plan.masters.iter().map(|master| &master.node_id);
-        let names: Vec<&String> = masters.chain(plan.workers.iter().map(|worker| &worker.node_id)).collect();
+        let names: Vec<&String> =
+            masters.chain(plan.workers.iter().chain(&plan.spare_workers).map(|worker| &worker.node_id)).collect();
         let width = names.iter().map(|name| name.len()).max().unwrap_or_default();
         let stderr = SharedStderr::new();
         let mut nodes = Vec::new();
@@ -173,6 +180,7 @@ impl Fleet {
             master_orders: watch::Sender::new(NodeOrder::Run),
             workers: JoinSet::new(),
             worker_orders: watch::Sender::new(NodeOrder::Run),
+            spare_orders: plan.spare_workers.iter().map(|_| watch::Sender::new(NodeOrder::Drain)).collect(),
         })
     }
 
@@ -202,18 +210,40 @@ impl Fleet {
             let node = self.node(plan, number, launch);
             self.workers.spawn(node.tend(self.worker_orders.subscribe(), self.sender.clone()));
         }
-        let Some(()) = self.until_ready(self.nodes.len(), deadline, plan, interrupts).await? else {
+        let Some(()) = self.until_ready(count + plan.workers.len(), deadline, plan, interrupts).await? else {
             return Ok(FleetEnd::BeforeUp);
         };
         let nodes = self.nodes.iter().filter_map(|node| node.ready.clone()).collect();
         let urls: Vec<String> = ready.into_iter().filter_map(|master| master.http).collect();
         on_up(&Up { http: (!urls.is_empty()).then(|| urls.join(",")), gossip: seeds[0], nodes });
+        let mut wanted = plan.wanted.clone();
         loop {
             tokio::select! {
                 () = interrupted(interrupts) => return Ok(FleetEnd::Clean),
                 event = self.events.recv() => self.take(event)?,
+                Ok(()) = wanted.changed() => {}
+                // A spare worker that is wanted again restarts once it has drained.
+                Some(_) = self.workers.join_next() => {}
+            }
+            let spares = wanted.borrow().saturating_sub(plan.workers.len());
+            self.run_spares(plan, spares, &seeds)?;
+        }
+    }
+
+    /// Starts the first `count` spare workers, and drains the others.
+    fn run_spares(&mut self, plan: &FleetPlan, count: usize, seeds: &[SocketAddr]) -> Result<(), FleetError> {
+        let first = plan.masters.len() + plan.workers.len();
+        for (place, worker) in plan.spare_workers.iter().enumerate() {
+            let orders = &self.spare_orders[place];
+            if place >= count {
+                orders.send_replace(NodeOrder::Drain);
+            } else if orders.is_closed() && !self.nodes[first + place].left {
+                orders.send_replace(NodeOrder::Run);
+                let node = self.node(plan, first + place, launch(plan, worker, seeds)?);
+                self.workers.spawn(node.tend(orders.subscribe(), self.sender.clone()));
             }
         }
+        Ok(())
     }
 
     fn node(&self, plan: &FleetPlan, number: usize, launch: Launch) -> SupervisedNode {
@@ -279,8 +309,10 @@ impl Fleet {
         self.events.close();
         tracing::info!("draining the workers, then stopping the masters");
         let mut killed = false;
-        for (nodes, orders) in [(&mut self.workers, &self.worker_orders), (&mut self.masters, &self.master_orders)] {
-            orders.send_replace(if killed { NodeOrder::Kill } else { NodeOrder::Drain });
+        self.spare_orders.push(self.worker_orders);
+        for (nodes, orders) in [(&mut self.workers, self.spare_orders), (&mut self.masters, vec![self.master_orders])] {
+            let order = |order| orders.iter().for_each(|orders| _ = orders.send_replace(order));
+            order(if killed { NodeOrder::Kill } else { NodeOrder::Drain });
             loop {
                 tokio::select! {
                     ended = nodes.join_next() => match ended {
@@ -291,7 +323,7 @@ impl Fleet {
                     () = interrupted(interrupts), if !killed => {
                         tracing::warn!("second signal, killing the nodes");
                         killed = true;
-                        orders.send_replace(NodeOrder::Kill);
+                        order(NodeOrder::Kill);
                     }
                 }
             }

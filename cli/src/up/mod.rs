@@ -15,3 +15,4 @@ pub(crate) mod logs;
 pub(crate) mod node;
 pub(crate) mod policy;
 pub(crate) mod ready;
+pub(crate) mod scaling;

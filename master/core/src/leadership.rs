@@ -12,6 +12,19 @@ pub struct Leader {
     pub node_id: NodeId,
     /// Where it serves clients.
     pub http: SocketAddr,
+    /// Where it listens for workers.
+    pub rpc: Option<SocketAddr>,
+}
+
+/// The state of this master's copy of a replicated job log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaState {
+    /// It has no vote yet.
+    Joining,
+    /// It has not caught up with a leader since its start, so it may lack the revocation of a token.
+    CatchingUp,
+    Current,
+    Removed,
 }
 
 /// Who leads, as far as this master knows.
@@ -59,6 +72,11 @@ impl Leadership {
 
     pub fn now(&self) -> Lead {
         self.0.borrow().clone()
+    }
+
+    /// The address at which workers reach the leader, if that is another master.
+    pub fn leader_rpc(&self) -> Option<SocketAddr> {
+        if let Lead::Elsewhere(leader) = &*self.0.borrow() { leader.rpc } else { None }
     }
 
     pub fn is_here(&self) -> bool {

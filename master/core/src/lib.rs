@@ -19,6 +19,7 @@ pub mod metrics;
 pub mod nodes;
 pub mod permits;
 pub mod rivals;
+pub mod scaling;
 pub mod schedules;
 pub mod service;
 pub mod tree;

@@ -106,6 +106,7 @@ impl LocalMaster {
         let nodes = Arc::clone(&args.nodes);
         let tree = MasterTree::start(args).await?;
         let service = MasterService {
+            scaler: crate::scaling::Autoscaler::new(Default::default(), &jobs, &nodes),
             dispatcher: tree.dispatcher(),
             jobs: Arc::clone(&jobs),
             nodes,

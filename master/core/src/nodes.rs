@@ -12,6 +12,7 @@ use quipu_net::wire::Hello;
 use quipu_node::config::LimitsConfig;
 use quipu_spec::ids::{NodeId, Role};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// Weight of the newest shard in a worker's measured rate.
@@ -31,6 +32,7 @@ pub struct GossipNode {
 
 #[derive(Debug)]
 pub struct NodeTable {
+    shard_us: AtomicU64,
     nodes: Mutex<BTreeMap<NodeId, NodeView>>,
     /// How long a node is kept that has gone.
     gone_ms: u64,
@@ -53,7 +55,13 @@ fn become_state(node: &mut NodeView, state: NodeState) {
 
 impl NodeTable {
     pub fn new(gone_ms: u64) -> Self {
-        Self { nodes: Mutex::default(), gone_ms, rivals: Mutex::default(), led: OnceLock::new() }
+        Self {
+            nodes: Mutex::default(),
+            gone_ms,
+            rivals: Mutex::default(),
+            shard_us: AtomicU64::new(0),
+            led: OnceLock::new(),
+        }
     }
 
     /// Marks the master that leads from now on.
@@ -122,6 +130,20 @@ impl NodeTable {
 
     pub fn set_rivals(&self, rivals: Vec<Rival>) {
         *self.rivals.lock().unwrap_or_else(PoisonError::into_inner) = rivals;
+    }
+
+    pub fn is_connected(&self, id: &NodeId) -> bool {
+        self.lock().get(id).is_some_and(|node| matches!(node.state, NodeState::Up | NodeState::Draining))
+    }
+
+    /// The term in which this master leads, if it does.
+    pub fn term(&self) -> Option<u64> {
+        self.led.get().map_or(Some(0), |(_, leadership)| leadership.term())
+    }
+
+    /// The slot time of recent shards, as a moving average.
+    pub fn shard_us(&self) -> u64 {
+        self.shard_us.load(Ordering::Relaxed)
     }
 
     /// Whether a worker is there that takes work.
@@ -271,6 +293,8 @@ impl NodeTable {
     }
 
     pub fn completed(&self, id: &NodeId, rows: u64, busy_us: u64) {
+        let before = self.shard_us() as f64;
+        self.shard_us.store((before + RATE_WEIGHT * (busy_us as f64 - before)) as u64, Ordering::Relaxed);
         self.change(id, |node| {
             node.shards_done += 1;
             let slots = f64::from(node.slots.max(1));
@@ -321,7 +345,11 @@ mod tests {
         table.follow(one.clone(), Leadership::following(leads));
         let marked = || table.all().into_iter().filter(|node| node.leader).map(|node| node.id).collect::<Vec<_>>();
         assert_eq!(marked(), [one]);
-        lead.send_replace(Lead::Elsewhere(Leader { node_id: other.clone(), http: ([10, 0, 0, 1], 1).into() }));
+        lead.send_replace(Lead::Elsewhere(Leader {
+            node_id: other.clone(),
+            http: ([10, 0, 0, 1], 1).into(),
+            rpc: None,
+        }));
         assert_eq!(marked(), [other]);
         lead.send_replace(Lead::Nobody);
         assert_eq!(marked(), []);

@@ -38,7 +38,7 @@ impl Rival {
     pub fn warning(&self) -> String {
         format!(
             "master {self} is also in this cluster, with a separate store: the two share neither jobs nor workers. \
-             Stop one of them; its workers then move to the other"
+             Stop one of them; its workers then move to the other, and its jobs stay in its data directory"
         )
     }
 }

@@ -3,7 +3,7 @@
 use crate::raft::MemberId;
 use openraft::BasicNode;
 use quipu_master_core::leadership::Leader;
-use quipu_net::membership::{GossipHandle, LogAddress, Member, MemberEvent};
+use quipu_net::membership::{GossipHandle, LogAddress, Member, MemberEvent, Membership};
 use quipu_spec::ids::NodeId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,13 +16,14 @@ pub struct KnownMaster {
     /// Where it talks with the others.
     pub address: SocketAddr,
     pub http: Option<SocketAddr>,
+    pub rpc: Option<SocketAddr>,
     /// The term in which it says that it leads.
     pub leads: Option<u64>,
 }
 
 impl KnownMaster {
     pub fn leader(&self) -> Option<Leader> {
-        Some(Leader { node_id: self.node_id.clone(), http: self.http? })
+        Some(Leader { node_id: self.node_id.clone(), http: self.http?, rpc: self.rpc })
     }
 }
 
@@ -49,6 +50,9 @@ impl Directory {
                     .values_mut()
                     .filter(|known| known.node_id == *member.id())
                     .for_each(|known| known.leads = None);
+                // A refused clone had displaced its original.
+                let id_of = |master: &Member| master.identity.log.map(|log| log.member);
+                gossip.members().iter().filter(|live| id_of(live) == id_of(&member)).for_each(|live| self.add(live));
             }
             Some(MemberEvent::ClockSkew { .. } | MemberEvent::Stranger { .. }) => {}
         };
@@ -58,7 +62,13 @@ impl Directory {
     pub(super) fn add(&self, found: &Member) {
         let facts = &found.identity;
         let Some(LogAddress { member, address }) = facts.log else { return };
-        let known = KnownMaster { node_id: facts.node_id.clone(), address, http: facts.http, leads: facts.leads };
+        let known = KnownMaster {
+            node_id: facts.node_id.clone(),
+            address,
+            http: facts.http,
+            rpc: facts.rpc,
+            leads: facts.leads,
+        };
         let mut masters = self.lock();
         // Whoever has another data folder now is another member.
         masters.retain(|other, known| *other == member || known.node_id != facts.node_id);

@@ -1,20 +1,21 @@
 //! The health of each master. Every master polls every other, so each can report it even without a leader.
 
 use crate::raft::MemberId;
+use quipu_master_store::record::default_at_end;
+use quipu_spec::ids::NodeId;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use uuid::Uuid;
 
 /// How often the others are asked.
 pub const PERIOD: Duration = Duration::from_millis(500);
-/// A master that has not answered for this long is away.
+/// A master that has not answered for this long is unreachable.
 pub const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// Half of the difference of clocks at which gossip refuses a node, so that workers would not find it.
-const SKEW_MAX_MS: u64 = 30_000;
 
-/// What a master says of itself. Later versions add members at the end, which earlier ones do not read.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// A master's report on itself. Later versions append fields, which earlier ones ignore.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct MasterHealth {
     pub version: String,
     /// As [`FEATURE_LEVEL`](quipu_master_store::wire::FEATURE_LEVEL).
@@ -24,39 +25,124 @@ pub struct MasterHealth {
     pub missing: u64,
     /// Why it should not lead.
     pub trouble: Option<String>,
+    /// Release 4b189849 does not send it.
+    #[serde(deserialize_with = "default_at_end")]
+    pub replica: Option<ReplicaReport>,
 }
 
-/// The last answers of the others.
+/// The state of a master's copy of the log.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ReplicaReport {
+    pub node_id: Option<NodeId>,
+    /// Identifies this start of the process.
+    pub boot: Uuid,
+    pub uptime_ms: u64,
+    /// As [`Vitals::promises`](crate::raft::vitals::Vitals::promises).
+    pub promises: u64,
+    /// Whether it has caught up with a leader since its start.
+    pub is_current: bool,
+    pub applied: Option<u64>,
+    /// The term in which it is the Raft leader and a quorum answers it.
+    pub leads: Option<u64>,
+    /// Empty if it belongs to no log.
+    pub members: BTreeSet<MemberId>,
+    /// Whether its store has applied a command, so that another state cannot replace it.
+    pub has_commands: bool,
+    /// Whether its store has ever held a job, schedule, token or function.
+    pub is_used: bool,
+    /// While it waits to found a log: the masters that it sees, including itself.
+    pub candidates: BTreeSet<MemberId>,
+    pub witnessed: BTreeMap<MemberId, Witnessed>,
+}
+
+/// The promises that another master has reported.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Witnessed {
+    boot: Uuid,
+    /// In the process `boot`.
+    latest: u64,
+    /// The most in earlier processes, until `boot` has caught up.
+    earlier: u64,
+}
+
+impl Witnessed {
+    pub(crate) fn after(self, report: &ReplicaReport) -> Self {
+        let earlier = if report.is_current { 0 } else { self.before(report.boot) };
+        Self { boot: report.boot, latest: report.promises, earlier }
+    }
+
+    /// Returns the promises that the master had made before the process `boot` started.
+    pub fn before(self, boot: Uuid) -> u64 {
+        if self.boot == boot { self.earlier } else { self.earlier.max(self.latest) }
+    }
+}
+
+/// The last report of a reachable master.
+#[derive(Clone, Debug)]
+pub struct PeerHealth {
+    pub member: MemberId,
+    pub age: Duration,
+    pub health: MasterHealth,
+}
+
+struct Heard {
+    at: Instant,
+    health: MasterHealth,
+    witnessed: Witnessed,
+}
+
+/// The last reports of the others.
 #[derive(Default)]
-pub struct HealthTable(Mutex<BTreeMap<MemberId, (Instant, MasterHealth)>>);
+pub struct HealthTable(Mutex<BTreeMap<MemberId, Heard>>);
 
 impl HealthTable {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<MemberId, (Instant, MasterHealth)>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<MemberId, Heard>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn heard(&self, member: MemberId, health: MasterHealth) {
-        self.lock().insert(member, (Instant::now(), health));
+        let mut table = self.lock();
+        let before = table.get(&member).map(|heard| heard.witnessed).unwrap_or_default();
+        let witnessed = health.replica.as_ref().map_or(before, |report| before.after(report));
+        table.insert(member, Heard { at: Instant::now(), health, witnessed });
     }
 
     pub fn retain(&self, belongs: impl Fn(MemberId) -> bool) {
         self.lock().retain(|member, _| belongs(*member));
     }
 
-    /// None for a master that is away.
+    /// `None` for a master that is unreachable.
     pub fn get(&self, member: MemberId) -> Option<MasterHealth> {
-        self.lock().get(&member).filter(|(at, _)| at.elapsed() < SILENCE_MAX).map(|(_, health)| health.clone())
+        self.lock().get(&member).filter(|heard| heard.at.elapsed() < SILENCE_MAX).map(|heard| heard.health.clone())
     }
 
-    /// The lowest of all that have ever answered: one that is away may come back as it was.
+    pub fn reachable(&self) -> Vec<PeerHealth> {
+        let peer = |(member, heard): (&MemberId, &Heard)| PeerHealth {
+            member: *member,
+            age: heard.at.elapsed(),
+            health: heard.health.clone(),
+        };
+        self.lock().iter().map(peer).filter(|peer| peer.age < SILENCE_MAX).collect()
+    }
+
+    pub fn witnessed(&self) -> BTreeMap<MemberId, Witnessed> {
+        self.lock().iter().map(|(member, heard)| (*member, heard.witnessed)).collect()
+    }
+
+    /// The lowest of all that have ever answered: an unreachable master may return with its old version.
     pub fn feature_level(&self) -> Option<u32> {
-        self.lock().values().map(|(_, health)| health.feature_level).min()
+        self.lock().values().map(|heard| heard.health.feature_level).min()
     }
+}
 
-    /// Whether a clock differs from those of all others, of which there are two at least.
-    pub fn is_clock_off(&self, now_ms: u64) -> bool {
-        let others = self.lock();
-        let up = || others.values().filter(|(at, _)| at.elapsed() < SILENCE_MAX);
-        up().count() >= 2 && up().all(|(_, health)| health.now_ms.abs_diff(now_ms) > SKEW_MAX_MS)
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_of_an_older_version_decodes() {
+        let old = postcard::to_stdvec(&("0.1.0", 4_u32, 5_u64, 0_u64, None::<String>)).unwrap();
+        let health: MasterHealth = postcard::from_bytes(&old).unwrap();
+        assert_eq!((health.now_ms, health.replica.is_none()), (5, true));
     }
 }

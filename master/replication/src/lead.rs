@@ -5,7 +5,7 @@ use super::members::Members;
 use crate::raft::{MemberId, Types};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant, RaftMetrics, ServerState};
-use quipu_master_core::leadership::Lead;
+use quipu_master_core::leadership::{Lead, ReplicaState};
 use quipu_net::membership::GossipHandle;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +26,20 @@ struct LogView {
     has_lease: bool,
     /// Whether this master has a vote. Otherwise it may not hear of a new leader.
     votes: bool,
+}
+
+/// Holds back a new log until the expected number of masters vote, so that no job is acknowledged with one copy.
+pub struct Forming {
+    pub expected: u16,
+    /// Whether the log is founded with an existing store by this process.
+    pub has_own_store: bool,
+}
+
+impl Forming {
+    fn is_over(&self, members: &Members) -> bool {
+        let has_led = !self.has_own_store && members.repair.replicas.local.store.has_jobs().unwrap_or(true);
+        has_led || members.raft().voter_ids().count() >= usize::from(self.expected)
+    }
 }
 
 impl LogView {
@@ -63,20 +77,28 @@ impl LogView {
 pub async fn follow(
     members: Arc<Members>,
     lease: Duration,
-    directory: Directory,
+    mut forming: Option<Forming>,
     gossip: GossipHandle,
-    lead: watch::Sender<Lead>,
+    (lead, replica): (watch::Sender<Lead>, watch::Sender<ReplicaState>),
 ) -> String {
     let (metrics, mut votes) = (members.raft().metrics(), members.raft().server_metrics());
     let store = &members.repair.replicas.local.store;
     let mut announced = None;
     loop {
-        let (now, has_store, stopped) = {
+        let (mut view, stopped) = {
             let metrics = metrics.borrow_watched();
             let view = LogView::of(&metrics, lease, members.leader_silence());
-            (view.lead(&directory), view.votes, metrics.running_state.as_ref().err().map(ToString::to_string))
+            (view, metrics.running_state.as_ref().err().map(ToString::to_string))
         };
-        let now = if stopped.is_some() { Lead::Nobody } else { now };
+        let (has_store, is_hung) = (view.votes, members.log().vitals.is_disk_hung());
+        let fitness = members.assess((view.has_lease && !is_hung).then_some(view.term));
+        replica.send_if_modified(|state| std::mem::replace(state, fitness.state()) != fitness.state());
+        view.has_lease &= fitness.may_lead();
+        if is_hung || fitness.state() == ReplicaState::Removed {
+            (view.leader, view.votes) = (None, false);
+        }
+        forming.take_if(|forming| forming.is_over(&members));
+        let now = if stopped.is_some() || forming.is_some() { Lead::Nobody } else { view.lead(&members.directory) };
         let term = now.term();
         let is_new = lead.send_if_modified(|before| {
             let is_new = *before != now;
@@ -141,7 +163,7 @@ mod tests {
 
     fn elsewhere(member: MemberId) -> Lead {
         let Identity { node_id, http, .. } = master(member, None).identity;
-        Lead::Elsewhere(Leader { node_id, http: http.expect("it has one") })
+        Lead::Elsewhere(Leader { node_id, http: http.expect("it has one"), rpc: None })
     }
 
     #[test]

@@ -10,15 +10,19 @@
 //!
 //! openraft decides leadership and membership; [`members`] asks it for changes. Everything that only a leader does
 //! follows [`Leadership`], which [`lead`] keeps up to date. Outputs and uploads are not in the log: [`replicas`] copies
-//! them, and [`repair`] ensures that every master has them. [`health`] tracks the health of each master.
+//! them, and [`repair`] ensures that every master has them. [`bootstrap`] founds or joins a log. [`monitor`] exchanges
+//! [`health`] reports, from which [`fitness`] decides whether this master may vote and lead.
 //!
 //! The meaning of commands belongs in `quipu-master-store`, not here.
 
+pub mod bootstrap;
 pub mod directory;
+pub mod fitness;
 pub mod health;
 pub mod lead;
 pub mod members;
 pub mod metrics;
+pub mod monitor;
 pub mod network;
 pub mod port;
 pub mod raft;
@@ -28,12 +32,14 @@ pub mod replicas;
 mod tests;
 
 use crate::raft::LogMember;
+use crate::raft::vitals::Vitals;
 use directory::{Directory, entry};
-use members::{Candidate, Members, join, votes};
+use lead::Forming;
+use members::{Candidate, Members, votes};
 use network::{LogNetwork, PROTOCOL};
 use port::LogPort;
 use quipu_master_core::jobs::entry::JobTable;
-use quipu_master_core::leadership::{Lead, Leadership};
+use quipu_master_core::leadership::{Lead, Leadership, ReplicaState};
 use quipu_master_store::StoreError;
 use quipu_net::link::{LinkError, MasterChannel};
 use quipu_net::membership::{GossipHandle, LogAddress, Membership};
@@ -51,13 +57,23 @@ use tokio::time::{sleep, timeout};
 /// How long a master that stops waits for another one to lead.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(2);
 
+/// What a master does if its data directory belongs to no log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bootstrap {
+    /// Founds a log, with the jobs that it has.
+    Found,
+    /// Joins an existing log.
+    Join,
+    /// Joins an existing log, or founds one when this many masters have none.
+    Expect(u16),
+}
+
 /// For a master that shares its job log.
 #[derive(Clone, Debug)]
 pub struct PeersConfig {
     /// The address for the other masters; port 0 picks a free one.
     pub bind: SocketAddr,
-    /// Whether it joins others, unless it belongs to them already. Otherwise it begins a log, with the jobs that it has.
-    pub join: bool,
+    pub bootstrap: Bootstrap,
     /// This and the following are as in the section `master` of the configuration.
     pub standby: bool,
     pub replace: Option<NodeId>,
@@ -74,11 +90,24 @@ pub enum PeersError {
     Store(#[from] StoreError),
     #[error("listen for other masters on {address}: {source}")]
     Listen { address: SocketAddr, source: std::io::Error },
+    #[error(transparent)]
+    Ended(#[from] LogEnd),
+}
+
+/// Why a master stops taking part in a log.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum LogEnd {
+    #[error("this master no longer takes part in the job log: {0}")]
+    Failed(String),
+    #[error("this master has a store of its own, and can't join another job log with it")]
+    HasStore,
+    #[error("master {0} has the job log of this cluster, and this master had founded another one")]
+    GaveWay(NodeId),
     #[error(
-        "this master already has jobs, and can't join another cluster with them; give it an empty data directory \
-         (--data-dir), or start it without --join"
+        "this data directory is a copy of that of master {0}, which is running; give this master a new data directory \
+         (--data-dir), and it receives all data from the others"
     )]
-    HasJobs,
+    Cloned(NodeId),
 }
 
 /// The means of a master to reach the others, before it opens its store.
@@ -89,6 +118,7 @@ pub struct LogPeers {
     channel: MasterChannel,
     directory: Directory,
     pub network: LogNetwork,
+    pub vitals: Arc<Vitals>,
 }
 
 impl LogPeers {
@@ -98,8 +128,9 @@ impl LogPeers {
         let (listener, address) = LogPort::bind(config.bind).map_err(failed)?;
         let channel = MasterChannel::new(Arc::clone(trust), PROTOCOL).map_err(LinkError::from)?;
         let directory = Directory::default();
-        let network = LogNetwork::new(channel.clone(), directory.clone());
-        Ok(Self { config, listener, address, channel, directory, network })
+        let vitals = Arc::new(Vitals::new(Duration::from_millis(config.election_ms)));
+        let network = LogNetwork::new(channel.clone(), directory.clone(), Arc::clone(&vitals));
+        Ok(Self { config, listener, address, channel, directory, network, vitals })
     }
 
     /// Answers the others from now on, and begins a log where there is none to go on with or to join.
@@ -111,43 +142,51 @@ impl LogPeers {
         jobs: Arc<JobTable>,
         notes: RepairNotes,
     ) -> Result<SharedLog, PeersError> {
-        let Self { config, listener, address, channel, directory, network } = self;
+        let Self { config, listener, address, channel, directory, network, .. } = self;
         let store = Arc::clone(&local.store);
-        let replicas = Arc::new(Replicas { local, log: member.clone(), network: network.clone() });
+        let replicas = Arc::new(Replicas { local, log: member.clone(), network });
         store.keep_replicas_with(Arc::<Replicas>::downgrade(&replicas));
-        let members = Arc::new(Members::new(Arc::new(Repair::new(replicas, jobs, notes)), directory.clone()));
-        let failed = |source| PeersError::Listen { address, source };
-        let port = LogPort::serve(listener, channel, Arc::clone(&members)).map_err(failed)?;
+        let expects = if let Bootstrap::Expect(count) = config.bootstrap { Some(count) } else { None };
         let me = Candidate {
             member: member.id,
             node_id: node_id.clone(),
             address,
             standby: config.standby,
             replaces: config.replace.clone(),
+            expects,
         };
-        // What the log says of its members is there with its first answer.
+        // The metrics have the members of the log once Raft has answered a request.
         member.raft.is_initialized().await.map_err(|error| StoreError::Stopped(error.to_string()))?;
-        let is_removed = members.belongs() && !members.list().iter().any(|master| master.member == member.id);
-        if !config.join && members.is_founding() {
+        let members = Arc::new(Members::new(Arc::new(Repair::new(replicas, jobs, notes)), directory, me.clone()));
+        let state = members.assess(None).state();
+        let failed = |source| PeersError::Listen { address, source };
+        let port = LogPort::serve(listener, channel, Arc::clone(&members)).map_err(failed)?;
+        if let Some(original) = members.original().await {
+            return Err(LogEnd::Cloned(original).into());
+        }
+        let has_own_store = !members.belongs() && store.has_jobs()?;
+        let founds = match config.bootstrap {
+            Bootstrap::Found => true,
+            Bootstrap::Join if has_own_store => return Err(LogEnd::HasStore.into()),
+            Bootstrap::Join => false,
+            // It resumes an interrupted founding.
+            Bootstrap::Expect(_) => members.belongs(),
+        };
+        if founds && members.is_founding() {
             member.found(&entry(node_id, address).addr).await?;
-        } else if config.join && !members.belongs() && store.has_jobs()? {
-            return Err(PeersError::HasJobs);
         }
         let (lead, leads) = watch::channel(Lead::Nobody);
-        let (ended, end) = watch::channel(None);
         Ok(SharedLog {
             members,
             me,
-            joins: config.join && !is_removed && !votes(&member),
-            is_removed,
+            joins: config.bootstrap != Bootstrap::Found && state != ReplicaState::Removed && !votes(&member),
+            has_own_store,
             config,
             member,
-            directory,
-            network,
             lead,
             leadership: Leadership::following(leads),
-            ended: Arc::new(ended),
-            end,
+            replica: watch::Sender::new(state),
+            end: watch::Sender::new(None),
             _port: port,
         })
     }
@@ -158,21 +197,28 @@ pub struct SharedLog {
     member: LogMember,
     pub members: Arc<Members>,
     me: Candidate,
-    /// Whether it has to ask the others to take it in.
+    /// Whether it has to found a log, or ask the others to take it in.
     joins: bool,
-    /// Whether somebody has taken it out of the log.
-    is_removed: bool,
+    /// Whether it started with a store that belongs to no log.
+    has_own_store: bool,
     config: PeersConfig,
-    directory: Directory,
-    network: LogNetwork,
     lead: watch::Sender<Lead>,
     pub leadership: Leadership,
-    ended: Arc<watch::Sender<Option<String>>>,
-    end: watch::Receiver<Option<String>>,
+    replica: watch::Sender<ReplicaState>,
+    end: watch::Sender<Option<LogEnd>>,
     _port: LogPort,
 }
 
 impl SharedLog {
+    pub fn replica(&self) -> watch::Receiver<ReplicaState> {
+        self.replica.subscribe()
+    }
+
+    /// Whether other masters belong to its log.
+    pub fn has_peers(&self) -> bool {
+        !self.member.others().is_empty()
+    }
+
     pub fn address(&self) -> LogAddress {
         LogAddress { member: self.me.member, address: self.me.address }
     }
@@ -189,37 +235,39 @@ impl SharedLog {
 
     /// Follows the log and gossip, and joins the others where that is wanted.
     pub fn follow(&self, gossip: &GossipHandle) -> Vec<JoinHandle<()>> {
-        let (lead, ended) = (self.lead.clone(), Arc::clone(&self.ended));
         // Gossip has made it an address that others reach.
         let address = gossip.me().identity.log.map_or(self.me.address, |log| log.address);
         let (me, repair) = (Candidate { address, ..self.me.clone() }, &self.members.repair);
-        let followed =
-            lead::follow(Arc::clone(&self.members), self.election() * 2, self.directory.clone(), gossip.clone(), lead);
-        let mut tasks = vec![
-            tokio::spawn(Arc::clone(&self.members).watch(me.clone())),
+        let (members, lease) = (Arc::clone(&self.members), self.election() * 2);
+        let forming = me.expects.map(|expected| Forming { expected, has_own_store: self.has_own_store });
+        let senders = (self.lead.clone(), self.replica.clone());
+        let followed = lead::follow(Arc::clone(&members), lease, forming, gossip.clone(), senders);
+        let (candidate, joins, view) = (me.clone(), self.joins, gossip.clone());
+        let taken_part = async move {
+            let entered = if joins { bootstrap::enter(&members, &view, &candidate).await } else { Ok(()) };
+            match entered {
+                Ok(()) => bootstrap::displaced(&members, &view).await,
+                Err(end) => end,
+            }
+        };
+        vec![
+            tokio::spawn(Arc::clone(&self.members).watch(me)),
             tokio::spawn(Arc::clone(repair).run(self.leadership.clone())),
             tokio::spawn(Arc::clone(repair).scrub(Duration::from_millis(self.config.scrub_ms))),
-            tokio::spawn(self.directory.clone().follow(gossip.clone())),
-            tokio::spawn(async move {
-                let why = followed.await;
-                ended.send_replace(Some(why));
-            }),
-        ];
-        if self.joins {
-            let (member, network, directory) = (self.member.clone(), self.network.clone(), self.directory.clone());
-            tasks.push(tokio::spawn(async move { join(&member, &network, &directory, &me).await }));
-        } else if self.is_removed {
-            tracing::error!(
-                "this master was removed from the cluster, and only forwards client requests; stop it, or let it join \
-                 again with an empty data directory"
-            );
-        }
-        tasks
+            tokio::spawn(self.members.directory.clone().follow(gossip.clone())),
+            self.end_with(async move { LogEnd::Failed(followed.await) }),
+            self.end_with(taken_part),
+        ]
     }
 
-    /// Waits until this master has a vote, and somebody leads; only where it was to join others.
+    fn end_with(&self, reason: impl Future<Output = LogEnd> + Send + 'static) -> JoinHandle<()> {
+        let end = self.end.clone();
+        tokio::spawn(async move { drop(end.send_replace(Some(reason.await))) })
+    }
+
+    /// Waits until this master is a member and knows the leader. A founder without `--expect` does not wait.
     pub async fn joined(&self) {
-        if !self.config.join {
+        if self.config.bootstrap == Bootstrap::Found {
             return;
         }
         let mut leadership = self.leadership.clone();
@@ -240,13 +288,14 @@ impl SharedLog {
         }
     }
 
-    /// Resolves with the reason when the log has stopped; never where there is none.
-    pub async fn ended(log: Option<&Self>) -> String {
-        let Some(log) = log else { return std::future::pending().await };
-        let mut end = log.end.clone();
-        match end.wait_for(Option::is_some).await {
-            Ok(why) => why.clone().unwrap_or_default(),
-            Err(_) => std::future::pending().await,
+    /// Resolves with the reason when this master stops taking part in the log; never if there is none.
+    pub async fn ended(log: Option<&Self>) -> LogEnd {
+        if let Some(log) = log {
+            let end = log.end.subscribe().wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
+            if let Some(end) = end {
+                return end;
+            }
         }
+        std::future::pending().await
     }
 }

@@ -2,19 +2,18 @@
 //! only on request, however long it is unreachable.
 
 use super::directory::{Directory, entry, read_entry};
-use super::health::{self, HealthTable, MasterHealth};
-use super::network::{LogCall, LogNetwork, LogPeer};
+use super::monitor::Monitor;
+use super::network::{LogCall, LogPeer};
 use super::repair::Repair;
 use crate::raft::{LogMember, MemberId, Raft};
 use async_trait::async_trait;
-use futures_util::future::join_all;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use quipu_api::service::MasterChange;
 use quipu_api::service::{Code, MasterView, ServiceError};
 use quipu_master_core::service::MasterGroup;
-use quipu_master_store::sequencer::unix_ms;
-use quipu_master_store::wire::FEATURE_LEVEL;
+use quipu_master_store::record::default_at_end;
+use quipu_node::config::MASTERS_MAX;
 use quipu_spec::ids::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,16 +22,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use tokio::time::{sleep, timeout};
 
-/// Masters of a log at most: each more makes every decision slower, and five outlive two deaths at once.
-pub const MASTERS_MAX: usize = 7;
 /// How long a new master may take to get the state, before it asks again.
-const JOIN_PATIENCE: Duration = Duration::from_secs(600);
+pub(crate) const JOIN_PATIENCE: Duration = Duration::from_secs(600);
 /// How long another master may take to lead, once it was asked to.
 const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
-/// Pause before it asks again.
-const JOIN_PAUSE: Duration = Duration::from_millis(200);
 
 /// A master that wants to take part.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -44,6 +38,9 @@ pub struct Candidate {
     pub standby: bool,
     /// The master whose place it takes.
     pub replaces: Option<NodeId>,
+    /// The number of masters that it expects. If set, it takes the place of its former self.
+    #[serde(deserialize_with = "default_at_end")]
+    pub expects: Option<u16>,
 }
 
 /// Why a change was not made.
@@ -60,6 +57,10 @@ pub enum ChangeError {
     NameTaken(String),
     #[error("{0} is the only master that votes; stop it instead")]
     Last(String),
+    #[error("a master called {0} is running; stop it, or give this one another --node-id")]
+    NameInUse(String),
+    #[error("{0} can't lead: {1}")]
+    Unfit(String, String),
     #[error("{0} does not vote yet, and can't lead")]
     NoVoter(String),
     #[error("{0} is unreachable; see `quipu master status`")]
@@ -79,6 +80,8 @@ impl From<ChangeError> for ServiceError {
             ChangeError::Unknown(_) => Self::new(Code::UnknownNode, message),
             ChangeError::Full
             | ChangeError::NameTaken(_)
+            | ChangeError::NameInUse(_)
+            | ChangeError::Unfit(..)
             | ChangeError::Away(_)
             | ChangeError::NoQuorum
             | ChangeError::Behind(..)
@@ -133,9 +136,9 @@ pub struct ListedMaster {
 /// Changes who belongs to the log; only the leader can.
 pub struct Members {
     log: LogMember,
-    directory: Directory,
+    pub(crate) directory: Directory,
     pub repair: Arc<Repair>,
-    health: HealthTable,
+    pub(crate) monitor: Monitor,
     /// When a leader last sent entries or a heartbeat.
     leader_heard_at: Mutex<Option<Instant>>,
     /// One change at a time: the next one needs the decision about the last.
@@ -143,9 +146,10 @@ pub struct Members {
 }
 
 impl Members {
-    pub fn new(repair: Arc<Repair>, directory: Directory) -> Self {
-        let (health, leader_heard_at, changing) = Default::default();
-        Self { log: repair.replicas.log.clone(), directory, repair, health, leader_heard_at, changing }
+    pub fn new(repair: Arc<Repair>, directory: Directory, me: Candidate) -> Self {
+        let (leader_heard_at, changing) = Default::default();
+        let monitor = Monitor::new(me, &repair.replicas.log);
+        Self { log: repair.replicas.log.clone(), directory, repair, monitor, leader_heard_at, changing }
     }
 
     pub fn heard_leader(&self) {
@@ -186,8 +190,11 @@ impl Members {
         if same.iter().any(|master| master.votes) {
             return Ok(());
         }
-        let replaced =
-            new.replaces.as_ref().map(|name| find(&others, name.as_str())).transpose()?.map(|old| old.member);
+        let replaced = match (&new.replaces, new.expects) {
+            (Some(name), _) => Some(find(&others, name.as_str())?.member),
+            (None, Some(expected)) => self.former_self(&new, expected, &others).await?,
+            (None, None) => None,
+        };
         // Its disk was swapped: beside its dead self it would be one more vote to win, and none more to count on.
         if replaced.is_none() && others.iter().any(|old| old.votes && old.name == new.node_id.as_str()) {
             return Err(ChangeError::NameTaken(new.node_id.to_string()));
@@ -204,6 +211,38 @@ impl Members {
             true => Ok(()),
             false => self.promote(new.member, new.node_id.as_str(), replaced).await,
         }
+    }
+
+    /// Returns the voter whose place a master with an empty directory takes: the one with its name, or else, if the log is
+    /// complete, the one that had its address. Removes learners that earlier attempts have left.
+    async fn former_self(
+        &self,
+        new: &Candidate,
+        expected: u16,
+        others: &[ListedMaster],
+    ) -> Result<Option<MemberId>, ChangeError> {
+        let mut former = None;
+        for old in others.iter().filter(|old| old.name == new.node_id.as_str()) {
+            if self.ask_health(old.member).await {
+                return Err(ChangeError::NameInUse(old.name.clone()));
+            }
+            if old.votes {
+                former = Some(old.member);
+            } else {
+                let _one = self.changing.lock().await;
+                let change = ChangeMembers::RemoveNodes(BTreeSet::from([old.member]));
+                self.raft().change_membership(change, false).await.map_err(refused)?;
+            }
+        }
+        let voters: Vec<&ListedMaster> = others.iter().filter(|old| old.votes).collect();
+        if former.is_none()
+            && voters.len() >= usize::from(expected)
+            && let Some(old) = voters.iter().find(|old| old.address == Some(new.address))
+            && !self.ask_health(old.member).await
+        {
+            return Ok(Some(old.member));
+        }
+        Ok(former)
     }
 
     /// Gives a vote to a master that stands by.
@@ -244,7 +283,7 @@ impl Members {
         self.repair.pass().await
     }
 
-    fn peer(&self, member: MemberId, call: LogCall) -> LogPeer {
+    pub(crate) fn peer(&self, member: MemberId, call: LogCall) -> LogPeer {
         self.repair.replicas.network.member(&self.log, member, call)
     }
 
@@ -299,6 +338,9 @@ impl Members {
         if !self.ask_health(next.member).await {
             return Err(ChangeError::Away(next.name.clone()));
         }
+        if let Some(trouble) = self.monitor.health.get(next.member).and_then(|health| health.trouble) {
+            return Err(ChangeError::Unfit(next.name.clone(), trouble));
+        }
         self.raft().trigger().transfer_leader(next.member).await.map_err(refused)?;
         let led = self.raft().wait(Some(TRANSFER_PATIENCE)).current_leader(next.member, "the next leader").await;
         led.map(drop).map_err(|_| refused(format!("{} has not been elected", next.name)))
@@ -308,66 +350,21 @@ impl Members {
     pub async fn hand_over(&self) -> Result<(), ChangeError> {
         let mut others = self.list();
         others.retain(|master| {
-            master.votes && self.health.get(master.member).is_some_and(|health| health.trouble.is_none())
+            master.votes && self.monitor.health.get(master.member).is_some_and(|health| health.trouble.is_none())
         });
         others.sort_by_key(|master| master.has);
         while let Some(next) = others.pop() {
             match self.transfer_to(&next).await {
-                Err(ChangeError::Away(_)) => {}
+                Err(ChangeError::Away(_) | ChangeError::Unfit(..)) => {}
                 done => return done,
             }
         }
         Err(ChangeError::NoQuorum)
     }
 
-    pub fn own_health(&self) -> MasterHealth {
-        let now_ms = unix_ms();
-        let trouble = if self.repair.replicas.local.ledger.disk().promise(0, 0).is_err() {
-            Some("its disk has no space for results (limits.disk_free_min_bytes)")
-        } else {
-            self.health.is_clock_off(now_ms).then_some("its clock differs from those of the others")
-        };
-        MasterHealth {
-            version: env!("CARGO_PKG_VERSION").into(),
-            feature_level: FEATURE_LEVEL,
-            now_ms,
-            missing: self.repair.missing(),
-            trouble: trouble.map(Into::into),
-        }
-    }
-
-    /// Asks a master how it is; false without an answer.
-    async fn ask_health(&self, member: MemberId) -> bool {
-        if member == self.me() {
-            return true;
-        }
-        let answer = self.peer(member, LogCall::Health).call(LogCall::Health, &(), health::SILENCE_MAX / 3).await;
-        answer.map(|health| self.health.heard(member, health)).is_ok()
-    }
-
-    /// Follows how the others are until it is aborted. A leader that is not well hands over.
-    pub async fn watch(self: Arc<Self>, me: Candidate) {
-        loop {
-            let others = self.log.others();
-            join_all(others.iter().map(|member| self.ask_health(*member))).await;
-            self.health.retain(|member| others.contains(&member));
-            self.repair.replicas.local.store.limit_features(self.health.feature_level().unwrap_or(FEATURE_LEVEL));
-            if self.log.leading_term().is_some() {
-                if let Some(trouble) = self.own_health().trouble
-                    && self.hand_over().await.is_ok()
-                {
-                    tracing::warn!(trouble, "this master has transferred leadership");
-                }
-                // What is not decided in time is tried again.
-                let _ = timeout(health::PERIOD, self.update_members(&me)).await;
-            }
-            sleep(health::PERIOD).await;
-        }
-    }
-
     /// Writes down the names and addresses that masters were started with last. Also completes a change that the last
     /// leader has left half done, during which both the old and the new voters have to agree.
-    async fn update_members(&self, me: &Candidate) -> Result<(), ChangeError> {
+    pub(crate) async fn update_members(&self, me: &Candidate) -> Result<(), ChangeError> {
         let _one = self.changing.try_lock().map_err(refused)?;
         let members = self.log.members();
         let mut changed = BTreeMap::new();
@@ -384,34 +381,6 @@ impl Members {
             _ => ChangeMembers::SetNodes(changed),
         };
         self.raft().change_membership(change, false).await.map(drop).map_err(refused)
-    }
-
-    /// The masters for clients.
-    pub fn views(&self) -> Vec<MasterView> {
-        let masters = self.list();
-        let health = |member| if member == self.me() { Some(self.own_health()) } else { self.health.get(member) };
-        let up: BTreeSet<MemberId> =
-            masters.iter().map(|master| master.member).filter(|member| health(*member).is_some()).collect();
-        let leader = self.raft().metrics().borrow_watched().current_leader;
-        let leader = leader.filter(|leader| up.contains(leader) && self.log.is_quorum(&up));
-        let last = masters.iter().filter_map(|master| master.has).max().filter(|_| leader == Some(self.me()));
-        let view = |master: ListedMaster| {
-            let health = health(master.member);
-            MasterView {
-                leader: leader == Some(master.member),
-                up: health.is_some(),
-                id: master.name,
-                address: master.address.map(|address| address.to_string()),
-                votes: master.votes,
-                behind: last.zip(master.has).map(|(last, has)| last - has),
-                missing: health.as_ref().map(|health| health.missing),
-                version: health.as_ref().map(|health| health.version.clone()),
-                trouble: health.and_then(|health| health.trouble),
-            }
-        };
-        let mut views: Vec<MasterView> = masters.into_iter().map(view).collect();
-        views.sort_by(|a, b| a.id.cmp(&b.id));
-        views
     }
 
     pub fn list(&self) -> Vec<ListedMaster> {
@@ -448,24 +417,5 @@ impl Candidate {
     /// Whether it has become what it wants to be.
     pub fn is_taken_in(&self, log: &LogMember) -> bool {
         votes(log) || self.standby && log.members().membership().get_node(&self.member).is_some()
-    }
-}
-
-/// Asks whoever leads to take this master in, until that is done.
-pub async fn join(log: &LogMember, network: &LogNetwork, directory: &Directory, me: &Candidate) {
-    let mut told = String::new();
-    while !me.is_taken_in(log) {
-        let asked = match directory.leading() {
-            Some((leader, _)) => network.ask::<()>(leader, LogCall::Join, me, JOIN_PATIENCE).await,
-            None => Err(io::Error::other("gossip knows no master that leads a log; is a --seed missing?")),
-        };
-        if let Err(error) = asked {
-            let problem = error.to_string();
-            if problem != told {
-                tracing::warn!(problem, "this master has not joined the others yet");
-                told = problem;
-            }
-        }
-        sleep(JOIN_PAUSE).await;
     }
 }

@@ -3,6 +3,7 @@
 
 use super::directory::{Directory, read_entry};
 use crate::raft::snapshot::{Outgoing, SnapshotData};
+use crate::raft::vitals::Vitals;
 use crate::raft::{LeaderId, LogMember, MemberId, Types, Vote};
 use axum::body::{Body, to_bytes};
 use bytes::Bytes;
@@ -96,19 +97,21 @@ type Slot = Arc<tokio::sync::Mutex<Option<SendRequest<Body>>>>;
 pub struct LogNetwork {
     channel: MasterChannel,
     directory: Directory,
+    vitals: Arc<Vitals>,
     slots: Arc<Mutex<BTreeMap<(MemberId, Purpose), Slot>>>,
 }
 
 impl LogNetwork {
-    pub fn new(channel: MasterChannel, directory: Directory) -> Self {
-        Self { channel, directory, slots: Arc::default() }
+    pub fn new(channel: MasterChannel, directory: Directory, vitals: Arc<Vitals>) -> Self {
+        Self { channel, directory, vitals, slots: Arc::default() }
     }
 
     fn peer(&self, member: MemberId, entry: Option<&BasicNode>, purpose: Purpose) -> LogPeer {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = Arc::clone(slots.entry((member, purpose)).or_default());
         let fallback = entry.and_then(read_entry).map(|(_, address)| address);
-        LogPeer { channel: self.channel.clone(), directory: self.directory.clone(), member, fallback, slot, purpose }
+        let (channel, directory, vitals) = (self.channel.clone(), self.directory.clone(), Arc::clone(&self.vitals));
+        LogPeer { channel, directory, vitals, member, fallback, slot, purpose }
     }
 
     /// A master of this log, over the connection for a call that is no message of the log.
@@ -156,6 +159,7 @@ impl RaftNetworkFactory<Types> for LogNetwork {
 pub struct LogPeer {
     channel: MasterChannel,
     directory: Directory,
+    vitals: Arc<Vitals>,
     member: MemberId,
     /// Where the log says that it is.
     fallback: Option<SocketAddr>,
@@ -196,6 +200,11 @@ impl LogPeer {
         let (status, answer) = (response.status(), Body::new(response.into_body()));
         let kind = match status {
             StatusCode::OK => return Ok(answer),
+            // Another master has this address now. The next request dials the member's current one.
+            StatusCode::MISDIRECTED_REQUEST => {
+                *self.slot.lock().await = None;
+                io::ErrorKind::Other
+            }
             StatusCode::GONE => io::ErrorKind::NotFound,
             _ => io::ErrorKind::Other,
         };
@@ -255,6 +264,10 @@ impl RaftNetworkV2<Types> for LogPeer {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        // Without heartbeats, the other masters elect a leader whose disk works.
+        if self.vitals.is_disk_hung() {
+            return Err(RPCError::Unreachable(Unreachable::new(&io::Error::other("this master's disk hangs"))));
+        }
         let patience = if request.entries.is_empty() { option.hard_ttl() } else { APPEND_PATIENCE };
         self.tell(LogCall::Append, &request, patience).await
     }

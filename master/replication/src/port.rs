@@ -175,6 +175,9 @@ async fn answer(members: &Members, request: Request<Incoming>) -> Result<Body, R
             let bytes = replicas.read(read(body).await?).await.map_err(failed)?;
             bytes.ok_or_else(|| Refused(StatusCode::GONE, "this master has no intact copy".into()))
         }
+        LogCall::Vote | LogCall::PreVote if !members.fitness().may_vote(members.log().vitals.uptime()) => {
+            Err(failed("this master's data directory may be an old copy, so it does not vote yet"))
+        }
         LogCall::Vote => reply(raft.vote(read(body).await?).await),
         LogCall::PreVote => reply(raft.pre_vote(read(body).await?).await),
         LogCall::TransferLeader => reply(raft.handle_transfer_leader(read(body).await?).await),

@@ -31,7 +31,8 @@ async fn start(folder: &Path, name: &str, join: bool) -> Result<Master, PeersErr
     let secret = ClusterSecret::from_bytes([7; 32]);
     let trust = NodeTrust::new(&secret, "test", name, &Pki::Derived, SystemTime::now()).expect("certificates");
     let (bind, election_ms) = ((Ipv4Addr::LOCALHOST, 0).into(), quipu_node::config::ELECTION_MS);
-    let config = PeersConfig { bind, join, standby: false, replace: None, election_ms, scrub_ms: 1_000 };
+    let bootstrap = if join { Bootstrap::Join } else { Bootstrap::Found };
+    let config = PeersConfig { bind, bootstrap, standby: false, replace: None, election_ms, scrub_ms: 1_000 };
     let peers = LogPeers::bind(config, &Arc::new(trust))?;
     let (store, member) = LogMember::start(folder, peers.network.clone(), Arc::new(|_| {}))?;
     let (store, layout) = (Arc::new(store), Layout::new(folder));
@@ -63,8 +64,13 @@ impl Master {
     }
 
     async fn join(&self, leader: &Self) {
-        self.log.directory.add(&leader.gossiped(Some(1)));
-        let joined = join(&self.log.member, &self.log.network, &self.log.directory, &self.log.me);
+        self.log.members.directory.add(&leader.gossiped(Some(1)));
+        let joined = async {
+            while !self.log.me.is_taken_in(&self.log.member) {
+                let _ = bootstrap::ask_to_join(&self.log.members, leader.log.me.member, &self.log.me).await;
+                sleep(lead::PERIOD).await;
+            }
+        };
         timeout(LONG, joined).await.expect("it votes");
     }
 
@@ -136,7 +142,7 @@ async fn a_master_with_jobs_joins_nobody_and_one_of_several_does_not_go_on_alone
     let folder = tempfile::tempdir().expect("folder");
     lead(&open(folder.path()));
     let refused = start(folder.path(), "master-1", true).await.err().expect("refused").to_string();
-    assert!(refused.contains("--data-dir"), "{refused}");
+    assert!(refused.contains("a store of its own"), "{refused}");
     drop(start(folder.path(), "master-1", false).await.expect("starts"));
     let is_shared = || quipu_master_store::Opened::on_disk(folder.path()).expect("opens").is_shared().expect("read");
     assert!(is_shared());

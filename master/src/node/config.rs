@@ -6,7 +6,7 @@ use quipu_master_replication::PeersConfig;
 use quipu_master_server::http::HttpConfig;
 use quipu_net::link::LinkConfig;
 use quipu_net::membership::GossipConfig;
-use quipu_node::config::{LimitsConfig, NamespaceQuota, SchedulerSettings};
+use quipu_node::config::{LimitsConfig, NamespaceQuota, ScaleConfig, SchedulerSettings};
 use quipu_node::objects::ObjectStores;
 use quipu_spec::access::Namespace;
 use std::collections::BTreeMap;
@@ -25,6 +25,7 @@ pub struct MasterNodeConfig {
     /// These replace the limits in `http`.
     pub limits: LimitsConfig,
     pub scheduler: SchedulerSettings,
+    pub scale: ScaleConfig,
     pub namespaces: BTreeMap<Namespace, NamespaceQuota>,
     /// Functions that all formulas may call.
     pub functions: FunctionLibrary,

@@ -18,6 +18,7 @@ use quipu_master_core::metrics::cluster::{CertificateCollector, NodesCollector};
 use quipu_master_core::metrics::jobs::JobsCollector;
 use quipu_master_core::metrics::schedules::SchedulesCollector;
 use quipu_master_core::nodes::NodeTable;
+use quipu_master_core::scaling::{Autoscaler, ScaleCollector};
 use quipu_master_core::service::{MasterGroup, MasterService};
 use quipu_master_core::tree::{LeadersTree, MasterTree, NodeTree};
 use quipu_master_core::webhooks::{NoticeCollector, NoticeCounts, Notifier, WebhookHosts};
@@ -78,7 +79,8 @@ impl CoreStage {
             Some(_) => start_leaders_tree(args, leadership.clone()),
         };
 
-        let joined = Arc::new(JoinedWorkers::new(store, config.link.trust.fingerprint(), &config.limits));
+        let authority = config.link.trust.fingerprint();
+        let joined = Arc::new(JoinedWorkers::new(store, Arc::clone(&nodes), authority, &config.limits));
         let tuner = MasterTuner {
             http_limits: Live::new(config.limits.clone()),
             admission: opener.admission.clone(),
@@ -87,6 +89,7 @@ impl CoreStage {
             dispatcher: tree.dispatcher(),
         };
         let service = Arc::new(MasterService {
+            scaler: Autoscaler::new(config.scale, &tables.jobs, &nodes),
             dispatcher: tree.dispatcher(),
             jobs: tables.jobs,
             nodes,
@@ -158,6 +161,7 @@ fn register_collectors(service: &MasterService, log: Option<&SharedLog>, config:
     metrics.add(JobsCollector { jobs: Arc::clone(jobs), admission: opener.admission.clone() });
     metrics.add(MastersCollector(log.map(|log| Arc::downgrade(&log.members)).unwrap_or_default()));
     metrics.add(SchedulesCollector { jobs: Arc::clone(jobs) });
+    metrics.add(ScaleCollector(Arc::clone(&service.scaler)));
     metrics.add(NodesCollector { nodes: Arc::clone(nodes) });
     metrics.add(StoreCollector { store: Arc::downgrade(&opener.store), ledger: Arc::clone(&opener.ledger) });
     metrics.add(CertificateCollector { trust: Arc::clone(&config.link.trust) });
@@ -165,7 +169,12 @@ fn register_collectors(service: &MasterService, log: Option<&SharedLog>, config:
 
 fn relay_to_leader(log: &SharedLog, config: &MasterNodeConfig) -> Result<MasterPeers, LinkError> {
     let channel = MasterChannel::new(Arc::clone(&config.link.trust), http::PROTOCOL)?;
-    Ok(MasterPeers { leadership: log.leadership.clone(), channel, patience: log.election() * 3 })
+    Ok(MasterPeers {
+        leadership: log.leadership.clone(),
+        replica: log.replica(),
+        channel,
+        patience: log.election() * 3,
+    })
 }
 
 /// Returns the sender of webhooks, unless no host is allowed. Its metrics are registered in either case.

@@ -1,7 +1,7 @@
 //! Why a master fails to start, or stops by itself.
 
 use quipu_master_core::rivals::Rival;
-use quipu_master_replication::PeersError;
+use quipu_master_replication::{LogEnd, PeersError};
 use quipu_master_server::http::HttpError;
 use quipu_master_store::StoreError;
 use quipu_net::link::LinkError;
@@ -20,20 +20,33 @@ pub enum MasterNodeError {
     #[error("start the master's actors: {0}")]
     Spawn(#[from] ractor::SpawnErr),
     /// Two masters with separate stores would compete for the same workers.
-    #[error(
-        "master {0} already runs in this cluster, with a separate store. To join it, give this one an empty data \
-         directory and --join; to replace it, stop it first; to run a separate cluster, give this one another \
-         --cluster-id and no seed of that cluster"
-    )]
+    #[error("master {0} already runs in this cluster, with a separate store")]
     Rival(Rival),
+    /// A conflict with another store, and what this master's store holds; `None` if it was unused and has been removed.
+    #[error("{cause}. {}", advice(.contents.as_deref()))]
+    OtherStore { cause: Box<Self>, contents: Option<String> },
     #[error(transparent)]
     Peers(PeersError),
-    /// This master cannot follow the replicated log.
-    #[error("this master no longer takes part in the job log: {0}")]
-    LogEnded(String),
+    #[error(transparent)]
+    LogEnded(LogEnd),
     /// The supervisor has exhausted its restarts.
     #[error("the master's supervisor gave up; the log says why")]
     GaveUp,
+}
+
+fn advice(contents: Option<&str>) -> String {
+    let apart = "to run a separate cluster, give this master another --cluster-id and no seed of that cluster";
+    match contents {
+        None => format!(
+            "This master had no data, and has left none. To join, start it with --expect N, or with --join (and --replace \
+             NODE if it has lost its disk); {apart}"
+        ),
+        Some(contents) => format!(
+            "This master's data directory holds data that the other store lacks ({contents}); `quipu job list` shows the \
+             other's jobs. To keep this store, stop the other's masters first; to join them, keep this directory and \
+             give a new --data-dir with --expect N or --join; {apart}"
+        ),
+    }
 }
 
 impl From<PeersError> for MasterNodeError {
@@ -41,7 +54,8 @@ impl From<PeersError> for MasterNodeError {
         match error {
             PeersError::Link(error) => Self::Link(error),
             PeersError::Store(error) => Self::Store(error),
-            error => Self::Peers(error),
+            PeersError::Ended(end) => Self::LogEnded(end),
+            error @ PeersError::Listen { .. } => Self::Peers(error),
         }
     }
 }

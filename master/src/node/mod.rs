@@ -24,13 +24,42 @@ pub use tuner::MasterTuner;
 
 use self::core::CoreStage;
 use network::NetworkStage;
-use quipu_master_replication::SharedLog;
+use quipu_master_core::leadership::{Lead, ReplicaState};
+use quipu_master_replication::{LogEnd, SharedLog};
+use quipu_master_store::Store;
+use quipu_master_store::contents::DirectoryBefore;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use storage::StorageStage;
 
 /// A running master.
 pub struct MasterNode {
     running: NetworkStage,
+    directory: DataDirectory,
+}
+
+/// What is needed to clean up after a conflict with another store.
+struct DataDirectory {
+    before: DirectoryBefore,
+    store: Arc<Store>,
+}
+
+impl DataDirectory {
+    /// If the error is a conflict with another store, discards an unused store or describes a used one. The master must
+    /// have stopped.
+    fn explain(&self, error: MasterNodeError) -> MasterNodeError {
+        if !matches!(
+            error,
+            MasterNodeError::Rival(_) | MasterNodeError::LogEnded(LogEnd::HasStore | LogEnd::GaveWay(_))
+        ) {
+            return error;
+        }
+        let discarded = self.before.discard_unused(&self.store);
+        match discarded.and_then(|is_gone| (!is_gone).then(|| self.store.contents()).transpose()) {
+            Ok(contents) => MasterNodeError::OtherStore { cause: Box::new(error), contents },
+            Err(unreadable) => unreadable.into(),
+        }
+    }
 }
 
 impl MasterNode {
@@ -42,14 +71,26 @@ impl MasterNode {
         if let Ok(absolute) = std::path::absolute(&config.data_dir) {
             config.data_dir = absolute;
         }
+        let before = DirectoryBefore::read(&config.data_dir);
         let storage = StorageStage::open(&config)?;
-        let core = CoreStage::start(storage, &config).await?;
-        let running = NetworkStage::start(core, config).await?;
-        Ok(Self { running })
+        let directory = DataDirectory { before, store: Arc::clone(&storage.store) };
+        let started = async { NetworkStage::start(CoreStage::start(storage, &config).await?, config).await };
+        let running = started.await.map_err(|error| directory.explain(error))?;
+        Ok(Self { running, directory })
     }
 
     pub fn tuner(&self) -> MasterTuner {
         self.running.tuner.clone()
+    }
+
+    /// Returns a check of whether this master has caught up and knows a leader.
+    pub fn readiness(&self) -> impl Fn() -> bool + Send + Sync + use<> {
+        let followed = self.running.log.as_ref().map(|log| (log.leadership.clone(), log.replica()));
+        move || {
+            followed.as_ref().is_none_or(|(leadership, replica)| {
+                leadership.now() != Lead::Nobody && *replica.borrow() == ReplicaState::Current
+            })
+        }
     }
 
     pub fn http_addr(&self) -> SocketAddr {
@@ -64,10 +105,14 @@ impl MasterNode {
         self.running.gossip.local_addr()
     }
 
-    /// Waits until this master is a Raft member and knows the leader. A single master returns immediately.
-    pub async fn joined(&self) {
-        if let Some(log) = &self.running.log {
-            log.joined().await;
+    /// Waits until this master is a Raft member and knows the leader. A single master returns immediately. Returns false
+    /// if it cannot take part in the log; [`Self::run`] then fails with the reason.
+    pub async fn joined(&self) -> bool {
+        let Some(log) = &self.running.log else { return true };
+        tokio::select! {
+            biased;
+            () = log.joined() => true,
+            _ = SharedLog::ended(Some(log)) => false,
         }
     }
 
@@ -81,6 +126,6 @@ impl MasterNode {
             reason = SharedLog::ended(self.running.log.as_ref()) => Err(MasterNodeError::LogEnded(reason)),
         };
         self.running.stop().await;
-        outcome
+        outcome.map_err(|error| self.directory.explain(error))
     }
 }

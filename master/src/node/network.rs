@@ -7,7 +7,7 @@ use super::gossip::follow_gossip;
 use super::pump::pump;
 use super::tuner::MasterTuner;
 use quipu_master_core::metrics::cluster::{GossipCollector, LinkCollector};
-use quipu_master_core::rivals::Lookout;
+use quipu_master_core::rivals::{Lookout, Rival};
 use quipu_master_core::tree::NodeTree;
 use quipu_master_replication::SharedLog;
 use quipu_master_server::http::{self, HttpConfig};
@@ -65,9 +65,16 @@ impl NetworkStage {
         let mut gossip_config = config.gossip;
         gossip_config.identity.rpc = Some(rpc_addr);
         gossip_config.identity.http = Some(http_addr);
-        let lookout = start_gossip(gossip_config, store, log.as_ref()).await?;
+        let (lookout, rival) = start_gossip(gossip_config, store, log.as_ref()).await?;
         let gossip = lookout.gossip.clone();
         metrics.add(GossipCollector { gossip: gossip.clone() });
+
+        if let Some(rival) = rival {
+            // The store may be discarded, so nothing may write to it afterwards.
+            let tasks = Vec::new();
+            Self { tuner, gossip, link, rpc_addr, tree, log, http_addr, http_stop, http_task, tasks }.stop().await;
+            return Err(MasterNodeError::Rival(rival));
+        }
 
         let messages_per_s_max = config.limits.worker_messages_per_s_max;
         let mut tasks = vec![
@@ -114,16 +121,19 @@ fn link_config(core: &CoreStage, mut config: LinkConfig) -> LinkConfig {
     let store = Arc::clone(&core.service.opener.store);
     let leadership = core.leadership.clone();
     config.registry = Some(Arc::clone(&core.joined) as Arc<dyn WorkerRegistry>);
+    let following = leadership.clone();
+    config.leader = Arc::new(move || following.leader_rpc());
     config.status = Arc::new(move || MasterStatus { store: store.id(), leads: leadership.term() });
     config
 }
 
-/// Starts gossip. Leaves again and fails if the seeds know a live master with a different store.
+/// Starts gossip. Also returns a live master with a different store, if this one must not start beside it. A member of a
+/// log of several always starts, because it may be part of the majority.
 async fn start_gossip(
     mut config: GossipConfig,
     store: Arc<Store>,
     log: Option<&SharedLog>,
-) -> Result<Lookout, MasterNodeError> {
+) -> Result<(Lookout, Option<Rival>), MasterNodeError> {
     config.identity.log = log.map(SharedLog::address);
     // A master that has not joined the replicated log yet has no jobs of its own to lose.
     let has_store = log.is_none_or(SharedLog::has_store);
@@ -131,12 +141,7 @@ async fn start_gossip(
     let verdict = config.verdict_after();
     let has_seeds = !config.seeds.is_empty();
     let lookout = Lookout { gossip: Gossip::start(config).await?, store, verdict };
-    if has_store
-        && has_seeds
-        && let Some(rival) = lookout.first().await
-    {
-        lookout.gossip.leave().await;
-        return Err(MasterNodeError::Rival(rival));
-    }
-    Ok(lookout)
+    let yields = has_store && has_seeds && !log.is_some_and(SharedLog::has_peers);
+    let rival = if yields { lookout.first().await } else { None };
+    Ok((lookout, rival))
 }

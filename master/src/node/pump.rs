@@ -4,7 +4,7 @@ use super::peer::CertifiedPeer;
 use quipu_master_core::dispatcher::{DispatcherHandle, WorkerConnection};
 use quipu_master_core::leadership::Leadership;
 use quipu_net::link::{LinkEvent, MasterLink, PeerId};
-use quipu_net::wire::WorkerCommand;
+use quipu_net::wire::{WorkerCommand, WorkerEvent};
 use quipu_spec::ids::{NodeId, WorkerId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -101,6 +101,12 @@ pub(super) async fn pump(
             LinkEvent::Frame { peer, message } => {
                 let Some(certified) = peers.get(&peer) else { continue };
                 match (certified.admit(message), dispatcher) {
+                    (Ok(WorkerEvent::LeaderWanted), _) => {
+                        if let Some(address) = leadership.leader_rpc() {
+                            // The worker asks again.
+                            let _ = link.send(peer, WorkerCommand::DialLeader { address });
+                        }
+                    }
                     (Ok(message), Some(dispatcher)) => dispatcher.worker_said(WorkerId(peer.0), message),
                     (Ok(_), None) => {}
                     (Err(reason), _) => {

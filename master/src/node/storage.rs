@@ -63,7 +63,8 @@ impl StorageStage {
             Some((peers, election_ms)) => {
                 let notes = RepairNotes::default();
                 let observer = tables.observer(Some(notes.clone()), expelled);
-                let (store, member) = LogMember::open(opened, data_dir, peers.network.clone(), observer, election_ms)?;
+                let (network, vitals) = (peers.network.clone(), Arc::clone(&peers.vitals));
+                let (store, member) = LogMember::open(opened, data_dir, network, observer, election_ms, vitals)?;
                 (store, Some(OpenReplica { peers, member, notes }))
             }
             None => (opened.start(tables.observer(None, expelled))?, None),

@@ -12,6 +12,7 @@ use super::frames::{read_frame, write_frame};
 use super::kv::{LogKv, View, Writes};
 use super::reads::Reads;
 use super::record::{FORMAT_VERSION, META_KEY, Meta, Table, decode, encode};
+use super::sequencer::unix_ms;
 use super::{Layout, Opened, Store, StoreError};
 use crate::upload_names::is_upload_name;
 use bytes::Bytes;
@@ -324,7 +325,7 @@ fn import_into(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError
     if meta.last_applied != manifest.last_applied {
         return Err(bad(format!("its last command is {}, and should be {}", meta.last_applied, manifest.last_applied)));
     }
-    let meta = Meta { id: uuid::Uuid::new_v4(), ..meta };
+    let meta = meta.restored(unix_ms());
     let head = Writes::from([((Table::Meta, META_KEY.to_vec()), Some(Bytes::from(encode(&meta))))]);
     opened.kv().commit(head)?;
     if let Some(mark) = &mut opened.mark {

@@ -33,8 +33,9 @@ pub enum StoreError {
     /// Votes or entries that other masters rely on are missing.
     #[error(
         "the store in {} has lost what this master has promised the others: it has {found} promises, and {promised} \
-         were given. Its journal was truncated, or files are missing. It must not vote any more: give it an empty \
-         data directory, and let it join as a new master",
+         were given. Its journal was truncated, or files are missing. It must not vote any more: keep this \
+         directory until the others are known to have its jobs (`quipu store stats` counts them), and let it join as a \
+         new master with a new one",
         path.display()
     )]
     Forgotten { path: PathBuf, found: u64, promised: u64 },

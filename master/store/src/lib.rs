@@ -14,6 +14,7 @@ pub mod apply;
 pub mod backup;
 pub mod blobs;
 pub mod command;
+pub mod contents;
 pub mod disk;
 pub mod disk_space;
 mod error;

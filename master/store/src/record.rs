@@ -4,7 +4,7 @@
 
 use super::StoreError;
 pub use super::progress::Progress;
-use crate::appended::default_at_end;
+pub use crate::appended::default_at_end;
 use bytes::Bytes;
 use quipu_api::service::{CodeText, ErrorKind, JobState, Place, ServiceError};
 use quipu_spec::access::{AccessRole, Namespace};
@@ -131,6 +131,25 @@ pub struct Meta {
     /// The time of the last entry. Older records end before it.
     #[serde(deserialize_with = "default_at_end")]
     pub last_ms: u64,
+}
+
+impl Meta {
+    /// Returns the head of a copy of this store that may lack later commands. It has a new id, and its counters skip more
+    /// ids than the original can have issued since its last command.
+    pub fn restored(self, now_ms: u64) -> Self {
+        const SKIPPED_MIN: u64 = 1_000_000;
+        /// Above the rate at which a master accepts jobs. Ids stay exact in JSON for 2,800 years.
+        const SKIPPED_PER_MS: u64 = 100;
+        let skipped = SKIPPED_MIN + now_ms.saturating_sub(self.last_ms) * SKIPPED_PER_MS;
+        let skip = |last: u64| (last + skipped).next_multiple_of(1_000);
+        Self {
+            id: uuid::Uuid::new_v4(),
+            last_job: skip(self.last_job),
+            last_schedule: skip(self.last_schedule),
+            last_token: skip(self.last_token),
+            ..self
+        }
+    }
 }
 
 /// A job, without its spec and its rows.

@@ -68,8 +68,8 @@ pub fn stats(data_dir: &Path) -> Result<StoreReport, StoreError> {
 }
 
 /// Reads everything in a data folder that no master uses, results and uploads included, and reports problems. With
-/// `accept_loss` a store that has lost acknowledged commands is accepted as it is and gets a new id, since numbers of
-/// jobs and epochs may be given a second time.
+/// `accept_loss` a store that has lost acknowledged commands is accepted as it is and gets a new id, since epochs may
+/// be used a second time.
 pub fn verify(data_dir: &Path, accept_loss: bool) -> Result<StoreReport, StoreError> {
     let mut opened = Opened::existing(data_dir)?;
     let (acknowledged, promises) = (opened.acknowledged, opened.check_promises(data_dir));
@@ -115,7 +115,7 @@ pub fn verify(data_dir: &Path, accept_loss: bool) -> Result<StoreReport, StoreEr
 /// Gives the store a new id, and sets its mark to what exists. The id is changed first: until the mark follows, the
 /// loss is still noticed.
 fn accept(opened: &mut Opened, data_dir: &Path) -> Result<(), StoreError> {
-    opened.meta.id = uuid::Uuid::new_v4();
+    opened.meta = opened.meta.restored(crate::sequencer::unix_ms());
     let head = Bytes::from(encode(&opened.meta));
     opened.kv().commit(Writes::from([((Table::Meta, META_KEY.to_vec()), Some(head))]))?;
     let path = Layout::new(data_dir).mark();

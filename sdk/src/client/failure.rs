@@ -15,6 +15,8 @@ pub(super) struct RequestFailure {
     pub(super) error: ServiceError,
     /// Whether another try may succeed.
     pub(super) may_retry: bool,
+    /// Whether the TLS handshake failed.
+    pub(super) is_tls: bool,
 }
 
 impl RequestFailure {
@@ -35,13 +37,14 @@ impl RequestFailure {
         Self {
             error: ServiceError::new(Code::Unreachable, format!("reach the cluster at {base}: {cause}; {fix}")),
             may_retry: tls.is_none() && !error.is_builder(),
+            is_tls: tls.is_some(),
         }
     }
 
     pub(super) fn timed_out(base: &Url, after: Duration) -> Self {
         let message =
             format!("reach the cluster at {base}: no answer within {} ms; is the master healthy?", after.as_millis());
-        Self { error: ServiceError::new(Code::NoAnswer, message), may_retry: true }
+        Self { error: ServiceError::new(Code::NoAnswer, message), may_retry: true, is_tls: false }
     }
 }
 

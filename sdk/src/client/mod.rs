@@ -34,12 +34,13 @@ use masters::Masters;
 use quipu_api::api::{
     BACKUP_PATH, CHECK_PATH, CLUSTER_PATH, COUNT_PATH, Explanation, IDEMPOTENCY_KEY_HEADER, JOBS_PATH,
     JOIN_TOKENS_PATH, JobPage, JoinTokenList, LIBRARY_PATH, MASTERS_PATH, MasterList, NODES_PATH, NodeList,
-    PAGE_JOBS_MAX, QUEUE_PATH, SCHEDULES_PATH, ScheduleList, TOKENS_PATH, TRACEPARENT_HEADER, TokenList, UPLOADS_PATH,
-    VERSION_PATH, VersionView, is_traceparent,
+    PAGE_JOBS_MAX, QUEUE_PATH, SCALE_PATH, SCHEDULES_PATH, ScheduleList, TOKENS_PATH, TRACEPARENT_HEADER, TokenList,
+    UPLOADS_PATH, VERSION_PATH, VersionView, is_traceparent,
 };
 use quipu_api::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, NodeAttemptList, ShardMap};
 use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, Outcome};
 use quipu_api::library::{FunctionView, LibraryList, NewFunctions};
+use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection};
 use quipu_api::service::{
     Code, ErrorKind, JobQuery, JobService, JobView, MasterChange, MasterView, NodeView, ScheduleChange, ScheduleView,
@@ -255,7 +256,7 @@ impl HttpClient {
     async fn send(&self, make: impl Fn() -> RequestBuilder, busy: Busy) -> Result<Response, ServiceError> {
         let begun = Instant::now();
         let (mut tries, mut busy_since, mut is_told) = (0, None, false);
-        let masters = self.masters.count();
+        let (masters, mut leaderless) = (self.masters.count(), None);
         loop {
             tries += 1;
             let turn = self.masters.turn();
@@ -273,7 +274,7 @@ impl HttpClient {
                     (Err(error), _) if error.kind == ErrorKind::Unreachable => {
                         let is_cluster = matches!(error.known_code(), Some(Code::NoLeader | Code::Undecided));
                         self.reached.fetch_or(is_cluster, Ordering::Relaxed);
-                        RequestFailure { may_retry: self.is_reached(), error }
+                        RequestFailure { may_retry: self.is_reached(), is_tls: false, error }
                     }
                     (answer, _) => {
                         let foreign =
@@ -289,8 +290,15 @@ impl HttpClient {
             let tries_on =
                 tries < self.timeouts.tries_max.saturating_mul(masters) && elapsed < self.timeouts.retry_within;
             // However long the first one was silent, the others are asked.
-            if !failure.may_retry || !(waits || tries_on || tries < masters) {
-                return Err(failure.error);
+            if failure.error.known_code() == Some(Code::NoLeader) {
+                leaderless = Some(failure.error.clone());
+            }
+            // Another master may have a valid certificate.
+            let is_certificate_of_one = masters > 1 && failure.is_tls && (waits || tries < masters);
+            if !(failure.may_retry && (waits || tries_on || tries < masters) || is_certificate_of_one) {
+                // The answer of a live master says more than the silence of a dead one.
+                let is_silence = failure.error.known_code() == Some(Code::Unreachable);
+                return Err(leaderless.filter(|_| is_silence).unwrap_or(failure.error));
             }
             self.masters.pass(turn);
             let is_one_of_several = masters > 1 || failure.error.known_code() == Some(Code::NoLeader);
@@ -662,6 +670,12 @@ impl JobService for HttpClient {
 
     async fn join_tokens(&self) -> Result<Vec<JoinTokenView>, ServiceError> {
         Ok(self.get::<JoinTokenList>(JOIN_TOKENS_PATH).await?.tokens)
+    }
+
+    async fn scale(&self, bounds: ScaleBounds) -> Result<ScaleView, ServiceError> {
+        let given = [("min", bounds.min), ("max", bounds.max)].into_iter();
+        let query: Vec<String> = given.filter_map(|(name, bound)| Some(format!("{name}={}", bound?))).collect();
+        self.get(&format!("{SCALE_PATH}?{}", query.join("&"))).await
     }
 
     async fn masters(&self) -> Result<Vec<MasterView>, ServiceError> {

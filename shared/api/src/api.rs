@@ -31,6 +31,8 @@ pub const UPLOADS_PATH: &str = "/v1/uploads";
 /// Nodes: `GET` lists.
 pub const NODES_PATH: &str = "/v1/nodes";
 pub const MASTERS_PATH: &str = "/v1/masters";
+/// The number of workers that the cluster wants.
+pub const SCALE_PATH: &str = "/v1/scale";
 /// The backup of a running cluster.
 pub const BACKUP_PATH: &str = "/v1/backup";
 /// A snapshot of the cluster: its nodes and running jobs.

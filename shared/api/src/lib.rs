@@ -14,6 +14,7 @@ pub mod detail;
 pub mod driver;
 pub mod eval;
 pub mod library;
+pub mod scale;
 pub mod selection;
 pub mod service;
 pub mod statement;

@@ -6,6 +6,7 @@
 use crate::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, ShardMap};
 use crate::eval::{CheckAnswer, CheckRequest, EvalRequest, Outcome};
 use crate::library::{FunctionView, NewFunctions};
+use crate::scale::{ScaleBounds, ScaleView};
 use crate::selection::{ChangedJobs, JobChange, JobSelection};
 use crate::workbook::{WorkbookRequest, WorkbookTables};
 use async_trait::async_trait;
@@ -195,6 +196,10 @@ pub trait JobService: Send + Sync + 'static {
     /// The built-in functions that formulas of a namespace may call.
     fn function_set(&self, _namespace: &Namespace) -> FunctionSet {
         FunctionSet::All
+    }
+    /// The number of workers that the cluster wants.
+    async fn scale(&self, _bounds: ScaleBounds) -> Result<ScaleView, ServiceError> {
+        Err(ServiceError::new(Code::NoSuchRoute, "this service does not estimate the number of workers"))
     }
     /// The masters that share the job log; none where one has it for itself.
     async fn masters(&self) -> Result<Vec<MasterView>, ServiceError> {

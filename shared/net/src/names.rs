@@ -8,22 +8,28 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
-/// Pause after a name could not be resolved.
-const RETRY: Duration = Duration::from_secs(2);
+/// The interval at which a name is resolved after a failure, and while there is no leader.
+const RETRY: Duration = Duration::from_secs(1);
 
-/// The addresses of these `HOST:PORT`, resolved again each `period` for as long as anybody watches. Those that were found before
-/// stay while a name can't be resolved.
-pub fn watch_addresses(names: Vec<String>, period: Duration) -> watch::Receiver<BTreeSet<SocketAddr>> {
+/// The addresses of these `HOST:PORT`, resolved again each `period` while they are watched. Earlier addresses stay while a
+/// name can't be resolved. While `is_urgent`, names are resolved every second, and watchers are woken each time.
+pub fn watch_addresses(
+    names: Vec<String>,
+    period: Duration,
+    is_urgent: impl Fn() -> bool + Send + Sync + 'static,
+) -> watch::Receiver<BTreeSet<SocketAddr>> {
     let (sender, receiver) = watch::channel(BTreeSet::new());
     let look_up = |name: String| async move { tokio::net::lookup_host(name).await.map(Iterator::collect) };
-    tokio::spawn(resolve(names, period, look_up, sender));
+    tokio::spawn(resolve(names, period, is_urgent, look_up, sender));
     receiver
 }
 
 async fn resolve<Found: Future<Output = io::Result<Vec<SocketAddr>>>>(
     names: Vec<String>,
     period: Duration,
+    is_urgent: impl Fn() -> bool,
     look_up: impl Fn(String) -> Found,
     sender: watch::Sender<BTreeSet<SocketAddr>>,
 ) {
@@ -32,9 +38,9 @@ async fn resolve<Found: Future<Output = io::Result<Vec<SocketAddr>>>>(
         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
         found[place] = addresses;
         let all: BTreeSet<SocketAddr> = found.iter().flatten().copied().collect();
-        sender.send_if_modified(|known| std::mem::replace(known, all.clone()) != all);
+        sender.send_if_modified(|known| std::mem::replace(known, all.clone()) != all || place == 0 && is_urgent());
     };
-    let (tell, look_up) = (&tell, &look_up);
+    let (tell, look_up, is_urgent) = (&tell, &look_up, &is_urgent);
     let mut each = Vec::new();
     for (place, name) in names.into_iter().enumerate() {
         each.push(async move {
@@ -45,7 +51,11 @@ async fn resolve<Found: Future<Output = io::Result<Vec<SocketAddr>>>>(
                     tracing::warn!(name, %error, "resolve the name of a node");
                 }
                 has_failed = told.is_err();
-                tokio::time::sleep(if has_failed { RETRY } else { period }).await;
+                let due = Instant::now() + period;
+                sleep(RETRY).await;
+                while !has_failed && !is_urgent() && Instant::now() < due {
+                    sleep(RETRY).await;
+                }
             }
         });
     }
@@ -60,6 +70,19 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    async fn moved_name_is_found_within_a_second_without_a_leader() {
+        for (is_urgent, expected_s) in [(true, 1), (false, 60)] {
+            let begun = Instant::now();
+            let look_up =
+                move |_| async move { Ok(vec![SocketAddr::from(([10, 0, 0, 1], begun.elapsed().as_secs() as u16))]) };
+            let (sender, mut receiver) = watch::channel(BTreeSet::new());
+            tokio::spawn(resolve(vec!["m".into()], Duration::from_secs(60), move || is_urgent, look_up, sender));
+            receiver.wait_for(|found| found.iter().any(|address| address.port() > 0)).await.expect("it runs");
+            assert_eq!(begun.elapsed().as_secs(), expected_s);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_name_without_an_answer_keeps_no_other_one_waiting() {
         let address = SocketAddr::from(([10, 0, 0, 1], 7400));
         let look_up = move |name: String| async move {
@@ -71,7 +94,7 @@ mod tests {
         };
         let (sender, mut receiver) = watch::channel(BTreeSet::new());
         let names = ["silent", "unknown", "there"].map(String::from).into();
-        let task = tokio::spawn(resolve(names, Duration::from_secs(60), look_up, sender));
+        let task = tokio::spawn(resolve(names, Duration::from_secs(60), || false, look_up, sender));
         tokio::time::timeout(RETRY, receiver.changed()).await.expect("at once").expect("it runs");
         assert_eq!(*receiver.borrow(), BTreeSet::from([address]));
         drop(receiver);

@@ -137,6 +137,8 @@ pub enum WorkerCommand {
     DeliverLookup { lease: Lease, offset: u64, bytes: Bytes },
     /// Follows [`Self::OpenJob`] where the job's rows go to a store. Files that are only compared are made, but not written.
     WriteFiles { job: JobId, sink: Box<DatasetSink>, only_compares: bool },
+    /// A follower's answer to [`WorkerEvent::LeaderWanted`].
+    DialLeader { address: std::net::SocketAddr },
 }
 
 /// A spec travels as JSON, as it is stored: it omits the options that are not set, which postcard cannot represent.
@@ -229,13 +231,15 @@ pub enum WorkerEvent {
         /// Byte offset within all of these tables, in the order of their names.
         offset: u64,
     },
+    /// Asks a follower for the leader's address.
+    LeaderWanted,
 }
 
 impl WorkerEvent {
     /// The leases that it speaks of.
     pub fn leases(&self) -> &[Lease] {
         match self {
-            Self::Joined(_) | Self::HostReported(_) => &[],
+            Self::Joined(_) | Self::HostReported(_) | Self::LeaderWanted => &[],
             Self::ShardAccepted(lease)
             | Self::ShardRejected { lease, .. }
             | Self::ShardProgressed { lease, .. }

@@ -83,7 +83,8 @@ fn restrict(path: &Path, metadata: &Metadata) -> io::Result<()> {
             error.kind(),
             format!(
                 "{path} has mode {mode}, so that others can access it, and its mode can't be changed ({error}): run \
-                 `chmod -R go= {path}`"
+                 `chmod -R go= {path}`; in a pod, use a subdirectory of the volume, with `securityContext.fsGroup` and \
+                 `fsGroupChangePolicy: OnRootMismatch`"
             ),
         )
     })

@@ -49,7 +49,7 @@ fn random_faults_lose_nothing_that_was_acknowledged() {
 #[test]
 #[ignore = "takes minutes: docs/TESTING.md has its command"]
 fn three_masters_lose_nothing_and_are_linearizable() {
-    on_hosts("history::three_masters_lose_nothing_and_are_linearizable", several::HOSTS, 14, several::faults);
+    on_hosts("history::three_masters_lose_nothing_and_are_linearizable", several::HOSTS, 18, several::faults);
 }
 
 #[test]

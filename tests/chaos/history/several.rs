@@ -45,6 +45,13 @@ enum MasterFault {
     Replace,
     /// SIGTERM, and a new start.
     Restart,
+    /// A master restarts with an empty directory, and the same command.
+    LostVolume,
+    /// All masters restart, each with the ports of another.
+    SwappedAddresses,
+    /// A master restarts from an older copy of its directory.
+    OldSnapshot,
+    HungDisk,
 }
 
 /// The fault of a round: all of them in some order, and then again in another.
@@ -65,6 +72,10 @@ fn fault_of(seed: u64, round: u64) -> MasterFault {
         F::ClockJump,
         F::Replace,
         F::Restart,
+        F::LostVolume,
+        F::SwappedAddresses,
+        F::OldSnapshot,
+        F::HungDisk,
     ];
     let count = all.len() as u64;
     let mut dice = Dice::new(seed, round / count, 200);
@@ -156,8 +167,38 @@ impl Victims {
                 });
             }
             MasterFault::Restart => self.ensemble.stop(one),
+            MasterFault::LostVolume => {
+                self.ensemble.kill(one);
+                std::fs::remove_dir_all(self.ensemble.data(one)).expect("removed");
+                self.assert_degraded();
+            }
+            MasterFault::SwappedAddresses => {
+                self.ensemble.masters.clear();
+                self.ensemble.swap_addresses();
+            }
+            MasterFault::OldSnapshot => {
+                let (data, copy) = (self.ensemble.data(one), self.ensemble.home(one).join("snapshot"));
+                self.ensemble.kill(one);
+                Ensemble::copy_directory(&data, &copy);
+                self.ensemble.start(one);
+                let_pass(lasts_ms);
+                self.ensemble.kill(one);
+                Ensemble::copy_directory(&copy, &data);
+            }
+            MasterFault::HungDisk => {
+                let _hang = self.ensemble.hang_disk(one)?;
+                self.assert_degraded();
+                let_pass(lasts_ms);
+            }
         }
         Some(())
+    }
+
+    /// `master status` must not report health while the loss of another master would stop the cluster.
+    fn assert_degraded(&self) {
+        wait_for("a degraded status", START_PATIENCE, || {
+            (self.ensemble.run(&["master", "status"]).status.code() == Some(75)).then_some(())
+        });
     }
 
     fn wait_for_other_leader(&self, master: usize) {
@@ -274,6 +315,7 @@ impl Victims {
 
 pub fn faults(part: &Part, hosts: Option<Hosts>) {
     let mut victims = Victims::new(hosts);
+    victims.ensemble.expects = true;
     for master in 0..MASTERS {
         let home = victims.ensemble.home(master);
         victims.disks.extend(SmallDisk::mount(&home, DISK));
@@ -285,7 +327,7 @@ pub fn faults(part: &Part, hosts: Option<Hosts>) {
         let_pass(dice.below(1_500));
         match victims.suffer(fault, &mut dice) {
             Some(()) => *done.entry(fault).or_default() += 1,
-            None => eprintln!("skipped: {fault:?} needs root, iproute2 and libfaketime"),
+            None => eprintln!("skipped: {fault:?} needs root, iproute2, libfaketime and strace"),
         }
         // In half of the rounds there is such a worker.
         victims.ensemble.workers.remove(&(dice.below(2 * WORKERS as u64) as usize));

@@ -17,7 +17,7 @@ fn search_finds_the_right_section_first() {
         ("sandbox", "SECURITY.html#sandbox"),
         ("reproducible", "RELIABILITY.html#reproducible-results"),
         ("backup", "UPGRADING.html#backup"),
-        ("autoscaling", "SIZING.html#scaling-out-and-autoscaling"),
+        ("autoscaling", "SIZING.html#autoscaling"),
         ("scaling", "SIZING.html#sizing-and-scaling"),
         ("null", "FORMULAS.html#nulls"),
         ("join", "WORKBOOKS.html#lookups-joins"),

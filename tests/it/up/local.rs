@@ -326,3 +326,32 @@ fn wrong_hosts_files_are_refused_before_anything_starts() {
     let (code, said) = run(&["--hosts", "hosts", "--advertise", "127.0.0.1", "--ssh", "'open"]);
     assert_eq!(code, Some(2), "{said}");
 }
+
+#[test]
+fn range_of_workers_follows_the_backlog_down_to_none() {
+    let folder = tempfile::tempdir().expect("folder");
+    let mut command = up_command(folder.path(), &["--workers", "0..2"]);
+    command.env("QUIPU_SCALE__DOWN_AFTER_MS", "1000");
+    let up = Up { node: Node::start(command, folder.path().join("up.log")), folder };
+    let client = |args: &[&str]| {
+        let mut command = quipu();
+        command.args(args).args(["--cluster", &up.node.address("http"), "--secret-file", "secret"]);
+        let output = command.current_dir(up.folder.path()).output().expect("runs");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).expect("UTF-8")
+    };
+    let workers = || {
+        client(&["node", "list", "-O", "ndjson"])
+            .lines()
+            .filter(|line| line.contains("worker-") && line.contains("\"up\""))
+            .count()
+    };
+    assert_eq!(workers(), 0);
+    for _ in 0..2 {
+        let job = client(&["submit", "sweep", "math::sin(x)", "--over", "x=0.0:1.0/100000000000", "--reduce", "sum"]);
+        wait_for("two workers", PATIENCE, || (workers() == 2).then_some(()));
+        client(&["job", "cancel", job.trim()]);
+        wait_for("no worker", PATIENCE, || (workers() == 0).then_some(()));
+    }
+    assert!(!up.node.logged().contains("node died"), "{}", up.node.logged());
+}

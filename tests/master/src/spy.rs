@@ -7,6 +7,7 @@ use futures_util::stream::{self, BoxStream};
 use quipu_api::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, ShardMap};
 use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, Outcome};
 use quipu_api::library::{FunctionView, NewFunctions};
+use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection};
 use quipu_api::service::{
     Code, JobQuery, JobService, JobView, MasterChange, MasterView, NodeView, ScheduleChange, ScheduleView,
@@ -391,6 +392,10 @@ impl JobService for ServiceSpy {
 
     fn function_set(&self, namespace: &Namespace) -> FunctionSet {
         self.real.function_set(namespace)
+    }
+
+    async fn scale(&self, bounds: ScaleBounds) -> Result<ScaleView, ServiceError> {
+        self.service()?.scale(bounds).await
     }
 
     async fn masters(&self) -> Result<Vec<MasterView>, ServiceError> {

@@ -357,6 +357,8 @@ impl WorkerCore {
             WorkerCommand::DeliverLookup { lease, offset, bytes } => self.take_lookup(lease, offset, &bytes, effects),
             WorkerCommand::DrainWorker if self.draining => self.drain_is_known = true,
             WorkerCommand::DrainWorker => self.drain(effects),
+            // The node handles it, before a master is served.
+            WorkerCommand::DialLeader { .. } => {}
         }
     }
 

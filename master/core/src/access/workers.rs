@@ -2,6 +2,7 @@
 //! each new connection reads this state from the store, since both are rare.
 
 use crate::errors::store_error;
+use crate::nodes::NodeTable;
 use async_trait::async_trait;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
 use quipu_master_store::command::{Command, CommandOutcome, JoinCommand};
@@ -23,6 +24,7 @@ use std::time::Duration;
 /// The workers without the secret.
 pub struct JoinedWorkers {
     store: Arc<Store>,
+    nodes: Arc<NodeTable>,
     /// The authority by which they know the cluster; `None` with the operator's own authority, which signs elsewhere.
     authority: Option<Fingerprint>,
     workers_max: u32,
@@ -31,9 +33,15 @@ pub struct JoinedWorkers {
 }
 
 impl JoinedWorkers {
-    pub fn new(store: Arc<Store>, authority: Option<Fingerprint>, limits: &LimitsConfig) -> Self {
+    pub fn new(
+        store: Arc<Store>,
+        nodes: Arc<NodeTable>,
+        authority: Option<Fingerprint>,
+        limits: &LimitsConfig,
+    ) -> Self {
         Self {
             store,
+            nodes,
             authority,
             workers_max: limits.joined_workers_max,
             tokens_max: limits.tokens_max,
@@ -136,6 +144,11 @@ impl WorkerRegistry for JoinedWorkers {
         if !known.as_ref().is_some_and(is_right) {
             return Err(JoinRefusal::BadToken);
         }
+        // A worker that has lost its key continues its membership: the store takes that for a repeated request.
+        let is_valid = known.is_some_and(|record| record.uses_left > 0 && record.expires_at_ms > unix_ms());
+        let former = self.store.joined_worker(node_id).map_err(trouble)?;
+        let former = former.filter(|former| is_valid && former.token == token && !self.nodes.is_connected(node_id));
+        let request = former.as_ref().map_or(request, |former| former.request);
         let command = Command::Join(Box::new(JoinCommand {
             token,
             node_id: node_id.clone(),
@@ -146,7 +159,11 @@ impl WorkerRegistry for JoinedWorkers {
         match self.decide(command).await.map_err(trouble)? {
             CommandOutcome::Joined { number, zone } => {
                 tracing::info!(%node_id, zone, token = %token, "worker joined with a token");
-                Ok(JoinedWorker { node_id: node_id.clone(), number, zone })
+                let worker = JoinedWorker { node_id: node_id.clone(), number, zone };
+                if former.is_some() {
+                    self.renew(&worker).await?;
+                }
+                Ok(worker)
             }
             CommandOutcome::NodeTaken => Err(JoinRefusal::NodeTaken(node_id.clone())),
             CommandOutcome::TooManyWorkers => Err(JoinRefusal::Full(self.workers_max)),

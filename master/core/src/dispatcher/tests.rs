@@ -174,6 +174,7 @@ impl Bench {
         let nodes = Arc::clone(&args.nodes);
         let tree = MasterTree::start(args).await.expect("starts");
         let service = MasterService {
+            scaler: crate::scaling::Autoscaler::new(Default::default(), &jobs, &nodes),
             dispatcher: tree.dispatcher(),
             jobs,
             nodes,

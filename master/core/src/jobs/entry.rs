@@ -111,6 +111,8 @@ pub struct JobEntry {
     pub recheck: Option<Recheck>,
     pub lookups: Arc<LookupFiles>,
     recorded: Mutex<Recorded>,
+    /// The rows and the slot time in microseconds of its shards at this leader.
+    executed: Mutex<(u64, u64)>,
     /// For what it keeps in memory.
     memory: Mutex<Option<Charge>>,
     view: watch::Sender<JobView>,
@@ -145,6 +147,7 @@ impl JobEntry {
             recheck: None,
             lookups: Arc::default(),
             recorded: Mutex::new(recorded),
+            executed: Mutex::default(),
             memory: Mutex::default(),
             view,
         }
@@ -157,6 +160,17 @@ impl JobEntry {
         }
         let ShardCounts { verified: shards, verified_alone: alone, .. } = self.view.borrow().shards;
         (shards > 0).then_some(VerifiedCounts { job: self.id, shards, alone })
+    }
+
+    pub fn count_executed(&self, rows: u64, busy_us: u64) {
+        let mut executed = self.executed.lock().unwrap_or_else(PoisonError::into_inner);
+        *executed = (executed.0.saturating_add(rows), executed.1.saturating_add(busy_us));
+    }
+
+    /// The measured slot time per row.
+    pub fn row_us(&self) -> Option<f64> {
+        let (rows, busy_us) = *self.executed.lock().unwrap_or_else(PoisonError::into_inner);
+        (rows > 0).then(|| busy_us as f64 / rows as f64)
     }
 
     pub fn view(&self) -> JobView {

@@ -544,6 +544,13 @@ impl Index {
         self.active.contains_key(&job)
     }
 
+    /// The number of queued jobs that are not active, outside paused namespaces.
+    pub fn waiting_count(&self) -> u64 {
+        let running =
+            self.namespaces.iter().filter(|own| !self.is_queue_paused && !self.paused_namespaces.contains(&own.name));
+        running.map(|own| own.queue.queued.len() as u64).sum()
+    }
+
     pub fn active_count(&self) -> usize {
         self.active.len()
     }

@@ -24,12 +24,14 @@ use crate::jobs::results::{ResultLog, in_pieces};
 use crate::jobs::view::view_of;
 use crate::nodes::NodeTable;
 use crate::rivals::Rival;
+use crate::scaling::Autoscaler;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use quipu_api::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, ShardMap};
 use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest};
 use quipu_api::library::{FunctionView, NewFunctions};
+use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection};
 use quipu_api::service::{
     Code, JobQuery, JobService, JobState, JobView, MasterChange, MasterView, NO_WORKER, NodeView, ScheduleChange,
@@ -83,6 +85,7 @@ pub struct MasterService {
     /// Who shares the job log, where several do.
     pub masters: Option<Arc<dyn MasterGroup>>,
     pub eval: Arc<EvalEngine>,
+    pub scaler: Arc<Autoscaler>,
 }
 
 impl MasterService {
@@ -772,13 +775,27 @@ impl JobService for MasterService {
         self.admission().function_set(namespace)
     }
 
+    async fn scale(&self, bounds: ScaleBounds) -> Result<ScaleView, ServiceError> {
+        if bounds.min.zip(bounds.max).is_some_and(|(min, max)| min > max) {
+            return Err(ServiceError::new(Code::BadQuery, "`min` must be at most `max`"));
+        }
+        let deposed = || ServiceError::new(Code::NoLeader, "this master is no longer the leader").retry_after(1);
+        self.scaler.view(bounds).ok_or_else(deposed)
+    }
+
     async fn masters(&self) -> Result<Vec<MasterView>, ServiceError> {
         match &self.masters {
             // An empty list would say that it is alone, and well.
             Some(members) if !members.belongs() => {
                 Err(ServiceError::new(Code::NoLeader, "this master has not joined the others yet").retry_after(1))
             }
-            Some(members) => Ok(members.views()),
+            Some(members) => {
+                let mut views = members.views();
+                if let Some(leader) = views.iter_mut().find(|master| master.leader && master.trouble.is_none()) {
+                    leader.trouble = self.nodes.rivals().first().map(Rival::warning);
+                }
+                Ok(views)
+            }
             None => Ok(Vec::new()),
         }
     }

@@ -1,5 +1,6 @@
 //! Raft log storage: the entries and the vote on this master's disk.
 
+use super::vitals::Vitals;
 use super::{Entry, LogId, LogTypes, MemberId, Types, Vote};
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -16,6 +17,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 /// Key of this master's vote in [`Table::Member`].
 const VOTE_KEY: &[u8] = b"vote";
@@ -24,6 +26,8 @@ const ID_KEY: &[u8] = b"id";
 
 /// Bytes of entries that are read for another master at once, unless a single one is larger.
 const READ_BYTES_MAX: usize = 4 << 20;
+/// An idle log is synced at this interval, so that a hung disk is noticed before a write needs it.
+const PROBE_PERIOD: Duration = Duration::from_secs(2);
 /// Above the key of every entry.
 const ABOVE_ALL: [u8; 9] = [0xff; 9];
 
@@ -204,13 +208,25 @@ pub struct SyncThread {
 impl SyncThread {
     /// Before anybody hears of a promise, `mark` has it: fjall drops damaged data at the end of its journal, and a master that
     /// has forgotten a promise must not go on.
-    pub fn start(kv: Arc<dyn LogKv>, mut mark: HighWater) -> io::Result<Self> {
+    pub fn start(kv: Arc<dyn LogKv>, mut mark: HighWater, vitals: Arc<Vitals>) -> io::Result<Self> {
         let (queue, waiting) = mpsc::channel::<(u64, IOFlushed<Types>)>();
         let run = move || {
-            while let Ok(first) = waiting.recv() {
+            loop {
+                let first = match waiting.recv_timeout(PROBE_PERIOD) {
+                    Ok(first) => first,
+                    Err(mpsc::RecvTimeoutError::Disconnected) => return,
+                    Err(mpsc::RecvTimeoutError::Timeout) => {
+                        // After a failed sync the database refuses writes, so the next one reports the error.
+                        let _ = vitals.while_syncing(|| kv.sync());
+                        continue;
+                    }
+                };
                 let group: Vec<_> = std::iter::once(first).chain(waiting.try_iter()).collect();
                 let promises = group.iter().map(|(promises, _)| *promises).max().unwrap_or(0);
-                let synced = kv.sync().and_then(|()| mark.set(promises));
+                let synced = vitals.while_syncing(|| kv.sync()).and_then(|()| mark.set(promises));
+                if synced.is_ok() {
+                    vitals.synced(promises);
+                }
                 for (_, flushed) in group {
                     flushed.io_completed(synced.clone().map_err(io::Error::other));
                 }

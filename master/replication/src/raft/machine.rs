@@ -104,7 +104,7 @@ impl Machine {
     fn install(&mut self, applied: AppliedRecord, data: SnapshotData) -> Result<(), StoreError> {
         if self.applied.last.is_none() && self.head.last_applied > 0 {
             return Err(StoreError::Stopped(
-                "another cluster's state came to a master that has jobs of its own; a master joins with an empty data \
+                "another cluster's state came to a master that has jobs of its own; a master joins with a new data \
                  directory"
                     .into(),
             ));

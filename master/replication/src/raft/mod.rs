@@ -19,6 +19,7 @@ pub mod replicated;
 pub mod snapshot;
 #[cfg(test)]
 mod tests;
+pub mod vitals;
 
 use bytes::Bytes;
 use log::{LogStore, SyncThread};
@@ -32,7 +33,7 @@ use quipu_master_store::disk::GENERATION_KEY;
 use quipu_master_store::files::HighWater;
 use quipu_master_store::kv::{Kv, LogKv, Writes};
 use quipu_master_store::record::{META_KEY, Meta, Table, decode, encode};
-use quipu_master_store::sequencer::Observer;
+use quipu_master_store::sequencer::{Observer, unix_ms};
 use quipu_master_store::{Layout, Opened, Store, StoreError};
 use quipu_spec::ids::JobId;
 use replicated::Replicated;
@@ -44,6 +45,7 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use vitals::Vitals;
 
 /// Entries after which those before them may go. A snapshot costs nothing to make, so that the log can be short.
 const SNAPSHOT_ENTRIES: u64 = 1_000;
@@ -118,6 +120,8 @@ fn config(election_ms: u64) -> Result<Arc<Config>, StoreError> {
         enable_pre_vote: Some(true),
         // One that was started again asks before it leads again.
         enable_leader_restore: Some(false),
+        // A master that was started from an older copy of its directory is brought up to date.
+        allow_log_reversion: Some(true),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
         max_in_snapshot_log_to_keep: KEPT_ENTRIES,
         ..Config::default()
@@ -134,6 +138,9 @@ fn stopped(error: impl fmt::Display) -> StoreError {
 pub struct LogMember {
     pub id: MemberId,
     pub raft: Raft,
+    pub vitals: Arc<Vitals>,
+    /// [`Vitals::promises`] when the directory was opened.
+    pub promises_at_start: u64,
     kv: Arc<dyn LogKv>,
 }
 
@@ -147,7 +154,9 @@ impl LogMember {
         N::Network: NetSnapshot<Types, SnapshotData = SnapshotData>,
     {
         // Tests share their machine.
-        Self::open(Opened::on_disk(data_dir)?, data_dir, network, observer, 2 * quipu_node::config::ELECTION_MS)
+        let election_ms = 2 * quipu_node::config::ELECTION_MS;
+        let vitals = Arc::new(Vitals::new(Duration::from_millis(election_ms)));
+        Self::open(Opened::on_disk(data_dir)?, data_dir, network, observer, election_ms, vitals)
     }
 
     /// Takes part in the log that the opened store of a data folder follows, or waits to be taken into one.
@@ -157,6 +166,7 @@ impl LogMember {
         network: N,
         observer: Observer,
         election_ms: u64,
+        vitals: Arc<Vitals>,
     ) -> Result<(Store, Self), StoreError>
     where
         N: RaftNetworkFactory<Types>,
@@ -171,12 +181,16 @@ impl LogMember {
         let (mark, _) = HighWater::open(Layout::new(data_dir).promises())?;
         let kv: Arc<dyn LogKv> = Arc::clone(&disk) as Arc<dyn LogKv>;
         let id = log::member_id(&*kv)?;
-        let syncs = SyncThread::start(Arc::clone(&kv), mark)
+        let promises_at_start = quipu_master_store::shared::promises(&*kv)?;
+        kv.sync()?;
+        vitals.synced(promises_at_start);
+        let syncs = SyncThread::start(Arc::clone(&kv), mark, Arc::clone(&vitals))
             .map_err(|error| StoreError::io("start the log's thread", data_dir, error))?;
         let log = LogStore::open(Arc::clone(&kv), Arc::new(syncs))?;
         let machine = Machine::open(Arc::clone(&kv), meta, observer)?;
-        let (sequencer, raft) = Replicated::start(id, config(election_ms)?, network, log, machine, opened.metrics())?;
-        Ok((opened.start_replicated(Box::new(sequencer)), Self { id, raft, kv }))
+        let (sequencer, raft) =
+            Replicated::start(id, config(election_ms)?, network, log, machine, opened.metrics(), Arc::clone(&vitals))?;
+        Ok((opened.start_replicated(Box::new(sequencer)), Self { id, raft, vitals, promises_at_start, kv }))
     }
 
     /// Writes the state that another master sends beside this one's; blocks. Fails like [`snapshot::receive`].
@@ -207,12 +221,7 @@ impl LogMember {
 
     /// Whether these are most of the voters; while those change, most of the old ones and most of the new ones.
     pub fn is_quorum(&self, masters: &BTreeSet<MemberId>) -> bool {
-        let members = self.members();
-        members
-            .membership()
-            .get_joint_config()
-            .iter()
-            .all(|voters| voters.intersection(masters).count() * 2 > voters.len())
+        is_quorum(self.members().membership().get_joint_config(), masters)
     }
 
     /// As [`found`] does it.
@@ -221,12 +230,17 @@ impl LogMember {
     }
 }
 
+/// Returns whether `masters` are a majority of each set of voters.
+pub fn is_quorum(voters: &[BTreeSet<MemberId>], masters: &BTreeSet<MemberId>) -> bool {
+    voters.iter().all(|voters| voters.intersection(masters).count() * 2 > voters.len())
+}
+
 /// Makes the store of one of several masters its own again, with all that its part of the log has; says how many entries it
 /// had not applied yet. The others must be gone for good: they would go on with another state.
 ///
-/// The store gets a new id, because numbers of jobs, epochs and terms that only the others knew may be given again.
+/// The store gets a new id, because epochs and terms that only the others knew may be used again.
 pub fn recover(data_dir: &Path) -> Result<u64, StoreError> {
-    leave_log(&mut Opened::existing(data_dir)?.checked(data_dir)?, data_dir, uuid::Uuid::new_v4())
+    leave_log(&mut Opened::existing(data_dir)?.checked(data_dir)?, data_dir, |head| head.restored(unix_ms()))
 }
 
 /// Lets the last master of a log go on without it. Fails with [`StoreError::Shared`] where others belong to the log.
@@ -237,15 +251,15 @@ pub fn go_on_alone(opened: &mut Opened, data_dir: &Path) -> Result<(), StoreErro
     if Machine::open(kv, opened.head(), Arc::new(|_| {}))?.last_members()? != BTreeSet::from([me]) {
         return Err(shared());
     }
-    leave_log(opened, data_dir, opened.head().id).map(drop)
+    leave_log(opened, data_dir, |head| head).map(drop)
 }
 
 /// Applies the rest of the log and removes it; says how many entries that were.
-fn leave_log(opened: &mut Opened, data_dir: &Path, id: uuid::Uuid) -> Result<u64, StoreError> {
+fn leave_log(opened: &mut Opened, data_dir: &Path, new_head: fn(Meta) -> Meta) -> Result<u64, StoreError> {
     let kv: Arc<dyn LogKv> = opened.disk().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
     let count = Machine::open(Arc::clone(&kv), opened.head(), Arc::new(|_| {}))?.apply_rest()?;
     let head = kv.get(Table::Meta, META_KEY)?.map_or(Ok(opened.head()), |bytes| decode(Table::Meta, &bytes))?;
-    opened.set_head(Meta { id, ..head });
+    opened.set_head(new_head(head));
     // Without this file the promises count for nothing; then they go, too.
     let promises = Layout::new(data_dir).promises();
     HighWater::reset(&promises)?;

@@ -3,6 +3,7 @@
 use super::log::LogStore;
 use super::machine::Machine;
 use super::snapshot::SnapshotData;
+use super::vitals::Vitals;
 use super::{Answer, MemberId, Proposal, Raft, Types, stopped};
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -44,6 +45,7 @@ pub struct Replicated {
     raft: Raft,
     /// The highest feature level that every master can apply.
     level: AtomicU32,
+    vitals: Arc<Vitals>,
     queue: Option<mpsc::UnboundedSender<Proposed>>,
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -80,6 +82,7 @@ impl Replicated {
         log: LogStore<Types>,
         machine: Machine,
         metrics: StoreMetrics,
+        vitals: Arc<Vitals>,
     ) -> Result<(Self, Raft), StoreError>
     where
         N: RaftNetworkFactory<Types>,
@@ -115,6 +118,7 @@ impl Replicated {
             Self {
                 raft: raft.clone(),
                 level: AtomicU32::new(u32::MAX),
+                vitals,
                 queue: Some(queue),
                 shared,
                 thread: Some(thread),
@@ -129,6 +133,10 @@ impl Sequencer for Replicated {
         let agreed = self.feature_level();
         if let Some(needed) = commands.iter().map(level_of).find(|needed| *needed > agreed) {
             return decided(Err(StoreError::OlderMaster { needed, agreed }));
+        }
+        // Commands that delete or schedule were derived from the clock.
+        if self.vitals.has_clock_jumped() {
+            return decided(Err(StoreError::NotLeader { leader: None }));
         }
         let bytes = commands.iter().map(bytes_of).sum();
         self.shared.bytes.fetch_add(bytes, Ordering::Relaxed);

@@ -14,11 +14,12 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderValue, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use quipu_api::api::{
-    BACKUP_PATH, HEALTH_PATH, MASTERS_PATH, MasterList, NODES_PATH, NodeList, QUEUE_PATH, READY_PATH, VERSION_PATH,
-    VersionView,
+    BACKUP_PATH, HEALTH_PATH, MASTERS_PATH, MasterList, NODES_PATH, NodeList, QUEUE_PATH, READY_PATH, SCALE_PATH,
+    VERSION_PATH, VersionView,
 };
+use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::service::{Code, MasterChange, NodeState};
-use quipu_master_core::leadership::Lead;
+use quipu_master_core::leadership::{Lead, ReplicaState};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::NodeId;
 use serde::Deserialize;
@@ -67,6 +68,12 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .entry("list_masters", tags::CLUSTER, "List the masters that share the job log")
             .stale()
             .gives::<MasterList>(200, "The masters; empty if the job log is not replicated."),
+        Endpoint::get(SCALE_PATH, Access::READ, scale)
+            .entry("scale", tags::CLUSTER, "Show how many workers the cluster wants")
+            .text("For autoscalers. Every master returns the leader's answer.")
+            .query("min", "The fewest workers; `scale.workers_min` if omitted.", u32::schema())
+            .query("max", "The most workers; `scale.workers_max` if omitted.", u32::schema())
+            .gives::<ScaleView>(200, "The number of workers, and the reason."),
         Endpoint::post(BACKUP_PATH, Access::OPERATE, backup)
             .entry("backup", tags::CLUSTER, "Create a backup")
             .text(
@@ -84,7 +91,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .entry("remove_master", tags::CLUSTER, "Remove a master from the cluster")
             .text("Works whether or not the master is running. Its data directory can't be used to rejoin.")
             .id("master", "The master's node.", NodeId::schema())
-            .gives_content(204, "The worker is revoked.", [])
+            .gives_content(204, "The master is removed.", [])
             .refuses(&[404, 409]),
         Endpoint::post("/v1/masters/{master}:lead", Access::OPERATE, let_lead)
             .entry("let_master_lead", tags::CLUSTER, "Transfer leadership to another master")
@@ -148,6 +155,14 @@ async fn forget(State(api): ApiState, PathId(id): PathId) -> Result<StatusCode, 
 
 async fn masters(State(api): ApiState) -> Result<Json<MasterList>, Refusal> {
     Ok(Json(MasterList { masters: api.service.masters().await? }))
+}
+
+async fn scale(
+    State(api): ApiState,
+    bounds: Result<Query<ScaleBounds>, QueryRejection>,
+) -> Result<Json<ScaleView>, Refusal> {
+    let Query(bounds) = bounds.map_err(|rejection| bad_query(rejection.body_text()))?;
+    Ok(Json(api.service.scale(bounds).await?))
 }
 
 async fn backup(State(api): ApiState, version: Version) -> Result<Response, Refusal> {
@@ -239,8 +254,16 @@ async fn ready(State(api): ApiState) -> Response {
 
 /// Why the master takes no jobs now, if it does not.
 pub(super) fn readiness(api: &Api) -> Result<(), String> {
+    match api.relay.as_ref().map(Relay::replica) {
+        Some(ReplicaState::Removed) => return Err("this master was removed from the cluster".to_owned()),
+        Some(ReplicaState::Joining) => return Err("this master has not joined the others yet".to_owned()),
+        _ => {}
+    }
     match api.relay.as_ref().map(Relay::lead) {
         None | Some(Lead::Here { .. }) => {}
+        Some(Lead::Elsewhere(_)) if api.relay.as_ref().map(Relay::replica) == Some(ReplicaState::CatchingUp) => {
+            return Err("this master has not caught up with the leader yet".to_owned());
+        }
         // It takes them for the leader.
         Some(Lead::Elsewhere(_)) if !api.stop.is_cancelled() => return Ok(()),
         Some(Lead::Elsewhere(_)) => return Err("the master takes no jobs now".to_owned()),

@@ -1,7 +1,7 @@
 //! Admits or refuses each request by its Host, Origin, token and role, and by the number of concurrent requests.
 //! Changes and refusals are audited.
 
-use super::relay::{PassedOn, may_be_newer};
+use super::relay::{PassedOn, check_current, may_be_newer};
 use super::routing::Lookup;
 use super::{Api, NextStage, callers, sessions};
 use crate::ui::login;
@@ -235,7 +235,8 @@ fn admit<'a>(
         Access::Probe if matches!(*request.method(), Method::GET | Method::HEAD) => Ok(RequestPermits::None),
         Access::Probe | Access::Anonymous => stranger(api, connection),
         Access::Role(_) | Access::OperateNamespace => {
-            let caller = caller.insert(callers::authenticate(api, request.method(), request.headers())?);
+            let known = callers::authenticate(api, request.method(), request.headers())?;
+            let caller = caller.insert(check_current(api.relay.as_ref(), known)?);
             if connection.is_overflow && !rules_all(caller) {
                 let max = api.limits.connections_max;
                 let message = format!("{max} connections are in use already (limits.connections_max)");

@@ -27,7 +27,7 @@ use quipu_api::service::Code;
 use quipu_master_core::access::pool::{PermitPool, PermitUsage, client_of};
 use quipu_master_core::access::shares::Claim;
 use quipu_master_core::errors::store_error;
-use quipu_master_core::leadership::{Lead, Leader, Leadership};
+use quipu_master_core::leadership::{Lead, Leader, Leadership, ReplicaState};
 use quipu_master_store::{Store, StoreError};
 use quipu_net::link::MasterChannel;
 use quipu_spec::access::Caller;
@@ -37,7 +37,7 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The protocol between masters (ALPN): HTTP/2, at the port that serves clients.
@@ -81,6 +81,7 @@ const NOT_PASSED_ON: [&str; 12] = [
 #[derive(Clone)]
 pub struct MasterPeers {
     pub leadership: Leadership,
+    pub replica: watch::Receiver<ReplicaState>,
     /// For [`PROTOCOL`].
     pub channel: MasterChannel,
     /// How long requests wait for a leader: longer than an election takes.
@@ -238,6 +239,10 @@ impl Relay {
 
     pub(super) fn lead(&self) -> Lead {
         self.peers.leadership.now()
+    }
+
+    pub(super) fn replica(&self) -> ReplicaState {
+        *self.peers.replica.borrow()
     }
 
     /// Who answers a request. During an election it waits, so that clients need not ask again.
@@ -486,7 +491,20 @@ fn forwarded(connection: &Connection, is_secure: bool) -> String {
 
 /// Whether only the leader may say that somebody is unknown: a token may be newer than what this master has of the log.
 pub(super) fn may_be_newer(relay: Option<&Relay>, refusal: &Refusal) -> bool {
-    refusal.code() == Some(Code::WrongToken) && relay.is_some_and(|relay| matches!(relay.lead(), Lead::Elsewhere(_)))
+    let is_behind =
+        |relay: &Relay| matches!(relay.lead(), Lead::Elsewhere(_)) || relay.replica() != ReplicaState::Current;
+    refusal.code() == Some(Code::WrongToken) && relay.is_some_and(is_behind)
+}
+
+/// Refuses a stored token until this master has caught up: after a crash, its tables may lack the token's revocation.
+pub(super) fn check_current(relay: Option<&Relay>, caller: Caller) -> Result<Caller, Refusal> {
+    if caller.token.is_some() && relay.is_some_and(|relay| relay.replica() != ReplicaState::Current) {
+        return Err(Refusal::new(
+            Code::WrongToken,
+            "this master can't verify tokens until it has caught up with a leader",
+        ));
+    }
+    Ok(caller)
 }
 
 /// An answer's body that breaks off, and so never looks whole, when it has to end before.

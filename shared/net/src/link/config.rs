@@ -3,7 +3,7 @@
 use super::LinkError;
 use super::join::WorkerRegistry;
 use crate::trust::NodeTrust;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;
@@ -17,6 +17,8 @@ pub struct LinkConfig {
     /// For a master: what it says of itself to workers that dial it. When that changes, its links have to be closed
     /// ([`MasterLink::close_all`](super::MasterLink::close_all)): workers ask again then.
     pub status: Arc<dyn Fn() -> MasterStatus + Send + Sync>,
+    /// For a master: the leader's address for workers, if another master leads.
+    pub leader: Arc<dyn Fn() -> Option<SocketAddr> + Send + Sync>,
     /// Source IP of dialed connections; the system chooses it by default.
     pub local: Option<IpAddr>,
 }
@@ -28,6 +30,7 @@ impl LinkConfig {
             limits: LinkLimits::default(),
             registry: None,
             status: Arc::new(MasterStatus::default),
+            leader: Arc::new(|| None),
             local: None,
         }
     }

@@ -75,7 +75,10 @@ pub struct JoinApplication<'a> {
 pub enum JoinRefusal {
     #[error("the join token is unknown, used up, or has expired; `quipu token join` makes another one")]
     BadToken,
-    #[error("there is a worker {0} already; choose another --node-id, or revoke that one with `quipu node revoke {0}`")]
+    #[error(
+        "there is a worker {0} already, which is connected or has joined with another token; choose another --node-id. \
+         `quipu node revoke {0}` frees the name, but also revokes the token that it joined with"
+    )]
     NodeTaken(NodeId),
     #[error("worker {0} was revoked, or its certificate has expired; it needs a new join token")]
     NotMember(NodeId),
@@ -83,12 +86,14 @@ pub enum JoinRefusal {
     Full(u32),
     #[error("the master can't answer now: {0}")]
     Trouble(String),
+    #[error("the master is a follower, and the leader is at {0}")]
+    NotLeader(SocketAddr),
 }
 
 impl JoinRefusal {
     /// Whether the same request may be granted later.
     fn is_passing(&self) -> bool {
-        matches!(self, Self::Trouble(_))
+        matches!(self, Self::Trouble(_) | Self::NotLeader(_))
     }
 }
 
@@ -134,12 +139,14 @@ async fn write_message(stream: &mut (impl AsyncWrite + Unpin), message: &impl Se
     stream.flush().await
 }
 
-/// The master's end. `certified` is whom the worker's certificate names, if it has shown one.
+/// The master's end. `certified` is whom the worker's certificate names, if it has shown one. `leader` is set at a
+/// follower.
 pub(super) async fn answer(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     certified: Option<JoinedWorker>,
     trust: &NodeTrust,
     registry: &dyn WorkerRegistry,
+    leader: Option<SocketAddr>,
 ) -> Result<(), HandshakeError> {
     let asked: JoinRequest = read_message(stream).await?;
     let decided = match (&asked.token, certified) {
@@ -150,6 +157,11 @@ pub(super) async fn answer(
         }
         (None, None) => Err(JoinRefusal::BadToken),
     };
+    let decided = decided.map_err(|refusal| match (refusal, leader) {
+        // A follower may lack a new token.
+        (JoinRefusal::Trouble(_) | JoinRefusal::BadToken, Some(leader)) => JoinRefusal::NotLeader(leader),
+        (refusal, _) => refusal,
+    });
     let signed = decided.and_then(|worker| {
         let life = registry.certificate_life();
         trust
@@ -205,6 +217,18 @@ async fn ask(address: SocketAddr, tls: Arc<ClientConfig>, request: &JoinRequest)
     answered.map_err(|error| JoinError::Unanswered { master: address.to_string(), problem: error.to_string() })
 }
 
+/// Sends a request to a master, and to the leader if that master names one.
+async fn ask_leader(
+    address: SocketAddr,
+    tls: Arc<ClientConfig>,
+    request: &JoinRequest,
+) -> Result<JoinAnswer, JoinError> {
+    match ask(address, Arc::clone(&tls), request).await? {
+        JoinAnswer::Refused(JoinRefusal::NotLeader(leader)) => ask(leader, tls, request).await,
+        answer => Ok(answer),
+    }
+}
+
 /// Asks the masters at these `HOST:PORT`, one after the other, until one decides. Fails where the token is refused.
 pub async fn join(masters: &[String], token: &JoinToken, node_id: &NodeId) -> Result<WorkerCredentials, JoinError> {
     let tls = join_client_config(token.authority)?;
@@ -223,7 +247,7 @@ pub async fn join(masters: &[String], token: &JoinToken, node_id: &NodeId) -> Re
                 }
             };
             for address in addresses {
-                let problem = match ask(address, tls.clone(), &request).await {
+                let problem = match ask_leader(address, tls.clone(), &request).await {
                     Ok(JoinAnswer::Granted { certificate, authorities }) => {
                         return Ok(made.granted(certificate, authorities)?);
                     }
@@ -250,7 +274,7 @@ pub(super) async fn renew(
 ) -> Result<WorkerCredentials, JoinError> {
     let made = CertificateRequest::new().map_err(TrustError::from)?;
     let request = JoinRequest { token: None, node_id: node_id.clone(), request: made.der.clone() };
-    match ask(address, trust.renew_client_config()?, &request).await? {
+    match ask_leader(address, trust.renew_client_config()?, &request).await? {
         JoinAnswer::Granted { certificate, authorities } => Ok(made.granted(certificate, authorities)?),
         JoinAnswer::Refused(refusal) => Err(refusal.into()),
     }

@@ -43,6 +43,7 @@ impl MasterLink {
             joining: config.registry.zip(join_tls),
             trust: config.trust,
             status: config.status,
+            leader: config.leader,
             refusals: LogPace::new(config.limits.refusals_logged_per_s_max),
             limits: config.limits,
             hub: hub.clone(),
@@ -68,6 +69,7 @@ struct Acceptance {
     joining: Option<(Arc<dyn WorkerRegistry>, Arc<ServerConfig>)>,
     trust: Arc<NodeTrust>,
     status: Arc<dyn Fn() -> MasterStatus + Send + Sync>,
+    leader: Arc<dyn Fn() -> Option<SocketAddr> + Send + Sync>,
     limits: LinkLimits,
     hub: Arc<MasterHub>,
     node: Arc<Node>,
@@ -131,7 +133,7 @@ impl Acceptance {
             let mut stream = start.into_stream(Arc::clone(tls)).await?;
             let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             let certified = certificate.and_then(JoinedWorker::of);
-            return join::answer(&mut stream, certified, &self.trust, &**registry).await;
+            return join::answer(&mut stream, certified, &self.trust, &**registry, (self.leader)()).await;
         }
         let mut stream = start.into_stream(Arc::clone(&self.tls)).await?;
         let channel = Channel::of_server(stream.get_ref().1)?;

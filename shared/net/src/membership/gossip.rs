@@ -154,7 +154,8 @@ impl Gossip {
         }));
         let (commands, orders) = mpsc::channel(1);
         let (alive, ended) = watch::channel(());
-        let seeds = watch_addresses(config.seeds, RESOLVE_PERIOD);
+        let state = Arc::clone(&shared);
+        let seeds = watch_addresses(config.seeds, RESOLVE_PERIOD, move || !lock(&state).knows_leader());
         let handle = GossipHandle { local, shared: Arc::clone(&shared), commands, ended };
         let stats = GossipStats::default();
         let task = GossipTask { socket, clock, driver, shared, stats, counted_at: None, seeds, orders };
@@ -298,6 +299,12 @@ struct GossipState {
 }
 
 impl GossipState {
+    /// Returns whether a live master leads. One that does not replicate its store always does.
+    fn knows_leader(&self) -> bool {
+        let mut all = self.members.values().chain([&self.me]).map(|member| &member.identity);
+        all.any(|node| node.role == quipu_spec::ids::Role::Master && (node.leads.is_some() || node.log.is_none()))
+    }
+
     fn record(&mut self, event: MemberEvent) {
         match &event {
             MemberEvent::Up(member) | MemberEvent::NewGeneration { member, .. } | MemberEvent::Changed(member) => {

@@ -54,12 +54,16 @@ pub(super) const BASE64URL: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_encode_padding(false).with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
+const POD_SETTINGS: &str = "; in a pod, set `securityContext.fsGroup`, and `defaultMode: 0440` on the Secret's volume";
+
 /// Why there is no secret. Never contains any of its text.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
-    #[error("{doing} secret file {path}: {source}")]
+    #[error("{doing} secret file {path}: {source}{}", if .source.kind() == io::ErrorKind::PermissionDenied { POD_SETTINGS } else { "" })]
     Io { doing: &'static str, path: PathBuf, source: io::Error },
-    #[error("secret file {path} has mode {mode:04o}, so that others can access it: run `chmod 600 {path}`")]
+    #[error(
+        "secret file {path} has mode {mode:04o}, so that others can access it: run `chmod 600 {path}`{POD_SETTINGS}"
+    )]
     ModeTooWide { path: PathBuf, mode: u32 },
     #[error(
         "{path}, line {line}: not a secret of {SECRET_BYTES} bytes in base64url (43 characters, as \

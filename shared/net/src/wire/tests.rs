@@ -228,6 +228,7 @@ fn commands() -> Vec<WorkerCommand> {
             }),
             only_compares: true,
         },
+        WorkerCommand::DialLeader { address: ([10, 0, 0, 1], 300).into() },
     ]);
     commands
 }
@@ -275,6 +276,7 @@ fn events() -> Vec<WorkerEvent> {
         WorkerEvent::HostReported(HostLoad { cpu_pressure: 1, memory_pressure: 2, memory_available_bytes: Some(300) }),
         WorkerEvent::DrainStarted { returned: vec![LEASE] },
         WorkerEvent::LookupWanted { lease: LEASE, offset: 300 },
+        WorkerEvent::LeaderWanted,
     ]
 }
 

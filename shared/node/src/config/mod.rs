@@ -41,6 +41,8 @@ pub const RPC_PORT: u16 = 7401;
 pub const HTTP_PORT: u16 = 7402;
 /// Of masters for each other.
 pub const PEERS_PORT: u16 = 7403;
+/// The most masters of one job log: each further one slows every commit, and five tolerate two failures.
+pub const MASTERS_MAX: usize = 7;
 /// The default of `master.election_ms`.
 pub const ELECTION_MS: u64 = 1_000;
 
@@ -64,6 +66,8 @@ pub struct Config {
     pub limits: LimitsConfig,
     /// How work is cut and watched.
     pub scheduler: SchedulerSettings,
+    /// The number of workers that autoscalers are told to run.
+    pub scale: ScaleConfig,
     /// Quotas of namespaces, by name. One that is not named may take what the limits leave.
     pub namespaces: BTreeMap<Namespace, NamespaceQuota>,
     /// What is logged and how.
@@ -250,6 +254,8 @@ pub struct MasterConfig {
     /// Listen address for other masters. Setting it enables replication.
     #[serde(deserialize_with = "optional_address::<_, PEERS_PORT>")]
     pub peers: Option<SocketAddr>,
+    /// Number of masters. They found a job log together, and one with an empty directory replaces its former self.
+    pub expect: Option<u16>,
     /// Join the existing masters. The first start needs an empty data directory.
     pub join: bool,
     /// With `master.join`, replicate without voting until `quipu master add`.
@@ -288,6 +294,7 @@ impl Default for MasterConfig {
             rpc: loopback(RPC_PORT),
             gossip: loopback(GOSSIP_PORT),
             peers: None,
+            expect: None,
             join: false,
             standby: false,
             replace: None,
@@ -385,6 +392,26 @@ impl Default for WorkerConfig {
             cache_bytes_max: 4 << 30,
             memory_bytes_max: 0,
         }
+    }
+}
+
+/// The number of workers that autoscalers are told to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ScaleConfig {
+    /// The fewest workers to ask for.
+    pub workers_min: u32,
+    /// The most workers to ask for.
+    pub workers_max: u32,
+    /// Time from submission in which a job should end, unless its deadline is earlier.
+    pub finish_within_ms: u64,
+    /// Time for which fewer workers must suffice before the number falls.
+    pub down_after_ms: u64,
+}
+
+impl Default for ScaleConfig {
+    fn default() -> Self {
+        Self { workers_min: 0, workers_max: 100, finish_within_ms: 60_000, down_after_ms: 60_000 }
     }
 }
 

@@ -55,6 +55,17 @@ impl Config {
         {
             require(!is_set || self.master.join, key, || "needs master.join (--join)".into())?;
         }
+        if let Some(expected) = self.master.expect {
+            require((1..=super::MASTERS_MAX).contains(&expected.into()), "master.expect", || {
+                format!("must be 1 to {}; three masters tolerate one failure", super::MASTERS_MAX)
+            })?;
+            require(!self.master.join, "master.expect", || {
+                "replaces master.join (--join); give only one of them".into()
+            })?;
+        }
+        require(self.scale.workers_min <= self.scale.workers_max, "scale.workers_min", || {
+            "must be at most scale.workers_max".into()
+        })?;
         require(self.worker.join.is_none() || !self.worker.masters.is_empty(), "worker.join", || {
             "needs worker.masters (--master HOST:PORT), the masters to join".into()
         })?;

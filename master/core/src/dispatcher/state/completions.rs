@@ -130,6 +130,9 @@ impl DispatcherState {
             }
             Ok(stored) => {
                 self.ctx.args.metrics.executed(&counts, busy_us);
+                if let Some(entry) = self.ctx.job(lease.job) {
+                    entry.count_executed(counts.rows, busy_us);
+                }
                 let made_by = self.peers.hello(worker).map(|hello| hello.node_id.clone());
                 if let Some(node) = &made_by {
                     self.ctx.args.nodes.completed(node, counts.rows, busy_us);

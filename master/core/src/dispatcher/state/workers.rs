@@ -65,6 +65,8 @@ impl DispatcherState {
             WorkerEvent::ShardFailed { lease, reason, code: None } => {
                 self.attempt_failed(worker, lease, reason);
             }
+            // Only followers answer it.
+            WorkerEvent::LeaderWanted => {}
             WorkerEvent::HostReported(host) => {
                 if let Some(hello) = self.peers.hello(worker) {
                     self.ctx.args.nodes.host(&hello.node_id, &host);

@@ -241,10 +241,13 @@ async fn the_last_of_several_masters_goes_on_alone_with_the_state_that_it_was_se
         recover(two.path()).expect("recovers");
     }
     let alone = open(two.path());
-    assert_ne!(alone.id(), head.id, "numbers may be given a second time");
-    assert_eq!(alone.meta().expect("read"), Some(quipu_master_store::record::Meta { id: alone.id(), ..head }));
+    assert_ne!(alone.id(), head.id, "epochs may be used a second time");
+    let now = alone.meta().expect("read").expect("a head");
+    assert_eq!((now.last_applied, now.epoch, now.last_ms), (head.last_applied, head.epoch, head.last_ms));
+    assert!(now.last_job >= head.last_job + 1_000_000, "the ids of lost jobs are skipped");
     assert_eq!(records(&alone)[1..], before[1..], "all tables after that of the head");
-    assert_eq!(alone.decide(vec![submit(new_job(None))]).await.expect("decided"), [CommandOutcome::Accepted(JobId(3))]);
+    let next = alone.decide(vec![submit(new_job(None))]).await.expect("decided");
+    assert_eq!(next, [CommandOutcome::Accepted(JobId(now.last_job + 1))]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

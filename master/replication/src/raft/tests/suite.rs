@@ -24,7 +24,8 @@ impl StoreBuilder<Types, LogStore<Types>, Machine, TempDir> for Folders {
         let meta = opened.head();
         let kv: Arc<dyn LogKv> = disk;
         let (mark, _) = HighWater::open(folder.path().join("promised")).expect("a mark");
-        let syncs = SyncThread::start(Arc::clone(&kv), mark).expect("a thread");
+        let vitals = Arc::new(crate::raft::vitals::Vitals::new(std::time::Duration::ZERO));
+        let syncs = SyncThread::start(Arc::clone(&kv), mark, vitals).expect("a thread");
         let log = LogStore::open(Arc::clone(&kv), Arc::new(syncs)).expect("a log");
         let machine = Machine::open(kv, meta, Arc::new(|_| {})).expect("a machine");
         Ok((folder, log, machine))

@@ -26,7 +26,12 @@ async fn start(folder: &std::path::Path) -> (SocketAddr, LocalMaster) {
     admission.tokens = Arc::new(TokenTable::new(Vec::new(), 10_000, 10_000));
     let args = LocalMasterArgs { store: Opened::on_disk(folder).unwrap(), ..LocalMasterArgs::in_memory(admission) };
     let (master, mut service) = LocalMaster::start(args).await.unwrap();
-    let joined = JoinedWorkers::new(Arc::clone(&service.opener.store), "0".repeat(64).parse().ok(), &limits);
+    let joined = JoinedWorkers::new(
+        Arc::clone(&service.opener.store),
+        Arc::clone(&service.nodes),
+        "0".repeat(64).parse().ok(),
+        &limits,
+    );
     service.joined = Some(Arc::new(joined));
     let mut config = HttpConfig::new("127.0.0.1:0".parse().unwrap(), Arc::new(|token| token == TOKEN));
     config.limits.refusals_per_s_max = 1_000_000;

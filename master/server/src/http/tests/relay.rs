@@ -39,6 +39,7 @@ impl Master {
         let server = start(|config| {
             config.peers = Some(MasterPeers {
                 leadership: Leadership::following(leads),
+                replica: watch::channel(quipu_master_core::leadership::ReplicaState::Current).1,
                 channel,
                 patience: std::time::Duration::ZERO,
             });
@@ -50,7 +51,7 @@ impl Master {
 }
 
 fn at(http: SocketAddr) -> Lead {
-    Lead::Elsewhere(Leader { node_id: NodeId::try_from("elsewhere".to_owned()).unwrap(), http })
+    Lead::Elsewhere(Leader { node_id: NodeId::try_from("elsewhere".to_owned()).unwrap(), http, rpc: None })
 }
 
 /// A leader, and a master that follows it.

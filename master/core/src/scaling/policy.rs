@@ -1,0 +1,171 @@
+//! Computes the number of workers from the backlog. Pure: time and measurements are arguments.
+//!
+//! Each job needs its remaining work divided by its remaining time, in slots. That quotient is constant while the job is
+//! on schedule, so the number does not sink as the backlog does. It rises immediately, and falls only after a cooldown.
+
+use quipu_api::scale::{ScaleBounds, ScaleReason, ScaleView};
+use quipu_node::config::ScaleConfig;
+use quipu_spec::BLOCK_ROWS;
+use std::collections::VecDeque;
+
+/// The remaining time of a late job. New workers would not start in less.
+const TIME_LEFT_MIN_MS: u64 = 5_000;
+
+/// An active job that is not paused.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct JobBacklog {
+    /// `None` while its table is being indexed.
+    pub rows_left: Option<u64>,
+    /// Slot time per row; `None` before its first shard has ended.
+    pub row_us: Option<f64>,
+    pub age_ms: u64,
+    pub deadline_ms: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct ClusterLoad {
+    pub jobs: Vec<JobBacklog>,
+    /// Jobs that wait for their turn to become active.
+    pub jobs_waiting: u64,
+    /// The slot time of a recent shard, which is the estimate for a job without a measurement.
+    pub shard_us: u64,
+    pub workers: u32,
+    /// `None` if no worker has connected.
+    pub slots_per_worker: Option<f64>,
+}
+
+/// The state of one leader's term.
+#[derive(Debug)]
+pub struct ScalePolicy {
+    /// Times and needs within the cooldown; the needs descend.
+    peaks: VecDeque<(u64, u32)>,
+    slots_per_worker: f64,
+}
+
+impl ScalePolicy {
+    /// A new leader has measured nothing, so it keeps the present workers for one cooldown.
+    pub fn new(now_ms: u64, workers: u32) -> Self {
+        Self { peaks: VecDeque::from([(now_ms, workers)]), slots_per_worker: 1.0 }
+    }
+
+    pub fn step(&mut self, now_ms: u64, load: &ClusterLoad, config: &ScaleConfig, bounds: ScaleBounds) -> ScaleView {
+        self.slots_per_worker = load.slots_per_worker.unwrap_or(self.slots_per_worker).max(1.0);
+        let (slots, work_ms, reason) = demand(load, config.finish_within_ms);
+        let jobs = load.jobs.len() as u64 + load.jobs_waiting;
+        let needed = ((slots / self.slots_per_worker).ceil() as u32).max(u32::from(jobs > 0));
+
+        self.peaks.retain(|(at_ms, peak)| *peak > needed && now_ms.saturating_sub(*at_ms) < config.down_after_ms);
+        self.peaks.push_back((now_ms, needed));
+        let held = self.peaks.front().map_or(needed, |(_, peak)| *peak);
+
+        let max = bounds.max.unwrap_or(config.workers_max.max(bounds.min.unwrap_or(0)));
+        let min = bounds.min.unwrap_or(config.workers_min).min(max);
+        let reason = match held {
+            _ if needed > max => ScaleReason::Maximum,
+            held if held < min => ScaleReason::Minimum,
+            held if held.min(max) > needed => ScaleReason::Cooldown,
+            _ => reason,
+        };
+        ScaleView { wanted: held.clamp(min, max), reason, workers: load.workers, jobs, backlog_slot_s: work_ms / 1e3 }
+    }
+}
+
+/// Returns the slots that the jobs need, their remaining slot time in milliseconds, and the reason.
+fn demand(load: &ClusterLoad, finish_within_ms: u64) -> (f64, f64, ScaleReason) {
+    let shard_ms = load.shard_us as f64 / 1e3;
+    let mut work_ms = load.jobs_waiting as f64 * shard_ms;
+    let mut slots = work_ms / finish_within_ms.max(TIME_LEFT_MIN_MS) as f64;
+    let mut reason =
+        if load.jobs.is_empty() && load.jobs_waiting == 0 { ScaleReason::Idle } else { ScaleReason::Backlog };
+    for job in &load.jobs {
+        let own_ms = job.rows_left.zip(job.row_us).map_or(shard_ms, |(rows, row_us)| rows as f64 * row_us / 1e3);
+        let deadline_ms = job.deadline_ms.filter(|deadline_ms| *deadline_ms < finish_within_ms);
+        let left_ms = deadline_ms.unwrap_or(finish_within_ms).saturating_sub(job.age_ms).max(TIME_LEFT_MIN_MS);
+        // A shard has at least one block.
+        let blocks = job.rows_left.map_or(1, |rows| rows.div_ceil(BLOCK_ROWS));
+        slots += (own_ms / left_ms as f64).min(blocks as f64);
+        work_ms += own_ms;
+        if deadline_ms.is_some() {
+            reason = ScaleReason::Deadline;
+        }
+    }
+    (slots, work_ms, reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONFIG: ScaleConfig =
+        ScaleConfig { workers_min: 0, workers_max: 100, finish_within_ms: 60_000, down_after_ms: 60_000 };
+
+    /// A job of this many slot seconds.
+    fn job(slot_s: u64) -> JobBacklog {
+        JobBacklog { rows_left: Some(slot_s * 1_000_000), row_us: Some(1.0), ..JobBacklog::default() }
+    }
+
+    fn first_answer(jobs: Vec<JobBacklog>, bounds: ScaleBounds) -> (u32, ScaleReason) {
+        let load = ClusterLoad { jobs, slots_per_worker: Some(2.0), ..ClusterLoad::default() };
+        let view = ScalePolicy::new(0, 0).step(0, &load, &CONFIG, bounds);
+        (view.wanted, view.reason)
+    }
+
+    #[test]
+    fn workers_follow_work_time_and_bounds() {
+        let (free, bounded) = (ScaleBounds::default(), ScaleBounds { min: Some(2), max: Some(8) });
+        let one_block = JobBacklog { rows_left: Some(BLOCK_ROWS), row_us: Some(1e9), ..job(0) };
+        for (jobs, bounds, expected) in [
+            (vec![], free, (0, ScaleReason::Idle)),
+            (vec![], bounded, (2, ScaleReason::Minimum)),
+            (vec![JobBacklog::default()], free, (1, ScaleReason::Backlog)),
+            (vec![job(600), job(600)], free, (10, ScaleReason::Backlog)),
+            (vec![job(600), job(600)], bounded, (8, ScaleReason::Maximum)),
+            (vec![JobBacklog { deadline_ms: Some(10_000), ..job(600) }], free, (30, ScaleReason::Deadline)),
+            (vec![JobBacklog { age_ms: 30_000, ..job(600) }], free, (10, ScaleReason::Backlog)),
+            (vec![one_block], free, (1, ScaleReason::Backlog)),
+        ] {
+            assert_eq!(first_answer(jobs.clone(), bounds), expected, "{jobs:?}");
+        }
+    }
+
+    #[test]
+    fn new_leader_keeps_the_workers_for_one_cooldown() {
+        let mut policy = ScalePolicy::new(0, 5);
+        let mut wanted = |now_ms| policy.step(now_ms, &ClusterLoad::default(), &CONFIG, ScaleBounds::default()).wanted;
+        assert_eq!([wanted(0), wanted(59_999), wanted(60_000)], [5, 5, 0]);
+    }
+
+    /// Jobs arrive at random, rates are measured with 30 % of noise, and workers of one slot start after 20 s.
+    #[test]
+    fn sim_no_worker_is_stopped_within_a_cooldown_of_its_need() {
+        for seed in 1..=200_u64 {
+            let mut state = seed;
+            let mut below = |bound: u64| {
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                (state >> 33) % bound
+            };
+            let (mut policy, mut history) = (ScalePolicy::new(0, 0), Vec::<u32>::new());
+            let (mut jobs, mut last_rise_s) = (Vec::<JobBacklog>::new(), 0);
+            for second in 0..1_500_usize {
+                if second < 1_200 && below(90) == 0 {
+                    jobs.push(job(1 + below(900)));
+                }
+                let workers = history[second.saturating_sub(20)..].iter().copied().min().unwrap_or(0);
+                let share = u64::from(workers) * 1_000_000 / jobs.len().max(1) as u64;
+                for job in &mut jobs {
+                    job.rows_left = job.rows_left.map(|rows| rows.saturating_sub(share));
+                    (job.age_ms, job.row_us) = (job.age_ms + 1_000, Some(0.7 + below(60) as f64 / 100.0));
+                    assert!(job.age_ms <= 120_000, "seed {seed}: a job takes over twice its time");
+                }
+                jobs.retain(|job| job.rows_left > Some(0));
+                let load = ClusterLoad { jobs: jobs.clone(), workers, ..ClusterLoad::default() };
+                let wanted = policy.step(second as u64 * 1_000, &load, &CONFIG, ScaleBounds::default()).wanted;
+                let before = history.last().copied().unwrap_or(0);
+                last_rise_s = if wanted > before { second } else { last_rise_s };
+                assert!(wanted >= before || second - last_rise_s >= 60, "seed {seed}: it flaps at {second} s");
+                history.push(wanted);
+            }
+            assert_eq!(history.last(), Some(&0), "seed {seed}");
+        }
+    }
+}

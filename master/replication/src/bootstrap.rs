@@ -1,0 +1,257 @@
+//! How a master without a log founds one or joins one, and how an unused log gives way to another.
+//!
+//! With `--expect N`, a log is founded only when N masters without one all report that they see the same masters. The
+//! founder accepts no job before N masters vote ([`crate::lead`]).
+
+use crate::LogEnd;
+use crate::directory::entry;
+use crate::health::{self, ReplicaReport};
+use crate::members::{Candidate, JOIN_PATIENCE, Members};
+use crate::network::LogCall;
+use crate::raft::MemberId;
+use futures_util::future::join_all;
+use quipu_net::membership::{GossipHandle, Member, Membership};
+use quipu_spec::ids::{NodeId, Role};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+/// The interval between attempts to join.
+const JOIN_PAUSE: Duration = Duration::from_millis(200);
+/// Masters that start together wait for each other. Only a longer wait is logged as a warning.
+const QUIET_WAIT: Duration = Duration::from_secs(10);
+
+/// Another master that is alive according to gossip.
+#[derive(Clone, Debug)]
+struct SeenMaster {
+    name: NodeId,
+    /// `None` if it does not replicate its store.
+    member: Option<MemberId>,
+    /// Whether it announces a store.
+    has_store: bool,
+    /// The term in which it announces that it leads.
+    leads: Option<u64>,
+    /// `None` if it has not answered, or has an older version.
+    report: Option<ReplicaReport>,
+}
+
+impl SeenMaster {
+    fn has_log(&self) -> bool {
+        self.member.is_some() && (self.has_store || self.report.as_ref().is_some_and(|own| !own.members.is_empty()))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| !report.has_commands)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum BootstrapStep {
+    Join(MemberId),
+    Found,
+    /// A log exists, and this master has a store of its own.
+    Refuse,
+    Wait(String),
+}
+
+/// The masters that would found a log together.
+fn candidates(me: MemberId, seen: &[SeenMaster]) -> BTreeSet<MemberId> {
+    seen.iter().filter(|master| master.report.is_some()).filter_map(|master| master.member).chain([me]).collect()
+}
+
+/// Decides the next step of a master that has no vote. `expects` is `None` if it may not found a log.
+fn decide(me: MemberId, expects: Option<u16>, has_own_store: bool, seen: &[SeenMaster]) -> BootstrapStep {
+    if let Some(member) = seen.iter().find(|master| master.has_log()) {
+        // Of rival logs, the one with data wins.
+        let rank = |master: &SeenMaster| match &master.report {
+            Some(report) => Some((report.is_used, report.members.len(), report.leads?, master.member?)),
+            None => Some((true, 0, master.leads?, master.member?)),
+        };
+        return match seen.iter().filter_map(rank).max() {
+            _ if has_own_store => BootstrapStep::Refuse,
+            Some((.., leader)) => BootstrapStep::Join(leader),
+            None => BootstrapStep::Wait(format!("the job log of {} has no leader", member.name)),
+        };
+    }
+    if let Some(single) = seen.iter().find(|master| master.member.is_none()) {
+        let name = &single.name;
+        return BootstrapStep::Wait(format!(
+            "{name} does not replicate its job log; restart it with --expect or --peers"
+        ));
+    }
+    let Some(expected) = expects else {
+        return BootstrapStep::Wait("gossip knows no master with a job log; is a --seed missing?".into());
+    };
+    let all = candidates(me, seen);
+    if all.len() < usize::from(expected) {
+        return BootstrapStep::Wait(format!("{} of {expected} expected masters have been found", all.len()));
+    }
+    if let Some(other) = seen.iter().find(|master| master.report.as_ref().is_none_or(|own| own.candidates != all)) {
+        return BootstrapStep::Wait(format!("{} lacks --expect, or does not see the same masters", other.name));
+    }
+    match (seen.iter().find(|master| !master.is_empty()), has_own_store) {
+        (Some(other), true) => BootstrapStep::Wait(format!(
+            "{} and this master both have a store, and only one can become the job log; `quipu store stats` shows each",
+            other.name
+        )),
+        (None, _) if has_own_store || all.first() == Some(&me) => BootstrapStep::Found,
+        _ => BootstrapStep::Wait("another master is founding the job log".into()),
+    }
+}
+
+async fn look_around(members: &Members, gossip: &GossipHandle) -> Vec<SeenMaster> {
+    let look = async |Member { identity, .. }| {
+        let member = identity.log.map(|log| log.member);
+        let report = match member {
+            Some(member) => members.report_of(member).await.and_then(|health| health.replica),
+            None => None,
+        };
+        SeenMaster {
+            name: identity.node_id,
+            member,
+            has_store: identity.store.is_some(),
+            leads: identity.leads,
+            report,
+        }
+    };
+    join_all(gossip.members().into_iter().filter(|member| member.identity.role == Role::Master).map(look)).await
+}
+
+/// Asks a leader to take this master in.
+pub(crate) async fn ask_to_join(members: &Members, leader: MemberId, me: &Candidate) -> std::io::Result<()> {
+    members.repair.replicas.network.ask(leader, LogCall::Join, me, JOIN_PATIENCE).await
+}
+
+/// Joins or founds a log, and returns once this master is a member.
+pub(crate) async fn enter(members: &Members, gossip: &GossipHandle, me: &Candidate) -> Result<(), LogEnd> {
+    let (log, store) = (members.log(), &members.repair.replicas.local.store);
+    let (begun, mut logged) = (Instant::now(), (String::new(), false));
+    while !me.is_taken_in(log) {
+        let seen = look_around(members, gossip).await;
+        // Read before `belongs`: a received state has commands too.
+        let has_commands = store.has_jobs().map_err(|error| LogEnd::Failed(error.to_string()))?;
+        let is_outside = !members.belongs() && log.term() == 0;
+        let expects = me.expects.filter(|_| is_outside);
+        members.monitor.set_candidates(expects.map(|_| candidates(log.id, &seen)).unwrap_or_default());
+        let problem = match decide(log.id, expects, has_commands && is_outside, &seen) {
+            BootstrapStep::Join(leader) => ask_to_join(members, leader, me).await.err().map(|error| error.to_string()),
+            BootstrapStep::Found => {
+                tracing::info!(masters = expects, "founding the job log");
+                let founded = log.found(&entry(&me.node_id, me.address).addr).await;
+                return founded.map_err(|error| LogEnd::Failed(error.to_string()));
+            }
+            BootstrapStep::Refuse => return Err(LogEnd::HasStore),
+            BootstrapStep::Wait(reason) => Some(reason),
+        };
+        if let Some(now) = problem.map(|problem| (problem, begun.elapsed() > QUIET_WAIT)).filter(|now| *now != logged) {
+            match &now {
+                (problem, true) => tracing::warn!(problem, "this master has not joined the others yet"),
+                (problem, false) => tracing::info!(problem, "this master has not joined the others yet"),
+            }
+            logged = now;
+        }
+        sleep(JOIN_PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Returns when this master must stop: it is the clone of a running master, or the only member of an unused log while a
+/// better one exists.
+pub(crate) async fn displaced(members: &Members, gossip: &GossipHandle) -> LogEnd {
+    let store = &members.repair.replicas.local.store;
+    let is_disposable = || members.log().others().is_empty() && store.is_used().is_ok_and(|is_used| !is_used);
+    let is_better = |master: &SeenMaster| {
+        master.has_log() && master.report.as_ref().is_some_and(|report| report.is_used || report.members.len() > 1)
+    };
+    loop {
+        if members.directory.get(members.me()).is_some()
+            && let Some(original) = members.original().await
+        {
+            return LogEnd::Cloned(original);
+        }
+        if is_disposable()
+            && let Some(better) = look_around(members, gossip).await.into_iter().find(is_better)
+            // A master that has joined this log meanwhile reports its members.
+            && is_disposable()
+        {
+            return LogEnd::GaveWay(better.name);
+        }
+        sleep(health::PERIOD).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn empty(member: MemberId, candidates: &[MemberId]) -> SeenMaster {
+        let report = ReplicaReport { candidates: candidates.iter().copied().collect(), ..ReplicaReport::default() };
+        let name = NodeId::try_from(format!("m{member}")).unwrap();
+        SeenMaster { name, member: Some(member), has_store: false, leads: None, report: Some(report) }
+    }
+
+    fn with(mut master: SeenMaster, change: impl FnOnce(&mut ReplicaReport)) -> SeenMaster {
+        change(master.report.as_mut().unwrap());
+        master
+    }
+
+    fn leader(member: MemberId, term: u64, is_used: bool) -> SeenMaster {
+        with(empty(member, &[]), |own| (own.members, own.leads, own.is_used) = ([member].into(), Some(term), is_used))
+    }
+
+    fn waits(step: &BootstrapStep) -> bool {
+        matches!(step, BootstrapStep::Wait(_))
+    }
+
+    /// Five masters that expect three, with every possible set of links between them.
+    #[test]
+    fn no_view_of_the_network_has_two_founders() {
+        let pairs: Vec<(u64, u64)> = (0..5).flat_map(|a| (0..a).map(move |b| (a, b))).collect();
+        for links in 0..1_u32 << pairs.len() {
+            let is_linked = |a: u64, b: u64| {
+                let place = pairs.iter().position(|pair| *pair == (a.max(b), a.min(b)));
+                place.is_none_or(|place| links >> place & 1 == 1)
+            };
+            let view = |me: u64| Vec::from_iter((0..5).filter(|other| is_linked(me, *other)));
+            let founds = |me: &u64| {
+                let others = view(*me).into_iter().filter(|other| other != me);
+                let seen: Vec<_> = others.map(|other| empty(other, &view(other))).collect();
+                decide(*me, Some(3), false, &seen) == BootstrapStep::Found
+            };
+            let founders = (0..5).filter(founds).count();
+            assert!(founders <= 1, "{links:b}");
+            assert!(founders == 1 || links.count_zeros() > 22, "all see each other");
+        }
+    }
+
+    #[test]
+    fn too_few_masters_found_nothing() {
+        assert!(waits(&decide(1, Some(3), false, &[empty(2, &[1, 2])])));
+    }
+
+    #[test]
+    fn any_sign_of_a_store_prevents_founding() {
+        let all = [1, 2, 3];
+        let member = with(empty(4, &all), |own| own.members = [4, 5, 6].into());
+        let silent = SeenMaster { has_store: true, report: None, ..empty(4, &all) };
+        let single = SeenMaster { member: None, ..silent.clone() };
+        for other in [member, silent, single] {
+            assert!(waits(&decide(1, Some(3), false, &[empty(2, &all), empty(3, &all), other])));
+        }
+    }
+
+    #[test]
+    fn the_only_master_with_data_founds() {
+        let all = [1, 2, 3];
+        let with_data = |member| with(empty(member, &all), |own| own.has_commands = true);
+        assert_eq!(decide(3, Some(3), true, &[empty(1, &all), empty(2, &all)]), BootstrapStep::Found);
+        assert!(waits(&decide(1, Some(3), false, &[empty(2, &all), with_data(3)])));
+        assert!(waits(&decide(1, Some(3), true, &[empty(2, &all), with_data(3)])));
+    }
+
+    #[test]
+    fn the_log_with_data_is_joined() {
+        assert_eq!(decide(1, None, false, &[leader(2, 9, false), leader(3, 1, true)]), BootstrapStep::Join(3));
+        assert_eq!(decide(1, Some(3), true, &[leader(3, 1, true)]), BootstrapStep::Refuse);
+    }
+}

@@ -1,0 +1,222 @@
+//! Exchanges health reports with the other masters, and acts on them.
+
+use crate::fitness::{Fitness, Observation};
+use crate::health::{self, HealthTable, MasterHealth, ReplicaReport};
+use crate::members::{Candidate, ListedMaster, Members};
+use crate::network::LogCall;
+use crate::raft::{LogMember, MemberId};
+use futures_util::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver;
+use quipu_api::service::MasterView;
+use quipu_master_core::leadership::ReplicaState;
+use quipu_master_store::sequencer::unix_ms;
+use quipu_master_store::wire::FEATURE_LEVEL;
+use quipu_spec::ids::NodeId;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use uuid::Uuid;
+
+/// How long another master may take to report.
+pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval of polls until this master has caught up, which its readiness waits for.
+const STARTUP_PERIOD: Duration = Duration::from_millis(100);
+
+pub(crate) struct Monitor {
+    me: Candidate,
+    boot: Uuid,
+    pub(crate) health: HealthTable,
+    own: Mutex<OwnState>,
+}
+
+#[derive(Default)]
+struct OwnState {
+    fitness: Fitness,
+    leads: Option<u64>,
+    candidates: BTreeSet<MemberId>,
+}
+
+impl Monitor {
+    pub(crate) fn new(me: Candidate, log: &LogMember) -> Self {
+        let members = log.members();
+        let is_removed = members.nodes().next().is_some() && members.membership().get_node(&log.id).is_none();
+        let fitness = if is_removed { Fitness::removed() } else { Fitness::default() };
+        let own = Mutex::new(OwnState { fitness, ..OwnState::default() });
+        Self { me, boot: Uuid::new_v4(), health: HealthTable::default(), own }
+    }
+
+    fn own(&self) -> MutexGuard<'_, OwnState> {
+        self.own.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Publishes the masters with which this one would found a log.
+    pub(crate) fn set_candidates(&self, candidates: BTreeSet<MemberId>) {
+        self.own().candidates = candidates;
+    }
+}
+
+impl Members {
+    pub fn fitness(&self) -> Fitness {
+        self.monitor.own().fitness
+    }
+
+    /// Updates this master's fitness, and enables its elections accordingly. `leads` is the term in which it is the Raft
+    /// leader and a quorum answers it.
+    pub(crate) fn assess(&self, leads: Option<u64>) -> Fitness {
+        let (log, monitor) = (self.log(), &self.monitor);
+        let (applied, raft_leader) = {
+            let metrics = self.raft().metrics();
+            let now = metrics.borrow_watched();
+            (now.last_applied.map(|last| last.index), now.current_leader)
+        };
+        let members = log.members();
+        let now = Observation {
+            me: log.id,
+            boot: monitor.boot,
+            promises_at_start: log.promises_at_start,
+            uptime: log.vitals.uptime(),
+            now_ms: unix_ms(),
+            voters: members.membership().get_joint_config().clone(),
+            is_member: monitor.me.is_taken_in(log),
+            applied,
+            raft_leader,
+            has_lease: leads.is_some(),
+            peers: monitor.health.reachable(),
+        };
+        let mut own = monitor.own();
+        own.leads = leads;
+        own.fitness.observe(&now);
+        log.vitals.set_verified_start(own.fitness.verified_start_ms());
+        self.raft().runtime_config().elect(own.fitness.may_vote(now.uptime));
+        own.fitness
+    }
+
+    /// Returns why this master should not lead.
+    pub(crate) fn own_trouble(&self) -> Option<&'static str> {
+        if self.log().vitals.is_disk_hung() {
+            Some("its disk hangs: a sync has not returned")
+        } else if self.repair.replicas.local.ledger.disk().promise(0, 0).is_err() {
+            Some("its disk has no space for results (limits.disk_free_min_bytes)")
+        } else {
+            self.fitness().trouble()
+        }
+    }
+
+    pub fn own_health(&self) -> MasterHealth {
+        let (log, monitor, store) = (self.log(), &self.monitor, &self.repair.replicas.local.store);
+        let (fitness, leads, candidates) = {
+            let own = monitor.own();
+            (own.fitness, own.leads, own.candidates.clone())
+        };
+        let applied = self.raft().metrics().borrow_watched().last_applied.map(|last| last.index);
+        let replica = ReplicaReport {
+            node_id: Some(monitor.me.node_id.clone()),
+            boot: monitor.boot,
+            uptime_ms: log.vitals.uptime().as_millis() as u64,
+            promises: log.vitals.promises(),
+            is_current: fitness.is_current(),
+            applied,
+            leads,
+            members: log.members().nodes().map(|(member, _)| *member).collect(),
+            // A store that cannot be read is not offered for replacement.
+            has_commands: store.has_jobs().unwrap_or(true),
+            is_used: store.is_used().unwrap_or(true),
+            candidates,
+            witnessed: monitor.health.witnessed(),
+        };
+        MasterHealth {
+            version: env!("CARGO_PKG_VERSION").into(),
+            feature_level: FEATURE_LEVEL,
+            now_ms: unix_ms(),
+            missing: self.repair.missing(),
+            trouble: self.own_trouble().map(Into::into),
+            replica: Some(replica),
+        }
+    }
+
+    pub(crate) async fn report_of(&self, member: MemberId) -> Option<MasterHealth> {
+        self.peer(member, LogCall::Health).call(LogCall::Health, &(), REPORT_TIMEOUT).await.ok()
+    }
+
+    /// Polls a master. Returns whether it has answered.
+    pub(crate) async fn ask_health(&self, member: MemberId) -> bool {
+        member == self.me()
+            || self.report_of(member).await.map(|health| self.monitor.health.heard(member, health)).is_some()
+    }
+
+    /// Returns the name of an older process that runs with this master's identity, at the address that gossip or the log
+    /// has for it. A master cannot connect to itself.
+    pub(crate) async fn original(&self) -> Option<NodeId> {
+        let other = self.report_of(self.me()).await?.replica?;
+        other.node_id.filter(|_| u128::from(other.uptime_ms) > self.log().vitals.uptime().as_millis())
+    }
+
+    /// Polls the others until it is aborted. A degraded leader transfers leadership.
+    pub async fn watch(self: Arc<Self>, me: Candidate) {
+        let (table, mut logged) = (&self.monitor.health, None);
+        loop {
+            let others = self.log().others();
+            join_all(others.iter().map(|member| self.ask_health(*member))).await;
+            table.retain(|member| others.contains(&member));
+            self.repair.replicas.local.store.limit_features(table.feature_level().unwrap_or(FEATURE_LEVEL));
+            let trouble = self.own_trouble();
+            match (std::mem::replace(&mut logged, trouble) != trouble, trouble) {
+                (true, Some(trouble)) => tracing::warn!(trouble, "this master is degraded"),
+                (true, None) => tracing::info!("this master is healthy again"),
+                (false, _) => {}
+            }
+            // With a hung disk, Raft may not answer.
+            if self.log().leading_term().is_some() && !self.log().vitals.is_disk_hung() {
+                if let Some(trouble) = trouble
+                    && matches!(timeout(health::SILENCE_MAX, self.hand_over()).await, Ok(Ok(())))
+                {
+                    tracing::warn!(trouble, "this master has transferred leadership");
+                }
+                // A change that is not decided in time is tried again.
+                let _ = timeout(health::PERIOD, self.update_members(&me)).await;
+            }
+            sleep(if self.fitness().is_current() { health::PERIOD } else { STARTUP_PERIOD }).await;
+        }
+    }
+
+    /// The masters for clients.
+    pub fn views(&self) -> Vec<MasterView> {
+        let (mut masters, me) = (self.list(), self.me());
+        let is_removed = self.fitness().state() == ReplicaState::Removed;
+        if is_removed {
+            masters.retain(|master| master.member != me);
+            let name = self.monitor.me.node_id.to_string();
+            masters.push(ListedMaster { member: me, name, address: None, votes: false, has: None });
+        }
+        let health = |member| if member == me { Some(self.own_health()) } else { self.monitor.health.get(member) };
+        let up: BTreeSet<MemberId> =
+            masters.iter().map(|master| master.member).filter(|member| health(*member).is_some()).collect();
+        // In these states, its own Raft does not hear of a new leader.
+        let leader = if is_removed || self.log().vitals.is_disk_hung() {
+            let leads = |member: &MemberId| Some((self.monitor.health.get(*member)?.replica?.leads?, *member));
+            up.iter().filter_map(leads).max().map(|(_, member)| member)
+        } else {
+            let leader = self.raft().metrics().borrow_watched().current_leader;
+            leader.filter(|leader| up.contains(leader) && self.log().is_quorum(&up))
+        };
+        let last = masters.iter().filter_map(|master| master.has).max().filter(|_| leader == Some(me));
+        let view = |master: ListedMaster| {
+            let health = health(master.member);
+            MasterView {
+                leader: leader == Some(master.member),
+                up: health.is_some(),
+                id: master.name,
+                address: master.address.map(|address| address.to_string()),
+                votes: master.votes,
+                behind: last.zip(master.has).map(|(last, has)| last - has),
+                missing: health.as_ref().map(|health| health.missing),
+                version: health.as_ref().map(|health| health.version.clone()),
+                trouble: health.and_then(|health| health.trouble),
+            }
+        };
+        let mut views: Vec<MasterView> = masters.into_iter().map(view).collect();
+        views.sort_by(|a, b| a.id.cmp(&b.id));
+        views
+    }
+}

@@ -1,0 +1,47 @@
+//! The number of workers that a cluster wants, for autoscalers.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Bounds that replace `scale.workers_min` and `scale.workers_max` for one request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ScaleBounds {
+    /// The fewest workers.
+    pub min: Option<u32>,
+    /// The most workers.
+    pub max: Option<u32>,
+}
+
+/// What decides the number of workers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ScaleReason {
+    /// No job can run.
+    Idle,
+    /// The remaining work is to end within `scale.finish_within_ms` of its submission.
+    Backlog,
+    /// A job has an earlier deadline.
+    Deadline,
+    /// More workers were needed within the last `scale.down_after_ms`.
+    Cooldown,
+    /// The lower bound.
+    Minimum,
+    /// The upper bound.
+    Maximum,
+}
+
+/// The number of workers that the cluster wants, and why.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ScaleView {
+    /// The number of workers to run.
+    pub wanted: u32,
+    /// What decides it.
+    pub reason: ScaleReason,
+    /// Workers that run now, without those that drain.
+    pub workers: u32,
+    /// Jobs that could run. Paused, delayed and dependent jobs do not count.
+    pub jobs: u64,
+    /// Their estimated remaining work, in seconds of one slot.
+    pub backlog_slot_s: f64,
+}
