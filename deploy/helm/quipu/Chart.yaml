@@ -1,0 +1,7 @@
+apiVersion: v2
+name: quipu
+description: A Quipu cluster of replicated masters and stateless workers
+type: application
+version: 0.1.0
+appVersion: 0.1.0
+kubeVersion: ">=1.29.0-0"
