@@ -1,6 +1,7 @@
 //! An output file that appears complete or not at all.
 
 use crate::error::DatasetError;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufWriter, IsTerminal, PipeWriter, Write};
 use std::os::fd::OwnedFd;
@@ -13,6 +14,9 @@ use tempfile::NamedTempFile;
 const BUFFER_BYTES: usize = 128 * 1024;
 /// After this many bytes a file is synced in the background, so that little is left to do in the end.
 const SYNC_BYTES: usize = 4 * 1024 * 1024;
+/// Synced bytes beyond this offset leave the page cache. Their pages are reused, which is cheaper than allocating others,
+/// and the input is not evicted.
+const CACHED_BYTES_MAX: nix::libc::off_t = 1 << 30;
 
 /// A file that is replaced atomically by [`commit`](Self::commit). Dropping it instead keeps the old file and leaves nothing behind.
 pub struct OutputFile {
@@ -121,8 +125,14 @@ impl Syncing {
         self.written = 0;
         self.wait()?;
         let file = file.try_clone()?;
+        let sync = move || {
+            file.sync_data()?;
+            // It is only advice.
+            let _ = posix_fadvise(&file, CACHED_BYTES_MAX, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+            Ok(())
+        };
         // If no thread can be started, everything is synced in the end.
-        self.thread = thread::Builder::new().name("sync".into()).spawn(move || file.sync_data()).ok();
+        self.thread = thread::Builder::new().name("sync".into()).spawn(sync).ok();
         Ok(())
     }
 
