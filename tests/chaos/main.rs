@@ -9,6 +9,7 @@ mod masters;
 mod nodes;
 mod partition;
 mod quorum;
+mod regions;
 mod runbook;
 #[path = "../support/mod.rs"]
 mod support;

@@ -123,6 +123,10 @@ pub(crate) struct MasterArgs {
     #[arg(long, value_name = "ID", value_parser = |text: &str| NodeId::try_from(text.to_owned()))]
     node_id: Option<NodeId>,
 
+    /// Zone of this master, such as eu/a
+    #[arg(long, value_name = "ZONE")]
+    zone: Option<String>,
+
     /// Directory for jobs, results and uploads [default: a temporary one]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -304,6 +308,7 @@ impl MasterArgs {
             .set("--http-cert", "master.http_cert", self.http_cert.as_ref())
             .set("--http-key", "master.http_key", self.http_key.as_ref())
             .set("--node-id", "master.node_id", self.node_id.as_ref())
+            .set("--zone", "master.zone", self.zone.as_ref())
             .set("--data-dir", "cluster.data_dir", self.data_dir.as_ref())
             .set("--log-file", "log.file", self.log_file.as_ref())
             .set("--tls-cert", "cluster.tls_cert", self.tls_cert.as_ref())
@@ -322,7 +327,10 @@ impl MasterArgs {
         make_room_for_connections(config.limits.connections_max);
         let failed = |error: &dyn std::fmt::Display| Failure::new(Exit::Internal, error.to_string());
         let node_id = config.master.node_id.clone();
-        let parts = NodeParts::new(config, Role::Master, node_id, config.master.gossip, 0).await?;
+        let mut parts = NodeParts::new(config, Role::Master, node_id, config.master.gossip, 0).await?;
+        if let Some(zone) = &config.master.zone {
+            parts.gossip.identity.zone.clone_from(zone);
+        }
         check_reach(&parts.gossip).await?;
         let shutdown = shutdown(&self.lifeline)?.shared();
         health::serve();
@@ -393,6 +401,7 @@ impl MasterArgs {
             bootstrap,
             standby: config.master.standby,
             replace: config.master.replace.clone(),
+            leader_zone: config.master.leader_zone.clone(),
             election_ms: config.master.election_ms,
             scrub_ms: config.master.scrub_ms,
         });
@@ -420,6 +429,7 @@ impl MasterArgs {
             scale: config.scale,
             namespaces: config.namespaces.clone(),
             shared_paths: config.cluster.shared_paths.clone(),
+            data_zones: config.cluster.data_zones.clone(),
             stores: config.master_stores().into(),
             functions: functions.into_iter().collect(),
             webhook_hosts: config.master.webhook_hosts.clone(),

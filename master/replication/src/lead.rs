@@ -5,8 +5,9 @@ use super::members::Members;
 use crate::raft::{MemberId, Types};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant, RaftMetrics, ServerState};
-use quipu_master_core::leadership::{Lead, ReplicaState};
-use quipu_net::membership::GossipHandle;
+use quipu_master_core::leadership::{Lead, Leadership, ReplicaState};
+use quipu_net::membership::{GossipHandle, Membership};
+use quipu_scheduler::zones::is_within;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -16,6 +17,9 @@ use tokio::time::sleep;
 pub const PERIOD: Duration = Duration::from_millis(100);
 /// The same while nobody leads.
 const ELECTION_PERIOD: Duration = Duration::from_millis(10);
+
+/// How long a leader outside the preferred zone keeps its term, so that an unstable zone causes few elections.
+const TERM_MIN: Duration = Duration::from_secs(10);
 
 /// The leadership as the log reports it.
 struct LogView {
@@ -130,6 +134,21 @@ pub async fn follow(
                 return stopped.map_or_else(|why| why.to_string(), |()| "the log has ended".into());
             },
             () = sleep(if now == Lead::Nobody { ELECTION_PERIOD } else { PERIOD }) => {}
+        }
+    }
+}
+
+/// For a master outside the preferred zone: transfers leadership to a healthy voter inside it.
+pub async fn yield_to_zone(members: Arc<Members>, leadership: Leadership, gossip: GossipHandle, zone: String) {
+    loop {
+        let term = leadership.won().await;
+        sleep(TERM_MIN).await;
+        let inside = gossip.members().into_iter().filter(|node| is_within(&node.identity.zone, &zone));
+        for next in inside.filter(|node| node.identity.log.is_some()) {
+            if leadership.term() == Some(term) && members.transfer(next.id().as_str()).await.is_ok() {
+                tracing::info!(node_id = %next.id(), zone, "transferred leadership to the preferred zone");
+                break;
+            }
         }
     }
 }

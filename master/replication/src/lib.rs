@@ -44,6 +44,7 @@ use quipu_master_store::StoreError;
 use quipu_net::link::{LinkError, MasterChannel};
 use quipu_net::membership::{GossipHandle, LogAddress, Membership};
 use quipu_net::trust::NodeTrust;
+use quipu_scheduler::zones::is_within;
 use quipu_spec::ids::NodeId;
 use repair::{Repair, RepairNotes};
 use replicas::{LocalBlobs, Replicas};
@@ -77,6 +78,7 @@ pub struct PeersConfig {
     /// This and the following are as in the section `master` of the configuration.
     pub standby: bool,
     pub replace: Option<NodeId>,
+    pub leader_zone: Option<String>,
     pub election_ms: u64,
     pub scrub_ms: u64,
 }
@@ -250,14 +252,20 @@ impl SharedLog {
                 Err(end) => end,
             }
         };
-        vec![
+        let mut tasks = vec![
             tokio::spawn(Arc::clone(&self.members).watch(me)),
             tokio::spawn(Arc::clone(repair).run(self.leadership.clone())),
             tokio::spawn(Arc::clone(repair).scrub(Duration::from_millis(self.config.scrub_ms))),
             tokio::spawn(self.members.directory.clone().follow(gossip.clone())),
             self.end_with(async move { LogEnd::Failed(followed.await) }),
             self.end_with(taken_part),
-        ]
+        ];
+        if let Some(zone) = self.config.leader_zone.clone().filter(|zone| !is_within(&gossip.me().identity.zone, zone))
+        {
+            let (members, leadership) = (Arc::clone(&self.members), self.leadership.clone());
+            tasks.push(tokio::spawn(lead::yield_to_zone(members, leadership, gossip.clone(), zone)));
+        }
+        tasks
     }
 
     fn end_with(&self, reason: impl Future<Output = LogEnd> + Send + 'static) -> JoinHandle<()> {

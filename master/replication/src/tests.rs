@@ -32,7 +32,8 @@ async fn start(folder: &Path, name: &str, join: bool) -> Result<Master, PeersErr
     let trust = NodeTrust::new(&secret, "test", name, &Pki::Derived, SystemTime::now()).expect("certificates");
     let (bind, election_ms) = ((Ipv4Addr::LOCALHOST, 0).into(), quipu_node::config::ELECTION_MS);
     let bootstrap = if join { Bootstrap::Join } else { Bootstrap::Found };
-    let config = PeersConfig { bind, bootstrap, standby: false, replace: None, election_ms, scrub_ms: 1_000 };
+    let config =
+        PeersConfig { bind, bootstrap, standby: false, replace: None, leader_zone: None, election_ms, scrub_ms: 1_000 };
     let peers = LogPeers::bind(config, &Arc::new(trust))?;
     let (store, member) = LogMember::start(folder, peers.network.clone(), Arc::new(|_| {}))?;
     let (store, layout) = (Arc::new(store), Layout::new(folder));

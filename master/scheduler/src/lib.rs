@@ -45,6 +45,7 @@ mod tests;
 mod types;
 mod verifying;
 mod workers;
+pub mod zones;
 
 pub use attempts::AttemptCounts;
 pub use queries::{JOBS_NAMED_MAX, name_jobs};

@@ -108,6 +108,8 @@ pub struct JobPlan {
     /// Equal for jobs whose workers can share compiled code or caches: `PlacementPolicy::ConsistentHash` chooses a
     /// worker by it.
     pub affinity: u64,
+    /// The zone of its input. Of the workers with capacity, the nearest are preferred.
+    pub data_zone: Option<Arc<str>>,
     /// The jobs with which it shares what its namespace may have.
     pub group: Arc<str>,
     /// Which of its shards are verified.

@@ -38,5 +38,7 @@ pub struct MasterNodeConfig {
     pub peers: Option<PeersConfig>,
     /// Directories whose tables jobs may open by path.
     pub shared_paths: Vec<PathBuf>,
+    /// Entries of `cluster.data_zones`.
+    pub data_zones: Vec<String>,
     pub stores: Arc<ObjectStores>,
 }

@@ -9,6 +9,7 @@ use quipu_master_core::access::audit::AuditLog;
 use quipu_master_core::access::workers::JoinedWorkers;
 use quipu_master_core::dispatcher::{DispatcherArgs, Tunables};
 use quipu_master_core::jobs::admission::Admission;
+use quipu_master_core::jobs::data_zones::DataZones;
 use quipu_master_core::jobs::entry::JobTable;
 use quipu_master_core::jobs::opening::{JobOpener, ResultStorage};
 use quipu_master_core::jobs::recheck::SignBytes;
@@ -114,6 +115,10 @@ fn job_opener(storage: &StorageStage, webhooks: Arc<WebhookHosts>, config: &Mast
         webhooks,
         library: Arc::clone(&storage.tables.library),
         stores: Arc::clone(&config.stores),
+        data_zones: Arc::new(DataZones {
+            prefixes: config.data_zones.clone(),
+            uploads: config.gossip.identity.zone.clone(),
+        }),
         ..Admission::new(limits, &config.namespaces, SharedFolders::Below(config.shared_paths.clone()))
     };
     let trust = Arc::clone(&config.link.trust);

@@ -29,14 +29,23 @@ impl MasterTuner {
     ) {
         self.http_limits.set(limits.clone());
         // Admitted jobs are parsed again when they are served, so the limits on their formulas must not change.
-        let Admission { limits: LimitsConfig { formula, .. }, tokens, folders, stores, webhooks, library, .. } =
-            (*self.admission.get()).clone();
+        let Admission {
+            limits: LimitsConfig { formula, .. },
+            tokens,
+            folders,
+            stores,
+            webhooks,
+            library,
+            data_zones,
+            ..
+        } = (*self.admission.get()).clone();
         let limits = LimitsConfig { formula, ..limits.clone() };
         self.admission.set(Admission {
             tokens,
             stores,
             webhooks,
             library,
+            data_zones,
             ..Admission::new(&limits, namespaces, folders)
         });
         self.tunables.set(Tunables::new(scheduler, namespaces));

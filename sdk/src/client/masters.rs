@@ -1,6 +1,8 @@
 //! The addresses of a cluster's masters, and failover between them.
 
 use super::failure::root_cause;
+use futures_util::future::select_ok;
+use quipu_api::api::READY_PATH;
 use quipu_api::service::{Code, ServiceError};
 use quipu_net::trust;
 use reqwest::Url;
@@ -8,6 +10,7 @@ use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use tokio::sync::OnceCell;
 use zeroize::Zeroize;
 
 /// How long an idle connection is kept: less than the server does, so that no request is sent while the server closes
@@ -17,12 +20,15 @@ const POOL_IDLE: Duration = Duration::from_secs(10);
 /// timeout.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 const TCP_KEEPALIVE_RETRIES: u32 = 3;
+/// If no master is ready within this time, they are tried in the given order.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Masters {
     /// At least one.
     all: Vec<Master>,
     /// Whose turn it is. It stays with a master that answers.
     turn: AtomicUsize,
+    is_probed: OnceCell<()>,
 }
 
 pub(super) struct Master {
@@ -45,7 +51,31 @@ impl Masters {
         trust::install_crypto_provider();
         let all =
             bases.into_iter().map(|base| Master::new(base, &headers, ca_pem, connect)).collect::<Result<_, _>>()?;
-        Ok(Self { all, turn: AtomicUsize::new(0) })
+        Ok(Self { all, turn: AtomicUsize::new(0), is_probed: OnceCell::new() })
+    }
+
+    /// On the first call, gives the turn to the nearest healthy master: the first to report that it is ready.
+    pub(super) async fn prefer_nearest(&self) {
+        let probe = |(place, master): (usize, &Master)| {
+            let request = master.http.get(format!("{}{}", master.base, READY_PATH.trim_start_matches('/')));
+            // Reading the body lets the next request reuse the connection.
+            Box::pin(async move { request.send().await?.error_for_status()?.bytes().await.map(|_| place) })
+        };
+        let choose = async || {
+            let probes = select_ok(self.all.iter().enumerate().map(probe));
+            if let Ok(Ok((nearest, _))) = tokio::time::timeout(PROBE_TIMEOUT, probes).await {
+                self.turn.store(nearest, Ordering::Relaxed);
+            }
+        };
+        if self.all.len() > 1 {
+            self.is_probed.get_or_init(choose).await;
+        }
+    }
+
+    /// Lets a test decide which master is asked first.
+    #[cfg(test)]
+    pub(super) fn keep_order(&self) {
+        self.is_probed.set(()).expect("nothing was asked yet");
     }
 
     pub(super) fn count(&self) -> u32 {

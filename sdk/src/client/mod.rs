@@ -254,6 +254,7 @@ impl HttpClient {
 
     /// Sends until there is an answer, and returns it if it is a success. `make` is called for each try.
     async fn send(&self, make: impl Fn() -> RequestBuilder, busy: Busy) -> Result<Response, ServiceError> {
+        self.masters.prefer_nearest().await;
         let begun = Instant::now();
         let (mut tries, mut busy_since, mut is_told) = (0, None, false);
         let (masters, mut leaderless) = (self.masters.count(), None);

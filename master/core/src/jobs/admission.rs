@@ -85,6 +85,7 @@ pub struct Admission {
     pub webhooks: Arc<WebhookHosts>,
     /// Functions that formulas may call without defining them.
     pub library: Arc<LibraryTable>,
+    pub data_zones: Arc<super::data_zones::DataZones>,
 }
 
 pub struct AdmittedJob {
@@ -113,7 +114,16 @@ impl Admission {
     ) -> Self {
         let (limits, namespaces) = (limits.clone(), namespaces.clone());
         let (tokens, webhooks, library) = (Arc::default(), Arc::default(), Arc::default());
-        Self { limits, namespaces, tokens, folders, stores: Arc::default(), webhooks, library }
+        Self {
+            limits,
+            namespaces,
+            tokens,
+            folders,
+            stores: Arc::default(),
+            webhooks,
+            library,
+            data_zones: Arc::default(),
+        }
     }
 
     /// Checks a job that is new: its formulas may name what its namespace allows now, whatever the spec says, its end is
@@ -205,7 +215,7 @@ impl Admission {
         Ok(AdmittedJob {
             spec: Arc::new(spec.clone()),
             lean_spec: Arc::clone(program.spec()),
-            plan: plan(&program, spec),
+            plan: JobPlan { data_zone: self.data_zones.of(spec), ..plan(&program, spec) },
             reducers: program.reducers().cloned(),
             shape: Arc::clone(program.result_shape()),
             header: if spec.sink.is_some() { Vec::new() } else { program.header().to_vec() },
@@ -507,6 +517,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         priority: spec.queue.priority,
         is_paused: false,
         affinity: affinity(spec),
+        data_zone: None,
         group: spec.queue.namespace.to_string().into(),
         verification: Verification { permille: spec.queue.verify_permille, key: rand::random() },
     }

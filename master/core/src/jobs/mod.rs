@@ -2,6 +2,7 @@
 
 pub mod admission;
 pub(crate) mod attempts;
+pub mod data_zones;
 pub mod entry;
 mod history;
 pub mod index;

@@ -1,7 +1,7 @@
 //! Chooses the worker for a shard. Each policy is a pure function of the candidates, in a file of its own.
 //!
 //! The candidates are the eligible workers with free capacity, least loaded first, except those that the job's group
-//! avoids. Every policy chooses one of them, so a shard never waits while a candidate exists.
+//! avoids; if the job's data has a zone, the nearest of these. Every policy chooses one of them, so a shard never waits while a candidate exists.
 
 mod consistent_hash;
 mod least_loaded;
@@ -14,6 +14,7 @@ mod zone_spread;
 use super::attempts::Attempts;
 use super::jobs::Job;
 use super::workers::{NodeKey, Worker, Workers};
+use super::zones::shared_levels;
 use quipu_spec::ids::{AttemptId, WorkerId};
 use quipu_spec::scheduling::PlacementPolicy;
 use std::collections::BTreeMap;
@@ -76,8 +77,11 @@ fn choose(
     attempts: &Attempts,
     may_be: impl Fn(NodeKey) -> bool,
 ) -> Option<WorkerId> {
-    let candidates = workers.free().map(|(id, worker)| Candidate::of(id, worker, job));
-    let candidates = candidates.filter(|candidate| may_be(candidate.node));
+    let allowed = || workers.free().filter(|(_, worker)| may_be(worker.node));
+    let levels = |worker: &Worker| job.plan.data_zone.as_ref().map(|zone| shared_levels(zone, &worker.facts.zone));
+    let nearest = job.plan.data_zone.as_ref().and_then(|_| allowed().filter_map(|(_, worker)| levels(worker)).max());
+    let candidates = allowed().filter(|(_, worker)| levels(worker) == nearest);
+    let candidates = candidates.map(|(id, worker)| Candidate::of(id, worker, job));
     match policy {
         PlacementPolicy::LeastLoaded => least_loaded::choose(candidates),
         PlacementPolicy::RoundRobin => round_robin::choose(candidates),

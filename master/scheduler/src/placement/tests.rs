@@ -94,6 +94,14 @@ fn consistent_hash_lets_nobody_idle_and_nobody_drown() {
 }
 
 #[test]
+fn zone_spread_evens_out_the_regions_before_their_zones() {
+    let all = [(1, "eu/a"), (2, "eu/b"), (3, "us/a")].map(|(worker, zone)| Candidate { zone, ..candidate(worker) });
+    let choose = |leased: [(&str, u64); 2]| zone_spread::choose(all.iter().copied(), &leased.into());
+    assert_eq!(choose([("eu/a", 2), ("us/a", 1)]), Some(WorkerId(3)));
+    assert_eq!(choose([("eu/a", 1), ("us/a", 2)]), Some(WorkerId(2)));
+}
+
+#[test]
 fn zone_spread_evens_out_the_zones_before_the_load() {
     let at = |worker, zone, load_permille| Candidate { zone, load_permille, ..candidate(worker) };
     let all = [at(1, "a", 0), at(2, "a", 0), at(3, "b", 900), at(4, "b", 500)];

@@ -70,6 +70,7 @@ fn job(chance: &mut Chance, rows: u64, submitted_at: Millis) -> JobTruth {
             priority: chance.pick(&[0, 0, 0, -100, 7, 100]),
             is_paused: false,
             affinity: chance.within(0..3),
+            data_zone: None,
             verification: Verification::default(),
             group: if chance.permille(300) { GROUP.into() } else { "".into() },
         },

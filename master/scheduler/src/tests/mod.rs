@@ -51,6 +51,7 @@ fn plan(rows: u64) -> JobPlan {
         priority: 0,
         is_paused: false,
         affinity: 0,
+        data_zone: None,
         group: "".into(),
         verification: Verification::default(),
     }

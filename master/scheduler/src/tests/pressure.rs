@@ -76,3 +76,15 @@ fn weights_share_the_shards_of_a_cluster_with_room() {
     let of = |worker| sent.iter().filter(|sent| sent.worker == WorkerId(worker)).count();
     assert!((of(2)).abs_diff(3 * of(1)) <= 3 && sent.len() >= 100, "{} and {}", of(1), of(2));
 }
+
+#[test]
+fn workers_near_the_data_are_filled_first() {
+    let mut fixture = Fixture::new();
+    for (worker, zone) in [(1, "us/a"), (2, "eu/b"), (3, "eu/a")] {
+        let node = quipu_spec::ids::NodeId::try_from(format!("worker-{worker}")).expect("a node id");
+        let facts = crate::WorkerFacts { node, slots: 1, credits: 2, zone: zone.into(), weight: 1 };
+        fixture.step(SchedulerEvent::WorkerJoined { worker: WorkerId(worker), facts, held: Vec::new() });
+    }
+    let sent = leases(&fixture.submit(JobPlan { initial_rows: 10, data_zone: Some("eu/a".into()), ..plan(1_000) }));
+    assert_eq!(sent.iter().map(|sent| sent.worker.0).collect::<Vec<_>>(), [3, 3, 2, 2, 1, 1]);
+}

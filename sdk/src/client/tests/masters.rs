@@ -14,7 +14,14 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
+/// A client that asks in the given order.
 fn client(masters: [SocketAddr; 2], timeouts: ClientTimeouts) -> HttpClient {
+    let client = probing_client(masters, timeouts);
+    client.masters.keep_order();
+    client
+}
+
+fn probing_client(masters: [SocketAddr; 2], timeouts: ClientTimeouts) -> HttpClient {
     let urls = masters.map(|address| format!("http://{address}")).join(", ");
     HttpClient::new(ClientConfig { timeouts, ..ClientConfig::new(urls, Some(TOKEN.into())) }).unwrap()
 }
@@ -93,4 +100,23 @@ async fn an_election_is_waited_for_under_the_same_key_and_nobody_hears_of_it() {
     assert_eq!(timeout(DEADLINE, submission).await.unwrap().unwrap().unwrap().id, JobId(1));
     let asked = [&one, &other].map(|server| server.master.spy.calls().submissions).concat();
     assert!(asked.iter().all(|request| request.idempotency_key == asked[0].idempotency_key));
+}
+
+#[tokio::test]
+async fn first_ready_master_is_asked_first() {
+    let (unready, ready) = (start(|config| config.ready = Arc::new(|| false)).await, start(|_| {}).await);
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for first in [unready.address, silent.local_addr().unwrap()] {
+        let client = probing_client([first, ready.address], timeouts());
+        timeout(DEADLINE, client.nodes()).await.unwrap().unwrap();
+        assert!(client.url().contains(&ready.address.to_string()));
+    }
+}
+
+#[tokio::test]
+async fn missing_leader_is_reported_instead_of_a_dead_master() {
+    let server = start(|_| {}).await;
+    server.master.spy.set_error(Some(ServiceError::new(Code::NoLeader, "there is no leader")));
+    let failed = client([server.address, nobody().await], timeouts()).submit(submit_request()).await.unwrap_err();
+    assert_eq!(failed.known_code(), Some(Code::NoLeader));
 }

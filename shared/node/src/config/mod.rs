@@ -179,6 +179,8 @@ pub struct ClusterConfig {
     pub shared_networks: Vec<Network>,
     /// URL prefixes that workers may write with `--direct`.
     pub output_urls: Vec<String>,
+    /// Zones of shared data, as `PREFIX=ZONE`, such as `s3://lake=eu`. Nearby workers are preferred.
+    pub data_zones: Vec<String>,
     /// Refuse to start without a secret file or, for a master, a data directory.
     pub strict: bool,
 }
@@ -197,6 +199,7 @@ impl Default for ClusterConfig {
             shared_urls: Vec::new(),
             shared_networks: Vec::new(),
             output_urls: Vec::new(),
+            data_zones: Vec::new(),
             strict: false,
         }
     }
@@ -262,6 +265,10 @@ pub struct MasterConfig {
     pub standby: bool,
     /// With `master.join`, the master to remove once this one has caught up.
     pub replace: Option<NodeId>,
+    /// Zone of this master, such as `eu/a`.
+    pub zone: Option<String>,
+    /// Region or zone whose masters should lead while one of them is healthy.
+    pub leader_zone: Option<String>,
     /// Election timeout. Use at least ten round trips between masters.
     pub election_ms: u64,
     /// Interval at which a replicated master verifies and repairs its files.
@@ -298,6 +305,8 @@ impl Default for MasterConfig {
             join: false,
             standby: false,
             replace: None,
+            zone: None,
+            leader_zone: None,
             election_ms: ELECTION_MS,
             scrub_ms: 86_400_000,
             host_names: Vec::new(),
@@ -330,7 +339,7 @@ pub struct WorkerConfig {
     pub join: Option<PathBuf>,
     /// Concurrent shards; 0 means one per core.
     pub slots: u32,
-    /// Failure domain, used for display and placement.
+    /// Failure domain, such as `eu/a`, used for display and placement.
     pub zone: String,
     /// Relative share of shards under `weighted` placement.
     pub weight: u32,

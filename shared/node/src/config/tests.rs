@@ -146,6 +146,7 @@ fn every_key_can_be_set_from_the_environment() {
         ("cluster.shared_networks", "10.0.0.0/8"),
         ("cluster.output_urls", "s3://lake/results"),
         ("cluster.accept_expired", "true"),
+        ("cluster.data_zones", "s3://lake=eu"),
         ("scheduler.placement", "zone-spread"),
         ("scheduler.lease_ttl_ms", "4000"),
         ("telemetry.otlp_endpoint", "http://127.0.0.1:9"),
@@ -153,6 +154,12 @@ fn every_key_can_be_set_from_the_environment() {
     ]);
     let mut place = Place::new();
     for (key, default) in Place::new().load().unwrap().show().into_iter().map(|shown| (shown.key, shown.value)) {
+        // It excludes `master.join`.
+        if key == "master.expect" {
+            let alone = Place::new().variable("QUIPU_MASTER__EXPECT", "3").load().unwrap();
+            assert_eq!(alone.config.master.expect, Some(3));
+            continue;
+        }
         let name = format!("QUIPU_{}", key.to_uppercase().replace('.', "__"));
         let fallback = if default.parse::<u64>().is_ok() { "1900" } else { "127.0.0.1:9" };
         let percent = ["scheduler.cpu_pressure_max", "scheduler.memory_pressure_max"].contains(&key.as_str());

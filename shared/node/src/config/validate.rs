@@ -63,6 +63,17 @@ impl Config {
                 "replaces master.join (--join); give only one of them".into()
             })?;
         }
+        let is_zone = |zone: &str| zone.len() <= LABEL_BYTES_MAX && !zone.split('/').any(str::is_empty);
+        for (key, zone) in [("master.zone", &self.master.zone), ("master.leader_zone", &self.master.leader_zone)] {
+            require(zone.as_deref().is_none_or(is_zone), key, || {
+                format!("must be a zone such as eu or eu/a, of at most {LABEL_BYTES_MAX} bytes")
+            })?;
+        }
+        let is_entry =
+            |entry: &String| entry.rsplit_once('=').is_some_and(|(prefix, zone)| prefix.contains('/') && is_zone(zone));
+        require(self.cluster.data_zones.iter().all(is_entry), "cluster.data_zones", || {
+            "must be a list of PREFIX=ZONE, such as s3://lake=eu or /mnt/tables=us/a".into()
+        })?;
         require(self.scale.workers_min <= self.scale.workers_max, "scale.workers_min", || {
             "must be at most scale.workers_max".into()
         })?;
