@@ -58,11 +58,6 @@ fn wait_until_unready(ensemble: &Ensemble, master: usize, said: &str) {
 }
 
 #[track_caller]
-fn wait_for_log(ensemble: &Ensemble, said: &str) {
-    wait_for(said, START_PATIENCE, || ensemble.logged(|line| line.contains(said)).pop());
-}
-
-#[track_caller]
 fn assert_refused(ensemble: &mut Ensemble, master: usize, said: &str) {
     let mut node = ensemble.masters.remove(&master).expect("it was started");
     assert_eq!(node.wait(START_PATIENCE).code(), Some(78), "{}", node.logged());
@@ -74,7 +69,7 @@ fn one_command_founds_one_log_and_survives_lost_volumes_and_swapped_addresses() 
     let _alone = alone();
     let mut ensemble = ensemble(true);
     (0..2).for_each(|master| ensemble.start(master));
-    wait_for_log(&ensemble, "2 of 3 expected masters");
+    wait_for_status(&ensemble, 0, 69, "2 of 3 expected masters");
     wait_until_unready(&ensemble, 0, "has not joined");
     ensemble.start_all(0);
     for master in 0..MASTERS {
@@ -164,7 +159,7 @@ fn old_copy_catches_up_and_clone_and_removed_master_are_named() {
     ensemble.stop(2);
     ensemble.start(2);
     wait_until_unready(&ensemble, 2, "was removed");
-    wait_for_status(&ensemble, 0, 75, "2 vote");
+    wait_for_status(&ensemble, 0, 75, "it has 2");
 }
 
 #[test]

@@ -207,9 +207,11 @@ fn lost_quorum_is_said_on_every_face_and_the_last_master_or_a_backup_goes_on() {
     go_on_alone(&mut ensemble, last);
     assert_kept(&ensemble, "1", &result);
     let alone = map(&ensemble, 1);
+    let jobs = ensemble.output(&["job", "list", "--newest", "-O", "ndjson", "-n", "1"]);
+    let newest = &serde_json::from_str::<serde_json::Value>(&jobs).expect("a job")["id"].to_string();
     ensemble.output(&["master", "backup", "alone.tar"]);
 
-    for (backup, job, result) in [("backup.tar", "1", &result), ("alone.tar", "3", &alone)] {
+    for (backup, job, result) in [("backup.tar", "1", &result), ("alone.tar", newest, &alone)] {
         destroy(&mut ensemble, last);
         store(&ensemble, last, &["import", backup]);
         store(&ensemble, last, &["verify"]);

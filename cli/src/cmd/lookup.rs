@@ -105,6 +105,9 @@ impl LookupArgs {
                 failure.message = failure.message.replace("--types", "--lookup-types");
                 failure
             })?;
+            if input.empty.len() == input.schema.columns.len() {
+                session.ui.warn(&format!("the table of the lookup {name} has no rows, so nothing finds a match"));
+            }
             input.type_open_ends(join);
             // Cached results are found by the digest of the table's bytes.
             let table = match session.remote || spec.queue.cache {

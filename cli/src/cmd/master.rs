@@ -164,7 +164,8 @@ pub(crate) enum MasterCommand {
     ///
     /// The contacted master answers even without a leader. Exit codes: 0 if all are healthy and one more could be lost;
     /// 75 if there is a leader, but a master is unreachable, degraded or missing results, or fewer than three vote; 69 if
-    /// there is no leader.
+    /// there is no leader. A master counts as unreachable after 3 s. A single master that does not replicate its job log
+    /// gives an empty list and exit code 0.
     #[command(after_long_help = "Examples:\n  quipu master status\n  quipu master status -O json")]
     Status {
         /// Output format
@@ -235,6 +236,11 @@ fn print(format: Format, masters: &[MasterView]) -> Result<(), Failure> {
 
 /// Fails with what is wrong with these masters.
 fn verdict(masters: &[MasterView]) -> Result<(), Failure> {
+    if let [MasterView { votes: false, trouble: Some(trouble), .. }] = masters {
+        return Err(
+            ServiceError::new(Code::NoLeader, format!("this master has not joined the others yet: {trouble}")).into()
+        );
+    }
     if !masters.is_empty() && !masters.iter().any(|master| master.leader) {
         let voters = masters.iter().filter(|master| master.votes);
         let (all, up) = (voters.clone().count(), voters.filter(|master| master.up).count());
@@ -251,7 +257,7 @@ fn verdict(masters: &[MasterView]) -> Result<(), Failure> {
         masters.iter().filter_map(|master| master.warning().or_else(|| lacks(master))).collect();
     if let voters @ 1..3 = masters.iter().filter(|master| master.votes).count() {
         wrong.push(format!(
-            "the loss of a master would stop the cluster: {voters} vote, and tolerating one failure takes 3"
+            "the loss of a master would stop the cluster: it takes 3 voting masters to tolerate that, and it has {voters}"
         ));
     }
     if wrong.is_empty() { Ok(()) } else { Err(Failure::new(Exit::TryAgain, wrong.join("; "))) }
@@ -264,17 +270,11 @@ async fn backup(session: &Session, file: &Path) -> Result<(), Failure> {
         // It has the data of every namespace.
         fs::set_permissions(temporary, fs::Permissions::from_mode(0o600)).map_err(|error| out.failure(&error))?;
     }
-    let copy = async {
-        let mut pieces = session.service.backup().await?;
-        while let Some(piece) = pieces.next().await {
-            out.write_all(&piece?).map_err(|error| out.failure(&error))?;
-        }
-        out.commit()
-    };
-    tokio::select! {
-        copied = copy => copied,
-        () = session.signals.first() => Err(super::runner::interrupted()),
+    let mut pieces = session.service.backup().await?;
+    while let Some(piece) = pieces.next().await {
+        out.write_all(&piece?).map_err(|error| out.failure(&error))?;
     }
+    out.commit()
 }
 
 fn cells(master: &MasterView) -> Vec<String> {
@@ -318,7 +318,7 @@ impl MasterArgs {
 
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         if let Some(command) = &self.manage {
-            return command.run(context).await;
+            return super::signals::until_interrupted(command.run(context)).await;
         }
         let config = context.config();
         let functions = split_definitions(&config.functions.define);
@@ -380,7 +380,8 @@ impl MasterArgs {
             Some(_) => None,
             None => Some(tempfile::Builder::new().prefix("quipu-").tempdir().map_err(|error| failed(&error))?),
         };
-        if temporary.is_some() {
+        let is_replicated = config.master.peers.is_some() || config.master.join || config.master.expect.is_some();
+        if temporary.is_some() && !is_replicated {
             tracing::warn!("no data directory is given: jobs are lost when this master exits; --data-dir keeps them");
         }
         let data_dir = config.cluster.data_dir.clone().or_else(|| Some(temporary.as_ref()?.path().to_owned()));

@@ -1,6 +1,6 @@
 //! Ctrl-C: the first one asks the command to cancel its job and clean up, the second one ends the process at once.
 
-use crate::failure::Exit;
+use crate::failure::{Exit, Failure};
 use quipu_dataset::Cancel;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -48,6 +48,16 @@ impl StopRequests {
                 return;
             }
         }
+    }
+}
+
+/// Runs a command that has nothing to cancel or clean up, so that the first signal ends it.
+pub(crate) async fn until_interrupted(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    let mut requests =
+        StopRequests::listen().map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
+    tokio::select! {
+        outcome = command => outcome,
+        () = requests.next() => Err(super::runner::interrupted()),
     }
 }
 

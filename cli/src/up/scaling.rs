@@ -25,6 +25,7 @@ impl FromStr for WorkerRange {
         let (min, max) = text.split_once("..").unwrap_or((text, text));
         match (min.parse(), max.parse()) {
             (Ok(min), Ok(max)) if min <= max && max <= WORKERS_MAX => Ok(Self { min, max }),
+            (Ok(min), Ok(max)) if min > max => Err(format!("the smaller number comes first: {max}..{min}")),
             _ => Err(format!("give a number from 0 to {WORKERS_MAX}, or a range such as 1..8")),
         }
     }

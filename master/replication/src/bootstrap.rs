@@ -83,18 +83,28 @@ fn decide(me: MemberId, expects: Option<u16>, has_own_store: bool, seen: &[SeenM
         return BootstrapStep::Wait("gossip knows no master with a job log; is a --seed missing?".into());
     };
     let all = candidates(me, seen);
+    if let Some(other) = seen.iter().find(|master| master.report.as_ref().is_some_and(|own| own.expects != expects)) {
+        return BootstrapStep::Wait(format!(
+            "{} was not started with --expect {expected}, as this master was",
+            other.name
+        ));
+    }
     if all.len() < usize::from(expected) {
-        return BootstrapStep::Wait(format!("{} of {expected} expected masters have been found", all.len()));
+        return BootstrapStep::Wait(format!(
+            "{} of {expected} expected masters have been found; each needs its own --node-id, and a --seed that leads to \
+             the others",
+            all.len()
+        ));
     }
     if let Some(other) = seen.iter().find(|master| master.report.as_ref().is_none_or(|own| own.candidates != all)) {
-        return BootstrapStep::Wait(format!("{} lacks --expect, or does not see the same masters", other.name));
+        return BootstrapStep::Wait(format!("{} does not see the same masters yet", other.name));
     }
-    match (seen.iter().find(|master| !master.is_empty()), has_own_store) {
-        (Some(other), true) => BootstrapStep::Wait(format!(
-            "{} and this master both have a store, and only one can become the job log; `quipu store stats` shows each",
-            other.name
+    let with_store = seen.iter().filter(|master| !master.is_empty()).map(|master| master.name.as_str());
+    match with_store.chain(has_own_store.then_some("this master")).collect::<Vec<_>>()[..] {
+        [first, second, ..] => BootstrapStep::Wait(format!(
+            "{first} and {second} both have a store, and only one can become the job log; `quipu store stats` shows each"
         )),
-        (None, _) if has_own_store || all.first() == Some(&me) => BootstrapStep::Found,
+        ref holders if has_own_store || holders.is_empty() && all.first() == Some(&me) => BootstrapStep::Found,
         _ => BootstrapStep::Wait("another master is founding the job log".into()),
     }
 }
@@ -143,6 +153,7 @@ pub(crate) async fn enter(members: &Members, gossip: &GossipHandle, me: &Candida
             BootstrapStep::Refuse => return Err(LogEnd::HasStore),
             BootstrapStep::Wait(reason) => Some(reason),
         };
+        members.monitor.set_obstacle(problem.clone());
         if let Some(now) = problem.map(|problem| (problem, begun.elapsed() > QUIET_WAIT)).filter(|now| *now != logged) {
             match &now {
                 (problem, true) => tracing::warn!(problem, "this master has not joined the others yet"),
@@ -185,7 +196,11 @@ mod tests {
     use super::*;
 
     fn empty(member: MemberId, candidates: &[MemberId]) -> SeenMaster {
-        let report = ReplicaReport { candidates: candidates.iter().copied().collect(), ..ReplicaReport::default() };
+        let report = ReplicaReport {
+            candidates: candidates.iter().copied().collect(),
+            expects: Some(3),
+            ..ReplicaReport::default()
+        };
         let name = NodeId::try_from(format!("m{member}")).unwrap();
         SeenMaster { name, member: Some(member), has_store: false, leads: None, report: Some(report) }
     }
@@ -227,6 +242,13 @@ mod tests {
     #[test]
     fn too_few_masters_found_nothing() {
         assert!(waits(&decide(1, Some(3), false, &[empty(2, &[1, 2])])));
+    }
+
+    #[test]
+    fn masters_that_expect_other_numbers_found_nothing() {
+        let other = with(empty(2, &[1, 2]), |own| own.expects = Some(5));
+        let reason = "m2 was not started with --expect 2, as this master was";
+        assert_eq!(decide(1, Some(2), false, &[other]), BootstrapStep::Wait(reason.into()));
     }
 
     #[test]

@@ -52,6 +52,8 @@ pub struct ReplicaReport {
     pub is_used: bool,
     /// While it waits to found a log: the masters that it sees, including itself.
     pub candidates: BTreeSet<MemberId>,
+    /// Its `--expect`.
+    pub expects: Option<u16>,
     pub witnessed: BTreeMap<MemberId, Witnessed>,
 }
 

@@ -94,10 +94,6 @@ impl From<ChangeError> for ServiceError {
 
 #[async_trait]
 impl MasterGroup for Members {
-    fn belongs(&self) -> bool {
-        Members::belongs(self)
-    }
-
     fn views(&self) -> Vec<MasterView> {
         Members::views(self)
     }

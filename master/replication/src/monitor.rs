@@ -35,6 +35,8 @@ struct OwnState {
     fitness: Fitness,
     leads: Option<u64>,
     candidates: BTreeSet<MemberId>,
+    /// Why it has not joined.
+    obstacle: Option<String>,
 }
 
 impl Monitor {
@@ -48,6 +50,10 @@ impl Monitor {
 
     fn own(&self) -> MutexGuard<'_, OwnState> {
         self.own.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_obstacle(&self, obstacle: Option<String>) {
+        self.own().obstacle = obstacle;
     }
 
     /// Publishes the masters with which this one would found a log.
@@ -123,6 +129,7 @@ impl Members {
             has_commands: store.has_jobs().unwrap_or(true),
             is_used: store.is_used().unwrap_or(true),
             candidates,
+            expects: monitor.me.expects,
             witnessed: monitor.health.witnessed(),
         };
         MasterHealth {
@@ -184,7 +191,8 @@ impl Members {
     pub fn views(&self) -> Vec<MasterView> {
         let (mut masters, me) = (self.list(), self.me());
         let is_removed = self.fitness().state() == ReplicaState::Removed;
-        if is_removed {
+        let is_outside = !self.belongs();
+        if is_removed || is_outside {
             masters.retain(|master| master.member != me);
             let name = self.monitor.me.node_id.to_string();
             masters.push(ListedMaster { member: me, name, address: None, votes: false, has: None });
@@ -216,6 +224,10 @@ impl Members {
             }
         };
         let mut views: Vec<MasterView> = masters.into_iter().map(view).collect();
+        if is_outside && let [own] = &mut views[..] {
+            own.trouble =
+                Some(self.monitor.own().obstacle.clone().unwrap_or_else(|| "it is copying the job log".into()));
+        }
         views.sort_by(|a, b| a.id.cmp(&b.id));
         views
     }

@@ -93,6 +93,8 @@ fn columns_without_values_take_the_type_that_formulas_need() {
         let args = ["map", "sales.csv", "-O", "ndjson", "--select", "v", "-q", "--set", formula, "--lookup", lookup];
         assert_eq!(values(&run_in(folder.path(), &args).ok()), "null null null null null", "{lookup}");
     }
+    let sweep = ["sweep", "r.rate * 2", "--over", "k=1:3", "--lookup", "r=none.csv:currency=k", "--strict"];
+    assert!(run_in(folder.path(), &sweep).fails(65).contains("has no rows"));
 }
 
 #[test]

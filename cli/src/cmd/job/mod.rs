@@ -200,7 +200,12 @@ impl JobCommand {
         }
         context.require_cluster()?;
         let session = Session::open(context).await?;
-        self.run_in(&session).await
+        match self {
+            Self::List(_) | Self::Show(_) | Self::Explain { .. } => {
+                super::signals::until_interrupted(self.run_in(&session)).await
+            }
+            _ => self.run_in(&session).await,
+        }
     }
 
     async fn run_in(self, session: &Session) -> Result<(), Failure> {

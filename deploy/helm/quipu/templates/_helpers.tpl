@@ -1,6 +1,7 @@
-{{/* Short enough that the name of a worker's pod is a valid node ID. */}}
+{{/* A valid name of a Service, short enough that the name of a worker's pod is a valid node ID. */}}
 {{- define "quipu.name" -}}
-{{- ternary .Release.Name (printf "%s-quipu" .Release.Name) (contains "quipu" .Release.Name) | trunc 36 | trimSuffix "-" -}}
+{{- $name := ternary .Release.Name (printf "%s-quipu" .Release.Name) (contains "quipu" .Release.Name) -}}
+{{- ternary $name (printf "quipu-%s" (sha256sum .Release.Name | trunc 10)) (regexMatch "^[a-z][a-z0-9-]{0,35}$" $name) -}}
 {{- end }}
 
 {{- define "quipu.host" -}}
@@ -23,7 +24,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 
 {{- define "quipu.readerSecret" -}}
-{{ required "readerSecret must name a Secret with a token; see docs/KUBERNETES.md" .Values.readerSecret }}
+{{ required "readerSecret must name a Secret with a token; see docs/KUBERNETES.md" .Values.readerSecret | quote }}
 {{- end }}
 
 {{/* The pod's settings that all components share. Takes `root`, `component` and its `values`. */}}
@@ -58,7 +59,7 @@ topologySpreadConstraints:
 volumes:
   - name: secret
     secret:
-      secretName: {{ .root.Values.existingSecret | default (include "quipu.name" .root) }}
+      secretName: {{ .root.Values.existingSecret | default (include "quipu.name" .root) | quote }}
       defaultMode: 0440
   - name: config
     configMap:
@@ -68,7 +69,7 @@ volumes:
   {{- if and .root.Values.masters.tlsSecret (ne .component "worker") }}
   - name: tls
     secret:
-      secretName: {{ .root.Values.masters.tlsSecret }}
+      secretName: {{ quote .root.Values.masters.tlsSecret }}
       defaultMode: 0440
   {{- end }}
   {{- range .values.volumes }}

@@ -785,10 +785,6 @@ impl JobService for MasterService {
 
     async fn masters(&self) -> Result<Vec<MasterView>, ServiceError> {
         match &self.masters {
-            // An empty list would say that it is alone, and well.
-            Some(members) if !members.belongs() => {
-                Err(ServiceError::new(Code::NoLeader, "this master has not joined the others yet").retry_after(1))
-            }
             Some(members) => {
                 let mut views = members.views();
                 if let Some(leader) = views.iter_mut().find(|master| master.leader && master.trouble.is_none()) {

@@ -12,7 +12,9 @@ const KEYS_LISTED_MAX: usize = 10;
 pub(super) enum JsonRows {
     /// In one array.
     Array,
-    /// In objects that take several lines each, or whose lines end with carriage returns alone.
+    /// In lines that end with carriage returns alone.
+    Returns,
+    /// In objects that take several lines each.
     Objects,
     /// In an array under a key of one object.
     Below {
@@ -43,11 +45,19 @@ fn has_bare_returns(head: &[u8]) -> bool {
     first_line.trim_ascii_end().contains(&b'\r')
 }
 
+fn as_line_feed(byte: u8) -> u8 {
+    if byte == b'\r' { b'\n' } else { byte }
+}
+
 impl JsonRows {
     /// Looks at the start of a file of objects. `is_named` tells whether the job names a key; an object on one line is a
     /// row itself if it has such a key, or if `is_lines` says that the file is JSON lines.
     pub(super) fn of(head: &[u8], is_lines: bool, is_named: &dyn Fn(&str) -> bool) -> Option<Self> {
-        let is_indented = is_indented(head) || has_bare_returns(head);
+        if has_bare_returns(head) {
+            let head: Vec<u8> = head.iter().map(|byte| as_line_feed(*byte)).collect();
+            return Self::of(&head, is_lines, is_named).or(Some(Self::Returns));
+        }
+        let is_indented = is_indented(head);
         let whole_objects = is_indented.then_some(Self::Objects);
         if is_lines && !is_indented {
             return None;
@@ -72,6 +82,7 @@ impl JsonRows {
     /// Writes each row on a line.
     pub(super) fn write_lines(&self, source: impl BufRead, out: &mut impl Write) -> io::Result<()> {
         let (rows_depth, what) = match self {
+            Self::Returns => return source.bytes().try_for_each(|byte| out.write_all(&[as_line_feed(byte?)])),
             Self::Objects => (0, "object"),
             Self::Array => (1, "array"),
             Self::Below { .. } => (2, "object"),
