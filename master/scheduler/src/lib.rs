@@ -32,6 +32,7 @@
 mod attempts;
 mod breaker;
 mod context;
+pub mod fair_queue;
 mod groups;
 mod jobs;
 mod placement;

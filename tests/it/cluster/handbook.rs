@@ -18,7 +18,8 @@ fn search_finds_the_right_section_first() {
         ("reproducible", "RELIABILITY.html#reproducible-results"),
         ("backup", "UPGRADING.html#backup"),
         ("autoscaling", "SIZING.html#autoscaling"),
-        ("scaling", "SIZING.html#sizing-and-scaling"),
+        ("sizing", "SIZING.html#sizing-and-scaling"),
+        ("scaling+out", "SIZING.html#scaling-out"),
         ("null", "FORMULAS.html#nulls"),
         ("join", "WORKBOOKS.html#lookups-joins"),
     ] {

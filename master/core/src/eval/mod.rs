@@ -10,13 +10,12 @@
 //! A job costs a disk write and a round trip to a worker, which take milliseconds; most formulas take a microsecond. A
 //! formula that cannot cost more than a switch of threads runs inline. Any other runs on the pool, so it never blocks
 //! the threads that serve requests. [`cache`] keeps parsed formulas and, on request, values. [`pool`] has the threads,
-//! and [`queue`] decides the order in which they serve tokens. Each formula counts against its token's rate limit like
+//! and a `FairQueue` decides the order in which they serve tokens. Each formula counts against its token's rate limit like
 //! a request, as does the time of expensive ones. Guards and limits are those of jobs and values are bit-identical,
 //! since both use [`quipu_calc::formula`].
 
 mod cache;
 mod pool;
-mod queue;
 #[cfg(test)]
 mod tests;
 

@@ -600,6 +600,8 @@ pub(super) fn known_keys() -> BTreeMap<String, serde_json::Value> {
         output_urls: None,
     };
     config.namespaces.insert(any.clone(), numbers);
+    // Optional numbers get a value, from which variables learn their type.
+    config.master.expect = Some(0);
     let named = format!("{NAMESPACES}.{any}.");
     let rename = |key: String| key.strip_prefix(&named).map(|rest| format!("{NAMESPACES}.*.{rest}")).unwrap_or(key);
     leaves(&config).into_iter().map(|(key, value)| (rename(key), value)).collect()

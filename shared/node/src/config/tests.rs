@@ -171,7 +171,8 @@ fn every_key_can_be_set_from_the_environment() {
         place = place.variable(&name, values.get(key.as_str()).copied().unwrap_or(number));
     }
     let loaded = place.load().unwrap();
-    assert!(loaded.sources.values().all(|source| source.starts_with("QUIPU_")), "{:?}", loaded.sources);
+    let mut set = loaded.sources.iter().filter(|(key, _)| key.as_str() != "master.expect");
+    assert!(set.all(|(_, source)| source.starts_with("QUIPU_")), "{:?}", loaded.sources);
     assert_eq!(loaded.config.gossip.seeds, ["a:1", "b:2"]);
     assert_eq!(loaded.config.client.output, Some(OutputFormat::Json));
     assert_eq!(loaded.config.worker.slots, 7);
@@ -482,7 +483,7 @@ fn every_key_is_in_the_documentation_with_its_default_and_whether_it_is_live() {
     let lines: Vec<String> = super::layers::known_keys()
         .into_iter()
         .map(|(key, default)| {
-            let default = if default.is_null() || key.starts_with("namespaces.") {
+            let default = if default.is_null() || key.starts_with("namespaces.") || key == "master.expect" {
                 String::new()
             } else {
                 format!("`{default}`")

@@ -1,7 +1,7 @@
 //! A fair queue of requests: the payer that has used the least time is served first.
 //!
-//! The queue is pure, with no clock or thread; the pool reports the cost of each slice. All payers share one virtual
-//! clock, which starts with the master. A payer that returns after a pause starts at most [`CREDIT`] behind the payer
+//! The queue is pure, with no clock or thread; its caller reports the cost of each slice. All payers share one virtual
+//! clock, which starts with the master. A payer that returns after a pause starts at most `CREDIT` behind the payer
 //! being served, and a new payer starts level with it. An occasional small request therefore waits only for work in
 //! progress, and two busy payers get equal shares however many requests each sends.
 
@@ -14,7 +14,7 @@ const CREDIT: Duration = Duration::from_millis(100);
 const ACCOUNTS_KEPT: usize = 10_000;
 
 /// Items by payer.
-pub(super) struct FairQueue<K, T> {
+pub struct FairQueue<K, T> {
     max: usize,
     count: usize,
     /// Items that were taken and not given back.
@@ -45,7 +45,7 @@ impl<T> Account<T> {
 
 impl<K: Ord + Clone, T> FairQueue<K, T> {
     /// For at most `max` items.
-    pub(super) fn new(max: usize) -> Self {
+    pub fn new(max: usize) -> Self {
         let (accounts, order) = (BTreeMap::new(), BTreeSet::new());
         let (now, latest) = (Duration::ZERO, Duration::ZERO);
         Self { max, count: 0, taken: 0, now, latest, accounts, order, sweep_at: ACCOUNTS_KEPT }
@@ -53,7 +53,7 @@ impl<K: Ord + Clone, T> FairQueue<K, T> {
 
     /// Adds an item. Where there is no room, the payer with the most items has one too many, and its last one is given
     /// back: that may be this one.
-    pub(super) fn push(&mut self, payer: &K, item: T) -> Option<T> {
+    pub fn push(&mut self, payer: &K, item: T) -> Option<T> {
         let mut refused = None;
         if self.count >= self.max {
             let waiting = |payer: &K| self.accounts.get(payer).map_or(0, |account| account.waiting.len());
@@ -76,7 +76,7 @@ impl<K: Ord + Clone, T> FairQueue<K, T> {
     }
 
     /// Takes the next item. [`Self::give_back`] must be told what became of it.
-    pub(super) fn take(&mut self) -> Option<(K, T)> {
+    pub fn take(&mut self) -> Option<(K, T)> {
         let (used, payer) = self.order.pop_first()?;
         let account = self.accounts.get_mut(&payer)?;
         let item = account.waiting.pop_front()?;
@@ -91,7 +91,7 @@ impl<K: Ord + Clone, T> FairQueue<K, T> {
     }
 
     /// An item that was taken has cost so much, and waits again where it is not done.
-    pub(super) fn give_back(&mut self, payer: &K, cost: Duration, item: Option<T>) {
+    pub fn give_back(&mut self, payer: &K, cost: Duration, item: Option<T>) {
         let Some(account) = self.accounts.get_mut(payer) else { return };
         self.order.remove(&(account.used, payer.clone()));
         account.used += cost;
