@@ -77,6 +77,8 @@ pub struct Network<C: LogTypes> {
     rafts: Rafts<C>,
     /// From whom to whom nothing goes.
     cuts: Arc<Mutex<BTreeSet<(MemberId, MemberId)>>>,
+    /// Masters that refuse to vote.
+    pub abstainers: Arc<Mutex<BTreeSet<MemberId>>>,
     /// Set where messages are late or lost.
     chance: Option<Chance>,
     from: MemberId,
@@ -91,7 +93,15 @@ fn lost<C: LogTypes>(problem: &str) -> Unreachable<C> {
 
 impl<C: LogTypes> Network<C> {
     pub fn new(rafts: &Rafts<C>, chance: Option<Chance>) -> Self {
-        Self { rafts: rafts.clone(), cuts: Arc::default(), chance, from: 0, deaths: 0, to: 0 }
+        Self {
+            rafts: rafts.clone(),
+            cuts: Arc::default(),
+            abstainers: Arc::default(),
+            chance,
+            from: 0,
+            deaths: 0,
+            to: 0,
+        }
     }
 
     pub fn of(&self, from: MemberId) -> Self {
@@ -124,6 +134,13 @@ impl<C: LogTypes> Network<C> {
         let is_gone = self.rafts.deaths(self.from) != self.deaths;
         match is_gone || self.cuts.lock().expect("no panic").contains(&(from, to)) {
             true => Err(lost("the network is cut")),
+            false => Ok(()),
+        }
+    }
+
+    fn check_voter(&self) -> Result<(), RPCError<C>> {
+        match self.abstainers.lock().expect("no panic").contains(&self.to) {
+            true => Err(RPCError::Unreachable(lost("it does not vote"))),
             false => Ok(()),
         }
     }
@@ -171,10 +188,12 @@ impl<C: LogTypes> RaftNetworkV2<C> for Network<C> {
     }
 
     async fn vote(&mut self, request: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
+        self.check_voter()?;
         self.ask(option, |raft| async move { raft.vote(request).await.map_err(|error| error.to_string()) }).await
     }
 
     async fn pre_vote(&mut self, request: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
+        self.check_voter()?;
         self.ask(option, |raft| async move { raft.pre_vote(request).await.map_err(|error| error.to_string()) }).await
     }
 

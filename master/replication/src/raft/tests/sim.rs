@@ -8,6 +8,7 @@
 
 mod clients;
 mod disk;
+mod volumes;
 
 use super::super::log::LogStore;
 use super::super::machine::Machine;
@@ -266,6 +267,11 @@ async fn live(world: &World) -> Result<u64, String> {
         pause(&world.chance, seconds(1)).await;
         world.inject().await;
     }
+    settle(world, clients).await
+}
+
+/// Stops the clients, and checks all masters against what was acknowledged.
+async fn settle(world: &World, clients: Clients) -> Result<u64, String> {
     let said = clients.stop().await?;
     // Those that were left out follow again.
     SimRuntime::sleep(seconds(5)).await;

@@ -84,7 +84,7 @@ fn digest(table: Table, key: &[u8], value: &[u8]) -> u128 {
     u128::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("it is longer"))
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Disk {
     now: Tables,
     durable: Tables,
@@ -94,6 +94,8 @@ pub struct Disk {
     /// Grows with each start: what an earlier process still wants to write comes too late.
     process: u64,
     pub is_slow: bool,
+    /// No sync returns.
+    pub is_hung: bool,
     pub broken: Option<Broken>,
     states: Arc<Mutex<States>>,
 }
@@ -124,6 +126,17 @@ impl Disk {
         let left = chance.below(self.unsynced.len() as u64 + 1) as usize;
         self.unsynced.drain(..).take(left).for_each(|(_, writes)| self.durable.write(writes));
         self.now = self.durable.clone();
+    }
+
+    /// Replaces its contents with those of another disk. No process may use it.
+    pub fn restore(&mut self, copy: Self) {
+        *self = Self { process: self.process, ..copy };
+    }
+
+    /// The synced votes and appends.
+    pub fn promises(&self) -> u64 {
+        let tail = self.durable.records.get(&(Table::Member, quipu_master_store::shared::TAIL_KEY.to_vec()));
+        tail.map_or(0, |bytes| decode(Table::Member, bytes).expect("a tail"))
     }
 
     /// All that must be the same at every master.
@@ -271,6 +284,9 @@ impl Syncs<SimTypes> for SimSyncs {
         let Ok((written, is_slow)) = handle.lock().map(|disk| (disk.written, disk.is_slow)) else { return };
         SimRuntime::spawn(async move {
             pause(&chance, Duration::from_millis(if is_slow { 400 } else { 3 })).await;
+            while handle.lock().is_ok_and(|disk| disk.is_hung) {
+                SimRuntime::sleep(Duration::from_millis(100)).await;
+            }
             // Nobody hears of a process that is gone.
             if let Ok(mut disk) = handle.lock() {
                 disk.sync(written);
