@@ -3,8 +3,7 @@
 use crate::cmd::Context;
 use crate::cmd::args::OutputArgs;
 use crate::cmd::input::{InputArgs, InputTable, LocalTable, TableUse, blocking};
-use crate::cmd::signals::Signals;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::output::Format;
 use crate::output::table::TextTable;
 use clap::Args;
@@ -80,8 +79,7 @@ impl DescribeArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let format = self.output.format_or(context, Format::Table)?.for_text("descriptions")?;
         self.output.refuse_codec("descriptions")?;
-        let signals =
-            Signals::listen().map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
+        let signals = context.signals.listen()?;
         let usage = TableUse { reads_all: true, calculated: Some(BTreeSet::new()), ..TableUse::default() };
         let table = InputTable::open_for(&signals, &context.config().limits, self.input, usage).await?;
         let notes: Vec<String> = table.notes.iter().chain(&table.advice).cloned().collect();

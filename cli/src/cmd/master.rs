@@ -318,7 +318,7 @@ impl MasterArgs {
 
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         if let Some(command) = &self.manage {
-            return super::signals::until_interrupted(command.run(context)).await;
+            return command.run(context).await;
         }
         let config = context.config();
         let functions = split_definitions(&config.functions.define);

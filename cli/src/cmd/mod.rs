@@ -243,6 +243,7 @@ pub(crate) struct Context {
     config_file: Option<PathBuf>,
     /// The trace of the command's requests and jobs.
     trace: TraceParent,
+    signals: Signals,
 }
 
 impl Context {
@@ -338,11 +339,11 @@ impl Command {
             Self::Lsp(args) => args.run(context),
             Self::Submit(command) => command.run(context).await,
             Self::Job(command) => command.run(context).await,
-            Self::Queue(command) => signals::until_interrupted(command.run(context)).await,
+            Self::Queue(command) => command.run(context).await,
             Self::Schedule(command) => command.run(context).await,
-            Self::Function(command) => signals::until_interrupted(command.run(context)).await,
-            Self::Node(command) => signals::until_interrupted(command.run(context)).await,
-            Self::Status(args) => signals::until_interrupted(args.run(context)).await,
+            Self::Function(command) => command.run(context).await,
+            Self::Node(command) => command.run(context).await,
+            Self::Status(args) => args.run(context).await,
             #[cfg(feature = "top")]
             Self::Top(args) => args.run(context).await,
             Self::Master(args) => args.run(context).await,
@@ -352,7 +353,7 @@ impl Command {
             Self::Config(command) => command.run(context),
             Self::Context(command) => command.run(context),
             Self::Secret(command) => command.run(context.config()),
-            Self::Token(command) => signals::until_interrupted(command.run(context)).await,
+            Self::Token(command) => command.run(context).await,
             Self::Completions(args) => args.run(),
             Self::Man(args) => args.run(),
             Self::Health(args) => args.run().await,
@@ -545,7 +546,8 @@ fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
         umask(Mode::S_IRWXG | Mode::S_IRWXO);
     }
     let trace = quipu_node::telemetry::new_trace(loaded.config.telemetry.sample_ratio);
-    let mut context = Context { loaded, sources, ui, config_file: cli.globals.config.clone(), trace };
+    let mut context =
+        Context { loaded, sources, ui, config_file: cli.globals.config.clone(), trace, signals: Signals::default() };
     if let Command::Eval(args) = &cli.command
         && let Some(result) = args.run_directly(&context)
     {
@@ -571,7 +573,8 @@ fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
         command::begin(context.config(), &cli.command)?
     };
     context.trace = span.context().unwrap_or(trace);
-    let result = runtime.block_on(cli.command.run(&context)).and_then(|()| ui.check_strict());
+    let result =
+        runtime.block_on(context.signals.supervise(cli.command.run(&context))).and_then(|()| ui.check_strict());
     command::end(&mut span, &result);
     drop(span);
     telemetry::export::stop();
@@ -669,8 +672,7 @@ pub(crate) struct Session {
 
 impl Session {
     async fn open(context: &Context) -> Result<Self, Failure> {
-        let signals =
-            Signals::listen().map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
+        let signals = context.signals.listen()?;
         let cluster = cluster::open(context.config(), context.ui, context.trace).await?;
         Ok(Self {
             service: Arc::clone(cluster.service()),

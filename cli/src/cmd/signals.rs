@@ -3,6 +3,8 @@
 use crate::failure::{Exit, Failure};
 use quipu_dataset::Cancel;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -51,53 +53,65 @@ impl StopRequests {
     }
 }
 
-/// Runs a command that has nothing to cancel or clean up, so that the first signal ends it.
-pub(crate) async fn until_interrupted(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    let mut requests =
-        StopRequests::listen().map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
-    tokio::select! {
-        outcome = command => outcome,
-        () = requests.next() => Err(super::runner::interrupted()),
-    }
-}
-
-#[derive(Clone)]
+/// The interrupts of a command. Until [`Self::listen`] is called, a signal has its default effect.
+#[derive(Clone, Default)]
 pub(crate) struct Signals {
-    interrupted: watch::Receiver<bool>,
+    interrupted: watch::Sender<bool>,
+    /// Set once the command has seen the first signal, and so is cleaning up.
+    is_handled: Arc<AtomicBool>,
     pub(crate) cancel: Cancel,
 }
 
 impl Signals {
-    pub(crate) fn listen() -> std::io::Result<Self> {
-        let mut requests = StopRequests::listen()?;
-        let (sender, interrupted) = watch::channel(false);
-        let signals = Self { interrupted, cancel: Cancel::default() };
-        let own = signals.clone();
+    /// Installs the signal handlers. Call it at most once.
+    pub(crate) fn listen(&self) -> Result<Self, Failure> {
+        let mut requests = StopRequests::listen()
+            .map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
+        let own = self.clone();
         tokio::spawn(async move {
             loop {
                 requests.next().await;
-                if sender.send_replace(true) {
+                if own.interrupted.send_replace(true) {
                     // The command's own task may be stuck in a write to a reader that does not read.
                     own.cancel.cancel();
                     std::process::exit(i32::from(Exit::Interrupted as u8));
                 }
             }
         });
-        Ok(signals)
+        Ok(self.clone())
     }
 
-    /// Signals that never come, for tests.
+    /// Signals that come only from the sender, for tests.
     #[cfg(test)]
     pub(crate) fn silent() -> (watch::Sender<bool>, Self) {
-        let (sender, interrupted) = watch::channel(false);
-        (sender, Self { interrupted, cancel: Cancel::default() })
+        let signals = Self::default();
+        (signals.interrupted.clone(), signals)
     }
 
-    pub(crate) async fn first(&self) {
-        let mut interrupted = self.interrupted.clone();
-        if interrupted.wait_for(|came| *came).await.is_err() {
-            std::future::pending::<()>().await;
+    /// Runs a command. The first signal drops it, unless it is waiting in [`Self::first`] in order to clean up.
+    pub(crate) async fn supervise(&self, command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+        let is_unhandled = async {
+            self.arrival().await;
+            // The command is polled again before this goes on.
+            tokio::task::yield_now().await;
+            !self.is_handled.load(Ordering::Relaxed)
+        };
+        tokio::select! {
+            biased;
+            outcome = command => outcome,
+            true = is_unhandled => Err(super::runner::interrupted()),
         }
+    }
+
+    /// Waits for the first signal. The caller must then end the command.
+    pub(crate) async fn first(&self) {
+        self.arrival().await;
+        self.is_handled.store(true, Ordering::Relaxed);
+    }
+
+    async fn arrival(&self) {
+        // It fails only without a sender, and `self` has one.
+        let _ = self.interrupted.subscribe().wait_for(|came| *came).await;
     }
 
     /// Registers a temporary file that a second signal removes before the process ends. It can stay registered after
@@ -106,5 +120,29 @@ impl Signals {
         if let Some(path) = path {
             self.cancel.remove_on_cancel(path);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn first_signal_ends_a_command_that_waits() {
+        let (interrupt, signals) = Signals::silent();
+        interrupt.send_replace(true);
+        assert_eq!(signals.supervise(std::future::pending()).await.unwrap_err().exit, Exit::Interrupted);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn command_that_handles_the_signal_may_finish_its_cleanup() {
+        let (interrupt, signals) = Signals::silent();
+        interrupt.send_replace(true);
+        let command = async {
+            signals.first().await;
+            tokio::time::sleep(Duration::from_secs(60)).await;
+            Err(Failure::usage("cleaned up"))
+        };
+        assert_eq!(signals.supervise(command).await.unwrap_err().exit, Exit::Usage);
     }
 }

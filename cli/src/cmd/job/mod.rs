@@ -199,13 +199,7 @@ impl JobCommand {
             return args.check(context.config(), statement);
         }
         context.require_cluster()?;
-        let session = Session::open(context).await?;
-        match self {
-            Self::List(_) | Self::Show(_) | Self::Explain { .. } => {
-                super::signals::until_interrupted(self.run_in(&session)).await
-            }
-            _ => self.run_in(&session).await,
-        }
+        self.run_in(&Session::open(context).await?).await
     }
 
     async fn run_in(self, session: &Session) -> Result<(), Failure> {
