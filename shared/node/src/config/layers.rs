@@ -308,7 +308,7 @@ impl Config {
             figment = figment.merge(layer);
         }
         for (name, key, text) in variables {
-            let value = from_text(&text, known.get(&generic(&key))).map_err(|problem| ConfigError::BadValue {
+            let value = from_text(&key, &text, known.get(&generic(&key))).map_err(|problem| ConfigError::BadValue {
                 key: key.clone(),
                 place: name.clone(),
                 problem,
@@ -532,14 +532,17 @@ fn variables(
 }
 
 /// A variable's text as the type of the key's default. Keys without a default have text.
-fn from_text(text: &str, default: Option<&serde_json::Value>) -> Result<Value, String> {
+fn from_text(key: &str, text: &str, default: Option<&serde_json::Value>) -> Result<Value, String> {
+    let whole_number =
+        || text.trim().parse::<u64>().map(Value::from).map_err(|_| format!("{text:?} is not a whole number"));
+    let accepts_number = || Figment::from(Layer::new("", nested(key, Value::from(1_u64)))).extract::<Config>().is_ok();
     Ok(match default {
         Some(serde_json::Value::Number(number)) if number.is_f64() => {
             Value::from(text.trim().parse::<f64>().map_err(|_| format!("{text:?} is not a number"))?)
         }
-        Some(serde_json::Value::Number(_)) => {
-            Value::from(text.trim().parse::<u64>().map_err(|_| format!("{text:?} is not a whole number"))?)
-        }
+        Some(serde_json::Value::Number(_)) => whole_number()?,
+        // A key without a default shows its type only by what it accepts.
+        Some(serde_json::Value::Null) if accepts_number() => whole_number()?,
         Some(serde_json::Value::Bool(_)) => match text.trim() {
             "1" | "true" => Value::from(true),
             "0" | "false" => Value::from(false),
@@ -585,23 +588,7 @@ fn figment_dict(config: &Config) -> Dict {
 pub(super) fn known_keys() -> BTreeMap<String, serde_json::Value> {
     let any = Namespace::default();
     let mut config = Config::default();
-    let numbers = NamespaceQuota {
-        jobs_pending_max: Some(0),
-        pending_bytes_max: Some(0),
-        result_bytes_max: Some(0),
-        upload_bytes_max: Some(0),
-        schedule_bytes_max: Some(0),
-        rows_per_s_max: Some(0),
-        weight: Some(0),
-        verify_permille: Some(0),
-        functions: None,
-        shared_paths: None,
-        shared_urls: None,
-        output_urls: None,
-    };
-    config.namespaces.insert(any.clone(), numbers);
-    // Optional numbers get a value, from which variables learn their type.
-    config.master.expect = Some(0);
+    config.namespaces.insert(any.clone(), NamespaceQuota::default());
     let named = format!("{NAMESPACES}.{any}.");
     let rename = |key: String| key.strip_prefix(&named).map(|rest| format!("{NAMESPACES}.*.{rest}")).unwrap_or(key);
     leaves(&config).into_iter().map(|(key, value)| (rename(key), value)).collect()

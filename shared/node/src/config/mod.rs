@@ -41,7 +41,7 @@ pub const RPC_PORT: u16 = 7401;
 pub const HTTP_PORT: u16 = 7402;
 /// Of masters for each other.
 pub const PEERS_PORT: u16 = 7403;
-/// The most masters of one job log: each further one slows every commit, and five tolerate two failures.
+/// The maximum number of masters. Each additional master slows every commit, and seven tolerate three failures.
 pub const MASTERS_MAX: usize = 7;
 /// The default of `master.election_ms`.
 pub const ELECTION_MS: u64 = 1_000;

@@ -455,6 +455,13 @@ fn profile_stands_above_its_file_and_below_stronger_ones() {
 }
 
 #[test]
+fn ambiguous_zones_are_refused() {
+    let problem = |text: &str| Place::new().file("system/quipu.toml", text).error();
+    assert!(problem("[master]\nzone = 'eu west'").contains("without spaces"));
+    assert!(problem("[cluster]\ndata_zones = ['s3://a=eu', 's3://a=us']").contains("names a prefix twice"));
+}
+
+#[test]
 fn no_folder_is_shared_that_holds_secrets_or_is_named_by_halves() {
     let problem = |text: &str| Place::new().file("system/quipu.toml", text).error();
     for folder in ["tables", "/srv/../etc", "/"] {
@@ -483,11 +490,7 @@ fn every_key_is_in_the_documentation_with_its_default_and_whether_it_is_live() {
     let lines: Vec<String> = super::layers::known_keys()
         .into_iter()
         .map(|(key, default)| {
-            let default = if default.is_null() || key.starts_with("namespaces.") || key == "master.expect" {
-                String::new()
-            } else {
-                format!("`{default}`")
-            };
+            let default = if default.is_null() { String::new() } else { format!("`{default}`") };
             let live = if super::is_live(&key) { "yes" } else { "" };
             format!("| `{key}` | {default} | {live} | ")
         })

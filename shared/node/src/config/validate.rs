@@ -63,10 +63,13 @@ impl Config {
                 "replaces master.join (--join); give only one of them".into()
             })?;
         }
-        let is_zone = |zone: &str| zone.len() <= LABEL_BYTES_MAX && !zone.split('/').any(str::is_empty);
+        let is_zone = |zone: &str| {
+            let is_name = |name: &str| !name.is_empty() && !name.contains(char::is_whitespace);
+            zone.len() <= LABEL_BYTES_MAX && zone.split('/').all(is_name)
+        };
         for (key, zone) in [("master.zone", &self.master.zone), ("master.leader_zone", &self.master.leader_zone)] {
             require(zone.as_deref().is_none_or(is_zone), key, || {
-                format!("must be a zone such as eu or eu/a, of at most {LABEL_BYTES_MAX} bytes")
+                format!("must be a zone such as eu or eu/a, without spaces and of at most {LABEL_BYTES_MAX} bytes")
             })?;
         }
         let is_entry =
@@ -74,6 +77,9 @@ impl Config {
         require(self.cluster.data_zones.iter().all(is_entry), "cluster.data_zones", || {
             "must be a list of PREFIX=ZONE, such as s3://lake=eu or /mnt/tables=us/a".into()
         })?;
+        let prefixes = self.cluster.data_zones.iter().filter_map(|entry| Some(entry.rsplit_once('=')?.0));
+        let distinct = prefixes.collect::<std::collections::BTreeSet<_>>().len();
+        require(distinct == self.cluster.data_zones.len(), "cluster.data_zones", || "names a prefix twice".into())?;
         require(self.scale.workers_min <= self.scale.workers_max, "scale.workers_min", || {
             "must be at most scale.workers_max".into()
         })?;
