@@ -35,8 +35,8 @@ pub enum Lead {
         term: u64,
     },
     Elsewhere(Leader),
-    /// Most masters can't be reached, or are about to elect one.
-    Nobody,
+    /// There is no quorum, or an election is in progress.
+    Unknown,
 }
 
 impl Lead {
@@ -44,7 +44,7 @@ impl Lead {
     pub fn term(&self) -> Option<u64> {
         match *self {
             Self::Here { term } => Some(term),
-            Self::Elsewhere(_) | Self::Nobody => None,
+            Self::Elsewhere(_) | Self::Unknown => None,
         }
     }
 }

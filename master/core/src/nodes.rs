@@ -80,7 +80,7 @@ impl NodeTable {
         match leadership.now() {
             Lead::Here { .. } => Some(me.clone()),
             Lead::Elsewhere(leader) => Some(leader.node_id),
-            Lead::Nobody => None,
+            Lead::Unknown => None,
         }
     }
 
@@ -351,7 +351,7 @@ mod tests {
             rpc: None,
         }));
         assert_eq!(marked(), [other]);
-        lead.send_replace(Lead::Nobody);
+        lead.send_replace(Lead::Unknown);
         assert_eq!(marked(), []);
     }
 

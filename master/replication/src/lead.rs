@@ -67,13 +67,13 @@ impl LogView {
     fn lead(&self, directory: &Directory) -> Lead {
         let known = match self.leader {
             Some(leader) if leader == self.me => {
-                return if self.has_lease { Lead::Here { term: self.term } } else { Lead::Nobody };
+                return if self.has_lease { Lead::Here { term: self.term } } else { Lead::Unknown };
             }
             Some(leader) => directory.get(leader),
             None if self.votes => None,
             None => directory.leading().map(|(_, known)| known),
         };
-        known.and_then(|known| known.leader()).map_or(Lead::Nobody, Lead::Elsewhere)
+        known.and_then(|known| known.leader()).map_or(Lead::Unknown, Lead::Elsewhere)
     }
 }
 
@@ -102,7 +102,7 @@ pub async fn follow(
             (view.leader, view.votes) = (None, false);
         }
         forming.take_if(|forming| forming.is_over(&members));
-        let now = if stopped.is_some() || forming.is_some() { Lead::Nobody } else { view.lead(&members.directory) };
+        let now = if stopped.is_some() || forming.is_some() { Lead::Unknown } else { view.lead(&members.directory) };
         let term = now.term();
         let is_new = lead.send_if_modified(|before| {
             let is_new = *before != now;
@@ -115,7 +115,7 @@ pub async fn follow(
             match &now {
                 Lead::Here { term } => tracing::info!(term, "this master leads"),
                 Lead::Elsewhere(leader) => tracing::info!(node_id = %leader.node_id, "another master leads"),
-                Lead::Nobody => {
+                Lead::Unknown => {
                     tracing::warn!("no leader is reachable; new work is rejected until one is");
                 }
             }
@@ -133,7 +133,7 @@ pub async fn follow(
                 let stopped = metrics.borrow_watched().running_state.clone();
                 return stopped.map_or_else(|why| why.to_string(), |()| "the log has ended".into());
             },
-            () = sleep(if now == Lead::Nobody { ELECTION_PERIOD } else { PERIOD }) => {}
+            () = sleep(if now == Lead::Unknown { ELECTION_PERIOD } else { PERIOD }) => {}
         }
     }
 }
@@ -192,18 +192,18 @@ mod tests {
         assert_eq!(view.lead(&directory), Lead::Here { term: 7 });
         assert_eq!(
             LogView { has_lease: false, ..view }.lead(&directory),
-            Lead::Nobody,
+            Lead::Unknown,
             "nobody has answered it lately"
         );
 
         let follower = LogView { me: 1, term: 7, leader: Some(2), has_lease: false, votes: true };
-        assert_eq!(follower.lead(&directory), Lead::Nobody, "gossip does not know it yet");
+        assert_eq!(follower.lead(&directory), Lead::Unknown, "gossip does not know it yet");
         directory.add(&master(2, Some(7)));
         directory.add(&master(3, Some(8)));
         assert_eq!(follower.lead(&directory), elsewhere(2));
 
         let lone = LogView { leader: None, ..follower };
-        assert_eq!(lone.lead(&directory), Lead::Nobody, "a voter does not believe gossip");
+        assert_eq!(lone.lead(&directory), Lead::Unknown, "a voter does not believe gossip");
         assert_eq!(
             LogView { votes: false, ..lone }.lead(&directory),
             elsewhere(3),

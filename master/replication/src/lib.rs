@@ -177,7 +177,7 @@ impl LogPeers {
         if founds && members.is_founding() {
             member.found(&entry(node_id, address).addr).await?;
         }
-        let (lead, leads) = watch::channel(Lead::Nobody);
+        let (lead, leads) = watch::channel(Lead::Unknown);
         Ok(SharedLog {
             members,
             me,
@@ -279,7 +279,7 @@ impl SharedLog {
             return;
         }
         let mut leadership = self.leadership.clone();
-        while leadership.now() == Lead::Nobody || self.joins && !self.me.is_taken_in(&self.member) {
+        while leadership.now() == Lead::Unknown || self.joins && !self.me.is_taken_in(&self.member) {
             tokio::select! {
                 _ = leadership.changed() => {}
                 () = sleep(lead::PERIOD) => {}

@@ -88,7 +88,7 @@ impl MasterNode {
         let followed = self.running.log.as_ref().map(|log| (log.leadership.clone(), log.replica()));
         move || {
             followed.as_ref().is_none_or(|(leadership, replica)| {
-                leadership.now() != Lead::Nobody && *replica.borrow() == ReplicaState::Current
+                leadership.now() != Lead::Unknown && *replica.borrow() == ReplicaState::Current
             })
         }
     }

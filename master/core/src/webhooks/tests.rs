@@ -47,7 +47,7 @@ async fn an_ended_job_is_told_of_until_somebody_hears() {
     let store = Arc::clone(&service.opener.store);
     let jobs = Arc::clone(&service.jobs);
     let key = |_: &Namespace| quipu_net::trust::ClusterSecret::from_bytes([7; 32]).webhook_key("test", "default");
-    let (lead, leads) = tokio::sync::watch::channel(Lead::Nobody);
+    let (lead, leads) = tokio::sync::watch::channel(Lead::Unknown);
     let notifier = Notifier {
         store: Arc::clone(&store),
         service: Arc::new(service),

@@ -161,7 +161,8 @@ async fn scale(
     State(api): ApiState,
     bounds: Result<Query<ScaleBounds>, QueryRejection>,
 ) -> Result<Json<ScaleView>, Refusal> {
-    let Query(bounds) = bounds.map_err(|rejection| bad_query(rejection.body_text()))?;
+    let Query(bounds) =
+        bounds.map_err(|_| bad_query("the only parameters are min and max, each a number of workers".into()))?;
     Ok(Json(api.service.scale(bounds).await?))
 }
 
@@ -267,7 +268,7 @@ pub(super) fn readiness(api: &Api) -> Result<(), String> {
         // It takes them for the leader.
         Some(Lead::Elsewhere(_)) if !api.stop.is_cancelled() => return Ok(()),
         Some(Lead::Elsewhere(_)) => return Err("the master takes no jobs now".to_owned()),
-        Some(Lead::Nobody) => {
+        Some(Lead::Unknown) => {
             return Err(NO_LEADER.to_owned());
         }
     }

@@ -131,7 +131,7 @@ enum Answerer {
     /// This master, as long as it leads.
     Us,
     Leader(Leader),
-    Nobody,
+    NoLeader,
 }
 
 fn answerer(lead: &Lead, endpoint: &Declared, uri: &Uri, has_caller: bool) -> Answerer {
@@ -142,7 +142,7 @@ fn answerer(lead: &Lead, endpoint: &Declared, uri: &Uri, has_caller: bool) -> An
         Lead::Here { .. } if is_admitted => Answerer::Us,
         Lead::Elsewhere(leader) => Answerer::Leader(leader.clone()),
         // Since the guard has left it to the leader to know a token, it has changed.
-        Lead::Here { .. } | Lead::Nobody => Answerer::Nobody,
+        Lead::Here { .. } | Lead::Unknown => Answerer::NoLeader,
     }
 }
 
@@ -192,7 +192,7 @@ pub(super) async fn pass_on(State(api): ApiState, request: Request, next: Next) 
             let page = Page::of(&request, caller);
             relay.ask(&lead, &leader, request).await.unwrap_or_else(|refusal| page.refuse(refusal))
         }
-        Answerer::Nobody => Page::of(&request, caller).refuse(no_leader(NO_LEADER)),
+        Answerer::NoLeader => Page::of(&request, caller).refuse(no_leader(NO_LEADER)),
     }
 }
 
@@ -253,7 +253,7 @@ impl Relay {
             let (answerer, is_there) = match answerer(&lead, endpoint, uri, has_caller) {
                 Answerer::Anyone => return (lead, Answerer::Anyone),
                 Answerer::Us if is_current(store, endpoint).await => (Answerer::Us, true),
-                Answerer::Us | Answerer::Nobody => (Answerer::Nobody, false),
+                Answerer::Us | Answerer::NoLeader => (Answerer::NoLeader, false),
                 Answerer::Leader(leader) => {
                     let is_there = tokio::select! {
                         connection = self.connection(leader.http) => connection.is_ok(),
@@ -561,7 +561,7 @@ mod tests {
         ] {
             let endpoint = Declared::new(Endpoint::call("/x", access).anywhere());
             let answers = answerer(&lead, &endpoint, &Uri::from_static("/x"), false);
-            assert_eq!(matches!(answers, Answerer::Nobody), is_left, "{access:?}");
+            assert_eq!(matches!(answers, Answerer::NoLeader), is_left, "{access:?}");
             assert!(matches!(answerer(&lead, &endpoint, &Uri::from_static("/x"), true), Answerer::Anyone));
         }
     }

@@ -27,14 +27,14 @@ fn probing_client(masters: [SocketAddr; 2], timeouts: ClientTimeouts) -> HttpCli
 }
 
 /// Where nothing listens.
-async fn nobody() -> SocketAddr {
+async fn closed_port() -> SocketAddr {
     TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
 }
 
 #[tokio::test]
 async fn the_next_one_is_asked_and_gets_what_can_not_be_repeated() {
     let server = start(|_| {}).await;
-    let client = || async { client([nobody().await, server.address], timeouts()) };
+    let client = || async { client([closed_port().await, server.address], timeouts()) };
     let asked = client().await;
     assert_eq!(asked.submit(submit_request()).await.unwrap().id, JobId(1));
     assert!(asked.url().contains(&server.address.to_string()), "it stays with the one that answers");
@@ -117,6 +117,6 @@ async fn first_ready_master_is_asked_first() {
 async fn missing_leader_is_reported_instead_of_a_dead_master() {
     let server = start(|_| {}).await;
     server.master.spy.set_error(Some(ServiceError::new(Code::NoLeader, "there is no leader")));
-    let failed = client([server.address, nobody().await], timeouts()).submit(submit_request()).await.unwrap_err();
+    let failed = client([server.address, closed_port().await], timeouts()).submit(submit_request()).await.unwrap_err();
     assert_eq!(failed.known_code(), Some(Code::NoLeader));
 }

@@ -138,7 +138,7 @@ async fn calls_of_grpc_are_passed_on_with_their_trailers() {
         all.extend_from_slice(&piece.data);
     }
     assert_eq!(all, b"ab");
-    follower.lead.send_replace(Lead::Nobody);
+    follower.lead.send_replace(Lead::Unknown);
     let refused = client.get_job(ours(GetJobRequest { id: 1 })).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused:?}");
 }
@@ -147,7 +147,7 @@ async fn calls_of_grpc_are_passed_on_with_their_trailers() {
 async fn without_a_leader_a_master_says_so_and_answers_what_it_can() {
     let (_leader, follower) = pair(|_| {}, |_| {}).await;
     assert_eq!(follower.server.get("/readyz").await.status, 200);
-    follower.lead.send_replace(Lead::Nobody);
+    follower.lead.send_replace(Lead::Unknown);
     let refused = follower.server.submit(&spec()).await;
     assert_eq!(
         (refused.status, refused.problem().as_str(), refused.header("retry-after")),
@@ -217,7 +217,7 @@ async fn the_leader_knows_who_asks_and_believes_nobody_else() {
 #[tokio::test]
 async fn masters_that_point_at_each_other_end_it() {
     let secret = ClusterSecret::generate().unwrap();
-    let one = Master::start(&secret, Lead::Nobody, |_| {}).await;
+    let one = Master::start(&secret, Lead::Unknown, |_| {}).await;
     let other = Master::start(&secret, at(one.server.address), |_| {}).await;
     one.lead.send_replace(at(other.server.address));
     assert_eq!(one.server.get("/v1/jobs").await.problem(), "no_leader");
@@ -249,7 +249,7 @@ async fn what_a_deposed_leader_was_asked_breaks_off() {
     });
     wait_until("the leader has the job", || leader.server.master.spy.calls().submissions.len() == 1).await;
     for master in [&leader, &follower] {
-        master.lead.send_replace(Lead::Nobody);
+        master.lead.send_replace(Lead::Unknown);
     }
     // It may be done, or not.
     let undecided = timeout(DEADLINE, submission).await.unwrap().unwrap();
