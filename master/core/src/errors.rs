@@ -2,7 +2,6 @@
 
 use quipu_api::service::{Code, ServiceError};
 use quipu_master_store::StoreError;
-use quipu_node::files::SharedFileError;
 use quipu_spec::ids::JobId;
 
 /// Converts an error of the store. Transient errors carry a retry delay.
@@ -38,10 +37,4 @@ pub fn repeated_sink() -> ServiceError {
 /// Returns the error for an upload to an embedded cluster.
 pub fn no_uploads() -> ServiceError {
     ServiceError::new(Code::NoUploads, "an embedded cluster reads files itself and takes no uploads")
-}
-
-/// Converts the error of a file that cannot be opened by its path.
-pub fn shared_file_error(error: &SharedFileError) -> ServiceError {
-    let code = if error.is_refusal() { Code::SharedPathsOff } else { Code::UnreadableTable };
-    ServiceError::new(code, error.to_string())
 }

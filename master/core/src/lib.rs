@@ -1,6 +1,6 @@
 //! The master's logic: it admits jobs, leases their shards to workers and collects the results.
 //!
-//! [`service`] answers clients. [`jobs`] admits and indexes jobs, and [`input`] holds their tables. [`dispatcher`] is the
+//! [`service`] answers clients. [`jobs`] admits and indexes jobs. [`dispatcher`] is the
 //! actor around the pure scheduler, and [`tree`] supervises it. [`eval`] evaluates formulas synchronously, without a job.
 //!
 //! Sockets, HTTP and Raft do not belong here: an embedded cluster is a [`local`] master and a worker.
@@ -10,7 +10,6 @@ pub mod calendar;
 pub mod dispatcher;
 pub mod errors;
 pub mod eval;
-pub mod input;
 pub mod jobs;
 pub mod leadership;
 pub mod library;

@@ -2,13 +2,13 @@
 
 use crate::dispatcher::{DispatcherArgs, DispatcherHandle, Tunables};
 use crate::eval::{EvalConfig, EvalEngine};
-use crate::input::uploads::Uploads;
 use crate::jobs::admission::Admission;
 use crate::jobs::entry::JobTable;
 use crate::jobs::opening::{JobOpener, ResultStorage};
 use crate::service::MasterService;
 use crate::tree::MasterTree;
 use quipu_api::service::{JobState, ServiceError};
+use quipu_master_input::uploads::Uploads;
 use quipu_master_store::command::{Command, Conclusion};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::{Opened, Store, StoreError};

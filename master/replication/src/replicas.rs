@@ -11,7 +11,7 @@ use axum::body::Body;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt};
 use quipu_api::service::{Code, ServiceError};
-use quipu_master_core::input::uploads::Uploads;
+use quipu_master_input::uploads::Uploads;
 use quipu_master_store::Store;
 use quipu_master_store::blobs;
 use quipu_master_store::blobs::{Blob, BlobRange, BlobReplicas};

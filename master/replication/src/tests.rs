@@ -2,7 +2,7 @@
 
 use super::*;
 use futures_util::StreamExt;
-use quipu_master_core::input::uploads::Uploads;
+use quipu_master_input::uploads::Uploads;
 use quipu_master_store::blobs::Blob;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::reads::Reads;

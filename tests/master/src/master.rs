@@ -9,11 +9,11 @@ use quipu_api::service::{Code, JobQuery, JobService, JobState, JobView, NodeView
 use quipu_master_core::access::tokens::TokenTable;
 use quipu_master_core::dispatcher::Tunables;
 use quipu_master_core::eval::{EvalConfig, EvalEngine};
-use quipu_master_core::input::uploads::Uploads;
 use quipu_master_core::jobs::admission::Admission;
 use quipu_master_core::jobs::opening::ResultStorage;
 use quipu_master_core::local::{LocalMaster, LocalMasterArgs};
 use quipu_master_core::service::MasterService;
+use quipu_master_input::uploads::Uploads;
 use quipu_master_store::{Layout, Opened};
 use quipu_node::config::{LimitsConfig, SchedulerSettings};
 use quipu_node::files::SharedFolders;

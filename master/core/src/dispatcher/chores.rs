@@ -4,7 +4,6 @@
 use super::{Context, DispatcherArgs, DispatcherMessage};
 use crate::calendar::CronPattern;
 use crate::errors::store_error;
-use crate::input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};
 use crate::jobs::entry::ArrivingJobs;
 use crate::jobs::index::Opener;
 use crate::jobs::opening::JobOrigin;
@@ -12,6 +11,7 @@ use crate::schedules::ScheduleFigures;
 use crate::schedules::{EarlierRuns, RunRules, ScheduleDecision, ScheduledUploads, SkipReason, decide, spec_of};
 use quipu_api::service::{ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
+use quipu_master_input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};
 use quipu_master_store::command::{Command, CommandOutcome, LeftOut};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::ScheduleRecord;

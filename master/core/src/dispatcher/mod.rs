@@ -38,7 +38,6 @@ mod transfers;
 pub use handle::DispatcherHandle;
 pub use transfers::WorkerConnection;
 
-use crate::input::table_index::IndexProgress;
 use crate::jobs::attempts::AttemptTable;
 use crate::jobs::entry::{JobEntry, JobTable};
 use crate::jobs::opening::JobOpener;
@@ -46,6 +45,7 @@ use crate::metrics::DispatchMetrics;
 use crate::nodes::NodeTable;
 use chores::DueRead;
 use quipu_api::service::ServiceError;
+use quipu_master_input::table_index::IndexProgress;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::{Store, StoreError};
 use quipu_net::wire::{Lease, ShardOutput, WorkerEvent};

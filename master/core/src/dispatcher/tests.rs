@@ -2,7 +2,6 @@
 
 use super::{DispatcherArgs, DispatcherHandle, DispatcherMessage, WorkerConnection};
 use crate::eval::{EvalConfig, EvalEngine};
-use crate::input::uploads::Uploads;
 use crate::jobs::admission::Admission;
 use crate::jobs::entry::JobTable;
 use crate::jobs::opening::{JobOpener, ResultStorage};
@@ -20,6 +19,7 @@ use quipu_api::service::{
 };
 use quipu_api::statement::{DifferingRows, SignedStatement, Statement};
 use quipu_calc::reduce::{JobReducers, ReducerSet};
+use quipu_master_input::uploads::Uploads;
 use quipu_master_store::command::{Command, CommandOutcome, Completion};
 use quipu_master_store::kv::{Each, Kv, Writes};
 use quipu_master_store::memory::HeldKind;

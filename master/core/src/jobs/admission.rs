@@ -1,7 +1,6 @@
 //! Checks jobs before they are accepted, and computes their plan for the scheduler.
 
 use crate::access::tokens::TokenTable;
-use crate::errors::shared_file_error;
 use crate::jobs::index::{Index, Opener};
 use crate::library::LibraryTable;
 use crate::webhooks::WebhookHosts;
@@ -13,6 +12,7 @@ use quipu_calc::reduce::JobReducers;
 use quipu_calc::table::columnar::Codec;
 use quipu_calc::table::dataset::check_dataset;
 use quipu_calc::totals::unbound_total;
+use quipu_master_input::table_index::shared_file_error;
 use quipu_node::config::{LimitsConfig, NamespaceQuota};
 use quipu_node::files::SharedFolders;
 use quipu_node::objects::{ObjectStores, SharedUrls};

@@ -2,7 +2,6 @@
 //! directly. Only a served job has an entry. For other jobs, the index has the few facts that are always needed and the
 //! store has the rest.
 
-use crate::input::dataset::RowIndex;
 use crate::jobs::admission::{Admission, AdmittedJob};
 use crate::jobs::attempts::AttemptTable;
 use crate::jobs::index::{Index, JobCounts, Opener};
@@ -14,6 +13,7 @@ use crate::schedules::ScheduleFigures;
 use quipu_api::service::{Code, JobState, JobView, ServiceError, ShardCounts};
 use quipu_calc::budget::Charge;
 use quipu_calc::reduce::{CompactedRuns, GroupReducers, JobReducers, ReduceError};
+use quipu_master_input::dataset::RowIndex;
 use quipu_master_store::apply::Changes;
 use quipu_master_store::command::{Completion, VerifiedCounts};
 use quipu_master_store::memory::{HeldKind, MemoryLedger};

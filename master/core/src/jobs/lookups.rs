@@ -1,8 +1,9 @@
 //! The lookup files of a job. Workers read them through the master as one byte stream, concatenated in name order.
 
-use crate::errors::{no_uploads, shared_file_error, unknown_upload};
+use crate::errors::{no_uploads, unknown_upload};
 use crate::jobs::opening::JobOpener;
 use quipu_api::service::{Code, ServiceError};
+use quipu_master_input::table_index::shared_file_error;
 use quipu_node::files::SharedFolders;
 use quipu_spec::job::JobSpec;
 use quipu_spec::lookup::LookupTable;

@@ -1,9 +1,6 @@
 //! Opens a job: builds the entry that serves it from its stored state.
 
 use crate::errors::{no_uploads, repeated_sink, store_error, unknown_job, unknown_upload};
-use crate::input::dataset::{AdmittedParts, RowIndex};
-use crate::input::table_index::{TableIndex, TablePlace};
-use crate::input::uploads::Uploads;
 use crate::jobs::admission::{Admission, AdmittedJob};
 use crate::jobs::entry::{JobEntry, JobTable, Recorded};
 use crate::jobs::index::Opener;
@@ -17,6 +14,9 @@ use quipu_api::service::{Code, JobState, ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
 use quipu_calc::reduce::{JobReducers, ReduceError};
 use quipu_calc::table::dataset::DatasetIndex;
+use quipu_master_input::dataset::{AdmittedParts, RowIndex};
+use quipu_master_input::table_index::{TableIndex, TablePlace};
+use quipu_master_input::uploads::Uploads;
 use quipu_master_store::blobs;
 use quipu_master_store::blobs::{Blob, OutputBlob};
 use quipu_master_store::command::{Command, NewJob};

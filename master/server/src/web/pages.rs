@@ -1,6 +1,6 @@
 //! The dashboard's sources besides the cluster state.
 
-use quipu_master_core::input::uploads::Uploads;
+use quipu_master_input::uploads::Uploads;
 use quipu_node::config::Shown;
 use quipu_node::live::Live;
 use std::borrow::Cow;

@@ -3,10 +3,10 @@
 use super::DispatcherState;
 use crate::dispatcher::ending::cancelled;
 use crate::dispatcher::serving;
-use crate::input::table_index::IndexProgress;
 use crate::jobs::entry::JobEntry;
 use crate::jobs::index::Index;
 use quipu_api::service::{Code, ServiceError};
+use quipu_master_input::table_index::IndexProgress;
 use quipu_master_store::ledger::StorageRoom;
 use quipu_scheduler::SchedulerEvent;
 use quipu_spec::ids::JobId;

@@ -2,12 +2,11 @@
 //! run.
 
 use super::uploads::EarlyTable;
-use crate::errors::shared_file_error;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::table::columnar::{ColumnarFile, Source};
 use quipu_calc::table::{RecordIndex, RecordIndexer, TableError, TableFile};
 use quipu_master_store::upload_names::is_upload_name;
-use quipu_node::files::open_below;
+use quipu_node::files::{SharedFileError, open_below};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::{FileVersion, TableSchema};
 use std::fs::File;
@@ -50,6 +49,12 @@ impl TablePlace {
         };
         TableFile::new(name.clone(), file, self.version).map_err(|error| table_error(&name, &error))
     }
+}
+
+/// Converts the error of a file that cannot be opened by its path.
+pub fn shared_file_error(error: &SharedFileError) -> ServiceError {
+    let code = if error.is_refusal() { Code::SharedPathsOff } else { Code::UnreadableTable };
+    ServiceError::new(code, error.to_string())
 }
 
 fn table_error(name: &str, error: &TableError) -> ServiceError {

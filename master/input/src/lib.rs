@@ -1,0 +1,7 @@
+//! The input tables of jobs on a master: uploads, and indexes of record offsets.
+//!
+//! Parsing tables belongs in `quipu-table`, and deciding which job may read what in `quipu-master-core`.
+
+pub mod dataset;
+pub mod table_index;
+pub mod uploads;
