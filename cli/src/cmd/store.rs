@@ -164,10 +164,10 @@ impl StoreCommand {
             Self::Recover(_) => {
                 let entries = recover(&data_dir).map_err(|error| failure(&error))?;
                 let done = serde_json::json!({ "entries_applied": entries });
-                print(format, &done, vec![("log entries applied", entries.to_string())])?;
+                print(format, &done, vec![("pending entries applied", entries.to_string())])?;
                 context.ui.say_unless_quiet(format_args!(
-                    "this master is now the only member: start it, then add masters with empty data directories; \
-                     do not restart the other masters of the old cluster"
+                    "this master is now the only member; start all masters with --expect, and the others with empty \
+                     data directories"
                 ));
                 Ok(())
             }
