@@ -424,7 +424,7 @@ impl GossipTask {
         }
         let mut shared = lock(&self.shared);
         while let Some(event) = self.driver.poll_event() {
-            log(&event);
+            log(self.driver.me(), &event);
             shared.record(event);
         }
         if shared.me != *self.driver.me() {
@@ -444,8 +444,18 @@ impl Drop for GossipTask {
     }
 }
 
-fn log(event: &MemberEvent) {
+fn log(me: &Member, event: &MemberEvent) {
+    let is_worker = |member: &Member| member.identity.role == quipu_spec::ids::Role::Worker;
     match event {
+        // Only masters log workers, or the logs of a cluster would grow with the square of its size.
+        MemberEvent::Up(member)
+        | MemberEvent::Down(member, _)
+        | MemberEvent::NewGeneration { member, .. }
+        | MemberEvent::Changed(member)
+            if is_worker(me) && is_worker(member) =>
+        {
+            tracing::debug!(?event, "another worker changed");
+        }
         MemberEvent::Up(member) => {
             tracing::info!(node_id = %member.id(), role = %member.identity.role, gossip = %member.gossip, "member up");
         }
