@@ -11,6 +11,7 @@ mod partition;
 mod quorum;
 mod regions;
 mod runbook;
+mod stages;
 #[path = "../support/mod.rs"]
 mod support;
 mod up;

@@ -82,3 +82,11 @@ fn read_with_path_column(bytes: &[u8], name: &str) -> Result<(), TableError> {
     }
     Ok(())
 }
+
+/// The digests of a dataset's files, in the order of its manifest. Their names differ between runs.
+pub fn dataset_digests(root: &std::path::Path) -> Vec<String> {
+    let read = |path: &str| std::fs::read(root.join(path)).expect("a file of the dataset");
+    let manifest: serde_json::Value = serde_json::from_slice(&read("_quipu/manifest.json")).expect("a manifest");
+    let files = manifest["runs"][0]["files"].as_array().expect("files").iter();
+    files.map(|file| blake3::hash(&read(file["path"].as_str().expect("a path"))).to_string()).collect()
+}

@@ -15,5 +15,6 @@ pub mod node;
 mod referral;
 mod search;
 mod sink;
+mod stages;
 pub mod task;
 pub mod tree;

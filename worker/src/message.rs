@@ -9,6 +9,7 @@ use std::sync::Arc;
 /// Sends an event to the master. Never blocks; an event that can't be sent is lost, and the lease then expires.
 pub type SendToMaster = Arc<dyn Fn(WorkerEvent) + Send + Sync>;
 
+#[expect(clippy::large_enum_variant, reason = "nearly every message is of the large variant")]
 pub enum AgentMessage {
     /// The worker has a link to the master.
     Connected(SendToMaster),

@@ -1,44 +1,81 @@
-//! Writes the rows of a shard to an object store as files of a dataset. The master receives only the list of files.
+//! Writes the rows of a shard as files of a dataset, in a shared directory or an object store. The master receives only the list of files.
 //!
-//! Such a job has fixed-size shards whose rows are bit-identical on any worker, so every attempt writes the same files.
+//! Files are cut at fixed row numbers, and rows are bit-identical on any worker, so every attempt writes the same files.
 //! File names include part of the content digest, so an attempt with a different result overwrites nothing.
 
-use crate::task::{AttemptFailure, JobSink, ShardTask};
+use crate::task::{AttemptFailure, JobSink, ShardTask, output_without_rows};
+use bytes::Bytes;
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{ProgramOutput, RunError};
 use quipu_calc::table::columnar::Codec;
 use quipu_dataset::split::{self, Splitter, file_name, types_of};
-use quipu_node::objects::{ObjectError, ObjectStores};
-use quipu_spec::dataset::{DatasetFile, ShardFiles};
+use quipu_dataset::{PRIVATE_FOLDER, SharedStorage};
+use quipu_node::files::SharedFileError;
+use quipu_node::objects::{ObjectError, ObjectStores, is_url};
+use quipu_spec::block::ERRORS_KEPT_MAX;
+use quipu_spec::dataset::{ByteRanges, DatasetFile, ShardFiles};
 use quipu_spec::error::Code;
 use quipu_spec::job::RowFormat;
+use std::fs::File;
 use std::io::{self, Read};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
+use uuid::Uuid;
 
 /// Copies of a shard's rows in memory at once: the buffered rows, the encoded file, and the request body.
 const ROW_COPIES: u64 = 3;
 /// Hexadecimal digits of a file's digest in its name.
 const DIGEST_DIGITS: usize = 12;
+const OUTPUT_URLS: &str = "cluster.output_urls of a worker";
 
-/// Writes the rows in `output` as files, and returns an output that lists them.
-pub(crate) fn write(
+fn final_failure(code: Code, reason: String) -> AttemptFailure {
+    AttemptFailure { reason, code: Some(code) }
+}
+
+/// Runs a shard in parts of `file_rows` rows, and writes each part. The output has one line of files for each part.
+pub(crate) fn write_shard(
     task: &ShardTask,
-    JobSink { dataset: sink, only_compares }: &JobSink,
-    output: ProgramOutput,
-    stores: &Arc<ObjectStores>,
+    sink: &JobSink,
+    storage: &SharedStorage,
     memory: &RunMemory,
+    run: impl Fn(Range<u64>) -> Result<ProgramOutput, RunError>,
 ) -> Result<ProgramOutput, AttemptFailure> {
-    let (spec, header) = (&task.job.spec, task.job.program().map_err(RunError::from)?.header());
-    if spec.fails_with(output.failed) {
-        return Ok(output);
+    let header = task.job.program().map_err(RunError::from)?.header();
+    let (end_row, file_rows) = (task.first_row + task.rows, sink.dataset.file_rows.unwrap_or(u64::MAX).max(1));
+    let (mut first_row, mut lines, mut all) = (task.first_row, Vec::new(), output_without_rows(Bytes::new()));
+    while first_row < end_row && all.rows_left == 0 && !task.job.spec.fails_with(all.failed) {
+        let next_row = (first_row + 1).next_multiple_of(file_rows).min(end_row);
+        let mut output = run(first_row..next_row)?;
+        if !task.job.spec.fails_with(output.failed) {
+            lines.extend(write_rows(task, sink, first_row, [header, &output.bytes], storage, memory)?);
+        }
+        all.errors.append(&mut output.errors);
+        all.errors.truncate(ERRORS_KEPT_MAX);
+        (all.tier, all.rows, all.failed) = (output.tier, all.rows + output.rows, all.failed + output.failed);
+        if output.rows_left > 0 {
+            all.rows_left = output.rows_left + end_row - next_row;
+        }
+        first_row = next_row;
     }
-    let final_failure = |code, reason| AttemptFailure { reason, code: Some(code) };
-    let allowed = stores.outputs.check(&sink.folder, "cluster.output_urls of a worker");
-    allowed.map_err(|error| final_failure(Code::UrlNotAllowed, error.to_string()))?;
+    Ok(ProgramOutput { bytes: lines.into(), ..all })
+}
+
+/// Writes results, which are the concatenation of `header` and `rows`, as files. `position` orders them among the files
+/// of the job. Returns the line that lists them.
+pub(crate) fn write_rows(
+    task: &ShardTask,
+    to @ JobSink { dataset: sink, only_compares }: &JobSink,
+    position: u64,
+    [header, rows]: [&[u8]; 2],
+    storage: &SharedStorage,
+    memory: &RunMemory,
+) -> Result<Bytes, AttemptFailure> {
+    let spec = &task.job.spec;
     let bad_rows = |error: io::Error| final_failure(Code::BadField, error.to_string());
     let is_decoded = spec.format == RowFormat::Parquet && !sink.partition_by.is_empty();
-    let bytes = if is_decoded { split::decoded_bytes(&output.bytes).map_err(bad_rows)? } else { 0 };
-    let _charge = memory.charge(bytes + ROW_COPIES * output.bytes.len() as u64).map_err(|over| AttemptFailure {
+    let bytes = if is_decoded { split::decoded_bytes(rows).map_err(bad_rows)? } else { 0 };
+    let _charge = memory.charge(bytes + ROW_COPIES * rows.len() as u64).map_err(|over| AttemptFailure {
         reason: format!("the files of a shard need more memory than a worker has: {over}; write CSV with fewer --file-rows, or leave out --direct"),
         code: over.is_final().then_some(Code::WorkerMemory),
     })?;
@@ -50,7 +87,7 @@ pub(crate) fn write(
         codec: sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy),
     };
     let (mut written, mut failure) = (ShardFiles::default(), None);
-    let split = splitter.split(header.chain(&output.bytes[..]), &mut |folders, bytes, rows| {
+    let split = splitter.split(header.chain(rows), &mut |folders, bytes, rows| {
         if rows == 0 {
             return Ok(());
         }
@@ -58,10 +95,10 @@ pub(crate) fn write(
             written.types = types_of(bytes)?;
         }
         let blake3 = blake3::hash(bytes).to_string();
-        let place = format!("{:016x}-{:04}-{}", task.first_row, written.files.len(), &blake3[..DIGEST_DIGITS]);
+        let place = format!("{position:016x}-{:04}-{}", written.files.len(), &blake3[..DIGEST_DIGITS]);
         let path = format!("{folders}{}", file_name(&sink.run, &place, spec.format));
         if !only_compares {
-            failure = put(task, stores, &format!("{}{path}", sink.folder), bytes).err();
+            failure = put(task, to, storage, &path, bytes).err();
         }
         written.files.push(DatasetFile { path, rows, bytes: bytes.len() as u64, blake3 });
         if failure.is_some() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
@@ -69,13 +106,78 @@ pub(crate) fn write(
     split.map_err(|error| failure.unwrap_or_else(|| bad_rows(error)))?;
     let mut line = serde_json::to_vec(&written).map_err(|error| bad_rows(error.into()))?;
     line.push(b'\n');
-    Ok(ProgramOutput { bytes: line.into(), charge: None, ..output })
+    Ok(line.into())
 }
 
-fn put(task: &ShardTask, stores: &Arc<ObjectStores>, url: &str, bytes: &[u8]) -> Result<(), AttemptFailure> {
+/// Returns the path of a temporary file of a run, relative to its dataset. The client's commit removes it.
+pub(crate) fn temporary_path(sink: &JobSink, name: &str) -> String {
+    format!("{PRIVATE_FOLDER}quipu-{}-{name}", sink.dataset.run)
+}
+
+/// Writes a file by its path in the dataset.
+pub(crate) fn put(
+    task: &ShardTask,
+    sink: &JobSink,
+    storage: &SharedStorage,
+    path: &str,
+    bytes: &[u8],
+) -> Result<(), AttemptFailure> {
     if task.control.is_cancelled() {
         return Err(RunError::Cancelled.into());
     }
+    let whole = format!("{}{path}", sink.dataset.folder);
+    if is_url(&whole) {
+        return put_object(&storage.stores, &whole, bytes);
+    }
+    let temporary = format!("{}{}", sink.dataset.folder, temporary_path(sink, &format!("{}.tmp", Uuid::new_v4())));
+    storage.output_folders.write(whole.as_ref(), temporary.as_ref(), bytes).map_err(|error| match error {
+        SharedFileError::Off { .. } | SharedFileError::Outside { .. } => final_failure(
+            Code::UrlNotAllowed,
+            format!("{} is not below a directory in cluster.output_paths of a worker", sink.dataset.folder),
+        ),
+        SharedFileError::Io { error, .. } => {
+            // Another attempt may find space, but no other permissions.
+            let code = match error.kind() {
+                io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Some(Code::UrlNotAllowed),
+                io::ErrorKind::InvalidFilename | io::ErrorKind::NotADirectory => Some(Code::BadField),
+                _ => None,
+            };
+            AttemptFailure { reason: format!("a worker writes {whole:.300}: {error}"), code }
+        }
+        refused => final_failure(Code::UrlNotAllowed, refused.to_string()),
+    })
+}
+
+/// Opens a file that a worker has written, by its path in the dataset.
+pub(crate) fn open(sink: &JobSink, storage: &SharedStorage, path: &str) -> io::Result<Arc<dyn ByteRanges>> {
+    let whole = format!("{}{path}", sink.dataset.folder);
+    if is_url(&whole) {
+        storage.stores.outputs.check(&whole, OUTPUT_URLS)?;
+        return Ok(storage.stores.open(&storage.stores.head(&whole)?));
+    }
+    let file = storage.output_folders.open(None, whole.as_ref()).map_err(io::Error::other)?;
+    Ok(Arc::new(WrittenFile { bytes: file.metadata()?.len(), file }))
+}
+
+#[derive(Debug)]
+struct WrittenFile {
+    file: File,
+    bytes: u64,
+}
+
+impl ByteRanges for WrittenFile {
+    fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn read(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        self.file.read_exact_at(&mut bytes, offset).map(|()| bytes)
+    }
+}
+
+fn put_object(stores: &Arc<ObjectStores>, url: &str, bytes: &[u8]) -> Result<(), AttemptFailure> {
+    stores.outputs.check(url, OUTPUT_URLS).map_err(|error| final_failure(Code::UrlNotAllowed, error.to_string()))?;
     let put = stores.stage(url, bytes).and_then(|staged| Ok(staged.finish()?));
     put.map_err(|error| {
         // An unreachable store may recover by the next attempt. Jobs that cannot succeed must not count against

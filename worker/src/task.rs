@@ -2,16 +2,19 @@
 
 use bytes::Bytes;
 use quipu_calc::lookup::LoadedLookup;
-use quipu_calc::program::{CompileError, Fingerprints, JobProgram, ProgramInput, RunControl, RunError};
+use quipu_calc::program::{CompileError, Fingerprints, JobProgram, ProgramInput, ProgramOutput, RunControl, RunError};
+use quipu_calc::reduce::GroupFileIndex;
 use quipu_net::wire::{FileRange, Lease};
 use quipu_spec::dataset::DatasetSink;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::evaluation::TierChoice;
+use quipu_spec::evaluation::{EvalTier, TierChoice};
 use quipu_spec::ids::JobId;
-use quipu_spec::job::JobSpec;
+use quipu_spec::job::{JobKind, JobSpec, TableSchema};
+use quipu_spec::stage::{KeyRange, Stage};
 use quipu_spec::trace::{TraceParent, trace_id_of};
-use std::sync::{Arc, OnceLock};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, OnceLock};
 
 #[derive(Debug)]
 pub struct JobSink {
@@ -33,6 +36,8 @@ pub struct OpenJob {
     start: OnceLock<Bytes>,
     /// Where its rows are written, if they do not go to the master; set before its first shard.
     pub sink: OnceLock<JobSink>,
+    /// The indexes of files of groups by their checksums, with their total size. Every key range needs them again.
+    pub group_indexes: Mutex<(HashMap<u64, Arc<GroupFileIndex>>, usize)>,
     program: OnceLock<Result<JobProgram, CompileError>>,
 }
 
@@ -52,6 +57,7 @@ impl OpenJob {
             tier,
             start: OnceLock::new(),
             sink: OnceLock::new(),
+            group_indexes: Mutex::default(),
             program: OnceLock::new(),
             fingerprints: Fingerprints::default(),
         }
@@ -60,6 +66,14 @@ impl OpenJob {
     /// Makes this a further pass over the job's rows; before its first shard.
     pub fn begin_pass(&self, start: &Bytes) {
         self.start.get_or_init(|| start.clone());
+    }
+
+    /// The schema of its table.
+    pub fn schema(&self) -> Result<&TableSchema, RunError> {
+        match &self.spec.kind {
+            JobKind::Map { schema, .. } => Ok(schema),
+            _ => Err(RunError::Input("a file came for a job without a table".into())),
+        }
     }
 
     pub fn trace_id(&self) -> String {
@@ -84,6 +98,10 @@ pub enum TaskInput {
     Here(ProgramInput),
     /// The executor opens it: that may take its time.
     File(FileRange),
+    /// A shard of the index stage.
+    Unindexed(FileRange),
+    /// A shard of the merge stage.
+    Groups(KeyRange),
 }
 
 #[derive(Clone, Debug)]
@@ -98,6 +116,19 @@ pub struct ShardTask {
     /// The span of the lease, where it is exported.
     pub trace: Option<TraceParent>,
     pub control: Arc<RunControl>,
+}
+
+impl ShardTask {
+    /// Whether it has the tables of all lookups that it needs. A shard of an auxiliary stage needs none.
+    pub fn has_lookups(&self) -> bool {
+        Stage::of(self.lease.job).is_some() || self.lookups.len() == self.job.spec.lookups.len()
+    }
+}
+
+/// The output of a shard that evaluates no row.
+pub(crate) fn output_without_rows(bytes: Bytes) -> ProgramOutput {
+    let tier = EvalTier::default();
+    ProgramOutput { tier, rows: 0, failed: 0, errors: Vec::new(), bytes, charge: None, rows_left: 0 }
 }
 
 /// Why an attempt has no output.

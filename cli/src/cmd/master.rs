@@ -430,6 +430,7 @@ impl MasterArgs {
             scale: config.scale,
             namespaces: config.namespaces.clone(),
             shared_paths: config.cluster.shared_paths.clone(),
+            output_paths: config.cluster.output_paths.clone(),
             data_zones: config.cluster.data_zones.clone(),
             stores: config.master_stores().into(),
             functions: functions.into_iter().collect(),

@@ -38,6 +38,9 @@ impl Submission {
     }
 }
 
+/// A cluster's results of this size take the master seconds to store and forward.
+const DIRECT_HINT_BYTES_MIN: u64 = 200_000_000;
+
 /// Submits a job, writes its results through `encoder` and returns its final view.
 pub(crate) async fn run(
     session: &Session,
@@ -52,8 +55,14 @@ pub(crate) async fn run(
     let job = patience.submit(submission.request(session)).await?.id;
     let mut document = Vec::new();
     let has_document = reduced.as_ref().is_some_and(|spec| spec.by.is_empty());
-    let mut encoder = Copying { copy: has_document.then_some(&mut document), encoder: Some(encoder) };
+    let mut encoder = Copying { copy: has_document.then_some(&mut document), encoder: Some(encoder), bytes: 0 };
     let view = follow(session, job, &mut encoder, out, progress, OnInterrupt::Cancel).await?;
+    if session.remote && encoder.bytes >= DIRECT_HINT_BYTES_MIN {
+        session.note(format_args!(
+            "{} MB of results passed through the master; with -o DIR/ --direct, the workers write them in parallel",
+            encoder.bytes / 1_000_000
+        ));
+    }
     for warning in reduced.iter().flat_map(|spec| estimate_warnings(spec, view.rows_done, Some(&document))) {
         session.ui.warn(&warning);
     }
@@ -66,7 +75,7 @@ pub(crate) async fn run(
 pub(crate) async fn collect(session: &Session, submission: Submission) -> Result<Vec<u8>, Failure> {
     let job = Patience::new(session, submission.no_wait).submit(submission.request(session)).await?.id;
     let (mut output, mut unused) = (Vec::new(), Destination::open(None)?);
-    let mut encoder = Copying { copy: Some(&mut output), encoder: None };
+    let mut encoder = Copying { copy: Some(&mut output), encoder: None, bytes: 0 };
     follow(session, job, &mut encoder, &mut unused, session.ui.progress(false), OnInterrupt::Cancel).await?;
     Ok(output)
 }
@@ -75,10 +84,13 @@ pub(crate) async fn collect(session: &Session, submission: Submission) -> Result
 struct Copying<'a> {
     copy: Option<&'a mut Vec<u8>>,
     encoder: Option<&'a mut dyn Encoder>,
+    /// The size of the results so far.
+    bytes: u64,
 }
 
 impl Encoder for Copying<'_> {
     fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        self.bytes += bytes.len() as u64;
         self.copy.iter_mut().for_each(|copy| copy.extend_from_slice(bytes));
         self.encoder.iter_mut().try_for_each(|encoder| encoder.push(bytes, out))
     }

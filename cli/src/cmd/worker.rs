@@ -196,7 +196,11 @@ impl WorkerArgs {
             tier: config.worker.tier,
             weight: config.worker.weight,
             memory_bytes_max: config.worker.memory_bytes(slots, memory_bytes_max()),
-            storage: SharedStorage { folders: config.shared_folders(), stores: config.worker_stores().into() },
+            storage: SharedStorage {
+                folders: config.shared_folders(),
+                output_folders: config.output_folders(),
+                stores: config.worker_stores().into(),
+            },
             cache: ShardCache::of(&config.worker),
         })
         .await

@@ -2,6 +2,8 @@
 //!
 //! Parsing tables belongs in `quipu-table`, and deciding which job may read what in `quipu-master-core`.
 
+pub mod assembly;
 pub mod dataset;
+mod index_cache;
 pub mod table_index;
 pub mod uploads;

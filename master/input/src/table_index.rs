@@ -1,6 +1,8 @@
 //! The byte offset of each block of a table's records. The index is built once, in the background, while shards already
-//! run.
+//! run: by a sequential pass here, or from the byte ranges that workers have indexed.
 
+use super::assembly::{BlockStart, IndexAssembly};
+use super::index_cache::{FileIdentity, INDEXES};
 use super::uploads::EarlyTable;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::table::columnar::{ColumnarFile, Source};
@@ -18,6 +20,8 @@ use std::sync::{OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 const READ_BYTES: usize = 1024 * 1024;
+/// A shorter file is indexed by the master in less time than a stage takes.
+const WORKERS_BYTES_MIN: u64 = 4 << 20;
 /// Pause before more bytes of an upload or a growing file are looked for.
 const ARRIVAL_PAUSE: Duration = Duration::from_millis(10);
 
@@ -77,16 +81,21 @@ pub struct TableIndex {
     stopped: AtomicBool,
     /// Read in the place of the file, where the job began before its upload had ended.
     arriving: Option<EarlyTable>,
+    /// The key under which an index that workers build is cached.
+    identity: OnceLock<FileIdentity>,
 }
 
 #[derive(Debug, Default)]
 struct Blocks {
-    /// First byte of block i.
-    offsets: Vec<u64>,
+    starts: Vec<BlockStart>,
     /// First byte past the last record, once known.
     end: Option<u64>,
     /// Rows in all, once the end is known.
     rows: u64,
+}
+
+fn exactly_at(offset: &u64) -> BlockStart {
+    BlockStart { offset: *offset, records_after: 0 }
 }
 
 impl TableIndex {
@@ -101,6 +110,7 @@ impl TableIndex {
             footer_bytes: AtomicU64::new(0),
             stopped: AtomicBool::new(false),
             arriving: None,
+            identity: OnceLock::new(),
         }
     }
 
@@ -130,7 +140,7 @@ impl TableIndex {
     /// About the bytes of memory that it takes.
     pub fn memory_bytes(&self) -> u64 {
         let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
-        size_of_val(&*blocks.offsets) as u64 + self.footer_bytes.load(Ordering::Relaxed)
+        size_of_val(&*blocks.starts) as u64 + self.footer_bytes.load(Ordering::Relaxed)
     }
 
     /// Rows whose places are known.
@@ -141,7 +151,7 @@ impl TableIndex {
         let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
         match blocks.end {
             Some(_) => blocks.rows,
-            None => (blocks.offsets.len() as u64).saturating_sub(1) * BLOCK_ROWS,
+            None => (blocks.starts.len() as u64).saturating_sub(1) * BLOCK_ROWS,
         }
     }
 
@@ -163,6 +173,44 @@ impl TableIndex {
         };
         // What looks like damage may be the work of somebody who writes to the file.
         table.check().and(built).map_err(|error| table_error(table.path(), &error))
+    }
+
+    /// Returns the length of the file if workers should index it: it is shared text, long enough, and neither indexed
+    /// nor cached. Otherwise [`Self::build`] does what is left. Blocks.
+    pub fn bytes_for_workers(&self) -> Result<Option<u64>, ServiceError> {
+        let is_built = self.blocks.read().unwrap_or_else(PoisonError::into_inner).end.is_some();
+        let is_long = |version: &FileVersion| version.bytes >= WORKERS_BYTES_MIN;
+        let Some(version) =
+            self.place.version.filter(is_long).filter(|_| !is_built && !self.schema.format.is_columnar())
+        else {
+            return Ok(None);
+        };
+        let table = self.place.open()?;
+        table.check_columns(&self.schema).map_err(|error| table_error(table.path(), &error))?;
+        let identity = FileIdentity::of(self.place.path.clone(), &table, &self.schema);
+        let Some((starts, rows)) = identity.and_then(|own| INDEXES.get(self.identity.get_or_init(|| own))) else {
+            return Ok(Some(version.bytes));
+        };
+        *self.blocks.write().unwrap_or_else(PoisonError::into_inner) =
+            Blocks { starts: starts.to_vec(), end: Some(version.bytes), rows };
+        Ok(None)
+    }
+
+    /// Takes the blocks that workers have found so far, and caches them once they are all.
+    pub fn adopt(&self, assembly: &IndexAssembly) -> IndexProgress {
+        let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
+        let known = blocks.starts.len();
+        blocks.starts.extend_from_slice(assembly.blocks().get(known..).unwrap_or_default());
+        let file_bytes = self.place.version.map(|version| version.bytes);
+        if let Some(rows) = file_bytes.and_then(|bytes| assembly.rows_of(bytes)) {
+            (blocks.end, blocks.rows) = (file_bytes, rows);
+            if let Some(identity) = self.identity.get() {
+                INDEXES.insert(identity.clone(), (assembly.blocks().into(), rows));
+            }
+        }
+        let last = blocks.end.is_some();
+        drop(blocks);
+        IndexProgress { rows: self.rows_known(), last }
     }
 
     fn read_file(&self, table: &TableFile, report: impl FnMut(IndexProgress)) -> Result<(), TableError> {
@@ -220,7 +268,7 @@ impl TableIndex {
             if len == 0 {
                 let RecordIndex { blocks, records, bytes } = indexer.finish()?;
                 *self.blocks.write().unwrap_or_else(PoisonError::into_inner) =
-                    Blocks { offsets: blocks, end: Some(bytes), rows: records };
+                    Blocks { starts: blocks.iter().map(exactly_at).collect(), end: Some(bytes), rows: records };
                 report(IndexProgress { rows: records, last: true });
                 return Ok(());
             }
@@ -231,8 +279,8 @@ impl TableIndex {
             if whole > known {
                 let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
                 // Another pass may have come further: one begins after a hold, and for a new dispatcher.
-                if let Some(new) = found.get(blocks.offsets.len()..) {
-                    blocks.offsets.extend_from_slice(new);
+                if let Some(new) = found.get(blocks.starts.len()..) {
+                    blocks.starts.extend(new.iter().map(exactly_at));
                 }
                 drop(blocks);
                 known = whole;
@@ -256,7 +304,7 @@ impl TableIndex {
     pub fn pulled_bytes(&self, first_row: u64, rows: u64) -> Option<u64> {
         match self.file.get() {
             Some(file) => Some(file.packing(&(first_row..first_row + rows)).bytes()),
-            None => self.range(first_row, rows).map(|(_, len)| len),
+            None => self.range(first_row, rows).map(|[start, end]| end.offset - start.offset),
         }
     }
 
@@ -266,7 +314,9 @@ impl TableIndex {
         if let Some(file) = self.file.get() {
             return file.packing(&(first_row..first_row + rows)).read(file.source(), offset, len);
         }
-        let (first, bytes) = self.range(first_row, rows).ok_or(io::ErrorKind::NotFound)?;
+        // Only the index of a shared file has inexact offsets, and such a file is never pulled.
+        let [start, end] = self.range(first_row, rows).ok_or(io::ErrorKind::NotFound)?;
+        let (first, bytes) = (start.offset, end.offset - start.offset);
         let left = usize::try_from(bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
         let mut out = vec![0; left.min(len)];
         match &self.arriving {
@@ -276,21 +326,21 @@ impl TableIndex {
         Ok(out)
     }
 
-    /// First byte and length of these rows; `first_row` is a multiple of [`BLOCK_ROWS`], and so is its end, or it is
+    /// The start and the end of these rows; `first_row` is a multiple of [`BLOCK_ROWS`], and so is its end, or it is
     /// the end of the file. For a table in columns, the whole file.
-    pub fn range(&self, first_row: u64, rows: u64) -> Option<(u64, u64)> {
+    pub fn range(&self, first_row: u64, rows: u64) -> Option<[BlockStart; 2]> {
         if self.schema.format.is_columnar() {
             // The worker finds the rows in the file.
-            return self.file.get().map(|file| (0, file.bytes()));
+            return self.file.get().map(|file| [exactly_at(&0), exactly_at(&file.bytes())]);
         }
         let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
-        let first = *blocks.offsets.get(usize::try_from(first_row / BLOCK_ROWS).ok()?)?;
+        let start = *blocks.starts.get(usize::try_from(first_row / BLOCK_ROWS).ok()?)?;
         let next_block = usize::try_from((first_row + rows).div_ceil(BLOCK_ROWS)).ok()?;
-        let end = match blocks.offsets.get(next_block) {
+        let end = match blocks.starts.get(next_block) {
             Some(end) if (first_row + rows).is_multiple_of(BLOCK_ROWS) => *end,
-            _ => blocks.end?,
+            _ => exactly_at(&blocks.end?),
         };
-        Some((first, end - first))
+        Some([start, end])
     }
 }
 
@@ -324,7 +374,10 @@ mod tests {
             };
             index.build(report).expect("an index");
             assert_eq!(told.last(), Some(&IndexProgress { rows, last: true }));
-            assert_eq!(index.range(BLOCK_ROWS, BLOCK_ROWS), Some((2 + 2 * BLOCK_ROWS, 2 * BLOCK_ROWS)));
+            assert_eq!(
+                index.range(BLOCK_ROWS, BLOCK_ROWS),
+                Some([2 + 2 * BLOCK_ROWS, 2 + 4 * BLOCK_ROWS].each_ref().map(exactly_at))
+            );
             told.len()
         };
         assert!(read(&|| assert!(read(&|| {}) > 1)) > 1, "two passes at once");

@@ -18,7 +18,8 @@ pub const JOBS_NAMED_MAX: usize = 5;
 /// Names the first of so many jobs with their priorities.
 pub fn name_jobs(first: &[(JobId, i8)], count: usize) -> String {
     let first = &first[..first.len().min(JOBS_NAMED_MAX)];
-    let names: Vec<String> = first.iter().map(|(job, priority)| format!("job {job} (priority {priority})")).collect();
+    let names: Vec<String> =
+        first.iter().map(|(job, priority)| format!("job {} (priority {priority})", job.owner())).collect();
     let rest = count - first.len();
     format!("{}{}", names.join(", "), if rest > 0 { format!(" and {rest} more") } else { String::new() })
 }

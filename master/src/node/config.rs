@@ -38,6 +38,8 @@ pub struct MasterNodeConfig {
     pub peers: Option<PeersConfig>,
     /// Directories whose tables jobs may open by path.
     pub shared_paths: Vec<PathBuf>,
+    /// Directories in which jobs may have workers write.
+    pub output_paths: Vec<PathBuf>,
     /// Entries of `cluster.data_zones`.
     pub data_zones: Vec<String>,
     pub stores: Arc<ObjectStores>,

@@ -114,6 +114,7 @@ fn job_opener(storage: &StorageStage, webhooks: Arc<WebhookHosts>, config: &Mast
         tokens: Arc::clone(&storage.tables.tokens),
         webhooks,
         library: Arc::clone(&storage.tables.library),
+        output_folders: SharedFolders::Below(config.output_paths.clone()),
         stores: Arc::clone(&config.stores),
         data_zones: Arc::new(DataZones {
             prefixes: config.data_zones.clone(),

@@ -33,6 +33,7 @@ impl MasterTuner {
             limits: LimitsConfig { formula, .. },
             tokens,
             folders,
+            output_folders,
             stores,
             webhooks,
             library,
@@ -42,6 +43,7 @@ impl MasterTuner {
         let limits = LimitsConfig { formula, ..limits.clone() };
         self.admission.set(Admission {
             tokens,
+            output_folders,
             stores,
             webhooks,
             library,

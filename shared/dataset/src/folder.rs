@@ -18,6 +18,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use uuid::Uuid;
 
+/// The subdirectory of a dataset that holds its manifest and the temporary files of runs. Readers skip it by its name.
+pub const PRIVATE_FOLDER: &str = "_quipu/";
 const MANIFEST: &str = "_quipu/manifest.json";
 /// Enough for a million files.
 const MANIFEST_BYTES_MAX: u64 = 256 << 20;
@@ -67,8 +69,8 @@ pub(crate) fn dataset_folders(path: &str) -> Vec<&str> {
     let (folder, name) = folder_of(path);
     let run = name.strip_prefix("quipu-").and_then(|rest| rest.split_once('-'));
     let first = run.filter(|(run, _)| Uuid::try_parse(run).is_ok()).map(|_| folder);
-    std::iter::successors(first, |inner| Some(folder_of(inner)).filter(|(_, name)| name.contains('=')).map(|of| of.0))
-        .collect()
+    let is_inner = |(_, name): &(&str, &str)| name.contains('=') || *name == PRIVATE_FOLDER;
+    std::iter::successors(first, |inner| Some(folder_of(inner)).filter(is_inner).map(|of| of.0)).collect()
 }
 
 /// A local directory or object store prefix that holds a dataset. Its methods block.
@@ -202,7 +204,10 @@ impl DatasetFolder {
                 let entry = entry?;
                 Ok((entry.path().display().to_string(), entry.metadata()?.modified()?))
             };
-            let entries = walkdir::WalkDir::new(&self.root).into_iter().map(dated).collect::<io::Result<_>>();
+            // Workers rename their temporary files meanwhile.
+            let is_gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound && Path::new(&self.root).exists();
+            let entries = walkdir::WalkDir::new(&self.root).into_iter().map(dated);
+            let entries = entries.filter(|entry| !entry.as_ref().is_err_and(is_gone)).collect::<io::Result<_>>();
             entries.map_err(|error| DatasetError::read(&self.root, error))?
         };
         let own = all.into_iter().filter(|(path, _)| dataset_folders(path).contains(&self.root.as_str()));

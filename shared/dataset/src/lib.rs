@@ -20,7 +20,7 @@ mod write;
 
 pub use cancel::Cancel;
 pub use error::DatasetError;
-pub use folder::DatasetFolder;
+pub use folder::{DatasetFolder, PRIVATE_FOLDER};
 pub use output_file::OutputFile;
 pub use quipu_calc::table::columnar::Codec;
 pub use quipu_node::config::{Config, LimitsConfig};

@@ -15,6 +15,8 @@ use std::sync::Arc;
 pub struct SharedStorage {
     /// The allowed directories.
     pub folders: SharedFolders,
+    /// The directories in which datasets may be written.
+    pub output_folders: SharedFolders,
     /// The clients of object stores, with the allowed prefixes.
     pub stores: Arc<ObjectStores>,
 }
@@ -22,7 +24,11 @@ pub struct SharedStorage {
 impl SharedStorage {
     /// Returns unrestricted storage, for a process that acts for its own user.
     pub fn of_user(limits: &LimitsConfig) -> Self {
-        Self { folders: SharedFolders::Any, stores: Arc::new(ObjectStores::of_user(limits)) }
+        Self {
+            folders: SharedFolders::Any,
+            output_folders: SharedFolders::Any,
+            stores: Arc::new(ObjectStores::of_user(limits)),
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use quipu_spec::evaluation::{EvalTier, FormulaLimits};
 use quipu_spec::ids::{Epoch, Generation, JobId, NodeId};
 use quipu_spec::job::{FileVersion, JobSpec};
 pub use quipu_spec::scheduling::{CREDITS_PER_SLOT, HeldShard, Lease, SPARE_SLOTS};
+use quipu_spec::stage::KeyRange;
 use quipu_spec::trace::TraceParent;
 use ractor::BytesConvertable;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -165,6 +166,10 @@ pub enum ShardInput {
     File(FileRange),
     /// Bytes that the worker pulls from the master.
     Pulled { len: u64 },
+    /// A byte range of a text file whose records are to be found.
+    Unindexed(FileRange),
+    /// Groups that are to be merged and written.
+    Groups(KeyRange),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -178,6 +183,8 @@ pub struct FileRange {
     pub offset: u64,
     /// Bytes up to the end of the last record.
     pub len: u64,
+    /// The range really begins, and ends, this many records later. An index that workers built has only some offsets.
+    pub records_after: [u8; 2],
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

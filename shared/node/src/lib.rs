@@ -11,4 +11,5 @@ mod object_error;
 mod object_url;
 pub mod objects;
 pub mod private;
+pub mod shared_output;
 pub mod telemetry;

@@ -5,11 +5,13 @@
 //! rows nor that of merging matters.
 
 mod direct;
+mod exchange;
 mod keys;
 mod rows;
 mod runs;
 mod table;
 
+pub use exchange::{GroupFileIndex, GroupSummary, KeyRanges, KeySamples, group_file};
 pub use rows::column_of_values;
 pub use runs::{RunFile, RunStorage};
 

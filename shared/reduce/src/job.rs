@@ -10,7 +10,7 @@ use serde_json::Map;
 
 /// First byte of a partial of several columns, and of one of groups. That of one column begins with its version.
 const SEVERAL: u8 = 0xf0;
-const GROUPS: u8 = 0xf2;
+pub(super) const GROUPS: u8 = 0xf2;
 /// Stands with a [`FurtherPass`] before one of those.
 const FURTHER: u8 = 0xf3;
 /// Columns of a partial at most: a reduction has one or two.

@@ -42,7 +42,8 @@ mod tests;
 pub use aggregators::VALUES_KEPT_MAX;
 pub use error::ReduceError;
 pub use groups::{
-    CompactedRuns, GroupPlan, GroupReducers, RowsSink, RunFile, RunStorage, column_of_values, result_type,
+    CompactedRuns, GroupFileIndex, GroupPlan, GroupReducers, GroupSummary, KeyRanges, KeySamples, RowsSink, RunFile,
+    RunStorage, column_of_values, group_file, result_type,
 };
 pub use job::{ColumnReducers, FurtherPass, JobReducers, NamedResult};
 pub use key_column::KeyColumn;

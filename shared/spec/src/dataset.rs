@@ -76,14 +76,14 @@ pub struct PinnedObject {
     pub etag: String,
 }
 
-/// A directory in object storage into which workers write a job's rows, in separate files for each shard. The job's
-/// result is then one line of JSON per shard that names its files. They are committed once a client adds them to the
-/// directory's manifest.
+/// A shared directory, or one in object storage, into which workers write a job's rows or groups, in separate files for
+/// each shard. The job's result is then one line of JSON per shard that names its files. They are committed once a client
+/// adds them to the directory's manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DatasetSink {
-    /// Its URL, with a trailing slash; an operator must allow its prefix.
+    /// Its absolute path or URL, with a trailing slash; an operator must allow it.
     pub folder: String,
     /// 32 hexadecimal digits that the names of the files have, and those of no other job.
     pub run: String,
@@ -91,7 +91,7 @@ pub struct DatasetSink {
     #[serde(default)]
     pub partition_by: Vec<String>,
     /// Rows of the input in each shard, rounded up to whole blocks or row groups; at most 1,048,576. Without it, rows that are
-    /// expected to take 16 MiB.
+    /// expected to take 16 MiB. For groups it is the approximate number in each file.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 1_048_576))]
     pub file_rows: Option<u64>,

@@ -237,7 +237,7 @@ codes! {
         UnknownReduction, "unknown_reduction", Usage, "There is no such reduction.", "See docs/REDUCTIONS.md.";
         RepeatedReduction, "repeated_reduction", Usage, "A reduction is requested twice.", "Remove one.";
         SharedPathsOff, "shared_paths_off", Forbidden, "The table is outside the namespace's shared directories.", "Omit `--shared`, or add the directory to `cluster.shared_paths`.";
-        UrlNotAllowed, "url_not_allowed", Forbidden, "The namespace may not read or write this URL.", "Add its prefix to `cluster.shared_urls` or `cluster.output_urls`.";
+        UrlNotAllowed, "url_not_allowed", Forbidden, "The namespace may not read or write this URL, or write this directory.", "Add its prefix to `cluster.shared_urls`, `cluster.output_urls` or `cluster.output_paths`.";
         TooManyFiles, "too_many_files", TooLarge, "The table exceeds `limits.table_files_max`.", "Narrow the glob, filter by partition, or merge files.";
         RowFailed, "row_failed", Evaluation, "A row failed, so the job failed.", "Correct the row, or use `--on-error null` or `skip`.";
         FormulasFailed, "formulas_failed", Evaluation, "Some formulas of an `eval` job failed.", "Read their errors with `quipu job result`.";

@@ -45,6 +45,7 @@ pub mod ids;
 pub mod job;
 pub mod lookup;
 pub mod scheduling;
+pub mod stage;
 pub mod trace;
 
 /// Rows of a block: the unit of evaluation, of reduction and of cancellation. Shard boundaries are multiples of it.

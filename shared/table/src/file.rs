@@ -69,10 +69,17 @@ impl TableFile {
     /// They are not there, or the file was written to.
     pub fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>, TableError> {
         let mut bytes = vec![0; len];
-        let read = self.file.read_exact_at(&mut bytes, offset);
+        self.read_into(offset, &mut bytes).map(|()| bytes)
+    }
+
+    /// Like [`Self::read`], into the caller's buffer.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn read_into(&self, offset: u64, bytes: &mut [u8]) -> Result<(), TableError> {
+        let read = self.file.read_exact_at(bytes, offset);
         self.check()?;
-        read?;
-        Ok(bytes)
+        Ok(read?)
     }
 
     /// Checks that the file still has the columns of the schema, in their order: a CSV file is read by place. A table in

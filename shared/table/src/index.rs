@@ -66,6 +66,8 @@ pub struct RecordIndexer {
     record_line: u64,
     /// Whether the first record is still to come, or open, and names the columns.
     header: bool,
+    /// The offset of every record whose number has none of these bits is kept.
+    stride_mask: u64,
     blocks: Vec<u64>,
     lines: Vec<u64>,
     records: u64,
@@ -93,6 +95,7 @@ impl RecordIndexer {
             record_start: 0,
             record_line: 1,
             header: format == TableFormat::Csv,
+            stride_mask: BLOCK_ROWS - 1,
             blocks: Vec::new(),
             lines: Vec::new(),
             records: 0,
@@ -107,6 +110,18 @@ impl RecordIndexer {
     /// For a file whose rows come behind so many of other files.
     pub(super) fn behind(self, records: u64) -> Self {
         Self { records, ..self }
+    }
+
+    /// Starts between two records at `offset`, or at the start of the file, and keeps the offset of every `stride`-th
+    /// record, a power of two.
+    pub(super) fn starting_at(self, offset: u64, stride: u64) -> Self {
+        let own = Self { offset, record_start: offset, stride_mask: stride - 1, ..self };
+        if offset == 0 { own } else { Self { state: ScanState::Between, header: false, ..own } }
+    }
+
+    /// Whether the bytes so far end with a line end that is outside quotes and not before the header.
+    pub(super) fn is_between_records(&self) -> bool {
+        self.state == ScanState::Between && !self.header
     }
 
     /// The line of each of [`Self::offsets`].
@@ -202,7 +217,7 @@ impl RecordIndexer {
         let after_end = ends << 1 | u64::from(self.state == ScanState::Between);
         let begins = !ends & after_end & all;
         let count = u64::from(begins.count_ones());
-        let left_in_block = (BLOCK_ROWS - self.records % BLOCK_ROWS) % BLOCK_ROWS;
+        let left_in_block = self.records.wrapping_neg() & self.stride_mask;
         let end = base + len as u64;
         let is_long = end - self.record_start > RECORD_BYTES_MAX
             || self.blocks.last().is_some_and(|block| end - block > BLOCK_BYTES_MAX);
@@ -276,7 +291,7 @@ impl RecordIndexer {
         if self.header {
             return;
         }
-        if self.records.is_multiple_of(BLOCK_ROWS) {
+        if self.records & self.stride_mask == 0 {
             self.blocks.push(self.record_start);
             self.lines.push(self.record_line);
         }

@@ -83,7 +83,7 @@ impl LookupCache {
 
     /// Supplies the tasks of the queue as far as their files have room. Returns the requests for what is not here.
     pub(super) fn supply_all<'t>(&mut self, queue: impl Iterator<Item = &'t mut ShardTask>) -> Vec<WorkerEvent> {
-        let mut waiting = queue.filter(|task| task.lookups.len() < task.job.spec.lookups.len()).peekable();
+        let mut waiting = queue.filter(|task| !task.has_lookups()).peekable();
         if waiting.peek().is_none() {
             return Vec::new();
         }

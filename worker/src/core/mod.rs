@@ -454,6 +454,8 @@ impl WorkerCore {
             ShardInput::Generated => (TaskInput::Here(ProgramInput::Generated), None),
             ShardInput::Formulas(formulas) => (TaskInput::Here(ProgramInput::Formulas(formulas)), None),
             ShardInput::File(range) => (TaskInput::File(range), None),
+            ShardInput::Unindexed(range) => (TaskInput::Unindexed(range), None),
+            ShardInput::Groups(range) => (TaskInput::Groups(range), None),
             ShardInput::Pulled { len } => (
                 TaskInput::Here(ProgramInput::Records(Bytes::new())),
                 Some(Transfer { len, asked: 0, bytes: BytesMut::new(), early: BTreeMap::new() }),
@@ -654,9 +656,8 @@ impl WorkerCore {
             let has_none = |queued: &Queued| {
                 self.running().all(|running| running.namespace != queued.task.job.spec.queue.namespace)
             };
-            let has_lookups = |task: &ShardTask| task.lookups.len() == task.job.spec.lookups.len();
             let may_run = |queued: &Queued| {
-                queued.transfer.is_none() && has_lookups(&queued.task) && (!is_spare || has_none(queued))
+                queued.transfer.is_none() && queued.task.has_lookups() && (!is_spare || has_none(queued))
             };
             let Some(next) = self.queue.iter().position(may_run) else { return };
             let Some(Queued { task, .. }) = self.queue.remove(next) else { return };

@@ -6,12 +6,13 @@
 use crate::cache::ShardCache;
 use crate::core::{CoreEvent, Slot};
 use crate::message::{AgentMessage, ExecutorMessage};
-use crate::sink;
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
+use crate::{sink, stages};
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{ProgramInput, ProgramOutput, RunError};
 use quipu_calc::table::TableFile;
 use quipu_calc::table::dataset::Pieces;
+use quipu_calc::table::range_index::record_after;
 use quipu_dataset::SharedStorage;
 use quipu_net::wire::FileRange;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
@@ -19,6 +20,7 @@ use quipu_spec::error::Code;
 use quipu_spec::job::{JobKind, TableInput};
 use ractor::thread_local::ThreadLocalActor;
 use ractor::{ActorProcessingErr, ActorRef};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
@@ -83,11 +85,7 @@ impl ThreadLocalActor for Executor {
         }
         let mut traced = TraceSpan::within("execute shard", SpanKind::Server, task.trace);
         let start = Instant::now();
-        let result = run(&task, state).map_err(AttemptFailure::from);
-        let result = match task.job.sink.get() {
-            Some(to) => result.and_then(|rows| sink::write(&task, to, rows, &state.storage.stores, &state.memory)),
-            None => result,
-        };
+        let result = execute(&task, state);
         describe(&mut traced, &task, &result);
         drop(traced);
         let elapsed = start.elapsed();
@@ -107,20 +105,37 @@ impl ThreadLocalActor for Executor {
     }
 }
 
+fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, AttemptFailure> {
+    let ExecutorArgs { memory, storage, .. } = args;
+    let input = match &task.input {
+        TaskInput::Unindexed(range) => return Ok(stages::index(task, &open(range, storage)?, range)?),
+        TaskInput::Groups(range) => return stages::merge(task, range, storage, memory),
+        TaskInput::File(range) => &locate(task, range, storage)?,
+        TaskInput::Here(input) => input,
+    };
+    let rows = task.first_row..task.first_row + task.rows;
+    let Some(sink) = task.job.sink.get() else { return Ok(run(task, rows, input, args)?) };
+    if !task.job.spec.reduces() {
+        return sink::write_shard(task, sink, storage, memory, |rows| run(task, rows, input, args));
+    }
+    let output = run(task, rows, input, args)?;
+    if task.job.spec.fails_with(output.failed) { Ok(output) } else { stages::write_groups(task, sink, output, storage) }
+}
+
 fn run(
     task: &ShardTask,
+    range: Range<u64>,
+    input: &ProgramInput,
     ExecutorArgs { memory, storage, cache, .. }: &ExecutorArgs,
 ) -> Result<ProgramOutput, RunError> {
-    let range = task.first_row..task.first_row + task.rows;
     let program = task.job.program()?;
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
-    let input = match &task.input {
-        TaskInput::Here(ProgramInput::Records(pulled)) if is_dataset => {
+    let input = match input {
+        ProgramInput::Records(pulled) if is_dataset => {
             let pieces = Pieces::parse(pulled, storage.clone()).map_err(|error| RunError::Input(error.to_string()))?;
             &ProgramInput::Pieces(Arc::new(pieces))
         }
-        TaskInput::Here(input) => input,
-        TaskInput::File(file) => &open(file, storage)?,
+        input => input,
     };
     let cache = cache.as_ref().filter(|_| task.job.spec.queue.cache);
     let entry =
@@ -136,14 +151,24 @@ fn run(
     Ok(output)
 }
 
-fn open(range: &FileRange, storage: &SharedStorage) -> Result<ProgramInput, RunError> {
-    let FileRange { path, folder, version, offset, len } = range;
+fn open(range: &FileRange, storage: &SharedStorage) -> Result<TableFile, RunError> {
+    let FileRange { path, folder, version, .. } = range;
     let file = storage
         .folders
         .open(folder.as_deref().map(Path::new), Path::new(path))
         .map_err(|error| RunError::Input(format!("this worker can't read the table: {error}")))?;
-    let file = TableFile::new(path.clone(), file, *version).map_err(|error| RunError::of_file(path, error))?;
-    Ok(ProgramInput::File { file: Arc::new(file), offset: *offset, len: *len })
+    TableFile::new(path.clone(), file, *version).map_err(|error| RunError::of_file(path, error))
+}
+
+/// Opens a shard's file, and finds the exact ends of its records.
+fn locate(task: &ShardTask, range: &FileRange, storage: &SharedStorage) -> Result<ProgramInput, RunError> {
+    let (file, schema) = (open(range, storage)?, task.job.schema()?);
+    let find = |offset, records| {
+        record_after(&file, schema, offset, records).map_err(|error| RunError::of_file(&range.path, error))
+    };
+    let offset = find(range.offset, range.records_after[0])?;
+    let end = find(range.offset.saturating_add(range.len), range.records_after[1])?;
+    Ok(ProgramInput::File { file: Arc::new(file), offset, len: end.saturating_sub(offset) })
 }
 
 /// Sets the attributes of an attempt's span.

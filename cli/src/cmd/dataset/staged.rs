@@ -34,10 +34,11 @@ pub(crate) struct DatasetArgs {
     #[arg(long)]
     append: bool,
 
-    /// Have the workers write the files directly to object storage
+    /// Have the workers write the files, and merge any groups, without the master
     ///
-    /// The output must be under a prefix listed in cluster.output_urls. Each shard is written to separate files, so
+    /// The output must be below a directory in cluster.output_paths or a prefix in cluster.output_urls. Then
     /// --file-rows counts input rows [default: as many as are expected to take 16 MiB].
+    /// With --by, it is the approximate number of groups.
     #[arg(long, conflicts_with = "idempotency_key")]
     direct: bool,
 
@@ -79,6 +80,11 @@ impl StagedOutput {
                 "--partition-by, --file-rows, --overwrite, --append, --direct and --unsafe-commit are for a directory",
             )
             .hint("end the path with a slash: -o DIR/"));
+        }
+        if is_folder && rows.is_none() {
+            return Err(
+                Failure::usage("a directory takes rows, and --reduce without --by has one result").hint("name a file")
+            );
         }
         if is_folder && !matches!(rows, Some(Format::Parquet | Format::Csv | Format::Ndjson)) {
             return Err(

@@ -3,6 +3,7 @@
 use super::Context;
 use super::peers::Peers;
 use super::spans::JobSpans;
+use super::stages::{StageState, bytes_of};
 use super::transfers::{TransferPeer, Transfers};
 use crate::jobs::attempts::{AttemptPhase, NewAttempt};
 use crate::jobs::entry::JobEntry;
@@ -11,8 +12,10 @@ use quipu_master_input::table_index::TablePlace;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::wire::{FileRange, Lease, ShardInput, WorkerCommand};
 use quipu_scheduler::RowRange;
-use quipu_spec::ids::WorkerId;
+use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::job::JobKind;
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -20,6 +23,7 @@ use std::time::Instant;
 /// The parts of the dispatcher that a lease changes.
 pub(super) struct Leasing<'a> {
     pub ctx: &'a Context,
+    pub stages: &'a BTreeMap<JobId, StageState>,
     pub peers: &'a mut Peers,
     pub spans: &'a mut JobSpans,
     pub transfers: &'a Transfers,
@@ -37,7 +41,7 @@ impl Leasing<'_> {
     ) -> Result<(), ServiceError> {
         let RowRange { first_row, rows } = range;
         let input = self
-            .input_of(entry, range)
+            .input_of(entry, lease.job, range)
             .ok_or_else(|| ServiceError::new(Code::NoInput, format!("rows {first_row}.. have no known offset")))?;
         if speculative {
             tracing::debug!(job_id = %lease.job, shard_id = %lease.shard, attempt = %lease.attempt, worker_id = %worker, "speculative attempt");
@@ -49,7 +53,9 @@ impl Leasing<'_> {
             let (spec, traceparent) = (Arc::clone(&entry.admitted.lean_spec), entry.traceparent.clone());
             let limits = self.ctx.args.formula_limits.clone();
             self.peers.send(worker, WorkerCommand::OpenJob { job: lease.job, spec, limits, traceparent });
-            if let Some(sink) = entry.admitted.spec.sink.clone() {
+            if let Some(mut sink) = entry.admitted.spec.sink.clone() {
+                // Workers cut files at these rows, which the plan has rounded.
+                sink.file_rows = Some(entry.admitted.plan.granule);
                 let (sink, only_compares) = (Box::new(sink), entry.recheck.is_some());
                 self.peers.send(worker, WorkerCommand::WriteFiles { job: lease.job, sink, only_compares });
             }
@@ -109,8 +115,17 @@ impl Leasing<'_> {
         }
     }
 
-    fn input_of(&self, entry: &JobEntry, range: RowRange) -> Option<ShardInput> {
+    /// `id` is that of the job, or of one of its stages.
+    fn input_of(&self, entry: &JobEntry, id: JobId, range: RowRange) -> Option<ShardInput> {
         let RowRange { first_row, rows } = range;
+        match self.stages.get(&id) {
+            Some(StageState::Index { .. }) => {
+                let place = entry.index.as_ref()?.as_file()?.place();
+                return file_range(place, bytes_of(range), [0; 2]).map(ShardInput::Unindexed);
+            }
+            Some(StageState::Merge(merge)) => return merge.ranges.get(first_row).map(ShardInput::Groups),
+            None => {}
+        }
         match &entry.admitted.spec.kind {
             JobKind::Eval { formulas } => {
                 let first = usize::try_from(first_row).ok()?;
@@ -121,11 +136,9 @@ impl Leasing<'_> {
             JobKind::Map { .. } => {
                 let index = entry.index.as_ref()?;
                 if let Some(index) = index.as_file().filter(|_| self.opens_files(entry)) {
-                    let (offset, len) = index.range(first_row, rows)?;
-                    let TablePlace { path, folder, version } = index.place();
-                    let text = |path: &PathBuf| path.to_str().map(str::to_owned);
-                    let (path, folder) = (text(path)?, folder.as_ref().and_then(text));
-                    Some(ShardInput::File(FileRange { path, folder, version: *version, offset, len }))
+                    let [start, end] = index.range(first_row, rows)?;
+                    let records_after = [start.records_after, end.records_after];
+                    file_range(index.place(), start.offset..end.offset, records_after).map(ShardInput::File)
                 } else {
                     Some(ShardInput::Pulled { len: index.pulled_bytes(first_row, rows)? })
                 }
@@ -150,4 +163,11 @@ impl Leasing<'_> {
             self.transfers.offer_input(to, Arc::new(read));
         }
     }
+}
+
+fn file_range(place: &TablePlace, bytes: Range<u64>, records_after: [u8; 2]) -> Option<FileRange> {
+    let text = |path: &PathBuf| path.to_str().map(str::to_owned);
+    let (path, folder) = (text(&place.path)?, place.folder.as_ref().and_then(text));
+    let (offset, len) = (bytes.start, bytes.end - bytes.start);
+    Some(FileRange { path, folder, version: place.version, offset, len, records_after })
 }

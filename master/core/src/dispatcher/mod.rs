@@ -12,6 +12,7 @@
 //!            |                              |-- recorder    completions being written to the store
 //!            |                              |-- serving     opens queued jobs
 //!            |                              |-- merging     compacts groups in the background
+//!            |                              |-- stages      indexing and merging by workers
 //!            |                              `-- chores      time-driven work
 //!            `-- bytes ----> transfers      inputs and outputs, which never wait for the actor
 //! ```
@@ -30,6 +31,7 @@ mod recording;
 mod reducing;
 mod serving;
 pub(crate) mod spans;
+mod stages;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -45,6 +47,7 @@ use crate::metrics::DispatchMetrics;
 use crate::nodes::NodeTable;
 use chores::DueRead;
 use quipu_api::service::ServiceError;
+use quipu_calc::reduce::KeyRanges;
 use quipu_master_input::table_index::IndexProgress;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::{Store, StoreError};
@@ -126,8 +129,9 @@ impl Context {
         &self.args.jobs.attempts
     }
 
+    /// Returns a served job, by its id or by that of one of its stages.
     fn job(&self, job: JobId) -> Option<Arc<JobEntry>> {
-        self.args.jobs.get(job)
+        self.args.jobs.get(job.owner())
     }
 
     fn tell(&self, message: DispatcherMessage) {
@@ -170,6 +174,8 @@ pub(crate) enum DispatcherMessage {
     Opened(JobId, Result<Arc<JobEntry>, ServiceError>),
     /// The store has decided about a completion.
     Recorded(Box<RecordedShard>, Result<CommandOutcome, StoreError>),
+    /// Completions have waited long enough for others to share their commit.
+    BatchDue,
     Concluded(JobId, Result<CommandOutcome, StoreError>),
     /// The partials of all rows of a job are merged.
     PassEnded(JobId, Result<reducing::PassEnd, ServiceError>),
@@ -203,6 +209,10 @@ pub(crate) enum DispatcherMessage {
     WorkerExpelled(WorkerId),
     /// The index of a table has more rows.
     Indexed(JobId, Result<IndexProgress, ServiceError>),
+    /// Workers are to index a job's table, which has this many bytes.
+    IndexWanted(JobId, u64),
+    /// The keys of the groups that a job's shards have written are cut into ranges.
+    KeysCut(JobId, Result<KeyRanges, ServiceError>),
     /// The reader of an embedded job has taken its results up to this row.
     ResultsTaken(JobId, u64),
     /// Bytes of an output have arrived.
@@ -260,6 +270,7 @@ impl Actor for Dispatcher {
             DispatcherMessage::Submitted => state.jobs_submitted(),
             DispatcherMessage::Opened(job, opened) => state.job_opened(job, opened),
             DispatcherMessage::Recorded(shard, outcome) => state.shard_recorded(*shard, outcome),
+            DispatcherMessage::BatchDue => state.flush_records(),
             DispatcherMessage::Concluded(job, outcome) => state.job_concluded(job, outcome),
             DispatcherMessage::PassEnded(job, end) => state.pass_ended(job, end),
             DispatcherMessage::Compacted(job, compacted) => state.compacted(job, compacted),
@@ -284,6 +295,8 @@ impl Actor for Dispatcher {
             DispatcherMessage::WorkerReplaced(worker) => state.worker_replaced(worker),
             DispatcherMessage::WorkerExpelled(worker) => state.worker_expelled(worker),
             DispatcherMessage::Indexed(job, found) => state.rows_indexed(job, found),
+            DispatcherMessage::IndexWanted(job, bytes) => state.begin_index_stage(job, bytes),
+            DispatcherMessage::KeysCut(job, ranges) => state.begin_merge_stage(job, ranges),
             DispatcherMessage::ResultsTaken(job, row) => state.results_taken(job, row),
             DispatcherMessage::PullProgressed(worker, lease) => state.pull_progressed(worker, lease),
             DispatcherMessage::Delivered(delivered) => state.delivered(*delivered),

@@ -2,13 +2,26 @@
 
 use super::transfers::StoredOutput;
 use super::{Context, DispatcherMessage};
+use crate::jobs::entry::JobEntry;
 use crate::jobs::results::StoredRows;
-use quipu_master_store::command::{Command, Completion};
+use quipu_master_store::StoreError;
+use quipu_master_store::command::{Command, CommandOutcome, Completion};
+use quipu_master_store::record::OutputRecord;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::wire::{Lease, ShardOutput};
+use quipu_node::telemetry::spans::TraceSpan;
 use quipu_scheduler::RowRange;
 use quipu_spec::ids::{NodeId, WorkerId};
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a completion may wait for others to share its commit. A commit costs a replicated master several times as
+/// much as all else that it does for a shard, and a new leader repeats at most this much work.
+const BATCH_DELAY: Duration = Duration::from_millis(500);
+const BATCH_SHARDS_MAX: usize = 256;
+/// Larger outputs are recorded at once.
+const BATCHED_BYTES_MAX: usize = 64 << 10;
 
 /// A result as its worker reported it, with its stored output.
 pub(super) struct CompletedOutput {
@@ -43,6 +56,8 @@ pub(super) struct Recorder {
     acknowledgements: VecDeque<(u64, WorkerId, Lease)>,
     /// Completions that came while the store was busy. Each holds a credit of its worker, so they are few.
     held_back: VecDeque<Completed>,
+    /// Completions that wait to share a commit, each with the span of its lease.
+    batch: Vec<(Box<RecordedShard>, Option<TraceSpan>)>,
 }
 
 impl Recorder {
@@ -70,15 +85,38 @@ impl Recorder {
         }
         self.proposed += 1;
         let span = ctx.attempts().recording(&lease, unix_ms());
-        let commit = span.as_ref().map(|span| super::spans::commit(1, span.context()));
-        let shard = Box::new(RecordedShard { number: self.proposed, lease, completion: completion.clone(), stored });
-        ctx.propose(Command::Complete(Box::new(completion)), move |outcome| {
-            drop(commit);
-            if let Some(mut span) = span {
-                span.set("quipu.attempt.outcome", quipu_api::detail::AttemptOutcome::Completed.name());
+        let may_wait = may_wait(ctx, &completion);
+        self.batch.push((Box::new(RecordedShard { number: self.proposed, lease, completion, stored }), span));
+        if !may_wait || self.batch.len() >= BATCH_SHARDS_MAX {
+            self.flush(ctx);
+        } else if self.batch.len() == 1 {
+            ctx.myself.send_after(BATCH_DELAY, || DispatcherMessage::BatchDue);
+        }
+    }
+
+    /// Proposes the completions that wait. Each comes back as [`DispatcherMessage::Recorded`], in order.
+    pub fn flush(&mut self, ctx: &Context) {
+        if self.batch.is_empty() {
+            return;
+        }
+        let (batch, dispatcher) = (std::mem::take(&mut self.batch), ctx.myself.clone());
+        let commands: Vec<Command> =
+            batch.iter().map(|(shard, _)| Command::Complete(Box::new(shard.completion.clone()))).collect();
+        let traced = batch.iter().filter_map(|(_, span)| span.as_ref());
+        let commits: Vec<_> = traced.map(|span| super::spans::commit(commands.len(), span.context())).collect();
+        let decided = move |outcomes: Result<Vec<CommandOutcome>, StoreError>| {
+            drop(commits);
+            let mut outcomes = outcomes.map(Vec::into_iter);
+            for (shard, span) in batch {
+                if let Some(mut span) = span {
+                    span.set("quipu.attempt.outcome", quipu_api::detail::AttemptOutcome::Completed.name());
+                }
+                let outcome = outcomes.as_mut().map(|all| all.next().unwrap_or(CommandOutcome::Ignored));
+                // A dispatcher that is gone is started again, and reads what is recorded.
+                let _ = dispatcher.cast(DispatcherMessage::Recorded(shard, outcome.map_err(|error| error.clone())));
             }
-            DispatcherMessage::Recorded(shard, outcome)
-        });
+        };
+        ctx.store().propose(commands, Box::new(decided));
     }
 
     /// Returns the workers to acknowledge once the completion with this number, and all earlier ones, are on disk.
@@ -106,4 +144,17 @@ impl Recorder {
     pub fn next_held_back(&mut self) -> Option<Completed> {
         self.held_back.pop_front()
     }
+}
+
+/// Whether no client waits for a completion's record: the job's rows bypass the master, and its result comes at its end.
+fn may_wait(ctx: &Context, done: &Completion) -> bool {
+    let bypasses_master = |entry: Arc<JobEntry>| {
+        let job = &entry.admitted;
+        job.spec.sink.is_some() || (job.shared_input && job.reducers.is_some())
+    };
+    let is_small = match &done.output {
+        OutputRecord::Inline(bytes) | OutputRecord::Partial(bytes) => bytes.len() <= BATCHED_BYTES_MAX,
+        _ => false,
+    };
+    is_small && done.errors.is_empty() && ctx.store().is_durable() && ctx.job(done.job).is_some_and(bypasses_master)
 }

@@ -4,14 +4,16 @@
 //! drop the previous pass, and a master that restarts before then derives the same pass again.
 
 use super::{Context, DispatcherMessage};
+use crate::errors::store_error;
 use crate::jobs::entry::JobEntry;
 use crate::jobs::spill::storage_error;
 use crate::permits::{NamespacePermit, NamespacePermits};
 use bytes::Bytes;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
-use quipu_calc::reduce::{GroupReducers, JobReducers, ReduceError};
+use quipu_calc::reduce::{GroupReducers, JobReducers, KeySamples, ReduceError};
 use quipu_master_store::memory::HeldKind;
-use quipu_master_store::record::ResultHead;
+use quipu_master_store::reads::Reads;
+use quipu_master_store::record::{OutputRecord, ResultHead};
 use quipu_master_store::sequencer::COUNTED_RESULT_BYTES_MAX;
 use std::sync::Arc;
 
@@ -69,6 +71,27 @@ pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<Names
         let _ = dispatcher.cast(DispatcherMessage::PassEnded(job, end));
     });
     true
+}
+
+/// Reads the summaries of the groups that a job's shards have written, on a thread that may block. The ranges come back as
+/// [`DispatcherMessage::KeysCut`].
+pub(super) fn cut_keys(ctx: &Context, entry: &JobEntry) {
+    let (job, store, dispatcher) = (entry.id, Arc::clone(ctx.store()), ctx.myself.clone());
+    let range_groups = entry.admitted.spec.sink.as_ref().and_then(|sink| sink.file_rows);
+    let mut samples = KeySamples::new(ctx.args.formula_limits.groups_max as u64);
+    tokio::task::spawn_blocking(move || {
+        let mut added = Ok(());
+        let read = store.shards(job, &mut |_, shard| {
+            if let OutputRecord::Inline(summary) = &shard.output {
+                added = samples.add(summary);
+            }
+            added.is_ok()
+        });
+        let ranges =
+            read.map_err(store_error).and(added.map_err(job_error)).map(|()| samples.into_ranges(range_groups));
+        // A dispatcher that is gone is started again, and finds the rows done.
+        let _ = dispatcher.cast(DispatcherMessage::KeysCut(job, ranges));
+    });
 }
 
 /// What the reducers of all rows come to, so many of which have failed; blocks.

@@ -7,6 +7,7 @@ use crate::jobs::admission::{AdmittedJob, SHARD_BYTES_TARGET};
 use crate::jobs::entry::{JobEntry, Recorded};
 use crate::jobs::opening::JobOpener;
 use quipu_api::service::{Code, JobState, ServiceError};
+use quipu_master_input::table_index::TableIndex;
 use quipu_master_store::StoreError;
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{JobRecord, ResultHead};
@@ -149,7 +150,9 @@ impl Found {
                 let recorded = opener.recorded(entry.id, &entry.admitted);
                 let recorded = recorded.map_err(|error| StoreError::Stopped(error.message))?;
                 entry.end_results_before(&recorded.progress.errors);
-                entry.results.find_recorded()?;
+                if entry.admitted.has_row_results() && entry.recheck.is_none() {
+                    entry.results.find_recorded()?;
+                }
                 Self::Unfinished(Box::new(recorded))
             }
             Some(record) => Self::Ended(Box::new(record), opener.store.result(entry.id)?),
@@ -166,7 +169,7 @@ pub(super) fn submission(
     (priority, is_paused): (i8, bool),
 ) -> SchedulerEvent {
     let mut plan = JobPlan { priority, is_paused, ..entry.admitted.plan.clone() };
-    plan.verification.permille = plan.verification.permille.max(verified_permille);
+    plan.verification.permille = verified_permille;
     let deadline_ms = entry.admitted.spec.deadline_ms;
     plan.deadline_at = deadline_ms.map(|ms| now.saturating_add(ms.saturating_sub(entry.age_ms())));
     plan.up_to_row = window(entry, 0);
@@ -202,7 +205,7 @@ pub(super) fn needs_reindex(entry: &JobEntry) -> bool {
 
 /// Bytes for which there must be room before anything of a job runs: those of its next output, as far as it is known.
 pub(super) fn bytes_wanted(entry: &JobEntry) -> u64 {
-    if entry.admitted.reducers.is_some() || entry.recheck.is_some() {
+    if !entry.admitted.has_row_results() || entry.recheck.is_some() {
         return 0;
     }
     let left = entry.admitted.plan.rows_known.saturating_sub(entry.recorded().progress.rows());
@@ -211,7 +214,7 @@ pub(super) fn bytes_wanted(entry: &JobEntry) -> u64 {
 
 /// The row up to which shards may be leased when the reader has taken rows up to `taken`.
 pub(super) fn window(entry: &JobEntry, taken: u64) -> u64 {
-    if entry.results.is_on_disk() || entry.admitted.reducers.is_some() {
+    if entry.results.is_on_disk() || !entry.admitted.has_row_results() {
         return u64::MAX;
     }
     let shards_rows = RESULT_WINDOW_SHARDS * entry.admitted.plan.granule;
@@ -232,8 +235,9 @@ fn long_row_bytes(entry: &JobEntry) -> Option<u64> {
     (found / LONG_ROWS_FACTOR > entry.admitted.row_bytes).then_some(found)
 }
 
-/// Reads a job's table in the background, if it has one, and reports the rows as they are found.
-pub(super) fn index_rows(ctx: &Context, entry: &Arc<JobEntry>) {
+/// Reads a job's table in the background, if it has one, and reports the rows as they are found. With `by_workers`,
+/// a large shared text file is left to an index stage.
+pub(super) fn index_rows(ctx: &Context, entry: &Arc<JobEntry>, by_workers: bool) {
     let (Some(index), dispatcher) = (entry.index.clone(), ctx.myself.clone()) else { return };
     let (entry, memory) = (Arc::clone(entry), Arc::clone(ctx.args.opener.ledger.memory()));
     tokio::task::spawn_blocking(move || {
@@ -248,7 +252,14 @@ pub(super) fn index_rows(ctx: &Context, entry: &Arc<JobEntry>) {
                     tell(Err(error));
                 }
             };
-            index.build(report)
+            let file = index.as_file().filter(|_| by_workers);
+            match file.map(TableIndex::bytes_for_workers).transpose()?.flatten() {
+                Some(bytes) => {
+                    let _ = dispatcher.cast(DispatcherMessage::IndexWanted(entry.id, bytes));
+                    Ok(())
+                }
+                None => index.build(report),
+            }
         });
         if let Err(error) = built {
             tell(Err(error));

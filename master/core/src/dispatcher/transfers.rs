@@ -56,6 +56,8 @@ pub(super) struct TransferPeer {
 pub(super) enum OutputDestination {
     /// Into the shard's record, as a partial.
     Partial,
+    /// Into the shard's record, as it is.
+    Record,
     /// Dropped: a row failed before the lowest failing row was known, and this output is in no result.
     Nowhere,
     /// To the job's rows, which have room for it.
@@ -70,6 +72,7 @@ impl OutputDestination {
     pub fn store(self, bytes: Bytes) -> Result<StoredOutput, ServiceError> {
         Ok(match self {
             Self::Partial => StoredOutput { rows: None, record: OutputRecord::Partial(bytes) },
+            Self::Record => StoredOutput { rows: None, record: OutputRecord::Inline(bytes) },
             Self::Nowhere => StoredOutput { rows: None, record: OutputRecord::None },
             Self::Rows(results, room) => {
                 let (stored, record) = results.put(bytes, room)?;

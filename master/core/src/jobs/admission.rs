@@ -15,7 +15,7 @@ use quipu_calc::totals::unbound_total;
 use quipu_master_input::table_index::shared_file_error;
 use quipu_node::config::{LimitsConfig, NamespaceQuota};
 use quipu_node::files::SharedFolders;
-use quipu_node::objects::{ObjectStores, SharedUrls};
+use quipu_node::objects::{ObjectStores, SharedUrls, is_url};
 use quipu_scheduler::{JobPlan, Verification};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::access::Namespace;
@@ -66,6 +66,8 @@ const CACHED_ROWS: u64 = 64 * BLOCK_ROWS;
 const CACHED_SHARDS: u64 = 4_096;
 /// Shards that workers write as files are cut for so many bytes.
 const FILE_BYTES_TARGET: u64 = 16 << 20;
+/// The most files, or sets of partitions, that one shard writes.
+const SHARD_FILES_MAX: u64 = 16;
 /// Columns that the folders of a dataset are made by.
 const PARTITION_COLUMNS_MAX: usize = 16;
 
@@ -79,6 +81,8 @@ pub struct Admission {
     /// Where a `map` may name a file by its path, unless its namespace has folders of its own. On a cluster only the
     /// operator may allow that, since nodes read what the tenant could not.
     pub folders: SharedFolders,
+    /// Where workers may write datasets, unless the namespace has directories of its own.
+    pub output_folders: SharedFolders,
     /// The same for objects.
     pub stores: Arc<ObjectStores>,
     /// Whom the ends of jobs may be told.
@@ -93,7 +97,7 @@ pub struct AdmittedJob {
     /// The spec for workers: without the formulas of an `eval`, which come with each shard.
     pub lean_spec: Arc<JobSpec>,
     pub plan: JobPlan,
-    /// An empty set, where the job has reductions.
+    /// An empty set, where the job has reductions that the master merges.
     pub reducers: Option<JobReducers>,
     /// How its results are made of the reducers of all rows.
     pub shape: Arc<ResultShape>,
@@ -103,6 +107,18 @@ pub struct AdmittedJob {
     pub row_bytes: u64,
     /// Whether workers open the table themselves.
     pub shared_input: bool,
+}
+
+impl AdmittedJob {
+    /// Whether workers merge its groups, in a stage after its rows.
+    pub fn workers_merge(&self) -> bool {
+        self.spec.sink.is_some() && self.spec.reduces()
+    }
+
+    /// Whether its results are the outputs of its shards.
+    pub fn has_row_results(&self) -> bool {
+        self.reducers.is_none() && !self.workers_merge()
+    }
 }
 
 impl Admission {
@@ -118,6 +134,11 @@ impl Admission {
             limits,
             namespaces,
             tokens,
+            output_folders: if folders == SharedFolders::Any {
+                SharedFolders::Any
+            } else {
+                SharedFolders::Below(Vec::new())
+            },
             folders,
             stores: Arc::default(),
             webhooks,
@@ -212,11 +233,16 @@ impl Admission {
         spec.sink.iter().try_for_each(|sink| self.check_sink(spec, sink))?;
         let program = JobProgram::compile(spec, &self.limits.formula, TierChoice::Auto)?;
         self.check_rows(spec, program.rows())?;
+        if spec.sink.is_some() && program.reducers().is_some_and(JobReducers::may_take_passes) {
+            let message =
+                "exact quantiles may take several passes, which workers can't merge; leave out --direct or --exact";
+            return Err(ServiceError::new(Code::BadField, message));
+        }
         Ok(AdmittedJob {
             spec: Arc::new(spec.clone()),
             lean_spec: Arc::clone(program.spec()),
-            plan: JobPlan { data_zone: self.data_zones.of(spec), ..plan(&program, spec) },
-            reducers: program.reducers().cloned(),
+            plan: JobPlan { data_zone: self.data_zones.of(spec), ..self.plan(&program, spec) },
+            reducers: program.reducers().filter(|_| spec.sink.is_none()).cloned(),
             shape: Arc::clone(program.result_shape()),
             header: if spec.sink.is_some() { Vec::new() } else { program.header().to_vec() },
             row_bytes: program.row_bytes(),
@@ -250,15 +276,14 @@ impl Admission {
 
     /// Refuses a sink that the namespace may not have workers write to, or that does not fit its job.
     fn check_sink(&self, spec: &JobSpec, sink: &DatasetSink) -> Result<(), ServiceError> {
-        let own = self.namespaces.get(&spec.queue.namespace).and_then(|quota| quota.output_urls.clone());
-        let urls = own.map_or_else(|| self.stores.outputs.clone(), SharedUrls::Below);
-        let allowed = urls.check(&sink.folder, "cluster.output_urls, or those of the namespace");
-        allowed.map_err(|error| ServiceError::new(Code::UrlNotAllowed, error.to_string()))?;
-        let has_rows = !spec.reduces() && !matches!(spec.kind, JobKind::Eval { .. });
+        self.check_output(&spec.queue.namespace, &sink.folder)?;
+        let has_rows = (!spec.reduces() || !spec.by.is_empty()) && !matches!(spec.kind, JobKind::Eval { .. });
         let problem = if !has_rows || !matches!(spec.format, RowFormat::Parquet | RowFormat::Csv | RowFormat::Ndjson) {
-            "takes the rows of a map, sweep or sample as parquet, csv or ndjson, and no reductions".into()
+            "takes the rows or groups of a map, sweep or sample as parquet, csv or ndjson".into()
+        } else if spec.reduces() && (!spec.sort.is_empty() || spec.limit.is_some()) {
+            "has its groups in the order of their keys; leave out --direct to sort or limit them".into()
         } else if !sink.folder.ends_with('/') || sink.folder.starts_with("http") {
-            "is a directory in object storage, with a trailing slash".into()
+            "is a shared directory or one in object storage, with a trailing slash".into()
         } else if sink.run.len() != 32 || !sink.run.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             "has a run of 32 hexadecimal digits".into()
         } else if sink.file_rows.is_some_and(|rows| !(1..=FILE_ROWS).contains(&rows)) {
@@ -277,6 +302,25 @@ impl Admission {
         Err(ServiceError::new(Code::BadField, format!("a dataset that workers write {problem}")))
     }
 
+    /// Refuses a directory or URL in which the namespace may not have workers write.
+    fn check_output(&self, namespace: &Namespace, location: &str) -> Result<(), ServiceError> {
+        let quota = self.namespaces.get(namespace);
+        let allowed = if is_url(location) {
+            let own = quota.and_then(|quota| quota.output_urls.clone());
+            let urls = own.map_or_else(|| self.stores.outputs.clone(), SharedUrls::Below);
+            urls.check(location, "cluster.output_urls, or those of the namespace").map_err(|error| error.to_string())
+        } else {
+            let own = quota.and_then(|quota| quota.output_paths.clone());
+            let folders = own.map_or_else(|| self.output_folders.clone(), SharedFolders::Below);
+            folders.folder_of(Path::new(location)).map(drop).map_err(|_| {
+                format!(
+                    "{location:.300} is not below a directory in cluster.output_paths, or in those of the namespace"
+                )
+            })
+        };
+        allowed.map_err(|message| ServiceError::new(Code::UrlNotAllowed, message))
+    }
+
     pub fn folders_of(&self, namespace: &Namespace) -> SharedFolders {
         let own = self.namespaces.get(namespace).and_then(|quota| quota.shared_paths.clone());
         own.map_or_else(|| self.folders.clone(), SharedFolders::Below)
@@ -291,7 +335,26 @@ impl Admission {
 
     /// How a job is cut that was admitted before; none where it is not understood any more.
     pub fn plan_of(&self, spec: &JobSpec) -> Option<JobPlan> {
-        JobProgram::compile(spec, &self.limits.formula, TierChoice::Auto).ok().map(|program| plan(&program, spec))
+        JobProgram::compile(spec, &self.limits.formula, TierChoice::Auto).ok().map(|program| self.plan(&program, spec))
+    }
+
+    fn plan(&self, program: &JobProgram, spec: &JobSpec) -> JobPlan {
+        let plan = plan(program, spec);
+        if self.folders == SharedFolders::Any || !spec.reads_shared_file() {
+            return plan;
+        }
+        // All that a cluster's master does for such jobs is to lease and record their shards, so these are long. A worker
+        // can write several files in one shard if it finds any row without an index.
+        let is_one_columnar_file = matches!(
+            &spec.kind,
+            JobKind::Map { input: TableInput::Shared { .. }, schema, .. } if schema.format.is_columnar()
+        );
+        let shard_rows_max = match spec.sink.is_some() && !spec.reduces() && is_one_columnar_file {
+            true => SHARD_FILES_MAX * plan.granule,
+            false if plan.shard_rows_max == u64::MAX => u64::MAX,
+            false => return plan,
+        };
+        JobPlan { time_factor: TABLE_TIME_FACTOR, shard_rows_max, ..plan }
     }
 
     fn check_rows(&self, spec: &JobSpec, rows: Option<u64>) -> Result<(), ServiceError> {
@@ -462,11 +525,18 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         (_, unit) => unit.unwrap_or(BLOCK_ROWS),
     };
     let reduces = program.reducers().is_some();
+    // Such shards are read block by block, so their length costs no memory. The cache hashes a shard's text whole.
+    let is_shared_file = matches!(&spec.kind, JobKind::Map { input: TableInput::Shared { .. }, .. });
+    let is_streamed = reduces && (in_columns || (is_shared_file && !spec.queue.cache));
     let initial_rows = match &spec.kind {
         JobKind::Eval { .. } => EVAL_INITIAL_ROWS,
         JobKind::Map { .. } if pulled => PULLED_COLUMNAR_ROWS,
-        JobKind::Map { .. } if in_columns && reduces => {
-            let factor = if spec.by.is_empty() { TABLE_TIME_FACTOR } else { TABLE_TIME_FACTOR * TABLE_TIME_FACTOR };
+        JobKind::Map { .. } if is_streamed => {
+            let factor = if spec.by.is_empty() || !in_columns {
+                TABLE_TIME_FACTOR
+            } else {
+                TABLE_TIME_FACTOR * TABLE_TIME_FACTOR
+            };
             let rows = (factor as f64 * INITIAL_NS / program.row_cost_ns()) as u64;
             rows.clamp(COLUMNAR_ROWS, factor * COLUMNAR_ROWS).next_multiple_of(BLOCK_ROWS)
         }
@@ -483,8 +553,8 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         JobKind::Eval { .. } => EVAL_SHARD_ROWS_MAX,
         // Whole row groups are pulled for it.
         JobKind::Map { .. } if pulled => granule,
-        // Blocks are read one by one, whatever their number; small shards would decode the pages between them twice.
-        JobKind::Map { .. } if in_columns && reduces => u64::MAX,
+        // Small shards of Parquet would decode the pages between them twice.
+        JobKind::Map { .. } if is_streamed => u64::MAX,
         JobKind::Map { .. } if in_columns => target_rows.max(COLUMNAR_ROWS),
         // The master merges each group once for every shard that has it.
         JobKind::Map { .. } if !spec.by.is_empty() => 4 * target_rows,
@@ -497,7 +567,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     // So must those of a file.
     let file_rows = |sink: &DatasetSink| sink.file_rows.unwrap_or(FILE_BYTES_TARGET / program.row_bytes().max(1));
     let [granule, initial_rows, shard_rows_max] =
-        match spec.sink.as_ref().map(file_rows).or(spec.queue.cache.then_some(cached_rows)) {
+        match spec.sink.as_ref().filter(|_| !reduces).map(file_rows).or(spec.queue.cache.then_some(cached_rows)) {
             Some(rows) => [rows.max(1).next_multiple_of(granule); 3],
             None => [granule, initial_rows, shard_rows_max],
         };

@@ -419,7 +419,7 @@ impl AttemptTable {
         for (job, attempts) in &self.lock().jobs {
             let live = attempts.live.values().map(|attempt| &attempt.view);
             let on_node = attempts.history.views().chain(live).filter(|view| view.node == *node);
-            found.extend(on_node.map(|view| NodeAttempt { job: *job, attempt: view.clone() }));
+            found.extend(on_node.map(|view| NodeAttempt { job: job.owner(), attempt: view.clone() }));
         }
         found.sort_by_key(|found| std::cmp::Reverse((found.attempt.started_at_ms, found.job, found.attempt.attempt)));
         found.truncate(max);

@@ -102,7 +102,7 @@ impl JobOpener {
         let recheck = record.recheck().map(|asked| self.recheck(job, asked, index.as_deref())).transpose()?;
         let header = Bytes::from(admitted.header.clone());
         let results = match self.disk_results(job, &record.fixed.namespace) {
-            Some(disk) if recheck.is_some() => ResultLog::of_document(disk),
+            Some(disk) if recheck.is_some() || admitted.workers_merge() => ResultLog::of_document(disk),
             Some(disk) => {
                 let results = ResultLog::on_disk(header, disk).map_err(store_error)?;
                 // Nothing is written yet.
@@ -303,6 +303,11 @@ impl JobOpener {
         let spec = &request.spec;
         if spec.sink.is_some() && matches!(origin, JobOrigin::Retry(_) | JobOrigin::Schedule { .. }) {
             return Err(repeated_sink());
+        }
+        if admitted.workers_merge() && matches!(origin, JobOrigin::Recheck { .. }) {
+            let message = "groups that workers merged can't be verified afterwards; an operator can have jobs verified as \
+                           they run, with the namespace's verify_permille";
+            return Err(ServiceError::new(Code::NotVerifiable, message));
         }
         if origin == JobOrigin::Client {
             self.check_input(spec)?;

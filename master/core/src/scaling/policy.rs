@@ -14,7 +14,7 @@ const TIME_LEFT_MIN_MS: u64 = 5_000;
 /// An active job that is not paused.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct JobBacklog {
-    /// `None` while its table is being indexed.
+    /// `None` while its table is being indexed, or workers merge its groups.
     pub rows_left: Option<u64>,
     /// Slot time per row; `None` before its first shard has ended.
     pub row_us: Option<f64>,

@@ -11,6 +11,7 @@ mod results;
 mod run;
 mod sheet;
 mod sorted_rows;
+mod streamed;
 mod supplied;
 
 pub use crate::error::{CompileError, RunError};

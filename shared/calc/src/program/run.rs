@@ -10,6 +10,7 @@ use super::filter::{Filter, FilterRun};
 use super::formulas::{BlockRows, FormulaRun, Reduced};
 use super::output::ShardText;
 use super::sheet::ValueSource;
+use super::streamed::StreamedRows;
 use super::supplied::SupplyRun;
 use super::{JobProgram, ProgramInput, ProgramOutput, RunControl};
 use crate::error::{RunError, StepError};
@@ -25,7 +26,7 @@ use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::ERRORS_KEPT_MAX;
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
 use quipu_spec::evaluation::EvalTier;
-use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar, TableSchema};
 use quipu_table::TableReader;
 use quipu_table::columnar::{PIECE_BYTES, part_of_block};
 use quipu_table::render::{MapRenderer, RESULT_BYTES_GUESS, RowRenderer};
@@ -128,15 +129,17 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
             prepared.file.check()?;
             result
         }
+        (JobKind::Map { schema, .. }, ProgramInput::File { file, offset, len }) if prepared.reducers.is_some() => {
+            let bytes = *offset..offset.saturating_add(*len);
+            let rows = StreamedRows::new(prepared, (file, schema), bytes, task.range.start, task.memory)?;
+            Shard::new(task, prepared, 0)?.run(rows)
+        }
         (JobKind::Map { schema, .. }, input) => {
             let (bytes, _charge) = match input {
                 ProgramInput::Pieces(pieces) => pieces.records(schema, task.memory)?,
                 _ => (table_bytes(input)?, task.memory.charge(0)?),
             };
-            let own = prepared.wanted.partition_point(|variable| *variable < prepared.own_columns());
-            let (typed, texts) = prepared.wanted_columns.split_at(own);
-            let reader = TableReader::with_texts(schema, typed, texts, &bytes, task.range.start)
-                .map_err(|error| RunError::Table(error.to_string()))?;
+            let reader = prepared.text_reader(schema, &bytes, task.range.start)?;
             // Of chosen columns only those are written, whatever else there is.
             let names = if prepared.layout.keeps_inputs() { prepared.layout.names() } else { &[] };
             let reader = if !spec.reduces() { reader.for_output(spec.format, names) } else { reader };
@@ -193,6 +196,19 @@ fn run_eval(task: &ShardRun<'_>, prepared: &JobProgram, formulas: &[String]) -> 
 }
 
 impl JobProgram {
+    /// Returns a reader of the columns that the job needs from records of CSV or JSON.
+    pub(super) fn text_reader<'a>(
+        &self,
+        schema: &TableSchema,
+        bytes: &'a [u8],
+        first_row: u64,
+    ) -> Result<TableReader<'a>, RunError> {
+        let own = self.wanted.partition_point(|variable| *variable < self.own_columns());
+        let (typed, texts) = self.wanted_columns.split_at(own);
+        TableReader::with_texts(schema, typed, texts, bytes, first_row)
+            .map_err(|error| RunError::Table(error.to_string()))
+    }
+
     fn parse_formula(&self, text: &str, symbols: &Symbols) -> Result<Formula, FormulaError> {
         let formula = Formula::parse_with(text, &self.limits, &self.definitions)?;
         formula.check(symbols)?;

@@ -6,7 +6,8 @@ pub(crate) mod encode;
 pub mod split;
 
 use crate::error::DatasetError;
-use crate::folder::{DatasetFolder, DatasetRun, Manifest, SeenManifest, dataset_folders, new_run_id};
+use crate::folder::{DatasetFolder, DatasetRun, Manifest, PRIVATE_FOLDER, SeenManifest, dataset_folders, new_run_id};
+use quipu_calc::ReduceError;
 use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::{Codec, same_name};
 use quipu_calc::table::dataset::may_append;
@@ -37,7 +38,7 @@ pub struct WriteOptions {
     pub overwrite: bool,
     /// Add to an existing dataset.
     pub append: bool,
-    /// Let the workers write the files to the object store.
+    /// Let the workers write the files.
     pub direct: bool,
     /// Accept an object store without conditional writes, in which one of two concurrent runs can be lost.
     pub unsafe_commit: bool,
@@ -46,6 +47,24 @@ pub struct WriteOptions {
 /// Returns whether an output path or URL names a directory, which it does by a trailing slash.
 pub fn is_folder(output: &Path) -> bool {
     output.as_os_str().as_encoded_bytes().ends_with(b"/")
+}
+
+/// Returns the absolute path of a directory that may not exist yet, without `..` and with a trailing slash.
+fn plain_directory(location: &str) -> io::Result<String> {
+    let path = std::path::absolute(location)?;
+    let plain = match path.ancestors().find(|ancestor| ancestor.ends_with("..")) {
+        Some(up) => up.canonicalize()?.join(path.strip_prefix(up).map_err(io::Error::other)?),
+        None => path,
+    };
+    Ok(format!("{}/", plain.to_str().ok_or(io::ErrorKind::InvalidFilename)?.trim_end_matches('/')))
+}
+
+/// Returns the results that a job has without any row.
+fn empty_results(program: &JobProgram) -> Result<Vec<u8>, ReduceError> {
+    match program.reducers() {
+        Some(groups) => program.result_shape().finish(groups.clone(), 0, 0, u64::MAX),
+        None => Ok(program.header().to_vec()),
+    }
 }
 
 /// Output that is written but not yet visible. Dropping it removes the output, and blocks.
@@ -84,12 +103,11 @@ impl OutputTarget {
                 hint: Some("write to s3://, gs:// or az://"),
             });
         }
-        if options.direct && !is_url(location) {
-            return Err(DatasetError::InvalidOptions {
-                message: "--direct is for a directory in object storage".into(),
-                hint: Some("give -o s3://BUCKET/DIR/"),
-            });
-        }
+        let location = match options.direct && !is_url(location) {
+            // Workers have another working directory.
+            true => &plain_directory(location).map_err(|error| DatasetError::write(location, error))?,
+            false => location,
+        };
         if options.file_rows == Some(0) {
             return Err(DatasetError::options("--file-rows is at least 1"));
         }
@@ -137,6 +155,8 @@ pub struct DatasetWriter {
     /// Whether a manifest may list its files, in which case they must stay.
     may_count: bool,
     has_workers_writing: bool,
+    /// Whether it is a local directory that did not exist before the run.
+    is_new_directory: bool,
 }
 
 impl DatasetWriter {
@@ -154,6 +174,7 @@ impl DatasetWriter {
             files: Vec::new(),
         };
         Self {
+            is_new_directory: !is_url(&location) && !Path::new(&location).exists(),
             folder: DatasetFolder { root: location, stores },
             options,
             spec,
@@ -217,12 +238,14 @@ impl DatasetWriter {
         Ok(PendingCommit::new(move || self.commit()))
     }
 
-    /// Returns the types that the output would have as Parquet. Empty where they are not known before the job runs, as
-    /// for groups; readers then infer them.
+    /// Returns the types that the output would have as Parquet. Empty for groups as text, whose types readers
+    /// infer.
     fn planned_types(&self) -> BTreeMap<String, String> {
         let spec = JobSpec { format: RowFormat::Parquet, sink: None, ..self.spec.clone() };
         let program = JobProgram::compile(&spec, &self.limits, TierChoice::Auto).ok();
-        program.and_then(|program| column_types(program.header()).ok()).unwrap_or_default()
+        let has_types = !self.spec.reduces() || self.spec.format == RowFormat::Parquet;
+        let header = program.filter(|_| has_types).and_then(|program| empty_results(&program).ok());
+        header.and_then(|header| column_types(&header).ok()).unwrap_or_default()
     }
 
     fn write_files(&mut self, results: impl BufRead) -> Result<(), DatasetError> {
@@ -277,21 +300,36 @@ impl DatasetWriter {
         Ok(PendingCommit::new(move || {
             if self.run.files.is_empty() {
                 // A file without rows gives the dataset its columns.
-                let no_header = |error| DatasetError::data(format!("no worker had a row, and here: {error}"));
+                let no_header = |error: &dyn std::fmt::Display| {
+                    DatasetError::data(format!("no worker had a row, and here: {error}"))
+                };
                 self.spec.sink = self.sink();
-                let program = JobProgram::compile(&self.spec, &self.limits, TierChoice::Auto).map_err(no_header)?;
-                self.write_files(program.header())?;
+                let program = JobProgram::compile(&self.spec, &self.limits, TierChoice::Auto)
+                    .map_err(|error| no_header(&error))?;
+                self.write_files(&empty_results(&program).map_err(|error| no_header(&error))?[..])?;
             }
-            // Remove the files of superseded attempts: readers that ignore the manifest would see duplicate rows.
+            // Workers on other machines may see another directory under the same path.
+            let found: BTreeSet<String> = self.found_files()?.into_iter().collect();
+            if let Some(missing) = self.run.files.iter().find(|file| !found.contains(&file.path)) {
+                return Err(DatasetError::InvalidData {
+                    message: format!("a worker wrote {}, which is not there", self.folder.at(&missing.path)),
+                    hint: Some(
+                        "nothing was committed; --direct needs a directory that this machine and all workers share",
+                    ),
+                });
+            }
+            // Remove temporary files and those of superseded attempts, whose rows other programs would read twice.
             let listed: BTreeSet<&String> = self.run.files.iter().map(|file| &file.path).collect();
-            let mut others = self.found_files()?.into_iter().filter(|path| !listed.contains(path));
-            others.try_for_each(|path| self.folder.remove(&path))?;
+            found.iter().filter(|path| !listed.contains(path)).try_for_each(|path| self.folder.remove(path))?;
             self.commit()
         }))
     }
 
     /// Returns the paths of all files of this run, including those of superseded attempts.
     fn found_files(&self) -> Result<Vec<String>, DatasetError> {
+        if !is_url(&self.folder.root) && !Path::new(&self.folder.root).exists() {
+            return Ok(Vec::new());
+        }
         let found = self.folder.files_of_runs()?.into_iter().map(|(url, _)| url[self.folder.root.len()..].to_owned());
         Ok(found.filter(|path| self.is_own(path)).collect())
     }
@@ -361,6 +399,9 @@ impl Drop for DatasetWriter {
         };
         // `quipu dataset clean` removes whatever is left.
         let _ = paths.iter().try_for_each(|path| self.folder.remove(path));
+        if self.is_new_directory && self.has_workers_writing {
+            let _ = [PRIVATE_FOLDER, ""].into_iter().try_for_each(|path| std::fs::remove_dir(self.folder.at(path)));
+        }
     }
 }
 

@@ -195,11 +195,16 @@ fn commands() -> Vec<WorkerCommand> {
     ];
     commands.push(open_job(JobSpec::new(JobKind::Eval { formulas: Vec::new() })));
     commands.push(WorkerCommand::CloseJob { job: JobId(300) });
+    let (path, folder) = ("/t".into(), Some("/".into()));
+    let range = FileRange { path, folder, version: None, offset: 1, len: 300, records_after: [2, 3] };
+    let files = vec![quipu_spec::stage::GroupFile { first_row: 4_096, index_offset: 300, checksum: 7 }];
     let inputs = [
         ShardInput::Generated,
         ShardInput::Formulas(vec!["1 + 2".into()]),
-        ShardInput::File(FileRange { path: "/t".into(), folder: Some("/".into()), version: None, offset: 1, len: 300 }),
+        ShardInput::File(range.clone()),
         ShardInput::Pulled { len: 300 },
+        ShardInput::Unindexed(range),
+        ShardInput::Groups(KeyRange { start: vec![1], end: Some(vec![2]), files }),
     ];
     commands.extend(inputs.map(|input| WorkerCommand::LeaseShard {
         lease: LEASE,

@@ -82,6 +82,12 @@ impl Config {
         let own = self.namespaces.values().filter_map(|quota| quota.shared_paths.as_ref()).flatten();
         SharedFolders::Below(self.cluster.shared_paths.iter().chain(own).cloned().collect())
     }
+
+    /// The directories in which this worker writes datasets, for whatever namespace.
+    pub fn output_folders(&self) -> SharedFolders {
+        let own = self.namespaces.values().filter_map(|quota| quota.output_paths.as_ref()).flatten();
+        SharedFolders::Below(self.cluster.output_paths.iter().chain(own).cloned().collect())
+    }
 }
 
 /// The quotas of a namespace.
@@ -110,6 +116,8 @@ pub struct NamespaceQuota {
     pub shared_paths: Option<Vec<PathBuf>>,
     /// Replaces `cluster.shared_urls`. Workers read it only at start.
     pub shared_urls: Option<Vec<String>>,
+    /// Replaces `cluster.output_paths`. Workers read it only at start.
+    pub output_paths: Option<Vec<PathBuf>>,
     /// Replaces `cluster.output_urls`. Workers read it only at start.
     pub output_urls: Option<Vec<String>>,
 }
@@ -177,6 +185,8 @@ pub struct ClusterConfig {
     pub shared_urls: Vec<String>,
     /// Private networks in which those URLs' web servers may be, such as `10.0.0.0/8`.
     pub shared_networks: Vec<Network>,
+    /// Shared directories in which workers may write with `--direct`.
+    pub output_paths: Vec<PathBuf>,
     /// URL prefixes that workers may write with `--direct`.
     pub output_urls: Vec<String>,
     /// Zones of shared data, as `PREFIX=ZONE`, such as `s3://lake=eu`. Nearby workers are preferred.
@@ -198,6 +208,7 @@ impl Default for ClusterConfig {
             shared_paths: Vec::new(),
             shared_urls: Vec::new(),
             shared_networks: Vec::new(),
+            output_paths: Vec::new(),
             output_urls: Vec::new(),
             data_zones: Vec::new(),
             strict: false,

@@ -144,6 +144,7 @@ fn every_key_can_be_set_from_the_environment() {
         ("cluster.shared_paths", "/srv/tables"),
         ("cluster.shared_urls", "s3://lake/sales"),
         ("cluster.shared_networks", "10.0.0.0/8"),
+        ("cluster.output_paths", "/srv/results"),
         ("cluster.output_urls", "s3://lake/results"),
         ("cluster.accept_expired", "true"),
         ("cluster.data_zones", "s3://lake=eu"),

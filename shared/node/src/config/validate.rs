@@ -117,10 +117,12 @@ impl Config {
             require(is_part, &format!("namespaces.{name}.verify_permille"), || "must be 0 to 1000".into())?;
             let folders = quota.shared_paths.iter().flatten();
             self.check_shared_paths(&format!("namespaces.{name}.shared_paths"), folders)?;
+            self.check_shared_paths(&format!("namespaces.{name}.output_paths"), quota.output_paths.iter().flatten())?;
             check_prefixes(&format!("namespaces.{name}.shared_urls"), quota.shared_urls.iter().flatten())?;
             check_prefixes(&format!("namespaces.{name}.output_urls"), quota.output_urls.iter().flatten())?;
         }
         check_prefixes("cluster.shared_urls", self.cluster.shared_urls.iter())?;
+        self.check_shared_paths("cluster.output_paths", self.cluster.output_paths.iter())?;
         check_prefixes("cluster.output_urls", self.cluster.output_urls.iter())?;
         check_telemetry(&self.telemetry)?;
         let level = tracing_subscriber::EnvFilter::try_new(&self.log.level).map_err(|error| {
@@ -132,7 +134,7 @@ impl Config {
         level.map(|_| ())
     }
 
-    /// Everybody who may submit jobs can read the files below these folders.
+    /// Every user who may submit jobs can read or write the files below these directories.
     fn check_shared_paths<'a>(&self, key: &str, mut folders: impl Iterator<Item = &'a PathBuf>) -> Checked {
         let own = [&self.cluster.secret_file, &self.cluster.data_dir, &self.cluster.tls_key, &self.master.http_key];
         folders.try_for_each(|folder| {
@@ -144,7 +146,7 @@ impl Config {
             })?;
             let met = own.into_iter().flatten().find(|own| own.starts_with(folder) || folder.starts_with(own));
             met.map_or(Ok(()), |met| {
-                Err((key.to_owned(), format!("{folder:?} holds {met:?} or is within it, which no job may read")))
+                Err((key.to_owned(), format!("{folder:?} holds {met:?} or is within it, which no job may access")))
             })
         })
     }

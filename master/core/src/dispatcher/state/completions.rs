@@ -21,6 +21,7 @@ use quipu_master_store::record::OutputRecord;
 use quipu_net::wire::{Lease, Payload, WorkerCommand};
 use quipu_scheduler::{ResultDigest, SchedulerEvent};
 use quipu_spec::ids::WorkerId;
+use quipu_spec::stage::Stage;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -61,21 +62,24 @@ impl DispatcherState {
             Payload::Inline(bytes) => bytes.len() as u64,
             Payload::Ready { len, .. } => *len,
         };
-        let is_shared_record = entry.admitted.reducers.is_some() && self.ctx.store().is_shared();
+        let is_shared_record = !entry.admitted.has_row_results() && self.ctx.store().is_shared();
         if len > if is_shared_record { reducing::SHARED_RECORD_BYTES_MAX } else { SHARD_OUTPUT_BYTES_MAX } {
             let message = format!("a shard made {len} bytes of output");
             return self.fail_job(lease.job, ServiceError::new(Code::OutputTooLarge, message));
         }
         // Every record needs disk space. Rows reserve theirs here, before they are fetched.
-        let (wanted, room) = match entry.admitted.reducers {
-            None => (len, entry.results.room(len)),
-            Some(_) => (RECORD_COPIES * len, entry.results.check_partial(len).map(|()| StorageRoom::default())),
+        let is_stage = lease.job != entry.id;
+        let (wanted, room) = match entry.admitted.has_row_results() {
+            _ if is_stage => (0, Ok(StorageRoom::default())),
+            true => (len, entry.results.room(len)),
+            false => (RECORD_COPIES * len, entry.results.check_partial(len).map(|()| StorageRoom::default())),
         };
         let room = match room {
             Ok(room) => room,
             Err(error) => return self.hold_or_fail(lease.job, wanted, error),
         };
         let destination = match (&entry.admitted.reducers, output.errors.is_empty()) {
+            _ if is_stage || entry.admitted.workers_merge() => OutputDestination::Record,
             (None, _) => OutputDestination::Rows(Arc::clone(&entry.results), room),
             (Some(_), false) if entry.admitted.plan.fail_fast => OutputDestination::Nowhere,
             (Some(_), _) => OutputDestination::Partial,
@@ -129,13 +133,16 @@ impl DispatcherState {
                 self.step(SchedulerEvent::ShardRejected { worker, lease });
             }
             Ok(stored) => {
-                self.ctx.args.metrics.executed(&counts, busy_us);
-                if let Some(entry) = self.ctx.job(lease.job) {
-                    entry.count_executed(counts.rows, busy_us);
-                }
                 let made_by = self.peers.hello(worker).map(|hello| hello.node_id.clone());
-                if let Some(node) = &made_by {
-                    self.ctx.args.nodes.completed(node, counts.rows, busy_us);
+                // Rates are in rows, which the shards of a stage do not have.
+                if Stage::of(lease.job).is_none() {
+                    self.ctx.args.metrics.executed(&counts, busy_us);
+                    if let Some(entry) = self.ctx.job(lease.job) {
+                        entry.count_executed(counts.rows, busy_us);
+                    }
+                    if let Some(node) = &made_by {
+                        self.ctx.args.nodes.completed(node, counts.rows, busy_us);
+                    }
                 }
                 let failed_row = counts.errors.first().map(|error| error.row);
                 let is_compared = self.core.verifies(lease.job);
@@ -153,6 +160,10 @@ impl DispatcherState {
                 self.step(SchedulerEvent::ShardCompleted { worker, lease, busy_us, failed_row, digest, rows_left });
             }
         }
+    }
+
+    pub fn flush_records(&mut self) {
+        self.recorder.flush(&self.ctx);
     }
 
     /// Handles the store's decision on a completion. Once it is durable, it counts and its worker may drop the output.

@@ -63,9 +63,15 @@ impl DispatcherState {
             return;
         }
         if self.ctx.attempts().is_recording(Some(job)) {
+            self.flush_records();
             return self.phases.await_records(job, outcome);
         }
         self.show_progress(job);
+        if matches!(outcome, JobOutcome::Succeeded) && entry.admitted.workers_merge() {
+            reducing::cut_keys(&self.ctx, &entry);
+            self.phases.begin_reducing(job);
+            return self.stop_attempts(job);
+        }
         if matches!(outcome, JobOutcome::Succeeded)
             && (self.merging.is_running(job) || reducing::end_pass(&self.ctx, &entry, &self.merging.permits))
         {
@@ -78,6 +84,7 @@ impl DispatcherState {
 
     /// Ends a job for a reason that the scheduler does not know.
     pub(super) fn fail_job(&mut self, job: JobId, error: ServiceError) {
+        let job = job.owner();
         if let Some(entry) = self.ctx.job(job)
             && !self.phases.is_concluding(job)
         {
@@ -93,7 +100,7 @@ impl DispatcherState {
             && let Err(error) = entry.results.charge_document(document.len() as u64)
         {
             // A job that still has its partials can wait for disk space and build its result again.
-            let can_wait = entry.recorded().reducers.is_some();
+            let can_wait = entry.recorded().reducers.is_some() || entry.admitted.workers_merge();
             if can_wait {
                 return self.hold_or_fail(job, RECORD_COPIES * document.len() as u64, error);
             }
@@ -128,6 +135,7 @@ impl DispatcherState {
 
     /// Proposes the command that records `ending`. Its outcome returns as [`DispatcherMessage::Concluded`].
     fn record_end(&mut self, job: JobId, ending: Ending, command: Command) {
+        self.flush_records();
         let commit = self.spans.conclude(job);
         self.phases.conclude(job, ending);
         self.ctx.propose(command, move |outcome| {
@@ -149,6 +157,9 @@ impl DispatcherState {
         self.ctx.attempts().stop_job(job, unix_ms());
         self.transfers.end_job(self.ctx.epoch, job);
         self.peers.close_job(job);
+        for stage in self.stages_of(job) {
+            self.stop_stage(stage);
+        }
     }
 
     /// Publishes a job's end once it is durable.

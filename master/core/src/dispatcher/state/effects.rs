@@ -12,6 +12,7 @@ use quipu_master_store::sequencer::unix_ms;
 use quipu_net::wire::{Lease, WorkerCommand};
 use quipu_scheduler::{Effect, RowRange, SchedulerEvent};
 use quipu_spec::ids::WorkerId;
+use quipu_spec::stage::Stage;
 
 impl DispatcherState {
     /// Passes an event to the scheduler and executes the effects.
@@ -44,7 +45,10 @@ impl DispatcherState {
                     panic!("completion of job {job} shard {shard} was recorded without its output");
                 };
                 self.transfers.end_input(&lease);
-                self.record(lease, RowRange { first_row, rows }, output);
+                match Stage::of(job) {
+                    Some(_) => self.stage_shard_done(lease, RowRange { first_row, rows }, output),
+                    None => self.record(lease, RowRange { first_row, rows }, output),
+                }
             }
             Effect::AcknowledgeShard { worker, lease } => {
                 self.attempt_ended(&lease, AttemptOutcome::Superseded, None);
@@ -77,6 +81,7 @@ impl DispatcherState {
                     });
                 }
             }
+            Effect::EndJob { job, outcome } if Stage::of(job).is_some() => self.end_stage(job, outcome),
             Effect::EndJob { job, outcome } => self.end_job(job, outcome),
             Effect::ArmTimer(at) => self.core.arm_timer(at, &self.ctx.myself),
         }
@@ -104,12 +109,13 @@ impl DispatcherState {
 
     fn lease(&mut self, worker: WorkerId, lease: Lease, range: RowRange, speculative: bool) {
         let Some(entry) = self.ctx.job(lease.job) else { return };
-        if self.phases.is_concluding(lease.job) {
+        let is_stopped_stage = lease.job != entry.id && !self.stages.contains_key(&lease.job);
+        if self.phases.is_concluding(entry.id) || is_stopped_stage {
             // The scheduler is about to be told, and cancels the lease.
             return;
         }
         if let Err(error) = self.leasing().lease(&entry, worker, lease, range, speculative) {
-            return self.fail_job(lease.job, error);
+            return self.fail_job(entry.id, error);
         }
         self.show_load(worker);
         // A job that continues after a restart, or that is retried, is not counted a second time.
@@ -122,12 +128,18 @@ impl DispatcherState {
     }
 
     fn leasing(&mut self) -> Leasing<'_> {
-        Leasing { ctx: &self.ctx, peers: &mut self.peers, spans: &mut self.spans, transfers: &self.transfers }
+        Leasing {
+            ctx: &self.ctx,
+            stages: &self.stages,
+            peers: &mut self.peers,
+            spans: &mut self.spans,
+            transfers: &self.transfers,
+        }
     }
 
     /// Handles an attempt that failed on a live worker. Its shard runs again.
     pub(super) fn attempt_failed(&mut self, worker: WorkerId, lease: Lease, reason: String) {
-        let Lease { job, shard, attempt, .. } = lease;
+        let (job, Lease { shard, attempt, .. }) = (lease.job.owner(), lease);
         let is_first = self.core.wants(&lease) && self.phases.last_failure(job).is_none();
         // Warn once per job, however many shards it has.
         if is_first {

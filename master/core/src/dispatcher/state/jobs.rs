@@ -33,7 +33,7 @@ impl DispatcherState {
     }
 
     /// Returns a job's priority, and whether a user has paused it.
-    fn priority_and_pause(&self, entry: &JobEntry) -> (i8, bool) {
+    pub(super) fn priority_and_pause(&self, entry: &JobEntry) -> (i8, bool) {
         let terms = |index: &mut Index| (index.priority(entry.id), index.paused_by(entry.id).is_some());
         let (priority, is_paused) = self.ctx.args.jobs.index(terms);
         (priority.unwrap_or(entry.admitted.plan.priority), is_paused)
@@ -47,6 +47,9 @@ impl DispatcherState {
     /// Sends a job's priority and pause to the scheduler. A throttled job counts as paused.
     pub(super) fn sync_priority_and_pause(&mut self, entry: &JobEntry) {
         let (priority, is_paused) = self.priority_and_pause(entry);
+        for job in self.stages_of(entry.id) {
+            self.step(SchedulerEvent::JobChanged { job, priority, is_paused });
+        }
         let is_paused = is_paused || self.is_throttled(entry.id);
         self.step(SchedulerEvent::JobChanged { job: entry.id, priority, is_paused });
     }
@@ -101,7 +104,7 @@ impl DispatcherState {
             self.fail_job(entry.id, error);
             return None;
         }
-        let verified_permille = self.core.verified_permille(&entry.admitted.plan.group);
+        let verified_permille = self.verified_permille(entry);
         let terms = self.priority_and_pause(entry);
         entry.show_terms(terms.0, terms.1);
         if serving::needs_reindex(entry) {
@@ -109,9 +112,17 @@ impl DispatcherState {
         }
         let terms = (terms.0, terms.1 || self.is_throttled(entry.id));
         self.step(serving::submission(entry, self.core.now(), verified_permille, terms));
-        serving::index_rows(&self.ctx, entry);
+        // A job that does not trust single workers must not depend on their indexes.
+        let by_workers = !self.ctx.args.shared_files && verified_permille == 0 && entry.recheck.is_none();
+        serving::index_rows(&self.ctx, entry, by_workers);
         // A job over its quota fails later, when the size of its output is known.
         room.ok()
+    }
+
+    /// Returns how many shards of a thousand of a job are verified.
+    pub(super) fn verified_permille(&self, entry: &JobEntry) -> u32 {
+        let plan = &entry.admitted.plan;
+        plan.verification.permille.max(self.core.verified_permille(&plan.group))
     }
 
     pub fn rows_indexed(&mut self, job: JobId, found: Result<IndexProgress, ServiceError>) {
@@ -142,6 +153,6 @@ impl DispatcherState {
     }
 
     pub fn explain(&self, job: JobId) -> Vec<String> {
-        self.explain_hold(job).into_iter().chain(self.core.explain(job)).collect()
+        self.explain_hold(job).into_iter().chain(self.explain_stages(job)).chain(self.core.explain(job)).collect()
     }
 }

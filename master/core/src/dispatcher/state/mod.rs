@@ -7,6 +7,7 @@ mod effects;
 mod holding;
 mod jobs;
 mod reductions;
+mod stages;
 mod views;
 mod workers;
 
@@ -21,13 +22,14 @@ use super::recording::Recorder;
 use super::reducing;
 use super::serving::{Found, Serving};
 use super::spans::JobSpans;
+use super::stages::StageState;
 use super::transfers::Transfers;
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_master_store::StoreError;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_spec::ids::JobId;
 use ractor::ActorProcessingErr;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -44,6 +46,8 @@ pub(crate) struct DispatcherState {
     phases: JobPhases,
     serving: Serving,
     merging: Merging,
+    /// By the ids under which the scheduler has them.
+    stages: BTreeMap<JobId, StageState>,
     chores: Chores,
     spans: JobSpans,
     /// Whether a [`super::DispatcherMessage::LookForRoom`] is pending.
@@ -61,6 +65,7 @@ impl DispatcherState {
             phases: JobPhases::default(),
             serving: Serving::default(),
             merging: Merging::default(),
+            stages: BTreeMap::new(),
             chores: Chores::default(),
             spans: JobSpans::default(),
             is_disk_check_armed: false,

@@ -6,6 +6,7 @@ use quipu_api::service::{BreakerState, ShardCounts};
 use quipu_net::wire::Hello;
 use quipu_scheduler::Millis;
 use quipu_spec::ids::{JobId, WorkerId};
+use quipu_spec::stage::Stage;
 
 impl DispatcherState {
     pub(super) fn show_load(&mut self, worker: WorkerId) {
@@ -31,6 +32,7 @@ impl DispatcherState {
 
     pub(super) fn show_progress(&self, job: JobId) {
         let Some(entry) = self.ctx.job(job) else { return };
+        let job = entry.id;
         let running = self.ctx.attempts().rows_running(job);
         // The scheduler also counts completions whose records are still being written.
         let (done, shards) = {
@@ -38,7 +40,7 @@ impl DispatcherState {
             (recorded.progress.rows(), recorded.progress.shards)
         };
         // The scheduler forgets a job at its last completion, before that is recorded.
-        let counts = self.core.job_counts(job);
+        let counts = self.core.job_counts(job).or_else(|| self.core.job_counts(Stage::Merge.id(job)));
         entry.update(|view| {
             if !view.state.is_final() {
                 view.rows_done = view.rows_total.map_or(done + running, |total| (done + running).min(total));

@@ -1,0 +1,198 @@
+"""What table jobs cost the masters of a cluster, and how they scale with workers.
+
+    pip install tpchgen-cli
+    scripts/bench scale cpu [--masters 3]    CPU time of the masters beside that of the workers and of an embedded run
+    scripts/bench scale speedup              2 and 16 workers with a tenth of a core each; needs root and cgroups
+    scripts/bench scale groups               100 million groups: time and peak memory
+
+All nodes run on this machine, over loopback. Tables are read with --shared, and written with --direct.
+"""
+
+import argparse
+import json
+import os
+import resource
+import shutil
+import socket
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+START_TIMEOUT_S = 120
+
+parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+parser.add_argument("suite", choices=["cpu", "speedup", "groups"])
+parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
+parser.add_argument("--data", type=Path, default=ROOT / "target/bench-data", help="keeps the generated tables")
+parser.add_argument("--scale", type=int, default=1, help="the scale factor of TPC-H")
+parser.add_argument("--masters", type=int, choices=[1, 3], default=1)
+parser.add_argument("--turns", type=int, default=5)
+args = parser.parse_args()
+DATA = args.data.resolve()
+OUT = DATA / "scale-out"
+
+
+@dataclass
+class Cluster:
+    masters: list[int]
+    workers: list[int]
+    options: list[str]
+
+
+def quipu(*words: str) -> str:
+    return subprocess.run([args.quipu, *words], check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def free_address() -> str:
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{probe.getsockname()[1]}"
+
+
+def cpu_seconds(pid: int) -> float:
+    # The clock id of a process, as clock_getcpuclockid(3) makes it.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def peak_mb(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0]) * 1024 // 10**6
+
+
+def limit_to_a_tenth(pid: int, cleanup: ExitStack) -> None:
+    is_v1 = Path("/sys/fs/cgroup/cpu").is_dir()
+    group = Path("/sys/fs/cgroup", "cpu" * is_v1, f"quipu-bench-{pid}")
+    group.mkdir()
+    cleanup.callback(group.rmdir)
+    (group / ("cpu.cfs_quota_us" if is_v1 else "cpu.max")).write_text("10000")
+    (group / "cgroup.procs").write_text(str(pid))
+
+
+@contextmanager
+def cluster(workers: int, is_limited: bool = False) -> Iterator[Cluster]:
+    with tempfile.TemporaryDirectory(dir=DATA) as name, ExitStack() as groups, ExitStack() as nodes:
+        folder = Path(name)
+        (folder / "secret").touch(0o600)
+        (folder / "secret").write_text(quipu("secret", "new"))
+        shared = ["--secret-file", str(folder / "secret")]
+        tables = ",".join(str(path) for path in DATA.glob("tpch-*"))
+        settings = {"QUIPU_CLUSTER__SHARED_PATHS": tables, "QUIPU_CLUSTER__OUTPUT_PATHS": str(OUT)}
+        gossip, http = ([free_address() for _ in range(args.masters)] for _ in range(2))
+
+        def start(*words: str) -> int:
+            command = [str(args.quipu), *words, *shared, *(f"--seed={seed}" for seed in gossip), "--log-level=error"]
+            node = nodes.enter_context(subprocess.Popen(command, env=os.environ | settings, stdout=subprocess.DEVNULL))
+            nodes.callback(node.kill)
+            return node.pid
+
+        masters = []
+        for number in range(args.masters):
+            addresses = [f"--http={http[number]}", f"--gossip={gossip[number]}", f"--rpc={free_address()}"]
+            peers = ["--expect=3", f"--peers={free_address()}"] if args.masters > 1 else []
+            masters.append(start("master", *addresses, *peers, f"--data-dir={folder}/{number}"))
+        pids = [start("worker", "--slots=1", "--gossip=127.0.0.1:0") for _ in range(workers)]
+        options = [*shared, "--cluster", ",".join(f"http://{address}" for address in http)]
+        deadline = time.monotonic() + START_TIMEOUT_S
+        while linked_workers(options) < workers:
+            if time.monotonic() > deadline:
+                sys.exit("the workers did not join")
+            time.sleep(0.5)
+        for pid in pids if is_limited else []:
+            limit_to_a_tenth(pid, groups)
+        yield Cluster(masters, pids, options)
+
+
+def linked_workers(options: list[str]) -> int:
+    listed = subprocess.run([args.quipu, "node", "list", "-O", "ndjson", *options], capture_output=True, check=False)
+    nodes = map(json.loads, listed.stdout.splitlines())
+    return sum(node["role"] == "worker" and node["state"] == "up" for node in nodes)
+
+
+def table_jobs() -> dict[str, list[str]]:
+    text, columns = (DATA / f"tpch-{args.scale}/lineitem.{extension}" for extension in ["csv", "parquet"])
+    for path in [path for path in [text, columns] if not path.exists()]:
+        generator = Path(sys.executable).with_name("tpchgen-cli")
+        options = ["-s", str(args.scale), "--tables", "lineitem", "--output-dir", str(path.parent)]
+        subprocess.run([generator if generator.exists() else generator.name, path.suffix[1:], *options], check=True)
+    revenue, output = "l_extendedprice * (1 - l_discount)", ["-o", f"{OUT}/job/", "-O", "parquet"]
+    return {
+        "sum over CSV": ["map", revenue, str(text), "--reduce", "sum"],
+        "rows to Parquet": ["map", revenue, str(columns), *output],
+        "groups": ["map", str(columns), "--by", "l_orderkey", "--reduce", "sum(l_quantity)", *output],
+    }
+
+
+def run(job: list[str], on: Cluster | None, clocks: list[Callable[[], float]]) -> list[float]:
+    """Returns the elapsed time of a job, and its time on each clock."""
+    shutil.rmtree(OUT / "job", ignore_errors=True)
+    OUT.mkdir(exist_ok=True)
+    # A changed file is indexed again.
+    for table in DATA.glob("tpch-*/lineitem.csv"):
+        table.touch()
+    options = ["--slots=2"] if on is None else [*on.options, *["--shared"] * (job[0] == "map")]
+    options += ["--direct"] * (on is not None and "-o" in job)
+    clocks = [time.perf_counter, *clocks]
+    before = [clock() for clock in clocks]
+    quipu(*job, "-q", *options)
+    return [clock() - start for clock, start in zip(clocks, before, strict=True)]
+
+
+def medians(job: list[str], on: Cluster | None, clocks: list[Callable[[], float]]) -> list[float]:
+    turns = [run(job, on, clocks) for _ in range(args.turns)]
+    return [statistics.median(times) for times in zip(*turns, strict=True)]
+
+
+def command_seconds() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+def clock_of(pids: list[int]) -> Callable[[], float]:
+    return lambda: sum(map(cpu_seconds, pids))
+
+
+def cpu() -> None:
+    jobs = table_jobs()
+    print("| job | workers | leader | all masters | client | embedded | all / embedded |\n" + "|---" * 7 + "|")
+    with cluster(2) as own:
+        for name, job in jobs.items():
+            _, embedded = medians(job, None, [command_seconds])
+            clocks = [command_seconds, clock_of(own.workers), *(clock_of([pid]) for pid in own.masters)]
+            _, client, workers, *masters = medians(job, own, clocks)
+            shares = " | ".join(f"{100 * seconds / workers:.1f} %" for seconds in [max(masters), sum(masters)])
+            ratio = (client + workers + sum(masters)) / embedded
+            print(f"| {name} | {workers:.2f} s | {shares} | {client:.2f} s | {embedded:.2f} s | {ratio:.2f} |")
+
+
+def speedup() -> None:
+    jobs, seconds = table_jobs(), []
+    for workers in [2, 16]:
+        with cluster(workers, is_limited=True) as own:
+            seconds.append([medians(job, own, [])[0] for job in jobs.values()])
+    print("| job | 2 workers | 16 workers | speed-up |\n|---|---|---|---|")
+    for name, few, many in zip(jobs, *seconds, strict=True):
+        print(f"| {name} | {few:.2f} s | {many:.2f} s | {few / many:.1f} |")
+
+
+def groups() -> None:
+    count = 100_000_000
+    # The multiplier is coprime to the count, so every row has its own key, in no order.
+    job = ["sweep", f"--over=i=0:{count}", f"--set=k=i * 61803399 % {count}", "--by=k", "--reduce=sum(i)"]
+    with cluster(2) as own:
+        [seconds] = run([*job, "-o", f"{OUT}/job/", "-O", "parquet"], own, [])
+        manifest = json.loads((OUT / "job/_quipu/manifest.json").read_text())
+        written = sum(file["rows"] for file in manifest["runs"][0]["files"])
+        master, worker = (max(map(peak_mb, pids)) for pids in [own.masters, own.workers])
+        print(f"{written:,} groups in {seconds:.0f} s; peak memory: master {master} MB, worker {worker} MB")
+
+
+os.environ["QUIPU_LIMITS__FORMULA__GROUPS_MAX"] = "100000000"
+DATA.mkdir(parents=True, exist_ok=True)
+{"cpu": cpu, "speedup": speedup, "groups": groups}[args.suite]()
+shutil.rmtree(OUT)

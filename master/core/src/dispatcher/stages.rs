@@ -1,0 +1,111 @@
+//! The progress of auxiliary [`Stage`]s: a state machine with no clock and no I/O.
+//!
+//! ```text
+//!   index stage --rows, as they are found--> the job's shards --all recorded--> merge stage --> the list of files
+//!   (large shared text files)                                                   (groups that workers write)
+//! ```
+//! The job's shards are durable. A stage is not: its outputs depend only on the input or on those shards, so a new leader
+//! runs it again and gets the same ones.
+
+use bytes::Bytes;
+use quipu_api::service::{Code, ErrorKind, ServiceError};
+use quipu_calc::reduce::{KeyRanges, ReduceError};
+use quipu_master_input::assembly::IndexAssembly;
+use quipu_scheduler::{JobPlan, RowRange};
+use quipu_spec::block::RowError;
+use quipu_spec::dataset::ShardFiles;
+use quipu_spec::stage::Stage;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// The bytes in one unit of the index stage.
+const UNIT_BYTES: u64 = 1 << 20;
+/// The first shards of the index stage are short, so that the job's own can begin.
+const INITIAL_UNITS: u64 = 32;
+/// It bounds a shard's output to 2 MB, for records of two bytes.
+const UNITS_MAX: u64 = 256;
+/// The list of a job's files is one record of the job log.
+const FILE_LIST_BYTES_MAX: usize = 32 << 20;
+
+pub(super) enum StageState {
+    Index { file_bytes: u64, assembly: IndexAssembly },
+    Merge(MergeStage),
+}
+
+impl StageState {
+    pub fn stage(&self) -> Stage {
+        match self {
+            Self::Index { .. } => Stage::Index,
+            Self::Merge(_) => Stage::Merge,
+        }
+    }
+
+    /// Returns how the scheduler cuts the stage. It keeps the job's priority, placement and share.
+    pub fn plan(&self, job: JobPlan) -> JobPlan {
+        let (rows_known, initial_rows, shard_rows_max) = match self {
+            Self::Index { file_bytes, .. } => (file_bytes.div_ceil(UNIT_BYTES), INITIAL_UNITS, UNITS_MAX),
+            Self::Merge(merge) => (merge.ranges.count(), 1, 1),
+        };
+        JobPlan { granule: 1, rows_known, rows_final: true, initial_rows, shard_rows_max, fail_fast: true, ..job }
+    }
+}
+
+/// Returns the bytes that a shard of the index stage covers.
+pub(super) fn bytes_of(RowRange { first_row, rows }: RowRange) -> Range<u64> {
+    first_row * UNIT_BYTES..(first_row + rows) * UNIT_BYTES
+}
+
+pub(super) struct MergeStage {
+    pub ranges: KeyRanges,
+    /// The line that lists the files of each finished range.
+    lines: BTreeMap<u64, Bytes>,
+    line_bytes: usize,
+    groups: u64,
+    /// The error of the first range that has one.
+    failure: Option<RowError>,
+}
+
+impl MergeStage {
+    pub fn new(ranges: KeyRanges) -> Self {
+        Self { ranges, lines: BTreeMap::new(), line_bytes: 0, groups: 0, failure: None }
+    }
+
+    /// Adds the output of a range. Fails if it is invalid, or the job has too many groups or files.
+    pub fn add(&mut self, range: u64, line: Bytes, groups_max: u64) -> Result<(), ServiceError> {
+        let ShardFiles { files, .. } = serde_json::from_slice(&line)
+            .map_err(|error| ServiceError::new(Code::BadPartial, format!("the files of key range {range}: {error}")))?;
+        self.groups = files.iter().fold(self.groups, |groups, file| groups.saturating_add(file.rows));
+        self.line_bytes += line.len();
+        self.lines.insert(range, line);
+        if self.groups > groups_max {
+            return Err(super::reducing::job_error(ReduceError::TooManyGroups(groups_max)));
+        }
+        if self.line_bytes > FILE_LIST_BYTES_MAX {
+            let message = "the groups make too many files; give more --file-rows, or partition by fewer values";
+            return Err(ServiceError::new(Code::OutputTooLarge, message));
+        }
+        Ok(())
+    }
+
+    /// Notes the error of a range, whose number is its `row`.
+    pub fn fail(&mut self, error: RowError) {
+        self.failure = self.failure.take().into_iter().chain([error]).min_by_key(|error| error.row);
+    }
+
+    /// Returns the job's error, as the master would report it if it had merged the groups.
+    pub fn error(self) -> Option<ServiceError> {
+        let RowError { code, message, .. } = self.failure?;
+        let kind =
+            if code == Code::TooManyGroups.as_str() { Code::TooManyGroups.kind() } else { ErrorKind::Evaluation };
+        Some(ServiceError { kind, code, message, place: None, retry_after_s: None })
+    }
+
+    pub fn ranges_done(&self) -> usize {
+        self.lines.len()
+    }
+
+    /// Returns the job's result: the files of all ranges, in key order.
+    pub fn file_list(&self) -> Bytes {
+        self.lines.values().flatten().copied().collect()
+    }
+}

@@ -1,0 +1,114 @@
+//! Reads a shard of a text file through a small buffer, so that a shard that is only reduced can have any length.
+
+use super::JobProgram;
+use super::output::ShardText;
+use super::run::Rows;
+use crate::error::{RunError, StepError};
+use quipu_kernel::budget::Charge;
+use quipu_kernel::memory::RunMemory;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::{Block, Values};
+use quipu_spec::job::{TableFormat, TableSchema};
+use quipu_table::TableFile;
+use std::ops::Range;
+
+/// The least that is read at once.
+const READ_BYTES_MIN: usize = 512 << 10;
+
+pub(super) struct StreamedRows<'a> {
+    prepared: &'a JobProgram,
+    schema: &'a TableSchema,
+    file: &'a TableFile,
+    /// The bytes of the shard after the blocks so far.
+    unparsed: Range<u64>,
+    next_row: u64,
+    buffer: Vec<u8>,
+    /// The part of the buffer that holds the first of the unparsed bytes.
+    buffered: Range<usize>,
+    /// The expected size of the next block.
+    block_bytes: usize,
+    records: Vec<Range<usize>>,
+    memory: &'a RunMemory,
+    charge: Charge,
+}
+
+impl<'a> StreamedRows<'a> {
+    pub(super) fn new(
+        prepared: &'a JobProgram,
+        (file, schema): (&'a TableFile, &'a TableSchema),
+        bytes: Range<u64>,
+        first_row: u64,
+        memory: &'a RunMemory,
+    ) -> Result<Self, StepError> {
+        Ok(Self {
+            prepared,
+            schema,
+            file,
+            unparsed: bytes,
+            next_row: first_row,
+            buffer: Vec::new(),
+            buffered: 0..0,
+            block_bytes: READ_BYTES_MIN,
+            records: Vec::new(),
+            memory,
+            charge: memory.charge(0)?,
+        })
+    }
+
+    fn bytes_left(&self) -> usize {
+        usize::try_from(self.unparsed.end - self.unparsed.start).unwrap_or(usize::MAX)
+    }
+
+    /// Buffers the expected size of a block, or the rest of the shard.
+    fn fill(&mut self) -> Result<(), StepError> {
+        let kept = self.buffered.len();
+        if kept >= self.block_bytes.min(self.bytes_left()) {
+            return Ok(());
+        }
+        let len = self.block_bytes.max(READ_BYTES_MIN).min(self.bytes_left());
+        self.buffer.copy_within(self.buffered.clone(), 0);
+        if len > self.buffer.len() {
+            self.memory.resize(&mut self.charge, len as u64)?;
+            self.buffer.reserve_exact(len - self.buffer.len());
+            self.buffer.resize(len, 0);
+        }
+        let read = self.file.read_into(self.unparsed.start + kept as u64, &mut self.buffer[kept..len]);
+        self.buffered = 0..len;
+        Ok(read.map_err(|error| RunError::of_file(self.file.path(), error))?)
+    }
+}
+
+impl Rows for StreamedRows<'_> {
+    fn next(&mut self, block: &mut Block) -> Result<bool, StepError> {
+        while !self.unparsed.is_empty() {
+            self.fill()?;
+            let bytes = &self.buffer[self.buffered.clone()];
+            let mut reader = self.prepared.text_reader(self.schema, bytes, self.next_row)?;
+            let rows =
+                reader.next_block(block, &mut self.records).map_err(|error| RunError::Table(error.to_string()))?;
+            let mut used = self.records.last().map_or(0, |record| record.end);
+            let has_line_end = match self.schema.format {
+                TableFormat::Csv => used < bytes.len(),
+                _ => bytes[used..].contains(&b'\n'),
+            };
+            if rows as u64 != BLOCK_ROWS || !has_line_end {
+                if bytes.len() < self.bytes_left() {
+                    // The buffer ends within the block, which is parsed again.
+                    self.block_bytes = bytes.len() + bytes.len() / 2;
+                    continue;
+                }
+                used = bytes.len();
+            }
+            self.unparsed.start += used as u64;
+            self.buffered.start += used;
+            self.next_row += rows as u64;
+            self.block_bytes = used + used / 8;
+            return Ok(rows > 0);
+        }
+        Ok(false)
+    }
+
+    fn render(&mut self, _: &Block, _: &[Values], _: &mut ShardText) -> Result<(), StepError> {
+        Err(RunError::Input("streamed rows can only be reduced".into()).into())
+    }
+}

@@ -1,0 +1,325 @@
+//! Merges groups in parallel by key range, through files that all workers can read.
+//!
+//! Each shard writes its sorted run as a file ([`group_file`]) and reports a [`GroupSummary`]. The master cuts the keys
+//! into [`KeyRanges`], and a shard of the second stage reads one range from every file ([`GroupReducers::read_range`]).
+//!
+//! A key is sampled by its hash. The set of distinct samples therefore does not depend on the sharding, and neither do the
+//! ranges nor the files that are written for them.
+
+use super::runs::{SortedRun, entries_of};
+use super::{GroupPlan, GroupReducers};
+use crate::ReduceError;
+use crate::aggregators::take_slice;
+use crate::job::GROUPS;
+use quipu_spec::dataset::ByteRanges;
+use quipu_spec::error::Code;
+use quipu_spec::stage::{GroupFile, KeyRange};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// One key in this many is sampled.
+const SAMPLING: u64 = 1024;
+/// Longer keys are reported by their prefix, which bounds a range just as well.
+const BOUND_BYTES_MAX: usize = 256;
+/// A file's index has an entry for this many groups or bytes. A range reads up to two spans more than it needs.
+const SPAN_GROUPS: usize = 256;
+const SPAN_BYTES: usize = 64 << 10;
+/// The default number of ranges, unless they would have too few or too many groups.
+const RANGES: u64 = 64;
+const RANGE_GROUPS_MIN: u64 = 1 << 16;
+const RANGE_GROUPS_MAX: u64 = 1 << 19;
+/// Samples beyond twice the expected number that prove a job to be over its limit of groups.
+const SAMPLES_SLACK: u64 = 64;
+
+/// What the master learns of a shard's groups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupSummary {
+    /// The file.
+    pub file: GroupFile,
+    first_key: Vec<u8>,
+    last_key: Vec<u8>,
+    samples: Vec<Vec<u8>>,
+}
+
+impl GroupSummary {
+    /// Encodes it as a shard's output.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        // Writing into memory has no errors.
+        postcard::to_stdvec(self).unwrap_or_default()
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct FileSpan {
+    first_key: Vec<u8>,
+    end: u64,
+    checksum: u64,
+}
+
+/// The index of a [`GroupFile`].
+#[derive(Debug)]
+pub struct GroupFileIndex(Vec<FileSpan>);
+
+fn bound(key: &[u8]) -> Vec<u8> {
+    key[..key.len().min(BOUND_BYTES_MAX)].to_vec()
+}
+
+/// Turns the partial of the shard that begins at `first_row` into the contents of a file. Returns `None` if it has no
+/// groups.
+///
+/// # Errors
+/// The bytes are not a partial of groups in their first pass.
+pub fn group_file(partial: &[u8], first_row: u64) -> Result<Option<(Vec<u8>, GroupSummary)>, ReduceError> {
+    let rest = partial.strip_prefix(&[GROUPS]).and_then(|rest| postcard::take_from_bytes::<GroupPlan>(rest).ok());
+    let (run, _) = rest.and_then(|(_, rest)| rest.split_last_chunk::<8>()).ok_or(ReduceError::DAMAGED)?;
+    let (mut spans, mut samples, mut rest, mut last_key) = (Vec::new(), Vec::new(), run, &[][..]);
+    while let Some(first) = entries_of(rest).next() {
+        let (all, mut groups) = (rest, 0);
+        while !rest.is_empty() && groups < SPAN_GROUPS && all.len() - rest.len() < SPAN_BYTES {
+            (last_key, _) = take_slice(&mut rest).zip(take_slice(&mut rest)).ok_or(ReduceError::DAMAGED)?;
+            if xxh3_64(last_key).is_multiple_of(SAMPLING) {
+                samples.push(bound(last_key));
+            }
+            groups += 1;
+        }
+        let (end, checksum) = ((run.len() - rest.len()) as u64, xxh3_64(&all[..all.len() - rest.len()]));
+        spans.push(FileSpan { first_key: bound(first.key), end, checksum });
+    }
+    let Some(first_key) = spans.first().map(|span| span.first_key.clone()) else { return Ok(None) };
+    let index = postcard::to_stdvec(&spans).map_err(|error| ReduceError::Write(error.to_string()))?;
+    let file = GroupFile { first_row, index_offset: run.len() as u64, checksum: xxh3_64(&index) };
+    Ok(Some(([run, &index].concat(), GroupSummary { file, first_key, last_key: bound(last_key), samples })))
+}
+
+fn read(file: &dyn ByteRanges, start: u64, end: u64) -> Result<Vec<u8>, ReduceError> {
+    let len = end.checked_sub(start).filter(|_| end <= file.bytes()).ok_or(ReduceError::DAMAGED)?;
+    let unreadable = |error: std::io::Error| ReduceError::Storage { code: Code::Store, message: error.to_string() };
+    file.read(start, len as usize).map_err(unreadable)
+}
+
+impl GroupFileIndex {
+    /// Reads the index of a file.
+    ///
+    /// # Errors
+    /// [`ReduceError::Storage`] if the file can't be read, and [`ReduceError::Corrupt`] if it is damaged.
+    pub fn read(bytes: &dyn ByteRanges, file: &GroupFile) -> Result<Self, ReduceError> {
+        let index = Some(read(bytes, file.index_offset, bytes.bytes())?).filter(|own| xxh3_64(own) == file.checksum);
+        index.and_then(|index| postcard::from_bytes(&index).ok()).map(Self).ok_or(ReduceError::DAMAGED)
+    }
+
+    /// Its approximate size in memory.
+    pub fn memory_bytes(&self) -> usize {
+        self.0.iter().map(|span| size_of_val(span) + span.first_key.capacity()).sum()
+    }
+
+    fn start(&self, span: usize) -> u64 {
+        span.checked_sub(1).map_or(0, |before| self.0[before].end)
+    }
+}
+
+impl GroupReducers {
+    /// Adds the groups of a file that are in a range of keys, and returns the bytes of memory that all groups now take.
+    ///
+    /// # Errors
+    /// As [`GroupFileIndex::read`].
+    pub fn read_range(
+        &mut self,
+        file: &dyn ByteRanges,
+        index: &GroupFileIndex,
+        range: &KeyRange,
+    ) -> Result<u64, ReduceError> {
+        let spans_before = |key: &[u8]| index.0.partition_point(|span| *span.first_key < *key);
+        let first = spans_before(&range.start).saturating_sub(1);
+        let end = range.end.as_deref().map_or(index.0.len(), spans_before).max(first);
+        let base = index.start(first);
+        let bytes = bytes::Bytes::from(read(file, base, index.start(end))?);
+        let span = |number: usize| {
+            let (start, end) = (index.start(number).checked_sub(base)?, index.0[number].end.checked_sub(base)?);
+            bytes.get(start as usize..end as usize)
+        };
+        if !(first..end).all(|number| span(number).is_some_and(|own| xxh3_64(own) == index.0[number].checksum)) {
+            return Err(ReduceError::DAMAGED);
+        }
+        // Only the span before the first that begins at a key or later can have smaller keys.
+        let offset_of = |key: &[u8]| {
+            let from = index.start(spans_before(key).saturating_sub(1).clamp(first, end)) - base;
+            let mut rest = &bytes[from as usize..];
+            while entries_of(rest).next().is_some_and(|entry| entry.key < key) {
+                take_slice(&mut rest);
+                take_slice(&mut rest);
+            }
+            bytes.len() - rest.len()
+        };
+        let (from, to) = (offset_of(&range.start), range.end.as_deref().map_or(bytes.len(), offset_of));
+        if from < to {
+            self.runs.push(SortedRun::new(bytes.slice(from..to))?);
+        }
+        if self.is_compaction_due() {
+            self.compact()?;
+        }
+        Ok(self.memory_bytes())
+    }
+}
+
+/// Collects the summaries of a job's shards.
+#[derive(Debug)]
+pub struct KeySamples {
+    /// Without their samples.
+    files: Vec<GroupSummary>,
+    samples: BTreeSet<Vec<u8>>,
+    groups_max: u64,
+}
+
+impl KeySamples {
+    /// For a job that may have `groups_max` groups.
+    pub fn new(groups_max: u64) -> Self {
+        Self { files: Vec::new(), samples: BTreeSet::new(), groups_max }
+    }
+
+    /// Adds the output of a shard, which is empty if it had no groups.
+    ///
+    /// # Errors
+    /// It is not a summary, or the job is far over its limit of groups.
+    pub fn add(&mut self, output: &[u8]) -> Result<(), ReduceError> {
+        if !output.is_empty() {
+            let mut summary: GroupSummary = postcard::from_bytes(output).map_err(|_| ReduceError::DAMAGED)?;
+            self.samples.extend(std::mem::take(&mut summary.samples));
+            self.files.push(summary);
+        }
+        match self.samples.len() as u64 > self.groups_max / SAMPLING * 2 + SAMPLES_SLACK {
+            true => Err(ReduceError::TooManyGroups(self.groups_max)),
+            false => Ok(()),
+        }
+    }
+
+    /// Cuts the keys into ranges of about `groups` groups, or of a size that suits their number.
+    pub fn into_ranges(self, groups: Option<u64>) -> KeyRanges {
+        let estimate = self.samples.len() as u64 * SAMPLING;
+        let groups = groups.unwrap_or((estimate / RANGES).clamp(RANGE_GROUPS_MIN, RANGE_GROUPS_MAX));
+        let step = groups.div_ceil(SAMPLING).max(1) as usize;
+        let starts = std::iter::once(Vec::new()).chain(self.samples.into_iter().skip(step).step_by(step));
+        KeyRanges { files: self.files, starts: starts.collect() }
+    }
+}
+
+/// A partition of all keys into at least one range.
+#[derive(Debug)]
+pub struct KeyRanges {
+    files: Vec<GroupSummary>,
+    starts: Vec<Vec<u8>>,
+}
+
+impl KeyRanges {
+    /// The number of ranges.
+    pub fn count(&self) -> u64 {
+        self.starts.len() as u64
+    }
+
+    /// Returns a range by its number in key order.
+    pub fn get(&self, number: u64) -> Option<KeyRange> {
+        let number = usize::try_from(number).ok()?;
+        let (start, end) = (self.starts.get(number)?.clone(), self.starts.get(number + 1).cloned());
+        let overlaps =
+            |own: &&GroupSummary| own.last_key >= start && end.as_ref().is_none_or(|end| own.first_key < *end);
+        let files = self.files.iter().filter(overlaps).map(|own| own.file).collect();
+        Some(KeyRange { start, end, files })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{JobReducers, KeyColumn, NamedResult};
+    use quipu_spec::block::{Block, Column, RowState, Values};
+    use quipu_spec::job::{ColumnType, Reduction, RowFormat};
+    use std::ops::Range;
+
+    const ROWS: u64 = 10 * 4096;
+
+    #[derive(Debug)]
+    struct InMemory(Vec<u8>);
+
+    impl ByteRanges for InMemory {
+        fn bytes(&self) -> u64 {
+            self.0.len() as u64
+        }
+
+        fn read(&self, offset: u64, len: usize) -> std::io::Result<Vec<u8>> {
+            Ok(self.0[offset as usize..][..len].to_vec())
+        }
+    }
+
+    fn no_groups() -> GroupReducers {
+        GroupReducers::new(GroupPlan {
+            keys: vec![("k".into(), ColumnType::String)],
+            columns: vec![ColumnType::Int],
+            results: vec![NamedResult { name: "s".into(), column: 0, reduction: Reduction::Sum }],
+            format: RowFormat::Ndjson,
+            groups_max: ROWS,
+            inputs: Vec::new(),
+            exact: false,
+        })
+        .unwrap()
+    }
+
+    /// Half of the keys differ only beyond the length of a bound.
+    fn groups_of(rows: Range<u64>) -> GroupReducers {
+        let (mut groups, long) = (no_groups(), "5".repeat(BOUND_BYTES_MAX));
+        for first_row in rows.step_by(4096) {
+            let mut keys = Column::of_type(ColumnType::String);
+            let Column::String(texts) = &mut keys else { unreachable!() };
+            for key in (first_row..first_row + 4096).map(|row| row * 7919 % 20_011) {
+                texts.push(&format!("{}{key}", if key % 2 == 0 { "" } else { &long }));
+            }
+            let (states, column) =
+                (vec![RowState::Valid; 4096], Column::Int((first_row as i64..).take(4096).collect()));
+            let values = Values { first_row, column, states: states.clone(), ..Values::default() };
+            let block = Block { first_row, len: 4096, ..Block::default() };
+            groups.push(&block, &[KeyColumn { column: &keys, nulls: None }], &[&values], &states, None).unwrap();
+        }
+        groups
+    }
+
+    fn file_of(rows: Range<u64>) -> (InMemory, GroupSummary) {
+        let partial = JobReducers::Groups(Box::new(groups_of(rows.clone()))).to_bytes();
+        group_file(&partial, rows.start).unwrap().map(|(bytes, summary)| (InMemory(bytes), summary)).unwrap()
+    }
+
+    /// The rows of each range.
+    fn exchanged(shard_rows: u64) -> Vec<Vec<u8>> {
+        let files: Vec<_> =
+            (0..ROWS).step_by(shard_rows as usize).map(|first| file_of(first..ROWS.min(first + shard_rows))).collect();
+        let mut samples = KeySamples::new(ROWS);
+        files.iter().for_each(|(_, summary)| samples.add(&summary.to_bytes()).unwrap());
+        let ranges = samples.into_ranges(Some(1));
+        let rows = |range: KeyRange| {
+            let mut groups = no_groups();
+            for file in &range.files {
+                let (bytes, _) = &files[(file.first_row / shard_rows) as usize];
+                groups.read_range(bytes, &GroupFileIndex::read(bytes, file).unwrap(), &range).unwrap();
+            }
+            groups.finish(u64::MAX).unwrap()
+        };
+        (0..ranges.count()).map(|number| rows(ranges.get(number).unwrap())).collect()
+    }
+
+    #[test]
+    fn ranges_hold_all_groups_in_order_for_any_sharding() {
+        let ranges = exchanged(4096);
+        assert!(ranges.len() > 3, "{} ranges", ranges.len());
+        assert!(ranges.concat() == groups_of(0..ROWS).finish(u64::MAX).unwrap());
+        assert!(ranges == exchanged(3 * 4096));
+    }
+
+    #[test]
+    fn damaged_file_is_refused() {
+        let all = KeyRange { start: Vec::new(), end: None, files: Vec::new() };
+        for from_end in [3, 100_000] {
+            let (mut bytes, summary) = file_of(0..4096);
+            *bytes.0.iter_mut().nth_back(from_end).unwrap() ^= 1;
+            let index = GroupFileIndex::read(&bytes, &summary.file);
+            assert_eq!(index.and_then(|index| no_groups().read_range(&bytes, &index, &all)), Err(ReduceError::DAMAGED));
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Indexes byte ranges of a text file independently of each other, so that workers can do it in parallel.
+//!
+//! A line end at an arbitrary offset may be inside quotes. Both readings are followed until they agree on the end of a
+//! record, and the range is cut there. The cut depends only on the bytes around it, so neighbours choose the same one.
+//!
+//! If the readings do not meet, the line end is guessed to be outside quotes. A wrong guess cannot go unnoticed: the first
+//! range starts at the start of the file, and every range checks that it ends between two records.
+
+use super::scan::{BLOCK, Marks, ScanState, WINDOW, scan};
+use super::{RecordIndexer, TableError, TableFile};
+use quipu_spec::job::{TableFormat, TableSchema};
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+
+/// A [`RangeIndex`] has the offset of one in this many records.
+pub const STRIDE: u64 = 256;
+/// How far a cut may be from the offset that was asked for.
+const CUT_DISTANCE_MAX: u64 = 128 << 10;
+/// Bytes that are read at once: few enough to stay in the cache.
+const READ_BYTES: u64 = 256 << 10;
+/// The same when looking for one of the next [`STRIDE`] records.
+const SEEK_BYTES: u64 = 16 << 10;
+
+/// The records that begin in a byte range.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RangeIndex {
+    /// The range as it was cut.
+    pub bytes: Range<u64>,
+    /// The number of records; a header is none.
+    pub records: u64,
+    /// The distance from the start of the range to its first record, and from there to each [`STRIDE`]-th record.
+    pub steps: Vec<u64>,
+}
+
+/// Indexes the records between the cuts at or after both ends of `bytes`. Calls `goes_on` between reads.
+///
+/// Returns `None` if no cut is found, the cut at the end is inside a record, a record is over the limit, or `goes_on`
+/// returns false. Only a [`RecordIndexer`] over the whole file can then index it, or name the faulty line.
+///
+/// # Errors
+/// The file can't be read, or has changed.
+pub fn index_range(
+    file: &TableFile,
+    schema: &TableSchema,
+    bytes: Range<u64>,
+    goes_on: &dyn Fn() -> bool,
+) -> Result<Option<RangeIndex>, TableError> {
+    let Some((start, end)) = cut(file, schema, bytes.start)?.zip(cut(file, schema, bytes.end)?) else {
+        return Ok(None);
+    };
+    let mut indexer = RecordIndexer::new(schema)?.starting_at(start, STRIDE);
+    let mut buffer = vec![0; READ_BYTES as usize];
+    for offset in (start..end).step_by(buffer.len()) {
+        let chunk = &mut buffer[..READ_BYTES.min(end - offset) as usize];
+        file.read_into(offset, chunk)?;
+        if indexer.push(chunk).is_err() || !goes_on() {
+            return Ok(None);
+        }
+    }
+    let is_whole = end == file.version().bytes || indexer.is_between_records();
+    Ok(indexer.finish().ok().filter(|_| is_whole).map(|index| {
+        let before = std::iter::once(&start).chain(&index.blocks);
+        let steps = index.blocks.iter().zip(before).map(|(offset, before)| offset - before).collect();
+        RangeIndex { bytes: start..end, records: index.records, steps }
+    }))
+}
+
+/// Returns the offset just after a line end at or after `offset`, or an end of the file.
+fn cut(file: &TableFile, schema: &TableSchema, offset: u64) -> Result<Option<u64>, TableError> {
+    let file_bytes = file.version().bytes;
+    if offset == 0 || offset >= file_bytes {
+        return Ok(Some(offset.min(file_bytes)));
+    }
+    let bytes = file.read(offset, CUT_DISTANCE_MAX.min(file_bytes - offset) as usize)?;
+    let found = match schema.format {
+        TableFormat::Csv => memchr::memchr2(b'\n', b'\r', &bytes)
+            .map(|end| end + 1 + common_record_end(&bytes[end + 1..], schema.delimiter).unwrap_or(0)),
+        _ => memchr::memchr(b'\n', &bytes).map(|end| end + 1),
+    };
+    let is_last = offset + bytes.len() as u64 == file_bytes;
+    Ok(found.map(|found| offset + found as u64).or(is_last.then_some(file_bytes)))
+}
+
+/// Returns the length up to the first line end that is outside quotes, whether or not `bytes` begin inside quotes.
+fn common_record_end(bytes: &[u8], delimiter: u8) -> Option<usize> {
+    memchr::memchr(b'"', bytes)?;
+    let (mut outside, mut inside) = ((ScanState::Open, Marks::NONE), (ScanState::Quoted, Marks::NONE));
+    bytes.chunks(WINDOW).enumerate().find_map(|(number, window)| {
+        for (state, marks) in [&mut outside, &mut inside] {
+            *state = scan(window, delimiter, *state, marks);
+        }
+        (0..window.len().div_ceil(BLOCK)).find_map(|word| {
+            let both = outside.1.ends[word] & inside.1.ends[word];
+            (both != 0).then(|| number * WINDOW + word * BLOCK + both.trailing_zeros() as usize + 1)
+        })
+    })
+}
+
+/// Returns the offset of the record that follows `records` records after the one at `offset`.
+///
+/// # Errors
+/// The file can't be read, or has no such record and so is not the one that was indexed.
+pub fn record_after(file: &TableFile, schema: &TableSchema, offset: u64, records: u8) -> Result<u64, TableError> {
+    if records == 0 {
+        return Ok(offset);
+    }
+    let (mut indexer, file_bytes) = (RecordIndexer::new(schema)?.starting_at(offset, 1), file.version().bytes);
+    for offset in (offset..file_bytes).step_by(SEEK_BYTES as usize) {
+        indexer.push(&file.read(offset, SEEK_BYTES.min(file_bytes - offset) as usize)?)?;
+        if let Some(found) = indexer.offsets().get(usize::from(records)) {
+            return Ok(*found);
+        }
+    }
+    Err(TableError::Changed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::{ProptestConfig, prop_assert_eq, proptest};
+    use std::io::Write;
+
+    fn open(text: &str, format: TableFormat) -> (TableFile, TableSchema) {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(text.as_bytes()).unwrap();
+        let schema = TableSchema { format, delimiter: b',', columns: Vec::new(), arrow: None };
+        (TableFile::new("t".into(), file, None).unwrap(), schema)
+    }
+
+    fn in_one_pass(text: &str, format: TableFormat) -> Vec<u64> {
+        let mut indexer = RecordIndexer::with_format(format, b',').unwrap().starting_at(0, 1);
+        indexer.push(text.as_bytes()).unwrap();
+        indexer.finish().unwrap().blocks
+    }
+
+    /// The offset of every record, or `None` if a range gives up.
+    fn by_ranges(text: &str, format: TableFormat, range_bytes: u64) -> Option<Vec<u64>> {
+        let ((file, schema), mut offsets, mut end) = (open(text, format), Vec::new(), 0);
+        for start in (0..text.len() as u64).step_by(range_bytes as usize) {
+            let index = index_range(&file, &schema, start..start + range_bytes, &|| true).unwrap()?;
+            if index.bytes.start != end || index.bytes.end < end {
+                return None;
+            }
+            end = index.bytes.end;
+            for record in 0..index.records {
+                let known = index.bytes.start + index.steps[..=(record / STRIDE) as usize].iter().sum::<u64>();
+                offsets.push(record_after(&file, &schema, known, record as u8).unwrap());
+            }
+        }
+        Some(offsets)
+    }
+
+    #[test]
+    fn line_ends_in_quotes_cut_no_record() {
+        let row = |n| format!("{n},\"one\ntwo, \"\"{n}\"\"\r\nthree\",x\r\n");
+        let text = "\u{feff}id,note,more\r\n".to_owned() + &(0..300).map(row).collect::<String>();
+        for range_bytes in [101, 997, 9_000] {
+            assert_eq!(by_ranges(&text, TableFormat::Csv, range_bytes), Some(in_one_pass(&text, TableFormat::Csv)));
+        }
+    }
+
+    #[test]
+    fn json_lines_are_cut_at_line_feeds() {
+        let text = "{\"a\":\"x\"}\r\n\n {\"a\":2}\n".repeat(40);
+        assert_eq!(by_ranges(&text, TableFormat::Ndjson, 37), Some(in_one_pass(&text, TableFormat::Ndjson)));
+    }
+
+    #[test]
+    fn wrong_guess_is_noticed() {
+        let text = format!("a\n\"{}\"\n", "x\n".repeat(CUT_DISTANCE_MAX as usize));
+        let (file, schema) = open(&text, TableFormat::Csv);
+        assert_eq!(index_range(&file, &schema, 0..100, &|| true).unwrap(), None);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(100))]
+
+        #[test]
+        fn ranges_agree_with_one_pass_or_give_up(text in "h\n[\",\r\n ab]{0,150}", range_bytes in 5_u64..80) {
+            if let Some(offsets) = by_ranges(&text, TableFormat::Csv, range_bytes) {
+                prop_assert_eq!(offsets, in_one_pass(&text, TableFormat::Csv));
+            }
+        }
+    }
+}

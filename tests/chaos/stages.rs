@@ -1,0 +1,34 @@
+//! Faults while workers merge the groups of a job.
+
+use crate::support::command::{run, wait};
+use crate::support::masters::{Ensemble, Site};
+use crate::support::tables::dataset_digests;
+use crate::support::{START_PATIENCE, wait_for};
+
+const JOB: &str = "sweep --over i=0:600000 --set k=i*7919%200003 --by k --reduce sum(i*0.1) --direct --file-rows 1024";
+
+#[test]
+fn files_are_identical_after_losing_workers_in_each_stage_and_the_leader_between_them() {
+    let out = tempfile::tempdir().expect("a directory");
+    let [local, remote] = ["local/", "remote/"].map(|name| out.path().join(name).display().to_string());
+    let job = |to| JOB.split(' ').chain(["-O", "csv", "-o", to]).collect::<Vec<&str>>();
+    run(&job(&local)).ok();
+
+    let mut cluster = Ensemble::new(Site::Loopback);
+    cluster.settings.push(("QUIPU_CLUSTER__OUTPUT_PATHS", out.path().display().to_string().leak()));
+    cluster.start_all(4);
+    let mut client = cluster.command(&job(&remote)).spawn().expect("the client starts");
+    let explains = |cluster: &Ensemble, part: &str| {
+        let has_part = || String::from_utf8_lossy(&cluster.run(&["job", "explain", "1"]).stdout).contains(part);
+        wait_for(part, 2 * START_PATIENCE, || has_part().then_some(()));
+    };
+    explains(&cluster, "rows are done");
+    cluster.workers.remove(&0);
+    explains(&cluster, "merging the groups");
+    cluster.kill(cluster.leader());
+    explains(&cluster, "merging the groups");
+    cluster.workers.remove(&1);
+
+    assert!(wait(&mut client).success());
+    assert_eq!(dataset_digests(remote.as_ref()), dataset_digests(local.as_ref()));
+}

@@ -1,0 +1,145 @@
+//! Table jobs whose rows bypass the master: workers index shared files, merge groups and write the output.
+
+use crate::support::command::{names, run};
+use crate::support::disk::SmallDisk;
+use crate::support::tables::dataset_digests;
+use crate::support::{Cluster, Node};
+use std::fs;
+use std::path::Path;
+
+/// A master and two workers that may read below `root/in` and write below `root/out`. Namespace `b` may not write.
+fn cluster_in(root: &Path) -> Cluster {
+    let [input, output, config] = ["in", "out", "quipu.toml"].map(|name| root.join(name));
+    for directory in [&input, &output] {
+        fs::create_dir(directory).expect("a directory");
+    }
+    let paths = format!("shared_paths = [{input:?}]\noutput_paths = [{output:?}]");
+    let limits = "[limits.formula]\ngroups_max = 50000\n[scheduler]\nattempts_max = 2";
+    fs::write(&config, format!("[cluster]\n{paths}\n[namespaces.b]\noutput_paths = []\n{limits}")).expect("written");
+    let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
+        command.env("QUIPU_CONFIG", &config);
+        command
+    });
+    for name in ["one", "two"] {
+        let mut command = cluster.worker_command(&cluster.master.address("gossip"));
+        command.env("QUIPU_CONFIG", &config);
+        cluster.workers.push(Node::start(command, cluster.folder.path().join(name)));
+    }
+    cluster.wait_for_workers(2);
+    cluster
+}
+
+fn bytes_read(node: &Node) -> usize {
+    let counts = fs::read_to_string(format!("/proc/{}/io", node.pid())).expect("counts of I/O");
+    counts.split_whitespace().nth(1).and_then(|count| count.parse().ok()).expect("rchar")
+}
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+#[track_caller]
+fn refusal(cluster: &Cluster, line: &str, code: i32) -> String {
+    let output = cluster.run(&words(line));
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+#[test]
+fn workers_index_a_shared_file() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (cluster, path) = (cluster_in(root.path()), root.path().join("in/t.csv"));
+    let note = |id: usize| format!("\"{}\n{id},1.5,\"\"x\"\"\"", "a".repeat(id % 500));
+    let rows: String = (0..20_000).map(|id| format!("{id},{}.1,{}\r\n", id % 977, note(id))).collect();
+    fs::write(&path, format!("id,price,note\r\n{rows}")).expect("written");
+    for job in ["--reduce sum(price),max(id),count(*)", "--select id --where id%4096<2"] {
+        let (line, before) = (format!("map {} --shared {job}", path.display()), bytes_read(&cluster.master));
+        assert_eq!(cluster.output(&words(&line)), run(&words(&line)).ok());
+        assert!(bytes_read(&cluster.master) - before < rows.len() / 8, "the master has read the table");
+    }
+}
+
+#[test]
+fn master_indexes_a_file_that_ranges_cannot_cut() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (cluster, path) = (cluster_in(root.path()), root.path().join("in/t.csv"));
+    // The long cell holds lines that look like records, and spans the end of the first range.
+    let rows = |ids: std::ops::Range<u32>| ids.map(|id| format!("{id},{}\n", "a".repeat(250))).collect::<String>();
+    let text = format!("id,note\n{}1,\"{}\"\n{}", rows(0..15_000), rows(0..3_000), rows(15_000..16_000));
+    fs::write(&path, text).expect("written");
+    let counted = cluster.output(&words(&format!("map {} --shared --reduce n=count(id)", path.display())));
+    assert!(counted.contains("\"n\":16001"), "{counted}");
+}
+
+#[test]
+fn workers_write_rows_and_groups_as_the_client_would() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (cluster, out) = (cluster_in(root.path()), root.path().join("out"));
+    let table = root.path().join("t.csv");
+    fs::write(&table, "k\n1\n").expect("written");
+    let rows = "sweep --over i=0:30000 --set x=i*0.1 --set k=i*7919%9973 --set p=k%3";
+    let groups = format!("{rows} --by p,k --reduce s=sum(x),n=count(*),twice=2*n");
+    for (number, (job, options)) in [
+        (rows, "-O parquet"),
+        (&groups, "-O parquet"),
+        (&groups, "-O csv --partition-by p"),
+        (&format!("map {} --where k<0 --by k --reduce sum(k)", table.display()), "-O parquet"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let [plain, embedded, remote] = ["plain", "embedded", "remote"].map(|name| out.join(format!("{name}{number}")));
+        let line = |to: &Path| format!("{job} {options} -o {}/", to.display());
+        run(&words(&line(&plain))).ok();
+        run(&words(&format!("{} --direct --file-rows 2000", line(&embedded)))).ok();
+        cluster.output(&words(&format!("{} --direct --file-rows 2000", line(&remote))));
+        let read = |from: &Path| run(&words(&format!("map 1 {} --as one", from.display()))).ok();
+        assert!(read(&remote) == read(&plain), "{job} {options}");
+        assert_eq!(dataset_digests(&remote), dataset_digests(&embedded), "{job} {options}");
+        assert_eq!(names(&remote.join("_quipu")), ["lock", "manifest.json"]);
+    }
+    assert!(dataset_digests(&out.join("remote1")).len() > 2, "the keys were cut into ranges");
+}
+
+#[test]
+fn shards_of_several_files_write_those_of_an_embedded_run() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (cluster, table) = (cluster_in(root.path()), root.path().join("in/t.parquet"));
+    run(&words(&format!("sweep i%7 --over i=0:400000 --as k -o {}", table.display()))).ok();
+    let [embedded, remote] = ["out/embedded", "out/remote"].map(|name| root.path().join(name));
+    let job = format!("map {} --where k==0 --select i --shared --direct --file-rows 4096 -O csv", table.display());
+    run(&words(&format!("{job} -o {}/", embedded.display()))).ok();
+    cluster.output(&words(&format!("{job} -o {}/", remote.display())));
+    let files = dataset_digests(&remote);
+    assert_eq!(files, dataset_digests(&embedded));
+    assert!(cluster.jobs()[0]["shards"]["done"].as_u64() < Some(files.len() as u64), "no shard had several files");
+}
+
+#[test]
+fn refused_and_failed_jobs_leave_no_files() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (cluster, out) = (cluster_in(root.path()), root.path().join("out"));
+    std::os::unix::fs::symlink("../in", out.join("link")).expect("a link");
+    let job = |to: &str| format!("sweep i --over i=0:60000 -O csv --direct -o {}/{to}/", out.display());
+    for (to, more, code, message) in [
+        ("../in", "-q", 77, "cluster.output_paths"),
+        ("a", "--namespace b", 77, "cluster.output_paths"),
+        ("link/a", "-q", 77, "symbolic link"),
+        ("a", "--by i --reduce sum --sort i", 2, "leave out --direct"),
+        ("a", "--by i --reduce median --exact", 2, "leave out --direct"),
+        ("a", "--by i --reduce sum", 65, "limits.formula.groups_max"),
+        ("a", "--by i --reduce sum(1/(i-40000))", 1, "division"),
+        ("a", "--by i%40000 --reduce s=1/(count(*)-count(*)) --file-rows 1000", 1, "s of the group 0:"),
+    ] {
+        let said = refusal(&cluster, &format!("{} {more}", job(to)), code);
+        assert!(said.contains(message), "{said}");
+    }
+    assert!(names(&root.path().join("in")).is_empty());
+    assert!(!out.join("a/_quipu/manifest.json").exists());
+    if let Some(disk) = SmallDisk::mount(&out, "64k") {
+        assert!(
+            refusal(&cluster, &format!("{} --by i%40000 --reduce sum", job("disk/a")), 70).contains("No space left")
+        );
+        assert!(!disk.path.join("a/_quipu/manifest.json").exists());
+    }
+}
