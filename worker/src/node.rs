@@ -115,6 +115,7 @@ impl WorkerNode {
                 let seeds = gossip.seeds.clone();
                 let gossip = Gossip::start(*gossip).await?;
                 let masters = masters_of(&gossip);
+                tokio::spawn(report_link(gossip.clone(), linked.subscribe()));
                 (Some(gossip.clone()), masters, SearchPlace::Gossip { gossip, seeds })
             }
             MasterSearch::Dial(masters) => {
@@ -216,6 +217,14 @@ async fn expelled(certificate: &mut Option<JoinHandle<JoinRefusal>>) -> JoinRefu
             Err(_) => std::future::pending().await,
         },
         None => std::future::pending().await,
+    }
+}
+
+/// Tells gossip whether the worker is linked, until the worker ends.
+async fn report_link(gossip: GossipHandle, mut linked: watch::Receiver<bool>) {
+    while linked.changed().await.is_ok() {
+        let is_linked = *linked.borrow_and_update();
+        gossip.set_linked(is_linked).await;
     }
 }
 

@@ -7,23 +7,23 @@
 
 use super::Now;
 use super::identity::{Member, Peer};
+use super::observer::{MasterList, Observer, Reservations};
 use super::seal::{SealError, SealStats, Sealer};
 use foca::{
     AccumulatingRuntime, Codec, Foca, Incarnation, NoCustomBroadcast, OwnedNotification, PeriodicParams, PostcardCodec,
     State, Timer,
 };
-use quipu_spec::ids::{Generation, NodeId};
+use quipu_spec::ids::{Generation, NodeId, Role};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 use uuid::Uuid;
 
-/// Largest message of the protocol: about a hundred members in one answer to a joining node. With one datagram's worth,
-/// three hundred nodes took 50 s to learn of each other instead of under one.
+/// Largest message of the protocol: about a hundred members, so that one answer tells a joining node of the whole group.
 const PACKET_BYTES_MAX: usize = 8 * 1024;
 /// How often every seed is asked while this node knows no others, or learns of many new ones.
 const SEED_PERIOD_JOINING: Duration = Duration::from_secs(1);
@@ -140,6 +140,8 @@ enum Envelope<'a> {
         me: Peer,
         newer: Option<Generation>,
     },
+    /// An observer's answer to a knock: the gossip addresses of the masters that it knows.
+    Referral(Vec<SocketAddr>),
 }
 
 /// Nodes with the same secret and another cluster id can't read each other's gossip. With keys that all of them have they
@@ -194,6 +196,13 @@ pub struct Driver {
     /// When each was reported.
     strangers: BTreeMap<SocketAddr, Duration>,
     cluster_size: u32,
+    reservations: Reservations,
+    /// Set for a worker that found the group full.
+    observer: Option<Observer>,
+    has_joined: bool,
+    is_linked: bool,
+    /// Addresses that are asked once, together with the seeds.
+    referrals: Vec<SocketAddr>,
     left: bool,
     outbox: VecDeque<(SocketAddr, Vec<u8>)>,
     events: VecDeque<MemberEvent>,
@@ -226,6 +235,11 @@ impl Driver {
             relatives: None,
             strangers: BTreeMap::new(),
             cluster_size: 1,
+            reservations: Reservations::default(),
+            observer: None,
+            has_joined: false,
+            is_linked: false,
+            referrals: Vec::new(),
             left: false,
             outbox: VecDeque::new(),
             events: VecDeque::new(),
@@ -271,6 +285,15 @@ impl Driver {
         self.seeds = seeds;
         self.seeds_due = now.mono;
         self.handle_timeout(now);
+    }
+
+    /// Sets whether this worker is linked to a leader.
+    pub fn set_linked(&mut self, now: Now, is_linked: bool) {
+        let has_lost_link = std::mem::replace(&mut self.is_linked, is_linked) && !is_linked;
+        if let Some(observer) = self.observer.as_mut().filter(|_| has_lost_link) {
+            observer.start_search(now.mono);
+            self.seeds_due = now.mono;
+        }
     }
 
     /// Handles a datagram from the network, which may contain anything.
@@ -356,41 +379,72 @@ impl Driver {
     }
 
     fn handle_message(&mut self, now: Now, from: SocketAddr, message: &[u8]) {
-        match postcard::from_bytes(message) {
-            Ok(Envelope::Protocol(bytes)) => {
+        let Ok((envelope, rest)) = postcard::take_from_bytes(message) else {
+            self.stats.refused_messages += 1;
+            return;
+        };
+        match envelope {
+            // They are meant for a member that had this address before.
+            Envelope::Protocol(_) | Envelope::Suspicion { .. } if self.observer.is_some() => {}
+            Envelope::Protocol(bytes) => {
                 let result = self.protocol.handle_data(bytes, &mut self.runtime);
                 self.settle(now, result);
             }
-            Ok(Envelope::Knock(peer)) => self.answer(now, from, &peer),
-            Ok(Envelope::Suspicion { of, incarnation, by }) => {
+            Envelope::Knock(peer) => self.answer(now, from, &peer),
+            Envelope::Suspicion { of, incarnation, by } => {
                 if of == *self.protocol.identity() && by.member.gossip != of.member.gossip {
                     self.refute(now, incarnation, by);
                 }
             }
-            Ok(Envelope::Answer { me: peer, newer }) => {
+            Envelope::Answer { me: peer, newer } => {
                 if let Some(newer) = newer {
                     self.raise_generation(now, newer);
                 }
-                let known = self.protocol.iter_members().any(|member| *member.id() == peer);
-                if (self.joining || !known) && peer.member.gossip != self.me().gossip {
-                    let result = self.protocol.announce(peer, &mut self.runtime);
-                    self.settle(now, result);
-                }
+                self.handle_answer(now, peer, postcard::from_bytes(rest).ok());
             }
-            Err(_) => self.stats.refused_messages += 1,
+            Envelope::Referral(masters) => self.referrals = masters,
         }
     }
 
-    /// Asks all seeds for their identity.
+    /// Joins the group through `peer`, or observes it if it is full.
+    fn handle_answer(&mut self, now: Now, peer: Peer, list: Option<MasterList>) {
+        let is_newcomer = !self.has_joined && self.protocol.num_members() == 0;
+        if is_newcomer && list.as_ref().is_some_and(|list| list.is_group_full) {
+            self.observer.get_or_insert_default();
+        }
+        if let Some(observer) = &mut self.observer {
+            let sender = Some(peer).filter(|peer| peer.member.identity.role == Role::Master);
+            observer.record(now.mono, list.map_or_else(|| Vec::from_iter(sender), |list| list.masters));
+            return self.compare(now);
+        }
+        let known = self.protocol.iter_members().any(|member| *member.id() == peer);
+        if (self.joining || !known) && peer.member.gossip != self.me().gossip {
+            self.has_joined = true;
+            let result = self.protocol.announce(peer, &mut self.runtime);
+            self.settle(now, result);
+        }
+    }
+
+    /// Asks all seeds for their identity. An observer also asks the masters, and only while it has no leader.
     fn knock(&mut self, now: Now) {
+        let mut contacts: BTreeSet<SocketAddr> = self.referrals.drain(..).chain(self.seeds.iter().copied()).collect();
+        if let Some(observer) = &mut self.observer {
+            if self.is_linked && observer.knows_leader() {
+                self.seeds_due = now.mono + SEED_PERIOD_JOINED;
+                return;
+            }
+            contacts.extend(observer.masters().map(|master| master.member.gossip));
+            observer.expire(now.mono);
+            self.compare(now);
+        }
         let known = self.protocol.num_members();
         self.joining = known == 0 || known > self.known_before + self.known_before / GROWTH_PART;
         self.known_before = known;
         self.seeds_due = now.mono + if self.joining { SEED_PERIOD_JOINING } else { SEED_PERIOD_JOINED };
         let me = self.protocol.identity().clone();
-        for seed in self.seeds.clone() {
+        for seed in contacts {
             if seed != me.member.gossip {
-                if known == 0 {
+                if self.reported.is_empty() {
                     // First, so that the receiver knows more of this node when it can't read the next one.
                     self.tell_relative(now, seed, true);
                 }
@@ -432,6 +486,14 @@ impl Driver {
     }
 
     fn answer(&mut self, now: Now, to: SocketAddr, peer: &Peer) {
+        let is_master = |peer: &Peer| peer.member.identity.role == Role::Master;
+        if let Some(observer) = &self.observer {
+            let masters = observer.masters().map(|master| master.member.gossip).collect();
+            if is_master(peer) && !self.referrals.contains(&to) {
+                self.referrals.push(to);
+            }
+            return self.send(now, to, &Envelope::Referral(masters));
+        }
         // If the clock was set back, a restarted node has a lower generation than before.
         let newer = self
             .protocol
@@ -440,8 +502,15 @@ impl Driver {
             .find(|known| known.gossip == peer.member.gossip && known.identity.boot_id != peer.member.identity.boot_id)
             .map(|known| known.identity.generation)
             .filter(|generation| *generation >= peer.member.identity.generation);
-        let me = self.protocol.identity().clone();
-        self.send(now, to, &Envelope::Answer { me, newer });
+        let answer = Envelope::Answer { me: self.protocol.identity().clone(), newer };
+        if is_master(peer) {
+            return self.send(now, to, &answer);
+        }
+        let group = || self.protocol.iter_members().map(foca::Member::id).chain([self.protocol.identity()]);
+        let masters = group().filter(|peer| is_master(peer) && !peer.leaving).cloned().collect();
+        let addresses = group().map(|peer| peer.member.gossip).collect();
+        let is_group_full = !self.reservations.admit(now.mono, peer.member.gossip, addresses);
+        self.send(now, to, &(answer, MasterList { is_group_full, masters }));
     }
 
     fn raise_generation(&mut self, now: Now, newer: Generation) {
@@ -534,8 +603,8 @@ impl Driver {
         self.timers.insert((due, self.timers_made), task);
     }
 
-    fn send(&mut self, now: Now, to: SocketAddr, envelope: &Envelope<'_>) {
-        if let Ok(message) = postcard::to_stdvec(envelope) {
+    fn send(&mut self, now: Now, to: SocketAddr, message: &impl Serialize) {
+        if let Ok(message) = postcard::to_stdvec(message) {
             self.outbox.extend(self.sealer.seal(now, &message).into_iter().map(|datagram| (to, datagram)));
         }
     }
@@ -558,7 +627,8 @@ impl Driver {
         }
         let mut current: BTreeMap<&NodeId, &Peer> = BTreeMap::new();
         let mine = self.me().id();
-        for peer in self.protocol.iter_members().map(foca::Member::id) {
+        let observed = self.observer.iter().flat_map(Observer::masters);
+        for peer in self.protocol.iter_members().map(foca::Member::id).chain(observed) {
             let id = peer.member.id();
             if !peer.leaving && id != mine && current.get(id).is_none_or(|other| other.age() < peer.age()) {
                 current.insert(id, peer);
@@ -648,7 +718,7 @@ impl Driver {
             }
             Ok(Envelope::Answer { me, .. } | Envelope::Suspicion { by: me, .. }) => Some(me),
             Ok(Envelope::Protocol(bytes)) => PostcardCodec.decode_header(bytes).ok().map(|header| header.src),
-            Err(_) => None,
+            Ok(Envelope::Referral(_)) | Err(_) => None,
         };
         let node = sender.map(|peer: Peer| peer.member.identity.node_id);
         self.events.push_back(MemberEvent::ClockSkew { node, from, skew_ms });

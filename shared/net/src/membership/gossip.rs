@@ -220,6 +220,7 @@ enum Order {
         store: Option<Uuid>,
         leads: Option<u64>,
     },
+    Linked(bool),
 }
 
 impl GossipHandle {
@@ -240,6 +241,12 @@ impl GossipHandle {
     pub async fn announce(&self, store: Option<Uuid>, leads: Option<u64>) {
         // An error means that the task has ended.
         let _ = self.commands.send(Order::Announce { store, leads }).await;
+    }
+
+    /// Sets whether this worker is linked to a leader. Outside the gossip group, it looks for masters only while it is not.
+    pub async fn set_linked(&self, is_linked: bool) {
+        // An error means that the task has ended.
+        let _ = self.commands.send(Order::Linked(is_linked)).await;
     }
 
     /// Calls `tell` for all members and for every change, until gossip ends. `None` means that all members follow
@@ -299,10 +306,8 @@ struct GossipState {
 }
 
 impl GossipState {
-    /// Returns whether a live master leads. One that does not replicate its store always does.
     fn knows_leader(&self) -> bool {
-        let mut all = self.members.values().chain([&self.me]).map(|member| &member.identity);
-        all.any(|node| node.role == quipu_spec::ids::Role::Master && (node.leads.is_some() || node.log.is_none()))
+        self.members.values().chain([&self.me]).any(|member| member.identity.is_leader())
     }
 
     fn record(&mut self, event: MemberEvent) {
@@ -362,6 +367,7 @@ impl GossipTask {
                 biased;
                 order = self.orders.recv() => match order {
                     Some(Order::Announce { store, leads }) => self.driver.announce(self.clock.now(), store, leads),
+                    Some(Order::Linked(is_linked)) => self.driver.set_linked(self.clock.now(), is_linked),
                     Some(Order::Leave) => {
                         self.driver.leave(self.clock.now());
                         self.flush().await;

@@ -38,6 +38,13 @@ pub struct Identity {
     pub leads: Option<u64>,
 }
 
+impl Identity {
+    /// Whether this is a master that claims to lead. One that does not replicate its store always does.
+    pub(super) fn is_leader(&self) -> bool {
+        self.role == Role::Master && (self.leads.is_some() || self.log.is_none())
+    }
+}
+
 /// Who a master is for the others of its log, and where it talks with them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogAddress {

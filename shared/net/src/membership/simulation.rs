@@ -3,6 +3,7 @@
 use super::Now;
 use super::driver::{DownReason, Driver, MemberEvent, Timing};
 use super::identity::{Identity, Member};
+use super::observer::GROUP_SIZE;
 use super::seal::Sealer;
 use quipu_spec::ids::{Generation, NodeId, Role};
 use rand::rngs::StdRng;
@@ -30,6 +31,8 @@ struct Network {
     now: Duration,
     rng: StdRng,
     loss: f64,
+    /// The nodes that start as masters.
+    masters: Vec<usize>,
     /// Nodes on different sides don't hear each other.
     sides: Vec<u8>,
     nodes: Vec<Node>,
@@ -65,7 +68,12 @@ fn member(n: usize, generation: u64) -> Member {
 impl Network {
     /// `count` nodes; all are given the first `seeds` of them.
     fn new(seed: u64, count: usize, seeds: usize) -> Self {
+        Self::with_masters(seed, count, seeds, Vec::new())
+    }
+
+    fn with_masters(seed: u64, count: usize, seeds: usize, masters: Vec<usize>) -> Self {
         let mut network = Self {
+            masters,
             now: Duration::ZERO,
             rng: StdRng::seed_from_u64(seed),
             loss: 0.0,
@@ -95,7 +103,11 @@ impl Network {
     fn boot(&mut self, n: usize, generation: u64, seeds: usize, clock_off_ms: i64) -> Driver {
         let sealer = Sealer::new(&[[7; 32]], self.rng.random());
         let now = Now { mono: self.now, unix_ms: self.unix_ms(clock_off_ms) };
-        let mut driver = Driver::new(now, member(n, generation), TIMING, sealer, self.rng.random());
+        let mut me = member(n, generation);
+        if self.masters.contains(&n) {
+            me.identity.role = Role::Master;
+        }
+        let mut driver = Driver::new(now, me, TIMING, sealer, self.rng.random());
         driver.set_seeds(now, (0..seeds).map(address).collect());
         driver
     }
@@ -211,6 +223,23 @@ impl Network {
         })
     }
 
+    fn masters_seen(&self, n: usize) -> Vec<SocketAddr> {
+        let masters = self.nodes[n].driver.members().filter(|member| member.identity.role == Role::Master);
+        masters.map(|member| member.gossip).collect()
+    }
+
+    fn set_linked(&mut self, is_linked: bool) {
+        for n in 0..self.nodes.len() {
+            let now = self.now(n);
+            self.nodes[n].driver.set_linked(now, is_linked);
+        }
+    }
+
+    /// A worker that is outside the group.
+    fn observer(&self) -> usize {
+        (1..self.nodes.len()).find(|n| self.nodes[*n].driver.member_counts().alive == 0).unwrap()
+    }
+
     fn events(&self, n: usize, since: Duration) -> impl Iterator<Item = &MemberEvent> {
         self.nodes[n].events.iter().filter(move |(at, _)| *at >= since).map(|(_, event)| event)
     }
@@ -255,6 +284,58 @@ fn sixty_nodes_join_within_seconds() {
     let took = network.run_until(seconds(20), "join", Network::agrees);
     assert!(took < seconds(5), "{took:?}");
     assert_eq!(network.downs(Duration::ZERO), []);
+}
+
+/// One master, and workers that have found it and are linked.
+fn large_cluster(count: usize) -> Network {
+    let mut network = Network::with_masters(1, count, 1, vec![0]);
+    network.run_for(seconds(3));
+    assert!((1..count).all(|n| network.masters_seen(n) == [address(0)]));
+    network.set_linked(true);
+    network
+}
+
+#[test]
+fn traffic_of_an_idle_cluster_does_not_grow_with_its_size() {
+    let datagrams = [GROUP_SIZE, 400].map(|count| {
+        let mut network = large_cluster(count);
+        network.run_for(seconds(4));
+        let before = network.sent;
+        network.run_for(seconds(10));
+        assert_eq!(network.nodes[0].driver.members().count(), GROUP_SIZE - 1);
+        assert_eq!(network.downs(Duration::ZERO), []);
+        network.sent - before
+    });
+    assert!(datagrams[1] < datagrams[0] + datagrams[0] / 5, "{datagrams:?}");
+}
+
+#[test]
+fn observer_finds_a_master_at_a_new_address_and_forgets_the_old_one() {
+    let mut network = large_cluster(GROUP_SIZE + 3);
+    let observer = network.observer();
+    let moved = (observer + 1..GROUP_SIZE + 3).chain(1..observer).next().unwrap();
+    // Only the observer and the new master remain, and only the master knows the other's address.
+    network.nodes.iter_mut().enumerate().for_each(|(n, node)| node.alive = n == observer);
+    network.masters = vec![moved];
+    network.restart(moved, 2, 0);
+    let now = network.now(moved);
+    network.nodes[moved].driver.set_seeds(now, vec![address(observer)]);
+    network.set_linked(false);
+    network.run_until(seconds(5), "the new master", |network| network.masters_seen(observer) == [address(moved)]);
+}
+
+#[test]
+fn observer_serves_as_a_seed() {
+    let mut network = large_cluster(GROUP_SIZE + 3);
+    let observer = network.observer();
+    let newcomer = if observer == 1 { 2 } else { 1 };
+    network.restart(newcomer, 2, 0);
+    let now = network.now(newcomer);
+    network.nodes[newcomer].driver.set_seeds(now, vec![address(observer)]);
+    // The group is silent, so the newcomer learns of the master through the observer.
+    network.nodes.iter_mut().enumerate().for_each(|(n, node)| node.alive = [0, observer, newcomer].contains(&n));
+    network.drain(newcomer);
+    network.run_until(seconds(3), "the master", |network| network.masters_seen(newcomer) == [address(0)]);
 }
 
 #[test]

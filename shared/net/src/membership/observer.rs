@@ -1,0 +1,74 @@
+//! Bounds the gossip group, so that a node's traffic does not grow with the cluster.
+//!
+//! In SWIM every member learns of every other, so a start of n nodes spreads n² updates. Workers only need the masters.
+//! Once the group has [`GROUP_SIZE`] members, a further worker becomes an observer: it does not join, and asks for the
+//! list of masters only while it has no leader. The leader knows it by its link.
+
+use super::identity::Peer;
+use quipu_spec::ids::NodeId;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// Each seed admits workers until it knows this many members. Masters always join.
+pub const GROUP_SIZE: usize = 64;
+/// How long a place in the group is reserved for an admitted worker.
+const RESERVATION: Duration = Duration::from_secs(10);
+/// A searching observer forgets a master that no answer has listed for this long.
+const MASTER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What a member tells a worker. It follows the answer to a knock, where releases without observers ignore it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct MasterList {
+    pub(super) is_group_full: bool,
+    pub(super) masters: Vec<Peer>,
+}
+
+/// The workers that a member has admitted recently, and when.
+#[derive(Default)]
+pub(super) struct Reservations(BTreeMap<SocketAddr, Duration>);
+
+impl Reservations {
+    /// Returns whether the worker at `address` may join a group of `members`, and reserves its place if so.
+    pub(super) fn admit(&mut self, now: Duration, address: SocketAddr, mut members: BTreeSet<SocketAddr>) -> bool {
+        self.0.retain(|_, admitted| now.saturating_sub(*admitted) < RESERVATION);
+        members.extend(self.0.keys());
+        let is_admitted = members.len() < GROUP_SIZE || members.contains(&address);
+        if is_admitted {
+            self.0.insert(address, now);
+        }
+        is_admitted
+    }
+}
+
+/// The masters that an observer knows, and when each was last listed.
+#[derive(Default)]
+pub(super) struct Observer(BTreeMap<NodeId, (Peer, Duration)>);
+
+impl Observer {
+    pub(super) fn masters(&self) -> impl Iterator<Item = &Peer> {
+        self.0.values().map(|(peer, _)| peer)
+    }
+
+    pub(super) fn knows_leader(&self) -> bool {
+        self.masters().any(|peer| peer.member.identity.is_leader())
+    }
+
+    pub(super) fn record(&mut self, now: Duration, masters: Vec<Peer>) {
+        for peer in masters {
+            if self.0.get(peer.member.id()).is_none_or(|(known, _)| known.age() <= peer.age()) {
+                self.0.insert(peer.member.id().clone(), (peer, now));
+            }
+        }
+    }
+
+    /// Restarts the timeouts, since no list was requested before `now`.
+    pub(super) fn start_search(&mut self, now: Duration) {
+        self.0.values_mut().for_each(|(_, listed)| *listed = now);
+    }
+
+    pub(super) fn expire(&mut self, now: Duration) {
+        self.0.retain(|_, (_, listed)| now.saturating_sub(*listed) < MASTER_TIMEOUT);
+    }
+}
