@@ -1,4 +1,4 @@
-//! The cost of a step, in entries visited, must not grow with unrelated jobs.
+//! The cost of a step, in entries visited, must not grow with unrelated jobs or workers.
 
 use super::{Fixture, leases, plan};
 use crate::table::visits;
@@ -11,8 +11,12 @@ const WORKERS: u64 = 100;
 /// Runs so many jobs of so many shards at a time to their ends, in so many groups; gives the entries of the most expensive
 /// completion, and of all on average.
 fn completion_costs(jobs: u64, shards: u64, groups: u64) -> (u64, u64) {
+    completion_costs_with(WORKERS, jobs, shards, groups)
+}
+
+fn completion_costs_with(workers: u64, jobs: u64, shards: u64, groups: u64) -> (u64, u64) {
     let mut fixture = Fixture::new();
-    for worker in 1..=WORKERS {
+    for worker in 1..=workers {
         fixture.join(worker, 1, 2);
     }
     let mut sent = VecDeque::new();
@@ -44,6 +48,12 @@ fn step_costs_the_same_with_ten_jobs_and_with_a_thousand() {
             "{few:?} and then {many:?} in {groups} groups"
         );
     }
+}
+
+#[test]
+fn step_costs_the_same_with_a_hundred_workers_and_with_ten_thousand() {
+    let [few, many] = [100, 10_000].map(|workers| completion_costs_with(workers, 1, 5 * workers, 1).1);
+    assert!(many <= few + few / 4, "{few} and then {many}");
 }
 
 /// A group that has had its rate leaves the order by itself, not job by job.
