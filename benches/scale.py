@@ -4,8 +4,11 @@
     scripts/bench scale cpu [--masters 3]    CPU time of the masters beside that of the workers and of an embedded run
     scripts/bench scale speedup              2 and 16 workers with a tenth of a core each; needs root and cgroups
     scripts/bench scale groups               100 million groups: time and peak memory
+    scripts/bench scale sort                 a sort of 100 million rows: time and peak memory
+    scripts/bench scale fleet [--masters 3]  1,000 worker processes: joining, idling and a leader change; needs 12 GB
 
-All nodes run on this machine, over loopback. Tables are read with --shared, and written with --direct.
+All nodes run on this machine, over loopback. Tables are read with --shared and written with --direct, or with --upload
+pass through the master.
 """
 
 import argparse
@@ -13,6 +16,7 @@ import json
 import os
 import resource
 import shutil
+import signal
 import socket
 import statistics
 import subprocess
@@ -28,12 +32,14 @@ ROOT = Path(__file__).resolve().parents[1]
 START_TIMEOUT_S = 120
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-parser.add_argument("suite", choices=["cpu", "speedup", "groups"])
+parser.add_argument("suite", choices=["cpu", "speedup", "groups", "sort", "fleet"])
 parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
 parser.add_argument("--data", type=Path, default=ROOT / "target/bench-data", help="keeps the generated tables")
 parser.add_argument("--scale", type=int, default=1, help="the scale factor of TPC-H")
 parser.add_argument("--masters", type=int, choices=[1, 3], default=1)
 parser.add_argument("--turns", type=int, default=5)
+parser.add_argument("--upload", action="store_true")
+parser.add_argument("--workers", type=int, default=1000, help="of the fleet")
 args = parser.parse_args()
 DATA = args.data.resolve()
 OUT = DATA / "scale-out"
@@ -98,11 +104,7 @@ def cluster(workers: int, is_limited: bool = False) -> Iterator[Cluster]:
             masters.append(start("master", *addresses, *peers, f"--data-dir={folder}/{number}"))
         pids = [start("worker", "--slots=1", "--gossip=127.0.0.1:0") for _ in range(workers)]
         options = [*shared, "--cluster", ",".join(f"http://{address}" for address in http)]
-        deadline = time.monotonic() + START_TIMEOUT_S
-        while linked_workers(options) < workers:
-            if time.monotonic() > deadline:
-                sys.exit("the workers did not join")
-            time.sleep(0.5)
+        wait_for_workers(options, workers)
         for pid in pids if is_limited else []:
             limit_to_a_tenth(pid, groups)
         yield Cluster(masters, pids, options)
@@ -112,6 +114,14 @@ def linked_workers(options: list[str]) -> int:
     listed = subprocess.run([args.quipu, "node", "list", "-O", "ndjson", *options], capture_output=True, check=False)
     nodes = map(json.loads, listed.stdout.splitlines())
     return sum(node["role"] == "worker" and node["state"] == "up" for node in nodes)
+
+
+def wait_for_workers(options: list[str], workers: int) -> None:
+    deadline = time.monotonic() + START_TIMEOUT_S
+    while (linked := linked_workers(options)) < workers:
+        if time.monotonic() > deadline:
+            sys.exit(f"only {linked} of {workers} workers joined")
+        time.sleep(0.5)
 
 
 def table_jobs() -> dict[str, list[str]]:
@@ -135,8 +145,9 @@ def run(job: list[str], on: Cluster | None, clocks: list[Callable[[], float]]) -
     # A changed file is indexed again.
     for table in DATA.glob("tpch-*/lineitem.csv"):
         table.touch()
-    options = ["--slots=2"] if on is None else [*on.options, *["--shared"] * (job[0] == "map")]
-    options += ["--direct"] * (on is not None and "-o" in job)
+    options = ["--slots=2"] if on is None else on.options
+    if on is not None and not args.upload:
+        options = [*options, *["--shared"] * (job[0] == "map"), *["--direct"] * (f"{OUT}/job/" in job)]
     clocks = [time.perf_counter, *clocks]
     before = [clock() for clock in clocks]
     quipu(*job, "-q", *options)
@@ -192,7 +203,46 @@ def groups() -> None:
         print(f"{written:,} groups in {seconds:.0f} s; peak memory: master {master} MB, worker {worker} MB")
 
 
+def sort() -> None:
+    count, output = 100_000_000, OUT / "sorted.csv"
+    job = ["sweep", f"--over=i=0:{count}", f"--set=k=i * 61803399 % {count}", "--sort=k", "-o", str(output)]
+    with cluster(2) as own:
+        [seconds] = run(job, own, [])
+        client = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss * 1024 // 10**6
+        master, worker = (max(map(peak_mb, pids)) for pids in [own.masters, own.workers])
+    # The keys are a permutation of the row numbers.
+    compare = 'tail -n +2 "$0" | cut -d, -f2 | cmp - <(seq 0 "$1")'
+    subprocess.run(["bash", "-c", compare, output, str(count - 1)], check=True)
+    print(f"{count:,} rows sorted in {seconds:.0f} s; peak MB: client {client}, master {master}, worker {worker}")
+
+
+def udp_datagrams() -> int:
+    names, values = (line.split() for line in Path("/proc/net/snmp").read_text().splitlines() if line[:4] == "Udp:")
+    return int(values[names.index("OutDatagrams")])
+
+
+def fleet() -> None:
+    begun, idle_s = time.monotonic(), 20
+    with cluster(args.workers) as own:
+        print(f"{args.workers} workers started and linked in {time.monotonic() - begun:.1f} s")
+        time.sleep(10)
+        clocks = [udp_datagrams, clock_of(own.workers), *(clock_of([pid]) for pid in own.masters)]
+        before = [clock() for clock in clocks]
+        time.sleep(idle_s)
+        datagrams, workers, *masters = ((clock() - start) / idle_s for clock, start in zip(clocks, before, strict=True))
+        leader = own.masters[masters.index(max(masters))]
+        print(f"idle: leader {max(masters):.3f} cores, all workers {workers:.2f} cores, {datagrams:.0f} datagrams/s")
+        job = ["sweep", "i % 7", "--over=i=0:1000000000", "--reduce=sum"]
+        seconds, busy = run(job, own, [clock_of([leader])])
+        print(f"a sweep of 10^9 points: {seconds:.1f} s, leader {busy:.1f} CPU s; its peak: {peak_mb(leader)} MB")
+        if args.masters > 1:
+            os.kill(leader, signal.SIGKILL)
+            begun = time.monotonic()
+            wait_for_workers(own.options, args.workers)
+            print(f"all linked to a new leader after {time.monotonic() - begun:.1f} s")
+
+
 os.environ["QUIPU_LIMITS__FORMULA__GROUPS_MAX"] = "100000000"
 DATA.mkdir(parents=True, exist_ok=True)
-{"cpu": cpu, "speedup": speedup, "groups": groups}[args.suite]()
+{"cpu": cpu, "speedup": speedup, "groups": groups, "sort": sort, "fleet": fleet}[args.suite]()
 shutil.rmtree(OUT)

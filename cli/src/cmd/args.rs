@@ -309,9 +309,10 @@ pub(crate) struct RowArgs {
     #[arg(long, alias = "group-by", value_name = "KEY,..", value_parser = parse::formulas, requires = "reduce")]
     by: Vec<Formulas>,
 
-    /// Sort groups, or the rows of --limit, by columns of the output, such as total:desc,region; repeatable
+    /// Sort rows or groups by columns of the output, such as total:desc,region; repeatable
     ///
-    /// Nulls come last. Ties keep the order of their keys or rows.
+    /// Nulls come last. Ties keep the order of their keys or rows. Rows beyond 128 MiB are sorted in temporary files
+    /// in $TMPDIR.
     #[arg(long, alias = "order-by", value_name = "COLUMN[:desc],..", value_parser = parse::formulas)]
     sort: Vec<Formulas>,
 

@@ -3,6 +3,7 @@
 use crate::cmd::args::JobArgs;
 use crate::cmd::patience::Patience;
 use crate::cmd::runner::{self, OnInterrupt, Submission};
+use crate::cmd::signals::Signals;
 use crate::cmd::{Session, parse, warnings};
 use crate::failure::{Exit, Failure};
 use crate::output::destination::Destination;
@@ -13,7 +14,7 @@ use quipu_calc::program::CompileError;
 use quipu_dataset::encode::{RowWindow, WindowFull};
 use quipu_spec::job::{JobSpec, OnError};
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Seek, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 
 /// How many rows are written.
 #[derive(Clone, Copy, Debug, Default, Args)]
@@ -41,8 +42,9 @@ impl LimitArgs {
             _ if spec.reduces() => {
                 Err(Failure::usage("--sort and --limit need rows or groups, and --reduce without --by has one result"))
             }
-            (None, false) => Err(Failure::usage("--sort of rows needs --limit").hint("the rows are sorted in memory")),
-            (Some(limit), _) => Ok(Some(RowWindow { limit, sort: std::mem::take(&mut spec.sort) })),
+            (limit, _) => {
+                Ok(Some(RowWindow { limit: limit.unwrap_or(u64::MAX), sort: std::mem::take(&mut spec.sort) }))
+            }
         }
     }
 }
@@ -71,12 +73,49 @@ pub(crate) async fn run(
     job.state = JobState::Succeeded;
     runner::warn_of_failed_rows(session, &job);
     session.ui.check_strict()?;
-    replay(spool, encoder, out).map_err(|error| out.failure(&error))?;
+    let replayed = replay(spool, encoder, out);
+    if session.signals.has_arrived() {
+        return Err(runner::interrupted());
+    }
+    replayed.map_err(|error| out.failure(&error))?;
     Ok(job)
 }
 
-fn replay(mut spool: File, encoder: &mut dyn Encoder, out: &mut Destination) -> io::Result<()> {
-    spool.rewind()?;
+/// A temporary file that fails after Ctrl-C, which ends a long merge or copy.
+struct Spool {
+    file: File,
+    signals: Signals,
+}
+
+impl Spool {
+    fn file(&mut self) -> io::Result<&mut File> {
+        if self.signals.has_arrived() { Err(io::Error::other("interrupted")) } else { Ok(&mut self.file) }
+    }
+}
+
+impl Read for Spool {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file()?.read(buffer)
+    }
+}
+
+impl Write for Spool {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file()?.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+fn temporary_file_failure(error: &io::Error) -> Failure {
+    let file = format!("a temporary file in {}", std::env::temp_dir().display());
+    Failure::write(error, &file).hint("set TMPDIR to a directory with enough free space")
+}
+
+fn replay(mut spool: Spool, encoder: &mut dyn Encoder, out: &mut Destination) -> io::Result<()> {
+    spool.file.rewind()?;
     let mut spool = BufReader::with_capacity(1 << 20, spool);
     while let bytes @ [_, ..] = spool.fill_buf()? {
         encoder.push(bytes, out)?;
@@ -90,7 +129,7 @@ struct Attempt {
     job: JobView,
     failure: Option<Failure>,
     is_full: bool,
-    spool: File,
+    spool: Spool,
 }
 
 impl Attempt {
@@ -102,15 +141,16 @@ impl Attempt {
         args: &JobArgs,
     ) -> Result<Self, Failure> {
         let (mut spec, full) = (spec.clone(), WindowFull::default());
-        let spool = tempfile::tempfile().map_err(|error| Failure::write(&error, &"a temporary file"))?;
+        let file = tempfile::tempfile().map_err(|error| temporary_file_failure(&error))?;
+        let spool = Spool { file, signals: session.signals.clone() };
         let mut spooled =
-            Spooled { window: window.encoder(&mut spec, &full), full, spool, is_full: false, refusal: None };
+            Spooled { window: window.encoder(&mut spec, &full), full, spool, is_full: false, failure: None };
         let submission = Submission { spec, key, no_wait: args.no_wait };
         let id = Patience::new(session, args.no_wait).submit(submission.request(session)).await?.id;
         let (mut unused, progress) = (Destination::open(None)?, session.ui.progress(false));
         let followed = runner::follow(session, id, &mut spooled, &mut unused, progress, OnInterrupt::Cancel).await;
-        let Spooled { is_full, spool, refusal, .. } = spooled;
-        refusal.map_or(Ok(()), |error| Err(Failure::usage(error)))?;
+        let Spooled { is_full, spool, failure, .. } = spooled;
+        failure.map_or(Ok(()), Err)?;
         match followed.err().filter(|_| !is_full) {
             Some(failure) if failure.exit != Exit::Evaluation => Err(failure),
             failure => Ok(Self { job: session.service.job(id).await?, failure, is_full, spool }),
@@ -122,21 +162,25 @@ impl Attempt {
 struct Spooled {
     window: Box<dyn Encoder>,
     full: WindowFull,
-    spool: File,
+    spool: Spool,
     is_full: bool,
-    /// Why the window cannot be sorted.
-    refusal: Option<String>,
+    /// An error that the runner would wrongly attribute to the results or the output.
+    failure: Option<Failure>,
 }
 
 impl Spooled {
-    fn note_refusal(&mut self, error: &io::Error) {
-        self.refusal = error.get_ref().filter(|cause| cause.is::<CompileError>()).map(ToString::to_string);
+    fn note_failure(&mut self, error: &io::Error) {
+        self.failure = match error.get_ref() {
+            _ if self.spool.signals.has_arrived() => Some(runner::interrupted()),
+            Some(cause) => cause.is::<CompileError>().then(|| Failure::usage(cause.to_string())),
+            None => Some(temporary_file_failure(error)),
+        };
     }
 }
 
 impl Encoder for Spooled {
     fn push(&mut self, bytes: &[u8], _out: &mut dyn Write) -> io::Result<()> {
-        self.window.push(bytes, &mut self.spool).inspect_err(|error| self.note_refusal(error))?;
+        self.window.push(bytes, &mut self.spool).inspect_err(|error| self.note_failure(error))?;
         if !self.full.is_set() {
             return Ok(());
         }
@@ -146,6 +190,6 @@ impl Encoder for Spooled {
     }
 
     fn finish(&mut self, _out: &mut dyn Write) -> io::Result<()> {
-        self.window.finish(&mut self.spool).inspect_err(|error| self.note_refusal(error))
+        self.window.finish(&mut self.spool).inspect_err(|error| self.note_failure(error))
     }
 }

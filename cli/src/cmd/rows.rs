@@ -92,6 +92,9 @@ impl RowsPlan {
         job: &JobArgs,
     ) -> Result<JobView, Failure> {
         let window = self.limit.apply(&mut spec)?;
+        if window.is_some() && self.staged.as_ref().is_some_and(StagedOutput::is_direct) {
+            return Err(Failure::usage("--sort is not available with --direct").hint("remove --direct"));
+        }
         let mut encoder = self.encoder(session, &spec)?;
         let Self { format, output, staged, .. } = self;
         let reduced = spec.reduces() && spec.by.is_empty();

@@ -109,6 +109,11 @@ impl Signals {
         self.is_handled.store(true, Ordering::Relaxed);
     }
 
+    /// Whether a signal has come, for work that does not await.
+    pub(crate) fn has_arrived(&self) -> bool {
+        *self.interrupted.borrow()
+    }
+
     async fn arrival(&self) {
         // It fails only without a sender, and `self` has one.
         let _ = self.interrupted.subscribe().wait_for(|came| *came).await;

@@ -102,6 +102,11 @@ impl StagedOutput {
         is_folder(self.0.location().as_ref())
     }
 
+    /// Returns whether the workers write the files.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.0.is_direct()
+    }
+
     /// Checks that the output may be written, and starts its thread. Sets `spec.sink` if workers write the files.
     pub(crate) async fn start(
         self,

@@ -120,6 +120,11 @@ impl OutputTarget {
         &self.location
     }
 
+    /// Whether the workers write the files.
+    pub fn is_direct(&self) -> bool {
+        self.options.direct
+    }
+
     /// Uploads `bytes` as one object. Blocks.
     pub fn stage_object(self, bytes: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
         let url = self.location;

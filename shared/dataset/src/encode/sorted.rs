@@ -1,0 +1,131 @@
+//! Sorts record batches. Keys and rows are converted to Arrow's row format, whose bytes compare as their values do.
+
+use super::external_sort::ExternalSort;
+use arrow_array::{BooleanArray, RecordBatch};
+use arrow_row::{RowConverter, Rows, SortField};
+use arrow_schema::{ArrowError, Schema, SchemaRef, SortOptions};
+use arrow_select::filter::filter_record_batch;
+use quipu_calc::program::sort_column;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::job::SortKey;
+use std::io;
+use std::sync::Arc;
+
+/// Rows beyond this size go to a temporary file.
+const MEMORY_BYTES: usize = 128 << 20;
+/// A sorted batch ends early at this size.
+const BATCH_BYTES: usize = 16 << 20;
+
+pub(super) struct BatchSorter {
+    keys: Projection,
+    cells: Projection,
+    types: SchemaRef,
+    sort: ExternalSort,
+}
+
+/// Some columns of a batch, and their converter.
+struct Projection {
+    columns: Vec<usize>,
+    converter: RowConverter,
+}
+
+impl Projection {
+    fn new(types: &Schema, columns: &[(usize, SortOptions)]) -> io::Result<Self> {
+        let field =
+            |(index, order): &(usize, _)| SortField::new_with_options(types.field(*index).data_type().clone(), *order);
+        let converter = RowConverter::new(columns.iter().map(field).collect()).map_err(io::Error::other)?;
+        Ok(Self { columns: columns.iter().map(|(index, _)| *index).collect(), converter })
+    }
+
+    fn rows(&self, batch: &RecordBatch) -> Result<Rows, ArrowError> {
+        self.converter.convert_columns(batch.project(&self.columns)?.columns())
+    }
+}
+
+impl BatchSorter {
+    /// Sorts batches of `types` by `keys`, and keeps the `written` columns of the first `limit` rows.
+    pub(super) fn new(types: &Schema, keys: &[SortKey], written: &[usize], limit: usize) -> io::Result<Self> {
+        let names: Vec<&str> = types.fields().iter().map(|field| field.name().as_str()).collect();
+        let order = |key: &SortKey| {
+            let index = sort_column(key, &names).map_err(io::Error::other)?;
+            Ok((index, SortOptions { descending: key.descending, nulls_first: false }))
+        };
+        let keys = Projection::new(types, &keys.iter().map(order).collect::<io::Result<Vec<_>>>()?)?;
+        let cells = Projection::new(types, &Vec::from_iter(written.iter().map(|at| (*at, SortOptions::default()))))?;
+        // The row format replaces a dictionary by its values.
+        let decoded = cells.converter.convert_rows([]).map_err(io::Error::other)?;
+        let fields = written.iter().zip(decoded);
+        let fields = fields.map(|(at, column)| types.field(*at).clone().with_data_type(column.data_type().clone()));
+        let types = Arc::new(Schema::new_with_metadata(Vec::from_iter(fields), types.metadata().clone()));
+        Ok(Self { keys, cells, types, sort: ExternalSort::new(limit, MEMORY_BYTES) })
+    }
+
+    /// The columns of the sorted batches.
+    pub(super) fn types(&self) -> &SchemaRef {
+        &self.types
+    }
+
+    pub(super) fn push(&mut self, batch: &RecordBatch) -> io::Result<()> {
+        let keys = self.keys.rows(batch).map_err(io::Error::other)?;
+        let is_accepted: Vec<bool> = keys.iter().map(|key| self.sort.accepts(key.data())).collect();
+        let accepted = filter_record_batch(batch, &BooleanArray::from(is_accepted.clone()));
+        let cells = accepted.and_then(|batch| self.cells.rows(&batch)).map_err(io::Error::other)?;
+        let keys = keys.iter().zip(is_accepted).filter_map(|(key, is_accepted)| is_accepted.then_some(key));
+        keys.zip(&cells).try_for_each(|(key, row)| self.sort.push(key.data(), row.data()))
+    }
+
+    /// Calls `emit` with the sorted batches.
+    pub(super) fn finish(self, emit: &mut dyn FnMut(&RecordBatch) -> io::Result<()>) -> io::Result<()> {
+        let converter = &self.cells.converter;
+        let (parser, mut rows, mut bytes) = (converter.parser(), converter.empty_rows(0, 0), 0);
+        let mut flush = |rows: &mut Rows| {
+            let batch = converter.convert_rows(&*rows).and_then(|all| RecordBatch::try_new(self.types.clone(), all));
+            rows.clear();
+            emit(&batch.map_err(io::Error::other)?)
+        };
+        self.sort.finish(&mut |row| {
+            rows.push(parser.parse(row));
+            bytes += row.len();
+            if rows.num_rows() < BLOCK_ROWS as usize && bytes < BATCH_BYTES {
+                return Ok(());
+            }
+            bytes = 0;
+            flush(&mut rows)
+        })?;
+        if rows.num_rows() > 0 { flush(&mut rows) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow_array::cast::AsArray;
+    use arrow_array::types::Int8Type;
+    use arrow_array::{ArrayRef, DictionaryArray, Float64Array};
+
+    #[test]
+    fn batches_with_their_own_dictionaries_sort_by_value_with_nulls_last() {
+        let batch = |names: [&str; 3], values: [Option<f64>; 3]| {
+            let names: ArrayRef = Arc::new(DictionaryArray::<Int8Type>::from_iter(names));
+            let values: ArrayRef = Arc::new(Float64Array::from(values.to_vec()));
+            RecordBatch::try_from_iter_with_nullable([("name", names, true), ("v", values, true)]).unwrap()
+        };
+        let batches = [
+            batch(["z", "b", "c"], [Some(1.0), None, Some(-2.0)]),
+            batch(["d", "a", "f"], [Some(9.5), Some(1.0), None]),
+        ];
+        for (keys, expected) in [("v:desc", "dzacbf"), ("v", "czadbf"), ("v,name", "cazdbf"), ("name:desc", "zfdcba")] {
+            let keys: Vec<SortKey> = keys.split(',').map(SortKey::parse).collect();
+            let mut sorter = BatchSorter::new(&batches[0].schema(), &keys, &[0], usize::MAX).unwrap();
+            batches.iter().for_each(|batch| sorter.push(batch).unwrap());
+            let mut names = String::new();
+            let mut collect = |batch: &RecordBatch| {
+                assert_eq!(batch.num_columns(), 1);
+                names.extend(batch.column(0).as_string::<i32>().iter().flatten());
+                Ok(())
+            };
+            sorter.finish(&mut collect).unwrap();
+            assert_eq!(names, expected);
+        }
+    }
+}
