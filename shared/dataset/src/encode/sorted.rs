@@ -1,7 +1,9 @@
 //! Sorts record batches. Keys and rows are converted to Arrow's row format, whose bytes compare as their values do.
 
 use super::external_sort::ExternalSort;
-use arrow_array::{BooleanArray, RecordBatch};
+use arrow_array::cast::AsArray;
+use arrow_array::types::{Float32Type, Float64Type};
+use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::{ArrowError, Schema, SchemaRef, SortOptions};
 use arrow_select::filter::filter_record_batch;
@@ -37,8 +39,21 @@ impl Projection {
         Ok(Self { columns: columns.iter().map(|(index, _)| *index).collect(), converter })
     }
 
-    fn rows(&self, batch: &RecordBatch) -> Result<Rows, ArrowError> {
-        self.converter.convert_columns(batch.project(&self.columns)?.columns())
+    fn rows(&self, batch: &RecordBatch, prepare: fn(&ArrayRef) -> ArrayRef) -> Result<Rows, ArrowError> {
+        let columns: Vec<ArrayRef> = self.columns.iter().map(|index| prepare(batch.column(*index))).collect();
+        self.converter.convert_columns(&columns)
+    }
+}
+
+/// Makes -0 equal to 0, and puts every NaN after all numbers. The row format orders floats by their bits, and the sign of
+/// a NaN depends on the processor.
+fn canonical_floats(column: &ArrayRef) -> ArrayRef {
+    if let Some(floats) = column.as_primitive_opt::<Float64Type>() {
+        Arc::new(floats.unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN.abs() } else { x + 0.0 }))
+    } else if let Some(floats) = column.as_primitive_opt::<Float32Type>() {
+        Arc::new(floats.unary::<_, Float32Type>(|x| if x.is_nan() { f32::NAN.abs() } else { x + 0.0 }))
+    } else {
+        Arc::clone(column)
     }
 }
 
@@ -66,10 +81,10 @@ impl BatchSorter {
     }
 
     pub(super) fn push(&mut self, batch: &RecordBatch) -> io::Result<()> {
-        let keys = self.keys.rows(batch).map_err(io::Error::other)?;
+        let keys = self.keys.rows(batch, canonical_floats).map_err(io::Error::other)?;
         let is_accepted: Vec<bool> = keys.iter().map(|key| self.sort.accepts(key.data())).collect();
         let accepted = filter_record_batch(batch, &BooleanArray::from(is_accepted.clone()));
-        let cells = accepted.and_then(|batch| self.cells.rows(&batch)).map_err(io::Error::other)?;
+        let cells = accepted.and_then(|batch| self.cells.rows(&batch, Arc::clone)).map_err(io::Error::other)?;
         let keys = keys.iter().zip(is_accepted).filter_map(|(key, is_accepted)| is_accepted.then_some(key));
         keys.zip(&cells).try_for_each(|(key, row)| self.sort.push(key.data(), row.data()))
     }
@@ -99,9 +114,23 @@ impl BatchSorter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use arrow_array::cast::AsArray;
     use arrow_array::types::Int8Type;
-    use arrow_array::{ArrayRef, DictionaryArray, Float64Array};
+    use arrow_array::{DictionaryArray, Float64Array};
+
+    #[test]
+    fn zeros_are_equal_and_nan_follows_all_numbers() {
+        let values: ArrayRef = Arc::new(Float64Array::from(vec![0.0, -f64::NAN, -0.0, f64::INFINITY, f64::NAN, -1.0]));
+        let batch = RecordBatch::try_from_iter([("v", values)]).unwrap();
+        let mut sorter = BatchSorter::new(&batch.schema(), &[SortKey::parse("v")], &[0], usize::MAX).unwrap();
+        sorter.push(&batch).unwrap();
+        let mut bits = Vec::new();
+        let mut collect = |batch: &RecordBatch| {
+            bits.extend(batch.column(0).as_primitive::<Float64Type>().values().iter().map(|x| x.to_bits()));
+            Ok(())
+        };
+        sorter.finish(&mut collect).unwrap();
+        assert_eq!(bits, [-1.0, 0.0, -0.0, f64::INFINITY, -f64::NAN, f64::NAN].map(f64::to_bits));
+    }
 
     #[test]
     fn batches_with_their_own_dictionaries_sort_by_value_with_nulls_last() {
