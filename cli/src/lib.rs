@@ -1,14 +1,14 @@
-//! The `quipu` command line: options, output, and the commands that start nodes.
+//! The `quipu` command line: its entry point, and the commands that start and manage nodes.
 //!
-//! `cmd` has one module for each command. Code that a library user would need as well belongs in `quipu-sdk`.
+//! `cmd` has one module for each command. Those that run jobs are in `quipu-cli-jobs`.
 
 mod cmd;
-mod failure;
 mod init;
-mod output;
 #[cfg(feature = "top")]
 mod top;
 mod up;
+
+use quipu_cli_jobs::{failure, output};
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> std::process::ExitCode {

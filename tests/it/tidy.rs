@@ -256,7 +256,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("master", &["master-replication", "master-server"]),
     ("test-master", &["master-core"]),
     ("sdk", &["master-core", "worker"]),
-    ("cli", &["sdk", "master"]),
+    ("cli-jobs", &["sdk", "chart"]),
+    ("cli", &["cli-jobs", "master"]),
     ("quipu", &["cli"]),
     ("benches", &["cli"]),
 ];
@@ -268,7 +269,7 @@ const TEST_LAYERS: [(&str, &str); 5] = [
     ("sdk", "master-server"),
     ("sdk", "test-master"),
     ("master-server", "test-master"),
-    ("cli", "test-master"),
+    ("cli-jobs", "test-master"),
 ];
 
 fn layer_of(package: &str) -> &str {

@@ -120,7 +120,7 @@ async fn schedules(service: &dyn JobService) -> Words {
 fn ask(question: impl AsyncFnOnce(&dyn JobService) -> Words) -> Vec<String> {
     let answer = async {
         let cli = Cli::try_parse_from([words(["quipu", "status", "--quiet"]), typed_globals()].concat()).ok()?;
-        let config = cli.globals.load(&cli.command).ok()?.1.config;
+        let config = cli.load_config().ok()?.1.config;
         config.client.cluster.as_ref()?;
         let trace = quipu_node::telemetry::new_trace(0.0);
         let cluster = cluster::open(&config, Terminal::detect(&cli.globals), trace).await.ok()?;

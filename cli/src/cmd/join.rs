@@ -1,7 +1,8 @@
 //! A worker without the cluster's secret: its join token, and the certificate that it gets for it.
 
-use super::serve::{STDIN, state_folder, stdin_until_blank_line};
+use super::serve::{STDIN, stdin_until_blank_line};
 use crate::failure::{Exit, Failure};
+use quipu_cli_jobs::cmd::secret_file::state_folder;
 use quipu_net::link::{JoinError, join};
 use quipu_net::trust::{JoinToken, SecretError, WorkerCredentials, read_guarded};
 use quipu_node::config::Config;

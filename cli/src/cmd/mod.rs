@@ -1,89 +1,49 @@
 //! Commands: one file for each. This file has the options of all commands, and their session.
 
-mod args;
-mod argv;
-mod cluster;
 mod command;
 mod completions;
 mod config;
 mod context;
-mod dataset;
-mod describe;
 mod documents;
-mod eval;
-mod explain;
 mod fmt;
-mod formulas;
 mod function;
 mod functions;
-#[cfg(test)]
-mod harness;
 mod health;
 mod heap;
 mod help;
-mod input;
-mod job;
 mod join;
-mod limit;
-mod lookup;
 mod lsp;
-mod map;
 mod master;
 mod node;
-mod on_end;
-mod output_args;
-mod parse;
-mod patience;
 mod pause;
-mod plot;
-mod profile_hint;
-mod queue;
-mod rejects;
 mod reload;
-mod rows;
-mod runner;
-mod sample;
 mod schedule;
 mod secret;
-mod select;
 mod serve;
 mod service_manager;
-mod signals;
 mod status;
 mod store;
-mod submit;
-mod submit_many;
-mod sweep;
 mod token;
 #[cfg(feature = "top")]
 mod top;
-mod totals;
 mod up;
-mod waiting;
-mod warnings;
-mod workbook;
 mod worker;
 
-use self::reload::Sources;
 use crate::failure::{self, Exit, Failure};
 use crate::init;
-use crate::output::progress::{ProgressDisplay, ProgressMode};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use nix::sys::stat::{Mode, umask};
-use quipu_api::service::JobService;
-use quipu_node::config::{Config, ContextUse, Loaded, LogFormat, Overrides, Surroundings};
+use quipu_cli_jobs::cmd::{
+    Context, Globals, Session, Sources, Terminal, argv, cluster, dataset, describe, eval, explain, job, map, parse,
+    patience, plot, queue, sample, signals, submit, sweep, wants_colour, workbook,
+};
+use quipu_node::config::{ContextUse, Loaded};
 use quipu_node::telemetry::{self};
-use quipu_sdk::Cluster;
-use quipu_spec::access::Namespace;
-use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::trace::TraceParent;
 use signals::Signals;
-use std::fmt::Arguments;
-use std::io::{self, IsTerminal};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 use std::process::ExitCode;
-use std::sync::Arc;
 
 /// Evaluate formulas over tables, parameter grids and random samples, locally or on a cluster
 ///
@@ -121,152 +81,15 @@ Exit codes:
   130  interrupted
   141  broken pipe (the job is cancelled)";
 
-/// Options of every command. They override the environment (`QUIPU_...`), which overrides configuration files.
-#[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Global options")]
-pub(crate) struct Globals {
-    /// Run on the cluster at this URL instead of in-process; several URLs, separated by commas, are tried in order
-    /// [env: QUIPU_CLUSTER]
-    #[arg(long, global = true, value_name = "URL")]
-    cluster: Option<String>,
-
-    /// Use a cluster saved with `quipu context add` [env: QUIPU_CONTEXT]
-    #[arg(long, global = true, value_name = "NAME", conflicts_with = "cluster")]
-    context: Option<String>,
-
-    /// Name of the cluster, as configured on its nodes [env: QUIPU_CLUSTER_ID] [default: quipu]
-    #[arg(long, global = true, value_name = "NAME")]
-    cluster_id: Option<String>,
-
-    /// File with the cluster secret, from which the token and CA are derived [env: QUIPU_SECRET_FILE]
-    #[arg(long, global = true, value_name = "FILE")]
-    secret_file: Option<PathBuf>,
-
-    /// File with a token for the cluster's HTTP API [env: QUIPU_TOKEN_FILE]
-    #[arg(long, global = true, value_name = "FILE")]
-    token_file: Option<PathBuf>,
-
-    /// File with the CA certificate of the cluster's HTTP API [env: QUIPU_CA_FILE]
-    #[arg(long, global = true, value_name = "FILE")]
-    ca_file: Option<PathBuf>,
-
-    /// Namespace to submit to and list from [env: QUIPU_NAMESPACE]
-    #[arg(long, global = true, value_name = "NAME")]
-    namespace: Option<Namespace>,
-
-    /// Shards to run concurrently, in-process or on a worker; 0 means one per core [env: QUIPU_SLOTS] [default: 0]
-    #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1024))]
-    slots: Option<u32>,
-
-    /// Read this configuration file instead of the default ones [env: QUIPU_CONFIG]
-    #[arg(long, global = true, value_name = "FILE")]
-    config: Option<PathBuf>,
-
-    /// Configuration profile: dev, prod, or one defined in a file [env: QUIPU_PROFILE]
-    #[arg(long, global = true, value_name = "NAME")]
-    profile: Option<String>,
-
-    /// Show progress on standard error
-    #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
-    progress: ProgressMode,
-
-    /// Print only errors on standard error
-    #[arg(short, long, global = true)]
-    quiet: bool,
-
-    /// Fail with exit code 65 on a warning about a result, such as an integer division or a guess about a file
-    #[arg(long, global = true)]
-    strict: bool,
-
-    /// Log to standard error: off, error, warn, info, debug, trace [env: QUIPU_LOG_LEVEL]
-    #[arg(long, global = true, value_name = "LEVEL")]
-    log_level: Option<String>,
-
-    /// Log format [env: QUIPU_LOG_FORMAT] [default: text]
-    #[arg(long, global = true, value_name = "FORMAT")]
-    log_format: Option<LogFormatArg>,
-
-    /// Export traces to this collector (OTLP over gRPC) [env: QUIPU_OTLP_ENDPOINT, OTEL_EXPORTER_OTLP_ENDPOINT]
-    #[arg(long, global = true, value_name = "URL")]
-    otlp_endpoint: Option<String>,
-}
-
-/// [`LogFormat`] on the command line.
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum LogFormatArg {
-    /// Human-readable lines
-    Text,
-    /// One JSON object per line
-    Json,
-}
-
-impl Globals {
-    /// Loads the configuration; these options and those of the command have the highest priority.
-    fn load(&self, command: &Command) -> Result<(Sources, Loaded), Failure> {
-        let format = self.log_format.map(|format| match format {
-            LogFormatArg::Text => LogFormat::Text,
-            LogFormatArg::Json => LogFormat::Json,
-        });
-        let mut overrides = Overrides::new();
-        overrides
-            .set("--cluster", "client.cluster", self.cluster.as_ref())
-            .set("--cluster-id", "cluster.id", self.cluster_id.as_ref())
-            .set("--secret-file", "cluster.secret_file", self.secret_file.as_ref())
-            .set("--token-file", "client.token_file", self.token_file.as_ref())
-            .set("--ca-file", "client.ca_file", self.ca_file.as_ref())
-            .set("--namespace", "client.namespace", self.namespace.as_ref())
-            .set("--slots", "worker.slots", self.slots)
-            .set("--log-level", "log.level", self.log_level.as_ref())
-            .set("--log-format", "log.format", format)
-            .set("--otlp-endpoint", "telemetry.otlp_endpoint", self.otlp_endpoint.as_ref())
-            .profile(self.profile.clone())
-            .context(command.contexts(), self.context.clone())
-            .file(self.config.clone());
-        match command {
-            Command::Master(args) => args.override_config(&mut overrides),
-            Command::Worker(args) => args.override_config(&mut overrides),
-            Command::Up(args) => args.override_config(&mut overrides),
-            Command::Store(command) => command.override_config(&mut overrides),
+impl Cli {
+    fn load_config(&self) -> Result<(Sources, Loaded), Failure> {
+        self.globals.load(self.command.contexts(), |overrides| match &self.command {
+            Command::Master(args) => args.override_config(overrides),
+            Command::Worker(args) => args.override_config(overrides),
+            Command::Up(args) => args.override_config(overrides),
+            Command::Store(command) => command.override_config(overrides),
             _ => {}
-        }
-        let sources = Sources { surroundings: Surroundings::of_process(), overrides };
-        let loaded = sources.load().map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
-        Ok((sources, loaded))
-    }
-}
-
-pub(crate) struct Context {
-    loaded: Loaded,
-    sources: Sources,
-    ui: Terminal,
-    /// The file of `--config`; nodes that a command starts read it too.
-    config_file: Option<PathBuf>,
-    /// The trace of the command's requests and jobs.
-    trace: TraceParent,
-    signals: Signals,
-}
-
-impl Context {
-    pub(crate) fn config(&self) -> &Config {
-        &self.loaded.config
-    }
-
-    /// Without a cluster, lookups may use more of this machine's memory than a shared node allows by default.
-    fn fit_limits_to_machine(&mut self) {
-        let is_set =
-            self.loaded.sources.get("limits.formula.lookup_bytes_max").is_some_and(|source| source != "default");
-        if self.config().client.cluster.is_none() && !is_set {
-            self.loaded.config.limits.formula.lookup_bytes_max = quipu_sdk::embedded::lookup_bytes_max();
-        }
-    }
-
-    /// For commands that need a cluster outside this process: an embedded one has nothing to show.
-    fn require_cluster(&self) -> Result<(), Failure> {
-        match self.config().client.cluster {
-            Some(_) => Ok(()),
-            None => Err(Failure::usage("no cluster is given, and the embedded cluster exits with its command")
-                .hint("give --cluster URL, choose one with `quipu context use`, or start one with `quipu up`")),
-        }
+        })
     }
 }
 
@@ -535,7 +358,7 @@ fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
     if matches!(cli.command, Command::Map(_)) {
         heap::keep_freed_buffers();
     }
-    let (sources, loaded) = cli.globals.load(&cli.command)?;
+    let (sources, loaded) = cli.load_config()?;
     for warning in &loaded.warnings {
         ui.alert(warning);
     }
@@ -595,107 +418,51 @@ fn start_log(loaded: &Loaded, is_node: bool, has_file: bool, ui: Terminal) -> Re
     telemetry::init(&log, level).map_err(|error| Failure::new(Exit::Config, error.to_string()))
 }
 
-fn wants_colour() -> bool {
-    std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
-        && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
-}
-
-/// The abilities of the terminal.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Terminal {
-    stdout_terminal: bool,
-    stderr_terminal: bool,
-    colour: bool,
-    quiet: bool,
-    warnings: &'static warnings::Warnings,
-    progress: ProgressMode,
-}
-
-impl Terminal {
-    fn detect(globals: &Globals) -> Self {
-        let stderr_terminal = io::stderr().is_terminal();
-        Self {
-            stdout_terminal: io::stdout().is_terminal(),
-            stderr_terminal,
-            colour: stderr_terminal && wants_colour(),
-            quiet: globals.quiet,
-            warnings: warnings::Warnings::leaked(globals.strict),
-            progress: globals.progress,
-        }
-    }
-
-    fn progress(&self, rows_to_stdout: bool) -> ProgressDisplay {
-        ProgressDisplay::new(self.progress, self.quiet, self.stderr_terminal, rows_to_stdout && self.stdout_terminal)
-    }
-
-    /// Whether notes are shown: on a terminal only.
-    fn takes_notes(&self) -> bool {
-        self.stderr_terminal && !self.quiet
-    }
-
-    /// Prints a note on standard error, if notes are shown.
-    fn note(&self, text: Arguments<'_>) {
-        if self.takes_notes() {
-            self.say(text);
-        }
-    }
-
-    fn say_unless_quiet(&self, text: Arguments<'_>) {
-        if !self.quiet {
-            self.say(text);
-        }
-    }
-
-    /// Prints a line on standard error, whether or not it is a terminal.
-    fn say(&self, text: Arguments<'_>) {
-        use std::io::Write;
-        let _ = writeln!(io::stderr(), "{}", failure::sanitise(&text.to_string()));
-    }
-}
-
-/// A running command: its cluster, its terminal, its interrupts.
-pub(crate) struct Session {
-    service: Arc<dyn JobService>,
-    /// Keeps an embedded cluster alive.
-    _cluster: Option<Cluster>,
-    remote: bool,
-    ui: Terminal,
-    signals: Signals,
-    traceparent: String,
-    /// Under which this side reads formulas.
-    formula_limits: FormulaLimits,
-    /// Under which it reads tables.
-    table_limits: quipu_node::config::LimitsConfig,
-    /// Set where the upload of its job's table may not have ended.
-    upload: std::sync::OnceLock<patience::UploadEnd>,
-}
-
-impl Session {
-    async fn open(context: &Context) -> Result<Self, Failure> {
-        let signals = context.signals.listen()?;
-        let cluster = cluster::open(context.config(), context.ui, context.trace).await?;
-        Ok(Self {
-            service: Arc::clone(cluster.service()),
-            _cluster: Some(cluster),
-            remote: context.config().client.cluster.is_some(),
-            ui: context.ui,
-            signals,
-            traceparent: context.trace.to_string(),
-            table_limits: context.config().limits.clone(),
-            upload: Default::default(),
-            formula_limits: context.config().limits.formula.clone(),
-        })
-    }
-
-    fn note(&self, text: Arguments<'_>) {
-        self.ui.note(text);
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::Cli;
+    use super::{Cli, argv};
     use clap::CommandFactory;
+
+    fn marked(arguments: &[&str]) -> Vec<bool> {
+        let arguments = arguments.iter().map(std::ffi::OsString::from);
+        argv::mark_formulas(arguments, &Cli::command())
+            .iter()
+            .map(|a| argv::misplaced(&a.to_string_lossy()).is_some())
+            .collect()
+    }
+
+    #[test]
+    fn formulas_are_told_from_options() {
+        for (argument, formula) in [
+            ("-2^2", true),
+            ("-(x)", true),
+            ("-x", true),
+            ("-f(3)", true),
+            ("-vx=f(3)", false),
+            ("--1", true),
+            ("1 - 2", false),
+            ("-", false),
+            ("-Ojson", false),
+            ("-vx=3", false),
+            ("-q", false),
+            ("-h", false),
+            ("--quite", false),
+            ("--output=x", false),
+        ] {
+            assert_eq!(marked(&["quipu", "eval", argument]), [false, false, formula], "{argument}");
+        }
+        assert!(marked(&["quipu", "-q", "sweep", "-x", "--over", "x=1"])[3]);
+        assert_eq!(marked(&["quipu", "submit", "eval", "-2", "-q"]), [false, false, false, true, false]);
+        assert_eq!(marked(&["quipu", "submit", "sweep", "-x", "--cron", "x"])[3..], [true, false, false]);
+    }
+
+    #[test]
+    fn nothing_is_marked_behind_two_hyphens_or_in_other_commands() {
+        assert_eq!(marked(&["quipu", "eval", "--", "-2"]), [false; 4]);
+        assert_eq!(marked(&["quipu", "job", "show", "-2"]), [false; 4]);
+        assert_eq!(marked(&["quipu", "-2"]), [false; 2]);
+        assert_eq!(marked(&["quipu", "job", "list", "--name", "eval", "-n", "5"]), [false; 7]);
+    }
 
     #[test]
     fn command_line_is_consistent() {

@@ -5,7 +5,8 @@
 //! key that differs is logged with both values, and is either applied or reported to need a restart.
 
 use super::service_manager;
-use quipu_node::config::{Change, Config, ConfigError, Loaded, Overrides, Shown, Surroundings, changes, is_live};
+use crate::cmd::Sources;
+use quipu_node::config::{Change, Config, ConfigError, Loaded, Shown, changes, is_live};
 use quipu_node::live::Live;
 use quipu_node::telemetry;
 use quipu_spec::ids::Role;
@@ -15,19 +16,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// How often the files are checked: soon enough for a person who waits, and cheap.
 const PERIOD: Duration = Duration::from_secs(2);
-
-/// The sources of a configuration, from which it can be loaded again.
-#[derive(Clone, Debug)]
-pub(crate) struct Sources {
-    pub(crate) surroundings: Surroundings,
-    pub(crate) overrides: Overrides,
-}
-
-impl Sources {
-    pub(crate) fn load(&self) -> Result<Loaded, ConfigError> {
-        Config::load(&self.surroundings, &self.overrides)
-    }
-}
 
 /// Time and size of a file: every editor changes one of these.
 type Look = Option<(SystemTime, u64)>;
@@ -176,6 +164,7 @@ impl Follower {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quipu_node::config::{Overrides, Surroundings};
     use std::cell::RefCell;
     use std::collections::BTreeMap;
     use std::fs;

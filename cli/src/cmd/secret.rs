@@ -1,11 +1,11 @@
 //! `quipu secret`: the cluster's secret, and what clients need of it.
 
-use super::serve::local_secret;
 use crate::failure::{Exit, Failure};
 use clap::Subcommand;
-use quipu_net::trust::{Authority, ClusterSecret, SecretError};
+use quipu_cli_jobs::cmd::secret_file::{failure, local_secret};
+use quipu_net::trust::{Authority, ClusterSecret};
 use quipu_node::config::Config;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, Write};
 
 /// Generate the cluster secret, and derive credentials from it
 ///
@@ -60,18 +60,4 @@ fn read(config: &Config) -> Result<ClusterSecret, Failure> {
         Failure::usage("no secret is given").hint("give --secret-file FILE; `quipu secret new` makes a secret")
     })?;
     ClusterSecret::read(&path).map_err(|error| failure(&error))
-}
-
-pub(crate) fn failure(error: &SecretError) -> Failure {
-    let exit = match error {
-        SecretError::Io { source, .. } if source.kind() == ErrorKind::PermissionDenied => Exit::NotAllowed,
-        SecretError::Io { .. } => Exit::NoInput,
-        SecretError::ModeTooWide { .. }
-        | SecretError::Line { .. }
-        | SecretError::Empty { .. }
-        | SecretError::TooMany { .. }
-        | SecretError::TooLarge { .. } => Exit::Config,
-        SecretError::Random(_) => Exit::Internal,
-    };
-    Failure::new(exit, error.to_string())
 }

@@ -4,6 +4,7 @@ use super::service_manager;
 use super::signals::StopRequests;
 use crate::failure::{Exit, Failure};
 use futures_util::future::join_all;
+use quipu_cli_jobs::cmd::secret_file::{SECRET, state_folder};
 use quipu_net::membership::{GossipConfig, Identity};
 use quipu_net::trust::{
     CertificateFiles, ClusterSecret, NodeTrust, OwnCertificate, Pki, install_crypto_provider, node_name,
@@ -23,8 +24,6 @@ use tokio::time::timeout;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-/// Name of the secret in the state folder.
-const SECRET: &str = "secret";
 /// File of a secret or a token that means standard input.
 pub(crate) const STDIN: &str = "-";
 
@@ -222,24 +221,6 @@ pub(crate) fn stdin_until_blank_line() -> Result<Zeroizing<Vec<u8>>, Failure> {
             return Ok(text);
         }
     }
-}
-
-/// The secret that a node of this user has made because it was given none, if there is one.
-pub(crate) fn local_secret(config: &ClusterConfig) -> Option<PathBuf> {
-    Some(state_folder(config).ok()?.join(SECRET)).filter(|path| !config.strict && path.is_file())
-}
-
-/// The folder for files that a node creates itself.
-pub(crate) fn state_folder(config: &ClusterConfig) -> Result<PathBuf, Failure> {
-    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    config
-        .data_dir
-        .clone()
-        .or_else(|| Some(variable("XDG_STATE_HOME")?.join("quipu")))
-        .or_else(|| Some(variable("HOME")?.join(".local/state/quipu")))
-        .ok_or_else(|| {
-            Failure::new(Exit::Config, "there is no home directory for a secret; give --secret-file".to_owned())
-        })
 }
 
 fn pki(config: &ClusterConfig) -> Pki {

@@ -1,7 +1,7 @@
 //! `quipu up`: a whole cluster from one command, here or over ssh.
 
 use super::signals::StopRequests;
-use crate::cmd::{Context, parse, secret, service_manager};
+use crate::cmd::{Context, parse, service_manager};
 use crate::failure::{Exit, Failure};
 use crate::up::fleet::{self, FleetEnd, FleetError, FleetPlan, LogTarget, Up, WorkerPlace, WorkerSpec};
 use crate::up::hosts::{self, Host};
@@ -10,6 +10,7 @@ use crate::up::policy::RestartPolicy;
 use crate::up::scaling::{self, WorkerRange};
 use clap::Args;
 use quipu_api::scale::ScaleBounds;
+use quipu_cli_jobs::cmd::secret_file;
 use quipu_master_store::FURTHER_MASTER;
 use quipu_net::trust::ClusterSecret;
 use quipu_node::config::{
@@ -138,7 +139,7 @@ impl UpArgs {
         let interrupts =
             interrupts().map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
         let secret_file = secret_file(context)?;
-        let secret = ClusterSecret::load_or_create(&secret_file).map_err(|error| secret::failure(&error))?;
+        let secret = ClusterSecret::load_or_create(&secret_file).map_err(|error| secret_file::failure(&error))?;
         let secret_file = std::path::absolute(&secret_file).unwrap_or(secret_file);
         let (wanted, followed) = watch::channel(0);
         let plan = self.plan(context, &secret, followed).await?;

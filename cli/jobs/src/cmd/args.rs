@@ -1,0 +1,369 @@
+//! Options that several commands share.
+
+pub(crate) use crate::cmd::output_args::OutputArgs;
+
+use crate::cmd::lookup::LookupArgs;
+use crate::cmd::parse::{Definitions, Formulas, Reductions, VarsOnly};
+use crate::cmd::{Context, parse};
+use crate::failure::Failure;
+use clap::{Args, ValueEnum};
+use quipu_calc::formula::{FunctionLibrary, add_needed, defined_name};
+use quipu_calc::result_list::{ResultEntry, set_results};
+use quipu_spec::job::{
+    Aggregate, Division, FunctionSet, JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SortKey, SymbolPolicy,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The variables and functions that a formula may name.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Formula")]
+pub(crate) struct FormulaArgs {
+    /// Set a variable to one value for all rows; repeatable
+    ///
+    /// The value is a literal: 3, -0.5, true, "text", (1, 2).
+    #[arg(short = 'v', long = "var", value_name = "NAME=VALUE", value_parser = parse::binding)]
+    vars: Vec<(String, Scalar)>,
+
+    /// Allow only these variables, and these types where given
+    #[arg(long, value_name = "NAME[:TYPE],..", value_parser = parse::vars_only)]
+    vars_only: Option<VarsOnly>,
+
+    /// Allow only these functions
+    #[arg(long, value_name = "SET", default_value = "all")]
+    functions: FunctionsArg,
+
+    /// What / gives for two ints: 7 / 2 is the int 3 or the float 3.5
+    ///
+    /// The default is int, with a warning.
+    #[arg(long, value_name = "TYPE", value_parser = ["int", "float"])]
+    division: Option<String>,
+
+    /// Define a function for formulas to call, such as 'bmi(kg, m) = kg / (m * m)'; repeatable
+    ///
+    /// 'steps(int) -> int = "steps.wasm"' declares a function that a WebAssembly module exports.
+    #[arg(long = "define", value_name = "DEFINITION", value_parser = parse::definition)]
+    definitions: Vec<String>,
+
+    /// Read function definitions from a file, one per line; repeatable
+    ///
+    /// An indented line continues the previous definition, and a line that starts with // is a comment. Precedence:
+    /// --define, then the file, then the configuration (functions.define).
+    #[arg(long, value_name = "FILE", value_parser = parse::definitions)]
+    functions_from: Vec<Definitions>,
+}
+
+/// A job's name, and its order among other jobs.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Job")]
+pub(crate) struct JobArgs {
+    /// Stop the job after this time, such as 90s, 5m or 1h30m (exit code 124)
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    deadline: Option<Duration>,
+
+    /// Name the job for `quipu job list`
+    #[arg(long, value_name = "TEXT")]
+    name: Option<String>,
+
+    /// Add a label for selecting the job later; repeatable
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
+    labels: Vec<(String, String)>,
+
+    /// Priority from -100 to 100; higher runs first
+    #[arg(
+        long, value_name = "N", default_value = "0", allow_negative_numbers = true, value_parser = parse::priority
+    )]
+    priority: i8,
+
+    /// Submit at most once per key: the same command returns the same job, and a different one is rejected
+    ///
+    /// By default each command generates its own key, so a lost connection cannot create a duplicate job. If a command
+    /// creates several jobs, their keys get the suffixes -2, -3 and so on.
+    #[arg(long, value_name = "KEY", value_parser = parse::idempotency_key)]
+    idempotency_key: Option<String>,
+
+    /// Cache the outputs of shards, and reuse those that earlier jobs have cached
+    ///
+    /// A shard is identified by its formulas, options and input rows, so after an append only the end of a table is
+    /// recomputed. The directory is worker.cache_dir; without a cluster it defaults to ~/.cache/quipu.
+    #[arg(long)]
+    cache: bool,
+
+    /// Fail with exit code 75 instead of waiting when the cluster's queue is full
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+}
+
+/// [`FunctionSet`] on the command line.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum FunctionsArg {
+    /// No functions
+    None,
+    /// All except text, formatting and hash functions: numbers, decimals, dates, conversions, if, try and lookup
+    Math,
+    /// All functions
+    All,
+}
+
+impl FormulaArgs {
+    pub(crate) fn bindings(&self) -> Result<Vec<(String, Scalar)>, Failure> {
+        for (i, (name, _)) in self.vars.iter().enumerate() {
+            if self.vars[..i].iter().any(|(earlier, _)| earlier == name) {
+                return Err(Failure::usage(format!("variable {name} is given twice with -v")));
+            }
+        }
+        Ok(self.vars.clone())
+    }
+
+    /// The symbols that these formulas may use.
+    pub(crate) fn symbols<'f>(&self, context: &Context, formulas: impl Iterator<Item = &'f str>) -> SymbolPolicy {
+        let is_given = |name: &str| self.definitions.iter().any(|definition| defined_name(definition) == name);
+        let of_files = self.functions_from.iter().flat_map(|definitions| definitions.iter());
+        let of_files = of_files.filter(|definition| !is_given(defined_name(definition)));
+        let mut definitions = self.definitions.iter().chain(of_files).cloned().collect();
+        add_needed(&mut definitions, &[&FunctionLibrary::read(&context.config().functions.define)], formulas);
+        SymbolPolicy {
+            definitions,
+            division: self.division.as_deref().map(|ty| if ty == "float" { Division::Float } else { Division::Int }),
+            vars_only: self.vars_only.as_ref().map(|list| list.to_vec()),
+            functions: match self.functions {
+                FunctionsArg::None => FunctionSet::None,
+                FunctionsArg::Math => FunctionSet::Math,
+                FunctionsArg::All => FunctionSet::All,
+            },
+        }
+    }
+}
+
+impl JobArgs {
+    pub(crate) fn deadline(&self) -> Option<Duration> {
+        self.deadline
+    }
+
+    pub(crate) fn deadline_ms(&self) -> Option<u64> {
+        self.deadline.map(|d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    pub(crate) fn name(&self) -> Option<String> {
+        self.name.clone()
+    }
+
+    /// The options for the job's place in the queue.
+    pub(crate) fn queue(&self) -> Result<QueueOptions, Failure> {
+        Ok(QueueOptions {
+            labels: parse::labels(&self.labels)?,
+            priority: self.priority,
+            cache: self.cache,
+            ..QueueOptions::default()
+        })
+    }
+
+    /// Whether the formula can be evaluated without a job: no option needs one.
+    pub(crate) fn needs_no_job(&self) -> bool {
+        let Self { deadline, name, labels, priority, idempotency_key, cache: _, no_wait: _ } = self;
+        (deadline.is_none() && name.is_none() && labels.is_empty() && *priority == 0) && idempotency_key.is_none()
+    }
+
+    /// The idempotency key of the command's n-th job, counted from 1.
+    pub(crate) fn key(&self, number: u64) -> String {
+        match (&self.idempotency_key, number) {
+            (None, _) => uuid::Uuid::new_v4().to_string(),
+            (Some(key), 1) => key.clone(),
+            (Some(key), _) => format!("{key}-{number}"),
+        }
+    }
+}
+
+/// Options that `map`, `sweep` and `sample` take beside where their rows come from.
+#[derive(Debug, Args)]
+pub struct RowJobArgs {
+    #[command(flatten)]
+    pub(crate) columns: ColumnArgs,
+
+    #[command(flatten)]
+    pub lookups: LookupArgs,
+    #[command(flatten)]
+    pub(crate) rows: RowArgs,
+    #[command(flatten)]
+    formula: FormulaArgs,
+    #[command(flatten)]
+    pub(crate) job: JobArgs,
+}
+
+impl RowJobArgs {
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        self.formula.bindings()?;
+        self.columns.named(&self.rows.column)?;
+        self.job.queue().map(drop)
+    }
+
+    /// The spec of the job over these rows, rendered in this format.
+    pub(crate) fn spec(&self, context: &Context, kind: JobKind, format: RowFormat) -> Result<JobSpec, Failure> {
+        let (set, lets) = self.columns.named(&self.rows.column)?;
+        let mut spec = JobSpec {
+            bindings: self.formula.bindings()?,
+            on_error: self.rows.on_error(),
+            exact: self.rows.exact,
+            format,
+            deadline_ms: self.job.deadline_ms(),
+            name: self.job.name(),
+            queue: self.job.queue()?,
+            set,
+            lets,
+            select: self.columns.select.clone(),
+            by: self.rows.by(),
+            sort: self.rows.sort(),
+            ..JobSpec::new(kind)
+        };
+        set_results(&mut spec, &self.rows.results());
+        spec.symbols = self.formula.symbols(context, spec.formulas().chain(self.lookups.formulas()));
+        Ok(spec)
+    }
+}
+
+/// Formulas by name.
+type Named = BTreeMap<String, String>;
+
+/// Several formulas in one pass.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Columns")]
+pub(crate) struct ColumnArgs {
+    /// Compute a named column instead of FORMULA; repeatable
+    ///
+    /// Formulas can refer to columns, variables and each other by name, in any order. Computed columns come last in the
+    /// output, sorted by name. One with the name of an input column replaces it, and only its own formula reads the
+    /// input. Common subexpressions are computed once.
+    #[arg(long, value_name = "NAME=FORMULA", value_parser = parse::named_formula)]
+    set: Vec<(String, String)>,
+
+    /// Name an intermediate formula that is not written as a column; repeatable
+    #[arg(long = "let", value_name = "NAME=FORMULA", value_parser = parse::named_formula)]
+    lets: Vec<(String, String)>,
+
+    /// Read formulas from a file instead of FORMULA; repeatable
+    ///
+    /// Each line is `NAME = FORMULA`, as for --set, or `let NAME = FORMULA`. An indented line continues the previous
+    /// one, and a line that starts with // is a comment. A file named *.formula holds one unnamed formula.
+    #[arg(short = 'f', long, value_name = "FILE", value_parser = parse::formula_file)]
+    file: Vec<parse::FormulaFile>,
+
+    /// Write only these columns, in this order
+    ///
+    /// Formulas and input columns that the selection does not need are skipped.
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
+    select: Vec<String>,
+}
+
+impl ColumnArgs {
+    /// The formulas of columns, and the others. `unnamed` is the column of a formula without a name.
+    fn named(&self, unnamed: &str) -> Result<(Named, Named), Failure> {
+        let (mut set, mut lets) = (self.set.clone(), self.lets.clone());
+        for file in &self.file {
+            set.extend(file.set.iter().cloned().chain(file.unnamed.clone().map(|text| (unnamed.to_owned(), text))));
+            lets.extend(file.lets.iter().cloned());
+        }
+        let mut seen = BTreeSet::new();
+        for (name, _) in set.iter().chain(&lets) {
+            if !seen.insert(name) {
+                return Err(Failure::usage(format!("the name {name} is given to two formulas")));
+            }
+        }
+        Ok((set.into_iter().collect(), lets.into_iter().collect()))
+    }
+
+    /// Whether a job needs no FORMULA beside these; `has_none` says that no argument could be one.
+    pub(crate) fn may_stand_alone(&self, has_none: bool) -> bool {
+        !self.file.is_empty() || (has_none && !self.select.is_empty())
+    }
+
+    /// The names of columns.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
+        self.set.iter().map(|(name, _)| name)
+    }
+}
+
+/// Options for the output of rows.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Rows")]
+pub(crate) struct RowArgs {
+    /// Name the computed column
+    #[arg(long = "as", value_name = "NAME", default_value = "result", conflicts_with = "set")]
+    pub(crate) column: String,
+
+    /// Aggregate the rows with a list of reductions, such as sum,mean,median; repeatable
+    ///
+    /// count sum mean min max argmin argmax variance stddev any all
+    /// median first last distinct product geomean top(K) bottom(K)
+    /// histogram(LO,HI,BINS) histogram(auto,BINS) quantile(P) quantile(P,exact)
+    ///
+    /// Each can take a formula and a name: sum(price * qty),share=mean(paid)
+    /// histogram(X,LO,HI,BINS) quantile(X,P) quantile(X,P,lower|higher|nearest) top(K,X)
+    /// With two formulas: mean(X,WEIGHT) cov(Y,X) corr(Y,X) slope(Y,X) intercept(Y,X)
+    /// Formulas over them: sum(a) / count(*),avg=round(mean(a), 2)
+    #[arg(long, value_name = "LIST", value_parser = parse::reductions, verbatim_doc_comment)]
+    reduce: Vec<Reductions>,
+
+    /// Group by a list of columns or formulas, such as region,year(date); repeatable
+    ///
+    /// The output has one row per group, sorted by key. Null keys form the last group.
+    #[arg(long, alias = "group-by", value_name = "KEY,..", value_parser = parse::formulas, requires = "reduce")]
+    by: Vec<Formulas>,
+
+    /// Sort rows or groups by columns of the output, such as total:desc,region; repeatable
+    ///
+    /// Nulls come last. Ties keep the order of their keys or rows. Rows beyond 128 MiB are sorted in temporary files
+    /// in $TMPDIR.
+    #[arg(long, alias = "order-by", value_name = "COLUMN[:desc],..", value_parser = parse::formulas)]
+    sort: Vec<Formulas>,
+
+    /// Compute sum, mean, variance and stddev exactly, and round only the result
+    ///
+    /// This is slower, but avoids cancellation errors on ill-conditioned data. Quantiles are exact too, which can take
+    /// up to four passes over the rows, and distinct fails instead of estimating.
+    #[arg(long, requires = "reduce")]
+    pub(crate) exact: bool,
+
+    /// What to do when a row fails
+    ///
+    /// With null or skip the job succeeds (exit code 0) and the output is complete. Failed rows are reported on
+    /// standard error.
+    #[arg(long, value_name = "WHAT", default_value = "fail")]
+    on_error: OnErrorArg,
+}
+
+/// [`OnError`] on the command line.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum OnErrorArg {
+    /// Fail the job, and report the first failing row
+    Fail,
+    /// Use null as the row's value
+    Null,
+    /// Omit the row
+    Skip,
+}
+
+impl RowArgs {
+    fn results(&self) -> Vec<ResultEntry> {
+        self.reduce.iter().flat_map(|list| list.iter().cloned()).collect()
+    }
+
+    pub(crate) fn aggregates(&self) -> Vec<Aggregate> {
+        self.results().into_iter().flat_map(|entry| entry.aggregates).collect()
+    }
+
+    pub(crate) fn sort(&self) -> Vec<SortKey> {
+        self.sort.iter().flat_map(|list| list.iter()).map(|key| SortKey::parse(key)).collect()
+    }
+
+    pub(crate) fn by(&self) -> Vec<String> {
+        self.by.iter().flat_map(|list| list.iter().cloned()).collect()
+    }
+
+    pub(crate) fn on_error(&self) -> OnError {
+        match self.on_error {
+            OnErrorArg::Fail => OnError::Fail,
+            OnErrorArg::Null => OnError::Null,
+            OnErrorArg::Skip => OnError::Skip,
+        }
+    }
+}

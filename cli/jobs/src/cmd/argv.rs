@@ -1,0 +1,77 @@
+//! Formulas that begin with a minus sign.
+//!
+//! `quipu eval '-2^2' -O json` should work as typed. clap can accept values with a leading hyphen, but then takes
+//! `-Ojson` for one as well. So arguments that can't be options are marked before clap sees them, and the mark is
+//! removed when they are read.
+
+use std::ffi::OsString;
+
+/// Begins a marked argument: a character that nobody types.
+const MARK: char = '\u{1}';
+const COMMANDS: [&str; 6] = ["eval", "map", "sweep", "sample", "explain", "fmt"];
+
+/// Marks arguments that begin with a hyphen and are no option of the command.
+pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap::Command) -> Vec<OsString> {
+    let mut arguments: Vec<OsString> = arguments.into_iter().collect();
+    let Some(at) = arguments.iter().position(|a| COMMANDS.iter().any(|c| a == c)) else { return arguments };
+    // `job list --name eval` contains the word, but not the command.
+    let outer = arguments[..at].iter().skip(1).find_map(|a| root.find_subcommand(a));
+    let parent = match outer {
+        None => root,
+        Some(outer) if matches!(outer.get_name(), "submit" | "plot") => outer,
+        Some(_) => return arguments,
+    };
+    let Some(command) = parent.find_subcommand(&arguments[at]) else { return arguments };
+    let options = || command.get_arguments().chain(root.get_arguments());
+    let is_short = |c: char| c == 'h' || c == 'V' || options().any(|option| option.get_short() == Some(c));
+    for argument in arguments[at + 1..].iter_mut().take_while(|a| *a != "--") {
+        let Some(text) = argument.to_str() else { continue };
+        let option = match text.strip_prefix('-') {
+            // A hyphen alone is a file name.
+            None | Some("") => true,
+            Some(rest) => match rest.strip_prefix('-') {
+                Some(long) => long.starts_with(|c: char| c.is_ascii_lowercase()),
+                // `-o` is no option of `submit`, but nobody means the formula.
+                None => (rest.starts_with(is_short) && !is_call(rest)) || (rest == "o" && outer.is_some()),
+            },
+        };
+        if !option {
+            *argument = format!("{MARK}{text}").into();
+        }
+    }
+    arguments
+}
+
+/// `f(3)` is more likely a call than the option `-f` with a file that is named `(3)`.
+fn is_call(text: &str) -> bool {
+    let name = text.split('(').next().unwrap_or_default();
+    name.len() < text.len() && name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | ':'))
+}
+
+/// Whether the command is `submit` with an output file, as the commands that it mirrors have.
+pub fn submits_with_output(arguments: &[OsString]) -> bool {
+    arguments
+        .iter()
+        .skip_while(|argument| *argument != "submit")
+        .any(|argument| argument == "-o" || argument == "--output")
+}
+
+/// Returns an argument that was taken for a formula although it stands where none can: an unknown option.
+pub fn misplaced(argument: &str) -> Option<&str> {
+    argument.strip_prefix(MARK)
+}
+
+pub fn formula(text: &str) -> Result<String, std::convert::Infallible> {
+    Ok(text.strip_prefix(MARK).unwrap_or(text).to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mark_is_taken_off() {
+        assert_eq!(formula("\u{1}-2").unwrap(), "-2");
+        assert_eq!(formula("2").unwrap(), "2");
+    }
+}

@@ -1,0 +1,68 @@
+//! `quipu dataset`, and the options that write a job's rows as a dataset.
+
+mod staged;
+
+pub(crate) use staged::{DatasetArgs, StagedOutput};
+
+use crate::cmd::{Context, parse};
+use crate::failure::{Exit, Failure};
+use crate::output::destination::Destination;
+use clap::{Args, Subcommand};
+use quipu_dataset::DatasetFolder;
+use std::io::Write;
+use std::time::Duration;
+
+/// Maintain datasets written with -o DIR/
+#[derive(Debug, Subcommand)]
+pub enum DatasetCommand {
+    /// Remove the files left by unfinished runs, and print their names
+    ///
+    /// Only files that Quipu has written and that no manifest names are removed.
+    #[command(after_long_help = "\
+Examples:
+  quipu dataset clean s3://lake/revenue/ --dry-run
+  quipu dataset clean revenue/ --older-than 2h")]
+    Clean(CleanArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct CleanArgs {
+    /// The dataset: a path or a URL
+    folder: String,
+
+    /// Keep files newer than this; must be longer than any run in progress
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse::duration)]
+    older_than: Duration,
+
+    /// Clean a directory in which no run was ever committed, removing the files of all runs
+    #[arg(long)]
+    without_manifest: bool,
+
+    /// Print the names without removing anything
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl DatasetCommand {
+    pub fn run(self, context: &Context) -> Result<(), Failure> {
+        let Self::Clean(CleanArgs { folder, older_than, without_manifest, dry_run }) = self;
+        let folder = DatasetFolder::new(&folder, &context.config().limits)?;
+        if !without_manifest && !folder.has_manifest()? {
+            // It may be a part of a dataset, or a copy of one.
+            return Err(Failure::new(
+                Exit::NoInput,
+                format!("{} has no manifest that lists its committed files", folder.root),
+            )
+            .hint("to remove the files of all runs, give --without-manifest"));
+        }
+        let mut out = Destination::open(None)?;
+        for path in folder.abandoned_files(older_than)? {
+            let path = path?;
+            if !dry_run {
+                folder.remove(&path[folder.root.len()..])?;
+            }
+            writeln!(out, "{path}").map_err(|error| out.failure(&error))?;
+        }
+        out.commit()
+    }
+}

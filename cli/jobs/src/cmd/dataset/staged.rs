@@ -1,0 +1,139 @@
+//! Output to an object store or a directory. Results go through a pipe to a thread that stages them, and are committed only
+//! if the job succeeds.
+
+use crate::failure::{Exit, Failure};
+use crate::output::Format;
+use crate::output::destination::Destination;
+use clap::Args;
+use quipu_calc::table::columnar::Codec;
+use quipu_dataset::{DatasetError, OutputFile, OutputTarget, PendingCommit, WriteOptions, is_folder};
+use quipu_node::config::LimitsConfig;
+use quipu_node::objects::is_url;
+use quipu_spec::job::JobSpec;
+use std::io;
+use std::path::Path;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+/// How rows are written to a directory.
+#[derive(Clone, Debug, Default, PartialEq, Args)]
+#[command(next_help_heading = "Output to a directory (-o DIR/ or -o s3://BUCKET/DIR/)")]
+pub(crate) struct DatasetArgs {
+    /// Partition rows into directories NAME=VALUE by these output columns
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
+    partition_by: Vec<String>,
+
+    /// Start new files after N rows; for Parquet, at the end of the row group [default: 1048576]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    file_rows: Option<u64>,
+
+    /// Replace an existing dataset
+    #[arg(long, conflicts_with = "append")]
+    overwrite: bool,
+
+    /// Append to an existing dataset
+    #[arg(long)]
+    append: bool,
+
+    /// Have the workers write the files, and merge any groups, without the master
+    ///
+    /// The output must be below a directory in cluster.output_paths or a prefix in cluster.output_urls. Then
+    /// --file-rows counts input rows [default: as many as are expected to take 16 MiB].
+    /// With --by, it is the approximate number of groups.
+    #[arg(long, conflicts_with = "idempotency_key")]
+    direct: bool,
+
+    /// Allow object storage that ignores conditional writes, where one of two concurrent runs can be lost
+    #[arg(long)]
+    unsafe_commit: bool,
+}
+
+impl From<DatasetArgs> for WriteOptions {
+    fn from(args: DatasetArgs) -> Self {
+        let DatasetArgs { partition_by, file_rows, overwrite, append, direct, unsafe_commit } = args;
+        Self { partition_by, file_rows, overwrite, append, direct, unsafe_commit }
+    }
+}
+
+/// An output other than a single local file.
+pub(crate) struct StagedOutput(OutputTarget);
+
+/// The thread that writes an output.
+pub(crate) struct Staging(JoinHandle<Result<PendingCommit, DatasetError>>);
+
+async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Failure> {
+    let result = thread.await.map_err(|error| Failure::new(Exit::Internal, format!("write the output: {error}")))?;
+    Ok(result?)
+}
+
+impl StagedOutput {
+    /// Returns `None` for a local file or standard output. `rows` is the output format, if the output has rows.
+    pub fn of(
+        output: Option<&Path>,
+        args: DatasetArgs,
+        rows: Option<Format>,
+        limits: &LimitsConfig,
+    ) -> Result<Option<Self>, Failure> {
+        let target = output.and_then(Path::to_str).unwrap_or_default();
+        let is_folder = is_folder(target.as_ref());
+        if !is_folder && args != DatasetArgs::default() {
+            return Err(Failure::usage(
+                "--partition-by, --file-rows, --overwrite, --append, --direct and --unsafe-commit are for a directory",
+            )
+            .hint("end the path with a slash: -o DIR/"));
+        }
+        if is_folder && rows.is_none() {
+            return Err(
+                Failure::usage("a directory takes rows, and --reduce without --by has one result").hint("name a file")
+            );
+        }
+        if is_folder && !matches!(rows, Some(Format::Parquet | Format::Csv | Format::Ndjson)) {
+            return Err(
+                Failure::usage("a directory takes rows as parquet, csv or ndjson").hint("give -O, or name a file")
+            );
+        }
+        if !is_folder && !is_url(target) {
+            return Ok(None);
+        }
+        Ok(Some(Self(OutputTarget::new(target, args.into(), limits)?)))
+    }
+
+    /// Returns whether it takes results as the service renders them, rather than encoded as one file.
+    pub(crate) fn takes_results(&self) -> bool {
+        is_folder(self.0.location().as_ref())
+    }
+
+    /// Returns whether the workers write the files.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.0.is_direct()
+    }
+
+    /// Checks that the output may be written, and starts its thread. Sets `spec.sink` if workers write the files.
+    pub async fn start(self, spec: &mut JobSpec, codec: Option<Codec>) -> Result<(Destination, Staging), Failure> {
+        let location = self.0.location();
+        let (mut results, pipe) = io::pipe().map_err(|error| Failure::write(&error, &location))?;
+        let out = Destination::File(OutputFile::from_pipe(pipe, location.into()));
+        if !self.takes_results() {
+            return Ok((out, Staging(spawn_blocking(move || self.0.stage_object(&mut results)))));
+        }
+        let job = spec.clone();
+        let writer = ended(spawn_blocking(move || self.0.begin_run(job, codec))).await?;
+        spec.sink = writer.sink();
+        Ok((out, Staging(spawn_blocking(move || writer.stage(&mut results)))))
+    }
+}
+
+impl Staging {
+    /// Commits the output if the job has succeeded. Its [`Destination`] is gone by now.
+    pub async fn end<T>(self, ran: Result<T, Failure>) -> Result<T, Failure> {
+        let staged = ended(self.0).await;
+        match ran {
+            Ok(ran) => {
+                let staged = staged?;
+                ended(spawn_blocking(move || staged.commit())).await.map(|()| ran)
+            }
+            // The pipe breaks when the thread has failed.
+            Err(failure) if failure.exit == Exit::BrokenPipe => Err(staged.err().unwrap_or(failure)),
+            Err(failure) => Err(failure),
+        }
+    }
+}

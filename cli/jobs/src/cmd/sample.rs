@@ -1,0 +1,145 @@
+//! `quipu sample`: a formula over random draws.
+
+use crate::cmd::args::{OutputArgs, RowJobArgs};
+use crate::cmd::dataset::DatasetArgs;
+use crate::cmd::input::InputTable;
+use crate::cmd::limit::LimitArgs;
+use crate::cmd::rows::RowsPlan;
+use crate::cmd::{Context, Session, argv, parse};
+use crate::failure::Failure;
+use clap::{Args, ValueEnum};
+use quipu_spec::job::{Axis, Correlation, Draw, JobKind, JobSpec, RowFormat, SampleMethod};
+
+/// Compute a formula for many random draws (Monte Carlo)
+///
+/// Results are reproducible: draw i of a variable depends only on the seed, the variable's name and i. The same command
+/// gives the same rows on any cluster, with its options in any order.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  quipu sample 'if(x*x + y*y <= 1.0, 4.0, 0.0)' -n 10000000 --seed 7 --reduce mean,stddev \\
+      --draw 'x=uniform(0,1)' --draw 'y=uniform(0,1)'
+  quipu sample 'a + b' -n 5 --seed 1 --draw 'a=integer(1,6)' --draw 'b=integer(1,6)' -O table
+  quipu sample 's * math::exp(z)' -n 1_000_000 --seed 3 -v s=100.0 --draw 'z=normal(0,0.2)' \\
+      --reduce 'quantile(0.05),quantile(0.95)'
+  quipu sample 'a + b' -n 65536 --draw 'a=normal(5,1)' --draw 'b=lognormal(1,0.3)' \\
+      --correlate a,b=0.7 --method sobol --reduce mean,stddev")]
+pub struct SampleArgs {
+    #[command(flatten)]
+    pub job: SampleJob,
+    #[command(flatten)]
+    limit: LimitArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+    #[command(flatten)]
+    dataset: DatasetArgs,
+}
+
+/// What is drawn.
+#[derive(Debug, Args)]
+pub struct SampleJob {
+    /// The formula for each draw
+    #[arg(value_parser = argv::formula, required_unless_present_any = ["set", "reduce", "file", "select"], conflicts_with = "set")]
+    formula: Option<String>,
+
+    /// Number of draws
+    #[arg(short = 'n', long = "rows", value_name = "N", value_parser = parse::count)]
+    n: u64,
+
+    /// Define a random variable; repeatable
+    ///
+    /// NAME=uniform(A,B)             floats from A up to B
+    /// NAME=normal(MEAN,SD)          NAME=student(DF)
+    /// NAME=lognormal(MEAN,SD)       of the logarithm
+    /// NAME=exponential(RATE)        NAME=weibull(SHAPE,SCALE)
+    /// NAME=gamma(SHAPE,SCALE)       NAME=beta(A,B)
+    /// NAME=triangular(LO,MODE,HI)   NAME=pert(LO,MODE,HI)
+    /// NAME=integer(LO,HI)           integers, both ends included
+    /// NAME=poisson(MEAN)            NAME=binomial(N,P)
+    /// NAME=geometric(P)             trials up to the first success
+    /// NAME=discrete(W0,W1,..)       0, 1, .. in proportion to the weights
+    /// NAME=choice(a,b,..)           one of these values
+    /// NAME=bernoulli(P)             true with probability P
+    /// NAME=truncated(DIST,LO,HI)    DIST restricted to LO..HI; one bound may be empty
+    ///
+    /// Parameters can be formulas of other draws, as in x=normal(m, 0.1 * m), except for student, gamma, beta, pert,
+    /// poisson, binomial, discrete, choice and truncated.
+    #[arg(long = "draw", value_name = "DRAW", required = true, value_parser = parse::draw, verbatim_doc_comment)]
+    draws: Vec<Draw>,
+
+    /// Correlate two variables, as in x,y=0.7; repeatable
+    ///
+    /// The number is the correlation parameter of a Gaussian copula. For normal variables it is their correlation.
+    #[arg(long = "correlate", value_name = "A,B=R", value_parser = parse::correlation)]
+    correlations: Vec<Correlation>,
+
+    /// Repeat the same draws at each point of an axis, written as for `quipu sweep`; repeatable
+    #[arg(long, value_name = "AXIS", value_parser = parse::axis)]
+    over: Vec<Axis>,
+
+    /// Sampling method
+    #[arg(long, value_enum, default_value_t = Method::Random)]
+    method: Method,
+
+    /// Random seed
+    #[arg(long, value_name = "S", default_value_t = 0)]
+    seed: u64,
+
+    #[command(flatten)]
+    pub common: RowJobArgs,
+}
+
+/// How draws are spread.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Method {
+    /// Independent draws
+    Random,
+    /// Latin hypercube: one draw in each of N equally likely intervals of every distribution
+    Latin,
+    /// Scrambled Sobol sequence: the mean converges faster; best when N is a power of 2
+    Sobol,
+}
+
+impl From<Method> for SampleMethod {
+    fn from(method: Method) -> Self {
+        match method {
+            Method::Random => Self::Random,
+            Method::Latin => Self::Latin,
+            Method::Sobol => Self::Sobol,
+        }
+    }
+}
+
+impl SampleArgs {
+    pub async fn run(self, context: &Context) -> Result<(), Failure> {
+        let plan = RowsPlan::new(context, &self.job.common, self.output, self.limit)?.staged(context, self.dataset)?;
+        let session = Session::open(context).await?;
+        let (spec, _tables) = self.job.spec(context, &session, plan.rows()).await?;
+        plan.run(&session, spec, &self.job.common.job).await
+    }
+}
+
+impl SampleJob {
+    /// The job with its rows in this format, and its tables.
+    pub(crate) async fn spec(
+        &self,
+        context: &Context,
+        session: &Session,
+        format: RowFormat,
+    ) -> Result<(JobSpec, Vec<InputTable>), Failure> {
+        let kind = JobKind::Sample {
+            formula: self.formula.clone().unwrap_or_default(),
+            name: self.common.rows.column.clone(),
+            rows: self.n,
+            seed: self.seed,
+            draws: self.draws.clone(),
+            correlations: self.correlations.clone(),
+            method: self.method.into(),
+        };
+        let mut spec = JobSpec { over: self.over.clone(), ..self.common.spec(context, kind, format)? };
+        let tables = self.common.lookups.attach(session, &mut spec, None).await?;
+        crate::cmd::input::fit_empty_columns(&mut spec, &[], &tables, &session.formula_limits);
+        crate::cmd::totals::bind(session, &mut spec, &self.common.job).await?;
+        Ok((spec, tables))
+    }
+}

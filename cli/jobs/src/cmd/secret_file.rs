@@ -1,0 +1,42 @@
+//! Finds the secret that this user's nodes have generated, and reports why a secret cannot be read.
+
+use crate::failure::{Exit, Failure};
+use quipu_net::trust::SecretError;
+use quipu_node::config::ClusterConfig;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+/// Name of the secret in the state folder.
+pub const SECRET: &str = "secret";
+
+/// The secret that a node of this user has made because it was given none, if there is one.
+pub fn local_secret(config: &ClusterConfig) -> Option<PathBuf> {
+    Some(state_folder(config).ok()?.join(SECRET)).filter(|path| !config.strict && path.is_file())
+}
+
+/// The folder for files that a node creates itself.
+pub fn state_folder(config: &ClusterConfig) -> Result<PathBuf, Failure> {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    config
+        .data_dir
+        .clone()
+        .or_else(|| Some(variable("XDG_STATE_HOME")?.join("quipu")))
+        .or_else(|| Some(variable("HOME")?.join(".local/state/quipu")))
+        .ok_or_else(|| {
+            Failure::new(Exit::Config, "there is no home directory for a secret; give --secret-file".to_owned())
+        })
+}
+
+pub fn failure(error: &SecretError) -> Failure {
+    let exit = match error {
+        SecretError::Io { source, .. } if source.kind() == ErrorKind::PermissionDenied => Exit::NotAllowed,
+        SecretError::Io { .. } => Exit::NoInput,
+        SecretError::ModeTooWide { .. }
+        | SecretError::Line { .. }
+        | SecretError::Empty { .. }
+        | SecretError::TooMany { .. }
+        | SecretError::TooLarge { .. } => Exit::Config,
+        SecretError::Random(_) => Exit::Internal,
+    };
+    Failure::new(exit, error.to_string())
+}

@@ -1,0 +1,45 @@
+//! Draws a job's result once it is complete.
+
+use crate::output::Format;
+use crate::output::encoder::Encoder;
+use quipu_chart::{CHART_BYTES_MAX, ChartError, ChartKeys, charts_of, svg_document};
+use quipu_spec::job::{JobSpec, ResultFormat};
+use std::io::{self, Write};
+
+pub(crate) struct ChartEncoder {
+    format: Format,
+    rendered: ResultFormat,
+    keys: ChartKeys,
+    result: Vec<u8>,
+}
+
+impl ChartEncoder {
+    /// For a result in the form `rendered`, whose rows are drawn over their first column.
+    pub fn new(format: Format, rendered: ResultFormat) -> Self {
+        Self { format, rendered, keys: ChartKeys::default(), result: Vec::new() }
+    }
+
+    /// For the rows of this job, in NDJSON.
+    pub fn of(format: Format, spec: &JobSpec) -> Box<dyn Encoder> {
+        Box::new(Self { keys: ChartKeys::of(spec), ..Self::new(format, ResultFormat::Ndjson) })
+    }
+}
+
+impl Encoder for ChartEncoder {
+    fn push(&mut self, bytes: &[u8], _out: &mut dyn Write) -> io::Result<()> {
+        if self.result.len() + bytes.len() > CHART_BYTES_MAX {
+            return Err(io::Error::other(ChartError::TooMany(CHART_BYTES_MAX >> 20, "MiB of rows")));
+        }
+        self.result.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        let charts = charts_of(&self.result, self.rendered, &self.keys).map_err(io::Error::other)?;
+        let drawn = match self.format {
+            Format::Svg => svg_document(&charts),
+            _ => charts.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"),
+        };
+        out.write_all(drawn.as_bytes())
+    }
+}

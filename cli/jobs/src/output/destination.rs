@@ -1,0 +1,121 @@
+//! The target of output: standard output, or a file that appears complete or not at all.
+
+use crate::failure::{Exit, Failure};
+use crate::output::encoder::Encoder;
+use crate::output::harmless::Harmless;
+use quipu_dataset::OutputFile;
+use quipu_dataset::encode::EncodeError;
+use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
+use std::path::{Path, PathBuf};
+
+/// Standard output is written in chunks of this size.
+const BUFFER_BYTES: usize = 128 * 1024;
+
+/// A file that is dropped without [`Destination::commit`] leaves nothing behind, and an old file stays.
+pub enum Destination {
+    Stdout(BufWriter<Harmless<Stdout>>),
+    File(OutputFile),
+    /// Passes what is written through an encoder.
+    Encoded(Box<dyn Encoder>, Box<Destination>),
+}
+
+impl Destination {
+    /// Opens `path`; `None` or `-` is standard output.
+    pub fn open(path: Option<&Path>) -> Result<Self, Failure> {
+        let Some(path) = path.filter(|p| *p != Path::new("-")) else {
+            let stdout = Harmless::only_if(io::stdout().is_terminal(), io::stdout());
+            return Ok(Self::Stdout(BufWriter::with_capacity(BUFFER_BYTES, stdout)));
+        };
+        Ok(Self::File(OutputFile::create(path)?))
+    }
+
+    pub(crate) fn is_stdout(&self) -> bool {
+        match self {
+            Self::Stdout(_) => true,
+            Self::File(_) => false,
+            Self::Encoded(_, out) => out.is_stdout(),
+        }
+    }
+
+    pub fn is_terminal(&self) -> bool {
+        match self {
+            Self::Stdout(_) => io::stdout().is_terminal(),
+            Self::File(file) => file.is_terminal(),
+            Self::Encoded(_, out) => out.is_terminal(),
+        }
+    }
+
+    /// The file that must be removed if the process has to end at once.
+    pub fn temporary(&self) -> Option<PathBuf> {
+        match self {
+            Self::Stdout(_) => None,
+            Self::File(file) => file.temporary(),
+            Self::Encoded(_, out) => out.temporary(),
+        }
+    }
+
+    pub fn failure(&self, error: &io::Error) -> Failure {
+        if let Some(error) = EncodeError::within(error) {
+            return error.into();
+        }
+        match self {
+            Self::Encoded(_, out) => out.failure(error),
+            Self::Stdout(_) => Failure::write(error, &"standard output"),
+            Self::File(file) => Failure::write(error, &file.path().display()),
+        }
+    }
+
+    /// Completes the output; a file is synced and gets its final name in one step.
+    pub fn commit(mut self) -> Result<(), Failure> {
+        match self {
+            Self::Stdout(_) => self.flush().map_err(|error| self.failure(&error)),
+            Self::File(file) => Ok(file.commit()?),
+            Self::Encoded(mut encoder, mut out) => {
+                encoder.finish(&mut out).map_err(|error| out.failure(&error))?;
+                out.commit()
+            }
+        }
+    }
+}
+
+impl From<&EncodeError> for Failure {
+    fn from(error: &EncodeError) -> Self {
+        let exit = match error {
+            EncodeError::PlainText(_) | EncodeError::FileList => Exit::Usage,
+            _ => Exit::Data,
+        };
+        Self::new(exit, error.to_string()).hint(error.hint())
+    }
+}
+
+impl Write for Destination {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Self::Stdout(out) => out.write(bytes),
+            Self::File(file) => file.write(bytes),
+            Self::Encoded(encoder, out) => encoder.push(bytes, out).map(|()| bytes.len()),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match self {
+            Self::Stdout(out) => out.flush(),
+            Self::File(file) => file.flush(),
+            Self::Encoded(_, out) => out.flush(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn places_that_cannot_be_written_are_named() {
+        let folder = tempfile::tempdir().unwrap();
+        let failure = Destination::open(Some(&folder.path().join("no/out.csv"))).err().unwrap();
+        assert_eq!(failure.exit, Exit::Usage);
+        assert!(failure.message.contains("no/out.csv"), "{}", failure.message);
+        assert!(Destination::open(Some(folder.path())).is_err());
+    }
+}
