@@ -14,6 +14,7 @@
 //! certificate on any master is reported immediately.
 
 mod batch;
+mod compression;
 mod eval;
 mod failure;
 mod masters;
@@ -23,6 +24,7 @@ mod sse;
 #[cfg(test)]
 mod tests;
 mod traced;
+mod upload;
 mod watch;
 
 use async_trait::async_trait;
@@ -59,8 +61,8 @@ use reqwest::{Method, RequestBuilder, Response, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use zeroize::Zeroizing;
 
@@ -501,22 +503,8 @@ impl JobService for HttpClient {
         let query: Vec<String> = named.into_iter().chain(digest.map(|digest| format!("digest={digest}"))).collect();
         let path =
             if query.is_empty() { UPLOADS_PATH.to_owned() } else { format!("{UPLOADS_PATH}?{}", query.join("&")) };
-        let broken = Arc::new(Mutex::new(None::<String>));
-        let source = broken.clone();
-        let bytes = bytes.inspect_err(move |error| {
-            *source.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.to_string());
-        });
         self.find_master().await?;
-        let request = self.request(Method::PUT, &path).body(reqwest::Body::wrap_stream(bytes));
-        let sent = traced::send(request, self.trace).await;
-        if let Some(error) = broken.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            return Err(ServiceError::new(Code::UploadSource, format!("read what is to be uploaded: {error}")));
-        }
-        self.reached.fetch_or(sent.is_ok(), Ordering::Relaxed);
-        let response = sent.map_err(|error| RequestFailure::from_reqwest(self.base(), &error).error)?;
-        let body = read_answer(self.base(), answered(self.base(), response).await?).await?;
-        serde_json::from_slice(&body)
-            .map_err(|error| ServiceError::new(Code::BadAnswer, format!("read the answer of {}: {error}", self.base())))
+        self.put_upload(&path, bytes, self.is_worth_compressing().await?).await
     }
 
     async fn nodes(&self) -> Result<Vec<NodeView>, ServiceError> {

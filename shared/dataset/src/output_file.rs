@@ -1,6 +1,7 @@
 //! An output file that appears complete or not at all.
 
 use crate::error::DatasetError;
+#[cfg(target_os = "linux")]
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufWriter, IsTerminal, PipeWriter, Write};
@@ -16,6 +17,7 @@ const BUFFER_BYTES: usize = 128 * 1024;
 const SYNC_BYTES: usize = 4 * 1024 * 1024;
 /// Synced bytes beyond this offset leave the page cache. Their pages are reused, which is cheaper than allocating others,
 /// and the input is not evicted.
+#[cfg(target_os = "linux")]
 const CACHED_BYTES_MAX: nix::libc::off_t = 1 << 30;
 
 /// A file that is replaced atomically by [`commit`](Self::commit). Dropping it instead keeps the old file and leaves nothing behind.
@@ -128,6 +130,7 @@ impl Syncing {
         let sync = move || {
             file.sync_data()?;
             // It is only advice.
+            #[cfg(target_os = "linux")]
             let _ = posix_fadvise(&file, CACHED_BYTES_MAX, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
             Ok(())
         };

@@ -3,7 +3,7 @@
 mod groups;
 
 use groups::{ControlGroups, GroupMemory};
-use procfs::{Current, FromRead};
+use procfs_core::FromRead;
 use std::fs;
 use std::path::Path;
 use std::sync::LazyLock;
@@ -15,28 +15,30 @@ pub use quipu_spec::scheduling::HostLoad;
 pub fn measure_load() -> HostLoad {
     let groups = control_groups();
     let in_container = groups.as_ref().and_then(|groups| groups.cpu_pressure(|path| fs::read_to_string(path).ok()));
-    let cpu = in_container.or_else(|| Some(procfs::CpuPressure::current().ok()?.some.avg10));
-    let from_load = || procfs::LoadAverage::current().map_or(0, |load| waiting_percent(load.one, *HOST_CORES));
-    let waiting = |pressure: procfs::ProcResult<procfs::MemoryPressure>| {
+    let cpu = in_container.or_else(|| Some(procfs_core::CpuPressure::from_file("/proc/pressure/cpu").ok()?.some.avg10));
+    let from_load = || {
+        procfs_core::LoadAverage::from_file("/proc/loadavg").map_or(0, |load| waiting_percent(load.one, *HOST_CORES))
+    };
+    let waiting = |pressure: procfs_core::ProcResult<procfs_core::MemoryPressure>| {
         pressure.map_or(0, |pressure| percent(pressure.some.avg10))
     };
     let own = groups.as_ref().and_then(ControlGroups::own);
-    let in_group = own.map_or(0, |own| waiting(procfs::MemoryPressure::from_file(own.join("memory.pressure"))));
-    let available = procfs::Meminfo::current().ok().and_then(|memory| memory.mem_available);
+    let in_group = own.map_or(0, |own| waiting(procfs_core::MemoryPressure::from_file(own.join("memory.pressure"))));
+    let available = procfs_core::Meminfo::from_file("/proc/meminfo").ok().and_then(|memory| memory.mem_available);
     HostLoad {
         cpu_pressure: cpu.map_or_else(from_load, percent),
-        memory_pressure: waiting(procfs::MemoryPressure::current()).max(in_group),
+        memory_pressure: waiting(procfs_core::MemoryPressure::from_file("/proc/pressure/memory")).max(in_group),
         memory_available_bytes: available.into_iter().chain(group_memory(groups.as_ref()).available_bytes).min(),
     }
 }
 
 /// The host's processors, to which its load average belongs: a container may have fewer.
 static HOST_CORES: LazyLock<usize> =
-    LazyLock::new(|| procfs::CpuInfo::current().map_or(1, |info| info.num_cores()).max(1));
+    LazyLock::new(|| procfs_core::CpuInfo::from_file("/proc/cpuinfo").map_or(1, |info| info.num_cores()).max(1));
 
 /// Bytes of memory that this process can have: the host's, or what its control groups allow.
 pub fn memory_bytes_max() -> Option<u64> {
-    let host = procfs::Meminfo::current().ok().map(|memory| memory.mem_total);
+    let host = procfs_core::Meminfo::from_file("/proc/meminfo").ok().map(|memory| memory.mem_total);
     host.into_iter().chain(group_memory(control_groups().as_ref()).limit_bytes).min()
 }
 

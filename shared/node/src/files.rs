@@ -4,7 +4,7 @@
 //! link that leads out of it is refused by the kernel, whatever is exchanged meanwhile.
 
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use nix::fcntl::OFlag;
 use std::fs::File;
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -79,11 +79,9 @@ pub fn open_below(folder: &Path, path: &Path) -> Result<File, SharedFileError> {
         .map_err(|_| SharedFileError::Outside { path: name(), folders: folder.display().to_string() })?;
     let top = File::open(folder).map_err(|error| SharedFileError::Io { path: folder.display().to_string(), error })?;
     // A pipe that nobody writes to must not hold the thread.
-    let how = OpenHow::new()
-        .flags(OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY)
-        .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    let file: File = match openat2(&top, within, how) {
-        Ok(file) => file.into(),
+    let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
+    let file = match open_beneath(&top, within, flags) {
+        Ok(file) => file,
         Err(Errno::EXDEV | Errno::ELOOP) => {
             return Err(SharedFileError::Link { path: name(), folder: folder.display().to_string() });
         }
@@ -93,6 +91,20 @@ pub fn open_below(folder: &Path, path: &Path) -> Result<File, SharedFileError> {
         true => Ok(file),
         false => Err(SharedFileError::NoFile { path: name() }),
     }
+}
+
+/// Opens a relative path, unless a link on it leads out of `directory`.
+#[cfg(target_os = "linux")]
+pub(crate) fn open_beneath(directory: &File, path: &Path, flags: OFlag) -> nix::Result<File> {
+    use nix::fcntl::{OpenHow, ResolveFlag, openat2};
+    let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    openat2(directory, path, how).map(File::from)
+}
+
+/// Only nodes confine paths, and they run on Linux.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn open_beneath(_: &File, _: &Path, _: OFlag) -> nix::Result<File> {
+    Err(Errno::ENOSYS)
 }
 
 #[cfg(test)]

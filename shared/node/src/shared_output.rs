@@ -5,7 +5,7 @@
 
 use crate::files::{SharedFileError, SharedFolders};
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat, openat2, renameat};
+use nix::fcntl::{OFlag, openat, renameat};
 use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use std::fs::{File, Permissions};
@@ -85,11 +85,12 @@ impl OutputRoot {
     }
 
     fn open(&self, path: &Path) -> nix::Result<File> {
-        let confined = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS;
-        let how = OpenHow::new()
-            .flags(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
-            .resolve(if self.is_confined { confined } else { ResolveFlag::empty() });
-        openat2(&self.directory, &Path::new(".").join(path), how).map(File::from)
+        let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
+        let path = Path::new(".").join(path);
+        match self.is_confined {
+            true => crate::files::open_beneath(&self.directory, &path, flags),
+            false => openat(&self.directory, &path, flags, Mode::empty()).map(File::from),
+        }
     }
 
     fn inherit(&self, file: &File, directory: &File, bits: u32) -> io::Result<()> {

@@ -17,6 +17,7 @@ mod cluster;
 mod compress;
 mod connection;
 mod debug;
+mod decompress;
 mod detail;
 mod endpoints;
 mod eval;

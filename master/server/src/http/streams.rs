@@ -2,6 +2,7 @@
 
 use super::arrival::Arrival;
 use super::body::content_length;
+use super::decompress::UploadDecoder;
 use super::extract::{ListQuery, VisibleJob};
 use super::{Api, ApiState, HttpState, callers, memory, tags};
 use crate::feed;
@@ -80,7 +81,10 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
         Endpoint::put(UPLOADS_PATH, Access::SUBMIT, upload)
             .limited(BodyLimit::Upload)
             .entry("upload", tags::JOBS, "Upload a table")
-            .text("Its digest names it in the spec of a `map` job of the same namespace.")
+            .text(
+                "Its digest names it in the spec of a `map` job of the same namespace. The body may have \
+                 `Content-Encoding: zstd`, with a window of at most 512 KiB.",
+            )
             .query("namespace", "The namespace whose jobs may read the upload.", Namespace::schema())
             .query(
                 "digest",
@@ -287,11 +291,19 @@ async fn upload(
     }
     let fault = UploadFault::default();
     let arrival = Arrival::new(&api.limits, None, Instant::now());
-    let incoming =
-        Incoming { api: api.clone(), pieces: body.into_data_stream(), arrival, taken: 0, fault: fault.clone() };
+    let decoder = UploadDecoder::of(&headers)?;
+    let incoming = Incoming {
+        api: api.clone(),
+        pieces: body.into_data_stream(),
+        arrival,
+        decoder,
+        received: 0,
+        taken: 0,
+        fault: fault.clone(),
+    };
     let pieces = stream::unfold(Some(incoming), |incoming| async {
         let mut incoming = incoming?;
-        match incoming.next().await? {
+        match incoming.next().await.transpose()? {
             Ok(piece) => Some((Ok(piece), Some(incoming))),
             Err(refusal) => Some((Err(incoming.fail(refusal)), None)),
         }
@@ -329,21 +341,35 @@ struct Incoming {
     api: Arc<Api>,
     pieces: axum::body::BodyDataStream,
     arrival: Arrival,
+    decoder: Option<UploadDecoder>,
+    /// Bytes before and after decoding. The limit applies to both.
+    received: u64,
     taken: u64,
     fault: UploadFault,
 }
 
 impl Incoming {
-    async fn next(&mut self) -> Option<Result<Bytes, Refusal>> {
-        let piece = match self.arrival.next(&mut self.pieces).await? {
-            Ok(piece) => piece,
-            Err(refusal) => return Some(Err(refusal)),
+    async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
+        let chunk = loop {
+            if let Some(decoded) = self.decoder.as_mut().map_or(Ok(None), UploadDecoder::step)? {
+                break decoded;
+            }
+            let Some(chunk) = self.arrival.next(&mut self.pieces).await.transpose()? else {
+                return self.decoder.iter().try_for_each(UploadDecoder::finish).map(|()| None);
+            };
+            self.received = self.counted(self.received, &chunk)?;
+            match &mut self.decoder {
+                Some(decoder) => decoder.push(chunk),
+                None => break chunk,
+            }
         };
-        self.taken = self.taken.saturating_add(piece.len() as u64);
-        if self.taken > self.api.limits.upload_bytes_max {
-            return Some(Err(upload_too_large(&self.api)));
-        }
-        Some(Ok(piece))
+        self.taken = self.counted(self.taken, &chunk)?;
+        Ok(Some(chunk))
+    }
+
+    fn counted(&self, before: u64, chunk: &[u8]) -> Result<u64, Refusal> {
+        let total = before.saturating_add(chunk.len() as u64);
+        if total > self.api.limits.upload_bytes_max { Err(upload_too_large(&self.api)) } else { Ok(total) }
     }
 
     fn fail(&self, refusal: Refusal) -> io::Error {

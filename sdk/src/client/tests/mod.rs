@@ -375,6 +375,18 @@ async fn upload_over_the_limit_is_told_while_it_is_sent() {
 }
 
 #[tokio::test]
+async fn compressed_upload_is_stored_and_limited_as_its_plain_bytes() {
+    let server = start(|config| config.limits.upload_bytes_max = 1 << 20).await;
+    let client = client(server.address);
+    let chunks = |count, rows| stream::repeat_with(move || Ok(b"1,2\n".repeat(rows).into())).take(count).boxed();
+    let put = |chunks, compresses| client.put_upload(quipu_api::api::UPLOADS_PATH, chunks, compresses);
+    for count in [0, 5] {
+        assert_eq!(put(chunks(count, 50_000), true).await.unwrap(), put(chunks(count, 50_000), false).await.unwrap());
+    }
+    assert_eq!(put(chunks(1, 300_000), true).await.unwrap_err().code.as_str(), "upload_too_large");
+}
+
+#[tokio::test]
 async fn upload_source_that_fails_is_named() {
     let server = start(|_| {}).await;
     let pieces = [Ok(Bytes::from_static(b"a\n")), Err(std::io::Error::other("disk on fire"))];

@@ -1,8 +1,8 @@
 //! Reads the memory limits and the CPU pressure of a process's control groups. A container is such a group, and the groups
 //! around it may have limits too. `std::thread::available_parallelism` reads their CPU limits.
 
-use procfs::process::{MountInfo, MountInfos};
-use procfs::{CpuPressure, FromBufRead, ProcessCGroup, ProcessCGroups};
+use procfs_core::process::{MountInfo, MountInfos};
+use procfs_core::{CpuPressure, FromBufRead, ProcessCGroup, ProcessCGroups};
 use std::path::{Component, Path, PathBuf};
 
 /// The files of a version of control groups.
