@@ -247,15 +247,6 @@ impl Command {
         }
     }
 
-    fn may_have_lookups(&self) -> bool {
-        match self {
-            Self::Map(args) => !args.job.common.lookups.is_empty(),
-            Self::Sweep(args) => !args.job.common.lookups.is_empty(),
-            Self::Sample(args) => !args.job.common.lookups.is_empty(),
-            _ => matches!(self, Self::Run(_) | Self::Check(_)),
-        }
-    }
-
     /// Whether it writes what a cluster keeps.
     fn keeps_data(&self) -> bool {
         self.is_node() || matches!(self, Self::Store(_))
@@ -376,7 +367,10 @@ fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
     {
         return result;
     }
-    if cli.command.may_have_lookups() {
+    if matches!(
+        cli.command,
+        Command::Map(_) | Command::Sweep(_) | Command::Sample(_) | Command::Run(_) | Command::Check(_)
+    ) {
         context.fit_limits_to_machine();
     }
     let mut runtime = if cli.command.needs_runtime() {

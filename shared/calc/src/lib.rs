@@ -21,6 +21,7 @@ pub mod program;
 pub mod render;
 pub mod result_list;
 pub mod totals;
+pub mod windows;
 pub mod workbook;
 
 pub use expression::{

@@ -1,5 +1,6 @@
 //! The names that the formulas of a job can see.
 
+use crate::windows::{ROW_NUMBER, bound_windows, reads_row_number};
 use quipu_formula::{Definitions, Formula, FormulaLimits, NameTable, NamedColumn, viewed_column};
 use quipu_spec::job::{Aggregate, ColumnType, JobKind, JobSpec, TableSchema};
 use quipu_table::{arrow_schema, column_of};
@@ -17,7 +18,8 @@ pub(crate) fn name_table(spec: &JobSpec) -> NameTable {
     }
     let drawn = spec.draws.iter().flat_map(|draws| &draws.variables).map(|draw| draw.name.as_str());
     let named = named_formulas(spec).map(|(name, _)| name);
-    drawn.chain(named).for_each(|name| table.add_variable(name));
+    let windows = bound_windows(spec).chain(reads_row_number(spec).then_some(ROW_NUMBER));
+    drawn.chain(named).chain(windows).for_each(|name| table.add_variable(name));
     for name in spec.lookups.keys() {
         // A column hides the short name of a lookup.
         if table.column(name).is_none() {

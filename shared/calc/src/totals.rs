@@ -2,11 +2,13 @@
 //!
 //! A job cannot compute its own totals. Its client runs a [`TotalsPass`] first, which binds each total as a variable whose
 //! name is the text of the call. Totals that the condition reads are over all rows, and all others over the rows that pass it.
+//! [Window functions](crate::windows) are found and ordered in the same way.
 
 use crate::error::CompileError;
 use crate::names::{name_table, named_formulas, reduced_formulas};
 use crate::program::{JobProgram, scalar_of_json};
 use crate::result_list::aggregate_of;
+use crate::windows::{WindowCall, WindowFunction, WindowPass, bound_windows};
 use quipu_formula::{Definitions, Formula, FormulaLimits, FormulaType, Symbols, call_sites, constant, function_named};
 use quipu_reduce::{REDUCTIONS_MAX, result_type, split_list};
 use quipu_spec::error::Code;
@@ -15,6 +17,30 @@ use quipu_spec::job::{Aggregate, ColumnType, JobKind, JobSpec, QuantileMethod, Q
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// A job that must run before another one.
+#[derive(Clone, Debug)]
+pub enum EarlierPass {
+    /// It computes totals.
+    Totals(TotalsPass),
+    /// It computes the arguments of window functions.
+    Windows(WindowPass),
+}
+
+impl EarlierPass {
+    /// Returns the next pass that `spec` needs, or `None` once all of its totals and windows are bound.
+    ///
+    /// # Errors
+    /// A call is malformed or depends on itself, or there are too many.
+    pub fn next(spec: &JobSpec, limits: &FormulaLimits) -> Result<Option<Self>, CompileError> {
+        Finder::new(spec, limits, true).map_or(Ok(None), |finder| finder.next_pass())
+    }
+}
+
+/// Whether `spec` has a total or a window function that is not bound.
+pub fn has_earlier_pass(spec: &JobSpec, limits: &FormulaLimits) -> bool {
+    Finder::new(spec, limits, true).and_then(|finder| finder.first_call()).is_some()
+}
 
 /// A job that computes totals for another job.
 #[derive(Clone, Debug)]
@@ -29,7 +55,8 @@ impl TotalsPass {
     /// # Errors
     /// A total depends on itself, or there are too many.
     pub fn next(spec: &JobSpec, limits: &FormulaLimits) -> Result<Option<Self>, CompileError> {
-        Finder::new(spec, limits).map_or(Ok(None), |finder| finder.next_pass())
+        let pass = Finder::new(spec, limits, false).map_or(Ok(None), |finder| finder.next_pass())?;
+        Ok(if let Some(EarlierPass::Totals(pass)) = pass { Some(pass) } else { None })
     }
 
     /// Binds the totals in `spec` to the values in the `output` of [`Self::job`].
@@ -49,13 +76,12 @@ impl TotalsPass {
 
 /// Returns the text of a total in `spec` that is not bound.
 pub fn unbound_total(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
-    let finder = Finder::new(spec, limits)?;
-    finder.formulas().find_map(|(_, text)| finder.totals_in(text).pop()?.name)
+    Finder::new(spec, limits, false)?.first_call()
 }
 
-/// Returns the text of a total that [`TotalsPass::bind`] has bound in `spec`.
+/// Returns the text of a total or window function that is bound in `spec`.
 pub fn bound_total(spec: &JobSpec) -> Option<&str> {
-    spec.bindings.iter().map(|(name, _)| name.as_str()).find(|name| name.ends_with(')'))
+    spec.bindings.iter().map(|(name, _)| name.as_str()).chain(bound_windows(spec)).find(|name| name.ends_with(')'))
 }
 
 fn condition_of(spec: &JobSpec) -> Option<&str> {
@@ -81,7 +107,29 @@ fn candidate(name: &str, call: &str) -> Option<Aggregate> {
     Some(aggregate)
 }
 
+/// A call whose value comes from an earlier pass.
+#[derive(Clone)]
+struct PassCall {
+    text: String,
+    formulas: Vec<String>,
+    kind: CallKind,
+}
+
+#[derive(Clone)]
+enum CallKind {
+    Total(Aggregate),
+    Window(Result<WindowCall, CompileError>),
+}
+
+impl From<Aggregate> for PassCall {
+    fn from(total: Aggregate) -> Self {
+        let text = total.name.clone().unwrap_or_default();
+        Self { text, formulas: total.formulas().cloned().collect(), kind: CallKind::Total(total) }
+    }
+}
+
 struct Finder<'a> {
+    finds_windows: bool,
     spec: &'a JobSpec,
     limits: &'a FormulaLimits,
     definitions: Arc<Definitions>,
@@ -95,16 +143,18 @@ struct Finder<'a> {
 struct Reach<'a> {
     named: BTreeSet<&'a str>,
     /// Each with the name of the formula that it stands in.
-    totals: Vec<(&'a str, Aggregate)>,
+    totals: Vec<(&'a str, PassCall)>,
 }
 
 impl<'a> Finder<'a> {
     /// Returns `None` if no formula of the job has a call that could be a total.
-    fn new(spec: &'a JobSpec, limits: &'a FormulaLimits) -> Option<Self> {
+    fn new(spec: &'a JobSpec, limits: &'a FormulaLimits, finds_windows: bool) -> Option<Self> {
         let named = named_formulas(spec).map(|(_, text)| text);
         let texts = named.chain(condition_of(spec)).chain(reduced_formulas(spec)).filter(|text| text.contains('('));
         let sites = texts.flat_map(|text| call_sites(text, limits).into_iter().map(move |site| (site, text)));
-        let mut calls = sites.filter(|(site, _)| quipu_reduce::is_reduction(&site.name)).peekable();
+        let is_window = |name: &str| finds_windows && WindowFunction::named(name).is_some();
+        let mut calls =
+            sites.filter(|(site, _)| quipu_reduce::is_reduction(&site.name) || is_window(&site.name)).peekable();
         calls.peek()?;
         let mut table = name_table(spec);
         // No formula with `count(*)` parses unless that is a variable.
@@ -115,13 +165,17 @@ impl<'a> Finder<'a> {
         }
         let definitions = Definitions::of_policy(&spec.symbols, limits, &[]).ok()?.with_names(table);
         let nodes_left = Cell::new(8 * limits.effective().job_nodes_max);
-        Some(Self { spec, limits, definitions, named: named_formulas(spec).collect(), nodes_left })
+        Some(Self { finds_windows, spec, limits, definitions, named: named_formulas(spec).collect(), nodes_left })
     }
 
     /// The formulas of rows, each with its name if it has one.
     fn formulas(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         let unnamed = condition_of(self.spec).into_iter().chain(reduced_formulas(self.spec));
         named_formulas(self.spec).chain(unnamed.map(|text| ("", text)))
+    }
+
+    fn first_call(&self) -> Option<String> {
+        self.formulas().find_map(|(_, text)| self.totals_in(text).pop()).map(|call| call.text)
     }
 
     fn parse(&self, text: &str) -> Option<Formula> {
@@ -131,8 +185,8 @@ impl<'a> Finder<'a> {
         formula
     }
 
-    /// Returns the unbound totals in a formula, each before those in its argument.
-    fn totals_in(&self, text: &str) -> Vec<Aggregate> {
+    /// Returns the unbound totals and windows in a formula, each before those in its argument.
+    fn totals_in(&self, text: &str) -> Vec<PassCall> {
         // The tables that Quipu writes have headers such as `sum(qty)`.
         let is_header = |text: &str| self.definitions.name_table().column_named(text).is_some();
         let Some(formula) = self.parse(text).filter(|_| !is_header(text)) else { return Vec::new() };
@@ -144,10 +198,15 @@ impl<'a> Finder<'a> {
         let (mut totals, mut skipped_to) = (Vec::new(), 0);
         for site in call_sites(text, self.limits) {
             let (call_end, call) = (site.range.end, &text[site.range]);
-            if is_bound(call) {
+            if is_bound(call) || bound_windows(self.spec).any(|bound| bound == call) {
                 skipped_to = skipped_to.max(call_end);
             }
             let is_taken = call_end <= skipped_to || self.definitions.names().any(|name| name == site.name);
+            if let Some(function) = WindowFunction::named(&site.name).filter(|_| self.finds_windows && !is_taken) {
+                let window = WindowCall::parse(call, function, &self.spec.bindings);
+                let formulas = window.as_ref().map(|window| window.formulas.clone()).unwrap_or_default();
+                totals.push(PassCall { text: call.to_owned(), formulas, kind: CallKind::Window(window) });
+            }
             let is_possible = !is_taken && self.nodes_left.get() > 0 && quipu_reduce::is_reduction(&site.name);
             let Some(total) = is_possible.then(|| candidate(&site.name, call)).flatten() else { continue };
             let is_aggregated = |argument: Formula| {
@@ -162,9 +221,9 @@ impl<'a> Finder<'a> {
             };
             if total.formulas().all(|text| is_header(text) && !formula.assigned().contains(text)) {
                 skipped_to = call_end;
-                totals.push(total);
+                totals.push(total.into());
             } else if total.formulas().all(|text| self.parse(text).is_some_and(is_aggregated)) {
-                totals.push(total);
+                totals.push(total.into());
             }
         }
         totals
@@ -189,7 +248,7 @@ impl<'a> Finder<'a> {
         reach
     }
 
-    fn next_pass(&self) -> Result<Option<TotalsPass>, CompileError> {
+    fn next_pass(&self) -> Result<Option<EarlierPass>, CompileError> {
         let keys = self.spec.lookups.values().flat_map(|lookup| lookup.join.compared()).map(|key| ("", key.on.clone()));
         let of_condition = self.reach(condition_of(self.spec).map(|text| ("", text.to_owned())));
         let is_filtered = of_condition.totals.is_empty();
@@ -201,26 +260,53 @@ impl<'a> Finder<'a> {
                     .flat_map(|(name, text)| self.totals_in(text).into_iter().map(move |total| (name, total))),
             );
         }
+        self.check_unambiguous(&wanted)?;
         let mut seen = BTreeSet::new();
-        wanted.retain(|(_, total)| seen.insert(total.name.clone()));
+        wanted.retain(|(_, total)| seen.insert(total.text.clone()));
         let Some((_, first)) = wanted.first() else { return Ok(None) };
         if wanted.len() > REDUCTIONS_MAX {
-            let message = format!("the formulas of a job have at most {REDUCTIONS_MAX} totals");
+            let message = format!("the formulas of a job have at most {REDUCTIONS_MAX} totals and window functions");
             return Err(CompileError::Spec { code: Code::BadReduction, message });
         }
-        let mut ready = Vec::new();
+        let mut totals = Vec::new();
+        let mut windows = Vec::new();
         for (owner, total) in &wanted {
-            let reach = self.reach(total.formulas().map(|text| (*owner, text.clone())));
+            let reach = self.reach(total.formulas.iter().map(|text| (*owner, text.clone())));
             if reach.totals.is_empty() {
                 needed.extend(reach.named);
-                ready.push(total.clone());
+                match total.kind.clone() {
+                    CallKind::Total(total) => totals.push(total),
+                    CallKind::Window(window) => windows.push(window?),
+                }
             }
         }
-        if ready.is_empty() {
-            let message = format!("{} depends on its own value", first.name.as_deref().unwrap_or_default());
+        if totals.is_empty() && windows.is_empty() {
+            let message = format!("{} depends on its own value", first.text);
             return Err(CompileError::Spec { code: Code::FormulaCycle, message });
         }
-        Ok(Some(TotalsPass { job: self.job(ready, &needed, is_filtered) }))
+        let job = self.job(totals, &needed, is_filtered);
+        Ok(Some(match job.reduces() {
+            true => EarlierPass::Totals(TotalsPass { job }),
+            false => EarlierPass::Windows(WindowPass::new(JobSpec { exact: false, ..job }, windows, self.limits)?),
+        }))
+    }
+
+    /// A call is bound by its text, so it must not read a replaced column both in that column's formula and elsewhere.
+    fn check_unambiguous(&self, calls: &[(&str, PassCall)]) -> Result<(), CompileError> {
+        for (owner, call) in calls.iter().filter(|(owner, _)| self.definitions.name_table().column(owner).is_some()) {
+            let reads_owner =
+                |text: &String| self.parse(text).is_some_and(|own| own.variables().iter().any(|name| name == owner));
+            let is_elsewhere = calls.iter().any(|(other, same)| other != owner && same.text == call.text);
+            if is_elsewhere && call.formulas.iter().any(reads_owner) {
+                let message = format!(
+                    "{:.80} reads the input {owner} in one formula and the computed {owner} in another; give the computed \
+                     column another name",
+                    call.text
+                );
+                return Err(CompileError::Spec { code: Code::BadName, message });
+            }
+        }
+        Ok(())
     }
 
     /// The job that computes `totals`, with the named formulas in `needed`.

@@ -16,6 +16,8 @@ mod folder;
 mod output_file;
 mod read;
 mod storage;
+mod temporary;
+mod windows;
 mod write;
 
 pub use cancel::Cancel;
@@ -29,4 +31,6 @@ pub use read::{
     names_files, open, words_of,
 };
 pub use storage::SharedStorage;
+pub use temporary::temporary_table;
+pub use windows::{WindowError, window_values};
 pub use write::{DatasetWriter, OutputTarget, PendingCommit, WriteOptions, is_folder, split};

@@ -239,7 +239,8 @@ pub(super) fn unknown_function<'n>(name: &str, next: &str, own: impl Iterator<It
     let hint = if let Some((sign, ours)) = [name, next].iter().find_map(|sign| Some((sign, help::for_sign(sign)?))) {
         format!("write {ours} for {sign}")
     } else if help::reads_other_rows(name) {
-        "Quipu has no functions of neighbouring rows; sum(x) and mean(x) aggregate a whole column".into()
+        "the window functions are lag, lead, cumsum, cummin, cummax, moving_sum, moving_mean, moving_min, moving_max and \
+         row_number(), in the row formulas of the commands map, sweep and sample".into()
     } else if let Some(near) = help::for_function(name).or_else(|| nearest(name, names)) {
         format!("did you mean {near}?")
     } else if functions::is_number_like(name) {

@@ -149,10 +149,10 @@ pub(super) fn for_function(name: &str) -> Option<&'static str> {
     ELSEWHERE.iter().find(|(_, names)| has_name(names)).map(|(ours, _)| *ours)
 }
 
-/// Whether `name` is a window function of other tools.
+/// Whether `name` is a window function, here or in other tools.
 pub(super) fn reads_other_rows(name: &str) -> bool {
     let names = ["cumsum", "cummin", "cummax", "cumprod", "lag", "lead", "shift", "rank", "row_number", "rolling"];
-    names.iter().any(|known| known.eq_ignore_ascii_case(name))
+    name.starts_with("moving_") || names.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
 /// Our replacement for a word or sign that is an operator elsewhere.

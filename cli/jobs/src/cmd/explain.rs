@@ -6,7 +6,7 @@ use crate::cmd::workbook::{self, OpenBook};
 use crate::cmd::{Context, Session, argv, parse};
 use crate::failure::{Exit, Failure};
 use clap::{Args, ValueEnum};
-use quipu_calc::formula::{FunctionLibrary, add_needed};
+use quipu_calc::formula::add_needed;
 use quipu_calc::program::{FormulaProgram, FormulaSurroundings, RefusedFormula};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::EvalTier;
@@ -75,9 +75,7 @@ impl ExplainArgs {
         if context.config().client.cluster.is_some() && program.as_ref().is_err_and(calls_unknown) {
             // The cluster may have it.
             let session = Session::open(context).await?;
-            let namespace = context.config().client.namespace.clone().unwrap_or_default();
-            let functions = session.service.functions(Some(&namespace)).await?;
-            let library: FunctionLibrary = functions.into_iter().map(|function| function.definition).collect();
+            let library = session.cluster_functions(context).await?;
             add_needed(&mut symbols.definitions, &[&library], formula());
             program = self.compile(context, &symbols)?;
         }

@@ -72,10 +72,6 @@ fn lookup(text: &str) -> Result<(String, PathBuf, LookupJoin), String> {
 }
 
 impl LookupArgs {
-    pub fn is_empty(&self) -> bool {
-        self.lookups.is_empty()
-    }
-
     /// Adds the lookups to a job. Gives their tables by name: they may be temporary files, which must outlive it. `input`
     /// is the job's own table, if it has one.
     pub(crate) async fn attach(
@@ -109,11 +105,7 @@ impl LookupArgs {
                 session.ui.warn(&format!("the table of the lookup {name} has no rows, so nothing finds a match"));
             }
             input.type_open_ends(join);
-            // Cached results are found by the digest of the table's bytes.
-            let table = match session.remote || spec.queue.cache {
-                true => hand_over(session, &input).await?,
-                false => in_place(session, &input)?,
-            };
+            let table = table_for(session, spec, &input).await?;
             let lookup = JobLookup { table, join: LookupJoin { missing, ..join.clone() } };
             if spec.lookups.insert(name.clone(), lookup).is_some() {
                 return Err(Failure::usage(format!("the name {name} is given to two lookups")));
@@ -209,6 +201,12 @@ pub fn load(session: &Session, input: &InputTable, join: &LookupJoin) -> Result<
     let bytes = std::fs::read(path).map_err(unreadable)?;
     let table = describe_table(input.schema.clone(), &bytes[..]).map_err(unreadable)?;
     Ok(Arc::new(LoadedLookup::new(JobLookup { table, join: join.clone() }, bytes.into())))
+}
+
+/// Makes the table of a lookup readable for this job.
+pub(crate) async fn table_for(session: &Session, spec: &JobSpec, input: &InputTable) -> Result<LookupTable, Failure> {
+    // Cached results are found by the digest of the table's bytes.
+    if session.remote || spec.queue.cache { hand_over(session, input).await } else { in_place(session, input) }
 }
 
 /// The table of a lookup for the cluster in this process, which reads only the needed columns from its file.

@@ -10,7 +10,8 @@ use crate::cmd::{Context, Session, argv, lookup, parse, totals};
 use crate::failure::Failure;
 use clap::Args;
 use quipu_calc::formula::Conjuncts;
-use quipu_calc::totals::unbound_total;
+use quipu_calc::totals::has_earlier_pass;
+use quipu_calc::windows::reads_row_number;
 use quipu_spec::job::{
     Draw, JobKind, JobSpec, Reduction, RowDraws, RowFormat, Scalar, TableFormat, TableInput, TableSchema,
 };
@@ -196,10 +197,10 @@ impl MapJob {
         let (limits, replaced_nulls) = (&context.config().limits, self.null_as.iter().map(|(name, _)| name.clone()));
         let computed = self.formula.iter().map(|_| column.clone()).collect();
         let mut usage = TableUse { computed, replaced_nulls: replaced_nulls.collect(), ..TableUse::of(&spec, limits) };
-        let has_totals = unbound_total(&spec, &limits.formula).is_some();
+        let has_totals = has_earlier_pass(&spec, &limits.formula);
         let reads_computed =
             |text: &String| spec.set.keys().any(|name| text.to_lowercase().contains(&name.to_lowercase()));
-        if has_totals || self.condition.as_ref().is_some_and(reads_computed) {
+        if has_totals || reads_row_number(&spec) || self.condition.as_ref().is_some_and(reads_computed) {
             // A total may need every file, and a computed column may replace the values of a partition.
             usage.condition = Conjuncts::default();
         }
@@ -229,7 +230,7 @@ impl MapJob {
                 table.hand_over(session).await?
             };
         }
-        totals::bind(session, &mut spec, &self.common.job).await?;
+        totals::bind((context, session), &mut spec, &self.common.job, &mut tables).await?;
         lookup::warn_of_unmatched((context, session), &spec, &table, &tables).await?;
         tables.insert(0, table);
         Ok((spec, tables))

@@ -137,9 +137,9 @@ impl SampleJob {
             method: self.method.into(),
         };
         let mut spec = JobSpec { over: self.over.clone(), ..self.common.spec(context, kind, format)? };
-        let tables = self.common.lookups.attach(session, &mut spec, None).await?;
+        let mut tables = self.common.lookups.attach(session, &mut spec, None).await?;
         crate::cmd::input::fit_empty_columns(&mut spec, &[], &tables, &session.formula_limits);
-        crate::cmd::totals::bind(session, &mut spec, &self.common.job).await?;
+        crate::cmd::totals::bind((context, session), &mut spec, &self.common.job, &mut tables).await?;
         Ok((spec, tables))
     }
 }

@@ -4,6 +4,7 @@ use crate::cmd::signals::Signals;
 use crate::cmd::{Sources, Terminal, cluster, patience};
 use crate::failure::Failure;
 use quipu_api::service::JobService;
+use quipu_calc::formula::FunctionLibrary;
 use quipu_node::config::{Config, Loaded};
 use quipu_sdk::Cluster;
 use quipu_spec::evaluation::FormulaLimits;
@@ -65,6 +66,13 @@ pub struct Session {
 }
 
 impl Session {
+    /// Returns the user-defined functions that a remote cluster has for the command's namespace.
+    pub(crate) async fn cluster_functions(&self, context: &Context) -> Result<FunctionLibrary, Failure> {
+        let namespace = context.config().client.namespace.clone().unwrap_or_default();
+        let functions = if self.remote { self.service.functions(Some(&namespace)).await? } else { Vec::new() };
+        Ok(functions.into_iter().map(|function| function.definition).collect())
+    }
+
     pub async fn open(context: &Context) -> Result<Self, Failure> {
         let signals = context.signals.listen()?;
         let cluster = cluster::open(context.config(), context.ui, context.trace).await?;

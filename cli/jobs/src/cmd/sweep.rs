@@ -98,8 +98,8 @@ impl SweepJob {
         let mut spec = self.common.spec(context, kind, format)?;
         let mut tables = self.common.lookups.attach(session, &mut spec, None).await?;
         crate::cmd::input::fit_empty_columns(&mut spec, &[], &tables, &session.formula_limits);
+        totals::bind((context, session), &mut spec, &self.common.job, &mut tables).await?;
         tables.extend(points);
-        totals::bind(session, &mut spec, &self.common.job).await?;
         Ok((spec, tables))
     }
 }

@@ -6,6 +6,7 @@ use super::formulas::{FormulaSet, Reduced};
 use super::results::ResultShape;
 use crate::error::CompileError;
 use crate::names::{name_table, text_views};
+use crate::windows::reads_row_number;
 use quipu_engine::source::{RowSource, SampleSource, SweepSource, SweptSample};
 use quipu_engine::{FormulaFacts, Plan};
 use quipu_formula::FormulaType;
@@ -274,7 +275,7 @@ impl JobProgram {
         let is_one = spec.set.is_empty() && spec.lets.is_empty() && spec.select.is_empty();
         let needs_no_formula = spec.reduces() || self.source.is_none();
         let is_plain = spec.aggregates.is_empty() && spec.by.is_empty() && !(text.is_empty() && needs_no_formula);
-        let is_plain = is_plain && spec.lookups.is_empty() && spec.draws.is_none();
+        let is_plain = is_plain && spec.lookups.is_empty() && spec.draws.is_none() && !reads_row_number(&spec);
         if !(is_one && is_plain) || spec.reductions.iter().any(|reduction| reduction.takes_two()) {
             return self.take_sheet((name, text), condition, tier);
         }
@@ -345,7 +346,8 @@ impl JobProgram {
         let spec = Arc::clone(&self.spec);
         let Some(formulas) = self.formulas.as_ref().filter(|_| !spec.reduces()) else { return Ok(()) };
         if spec.format.is_columnar() {
-            let results = self.layout.formulas().map(|place| result_column(&formulas.formulas[place].plan)).collect();
+            let results =
+                self.layout.formulas().map(|place| result_column(formulas.formulas[place].value_type())).collect();
             let (output, inputs) = match &spec.kind {
                 JobKind::Map { schema, .. } => {
                     let output = OutputColumns::of_table(schema, &self.layout, results);
@@ -470,6 +472,12 @@ impl JobProgram {
     /// For a table: which of its columns those are.
     pub fn wanted(&self) -> &[usize] {
         &self.wanted
+    }
+
+    /// The types of the computed columns of its output, in their order.
+    pub(crate) fn computed_types(&self) -> Vec<FormulaType> {
+        let types = |set: &FormulaSet| self.layout.formulas().map(|index| set.formulas[index].value_type()).collect();
+        self.formulas.as_ref().map(types).unwrap_or_default()
     }
 
     /// The first bytes of its results.
@@ -719,8 +727,8 @@ fn lean(spec: &JobSpec) -> JobSpec {
 }
 
 /// Returns the type of the output column that holds a formula's values.
-fn result_column(plan: &Plan) -> ResultColumn {
-    match plan.value_type() {
+fn result_column(ty: FormulaType) -> ResultColumn {
+    match ty {
         FormulaType::One(ColumnType::Int) => ResultColumn::Int,
         FormulaType::One(ColumnType::Float) | FormulaType::IntOrFloat => ResultColumn::Float,
         FormulaType::One(ColumnType::Boolean) => ResultColumn::Boolean,

@@ -11,7 +11,7 @@ use super::{JobProgram, RunControl};
 use crate::error::StepError;
 use quipu_engine::{Engine, FormulaFacts, Plan, no_column};
 use quipu_formula::typed::{Join, JoinSource, TypedFormula};
-use quipu_formula::{Formula, Symbols};
+use quipu_formula::{Formula, FormulaType, Symbols};
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
@@ -62,6 +62,12 @@ pub(super) struct SetFormula {
     pub(super) variables: Vec<(String, ColumnType)>,
     reads: Reads,
     supplied: Option<Arc<Supplied>>,
+}
+
+impl SetFormula {
+    pub(super) fn value_type(&self) -> FormulaType {
+        self.supplied.as_ref().map_or(self.plan.value_type(), |supplied| FormulaType::One(supplied.ty))
+    }
 }
 
 /// Where the columns of a plan are.

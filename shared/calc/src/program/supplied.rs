@@ -1,4 +1,4 @@
-//! Values that have a name in a sheet and that no formula computes: columns of lookups, and draws for the rows of a table.
+//! Values that have a name in a sheet and that no formula computes: columns of lookups, draws and row numbers.
 //!
 //! Each appears in the sheet as the formula `true`, which settles which rows are left out or can't be read. Its values are
 //! then put in the place of that formula's. So they are ordered and pruned like all others, and a key may be any formula.
@@ -10,9 +10,10 @@ use crate::error::{RunError, StepError};
 use crate::lookup::{
     JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, check_keys, check_size, converted_keys, of_lookup,
 };
+use crate::windows::{ROW_NUMBER, has_window_values, reads_row_number};
 use quipu_engine::source::{ROWS_MAX, RowSource, SampleSource};
 use quipu_kernel::memory::RunMemory;
-use quipu_spec::block::{Block, ERRORS_KEPT_MAX, RowError, RowState, Values};
+use quipu_spec::block::{Block, Column, ERRORS_KEPT_MAX, RowError, RowState, Values};
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, OnError};
 use quipu_spec::lookup::{JobLookup, LookupJoin, OnMissing};
@@ -45,6 +46,7 @@ enum Supplier {
         column: usize,
     },
     Draw(Box<SampleSource>),
+    RowNumber,
 }
 
 /// What lookups and draws add to a sheet.
@@ -72,6 +74,9 @@ impl Supplies {
         let is_taken = |name: &str| is_known(name) || spec.bindings.iter().any(|(bound, _)| bound == name);
         let mut supplies = Self::default();
         supplies.add_draws(job)?;
+        if reads_row_number(spec) {
+            supplies.add(ROW_NUMBER.into(), Vec::new(), ColumnType::Int, Supplier::RowNumber);
+        }
         for (place, (name, lookup)) in spec.lookups.iter().enumerate() {
             supplies
                 .add_lookup(job, place, (name, lookup), &is_known, &is_taken)
@@ -137,6 +142,11 @@ impl Supplies {
         let source = Supplier::Row { lookup, compared, wanted, join: join.clone() };
         self.add(row.clone(), reads, ColumnType::Int, source);
         for (column, (variable, ty)) in columns.values.iter().map(named).enumerate() {
+            if has_window_values(join) {
+                let call = table.schema.columns[columns.values[column]].name.clone();
+                self.add(call, vec![row.clone()], ty, Supplier::Cell { lookup, column });
+                continue;
+            }
             self.add(format!("{name}.{variable}"), vec![row.clone()], ty, Supplier::Cell { lookup, column });
             if columns.values.len() == 1 && !is_taken(name) && !self.formulas.contains_key(name) {
                 self.add(name.to_owned(), vec![row.clone()], ty, Supplier::Cell { lookup, column });
@@ -212,6 +222,18 @@ impl SupplyRun {
                 }
             }
             Supplier::Cell { lookup, column } => self.indexes[*lookup].gather(*column, read, out),
+            Supplier::RowNumber => {
+                // A row that cannot be read has a number too.
+                out.states
+                    .iter_mut()
+                    .filter(|state| **state == RowState::Null)
+                    .for_each(|state| *state = RowState::Valid);
+                let first = read.first_row as i64 + 1;
+                out.column = Column::Int(match offsets {
+                    Some(offsets) => offsets.iter().map(|offset| first + i64::from(*offset)).collect(),
+                    None => (first..first + read.len as i64).collect(),
+                });
+            }
             Supplier::Draw(source) => {
                 let len = offsets.and_then(<[u32]>::last).map_or(read.len, |last| *last as usize + 1);
                 let mut block = Block::default();

@@ -5,7 +5,7 @@ use super::error::unconvertible;
 use arrow_array::RecordBatch;
 use arrow_ipc::reader::StreamDecoder;
 use arrow_ipc::writer::{FileWriter, StreamWriter};
-use arrow_schema::SchemaRef;
+use arrow_schema::{ArrowError, SchemaRef};
 use bytes::Bytes;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use quipu_calc::render::{
@@ -44,9 +44,24 @@ pub(super) fn of_parquet(sink: Box<dyn BatchSink>) -> Box<dyn Encoder> {
 
 /// Returns the columns of results in Arrow, given their first message.
 pub(super) fn types_of_arrow(header: &[u8]) -> Option<SchemaRef> {
+    decode_arrow(header.to_vec()).ok().map(|(types, _)| types)
+}
+
+/// Decodes complete results in Arrow. The batches refer to the bytes where their alignment allows.
+///
+/// # Errors
+/// The bytes are not such results.
+pub fn decode_arrow(results: Vec<u8>) -> Result<(SchemaRef, Vec<RecordBatch>), ArrowError> {
     let mut decoder = StreamDecoder::new();
-    decoder.decode(&mut [header, &END_OF_STREAM].concat().into()).ok()?;
-    decoder.schema()
+    let mut batches = Vec::new();
+    for bytes in [results, END_OF_STREAM.to_vec()] {
+        let mut bytes = bytes.into();
+        while let Some(batch) = decoder.decode(&mut bytes)? {
+            batches.push(batch);
+        }
+    }
+    decoder.finish()?;
+    Ok((decoder.schema().ok_or_else(cut_off)?, batches))
 }
 
 fn cut_off() -> io::Error {

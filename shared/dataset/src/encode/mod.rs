@@ -26,6 +26,7 @@ mod xlsx;
 pub use crate::write::encode::{
     ByLine, Encoder, LineEncoder, Verbatim, arrow, compressed_arrow, compressed_text, json_array, parquet,
 };
+pub use batches::decode_arrow;
 pub use chain::chain;
 pub use convert::convert;
 pub use delimited::delimited;
@@ -33,6 +34,7 @@ pub use error::EncodeError;
 pub use outcomes::{EvalItem, FailedFormula, OutcomeEncoder, OutcomeFormat};
 pub use quipu_calc::render::delimited::{FormulaCells, csv_delimiter};
 pub use reductions::{ReductionFormat, reductions, reductions_as_xlsx};
+pub(crate) use sorted::canonical_floats;
 pub use table::{TextTable, text_table};
 pub use terminal::{Harmless, is_harmful, sanitise};
 pub use window::{RowWindow, WindowFull};

@@ -47,7 +47,7 @@ impl Projection {
 
 /// Makes -0 equal to 0, and puts every NaN after all numbers. The row format orders floats by their bits, and the sign of
 /// a NaN depends on the processor.
-fn canonical_floats(column: &ArrayRef) -> ArrayRef {
+pub(crate) fn canonical_floats(column: &ArrayRef) -> ArrayRef {
     if let Some(floats) = column.as_primitive_opt::<Float64Type>() {
         Arc::new(floats.unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN.abs() } else { x + 0.0 }))
     } else if let Some(floats) = column.as_primitive_opt::<Float32Type>() {

@@ -71,7 +71,7 @@ pub struct OpenDataset {
     hints: Vec<(String, String)>,
     storage: SharedStorage,
     /// Keeps the temporary copies alive.
-    _copies: Vec<TempPath>,
+    copies: Vec<TempPath>,
     unfinished: Mutex<Option<UnfinishedCopy>>,
 }
 
@@ -138,7 +138,7 @@ impl OpenDataset {
         let advice = advice.filter(|_| !hints.iter().any(|(variable, _)| words.contains(&variable.to_lowercase())));
         let is_spreadsheet = ready.iter().all(|ready| ready.sheet.is_some());
         let parts = ready.iter().map(|ready| ready.part.clone()).collect();
-        let _copies = ready.iter_mut().filter_map(|ready| ready.copy.take()).collect();
+        let copies = ready.iter_mut().filter_map(|ready| ready.copy.take()).collect();
         let growing = ready.pop().filter(|ready| ready.background.is_some());
         let unfinished = Mutex::new(growing.map(|ready| UnfinishedCopy { ready, options: options.clone(), known }));
         Ok(Self {
@@ -152,9 +152,14 @@ impl OpenDataset {
             is_spreadsheet,
             hints,
             storage,
-            _copies,
+            copies,
             unfinished,
         })
+    }
+
+    /// Keeps a temporary file for as long as the table lives.
+    pub fn keep_alive(&mut self, file: TempPath) {
+        self.copies.push(file);
     }
 
     /// Takes the copy that is still being written, if [`TableUse::may_overlap`] has left one.
@@ -298,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn cancel_removes_copies() {
+    fn cancel_removescopies() {
         let directory = tempfile::tempdir().unwrap();
         let cancel = Cancel::default();
         let table = open(&[gzip_file(directory.path())], &ReadOptions::default(), &cancel).unwrap();

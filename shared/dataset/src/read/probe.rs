@@ -4,6 +4,7 @@ use super::LocalTable;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{JobProgram, ProgramInput, RunControl};
 use quipu_calc::reduce::JobReducers;
+use quipu_calc::windows::has_window_values;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{Aggregate, JobKind, JobSpec, OnError, Reduction};
 use quipu_spec::lookup::OnMissing;
@@ -48,7 +49,11 @@ impl LocalTable {
             *condition = None;
         }
         // Under `--on-missing error` the job itself says so.
-        for (name, lookup) in spec.lookups.iter().filter(|(_, lookup)| lookup.join.missing == OnMissing::Null) {
+        for (name, lookup) in spec
+            .lookups
+            .iter()
+            .filter(|(_, lookup)| lookup.join.missing == OnMissing::Null && !has_window_values(&lookup.join))
+        {
             let aggregate = |reduction, of, result| Aggregate {
                 reduction,
                 of: Some(of),

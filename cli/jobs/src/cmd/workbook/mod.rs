@@ -82,9 +82,7 @@ impl OpenBook {
         let text = read_text(path, limits).map_err(|error| Failure::read(&error, &path.display()))?;
         let folder = BookFolder(path.parent().map(Path::to_owned).unwrap_or_default());
         let mut book = folder.read(&path.file_name().unwrap_or_default().to_string_lossy(), &text, limits);
-        let namespace = context.config().client.namespace.clone().unwrap_or_default();
-        let of_cluster = if session.remote { session.service.functions(Some(&namespace)).await? } else { Vec::new() };
-        let of_cluster: FunctionLibrary = of_cluster.into_iter().map(|function| function.definition).collect();
+        let of_cluster = session.cluster_functions(context).await?;
         let own = FunctionLibrary::read(&context.config().functions.define);
         book.complete(|symbols, formulas| {
             quipu_calc::formula::add_needed(&mut symbols.definitions, &[&own, &of_cluster], formulas);
