@@ -259,6 +259,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("cli-jobs", &["sdk", "chart"]),
     ("cli", &["cli-jobs", "master"]),
     ("quipu", &["cli"]),
+    ("python", &["cli-jobs"]),
     ("benches", &["cli"]),
 ];
 

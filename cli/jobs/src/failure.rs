@@ -3,7 +3,7 @@
 pub use quipu_dataset::encode::sanitise;
 
 use crate::output::harmless::is_harmful;
-use quipu_api::service::{ErrorKind, Place, ServiceError};
+use quipu_api::service::{CodeText, ErrorKind, Place, ServiceError};
 use quipu_calc::table::TableError;
 use quipu_dataset::DatasetError;
 use quipu_node::objects::ObjectError;
@@ -59,13 +59,15 @@ pub struct Failure {
     pub exit: Exit,
     /// For people; empty if everything has been printed already (failed rows, a broken pipe).
     pub message: String,
+    /// The error code of the cluster, if the failure comes from there.
+    pub code: Option<CodeText>,
     pub place: Option<Place>,
     pub hint: Option<String>,
 }
 
 impl Failure {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), place: None, hint: None }
+        Self { exit, message: message.into(), code: None, place: None, hint: None }
     }
 
     /// A failure without a further message.
@@ -111,7 +113,7 @@ impl From<ServiceError> for Failure {
             (ErrorKind::Unauthenticated, None) => Some("give --token-file or --secret-file of that cluster".into()),
             _ => None,
         };
-        Self { exit: error.kind.into(), message: error.message, place: error.place, hint }
+        Self { exit: error.kind.into(), message: error.message, code: Some(error.code), place: error.place, hint }
     }
 }
 

@@ -336,7 +336,7 @@ fn start(cli: Cli) -> ExitCode {
             ExitCode::from(failure.exit as u8)
         });
     }
-    match run(cli, ui) {
+    match run(cli, &ui) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             failure::print(&failure, &mut io::stderr(), ui.colour);
@@ -345,7 +345,7 @@ fn start(cli: Cli) -> ExitCode {
     }
 }
 
-fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
+fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
     if matches!(cli.command, Command::Map(_)) {
         heap::keep_freed_buffers();
     }
@@ -360,8 +360,14 @@ fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
         umask(Mode::S_IRWXG | Mode::S_IRWXO);
     }
     let trace = quipu_node::telemetry::new_trace(loaded.config.telemetry.sample_ratio);
-    let mut context =
-        Context { loaded, sources, ui, config_file: cli.globals.config.clone(), trace, signals: Signals::default() };
+    let mut context = Context {
+        loaded,
+        sources,
+        ui: ui.clone(),
+        config_file: cli.globals.config.clone(),
+        trace,
+        signals: Signals::default(),
+    };
     if let Command::Eval(args) = &cli.command
         && let Some(result) = args.run_directly(&context)
     {
@@ -400,7 +406,7 @@ fn run(cli: Cli, ui: Terminal) -> Result<(), Failure> {
     result
 }
 
-fn start_log(loaded: &Loaded, is_node: bool, has_file: bool, ui: Terminal) -> Result<(), Failure> {
+fn start_log(loaded: &Loaded, is_node: bool, has_file: bool, ui: &Terminal) -> Result<(), Failure> {
     // The events of an embedded cluster are not logged, whichever profile is set.
     let built_in = |source: &String| source == "default" || source.starts_with("profile ");
     let chosen = loaded.sources.get("log.level").is_some_and(|source| !built_in(source));

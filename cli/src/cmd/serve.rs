@@ -283,22 +283,12 @@ pub(crate) fn print_ready(
 pub(crate) fn shutdown(lifeline: &Lifeline) -> Result<impl Future<Output = ()> + use<>, Failure> {
     let mut requests =
         StopRequests::listen().map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
-    let (closed, stdin) = oneshot::channel();
-    if lifeline.until_stdin_closes {
-        std::thread::spawn(move || {
-            // The bytes do not matter, and an error counts as the end too.
-            let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
-            let _ = closed.send(());
-        });
-    } else {
-        // Never resolves: the sender is kept for as long as the process lives.
-        std::mem::forget(closed);
-    }
+    let stdin = stdin_closed(lifeline.until_stdin_closes);
     let (stop, stopped) = oneshot::channel();
     tokio::spawn(async move {
         tokio::select! {
             () = requests.next() => {}
-            _ = stdin => {}
+            () = stdin => {}
         }
         service_manager::stopping();
         // Without a receiver the node has stopped by itself.
@@ -311,4 +301,18 @@ pub(crate) fn shutdown(lifeline: &Lifeline) -> Result<impl Future<Output = ()> +
         // An error would mean that the task above has ended; then there is nothing to wait for.
         let _ = stopped.await;
     })
+}
+
+/// Completes when standard input closes, or never unless it `is_watched`.
+pub(crate) async fn stdin_closed(is_watched: bool) {
+    if !is_watched {
+        return std::future::pending().await;
+    }
+    let (closed, stdin) = oneshot::channel::<()>();
+    // A thread of its own, because a read of standard input cannot be cancelled.
+    std::thread::spawn(move || {
+        let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
+        drop(closed);
+    });
+    let _ = stdin.await;
 }

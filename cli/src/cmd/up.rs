@@ -128,6 +128,10 @@ pub(crate) struct UpArgs {
     /// Time limit for a node to drain before it is killed
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
     stop_timeout: u64,
+
+    /// Stop when standard input closes, so that the cluster does not outlive its parent process
+    #[arg(long)]
+    until_stdin_closes: bool,
 }
 
 impl UpArgs {
@@ -136,8 +140,8 @@ impl UpArgs {
     }
 
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let interrupts =
-            interrupts().map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
+        let interrupts = interrupts(self.until_stdin_closes)
+            .map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
         let secret_file = secret_file(context)?;
         let secret = ClusterSecret::load_or_create(&secret_file).map_err(|error| secret_file::failure(&error))?;
         let secret_file = std::path::absolute(&secret_file).unwrap_or(secret_file);
@@ -388,13 +392,15 @@ fn secret_file(context: &Context) -> Result<PathBuf, Failure> {
 }
 
 /// Counts the requests to stop.
-fn interrupts() -> io::Result<watch::Receiver<u32>> {
+fn interrupts(until_stdin_closes: bool) -> io::Result<watch::Receiver<u32>> {
     let mut requests = StopRequests::listen()?.and_hang_up()?;
     let (sender, receiver) = watch::channel(0);
     tokio::spawn(async move {
+        let mut stdin = std::pin::pin!(super::serve::stdin_closed(until_stdin_closes));
         loop {
             tokio::select! {
                 () = requests.next() => {}
+                () = &mut stdin, if *sender.borrow() == 0 => {}
                 () = sender.closed() => return,
             }
             service_manager::stopping();

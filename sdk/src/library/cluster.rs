@@ -25,12 +25,12 @@ use std::sync::Arc;
 pub struct Cluster {
     service: Arc<dyn JobService>,
     /// Lives as long as the last handle.
-    _embedded: Option<Arc<Embedded>>,
+    embedded: Option<Arc<Embedded>>,
 }
 
 impl Cluster {
-    /// A cluster inside this process with this many executors; 0 means one a core. Nothing listens, and it ends with
-    /// its last handle.
+    /// A cluster inside this process with this many executors; 0 means one a core. Nothing listens, and its threads run
+    /// until [`Self::stop`].
     pub async fn embedded(slots: u32) -> Result<Self, Error> {
         let worker = WorkerConfig { slots, ..WorkerConfig::default() };
         Self::embedded_within(&worker, &LimitsConfig::default()).await
@@ -39,17 +39,24 @@ impl Cluster {
     /// The same with other settings than the default ones: slots, tier and memory of the worker, and the limits.
     pub async fn embedded_within(worker: &WorkerConfig, limits: &LimitsConfig) -> Result<Self, Error> {
         let embedded = Embedded::start(worker, limits).await?;
-        Ok(Self { service: embedded.service(), _embedded: Some(Arc::new(embedded)) })
+        Ok(Self { service: embedded.service(), embedded: Some(Arc::new(embedded)) })
     }
 
     /// A cluster behind any implementation of the service.
     pub fn over(service: Arc<dyn JobService>) -> Self {
-        Self { service, _embedded: None }
+        Self { service, embedded: None }
     }
 
     /// A remote cluster, over its HTTP API; nothing is sent yet.
     pub fn connect(config: ClientConfig) -> Result<Self, Error> {
         Ok(Self::over(Arc::new(HttpClient::new(config)?)))
+    }
+
+    /// Stops an embedded cluster and its threads, if this is its last handle. Unfinished jobs are cancelled.
+    pub async fn stop(self) {
+        if let Some(embedded) = self.embedded.and_then(Arc::into_inner) {
+            embedded.stop().await;
+        }
     }
 
     /// The service itself, with all its calls.

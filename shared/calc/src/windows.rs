@@ -102,7 +102,7 @@ impl WindowCall {
         use ColumnType::{Date, Decimal, String, Timestamp};
         let problem = match (self.function, ty) {
             (_, FormulaType::Any) => "its type depends on the row; write float(..) or str(..) around its argument",
-            (_, FormulaType::One(Decimal(None))) => "its decimal places depend on the row; write decimal(X, PLACES)",
+            (_, FormulaType::One(Decimal(None))) => "its decimal places depend on the row; write round(X, PLACES)",
             (WindowFunction::Sum | WindowFunction::Mean, FormulaType::One(String | Date | Timestamp)) => {
                 "it takes numbers or booleans"
             }

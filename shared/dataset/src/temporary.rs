@@ -4,6 +4,7 @@ use crate::error::DatasetError;
 use arrow_array::RecordBatch;
 use arrow_ipc::writer::FileWriter;
 use arrow_schema::{ArrowError, Schema};
+use quipu_calc::table::render::compacted;
 use std::io;
 use tempfile::NamedTempFile;
 
@@ -20,7 +21,7 @@ pub fn temporary_table(types: &Schema, batches: &[RecordBatch]) -> Result<NamedT
         let mut writer = FileWriter::try_new_buffered(file.as_file().try_clone()?, types)?;
         for batch in batches {
             for first in (0..batch.num_rows()).step_by(BATCH_ROWS_MAX) {
-                writer.write(&batch.slice(first, BATCH_ROWS_MAX.min(batch.num_rows() - first)))?;
+                writer.write(&compacted(&batch.slice(first, BATCH_ROWS_MAX.min(batch.num_rows() - first)))?)?;
             }
         }
         writer.finish().map(|()| file)

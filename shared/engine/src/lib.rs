@@ -28,6 +28,7 @@ mod plan;
 mod ranges;
 mod results;
 mod row;
+mod slices;
 pub mod source;
 #[cfg(test)]
 mod tests;
@@ -37,6 +38,7 @@ mod wide;
 pub use joined::no_column;
 pub use plan::{FormulaFacts, JIT_ROWS_MIN, Plan};
 pub use row::{ColumnRead, RowProgram};
+pub use slices::InputSlice;
 
 use inputs::{Widened, fits};
 use interpreter::Registers;

@@ -3,30 +3,20 @@
 //! A job names its table by path. A [`TableFile`](crate::TableFile) looks its file up in this registry, so that it does
 //! not report the growth as a modification, and can tell when the file is complete.
 
+use crate::registry::FileRegistry;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock};
 
-static GROWING: Mutex<Vec<Weak<GrowingFile>>> = Mutex::new(Vec::new());
-
-fn growing() -> MutexGuard<'static, Vec<Weak<GrowingFile>>> {
-    GROWING.lock().unwrap_or_else(PoisonError::into_inner)
-}
+static GROWING: FileRegistry<GrowingFile> = FileRegistry::new();
 
 /// Marks a file as growing for as long as it lives.
 #[derive(Debug)]
 pub struct GrowingFile {
-    /// Device and inode.
-    id: (u64, u64),
-    /// Keeps other files from getting that inode.
+    /// Keeps other files from getting its inode.
     _file: File,
     /// Whether it was written to its end, once the writer has stopped.
     is_whole: OnceLock<bool>,
-}
-
-fn id_of(file: &File) -> io::Result<(u64, u64)> {
-    file.metadata().map(|facts| (facts.dev(), facts.ino()))
 }
 
 impl GrowingFile {
@@ -35,20 +25,11 @@ impl GrowingFile {
     /// # Errors
     /// The process has too many open files.
     pub fn new(file: &File) -> io::Result<Arc<Self>> {
-        let marked = Arc::new(Self { id: id_of(file)?, _file: file.try_clone()?, is_whole: OnceLock::new() });
-        let mut all = growing();
-        all.retain(|other| other.strong_count() > 0);
-        all.push(Arc::downgrade(&marked));
-        Ok(marked)
+        GROWING.insert(file, Self { _file: file.try_clone()?, is_whole: OnceLock::new() })
     }
 
     pub(crate) fn find(file: &File) -> io::Result<Option<Arc<Self>>> {
-        let all: Vec<Arc<Self>> = growing().iter().filter_map(Weak::upgrade).collect();
-        if all.is_empty() {
-            return Ok(None);
-        }
-        let id = id_of(file)?;
-        Ok(all.into_iter().find(|marked| marked.id == id))
+        GROWING.find(file)
     }
 
     /// Tells readers that nothing more will be written. Only the first call counts.

@@ -28,6 +28,7 @@ mod layout;
 mod names;
 pub mod range_index;
 mod read;
+mod registry;
 pub mod render;
 mod scan;
 mod spelling;

@@ -215,6 +215,7 @@ impl RowJobArgs {
             sort: self.rows.sort(),
             ..JobSpec::new(kind)
         };
+        spec.bindings.extend(context.ui.host.iter().flat_map(|host| host.options.variables.iter().cloned()));
         set_results(&mut spec, &self.rows.results());
         spec.symbols = self.formula.symbols(context, spec.formulas().chain(self.lookups.formulas()));
         Ok(spec)

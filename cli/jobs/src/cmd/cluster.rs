@@ -19,6 +19,7 @@ pub async fn open(settings: &Config, ui: Terminal, trace: TraceParent) -> Result
         Some(url) => {
             let mut config = ClientConfig::new(url, None);
             trust(settings, &mut config)?;
+            config.token = ui.host.as_ref().and_then(|host| host.options.token.clone()).or(config.token.take());
             config.trace = Some(trace);
             config.namespace.clone_from(&settings.client.namespace);
             let (told, is_several) = (AtomicBool::new(ui.quiet), url.contains(','));

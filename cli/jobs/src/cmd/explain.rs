@@ -132,7 +132,8 @@ impl ExplainArgs {
     }
 }
 
-fn plain(program: &FormulaProgram) -> String {
+/// Describes how a formula is evaluated.
+pub fn plain(program: &FormulaProgram) -> String {
     let (form, tier) = (program.plan().form(), program.plan().long_run_tier());
     let ty = form.result_type.map_or("depends on the row", ColumnType::name);
     let mut out = String::new();

@@ -31,7 +31,8 @@ pub(crate) fn view(id: JobId) -> JobView {
 pub(crate) fn session(service: &Arc<ServiceSpy>) -> (watch::Sender<bool>, Session) {
     let (interrupt, signals) = Signals::silent();
     let ui = Terminal {
-        warnings: super::warnings::Warnings::leaked(false),
+        warnings: super::warnings::Warnings::new(false),
+        host: None,
         stdout_terminal: false,
         stderr_terminal: false,
         colour: false,

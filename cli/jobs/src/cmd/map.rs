@@ -46,7 +46,7 @@ pub struct MapArgs {
     #[command(flatten)]
     rejects: RejectArgs,
     #[command(flatten)]
-    limit: LimitArgs,
+    pub(super) limit: LimitArgs,
     #[command(flatten)]
     pub output: OutputArgs,
     #[command(flatten)]
@@ -93,7 +93,7 @@ enum JobStart {
 
 impl MapArgs {
     pub async fn run(mut self, context: &Context) -> Result<(), Failure> {
-        self.job.settle_arguments()?;
+        self.job.settle_arguments(context)?;
         self.rejects.check(self.job.common.rows.on_error())?;
         let has_limit = self.limit.is_given();
         let plan = RowsPlan::new(context, &self.job.common, self.output, self.limit)?.staged(context, self.dataset)?;
@@ -105,14 +105,22 @@ impl MapArgs {
             _ => JobStart::AfterInput,
         };
         // The table may be a temporary file, so it lives until the job has ended.
-        let (spec, tables) = self.job.spec_with(context, &session, plan.rows(), start).await?;
+        let (mut spec, tables) = self.job.spec_with(context, &session, plan.rows(), start).await?;
+        if let Some(host) = &context.ui.host {
+            host.adapt(&mut spec, has_limit, &session.formula_limits)?;
+        }
         self.rejects.run((context, &session), plan, (spec, &tables[0], &tables[1..]), &self.job.common.job).await
     }
 }
 
 impl MapJob {
     /// Takes the first argument as an input where the job has no formula of its own.
-    pub(crate) fn settle_arguments(&mut self) -> Result<(), Failure> {
+    pub(crate) fn settle_arguments(&mut self, context: &Context) -> Result<(), Failure> {
+        if context.ui.host.is_some() {
+            // A program always gives the formula, if only as an empty argument.
+            self.formula.take_if(|formula| formula.is_empty());
+            return Ok(());
+        }
         let (has_columns, reduced) = (self.common.columns.names().next().is_some(), self.common.rows.aggregates());
         let words = || self.input.paths.iter().filter_map(|path| path.to_str());
         if let Some(option) = words().find_map(argv::misplaced) {

@@ -11,6 +11,8 @@ mod formulas;
 mod globals;
 #[cfg(test)]
 mod harness;
+pub mod host;
+pub mod hosted;
 mod input;
 pub mod job;
 mod limit;
@@ -19,6 +21,7 @@ pub mod map;
 mod on_end;
 mod output_args;
 pub mod parse;
+pub mod partitions;
 pub mod patience;
 pub mod plot;
 mod profile_hint;

@@ -3,6 +3,7 @@
 use crate::cmd::{Context, Session, Terminal};
 use crate::failure::Failure;
 use crate::output::Format;
+use crate::output::capture::Capture;
 use crate::output::chart::ChartEncoder;
 use crate::output::destination::Destination;
 use crate::output::encoder::{Encoder, compressed, for_reductions, for_rows};
@@ -43,6 +44,10 @@ pub struct OutputArgs {
     /// they are unchanged, and writing one to a .csv or .tsv file gives a warning.
     #[arg(long)]
     pub(crate) escape_formulas: bool,
+
+    /// Takes the place of standard output.
+    #[arg(skip)]
+    pub(crate) capture: Option<Capture>,
 }
 
 /// The results that an encoder receives.
@@ -101,6 +106,12 @@ impl OutputArgs {
         self.output.as_deref().filter(|p| *p != Path::new("-"))
     }
 
+    /// Returns the format in which a host program gets values, unless the options ask for a file or a format.
+    pub(crate) fn format_of_values(&self, has_rows: bool) -> Option<Format> {
+        let is_wanted = self.capture.is_some() && self.file().is_none() && self.format.is_none();
+        is_wanted.then_some(if has_rows { Format::Arrow } else { Format::Json })
+    }
+
     /// Returns the encoder that makes the output from a job's results.
     pub(super) fn encoder(
         &self,
@@ -108,6 +119,10 @@ impl OutputArgs {
         format: Format,
         Results { has_rows, delimiter, spec }: Results<'_>,
     ) -> Result<Box<dyn Encoder>, Failure> {
+        if let Some(capture) = self.format_of_values(has_rows).and(self.capture.as_ref()) {
+            capture.expect_results(spec.cloned());
+            return Ok(Box::new(encode::Verbatim));
+        }
         let ui = &session.ui;
         let mut encoder = match (format, has_rows, spec) {
             (Format::Xlsx, true, _) => encode::xlsx(self.warn(ui)),
@@ -126,6 +141,9 @@ impl OutputArgs {
 
     /// Opens the output.
     pub fn open(&self, format: Format) -> Result<Destination, Failure> {
+        if let Some(capture) = self.capture.clone().filter(|_| self.file().is_none()) {
+            return Ok(Destination::Captured(Vec::new(), capture));
+        }
         let out = Destination::open(self.file())?;
         if out.is_terminal() {
             refuse_binary(format)?;
@@ -171,7 +189,7 @@ impl OutputArgs {
 
     /// Returns a function that prints the warnings of an encoder with the name of the output.
     pub fn warn(&self, ui: &Terminal) -> Warn {
-        let ui = *ui;
+        let ui = ui.clone();
         let name = self.file().map_or_else(|| "standard output".into(), |path| path.display().to_string());
         Box::new(move |text| ui.warn(&format!("{name}: {text}")))
     }

@@ -12,7 +12,7 @@ const HINT: &str = "note: this is an unoptimised build; large jobs run several t
 /// Prints the hint when the job has become long, and never returns: the caller drops it when the job ends.
 pub(crate) async fn hint_at_release(session: &Session) -> Infallible {
     static PRINTED: Once = Once::new();
-    if cfg!(debug_assertions) && !session.remote && !session.ui.quiet {
+    if cfg!(debug_assertions) && !session.remote && !session.ui.quiet && session.ui.host.is_none() {
         tokio::time::sleep(LONG_JOB).await;
         PRINTED.call_once(|| session.ui.say(format_args!("{HINT}")));
     }

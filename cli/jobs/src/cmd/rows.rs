@@ -47,7 +47,7 @@ impl RowsPlan {
             (true, false) if !has_groups => Format::Json,
             (true, false) => Format::Csv,
         };
-        let mut format = output.format_or(context, otherwise)?;
+        let mut format = output.format_of_values(!reduced).unwrap_or(output.format_or(context, otherwise)?);
         if reduced && !format.is_chart() {
             format = format.for_text("reductions")?;
         }

@@ -74,13 +74,18 @@ impl Session {
     }
 
     pub async fn open(context: &Context) -> Result<Self, Failure> {
-        let signals = context.signals.listen()?;
-        let cluster = cluster::open(context.config(), context.ui, context.trace).await?;
+        let signals = match context.ui.host {
+            // Signal handlers belong to the host program.
+            Some(_) => context.signals.clone(),
+            None => context.signals.listen()?,
+        };
+        let cluster = cluster::open(context.config(), context.ui.clone(), context.trace).await?;
+        context.ui.host.iter().for_each(|host| host.stop_later(&cluster));
         Ok(Self {
             service: Arc::clone(cluster.service()),
             _cluster: Some(cluster),
             remote: context.config().client.cluster.is_some(),
-            ui: context.ui,
+            ui: context.ui.clone(),
             signals,
             traceparent: context.trace.to_string(),
             table_limits: context.config().limits.clone(),

@@ -81,6 +81,11 @@ impl Signals {
         Ok(self.clone())
     }
 
+    /// Acts like a first signal.
+    pub(crate) fn interrupt(&self) {
+        self.interrupted.send_replace(true);
+    }
+
     /// Signals that come only from the sender, for tests.
     #[cfg(test)]
     pub fn silent() -> (watch::Sender<bool>, Self) {

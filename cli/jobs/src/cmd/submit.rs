@@ -194,7 +194,7 @@ impl SubmitCommand {
                 submit_one(&session, spec, &args.job.common.job, &args.queue, &args.answer).await
             }
             Self::Map(mut args) => {
-                args.job.settle_arguments()?;
+                args.job.settle_arguments(context)?;
                 args.job.common.check()?;
                 args.queue.check()?;
                 args.queue.check_file(args.job.copied_input(), "to read the file again in each run, add --shared; ")?;
@@ -270,6 +270,7 @@ async fn submit_one(
 ) -> Result<(), Failure> {
     let spec = match queue.schedule(spec)? {
         Err(spec) => *spec,
+        Ok(_) if session.ui.host.is_some() => return Err(Failure::usage("schedules are added with the command line")),
         Ok(mut schedule) => {
             if let Some(total) = bound_total(&schedule.job).filter(|_| schedule.job.reads_shared_file()) {
                 let message = format!("{total} reads the table once more, which a scheduled job cannot do in each run");
@@ -285,7 +286,10 @@ async fn submit_one(
         }
     };
     let job = submit(session, spec, args.key(1), args, queue).await?;
-    answer.accepted(&job)?;
+    match &session.ui.host {
+        Some(host) => _ = host.job.set(job.clone()),
+        None => answer.accepted(&job)?,
+    }
     answer.wait(session, &[job]).await
 }
 

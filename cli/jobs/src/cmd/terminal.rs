@@ -1,10 +1,12 @@
 //! Writes notes and progress to standard error.
 
+use crate::cmd::host::CommandHost;
 use crate::cmd::{Globals, warnings};
 use crate::failure;
 use crate::output::progress::{ProgressDisplay, ProgressMode};
 use std::fmt::Arguments;
 use std::io::{self, IsTerminal};
+use std::sync::Arc;
 
 pub fn wants_colour() -> bool {
     std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
@@ -12,13 +14,15 @@ pub fn wants_colour() -> bool {
 }
 
 /// The abilities of the terminal.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone)]
 pub struct Terminal {
     pub stdout_terminal: bool,
     pub stderr_terminal: bool,
     pub colour: bool,
     pub quiet: bool,
-    pub warnings: &'static warnings::Warnings,
+    pub warnings: Arc<warnings::Warnings>,
+    /// Takes the place of the terminal for a command that runs within another program.
+    pub host: Option<Arc<CommandHost>>,
     pub progress: ProgressMode,
 }
 
@@ -30,12 +34,16 @@ impl Terminal {
             stderr_terminal,
             colour: stderr_terminal && wants_colour(),
             quiet: globals.quiet,
-            warnings: warnings::Warnings::leaked(globals.strict),
+            warnings: warnings::Warnings::new(globals.strict),
+            host: None,
             progress: globals.progress,
         }
     }
 
     pub fn progress(&self, rows_to_stdout: bool) -> ProgressDisplay {
+        if let Some(host) = &self.host {
+            return ProgressDisplay::Reported(host.progress.clone());
+        }
         ProgressDisplay::new(self.progress, self.quiet, self.stderr_terminal, rows_to_stdout && self.stdout_terminal)
     }
 
@@ -60,6 +68,9 @@ impl Terminal {
     /// Prints a line on standard error, whether or not it is a terminal.
     pub fn say(&self, text: Arguments<'_>) {
         use std::io::Write;
+        if let Some(host) = &self.host {
+            return host.say(text.to_string());
+        }
         let _ = writeln!(io::stderr(), "{}", failure::sanitise(&text.to_string()));
     }
 }

@@ -6,7 +6,7 @@ use crate::failure::{Exit, Failure};
 use quipu_calc::program::JobProgram;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobSpec, WARNING_BYTES_MAX, WARNINGS_MAX};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The warnings of one command.
 #[derive(Debug, Default)]
@@ -16,9 +16,8 @@ pub struct Warnings {
 }
 
 impl Warnings {
-    /// Returns an empty list that lasts until the process ends.
-    pub(super) fn leaked(is_strict: bool) -> &'static Self {
-        Box::leak(Box::new(Self { is_strict, given: Mutex::default() }))
+    pub(super) fn new(is_strict: bool) -> Arc<Self> {
+        Arc::new(Self { is_strict, given: Mutex::default() })
     }
 
     fn given(&self) -> MutexGuard<'_, Vec<String>> {

@@ -1,6 +1,7 @@
 //! The target of output: standard output, or a file that appears complete or not at all.
 
 use crate::failure::{Exit, Failure};
+use crate::output::capture::Capture;
 use crate::output::encoder::Encoder;
 use crate::output::harmless::Harmless;
 use quipu_dataset::OutputFile;
@@ -15,6 +16,7 @@ const BUFFER_BYTES: usize = 128 * 1024;
 pub enum Destination {
     Stdout(BufWriter<Harmless<Stdout>>),
     File(OutputFile),
+    Captured(Vec<u8>, Capture),
     /// Passes what is written through an encoder.
     Encoded(Box<dyn Encoder>, Box<Destination>),
 }
@@ -32,7 +34,7 @@ impl Destination {
     pub(crate) fn is_stdout(&self) -> bool {
         match self {
             Self::Stdout(_) => true,
-            Self::File(_) => false,
+            Self::File(_) | Self::Captured(..) => false,
             Self::Encoded(_, out) => out.is_stdout(),
         }
     }
@@ -41,6 +43,7 @@ impl Destination {
         match self {
             Self::Stdout(_) => io::stdout().is_terminal(),
             Self::File(file) => file.is_terminal(),
+            Self::Captured(..) => false,
             Self::Encoded(_, out) => out.is_terminal(),
         }
     }
@@ -48,7 +51,7 @@ impl Destination {
     /// The file that must be removed if the process has to end at once.
     pub fn temporary(&self) -> Option<PathBuf> {
         match self {
-            Self::Stdout(_) => None,
+            Self::Stdout(_) | Self::Captured(..) => None,
             Self::File(file) => file.temporary(),
             Self::Encoded(_, out) => out.temporary(),
         }
@@ -61,6 +64,7 @@ impl Destination {
         match self {
             Self::Encoded(_, out) => out.failure(error),
             Self::Stdout(_) => Failure::write(error, &"standard output"),
+            Self::Captured(..) => Failure::write(error, &"the result to memory"),
             Self::File(file) => Failure::write(error, &file.path().display()),
         }
     }
@@ -70,6 +74,10 @@ impl Destination {
         match self {
             Self::Stdout(_) => self.flush().map_err(|error| self.failure(&error)),
             Self::File(file) => Ok(file.commit()?),
+            Self::Captured(bytes, capture) => {
+                capture.commit(bytes);
+                Ok(())
+            }
             Self::Encoded(mut encoder, mut out) => {
                 encoder.finish(&mut out).map_err(|error| out.failure(&error))?;
                 out.commit()
@@ -93,6 +101,9 @@ impl Write for Destination {
         match self {
             Self::Stdout(out) => out.write(bytes),
             Self::File(file) => file.write(bytes),
+            Self::Captured(all, _) => {
+                all.try_reserve(bytes.len()).map_err(io::Error::from).and_then(|()| all.write(bytes))
+            }
             Self::Encoded(encoder, out) => encoder.push(bytes, out).map(|()| bytes.len()),
         }
     }
@@ -101,6 +112,7 @@ impl Write for Destination {
         match self {
             Self::Stdout(out) => out.flush(),
             Self::File(file) => file.flush(),
+            Self::Captured(..) => Ok(()),
             Self::Encoded(_, out) => out.flush(),
         }
     }

@@ -1,5 +1,6 @@
 //! Output: formats and targets.
 
+pub(crate) mod capture;
 pub mod chart;
 pub mod destination;
 pub(crate) mod encoder;

@@ -33,6 +33,8 @@ pub enum ProgressDisplay {
     Lines {
         last: Instant,
     },
+    /// Sends the rows done, and all rows if they are known.
+    Reported(tokio::sync::watch::Sender<(u64, Option<u64>)>),
     Off,
 }
 
@@ -84,6 +86,7 @@ impl ProgressDisplay {
                     let _ = writeln!(std::io::stderr(), "{}", line(job));
                 }
             }
+            Self::Reported(sender) => _ = sender.send_replace((job.rows_done, job.rows_total)),
             Self::Off => {}
         }
     }

@@ -1,16 +1,17 @@
 //! Columns into a column, block by block.
 
 use super::{ColumnResult, CompiledExpression, Expression};
+use crate::program::result_column;
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, RecordBatch};
-use arrow_schema::DataType;
+use arrow_array::{Array, ArrayRef, RecordBatch};
+use arrow_schema::{ArrowError, DataType};
 use quipu_engine::Engine;
 use quipu_kernel::calendar::NO_DATE;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError, Values};
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
 use quipu_spec::decimal::Decimal;
-use quipu_spec::error::Code;
+use quipu_spec::error::{Code, ServiceError};
 use quipu_spec::job::{ColumnType, OnError, TableColumn};
 use quipu_table::columnar::{default_type, fill, reads_as};
 
@@ -302,6 +303,29 @@ impl ColumnEvaluator {
         let expression = self.expression.clone();
         let rows = LentRows::of_batch(&expression.inner, batch, false)?;
         Ok(self.evaluate_rows(&rows))
+    }
+
+    /// Evaluates a batch into an array of the type that a job writes, which does not depend on the rows. Also returns the
+    /// rows that failed, which are null.
+    ///
+    /// # Errors
+    /// The batch is not one that the formula was compiled for, or a value does not fit that type.
+    #[doc(hidden)]
+    pub fn evaluate_array(&mut self, batch: &RecordBatch) -> Result<(ArrayRef, Vec<RowError>), ServiceError> {
+        let inner = &self.expression.inner;
+        let rows = LentRows::of_batch(inner, batch, false)
+            .map_err(|error| ServiceError::new(Code::WrongVariableType, error.to_string()))?;
+        let misfit = |error: ArrowError| ServiceError::new(Code::WrongType, error.to_string());
+        let mut arrays = Vec::new();
+        let mut errors = Vec::new();
+        for start in (0..rows.len.max(1)).step_by(BLOCK_ROWS as usize) {
+            rows.fill(start..rows.len.min(start + BLOCK_ROWS as usize), start as u64, &mut self.block);
+            self.engine.evaluate(&self.block, None, OnError::Null, &mut self.values);
+            arrays.push(result_column(inner.plan.value_type()).array(&self.values).map_err(misfit)?);
+            errors.append(&mut self.values.errors);
+        }
+        let arrays: Vec<&dyn Array> = arrays.iter().map(AsRef::as_ref).collect();
+        Ok((arrow_select::concat::concat(&arrays).map_err(misfit)?, errors))
     }
 
     fn evaluate_rows(&mut self, rows: &LentRows<'_>) -> ColumnResult {

@@ -185,6 +185,12 @@ impl Expression {
         self.inner.plan.typed().ok().and(self.inner.plan.value_type().one())
     }
 
+    /// How it is evaluated, for the other crates of Quipu.
+    #[doc(hidden)]
+    pub fn plan(&self) -> &Arc<Plan> {
+        &self.inner.plan
+    }
+
     /// A few lines for people on what it does and may not be meant to, such as a division of ints.
     pub fn notes(&self) -> Vec<String> {
         self.inner.plan.formula().notes(&self.inner.symbols)

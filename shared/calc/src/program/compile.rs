@@ -480,6 +480,11 @@ impl JobProgram {
         self.formulas.as_ref().map(types).unwrap_or_default()
     }
 
+    /// The columns of an output of rows.
+    pub fn layout(&self) -> &OutputLayout {
+        &self.layout
+    }
+
     /// The first bytes of its results.
     pub fn header(&self) -> &[u8] {
         &self.header
@@ -727,7 +732,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
 }
 
 /// Returns the type of the output column that holds a formula's values.
-fn result_column(ty: FormulaType) -> ResultColumn {
+pub(crate) fn result_column(ty: FormulaType) -> ResultColumn {
     match ty {
         FormulaType::One(ColumnType::Int) => ResultColumn::Int,
         FormulaType::One(ColumnType::Float) | FormulaType::IntOrFloat => ResultColumn::Float,

@@ -15,6 +15,7 @@ mod streamed;
 mod supplied;
 
 pub use crate::error::{CompileError, RunError};
+pub(crate) use compile::result_column;
 pub use compile::{FormulaProgram, FormulaSurroundings, JobProgram, RefusedFormula};
 pub use fingerprint::Fingerprints;
 pub use quipu_kernel::control::RunControl;

@@ -37,6 +37,7 @@ pub use reductions::{ReductionFormat, reductions, reductions_as_xlsx};
 pub(crate) use sorted::canonical_floats;
 pub use table::{TextTable, text_table};
 pub use terminal::{Harmless, is_harmful, sanitise};
+pub use types::reduction_columns;
 pub use window::{RowWindow, WindowFull};
 pub use xlsx::{CellType, OUTCOME_CELLS, xlsx, xlsx_of_csv};
 

@@ -61,7 +61,7 @@ fn type_of_text(ty: &DataType) -> ColumnType {
 }
 
 /// Returns the names and types of a job's reductions and of its table's columns, as far as they are known.
-pub(super) fn reduction_columns(spec: &JobSpec, limits: &FormulaLimits) -> Vec<TableColumn> {
+pub fn reduction_columns(spec: &JobSpec, limits: &FormulaLimits) -> Vec<TableColumn> {
     // A reduction has the same type as it has in a single group. Some reductions cannot be grouped.
     let of_group = |spec: JobSpec| result_columns(&JobSpec { by: vec!["0".into()], ..spec }, limits).ok();
     let mut columns = of_group(spec.clone()).unwrap_or_else(|| {

@@ -4,7 +4,7 @@ use super::guard::{guarded, invalid};
 use super::kept::{Decoded, KeptPages};
 use super::schema::without_dictionaries;
 use super::source::Source;
-use super::{BATCH_BYTES_MAX, FOOTER_BYTES_MAX, PIECE_BYTES, part_of_block};
+use super::{BATCH_BYTES_MAX, FOOTER_BYTES_MAX, MemoryTable, PIECE_BYTES, part_of_block};
 use crate::TableError;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryViewArray, RecordBatch, StringViewArray};
@@ -48,6 +48,8 @@ pub(super) struct IpcFile {
     /// The types of the columns, with dictionaries resolved.
     types: SchemaRef,
     batches: Vec<Block>,
+    /// Takes the place of `batches`.
+    in_memory: Option<Arc<MemoryTable>>,
     /// First row of each batch, and the number of rows.
     starts: Vec<u64>,
     dictionary_bytes: u64,
@@ -178,6 +180,11 @@ impl IpcFile {
             next = next.checked_add(rows).ok_or_else(|| bad("there are too many rows"))?;
             starts.push(next);
         }
+        let in_memory = MemoryTable::find(&source)?;
+        for batch in in_memory.iter().flat_map(|table| &table.batches) {
+            next += batch.num_rows() as u64;
+            starts.push(next);
+        }
         let types = Arc::new(without_dictionaries(&schema));
         let stored = Arc::new(schema);
         let mut dictionary_bytes = 0_u64;
@@ -189,7 +196,7 @@ impl IpcFile {
             return Err(invalid(FORMAT, format_args!("its dictionaries take more than {BATCH_BYTES_MAX} bytes")));
         }
         let decoder = OnceLock::new();
-        Ok(Self { source, decoder, version, dictionaries, stored, types, batches, starts, dictionary_bytes })
+        Ok(Self { source, decoder, version, dictionaries, stored, types, batches, in_memory, starts, dictionary_bytes })
     }
 
     /// Decodes record batches; the caller has charged the dictionaries.
@@ -247,6 +254,9 @@ impl IpcFile {
 
     /// A record batch, decoded; the last ones are kept, as shards of one batch follow each other.
     fn batch(&self, number: usize, memory: &RunMemory, kept: &KeptPages) -> Result<Decoded, TableError> {
+        if let Some(batch) = self.in_memory.as_ref().and_then(|table| table.batches.get(number)) {
+            return Ok(Decoded::Batch(batch.clone(), Arc::new(memory.charge(0)?)));
+        }
         let block = self.batches.get(number).ok_or_else(|| bad("there is no such record batch"))?;
         let offset = block.offset().cast_unsigned();
         if let Some(batch) = kept.get(offset) {
@@ -452,7 +462,7 @@ fn view_bytes(batch: &RecordBatch) -> u64 {
 }
 
 /// The batch with the texts of dictionaries as views, so that repeating a text copies no bytes.
-fn with_views(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+pub(super) fn with_views(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let viewed = |column: &ArrayRef| -> ArrayRef {
         let Some(dictionary) = column.as_any_dictionary_opt() else { return Arc::clone(column) };
         let values = dictionary.values();

@@ -141,7 +141,8 @@ impl ColumnarReader {
         self.memory.grow(&mut self.texts, copies)?;
         let columns = batch.columns().iter().zip(types.fields());
         let columns = columns.map(|(array, field)| retyped(array, field.data_type())).collect::<Result<Vec<_>, _>>();
-        let typed = columns.and_then(|columns| RecordBatch::try_new(types.clone(), columns));
+        let rows = RecordBatchOptions::new().with_row_count(Some(len));
+        let typed = columns.and_then(|columns| RecordBatch::try_new_with_options(types.clone(), columns, &rows));
         typed.map(Some).map_err(|error| invalid(self.format, error))
     }
 

@@ -198,7 +198,11 @@ fn exact_float(value: i64) -> Result<f64, ArrowError> {
 }
 
 impl ResultColumn {
-    fn array(self, values: &Values) -> Result<ArrayRef, ArrowError> {
+    /// Returns the values of a block as an array of this type.
+    ///
+    /// # Errors
+    /// A value does not fit the type.
+    pub fn array(self, values: &Values) -> Result<ArrayRef, ArrowError> {
         let valid = |state: &RowState| *state == RowState::Valid;
         let nulls = match values.states.iter().all(valid) {
             true => None,

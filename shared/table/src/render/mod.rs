@@ -26,7 +26,7 @@ pub use batch::{date_array, decimal_array, timestamp_array};
 pub use columnar::{ColumnarWriter, columnar_header, unit_rows};
 pub use columns::ColumnsRenderer;
 pub use copying::{CopyError, CopyingWriter};
-pub use ipc::IpcJoiner;
+pub use ipc::{IpcJoiner, compacted};
 pub use layout::{OutputCell, OutputLayout};
 pub use map::MapRenderer;
 pub use parquet::ParquetJoiner;

@@ -1,7 +1,7 @@
 //! `quipu job`: jobs of a cluster.
 
 mod print;
-mod result;
+pub(crate) mod result;
 mod verify;
 
 pub use print::print_list;

@@ -18,7 +18,7 @@ pub struct ResultArgs {
     #[arg(value_name = "JOB", value_parser = select::selectors)]
     job: Selectors,
     #[command(flatten)]
-    output: OutputArgs,
+    pub(crate) output: OutputArgs,
 }
 
 impl ResultArgs {
@@ -32,7 +32,8 @@ impl ResultArgs {
             ResultFormat::Parquet => Format::Parquet,
             ResultFormat::Arrow => Format::Arrow,
         };
-        let format = self.output.format_or_rendered(stored)?;
+        let format =
+            self.output.format_of_values(stored != Format::Json).unwrap_or(self.output.format_or_rendered(stored)?);
         let mut encoder = self.encoder(session, id, stored, format).await?;
         let mut out = self.output.open(format)?;
         session.signals.leftover(out.temporary());
@@ -55,7 +56,12 @@ impl ResultArgs {
         }
         let mut results = Results { has_rows, delimiter: b',', spec: None };
         let converts = has_rows && stored.rows() != format.rows();
-        if !(converts || format.is_chart() || format == Format::Xlsx || self.output.rewrites_csv(format)) {
+        if !(converts
+            || self.output.capture.is_some()
+            || format.is_chart()
+            || format == Format::Xlsx
+            || self.output.rewrites_csv(format))
+        {
             return self.output.encoder(session, format, results);
         }
         let spec = session.service.job_detail(id).await?.spec;

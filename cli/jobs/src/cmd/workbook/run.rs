@@ -46,7 +46,7 @@ pub struct WorkbookArgs {
 
     /// Override a variable of the workbook; repeatable
     #[arg(short = 'v', long = "var", value_name = "NAME=VALUE", value_parser = parse::binding)]
-    vars: Vec<(String, Scalar)>,
+    pub(crate) vars: Vec<(String, Scalar)>,
 
     /// Compute only this result: rows, reduce, or the name of a group
     #[arg(long, value_name = "RESULT")]
@@ -57,7 +57,7 @@ pub struct WorkbookArgs {
     test: bool,
 
     #[command(flatten)]
-    output: OutputArgs,
+    pub(crate) output: OutputArgs,
 
     #[command(flatten)]
     job: JobArgs,

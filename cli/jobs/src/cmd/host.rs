@@ -1,0 +1,124 @@
+//! What a command shares with a program that runs it in its own process, such as Python.
+
+use crate::cmd::partitions;
+use crate::cmd::signals::Signals;
+use crate::failure::Failure;
+use quipu_api::service::{JobView, ServiceError};
+use quipu_calc::program::{CompileError, JobProgram, sort_column};
+use quipu_calc::render::OutputCell;
+use quipu_calc::windows::ROW_NUMBER;
+use quipu_sdk::Cluster;
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::job::{JobKind, JobSpec, OnError, Scalar};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use tokio::sync::watch;
+
+/// What a command line cannot express.
+#[derive(Default)]
+pub struct HostOptions {
+    /// Without this, the job runs in this process whatever the configuration says.
+    pub is_remote: bool,
+    pub token: Option<String>,
+    /// Like `--var`, with values of any type.
+    pub variables: Vec<(String, Scalar)>,
+    /// Whether the host has the input in memory, and so wants a [`RowLayout`] instead of copies of its columns.
+    pub keeps_input: bool,
+    /// Whether the input is one partition of a table.
+    pub is_partition: bool,
+}
+
+/// How the output is assembled from the input and a result that begins with the computed columns.
+#[derive(Clone, Debug)]
+pub struct RowLayout {
+    /// For each column of the output, its index in the input, or `None` for the next computed column.
+    pub columns: Vec<Option<usize>>,
+    /// Whether the result's last column has the numbers of its rows, from 1. If not, it has all rows in order.
+    pub has_row_numbers: bool,
+}
+
+/// Takes the place of the terminal and of signals.
+#[derive(Default)]
+pub struct CommandHost {
+    pub(super) options: HostOptions,
+    pub(super) signals: Signals,
+    pub(super) progress: watch::Sender<(u64, Option<u64>)>,
+    pub(super) layout: OnceLock<RowLayout>,
+    /// The job that the command has submitted or asked about.
+    pub(super) job: OnceLock<JobView>,
+    clusters: Mutex<Vec<Cluster>>,
+    messages: Mutex<Vec<String>>,
+}
+
+impl CommandHost {
+    pub fn new(options: HostOptions) -> Self {
+        Self { options, ..Self::default() }
+    }
+
+    /// Ends the command as Ctrl-C does.
+    pub fn interrupt(&self) {
+        self.signals.interrupt();
+    }
+
+    /// The rows that the current job has done, and all its rows if they are known.
+    pub fn progress(&self) -> (u64, Option<u64>) {
+        *self.progress.borrow()
+    }
+
+    /// Takes the lines that the command would have printed on standard error.
+    pub fn take_messages(&self) -> Vec<String> {
+        std::mem::take(&mut self.messages.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn say(&self, text: String) {
+        self.messages.lock().unwrap_or_else(PoisonError::into_inner).push(text);
+    }
+
+    pub(super) fn stop_later(&self, cluster: &Cluster) {
+        self.clusters.lock().unwrap_or_else(PoisonError::into_inner).push(cluster.clone());
+    }
+
+    /// Ends the threads of the command's embedded cluster, which a process of its own leaves to its exit.
+    pub(super) async fn stop_clusters(&self) {
+        let clusters = std::mem::take(&mut *self.clusters.lock().unwrap_or_else(PoisonError::into_inner));
+        for cluster in clusters {
+            cluster.stop().await;
+        }
+    }
+
+    /// Applies the options to a `map` job.
+    pub(super) fn adapt(&self, spec: &mut JobSpec, has_limit: bool, limits: &FormulaLimits) -> Result<(), Failure> {
+        if self.options.is_partition {
+            partitions::check(spec, has_limit)?;
+        }
+        if self.options.keeps_input
+            && !spec.reduces()
+            && let Some(layout) = omit_inputs(spec, has_limit, limits).map_err(ServiceError::from)?
+        {
+            self.layout.get_or_init(|| layout);
+        }
+        Ok(())
+    }
+}
+
+/// Selects only the computed columns, the sort keys and the row numbers.
+fn omit_inputs(spec: &mut JobSpec, has_limit: bool, limits: &FormulaLimits) -> Result<Option<RowLayout>, CompileError> {
+    let JobKind::Map { schema, condition, .. } = &spec.kind else { return Ok(None) };
+    let program = JobProgram::compile(&JobSpec { sort: Vec::new(), ..spec.clone() }, limits, TierChoice::Auto)?;
+    let layout = program.layout();
+    let input_of = |cell: &OutputCell| if let OutputCell::Input(index) = cell { Some(*index) } else { None };
+    let columns: Vec<Option<usize>> = layout.cells().iter().map(input_of).collect();
+    let mut computed = layout.names().iter();
+    let name = |input: &Option<usize>| input.map(|index| &schema.columns[index].name).or_else(|| computed.next());
+    let names: Vec<&str> = columns.iter().filter_map(name).map(String::as_str).collect();
+    spec.select = layout.names().to_vec();
+    for key in &spec.sort {
+        let variable = columns[sort_column(key, &names)?].map(|index| schema.columns[index].variable.clone());
+        spec.select.extend(variable.filter(|variable| !spec.select.contains(variable)));
+    }
+    let keeps_rows = condition.is_none() && spec.sort.is_empty() && !has_limit && spec.on_error != OnError::Skip;
+    let has_row_numbers = !keeps_rows || spec.select.is_empty();
+    if has_row_numbers {
+        spec.select.push(ROW_NUMBER.into());
+    }
+    Ok(Some(RowLayout { columns, has_row_numbers }))
+}

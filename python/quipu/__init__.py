@@ -1,0 +1,58 @@
+"""Evaluates formulas safely over arrays, tables, parameter grids and random samples.
+
+>>> import quipu
+>>> quipu.eval("a * x + 1", a=2, x=[1, 2, 3])
+[3, 5, 7]
+"""
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from ._errors import ClusterError, Error, EvaluationError, FormulaError, InputError, QuipuWarning, WaitTimeoutError
+from ._formula import Formula, compile, eval
+from ._native import VERSION, set_threads
+
+__version__ = VERSION
+
+__all__ = [
+    "Aggregates",
+    "Chart",
+    "Cluster",
+    "ClusterError",
+    "Error",
+    "EvaluationError",
+    "Formula",
+    "FormulaError",
+    "InputError",
+    "Job",
+    "LocalCluster",
+    "QuipuWarning",
+    "Table",
+    "WaitTimeoutError",
+    "compile",
+    "connect",
+    "eval",
+    "map",
+    "run",
+    "sample",
+    "set_threads",
+    "sweep",
+]
+
+if TYPE_CHECKING:
+    from ._cluster import Cluster, Job, LocalCluster, connect
+    from ._jobs import map, run, sample, sweep
+    from ._results import Aggregates, Chart, Table
+else:
+
+    def __getattr__(name: str) -> object:
+        # These modules import pyarrow, which takes many times as long as this package.
+        if name in ("dask", "ray", "spark"):
+            return import_module(f".{name}", __name__)
+        for module in ["._results", "._jobs", "._cluster"] if name in __all__ else []:
+            if value := getattr(import_module(module, __name__), name, None):
+                return globals().setdefault(name, value)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+    def __dir__() -> list[str]:
+        return __all__

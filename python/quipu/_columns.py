@@ -1,0 +1,163 @@
+"""Converts the columns of NumPy, pandas, polars and lists to Arrow and back."""
+
+from collections.abc import Iterable
+from datetime import date, datetime
+from typing import Any, Literal
+
+import numpy as np
+import pyarrow as pa
+
+from ._errors import Error, InputError
+from ._scalars import is_instance
+
+# The family of pandas dtypes that results get. With "numpy", only ints and booleans that have nulls become nullable.
+Backend = Literal["numpy", "nullable", "arrow"]
+
+
+def to_arrow(name: str, column: Any) -> pa.ChunkedArray:
+    """Converts a column, without a copy where its layout is that of Arrow."""
+    try:
+        array = _converted(column)
+    except Error:
+        raise
+    except (pa.ArrowException, TypeError, ValueError, OverflowError) as error:
+        raise InputError(f"{name} cannot be read as a column of one type: {error}", "unreadable_column") from None
+    return array if isinstance(array, pa.ChunkedArray) else pa.chunked_array([array])
+
+
+def _converted(column: Any) -> pa.Array | pa.ChunkedArray:
+    is_pandas = is_instance(column, "pandas", "Series", "Index")
+    if is_pandas and not isinstance(column.dtype, np.dtype):
+        return pa.array(column)
+    if is_pandas or isinstance(column, np.ndarray):
+        mask = np.ma.getmaskarray(column).ravel() if isinstance(column, np.ma.MaskedArray) else None
+        values = np.asarray(column).ravel()
+        if not (values.dtype.isnative and values.flags.aligned):
+            values = values.astype(values.dtype.newbyteorder("="))
+        if values.dtype.kind in "OT":
+            return _of_objects(values.astype(object, copy=False), mask=mask, from_pandas=is_pandas)
+        return pa.array(values, mask=mask, from_pandas=is_pandas)
+    if isinstance(column, list | range):
+        return _of_objects(column)
+    if is_instance(column, "pandas", "DataFrame") or is_instance(column, "polars", "DataFrame"):
+        raise TypeError("it is a table; use quipu.map")
+    if hasattr(column, "__arrow_c_stream__"):
+        return pa.chunked_array(column)
+    if hasattr(column, "__arrow_c_array__") or is_instance(column, "pandas.api.extensions", "ExtensionArray"):
+        return pa.array(column)
+    raise TypeError(f"it is a {type(column).__name__}")
+
+
+def _of_objects(values: Iterable[object], **options: object) -> pa.Array | pa.ChunkedArray:
+    array = pa.array(values, **options)
+    # pyarrow coerces these mixtures: it drops the time of a datetime among dates, and reads a number as a date.
+    if pa.types.is_temporal(array.type) or pa.types.is_floating(array.type):
+        is_valid = np.asarray(array.is_valid())
+        classes = {type(value) for value, valid in zip(values, is_valid, strict=True) if valid}
+        if len({tuple(issubclass(own, kind) for kind in (datetime, date, bool)) for own in classes}) > 1:
+            raise TypeError("it mixes " + " and ".join(sorted(own.__name__ for own in classes)))
+    return array
+
+
+def backend_of(dtypes: Iterable[object]) -> Backend:
+    import pandas as pd
+
+    nullable = [dtype for dtype in dtypes if getattr(dtype, "na_value", None) is pd.NA]
+    if any(isinstance(dtype, pd.ArrowDtype) for dtype in nullable):
+        return "arrow"
+    return "nullable" if nullable else "numpy"
+
+
+def to_pandas(column: pa.ChunkedArray, backend: Backend, index: object = None) -> Any:
+    import pandas as pd
+
+    nullable = {pa.int64(): pd.Int64Dtype(), pa.bool_(): pd.BooleanDtype()}
+    if backend == "nullable":
+        nullable |= {pa.float64(): pd.Float64Dtype(), pa.string(): pd.StringDtype()}
+    elif not column.null_count:
+        nullable = {}
+    # The conversion of a table, unlike that of a column, gives writable arrays.
+    frame = pa.table({"": column}).to_pandas(types_mapper=pd.ArrowDtype if backend == "arrow" else nullable.get)
+    series = frame[""].rename(None)
+    return series if index is None else series.set_axis(index)
+
+
+def _to_numpy(column: pa.ChunkedArray, is_masked: bool) -> Any:
+    filled = column
+    if column.null_count and column.type in (pa.int64(), pa.bool_()):
+        filled = column.fill_null(pa.scalar(0).cast(column.type))
+    values = np.require(filled.to_numpy(), requirements="W")
+    return np.ma.array(values, mask=column.is_null().to_numpy()) if is_masked or column.null_count else values
+
+
+class Columns:
+    """The columns of one call of a formula."""
+
+    def __init__(self, columns: dict[str, Any]) -> None:
+        self.given = list(columns.values())
+        self.series = [column for column in self.given if is_instance(column, "pandas", "Series")]
+        if all(isinstance(column, np.ndarray) for column in self.given):
+            columns = _broadcast(columns)
+        arrays = {name: to_arrow(name, column) for name, column in columns.items()}
+        shapes = {name: getattr(columns[name], "shape", (len(array),)) for name, array in arrays.items()}
+        if len(set(shapes.values())) > 1:
+            raise _unequal(shapes)
+        if not all(series.index.equals(self.series[0].index) for series in self.series):
+            raise InputError(
+                "the Series have different indexes; align them, or pass .to_numpy() to pair them by position"
+            )
+        self.shape = next(iter(shapes.values()))
+        self.table = pa.table(arrays)
+
+    def result(self, stream: object, out: object) -> object:
+        """Converts a result to the first of these kinds that an input has: pandas, polars, Arrow, NumPy, list."""
+        column = pa.table(stream).column(0)
+
+        def has(module: str, *classes: str) -> bool:
+            return any(is_instance(given, module, *classes) for given in self.given)
+
+        if out is not None:
+            return self._write(_to_numpy(column, False).reshape(self.shape), out)
+        if self.series:
+            return to_pandas(column, backend_of(series.dtype for series in self.series), self.series[0].index)
+        if has("polars", "Series"):
+            import polars as pl
+
+            return pl.from_arrow(column, rechunk=False)
+        if has("pyarrow", "ChunkedArray"):
+            return column
+        if has("pyarrow", "Array"):
+            return column.combine_chunks()
+        if all(isinstance(given, list | range) for given in self.given):
+            return column.to_pylist()
+        return _to_numpy(column, has("numpy.ma", "MaskedArray")).reshape(self.shape)
+
+    def _write(self, values: Any, out: object) -> object:
+        if not isinstance(out, np.ndarray) or out.shape != self.shape or not out.flags.writeable:
+            raise InputError(f"out must be a writable NumPy array of shape {self.shape}")
+        if not np.can_cast(values.dtype, out.dtype, "same_kind" if out.dtype.kind == "f" else "safe"):
+            raise InputError(f"out is {out.dtype}, which cannot hold a result of {values.dtype}")
+        if isinstance(values, np.ma.MaskedArray) and not isinstance(out, np.ma.MaskedArray):
+            raise InputError("the result has nulls, so out must be a masked array; or use coalesce(..)")
+        out[...] = values
+        return out
+
+
+def _unequal(shapes: dict[str, tuple[int, ...]]) -> InputError:
+    return InputError("the columns differ in shape: " + ", ".join(f"{name} is {own}" for name, own in shapes.items()))
+
+
+def _broadcast(arrays: dict[str, Any]) -> dict[str, Any]:
+    shapes = {name: array.shape for name, array in arrays.items()}
+    try:
+        shape = np.broadcast_shapes(*shapes.values())
+    except ValueError:
+        raise _unequal(shapes) from None
+
+    def stretched(array: Any) -> Any:
+        values = np.broadcast_to(array, shape)
+        if isinstance(array, np.ma.MaskedArray):
+            return np.ma.array(values, mask=np.broadcast_to(np.ma.getmaskarray(array), shape))
+        return values
+
+    return {name: stretched(array) for name, array in arrays.items()}

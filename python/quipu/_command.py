@@ -1,0 +1,187 @@
+"""Runs one command in the extension: gives its tables paths, shows its progress, and converts its output."""
+
+import json
+import os
+import re
+import sys
+import time
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, closing, suppress
+from typing import Any
+
+import pyarrow as pa
+
+from ._errors import Error, InputError, WaitTimeoutError, warn
+from ._frames import Frame, frame_of
+from ._native import RunningCommand, TablePath, get_threads
+from ._options import flags, text
+from ._results import Chart, Table, aggregates
+
+_POLL_MS = 20
+# An interrupted command gives a master three seconds to cancel its job.
+_CLEANUP_MS = 4000
+_PROGRESS_PERIOD_S = 0.5
+
+
+class Connection:
+    """The options that reach a cluster."""
+
+    def __init__(self, token: str | None, options: dict[str, Any]) -> None:
+        self._token = token
+        self._options = options
+
+
+def execute(
+    command: str,
+    first: object,
+    table: object,
+    options: Mapping[str, Any],
+    *,
+    is_partition: bool = False,
+    timeout: float | None = None,
+) -> Any:
+    """Runs `quipu COMMAND FIRST TABLE`, leaving out arguments that are None."""
+    options = {name: value for name, value in options.items() if value is not None}
+    cluster = options.pop("cluster", None)
+    if isinstance(cluster, str) or (cluster is None and "context" in options):
+        cluster = Connection(None, {"cluster": cluster})
+    if not isinstance(cluster, Connection | None):
+        raise InputError("cluster must be a URL, or come from quipu.connect")
+    options = {"slots": get_threads() or None, **(cluster._options if cluster else {}), **options}
+    variables = options.pop("var") if isinstance(options.get("var"), Mapping) else {}
+    progress = _Progress(options.pop("progress", "never" if options.get("quiet") else "auto"))
+    words = [] if first is None else [text("the formula" if command != "run" else "the workbook", first)]
+    gives_values = command in ("map", "partial") and not {"output", "format"} & options.keys()
+    with ExitStack() as files:
+
+        def path_of(data: pa.Table, in_place: bool = False) -> str:
+            return files.enter_context(closing(TablePath(data, in_place))).path
+
+        def file_of(own: object) -> str:
+            return text("a table", own) if isinstance(own, str | os.PathLike) else path_of(frame_of(own).to_arrow())
+
+        if isinstance(options.get("lookup"), Mapping):
+            options["lookup"] = {name: _lookup(name, own, file_of) for name, own in options["lookup"].items()}
+        if "from_" in options:
+            options["from_"] = file_of(options["from_"])
+        arguments = [*flags(options), "--", *words]
+        frame = None
+        if isinstance(table, str | os.PathLike | list | tuple):
+            arguments += [
+                text("a list of paths", own) for own in (table if isinstance(table, list | tuple) else [table])
+            ]
+        elif table is not None:
+            frame = frame_of(table)
+            reads_some = gives_values and not {"file", "rejects"} & options.keys()
+            data = frame.to_arrow(_mentioned_in(arguments)) if reads_some else frame.to_arrow()
+            # Uploads and the cache read the bytes of the file.
+            arguments.append(path_of(data, in_place=not cluster and not options.get("cache")))
+        try:
+            running = RunningCommand(
+                [*command.split(), *arguments],
+                [(str(name), value) for name, value in variables.items()],
+                is_remote=cluster is not None,
+                token=cluster._token if cluster else None,
+                keeps_input=gives_values and frame is not None,
+                is_partition=is_partition,
+            )
+        except UnicodeError:
+            raise InputError("an argument is not valid Unicode", "invalid_utf8") from None
+        try:
+            output = _wait(running, progress, timeout)
+        except Error as error:
+            error.args = (str(error).replace(arguments[-1], "the table") if frame else str(error),)
+            raise
+    return converted(output, frame, options.get("format"))
+
+
+def converted(output: tuple[Any, ...], frame: Frame | None, format_name: str | None = None) -> Any:
+    match output:
+        case ("rows", stream, layout):
+            return frame.result(pa.table(stream), layout) if frame else Table(pa.table(stream))
+        case ("aggregates", document, types):
+            return aggregates(document, types)
+        case ("job", view):
+            return json.loads(view)
+        case ("bytes", data):
+            return Chart(data.decode()) if format_name == "svg" else data
+    return None
+
+
+def _lookup(name: str, given: object, file_of: Callable[[object], str]) -> str:
+    match given:
+        case str():
+            return given
+        case (table, str(keys)):
+            return f"{file_of(table)}:{keys}"
+        case (table, [*keys]):
+            return f"{file_of(table)}:{','.join(map(str, keys))}"
+    raise InputError(f'the lookup {name} must be (table, keys), such as (rates, "currency")')
+
+
+def _mentioned_in(arguments: list[str]) -> Callable[[str], bool]:
+    """Errs towards True: names match in any letter case, and a header that is no identifier gets another name."""
+    values = " ".join(word.partition("=")[2] for word in arguments[: arguments.index("--")])
+    words = re.findall(r"[a-z0-9]+", " ".join([values, *arguments[arguments.index("--") :]]).lower())
+    joined = " ".join(["", *words, ""])
+
+    def may_read(name: str) -> bool:
+        letters = " ?".join(re.findall(r"[a-z0-9]", name.lower()))
+        return not re.fullmatch(r"[A-Za-z][\w ]{0,99}", name, re.ASCII) or bool(re.search(f" {letters} ", joined))
+
+    return may_read
+
+
+def _wait(running: RunningCommand, progress: "_Progress", timeout: float | None) -> tuple[Any, ...]:
+    begun = time.monotonic()
+    notes = []
+
+    def report() -> None:
+        for message in running.take_messages():
+            if message.startswith("warning: "):
+                warn(message.removeprefix("warning: "))
+            else:
+                notes.append(message)
+
+    try:
+        while (output := running.wait(_POLL_MS)) is None:
+            report()
+            progress.show(running.progress(), notes)
+            if timeout is not None and time.monotonic() - begun >= timeout:
+                raise WaitTimeoutError(f"the job has not ended after {timeout} s", "timeout")
+        report()
+        return output
+    except BaseException as error:
+        running.interrupt()
+        with suppress(Error):
+            running.wait(_CLEANUP_MS)
+        # The errors of a workbook come as notes.
+        if isinstance(error, Error) and not str(error):
+            error.args = ("\n".join(notes + running.take_messages()),)
+        raise
+    finally:
+        progress.clear()
+
+
+class _Progress:
+    """A line on standard error, by default only in a terminal or a notebook."""
+
+    def __init__(self, mode: object) -> None:
+        if mode not in (True, False, "always", "never", "auto"):
+            raise InputError("progress must be True or False")
+        is_watched = "ipykernel" in sys.modules or bool(sys.stderr and sys.stderr.isatty())
+        self.is_on = mode in (True, "always") or (mode == "auto" and is_watched)
+        self.shown_at = time.monotonic()
+        self.width = 0
+
+    def show(self, rows: tuple[int, int | None], notes: list[str]) -> None:
+        if self.is_on and time.monotonic() - self.shown_at >= _PROGRESS_PERIOD_S:
+            done, total = rows
+            line = f"{done / total:.0%}: {done:,} of {total:,} rows" if total else f"{done:,} rows"
+            line = "; ".join([line, *notes[-1:]])
+            print("\r" + line.ljust(self.width), end="", file=sys.stderr, flush=True)
+            self.shown_at, self.width = time.monotonic(), len(line)
+
+    def clear(self) -> None:
+        if self.width:
+            print("\r" + " " * self.width, end="\r", file=sys.stderr, flush=True)

@@ -1,0 +1,112 @@
+"""Exceptions and warnings."""
+
+import re
+import sys
+import warnings
+
+
+class Error(Exception):
+    """The base of all errors.
+
+    Attributes:
+        code: A stable name, such as "division_by_zero".
+        position: The line and character in the formula, both from 1, if they are known.
+        row: The index of the failed row, from 0. Messages count rows from 1.
+    """
+
+    __module__ = "quipu"
+
+    def __init__(
+        self, message: str, code: str = "usage", position: tuple[int, int] | None = None, row: int | None = None
+    ) -> None:
+        super().__init__(message)
+        self.code = code
+        self.position = position
+        self.row = row
+
+
+class FormulaError(Error, ValueError):
+    """A formula does not parse, has a wrong type or name, or exceeds a limit."""
+
+    __module__ = "quipu"
+
+
+class EvaluationError(Error, ArithmeticError):
+    """A row failed."""
+
+    __module__ = "quipu"
+
+
+class InputError(Error, ValueError):
+    """An argument or a table is invalid or missing."""
+
+    __module__ = "quipu"
+
+
+class ClusterError(Error):
+    """The cluster is unreachable or busy."""
+
+    __module__ = "quipu"
+
+
+class WaitTimeoutError(Error, TimeoutError):
+    """A job has not ended within the timeout, and keeps running."""
+
+    __module__ = "quipu"
+
+
+class QuipuWarning(UserWarning):
+    """A result may not be what was meant."""
+
+    __module__ = "quipu"
+
+
+# The class and the default code for each exit code of the command line.
+_EXITS: dict[int, tuple[type[Error], str]] = {
+    1: (EvaluationError, "evaluation"),
+    2: (InputError, "usage"),
+    65: (InputError, "invalid"),
+    66: (InputError, "not_found"),
+    69: (ClusterError, "unreachable"),
+    75: (ClusterError, "busy"),
+    77: (Error, "forbidden"),
+    78: (InputError, "config"),
+    124: (Error, "deadline"),
+    130: (Error, "cancelled"),
+}
+
+
+def from_failure(text: str, exit_code: int, code: str | None, position: tuple[int, int] | None) -> Error:
+    kind, default_code = _EXITS.get(exit_code, (Error, "internal"))
+    message = text.removeprefix("error: ").rstrip()
+    if position and kind is InputError:
+        kind = FormulaError
+    # A cluster reports a failed row as text.
+    row = re.match(r"row (\d+): ", message)
+    if row and not position and (at := re.search(r"\(at (?:line (\d+), )?character (\d+)\)", message)):
+        position = (int(at[1] or 1), int(at[2]))
+    return kind(in_python_terms(message), code or default_code, position, int(row[1]) - 1 if row else None)
+
+
+def in_python_terms(message: str) -> str:
+    """Spells the flags in a message as keyword arguments.
+
+    >>> in_python_terms("add --on-error null, or rename it with --as")
+    'add on_error="null", or rename it with as_='
+    """
+
+    def keyword(flag: re.Match[str]) -> str:
+        name = flag[1].replace("-", "_") + "_" * (flag[1] in ("as", "from"))
+        return f'{name}="{flag[2]}"' if flag[2] else f"{name}="
+
+    flags = re.compile(r"(?<![^ ('])--([a-z]{2}[a-z-]*)(?: (null|skip|int|float)\b| <[^>]*>)?")
+    # A line with a bar quotes the formula.
+    return "\n".join(line if " | " in line else flags.sub(keyword, line) for line in message.split("\n"))
+
+
+def warn(message: str) -> None:
+    """Attributes a warning to the first caller outside this package."""
+    frame, level = sys._getframe(), 1
+    while frame.f_back and frame.f_globals.get("__package__") == __package__:
+        frame, level = frame.f_back, level + 1
+    warnings.warn(in_python_terms(message), QuipuWarning, stacklevel=level)

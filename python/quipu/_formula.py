@@ -1,0 +1,98 @@
+"""Single formulas over scalars and columns."""
+
+import json
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from typing import Any, Literal
+
+from ._errors import InputError
+from ._native import NativeFormula
+
+TYPE_NAMES = {"bool": "boolean", "str": "string", "datetime": "timestamp", "Decimal": "decimal"}
+
+
+class Formula(NativeFormula):
+    """A formula from `compile`. It is called like `eval`, from any thread, and can be pickled."""
+
+    __module__ = "quipu"
+
+    def __init__(self, text: str, options: str) -> None:
+        self._options = options
+
+    def __reduce__(self) -> tuple[type, tuple[str, str]]:
+        return Formula, (self.text, self._options)
+
+    def __repr__(self) -> str:
+        return f"<quipu.Formula {self.text!r}>"
+
+    def _convert_and_evaluate(self, values: dict[str, object], names: list[str], out: object) -> object:
+        from ._columns import Columns
+
+        columns = Columns({name: values[name] for name in names})
+        return columns.result(self._evaluate_table(values, columns.table), out)
+
+
+def compile(
+    text: str,
+    types: Mapping[str, str | type] | None = None,
+    *,
+    limits: Mapping[str, int] | None = None,
+    functions: Literal["none", "math", "all"] = "all",
+    define: str | Sequence[str] = (),
+    division: Literal["int", "float"] | None = None,
+    on_error: Literal["fail", "null"] = "fail",
+) -> Formula:
+    """Parses and checks a formula, which may come from an untrusted source.
+
+    Args:
+        text: The formula.
+        types: The only variables that it may read, with their types. Without this, types follow each call.
+        limits: Keys of `limits.formula`, such as `nodes_max`.
+        functions: The built-in functions that it may call.
+        define: User-defined functions, such as "bmi(kg, m) = kg / (m * m)".
+        division: What `/` gives for two ints. The default is an int, with a warning.
+        on_error: With "null", a failed row is null and gives a warning.
+
+    >>> total = compile("price * qty", {"price": float, "qty": int})
+    >>> total.inputs, total.result_type, total(price=2.5, qty=4)
+    (['price', 'qty'], 'float', 10.0)
+    """
+    if not isinstance(text, str):
+        raise InputError(f"the formula must be a str, not {type(text).__name__}")
+    if on_error not in ("fail", "null"):
+        raise InputError('on_error must be "fail" or "null"')
+    try:
+        names = {name: ty.__name__ if isinstance(ty, type) else str(ty) for name, ty in dict(types or {}).items()}
+        policy = {
+            "vars_only": None if types is None else [(name, TYPE_NAMES.get(ty, ty)) for name, ty in names.items()],
+            "functions": functions,
+            "definitions": [define] if isinstance(define, str) else list(define),
+            "division": division,
+        }
+        options = json.dumps([policy, dict(limits or {}), on_error == "null"])
+    except (TypeError, ValueError) as error:
+        raise InputError(f"types and limits must be dicts, and define a list of strings: {error}") from None
+    try:
+        return Formula(text, options)
+    except UnicodeError:
+        raise InputError("the formula is not valid Unicode", "invalid_utf8") from None
+
+
+_compile_cached = lru_cache(maxsize=256)(compile)
+
+
+def eval(text: str, values: Mapping[str, object] | None = None, /, *, out: object = None, **named: object) -> Any:
+    """Evaluates a formula. Scalars give a scalar, and columns give a column of the same kind.
+
+    Args:
+        text: The formula.
+        values: Variables by name, for names that cannot be keywords.
+        out: A NumPy array for the result. It may be one of the inputs.
+        named: Variables: scalars, lists, NumPy arrays, and pandas, polars or Arrow columns.
+
+    >>> import numpy as np
+    >>> eval("sqrt(x * x + y * y)", x=np.array([3.0, 0.0]), y=4)
+    array([5., 4.])
+    """
+    formula = _compile_cached(text) if isinstance(text, str) else compile(text)
+    return formula(named, out=out) if values is None else formula(values, out=out, **named)

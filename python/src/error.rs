@@ -1,0 +1,36 @@
+//! Raises the exceptions and warnings of `quipu._errors`.
+
+use pyo3::prelude::*;
+use quipu_calc::FormulaError;
+use quipu_calc::program::CompileError;
+use quipu_cli_jobs::failure::{self, Exit, Failure};
+use quipu_spec::error::{Code, ErrorKind, ServiceError};
+
+pub(crate) fn raised(failure: impl Into<Failure>) -> PyErr {
+    let failure = failure.into();
+    let mut text = Vec::new();
+    failure::print(&failure, &mut text, false);
+    let position = failure.place.as_ref().map(|place| (place.line, place.column));
+    let arguments = (String::from_utf8_lossy(&text), failure.exit as u8, failure.code.as_deref(), position);
+    Python::attach(|py| {
+        let error = py.import("quipu._errors").and_then(|errors| errors.call_method1("from_failure", arguments));
+        error.map_or_else(|other| other, PyErr::from_value)
+    })
+}
+
+/// An error of an argument or a variable.
+pub(crate) fn invalid(code: Code, message: impl ToString) -> PyErr {
+    raised(ServiceError::new(code, message.to_string()).of_kind(ErrorKind::Usage))
+}
+
+/// An error of compiling (`Exit::Data`) or evaluating (`Exit::Evaluation`) a formula.
+pub(crate) fn of_formula(text: &str, mut error: FormulaError, exit: Exit) -> PyErr {
+    if exit == Exit::Data && error.line.is_none() {
+        (error.line, error.column) = (Some(1), Some(1));
+    }
+    raised(Failure { exit, ..ServiceError::from(CompileError::Formula { text: text.into(), error }).into() })
+}
+
+pub(crate) fn warn(py: Python<'_>, message: &str) -> PyResult<()> {
+    py.import("quipu._errors")?.call_method1("warn", (message,)).map(drop)
+}

@@ -1,0 +1,311 @@
+//! The base class of `quipu.Formula`. Calls with scalars and plain NumPy arrays end here; for other columns, the subclass
+//! converts them to Arrow and calls back.
+
+mod variant;
+
+use crate::arrays::{self, PlainArray};
+use crate::arrow::ArrowStream;
+use crate::error::{invalid, of_formula, warn};
+use crate::morsels::lock;
+use crate::scalar;
+use arrow_schema::DataType;
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyMapping, PyString};
+use quipu_calc::engine::InputSlice;
+use quipu_calc::formula::{Definitions, Formula, Symbols, become_type, constant};
+use quipu_calc::program::{FormulaProgram, FormulaSurroundings};
+use quipu_calc::table::columnar::default_type;
+use quipu_calc::{ColumnType, Compiler, FormulaLimits, Scalar, SymbolPolicy, TierChoice};
+use quipu_cli_jobs::cmd::explain;
+use quipu_cli_jobs::failure::Exit;
+use quipu_spec::error::Code;
+use std::sync::{Arc, Mutex};
+use variant::FormulaVariant;
+
+/// Compiled variants that a formula keeps.
+const VARIANTS_MAX: usize = 16;
+
+struct Variable {
+    name: String,
+    key: Py<PyString>,
+    declared: Option<ColumnType>,
+}
+
+/// The value of a variable in one call.
+enum Argument {
+    /// None is given, and the name is a constant such as `pi`.
+    BuiltIn,
+    Single(Scalar),
+    Array(PlainArray),
+    OtherColumn,
+}
+
+/// How a variant is compiled for a variable.
+enum Binding {
+    BuiltIn,
+    Column(ColumnType),
+    Constant(Scalar),
+}
+
+impl PartialEq for Binding {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::BuiltIn, Self::BuiltIn) => true,
+            (Self::Column(own), Self::Column(other)) => own == other,
+            // Their texts also tell 0.0 from -0.0.
+            (Self::Constant(own), Self::Constant(other)) => format!("{own:?}") == format!("{other:?}"),
+            _ => false,
+        }
+    }
+}
+
+impl Variable {
+    fn argument(&self, value: Option<Bound<'_, PyAny>>) -> PyResult<Argument> {
+        let name = &self.name;
+        let Some(value) = value else {
+            let is_built_in = self.declared.is_none() && constant(name).is_some();
+            let missing = || invalid(Code::UnknownVariable, format!("no value is given for the variable {name}"));
+            return is_built_in.then_some(Argument::BuiltIn).ok_or_else(missing);
+        };
+        if let Some(array) = PlainArray::of(&value).filter(|array| self.declared.is_none_or(|ty| ty == array.ty)) {
+            return Ok(Argument::Array(array));
+        }
+        let Some(mut value) = scalar::from_python(name, &value)? else { return Ok(Argument::OtherColumn) };
+        if let Some(ty) = self.declared.filter(|_| value != Scalar::Empty) {
+            become_type(&mut value, ty);
+            if !value.column_type().is_some_and(|given| ty.takes(given)) {
+                let given = value.column_type().map_or("a tuple", ColumnType::name);
+                return Err(invalid(Code::WrongVariableType, format!("{name} must be {}, but is {given}", ty.name())));
+            }
+        }
+        Ok(Argument::Single(value))
+    }
+
+    /// A column of Arrow's null type is read as `untyped`.
+    fn column_type(&self, stored: &DataType, untyped: ColumnType) -> PyResult<ColumnType> {
+        let own = match stored {
+            DataType::Dictionary(_, values) => default_type(values),
+            DataType::Null => Some(untyped),
+            stored => default_type(stored),
+        };
+        let unreadable =
+            || invalid(Code::UnreadableColumn, format!("{} is {stored}, which a formula cannot read", self.name));
+        // Decimals keep their own scale.
+        own.map(|own| self.declared.filter(|ty| !ty.takes(own)).unwrap_or(own)).ok_or_else(unreadable)
+    }
+}
+
+#[pyclass(frozen, subclass, module = "quipu._native")]
+pub(crate) struct NativeFormula {
+    #[pyo3(get)]
+    text: String,
+    policy: SymbolPolicy,
+    limits: FormulaLimits,
+    tolerates_errors: bool,
+    variables: Vec<Variable>,
+    /// The newest first.
+    variants: Mutex<Vec<(Vec<Binding>, Arc<FormulaVariant>)>>,
+}
+
+#[pymethods]
+impl NativeFormula {
+    /// `options` is a JSON array of the symbol policy, the limits, and whether failed rows are null.
+    #[new]
+    fn new(py: Python<'_>, text: String, options: &str) -> PyResult<Self> {
+        let options = serde_json::from_str(options).and_then(serde_json::from_value);
+        let (mut policy, limits, tolerates_errors): (SymbolPolicy, FormulaLimits, bool) = options
+            .map_err(|error| invalid(Code::BadField, format!("an option of the formula is invalid: {error}")))?;
+        let refused = |error| of_formula(&text, error, Exit::Data);
+        let formula = Definitions::of_policy(&policy, &limits, &[])
+            .and_then(|definitions| Formula::parse_with(&text, &limits, &definitions))
+            .map_err(refused)?;
+        let untyped = || formula.variables().iter().map(|name| (name.clone(), None)).collect();
+        let allowed: Vec<_> = policy.vars_only.take().unwrap_or_else(untyped);
+        let mut symbols = Symbols::new(&[], &[], &policy);
+        symbols.variables.extend(allowed.iter().cloned());
+        formula.check(&symbols).map_err(refused)?;
+        let variable = |name: &String| {
+            let (_, declared) = allowed.iter().find(|(own, _)| own == name)?;
+            Some(Variable { name: name.clone(), key: PyString::new(py, name).unbind(), declared: *declared })
+        };
+        let variables = formula.variables().iter().filter_map(variable).collect();
+        Ok(Self { text, policy, limits, tolerates_errors, variables, variants: Mutex::default() })
+    }
+
+    /// The variables that a call must give, in the order of their first use.
+    #[getter]
+    fn inputs(&self) -> Vec<&str> {
+        let required = self.variables.iter().filter(|own| own.declared.is_some() || constant(&own.name).is_none());
+        required.map(|variable| variable.name.as_str()).collect()
+    }
+
+    /// The type of the result, or None if it depends on the values. Inputs without a declared type count as floats.
+    #[getter]
+    fn result_type(&self) -> Option<&'static str> {
+        self.program().ok()?.plan().value_type().one().map(ColumnType::name)
+    }
+
+    /// Describes the type, cost and instructions of the formula, as `quipu explain` does.
+    fn explain(&self) -> PyResult<String> {
+        Ok(explain::plain(&self.program()?))
+    }
+
+    #[pyo3(signature = (values=None, /, *, out=None, **named))]
+    fn __call__<'py>(
+        this: &Bound<'py, Self>,
+        values: Option<Bound<'py, PyAny>>,
+        out: Option<Bound<'py, PyAny>>,
+        named: Option<Bound<'py, PyDict>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let (py, own) = (this.py(), this.get());
+        let values = merged(py, values, named)?;
+        let arguments = own.arguments(&values)?;
+        if let Some(result) = own.evaluate_directly(py, &arguments, out.as_ref())? {
+            return Ok(result);
+        }
+        let is_column = |argument: &Argument| matches!(argument, Argument::Array(_) | Argument::OtherColumn);
+        let columns = own.variables.iter().zip(&arguments).filter(|(_, argument)| is_column(argument));
+        let columns: Vec<&str> = columns.map(|(variable, _)| variable.name.as_str()).collect();
+        this.call_method1("_convert_and_evaluate", (values, columns, out))
+    }
+
+    /// `table` has those of the `values` that are columns.
+    fn _evaluate_table(&self, values: &Bound<'_, PyDict>, table: &Bound<'_, PyAny>) -> PyResult<ArrowStream> {
+        let (py, table) = (table.py(), ArrowStream::read(table)?);
+        let arguments = self.arguments(values)?;
+        let variant = |untyped| {
+            let binding = |(variable, argument): (&Variable, &Argument)| match (
+                argument,
+                table.types.field_with_name(&variable.name),
+            ) {
+                (_, Ok(field)) => variable.column_type(field.data_type(), untyped).map(Binding::Column),
+                (Argument::Single(value), _) => Ok(Binding::Constant(value.clone())),
+                _ => Ok(Binding::BuiltIn),
+            };
+            self.variant(py, self.variables.iter().zip(&arguments).map(binding).collect::<PyResult<_>>()?)
+        };
+        let variant = variant(ColumnType::Float).or_else(|error| variant(ColumnType::String).map_err(|_| error))?;
+        variant.evaluate_table(py, table, self.tolerates_errors)
+    }
+}
+
+/// Returns the variables of a mapping and of keywords, of which the keywords win.
+fn merged<'py>(
+    py: Python<'py>,
+    values: Option<Bound<'py, PyAny>>,
+    named: Option<Bound<'py, PyDict>>,
+) -> PyResult<Bound<'py, PyDict>> {
+    let Some(values) = values else { return Ok(named.unwrap_or_else(|| PyDict::new(py))) };
+    if let (Ok(values), None) = (values.cast_exact::<PyDict>(), &named) {
+        return Ok(values.clone());
+    }
+    let unnamed = |_| invalid(Code::BadField, "give variables as keywords or in a dict; for a table, use quipu.map");
+    let all = PyDict::new(py);
+    all.update(values.cast::<PyMapping>().map_err(unnamed)?)?;
+    named.iter().try_for_each(|named| all.update(named.as_mapping()))?;
+    Ok(all)
+}
+
+impl NativeFormula {
+    fn program(&self) -> PyResult<FormulaProgram> {
+        let types: Vec<_> = self.variables.iter().filter_map(|own| Some((own.name.clone(), own.declared?))).collect();
+        let surroundings = FormulaSurroundings {
+            types: &types,
+            keeps_unread: false,
+            bindings: &[],
+            symbols: &self.policy,
+            must_be: None,
+        };
+        FormulaProgram::compile(&self.text, surroundings, &self.limits, TierChoice::Auto)
+            .map_err(|mut refused| of_formula(&self.text, refused.errors.swap_remove(0), Exit::Data))
+    }
+
+    fn arguments(&self, values: &Bound<'_, PyDict>) -> PyResult<Vec<Argument>> {
+        self.variables.iter().map(|variable| variable.argument(values.get_item(&variable.key)?)).collect()
+    }
+
+    fn variant(&self, py: Python<'_>, bindings: Vec<Binding>) -> PyResult<Arc<FormulaVariant>> {
+        if let Some((_, known)) = lock(&self.variants).iter().find(|(own, _)| *own == bindings) {
+            return Ok(Arc::clone(known));
+        }
+        let mut compiler = Compiler::new().policy(self.policy.clone()).limits(self.limits.clone());
+        for (variable, binding) in self.variables.iter().zip(&bindings) {
+            compiler = match binding {
+                Binding::BuiltIn => compiler,
+                Binding::Column(ty) => compiler.column(&variable.name, *ty),
+                Binding::Constant(value) => compiler.constant(&variable.name, value.clone()),
+            };
+        }
+        let expression = compiler
+            .compile(&self.text)
+            .map_err(|errors| of_formula(&self.text, errors.errors()[0].clone(), Exit::Data))?;
+        expression.notes().iter().try_for_each(|note| warn(py, note))?;
+        let variant = Arc::new(FormulaVariant::new(expression));
+        let mut variants = lock(&self.variants);
+        variants.insert(0, (bindings, Arc::clone(&variant)));
+        variants.truncate(VARIANTS_MAX);
+        Ok(variant)
+    }
+
+    /// Returns `None` if the arguments have to go through Arrow. So do arrays with a failed row, to find that row.
+    fn evaluate_directly<'py>(
+        &self,
+        py: Python<'py>,
+        arguments: &[Argument],
+        out: Option<&Bound<'py, PyAny>>,
+    ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        if arguments.iter().any(|argument| matches!(argument, Argument::Array(_) | Argument::OtherColumn)) {
+            return self.evaluate_arrays(py, arguments, out);
+        }
+        if out.is_some() {
+            return Err(invalid(Code::BadField, "out= needs a formula that reads an array"));
+        }
+        let mut row = Vec::with_capacity(arguments.len());
+        let bindings = arguments.iter().map(|argument| {
+            let Argument::Single(value) = argument else { return Binding::BuiltIn };
+            row.extend(scalar::as_cell(value));
+            value.column_type().map_or_else(|| Binding::Constant(value.clone()), Binding::Column)
+        });
+        let value = match self.variant(py, bindings.collect())?.evaluate_row(&row) {
+            Err(error) if self.tolerates_errors => warn(py, &error.to_string()).map(|()| Scalar::Empty)?,
+            value => value.map_err(|error| of_formula(&self.text, error, Exit::Evaluation))?,
+        };
+        scalar::to_python(py, &value).map(Some)
+    }
+
+    fn evaluate_arrays<'py>(
+        &self,
+        py: Python<'py>,
+        arguments: &[Argument],
+        out: Option<&Bound<'py, PyAny>>,
+    ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let (mut bindings, mut columns, mut arrays) = (Vec::new(), Vec::new(), Vec::new());
+        for argument in arguments {
+            // Numbers are columns too, so that another value needs no compilation.
+            let (binding, column) = match argument {
+                Argument::OtherColumn => return Ok(None),
+                Argument::BuiltIn => (Binding::BuiltIn, None),
+                Argument::Single(Scalar::Float(float)) => {
+                    (Binding::Column(ColumnType::Float), Some(InputSlice::Repeated(float.to_bits())))
+                }
+                Argument::Single(Scalar::Int(int)) => {
+                    (Binding::Column(ColumnType::Int), Some(InputSlice::Repeated(int.cast_unsigned())))
+                }
+                Argument::Single(value) => (Binding::Constant(value.clone()), None),
+                Argument::Array(array) => {
+                    arrays.push(array);
+                    (Binding::Column(array.ty), Some(array.values()))
+                }
+            };
+            bindings.push(binding);
+            columns.extend(column);
+        }
+        let variant = self.variant(py, bindings)?;
+        let Some(ty) = variant.expression.plan().slice_type() else { return Ok(None) };
+        let shape = arrays[0].shape();
+        let result = out.cloned().map_or_else(|| arrays::empty(py, shape, ty), Ok)?;
+        let mut target = PlainArray::of(&result);
+        let Some(bytes) = target.as_mut().and_then(|target| target.as_output(ty, &arrays)) else { return Ok(None) };
+        Ok(variant.evaluate_slices(py, &columns, shape.iter().product(), bytes)?.then_some(result))
+    }
+}

@@ -1,0 +1,93 @@
+//! A formula that is compiled for the types of one call, and its three ways to evaluate.
+
+use crate::arrow::ArrowStream;
+use crate::error::{invalid, raised, warn};
+use crate::morsels::{MorselPlan, lock};
+use arrow_array::RecordBatch;
+use pyo3::prelude::*;
+use quipu_calc::engine::{Engine, InputSlice};
+use quipu_calc::{Expression, FormulaError, RowError, RowEvaluator, Scalar, ValueRef};
+use quipu_cli_jobs::failure::{Exit, Failure};
+use quipu_spec::error::Code;
+use std::sync::Mutex;
+
+/// Estimated time to read and write a row, beside that of its formula.
+const ROW_MEMORY_NS: f64 = 0.5;
+
+pub(super) struct FormulaVariant {
+    pub(super) expression: Expression,
+    row_ns: f64,
+    rows: Mutex<RowEvaluator>,
+    idle_engines: Mutex<Vec<Engine>>,
+}
+
+impl FormulaVariant {
+    pub(super) fn new(expression: Expression) -> Self {
+        let row_ns = expression.plan().cost_ns() + ROW_MEMORY_NS;
+        Self { rows: Mutex::new(expression.row_evaluator()), idle_engines: Mutex::default(), row_ns, expression }
+    }
+
+    pub(super) fn evaluate_row(&self, row: &[ValueRef<'_>]) -> Result<Scalar, FormulaError> {
+        lock(&self.rows).evaluate(row)
+    }
+
+    /// Returns false if a row fails.
+    pub(super) fn evaluate_slices(
+        &self,
+        py: Python<'_>,
+        columns: &[InputSlice<'_>],
+        rows: usize,
+        out: &mut [u8],
+    ) -> PyResult<bool> {
+        let plan = MorselPlan::new(rows, self.row_ns);
+        let morsel_bytes = out.len() / rows * plan.rows;
+        plan.run(py, out.chunks_mut(morsel_bytes).enumerate(), |(index, out)| {
+            let mut engine = lock(&self.idle_engines).pop().unwrap_or_else(|| Engine::new(self.expression.plan()));
+            let succeeded = engine.evaluate_slices(columns, index * plan.rows, out);
+            lock(&self.idle_engines).push(engine);
+            succeeded
+        })
+    }
+
+    /// Returns a table of one column. With `tolerates_errors`, failed rows are null and give a warning.
+    pub(super) fn evaluate_table(
+        &self,
+        py: Python<'_>,
+        table: ArrowStream,
+        tolerates_errors: bool,
+    ) -> PyResult<ArrowStream> {
+        let plan = MorselPlan::new(table.batches.iter().map(RecordBatch::num_rows).sum(), self.row_ns);
+        let mut morsels = Vec::new();
+        for batch in &table.batches {
+            let firsts = (0..batch.num_rows()).step_by(plan.rows);
+            morsels.extend(firsts.map(|first| (batch.slice(first, plan.rows.min(batch.num_rows() - first)), None)));
+        }
+        if morsels.is_empty() {
+            morsels.push((RecordBatch::new_empty(table.types), None));
+        }
+        plan.run(py, morsels.iter_mut(), |(batch, outcome)| {
+            let evaluated = self.expression.column_evaluator().evaluate_array(batch);
+            let evaluated = evaluated.map(|(array, errors)| (array, errors.len(), errors.into_iter().next()));
+            outcome.insert(evaluated).as_ref().is_ok_and(|(_, failed, _)| tolerates_errors || *failed == 0)
+        })?;
+        let mut batches = Vec::new();
+        let (mut rows, mut failed, mut first_error) = (0, 0, None);
+        for outcome in morsels.into_iter().map_while(|(_, outcome)| outcome) {
+            let (array, count, error) = outcome.map_err(raised)?;
+            first_error = first_error.or(error.map(|error| RowError { row: rows + error.row, ..error }));
+            rows += array.len() as u64;
+            failed += count;
+            let batch = RecordBatch::try_from_iter_with_nullable([("result", array, true)]);
+            batches.push(batch.map_err(|error| invalid(Code::WrongType, error))?);
+        }
+        match first_error {
+            Some(error) if tolerates_errors => warn(py, &format!("{failed} of {rows} rows failed; first: {error}"))?,
+            Some(error) => {
+                let failure = Failure::new(Exit::Evaluation, error.to_string());
+                return Err(raised(Failure { code: Some(error.code), ..failure }));
+            }
+            None => {}
+        }
+        Ok(ArrowStream { types: batches[0].schema(), batches })
+    }
+}

@@ -1,0 +1,94 @@
+//! Spreads the evaluation of columns over threads, in morsels of rows, without the GIL.
+
+use crate::error::invalid;
+use pyo3::prelude::*;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::error::Code;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Estimated work that pays for starting one more thread.
+const THREAD_NS: f64 = 150_000.0;
+/// Estimated work of a morsel at most, which bounds the delay of Ctrl-C.
+const MORSEL_NS_MAX: f64 = 2_000_000.0;
+/// 2 MiB of results, so that threads seldom wait for each other's fault of a huge page.
+const MORSEL_ROWS_MAX: usize = 256 * 1024;
+const SIGNAL_PERIOD: Duration = Duration::from_millis(25);
+/// That of `--slots`.
+const THREADS_MAX: usize = 1024;
+
+static THREADS: AtomicUsize = AtomicUsize::new(0);
+static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+
+/// Sets the number of threads that one call may use. The default, 0, means one per core.
+#[pyfunction]
+pub(crate) fn set_threads(count: &Bound<'_, PyAny>) -> PyResult<()> {
+    let count = count.extract().ok().filter(|count| *count <= THREADS_MAX);
+    let count =
+        count.ok_or_else(|| invalid(Code::BadField, format!("threads must be an int from 0 to {THREADS_MAX}")))?;
+    THREADS.store(count, Ordering::Relaxed);
+    Ok(())
+}
+
+#[pyfunction]
+pub(crate) fn get_threads() -> usize {
+    THREADS.load(Ordering::Relaxed)
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(crate) struct MorselPlan {
+    threads: usize,
+    /// The rows of each morsel.
+    pub(crate) rows: usize,
+}
+
+impl MorselPlan {
+    pub(crate) fn new(rows: usize, row_ns: f64) -> Self {
+        let allowed = Some(get_threads()).filter(|count| *count > 0).unwrap_or(*CORES);
+        let threads = ((rows as f64 * row_ns / THREAD_NS) as usize).clamp(1, allowed);
+        let share = if threads > 1 { rows / (8 * threads) } else { rows };
+        let rows = share.min((MORSEL_NS_MAX / row_ns) as usize).clamp(1, MORSEL_ROWS_MAX);
+        Self { threads, rows: rows.next_multiple_of(BLOCK_ROWS as usize) }
+    }
+
+    /// Starts `work` on the morsels in order until it returns false. So all morsels before a failed one are completed.
+    pub(crate) fn run<M>(
+        &self,
+        py: Python<'_>,
+        morsels: impl Iterator<Item = M> + Send,
+        work: impl Fn(M) -> bool + Sync,
+    ) -> PyResult<bool> {
+        let queue = Mutex::new(Some(morsels));
+        let step = || {
+            let morsel = lock(&queue).as_mut()?.next()?;
+            if !work(morsel) {
+                *lock(&queue) = None;
+            }
+            Some(())
+        };
+        let lead = || -> PyResult<()> {
+            let mut checked = Instant::now();
+            while step().is_some() {
+                if checked.elapsed() >= SIGNAL_PERIOD {
+                    Python::attach(|py| py.check_signals()).inspect_err(|_| *lock(&queue) = None)?;
+                    checked = Instant::now();
+                }
+            }
+            Ok(())
+        };
+        py.detach(|| {
+            std::thread::scope(|scope| {
+                for _ in 1..self.threads {
+                    // The other threads do the work of one that cannot start.
+                    let _ = std::thread::Builder::new().spawn_scoped(scope, || while step().is_some() {});
+                }
+                lead()
+            })
+        })?;
+        Ok(lock(&queue).is_some())
+    }
+}

@@ -1,0 +1,136 @@
+//! Evaluates a numeric formula straight from the caller's slices into the caller's slice, without a block.
+
+use super::lanes::RowChecks;
+use super::wide::Interpreted;
+use super::{Engine, Plan};
+use bytemuck::cast_slice;
+use multiversion::multiversion;
+use quipu_formula::FormulaType;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::job::ColumnType;
+use std::ops::Range;
+
+/// Ints up to this magnitude are exact as floats.
+const EXACT_INT_MAX: u64 = 1 << 53;
+
+/// A column without nulls.
+#[derive(Clone, Copy, Debug)]
+pub enum InputSlice<'a> {
+    /// The bits of 64-bit ints or floats.
+    Bits(&'a [u64]),
+    /// The same bits in every row.
+    Repeated(u64),
+    /// Floats that are widened.
+    Float32(&'a [f32]),
+    /// Ints that are widened.
+    Int32(&'a [i32]),
+    /// Booleans, of which 0 is false.
+    Boolean(&'a [u8]),
+}
+
+impl InputSlice<'_> {
+    /// Converts these rows into `bits`, which has those of the previous block, unless they can be read in place.
+    fn widen(self, rows: Range<usize>, bits: &mut Vec<u64>) {
+        match self {
+            Self::Bits(_) => {}
+            Self::Repeated(value) => bits.resize(rows.len(), value),
+            Self::Float32(values) => {
+                bits.clear();
+                bits.extend(values[rows].iter().map(|value| f64::from(*value).to_bits()));
+            }
+            Self::Int32(values) => {
+                bits.clear();
+                bits.extend(values[rows].iter().map(|value| i64::from(*value).cast_unsigned()));
+            }
+            Self::Boolean(values) => {
+                bits.clear();
+                bits.extend(values[rows].iter().map(|value| u64::from(*value != 0)));
+            }
+        }
+    }
+}
+
+impl Plan {
+    /// The type that [`Engine::evaluate_slices`] writes, or `None` if the formula needs blocks. A mix of ints and floats
+    /// is written as floats.
+    pub fn slice_type(&self) -> Option<ColumnType> {
+        let typed = self.vectorised().filter(|_| matches!(self.interpreter(), Some(Interpreted::Bits(_))))?;
+        match self.value_type() {
+            _ if typed.defers() || typed.makes_nulls() || !typed.tests().is_empty() => None,
+            FormulaType::IntOrFloat => Some(ColumnType::Float),
+            FormulaType::One(ty @ (ColumnType::Int | ColumnType::Float | ColumnType::Boolean)) => Some(ty),
+            _ => None,
+        }
+    }
+}
+
+impl Engine {
+    /// Evaluates the rows from `first_row` on into `out`, which has one byte per boolean, or eight aligned bytes per number.
+    ///
+    /// Returns false if a row fails or the plan has no [`Plan::slice_type`]. [`Self::evaluate`] then tells why.
+    pub fn evaluate_slices(&mut self, columns: &[InputSlice<'_>], first_row: usize, out: &mut [u8]) -> bool {
+        let plan = &*self.plan;
+        let (Some(ty), Some(typed), Some(Interpreted::Bits(program))) =
+            (plan.slice_type(), plan.vectorised(), plan.interpreter())
+        else {
+            return false;
+        };
+        let sources = typed
+            .inputs()
+            .iter()
+            .map(|input| if input.nulls { InputSlice::Repeated(0) } else { columns[input.column] });
+        let mut widened = vec![Vec::new(); sources.len()];
+        let row_bytes = if ty == ColumnType::Boolean { 1 } else { size_of::<u64>() };
+        let firsts = (first_row..).step_by(BLOCK_ROWS as usize);
+        out.chunks_mut(BLOCK_ROWS as usize * row_bytes).zip(firsts).all(|(out, first)| {
+            let rows = first..first + out.len() / row_bytes;
+            let mut inputs: Vec<&[u64]> = Vec::with_capacity(widened.len());
+            for (source, bits) in sources.clone().zip(&mut widened) {
+                source.widen(rows.clone(), bits);
+                inputs.push(if let InputSlice::Bits(all) = source { &all[rows.clone()] } else { bits });
+            }
+            let mut fails = |outs: &mut [&mut [u64]]| {
+                #[cfg(feature = "jit")]
+                if plan.tier(rows.len()) == super::EvalTier::Jit
+                    && let Some(compiled) = plan.compiled(false)
+                {
+                    return compiled.run(&mut self.scratch, &inputs, outs);
+                }
+                let checks = if typed.can_fail() { RowChecks::Any } else { RowChecks::Proven };
+                program.run(&mut self.registers, &inputs, outs, checks)
+            };
+            if ty == ColumnType::Boolean {
+                self.wide.resize(rows.len(), 0);
+                let failed = fails(&mut [&mut self.wide]);
+                narrow(&self.wide, out);
+                return !failed;
+            }
+            let out: &mut [u64] = bytemuck::cast_slice_mut(out);
+            if !typed.is_mixed() {
+                return !fails(&mut [out]);
+            }
+            self.wide.resize(2 * rows.len(), 0);
+            let (ints, are_ints) = self.wide.split_at_mut(rows.len());
+            !fails(&mut [out, ints, are_ints]) && merge_ints(cast_slice(ints), are_ints, out)
+        })
+    }
+}
+
+#[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
+fn narrow(bits: &[u64], booleans: &mut [u8]) {
+    for (boolean, bits) in booleans.iter_mut().zip(bits) {
+        *boolean = u8::from(*bits != 0);
+    }
+}
+
+/// Converts the rows that are ints to floats. Returns whether all of them are exact.
+#[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
+fn merge_ints(ints: &[i64], are_ints: &[u64], floats: &mut [u64]) -> bool {
+    let mut largest = 0;
+    for ((float, int), is_int) in floats.iter_mut().zip(ints).zip(are_ints) {
+        let mask = u64::from(*is_int != 0).wrapping_neg();
+        largest = largest.max(int.unsigned_abs() & mask);
+        *float = (*int as f64).to_bits() & mask | *float & !mask;
+    }
+    largest <= EXACT_INT_MAX
+}
