@@ -65,6 +65,10 @@ class Cluster(Connection):
 
     def submit(self, kind: Literal["map", "sweep", "sample"], *arguments: object, **options: Any) -> Job:
         """Submits a job without waiting. Takes the arguments of that function, and the flags of `quipu submit`."""
+        if isinstance(options.get("limit"), int):
+            raise InputError(
+                "a submitted job keeps all its rows; use limit with map, sweep or sample, or slice the result"
+            )
         formula = options.pop("formula", None)
         table: object = None
         match kind, arguments:

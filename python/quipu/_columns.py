@@ -7,7 +7,7 @@ from typing import Any, Literal
 import numpy as np
 import pyarrow as pa
 
-from ._errors import Error, InputError
+from ._errors import Error, InputError, warn
 from ._scalars import is_instance
 
 # The family of pandas dtypes that results get. With "numpy", only ints and booleans that have nulls become nullable.
@@ -34,6 +34,11 @@ def _converted(column: Any) -> pa.Array | pa.ChunkedArray:
         values = np.asarray(column).ravel()
         if not (values.dtype.isnative and values.flags.aligned):
             values = values.astype(values.dtype.newbyteorder("="))
+        if values.dtype.kind in "cV":
+            raise TypeError(f"its dtype is {values.dtype}")
+        if values.dtype.kind in "mM":
+            # pyarrow ignores the multiple in a unit such as 10s.
+            values = values.astype(f"{values.dtype.kind}8[{np.datetime_data(values.dtype)[0]}]", copy=False)
         if values.dtype.kind in "OT":
             return _of_objects(values.astype(object, copy=False), mask=mask, from_pandas=is_pandas)
         return pa.array(values, mask=mask, from_pandas=is_pandas)
@@ -57,6 +62,37 @@ def _of_objects(values: Iterable[object], **options: object) -> pa.Array | pa.Ch
         if len({tuple(issubclass(own, kind) for kind in (datetime, date, bool)) for own in classes}) > 1:
             raise TypeError("it mixes " + " and ".join(sorted(own.__name__ for own in classes)))
     return array
+
+
+def check_meaning(name: str, column: pa.ChunkedArray) -> None:
+    """Refuses or warns about a column whose stored values mean something else to a formula."""
+    is_dictionary = pa.types.is_dictionary(column.type)
+    stored = column.type.value_type if is_dictionary else column.type
+    if getattr(stored, "extension_name", "").startswith("pandas."):
+        raise InputError(f"{name} is a {stored.extension_name}; convert it, as with .astype(str)", "unreadable_column")
+    if pa.types.is_duration(stored):
+        warn(f"{name} is a duration, which formulas read as an int of its unit ({stored.unit})")
+    if is_dictionary and column.type.ordered:
+        warn(f"{name} is an ordered categorical, but is compared and sorted by its values")
+
+
+def _check_timestamps(name: str, column: pa.ChunkedArray, formula: str) -> None:
+    """Gives the warnings that a job gives when it opens a table."""
+    if not pa.types.is_timestamp(column.type):
+        return
+    if (zone := column.type.tz) not in (None, "UTC", "+00:00") and zone not in formula:
+        warn(
+            f'{name} has the time zone {zone}, but formulas use UTC; give the zone, as in month({name}, "{zone}")'
+        )
+    if column.type.unit == "ns" and (column.drop_null().to_numpy().view("i8") % 1000).any():
+        warn(f"{name} has nanoseconds, which formulas cut to microseconds")
+
+
+def aligned_series(columns: Iterable[object]) -> list[Any]:
+    series: list[Any] = [column for column in columns if is_instance(column, "pandas", "Series")]
+    if not all(own.index.equals(series[0].index) for own in series):
+        raise InputError("the Series have different indexes; align them, or pass .to_numpy() to pair them by position")
+    return series
 
 
 def backend_of(dtypes: Iterable[object]) -> Backend:
@@ -93,19 +129,18 @@ def _to_numpy(column: pa.ChunkedArray, is_masked: bool) -> Any:
 class Columns:
     """The columns of one call of a formula."""
 
-    def __init__(self, columns: dict[str, Any]) -> None:
+    def __init__(self, columns: dict[str, Any], formula: str) -> None:
         self.given = list(columns.values())
-        self.series = [column for column in self.given if is_instance(column, "pandas", "Series")]
         if all(isinstance(column, np.ndarray) for column in self.given):
             columns = _broadcast(columns)
         arrays = {name: to_arrow(name, column) for name, column in columns.items()}
         shapes = {name: getattr(columns[name], "shape", (len(array),)) for name, array in arrays.items()}
         if len(set(shapes.values())) > 1:
             raise _unequal(shapes)
-        if not all(series.index.equals(self.series[0].index) for series in self.series):
-            raise InputError(
-                "the Series have different indexes; align them, or pass .to_numpy() to pair them by position"
-            )
+        self.series = aligned_series(self.given)
+        for name, array in arrays.items():
+            check_meaning(name, array)
+            _check_timestamps(name, array, formula)
         self.shape = next(iter(shapes.values()))
         self.table = pa.table(arrays)
 

@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -42,6 +41,8 @@ def execute(
 ) -> Any:
     """Runs `quipu COMMAND FIRST TABLE`, leaving out arguments that are None."""
     options = {name: value for name, value in options.items() if value is not None}
+    if isinstance(options.get("where"), bool):
+        raise InputError("where takes the text of a formula, not a bool")
     cluster = options.pop("cluster", None)
     if isinstance(cluster, str) or (cluster is None and "context" in options):
         cluster = Connection(None, {"cluster": cluster})
@@ -73,7 +74,8 @@ def execute(
         elif table is not None:
             frame = frame_of(table)
             reads_some = gives_values and not {"file", "rejects"} & options.keys()
-            data = frame.to_arrow(_mentioned_in(arguments)) if reads_some else frame.to_arrow()
+            values = [flag.partition("=")[2] for flag in flags(options)]
+            data = frame.to_arrow(" ".join(values + words) if reads_some else None)
             # Uploads and the cache read the bytes of the file.
             arguments.append(path_of(data, in_place=not cluster and not options.get("cache")))
         try:
@@ -117,19 +119,6 @@ def _lookup(name: str, given: object, file_of: Callable[[object], str]) -> str:
         case (table, [*keys]):
             return f"{file_of(table)}:{','.join(map(str, keys))}"
     raise InputError(f'the lookup {name} must be (table, keys), such as (rates, "currency")')
-
-
-def _mentioned_in(arguments: list[str]) -> Callable[[str], bool]:
-    """Errs towards True: names match in any letter case, and a header that is no identifier gets another name."""
-    values = " ".join(word.partition("=")[2] for word in arguments[: arguments.index("--")])
-    words = re.findall(r"[a-z0-9]+", " ".join([values, *arguments[arguments.index("--") :]]).lower())
-    joined = " ".join(["", *words, ""])
-
-    def may_read(name: str) -> bool:
-        letters = " ?".join(re.findall(r"[a-z0-9]", name.lower()))
-        return not re.fullmatch(r"[A-Za-z][\w ]{0,99}", name, re.ASCII) or bool(re.search(f" {letters} ", joined))
-
-    return may_read
 
 
 def _wait(running: RunningCommand, progress: "_Progress", timeout: float | None) -> tuple[Any, ...]:

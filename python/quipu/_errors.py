@@ -100,6 +100,7 @@ def in_python_terms(message: str) -> str:
         return f'{name}="{flag[2]}"' if flag[2] else f"{name}="
 
     flags = re.compile(r"(?<![^ ('])--([a-z]{2}[a-z-]*)(?: (null|skip|int|float)\b| <[^>]*>)?")
+    message = message.replace(" with -v ", " with --var ")
     # A line with a bar quotes the formula.
     return "\n".join(line if " | " in line else flags.sub(keyword, line) for line in message.split("\n"))
 

@@ -28,7 +28,7 @@ class Formula(NativeFormula):
     def _convert_and_evaluate(self, values: dict[str, object], names: list[str], out: object) -> object:
         from ._columns import Columns
 
-        columns = Columns({name: values[name] for name in names})
+        columns = Columns({name: values[name] for name in names}, self.text)
         return columns.result(self._evaluate_table(values, columns.table), out)
 
 

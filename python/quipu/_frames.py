@@ -1,12 +1,13 @@
 """Adapts the tables of each library: to Arrow, and from a job's result back to the same kind of table."""
 
+import re
 from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any
 
 import pyarrow as pa
 
-from ._columns import Backend, backend_of, to_arrow, to_pandas
+from ._columns import Backend, aligned_series, backend_of, check_meaning, to_arrow, to_pandas
 from ._errors import InputError
 from ._results import Table, pandas_frame
 from ._scalars import is_instance
@@ -28,10 +29,24 @@ class Frame:
             if count > 1:
                 raise InputError(f"the table has {count} columns named {name!r}; rename them", "repeated_variable")
 
-    def to_arrow(self, may_read: Callable[[str], bool] = lambda _: True) -> pa.Table:
-        """Columns that the job cannot read keep only their names, so they cost nothing and may have any type."""
-        unread = pa.Array.from_buffers(pa.null(), len(self.data), [None])
-        return pa.table({name: self._column(at) if may_read(name) else unread for at, name in enumerate(self.names)})
+    def to_arrow(self, text: str | None = None) -> pa.Table:
+        """With the `text` of a job's arguments, other columns keep only their names, whatever their type."""
+        if text is None:
+            return pa.table({name: self._column(index) for index, name in enumerate(self.names)})
+        # Names match in any letter case, and with or without blanks and underscores.
+        words = " ".join(["", *re.findall(r"[^\W_]+", text.lower()), ""])
+        columns = dict.fromkeys(self.names, pa.Array.from_buffers(pa.null(), len(self.data), [None]))
+        for index, name in enumerate(self.names):
+            if re.search(" " + " ?".join(re.findall(r"[^\W_]", name.lower())) + " ", words):
+                columns[name] = self._column(index)
+                check_meaning(name, columns[name])
+            elif not re.fullmatch(r"[A-Za-z][\w ]{0,99}", name, re.ASCII):
+                # Formulas know this column by another name too.
+                try:
+                    columns[name] = self._column(index)
+                except InputError:
+                    columns[name] = pa.nulls(len(self.data), pa.binary())
+        return pa.table(columns)
 
     def result(self, table: pa.Table, layout: Layout | None) -> object:
         if layout is None:
@@ -103,7 +118,8 @@ class PolarsFrame(Frame):
         return [self.data.to_series(index) for index in indexes]
 
     def _take(self, kept: Any, rows: Any) -> Any:
-        return [series.gather(rows) for series in kept]
+        # polars would take a name such as ^a$ for a pattern.
+        return [series.alias("").gather(rows).alias(series.name) for series in kept]
 
     def _insert(self, kept: Any, computed: list[tuple[int, str, pa.ChunkedArray]]) -> object:
         for position, name, column in computed:
@@ -120,7 +136,10 @@ def frame_of(table: Any) -> Frame:
         return PolarsFrame(table)
     if is_instance(table, "polars", "LazyFrame"):
         raise InputError("a LazyFrame has no rows yet; call .collect(), or use .map_batches()")
+    if (engine := type(table).__module__.partition(".")[0].removeprefix("py")) in ("dask", "ray", "spark"):
+        raise InputError(f"for a distributed table, use quipu.{engine}.map")
     if isinstance(table, Mapping):
+        aligned_series(table.values())
         table = {str(name): to_arrow(name, column) for name, column in table.items()}
     elif not hasattr(table, "__arrow_c_stream__"):
         raise InputError(f"a table is a path, a DataFrame, a dict of columns or Arrow data, not {type(table).__name__}")

@@ -38,6 +38,8 @@ def text(keyword: str, value: object) -> str:
     match value:
         case bool():
             return json.dumps(value)
+        case float() if keyword in ("n", "limit") and value.is_integer():
+            return str(int(value))
         case str() | int() | float() | np.number():
             return str(value)
         case os.PathLike():

@@ -114,7 +114,24 @@ def test_text_and_categoricals(column):
 
 
 def test_time_zones_are_instants():
-    assert quipu.eval("hour(t)", t=pd.Series([PARIS_NOON])).tolist() == [10]
+    with pytest.warns(quipu.QuipuWarning, match="Europe/Paris"):
+        assert quipu.eval("hour(t)", t=pd.Series([PARIS_NOON])).tolist() == [10]
+    assert quipu.eval("second(t)", t=np.array([1], "M8[10s]")).tolist() == [10]
+
+
+@pytest.mark.parametrize("call", [quipu.eval, lambda text, columns: quipu.map(columns, text)])
+@pytest.mark.parametrize(
+    ("text", "x", "message"),
+    [
+        ("x", np.array([1], "m8[s]"), "duration"),
+        ("x", np.array([1], "M8[ns]"), "nanoseconds"),
+        ("x", pd.Categorical(["a"], ordered=True), "ordered"),
+        ("coalesce(x, 0)", [Decimal("1.5")], "as text"),
+    ],
+)
+def test_lossy_conversions_warn(call, text, x, message):
+    with pytest.warns(quipu.QuipuWarning, match=message):
+        call(text, {"x": x})
 
 
 def test_decimals_are_exact():

@@ -86,6 +86,12 @@ def test_chunks_do_not_change_a_sum():
     assert quipu.map({"x": chunked}, reduce="sum(x)") == quipu.map({"x": x}, reduce="sum(x)")
 
 
+@pytest.mark.parametrize("kind", [pd.DataFrame, pl.DataFrame])
+def test_odd_names(kind):
+    table = kind({"^a$": [1, 2], "Größe (m)": [3, 4], "%": [5, 6]})
+    assert quipu.map(table, "`größe (m)` * `%`", where="`^a$` > 1").to_numpy().tolist() == [[2, 4, 6, 24]]
+
+
 def test_cache_sees_the_rows():
     assert [quipu.map({"x": [x]}, "x", reduce="sum", cache=True)["sum"] for x in (1, 2)] == [1, 2]
 
@@ -130,6 +136,10 @@ def test_errors_have_code_position_and_row():
         (pd.DataFrame([[1, 2]], columns=["a", "a"]), {}, "2 columns named 'a'"),
         ({"a": [1], "b": [1, 2]}, {}, "length"),
         (pd.DataFrame(), {}, "no columns"),
+        ({"a": pd.Series([1]), "b": pd.Series([1], [5])}, {}, "different indexes"),
+        ({"p": pd.period_range("2020", periods=2, freq="M")}, {"by": "p", "reduce": "count"}, "astype"),
+        (pd.DataFrame({"c": pd.cut([1, 2], 2)}), {"by": "c", "reduce": "count"}, "astype"),
+        (DATA, {"where": False}, "not a bool"),
         (3, {}, "not int"),
         ("missing.csv", {}, "missing.csv"),
         (DATA, {"wher": "v"}, "did you mean where="),

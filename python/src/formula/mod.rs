@@ -64,7 +64,8 @@ impl Variable {
         let name = &self.name;
         let Some(value) = value else {
             let is_built_in = self.declared.is_none() && constant(name).is_some();
-            let missing = || invalid(Code::UnknownVariable, format!("no value is given for the variable {name}"));
+            let hint = if name == "out" { "; give it in a dict, as out= is the array for the result" } else { "" };
+            let missing = || invalid(Code::UnknownVariable, format!("no value is given for the variable {name}{hint}"));
             return is_built_in.then_some(Argument::BuiltIn).ok_or_else(missing);
         };
         if let Some(array) = PlainArray::of(&value).filter(|array| self.declared.is_none_or(|ty| ty == array.ty)) {

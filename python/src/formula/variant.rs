@@ -6,7 +6,9 @@ use crate::morsels::{MorselPlan, lock};
 use arrow_array::RecordBatch;
 use pyo3::prelude::*;
 use quipu_calc::engine::{Engine, InputSlice};
+use quipu_calc::program::is_stringified;
 use quipu_calc::{Expression, FormulaError, RowError, RowEvaluator, Scalar, ValueRef};
+use quipu_cli_jobs::cmd::host::stringified_warning;
 use quipu_cli_jobs::failure::{Exit, Failure};
 use quipu_spec::error::Code;
 use std::sync::Mutex;
@@ -79,6 +81,11 @@ impl FormulaVariant {
             failed += count;
             let batch = RecordBatch::try_from_iter_with_nullable([("result", array, true)]);
             batches.push(batch.map_err(|error| invalid(Code::WrongType, error))?);
+        }
+        if is_stringified(self.expression.plan().value_type())
+            && batches.iter().any(|batch| batch.column(0).null_count() < batch.num_rows())
+        {
+            warn(py, &stringified_warning("the result"))?;
         }
         match first_error {
             Some(error) if tolerates_errors => warn(py, &format!("{failed} of {rows} rows failed; first: {error}"))?,

@@ -203,8 +203,15 @@ impl<'a> Finder<'a> {
             }
             let is_taken = call_end <= skipped_to || self.definitions.names().any(|name| name == site.name);
             if let Some(function) = WindowFunction::named(&site.name).filter(|_| self.finds_windows && !is_taken) {
-                let window = WindowCall::parse(call, function, &self.spec.bindings);
+                let mut window = WindowCall::parse(call, function, &self.spec.bindings);
                 let formulas = window.as_ref().map(|window| window.formulas.clone()).unwrap_or_default();
+                let mut read =
+                    formulas.iter().filter_map(|text| self.parse(text)).flat_map(|own| own.variables().to_vec());
+                if let Some(name) = read.find(|name| formula.assigned().contains(name)) {
+                    let message =
+                        format!("{call:.80} cannot read {name}, which its formula assigns; compute it with --let");
+                    window = Err(CompileError::Spec { code: Code::BadName, message });
+                }
                 totals.push(PassCall { text: call.to_owned(), formulas, kind: CallKind::Window(window) });
             }
             let is_possible = !is_taken && self.nodes_left.get() > 0 && quipu_reduce::is_reduction(&site.name);

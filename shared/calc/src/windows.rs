@@ -91,7 +91,9 @@ impl WindowCall {
         };
         // A number is no key. In SQL, the third argument of `lag` is its default.
         if let Some(key) = formulas.iter().skip(1).find(|key| quipu_formula::parse_literal(key).is_ok()) {
-            let message = format!("{text:.80}: the group key {key:.20} is a constant; for a default, use coalesce(..)");
+            let message = format!(
+                "{text:.80}: the group key {key:.20} is a constant; name a column without quotes, or use coalesce(..) for a default"
+            );
             return Err(CompileError::Spec { code: Code::BadReduction, message });
         }
         let rows = rows.filter(|_| formulas.iter().all(|text| !text.is_empty())).ok_or_else(invalid)?;
@@ -102,7 +104,9 @@ impl WindowCall {
         use ColumnType::{Date, Decimal, String, Timestamp};
         let problem = match (self.function, ty) {
             (_, FormulaType::Any) => "its type depends on the row; write float(..) or str(..) around its argument",
-            (_, FormulaType::One(Decimal(None))) => "its decimal places depend on the row; write round(X, PLACES)",
+            (_, FormulaType::One(Decimal(None))) => {
+                "its decimal places depend on the row; write round(X, 2), or read it as decimal(2)"
+            }
             (WindowFunction::Sum | WindowFunction::Mean, FormulaType::One(String | Date | Timestamp)) => {
                 "it takes numbers or booleans"
             }

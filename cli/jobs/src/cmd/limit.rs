@@ -21,7 +21,8 @@ use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 pub(crate) struct LimitArgs {
     /// Write only the first N rows or groups
     ///
-    /// Without --sort or --by, the job stops once it has these rows, and a later row cannot fail it.
+    /// Without --sort or --by, the job stops once it has these rows, and a later row cannot fail it. Totals and window
+    /// functions still read all rows.
     #[arg(long, value_name = "N", value_parser = parse::count, conflicts_with = "direct", help_heading = "Rows")]
     limit: Option<u64>,
 }

@@ -21,8 +21,8 @@ pub(crate) async fn bind(
     lookups: &mut Vec<InputTable>,
 ) -> Result<(), Failure> {
     let limits = &session.formula_limits;
-    if session.remote && has_earlier_pass(spec, limits) {
-        // A function of the cluster hides a total or window function of the same name.
+    if session.remote && (!spec.sort.is_empty() || has_earlier_pass(spec, limits)) {
+        // A function of the cluster hides a total or window function of the same name, and a sort needs its type.
         let library = session.cluster_functions(context).await?;
         let mut definitions = spec.symbols.definitions.clone();
         add_needed(&mut definitions, &[&library], spec.formulas());

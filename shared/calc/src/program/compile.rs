@@ -21,8 +21,8 @@ use quipu_spec::job::{
 };
 use quipu_table::columnar::{ColumnBound, Decode, RowsRequest, default_type, nested_variables};
 use quipu_table::render::{
-    MapRenderer, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, ResultColumn, RowRenderer, columnar_header,
-    unit_rows as unit_rows_of,
+    MapRenderer, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, ResultColumn, RowRenderer,
+    columnar_header, unit_rows as unit_rows_of,
 };
 use quipu_table::{arrow_schema, check_formula_inputs, check_output_name, check_schema, check_text_output, column_of};
 use std::collections::{BTreeSet, HashMap};
@@ -480,6 +480,20 @@ impl JobProgram {
         self.formulas.as_ref().map(types).unwrap_or_default()
     }
 
+    /// The names of the columns that a columnar output of rows has as text, although their values need not be strings.
+    pub fn stringified_columns(&self) -> Vec<String> {
+        let Some(output) = &self.output else { return Vec::new() };
+        let mut computed = self.computed_types().into_iter();
+        let mut type_of = |cell: &OutputCell| match cell {
+            OutputCell::Input(index) => Some(FormulaType::One(self.variables[*index].1)),
+            OutputCell::Computed(_) => computed.next(),
+        };
+        let columns = self.layout.cells().iter().zip(output.schema().fields());
+        let stringified =
+            columns.filter(|(cell, field)| type_of(cell).is_some_and(is_stringified) && field.data_type().is_string());
+        stringified.map(|(_, field)| field.name().clone()).collect()
+    }
+
     /// The columns of an output of rows.
     pub fn layout(&self) -> &OutputLayout {
         &self.layout
@@ -729,6 +743,11 @@ fn lean(spec: &JobSpec) -> JobSpec {
         copy_chunks: spec.copy_chunks,
         warnings: Vec::new(),
     }
+}
+
+/// Whether no Arrow type holds all values of this type, so that they are written as text.
+pub fn is_stringified(ty: FormulaType) -> bool {
+    result_column(ty) == ResultColumn::Text && ty != FormulaType::One(ColumnType::String)
 }
 
 /// Returns the type of the output column that holds a formula's values.

@@ -16,7 +16,7 @@ mod supplied;
 
 pub use crate::error::{CompileError, RunError};
 pub(crate) use compile::result_column;
-pub use compile::{FormulaProgram, FormulaSurroundings, JobProgram, RefusedFormula};
+pub use compile::{FormulaProgram, FormulaSurroundings, JobProgram, RefusedFormula, is_stringified};
 pub use fingerprint::Fingerprints;
 pub use quipu_kernel::control::RunControl;
 pub(crate) use results::scalar_of_json;

@@ -14,8 +14,8 @@ use quipu_reduce::{
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{Aggregate, ColumnType, FunctionSet, JobSpec, Reduction, RowFormat, Scalar, SymbolPolicy};
-use quipu_table::check_name;
 use quipu_table::render::{OutputCell, OutputLayout};
+use quipu_table::{check_name, is_identifier};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
@@ -346,7 +346,7 @@ impl JobProgram {
         }
         let untyped = |name: &str| {
             if let Some((key, formula)) = name.split_once('=').filter(|(key, formula)| {
-                quipu_table::is_identifier(key.trim()) && !formula.starts_with('=') && !formula.contains(';')
+                is_identifier(key.trim()) && !formula.starts_with('=') && !formula.contains(';')
             }) {
                 let message =
                     format!("{name} is an assignment; to name a key, write --let '{key}={formula}' --by {key}");
@@ -612,7 +612,8 @@ fn check(
         // The nearest name is looked for among all there are.
         let every = around.inputs.iter().map(|(name, ty)| (name.clone(), Some(*ty)));
         let bound = around.bindings.iter().map(|(name, value)| (name.clone(), value.column_type()));
-        let mut names: Vec<&String> = formulas.keys().filter(|name| !name.is_empty()).collect();
+        let mut names: Vec<&String> =
+            formulas.keys().filter(|name| is_identifier(name) || read.contains(name)).collect();
         names.sort();
         symbols.variables = every.chain(bound).chain(names.into_iter().map(|name| (name.clone(), None))).collect();
     }

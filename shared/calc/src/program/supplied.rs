@@ -218,7 +218,11 @@ impl SupplyRun {
                     None => self.indexes[*lookup].find(read, compared, out),
                 };
                 if join.missing == OnMissing::Error {
-                    fail_rows(&rows, read, compared, on_error, out);
+                    let reason = |row| match has_window_values(join) {
+                        true => "an argument of a window function failed".to_owned(),
+                        false => format!("its table has no row for {}", LookupIndex::shown_key(read, compared, row)),
+                    };
+                    fail_rows(&rows, read, reason, on_error, out);
                 }
             }
             Supplier::Cell { lookup, column } => self.indexes[*lookup].gather(*column, read, out),
@@ -245,10 +249,9 @@ impl SupplyRun {
     }
 }
 
-fn fail_rows(rows: &[usize], read: &Block, compared: &[usize], on_error: OnError, out: &mut Values) {
+fn fail_rows(rows: &[usize], read: &Block, reason: impl Fn(usize) -> String, on_error: OnError, out: &mut Values) {
     for (count, row) in rows.iter().enumerate() {
-        let key = (count < ERRORS_KEPT_MAX).then(|| LookupIndex::shown_key(read, compared, *row));
-        let message = key.map(|key| format!("its table has no row for {key}")).unwrap_or_default();
+        let message = if count < ERRORS_KEPT_MAX { reason(*row) } else { String::new() };
         out.errors.push(RowError::new(read.first_row + *row as u64, Code::MissingKey, message));
         if on_error != OnError::Null {
             out.states[*row] = RowState::Hole;

@@ -3,12 +3,13 @@
 use super::external_sort::ExternalSort;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type};
-use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
+use arrow_array::{ArrayRef, BooleanArray, RecordBatch, StringArray};
 use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::{ArrowError, Schema, SchemaRef, SortOptions};
 use arrow_select::filter::filter_record_batch;
 use quipu_calc::program::sort_column;
 use quipu_spec::BLOCK_ROWS;
+use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use quipu_spec::job::SortKey;
 use std::io;
 use std::sync::Arc;
@@ -20,6 +21,8 @@ const BATCH_BYTES: usize = 16 << 20;
 
 pub(super) struct BatchSorter {
     keys: Projection,
+    /// The columns of the keys that hold numbers as text.
+    stringified: Vec<usize>,
     cells: Projection,
     types: SchemaRef,
     sort: ExternalSort,
@@ -39,8 +42,8 @@ impl Projection {
         Ok(Self { columns: columns.iter().map(|(index, _)| *index).collect(), converter })
     }
 
-    fn rows(&self, batch: &RecordBatch, prepare: fn(&ArrayRef) -> ArrayRef) -> Result<Rows, ArrowError> {
-        let columns: Vec<ArrayRef> = self.columns.iter().map(|index| prepare(batch.column(*index))).collect();
+    fn rows(&self, batch: &RecordBatch, prepare: impl Fn(usize, &ArrayRef) -> ArrayRef) -> Result<Rows, ArrowError> {
+        let columns: Vec<ArrayRef> = self.columns.iter().map(|index| prepare(*index, batch.column(*index))).collect();
         self.converter.convert_columns(&columns)
     }
 }
@@ -55,6 +58,21 @@ pub(crate) fn canonical_floats(column: &ArrayRef) -> ArrayRef {
     } else {
         Arc::clone(column)
     }
+}
+
+/// Returns a text that sorts as the number in `text` does: by its nearest float, then by its exact digits. Other values
+/// come after all numbers.
+fn numeric_key(text: &str) -> String {
+    let Some(float) = text.trim_matches('"').parse::<f64>().ok().filter(|float| !float.is_nan()) else {
+        return format!("~{text}");
+    };
+    let bits = (float + 0.0).to_bits();
+    let rank = if float < 0.0 { !bits } else { bits | 1 << 63 };
+    let exact = Decimal::parse(text.as_bytes()).unwrap_or(Decimal::ZERO);
+    let unit = 10_i128.pow(exact.scale().into());
+    let whole = exact.units().div_euclid(unit) ^ i128::MIN;
+    let fraction = exact.units().rem_euclid(unit) * 10_i128.pow((DIGITS_MAX - exact.scale()).into());
+    format!("{rank:016x}{whole:032x}{fraction:032x}")
 }
 
 impl BatchSorter {
@@ -72,7 +90,12 @@ impl BatchSorter {
         let fields = written.iter().zip(decoded);
         let fields = fields.map(|(at, column)| types.field(*at).clone().with_data_type(column.data_type().clone()));
         let types = Arc::new(Schema::new_with_metadata(Vec::from_iter(fields), types.metadata().clone()));
-        Ok(Self { keys, cells, types, sort: ExternalSort::new(limit, MEMORY_BYTES) })
+        Ok(Self { keys, stringified: Vec::new(), cells, types, sort: ExternalSort::new(limit, MEMORY_BYTES) })
+    }
+
+    /// Sorts the numbers in these text columns by value.
+    pub(super) fn with_stringified(self, stringified: Vec<usize>) -> Self {
+        Self { stringified, ..self }
     }
 
     /// The columns of the sorted batches.
@@ -81,10 +104,19 @@ impl BatchSorter {
     }
 
     pub(super) fn push(&mut self, batch: &RecordBatch) -> io::Result<()> {
-        let keys = self.keys.rows(batch, canonical_floats).map_err(io::Error::other)?;
+        let key = |index, column: &ArrayRef| match column
+            .as_string_opt::<i32>()
+            .filter(|_| self.stringified.contains(&index))
+        {
+            Some(texts) => Arc::new(texts.iter().map(|text| text.map(numeric_key)).collect::<StringArray>()),
+            None => canonical_floats(column),
+        };
+        let keys = self.keys.rows(batch, key).map_err(io::Error::other)?;
         let is_accepted: Vec<bool> = keys.iter().map(|key| self.sort.accepts(key.data())).collect();
         let accepted = filter_record_batch(batch, &BooleanArray::from(is_accepted.clone()));
-        let cells = accepted.and_then(|batch| self.cells.rows(&batch, Arc::clone)).map_err(io::Error::other)?;
+        let cells = accepted
+            .and_then(|batch| self.cells.rows(&batch, |_, column| Arc::clone(column)))
+            .map_err(io::Error::other)?;
         let keys = keys.iter().zip(is_accepted).filter_map(|(key, is_accepted)| is_accepted.then_some(key));
         keys.zip(&cells).try_for_each(|(key, row)| self.sort.push(key.data(), row.data()))
     }

@@ -5,8 +5,10 @@ use super::sorted::BatchSorter;
 use super::{Encoder, csv_delimiter};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
+use quipu_calc::program::JobProgram;
 use quipu_calc::render::delimited::{RecordBuffer, without_header};
 use quipu_spec::BLOCK_ROWS;
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobSpec, RowFormat, SortKey};
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -53,7 +55,11 @@ impl RowWindow {
             Some(computed).filter(|count| format == RowFormat::Plain && spec.select.is_empty() && *count > 0);
         let (sink, delimiter) = (Rendered::new(format), csv_delimiter(spec));
         spec.format = RowFormat::Arrow;
-        let rows = FirstRows { keys: self.sort.clone(), sorter: None, rows_left, last_columns, sink, full };
+        // The cluster reports why a job does not compile.
+        let program = JobProgram::compile(spec, &FormulaLimits::CEILING, TierChoice::Auto);
+        let stringified = program.map(|program| program.stringified_columns()).unwrap_or_default();
+        let rows =
+            FirstRows { keys: self.sort.clone(), stringified, sorter: None, rows_left, last_columns, sink, full };
         let rows = of_arrow(Box::new(rows));
         match format {
             RowFormat::Csv if delimiter != b',' => {
@@ -99,6 +105,8 @@ impl Encoder for FirstRecords {
 
 struct FirstRows {
     keys: Vec<SortKey>,
+    /// See [`JobProgram::stringified_columns`].
+    stringified: Vec<String>,
     /// Set once the columns are known, if there are keys.
     sorter: Option<BatchSorter>,
     rows_left: usize,
@@ -120,7 +128,9 @@ impl BatchSink for FirstRows {
         if self.keys.is_empty() {
             return self.sink.begin(&Arc::new(types.project(&written).map_err(io::Error::other)?), out);
         }
-        let sorter = self.sorter.insert(BatchSorter::new(types, &self.keys, &written, self.rows_left)?);
+        let stringified = self.stringified.iter().filter_map(|name| types.index_of(name).ok()).collect();
+        let sorter = BatchSorter::new(types, &self.keys, &written, self.rows_left)?.with_stringified(stringified);
+        let sorter = self.sorter.insert(sorter);
         self.sink.begin(sorter.types(), out)
     }
 
