@@ -3,7 +3,9 @@
 use multiversion::multiversion;
 
 /// Rows between two looks at whether any was left aside: they stay in the first-level cache.
-const PIECE: usize = 512;
+pub(super) const PIECE: usize = 512;
+/// Fewer rows do not pay for the buffers of stages.
+const STAGED_ROWS_MIN: usize = 128;
 
 /// A function of one float.
 pub(super) trait Kernel1 {
@@ -19,6 +21,13 @@ pub(super) trait Kernel1 {
     /// The value of a hard argument.
     fn slow(x: f64) -> f64 {
         Self::fast(x)
+    }
+
+    /// Computes up to [`PIECE`] ordinary arguments in several short loops, whose rows a processor overlaps better than those
+    /// of one long chain of operations. Returns false for other arguments.
+    #[inline(always)]
+    fn in_stages(_x: &[f64], _out: &mut [f64]) -> bool {
+        false
     }
 
     /// The function of one value.
@@ -54,6 +63,9 @@ pub(super) trait Kernel2 {
 #[multiversion(targets("x86_64+avx512f+avx512dq+avx512vl+avx512bw+avx2+avx", "x86_64+avx2+avx"))]
 pub(super) fn each1<K: Kernel1>(x: &[f64], out: &mut [f64]) {
     for (x, out) in x.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
+        if x.len() >= STAGED_ROWS_MIN && K::in_stages(x, out) {
+            continue;
+        }
         let mut hard = false;
         for (x, out) in x.iter().zip(out.iter_mut()) {
             *out = K::fast(*x);

@@ -3,7 +3,8 @@
 //! e^x = 2^k e^r with k the integer nearest x / ln 2 and |r| <= ln 2 / 2, where a polynomial serves. r is kept as two
 //! floats, so that little more than the last rounding is lost.
 
-use super::parts::{Pair, canonicalize_nan, halves, nearest, polynomial, scale, select};
+use super::blocks::PIECE;
+use super::parts::{Pair, canonicalize_nan, halves, nearest, polynomial, power_of_two, scale, select};
 use std::f64::consts::{LN_2, LOG2_E};
 
 /// ln 2 as the sum of two floats; the first has 42 bits, so that its product with an exponent is exact.
@@ -49,6 +50,25 @@ fn reduce(x: Pair) -> (Pair, u64) {
 #[inline(always)]
 pub(super) fn exp(x: f64) -> f64 {
     exp_of_pair(Pair { hi: x, lo: 0.0 })
+}
+
+/// [`exp`] of up to [`PIECE`] values, unless one is near the ends of its range.
+#[inline(always)]
+pub(super) fn exp_in_stages(x: &[f64], out: &mut [f64]) -> bool {
+    if !x.iter().fold(true, |all, x| all & (x.abs() < 700.0)) {
+        return false;
+    }
+    let (mut lows, mut tails) = ([0.0; PIECE], [0.0; PIECE]);
+    for ((x, hi), lo) in x.iter().zip(&mut *out).zip(&mut lows) {
+        Pair { hi: *hi, lo: *lo } = reduce(Pair { hi: *x, lo: 0.0 }).0;
+    }
+    for (hi, tail) in out.iter().zip(&mut tails) {
+        *tail = polynomial(*hi, &EXP);
+    }
+    for (((x, hi), lo), tail) in x.iter().zip(out).zip(&lows).zip(&tails) {
+        *hi = Pair::sum_ordered(1.0, *hi).plus(lo + *hi * *hi * tail).rounded() * power_of_two(nearest(x * LOG2_E).1);
+    }
+    true
 }
 
 /// e to the sum of two floats.

@@ -4,7 +4,7 @@ use super::blocks::{Kernel1, Kernel2};
 use super::{exp, hyperbolic, inverse, log, power, root, round, special, trig};
 
 macro_rules! plain1 {
-    ($($name:ident = $function:path),+ $(,)?) => {$(
+    ($($name:ident = $function:path $(| $staged:path)?),+ $(,)?) => {$(
         pub(super) struct $name;
 
         impl Kernel1 for $name {
@@ -12,6 +12,11 @@ macro_rules! plain1 {
             fn fast(x: f64) -> f64 {
                 $function(x)
             }
+
+            $(#[inline(always)]
+            fn in_stages(x: &[f64], out: &mut [f64]) -> bool {
+                $staged(x, out)
+            })?
         }
     )+};
 }
@@ -76,9 +81,9 @@ macro_rules! of_remainder {
 
 plain1!(
     Cbrt = root::cbrt,
-    Exp = exp::exp,
+    Exp = exp::exp | exp::exp_in_stages,
     Exp2 = exp::exp2,
-    Ln = log::ln,
+    Ln = log::ln | log::ln_in_stages,
     Log2 = log::log2,
     Log10 = log::log10,
     Asin = inverse::asin,

@@ -3,6 +3,7 @@
 //! x = 2^e m with m between the square roots of 1/2 and 2. With f = m - 1 and s = f / (2 + f), ln m = 2 atanh s =
 //! f - f^2/2 + s (f^2/2 + R(s^2)), where only the last, small part is rounded before the end (Sun's fdlibm).
 
+use super::blocks::PIECE;
 use super::exp::{LN_2_LOWER, LN_2_UPPER};
 use super::parts::{Pair, canonicalize_nan, halves, polynomial, select};
 
@@ -60,10 +61,16 @@ const LOG10_2_LOWER: f64 = 3.694_239_077_158_931e-13;
 #[inline(always)]
 fn split(x: f64) -> (f64, f64) {
     let subnormal = x < f64::MIN_POSITIVE;
-    let bits = select(subnormal, x * LIFT, x).to_bits().wrapping_add(1.0_f64.to_bits().wrapping_sub(SQRT_HALF));
+    let (e, m) = split_normal(select(subnormal, x * LIFT, x));
+    (e - select(subnormal, LIFT_EXPONENT, 0.0), m)
+}
+
+#[inline(always)]
+fn split_normal(x: f64) -> (f64, f64) {
+    let bits = x.to_bits().wrapping_add(1.0_f64.to_bits().wrapping_sub(SQRT_HALF));
     let e = f64::from_bits((bits >> 52) | TWO_52) - TWO_52_BIASED;
     let m = f64::from_bits((bits & FRACTION).wrapping_add(SQRT_HALF));
-    (e - select(subnormal, LIFT_EXPONENT, 0.0), m)
+    (e, m)
 }
 
 /// The result where x is 0, infinite, negative or NaN.
@@ -88,6 +95,32 @@ fn log_parts(m: f64) -> (f64, f64, f64) {
 pub(super) fn ln(x: f64) -> f64 {
     // To add -0 changes nothing, and compilers know it.
     ln_plus(x, -0.0, -0.0)
+}
+
+/// [`ln`] of up to [`PIECE`] values, if all are positive normal numbers.
+#[inline(always)]
+pub(super) fn ln_in_stages(x: &[f64], out: &mut [f64]) -> bool {
+    let mut are_normal = true;
+    for (x, s) in x.iter().zip(&mut *out) {
+        are_normal &= (f64::MIN_POSITIVE..f64::INFINITY).contains(x);
+        let f = split_normal(*x).1 - 1.0;
+        *s = f / (2.0 + f);
+    }
+    if !are_normal {
+        return false;
+    }
+    let mut tails = [0.0; PIECE];
+    for (s, tail) in out.iter().zip(&mut tails) {
+        *tail = s * s * polynomial(s * s, &ATANH_TWICE);
+    }
+    for ((x, s), tail) in x.iter().zip(out).zip(&tails) {
+        let (e, m) = split_normal(*x);
+        let f = m - 1.0;
+        let half_square = 0.5 * f * f;
+        let sum = Pair::sum_ordered(e * LN_2_UPPER, f);
+        *s = sum.hi + (sum.lo - (half_square - (*s * (half_square + tail) + e * LN_2_LOWER)));
+    }
+    true
 }
 
 /// ln(1 + x), with what the sum loses.

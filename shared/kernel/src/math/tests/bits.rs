@@ -45,6 +45,22 @@ fn blocks_have_the_bits_of_single_values() {
 }
 
 #[test]
+fn stages_have_the_bits_of_single_values() {
+    let mut words = Words::new(SEED);
+    let ordinary = (-200_000..200_000).map(|step| f64::from(step) * 0.003_751);
+    let mut x: Vec<f64> = numbers(&mut words, 200_000).into_iter().chain(ordinary).collect();
+    // Sorted, most pieces have only ordinary arguments.
+    x.sort_by(f64::total_cmp);
+    x.extend(SPECIAL.iter().flat_map(|x| [[*x; 1024], [-x; 1024]]).flatten());
+    let mut out = vec![0.0; x.len()];
+    for function in [Function1::Exp, Function1::Ln] {
+        function.over(&x, &mut out);
+        let name = format!("{function:?}");
+        x.iter().zip(&out).for_each(|(x, out)| assert_same(&name, (*x, 0.0), *out, function.of(*x)));
+    }
+}
+
+#[test]
 fn blocks_of_pairs_have_the_bits_of_single_pairs() {
     let mut words = Words::new(SEED);
     for function in Function2::ALL {
