@@ -74,7 +74,9 @@ def execute(
         elif table is not None:
             frame = frame_of(table)
             reads_some = gives_values and not {"file", "rejects"} & options.keys()
-            values = [flag.partition("=")[2] for flag in flags(options)]
+            # Only an aggregate such as top reads the columns that are merely selected.
+            read = options if "reduce" in options else options | {"select": None}
+            values = [flag.partition("=")[2] for flag in flags(read)]
             data = frame.to_arrow(" ".join(values + words) if reads_some else None)
             # Uploads and the cache read the bytes of the file.
             arguments.append(path_of(data, in_place=not cluster and not options.get("cache")))

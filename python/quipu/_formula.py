@@ -1,6 +1,5 @@
 """Single formulas over scalars and columns."""
 
-import json
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Literal
@@ -57,6 +56,9 @@ def compile(
     >>> total.inputs, total.result_type, total(price=2.5, qty=4)
     (['price', 'qty'], 'float', 10.0)
     """
+    # Not at the top, to keep the import of this package short.
+    import json
+
     if not isinstance(text, str):
         raise InputError(f"the formula must be a str, not {type(text).__name__}")
     if on_error not in ("fail", "null"):
@@ -95,4 +97,6 @@ def eval(text: str, values: Mapping[str, object] | None = None, /, *, out: objec
     array([5., 4.])
     """
     formula = _compile_cached(text) if isinstance(text, str) else compile(text)
-    return formula(named, out=out) if values is None else formula(values, out=out, **named)
+    if out is None and (values is None or not named):
+        return formula(named if values is None else values)
+    return formula(values, out=out, **named)

@@ -30,6 +30,20 @@ pub(crate) fn from_python(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Opti
     }))
 }
 
+/// Returns a valid float, int, string or boolean, without a copy.
+#[inline(always)]
+pub(crate) fn borrowed<'a>(value: &'a Bound<'_, PyAny>) -> Option<ValueRef<'a>> {
+    if let Ok(float) = value.cast_exact::<PyFloat>() {
+        Some(ValueRef::Float(float.value()))
+    } else if value.is_exact_instance_of::<PyInt>() {
+        value.extract().ok().map(ValueRef::Int)
+    } else if let Ok(text) = value.cast_exact::<PyString>() {
+        text.to_str().ok().map(ValueRef::String)
+    } else {
+        value.cast_exact::<PyBool>().ok().map(|boolean| ValueRef::Boolean(boolean.is_true()))
+    }
+}
+
 pub(crate) fn to_python<'py>(py: Python<'py>, value: &Scalar) -> PyResult<Bound<'py, PyAny>> {
     static DECODE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let decode = |ty: &str, text: String| DECODE.import(py, "quipu._scalars", "decode")?.call1((ty, text));

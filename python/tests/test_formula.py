@@ -243,6 +243,15 @@ def test_declared_types_convert_or_refuse():
             half(x=value)
 
 
+def test_repeated_calls_follow_their_types():
+    formula = quipu.compile("x + e")
+    for _ in range(2):
+        assert repr([formula(x=1, e=2), formula(x=1.0, e=2), formula({"x": "a", "e": "b"})]) == "[3, 3.0, 'ab']"
+        assert (formula(x=0), formula(x=None)) == (math.e, None)
+        with pytest.raises(quipu.EvaluationError):
+            formula(x=2**63 - 1, e=1)
+
+
 def test_inputs_and_constants():
     formula = quipu.compile("pi * `out` + e")
     assert formula.inputs == ["out"]

@@ -66,7 +66,8 @@ impl DiskWatch {
     pub fn room(&self) -> Option<Room> {
         let disk = self.watched.as_ref()?;
         let stat = nix::sys::statvfs::statvfs(&disk.data_dir).ok()?;
-        let free_bytes = stat.blocks_available().saturating_mul(stat.fragment_size());
+        #[allow(clippy::useless_conversion, reason = "macOS counts blocks in 32 bits")]
+        let free_bytes = u64::from(stat.blocks_available()).saturating_mul(stat.fragment_size());
         Some(Room { free_bytes, free_min_bytes: disk.free_min_bytes })
     }
 

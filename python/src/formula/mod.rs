@@ -9,16 +9,18 @@ use crate::error::{invalid, of_formula, warn};
 use crate::morsels::lock;
 use crate::scalar;
 use arrow_schema::DataType;
+use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyMapping, PyString};
+use pyo3::types::{PyDict, PyMapping, PyString, PyTuple};
 use quipu_calc::engine::InputSlice;
 use quipu_calc::formula::{Definitions, Formula, Symbols, become_type, constant};
 use quipu_calc::program::{FormulaProgram, FormulaSurroundings};
 use quipu_calc::table::columnar::default_type;
-use quipu_calc::{ColumnType, Compiler, FormulaLimits, Scalar, SymbolPolicy, TierChoice};
+use quipu_calc::{ColumnType, Compiler, FormulaLimits, Scalar, SymbolPolicy, TierChoice, ValueRef};
 use quipu_cli_jobs::cmd::explain;
 use quipu_cli_jobs::failure::Exit;
 use quipu_spec::error::Code;
+use smallvec::SmallVec;
 use std::sync::{Arc, Mutex};
 use variant::FormulaVariant;
 
@@ -151,8 +153,27 @@ impl NativeFormula {
         Ok(explain::plain(&self.program()?))
     }
 
-    #[pyo3(signature = (values=None, /, *, out=None, **named))]
+    /// With this signature, PyO3 does not copy the keywords.
+    #[pyo3(signature = (*positional, **named))]
     fn __call__<'py>(
+        this: &Bound<'py, Self>,
+        positional: &Bound<'py, PyTuple>,
+        named: Option<&Bound<'py, PyDict>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let py = this.py();
+        let value = match (positional.len(), named) {
+            (0, Some(named)) if !named.contains(intern!(py, "out"))? => this.get().repeat_row(named),
+            (1, None) => positional.get_item(0)?.cast_exact().ok().and_then(|values| this.get().repeat_row(values)),
+            _ => None,
+        };
+        match value {
+            Some(value) => scalar::to_python(py, &value),
+            None => this.call_method(intern!(py, "_evaluate"), positional, named),
+        }
+    }
+
+    #[pyo3(signature = (values=None, /, *, out=None, **named))]
+    fn _evaluate<'py>(
         this: &Bound<'py, Self>,
         values: Option<Bound<'py, PyAny>>,
         out: Option<Bound<'py, PyAny>>,
@@ -219,6 +240,27 @@ impl NativeFormula {
         };
         FormulaProgram::compile(&self.text, surroundings, &self.limits, TierChoice::Auto)
             .map_err(|mut refused| of_formula(&self.text, refused.errors.swap_remove(0), Exit::Data))
+    }
+
+    /// Evaluates built-in scalars of types that a variant is compiled for. Returns `None` for other calls and for errors.
+    fn repeat_row(&self, values: &Bound<'_, PyDict>) -> Option<Scalar> {
+        let mut given: SmallVec<[_; 8]> = SmallVec::new();
+        for variable in &self.variables {
+            given.push(values.get_item(&variable.key).ok()?);
+        }
+        let mut row: SmallVec<[ValueRef<'_>; 8]> = SmallVec::new();
+        for value in given.iter().flatten() {
+            row.push(scalar::borrowed(value)?);
+        }
+        let fits = |bindings: &[Binding]| {
+            let mut types = row.iter().map(|cell| cell.column_type());
+            bindings.iter().zip(&given).all(|pair| match pair {
+                (Binding::BuiltIn, None) => true,
+                (Binding::Column(ty), Some(_)) => types.next() == Some(Some(*ty)),
+                _ => false,
+            })
+        };
+        lock(&self.variants).iter().find(|(bindings, _)| fits(bindings))?.1.evaluate_row(&row).ok()
     }
 
     fn arguments(&self, values: &Bound<'_, PyDict>) -> PyResult<Vec<Argument>> {
