@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 /// Estimated work that pays for starting one more thread.
 const THREAD_NS: f64 = 150_000.0;
 /// Estimated work of a morsel at most, which bounds the delay of Ctrl-C.
-const MORSEL_NS_MAX: f64 = 2_000_000.0;
-/// 2 MiB of results, so that threads seldom wait for each other's fault of a huge page.
-const MORSEL_ROWS_MAX: usize = 256 * 1024;
+const MORSEL_NS_MAX: f64 = 4_000_000.0;
+/// 16 MiB of results, so that threads seldom wait for each other's fault of a huge page.
+const MORSEL_ROWS_MAX: usize = 2 << 20;
 const SIGNAL_PERIOD: Duration = Duration::from_millis(25);
 /// That of `--slots`.
 const THREADS_MAX: usize = 1024;
@@ -50,7 +50,7 @@ impl MorselPlan {
     pub(crate) fn new(rows: usize, row_ns: f64) -> Self {
         let allowed = Some(get_threads()).filter(|count| *count > 0).unwrap_or(*CORES);
         let threads = ((rows as f64 * row_ns / THREAD_NS) as usize).clamp(1, allowed);
-        let share = if threads > 1 { rows / (8 * threads) } else { rows };
+        let share = if threads > 1 { rows / (16 * threads) } else { rows };
         let rows = share.min((MORSEL_NS_MAX / row_ns) as usize).clamp(1, MORSEL_ROWS_MAX);
         Self { threads, rows: rows.next_multiple_of(BLOCK_ROWS as usize) }
     }
