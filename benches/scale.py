@@ -5,7 +5,7 @@
     scripts/bench scale speedup              2 and 16 workers with a tenth of a core each; needs root and cgroups
     scripts/bench scale groups               100 million groups: time and peak memory
     scripts/bench scale sort                 a sort of 100 million rows: time and peak memory
-    scripts/bench scale fleet [--masters 3]  1,000 worker processes: joining, idling and a leader change; needs 12 GB
+    scripts/bench scale fleet [--masters 3]  worker processes: joining, idling and a leader change
 
 All nodes run on this machine, over loopback. Tables are read with --shared and written with --direct, or with --upload
 pass through the master.
@@ -39,7 +39,7 @@ parser.add_argument("--scale", type=int, default=1, help="the scale factor of TP
 parser.add_argument("--masters", type=int, choices=[1, 3], default=1)
 parser.add_argument("--turns", type=int, default=5)
 parser.add_argument("--upload", action="store_true")
-parser.add_argument("--workers", type=int, default=1000, help="of the fleet")
+parser.add_argument("--workers", type=int, default=100, help="of the fleet; 1,000 overload two cores")
 args = parser.parse_args()
 DATA = args.data.resolve()
 OUT = DATA / "scale-out"
