@@ -247,6 +247,15 @@ impl Command {
         }
     }
 
+    fn may_have_lookups(&self) -> bool {
+        match self {
+            Self::Map(args) => args.may_have_lookups(),
+            Self::Sweep(args) => args.may_have_lookups(),
+            Self::Sample(args) => args.may_have_lookups(),
+            _ => matches!(self, Self::Run(_) | Self::Check(_)),
+        }
+    }
+
     /// Whether it writes what a cluster keeps.
     fn keeps_data(&self) -> bool {
         self.is_node() || matches!(self, Self::Store(_))
@@ -373,10 +382,7 @@ fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
     {
         return result;
     }
-    if matches!(
-        cli.command,
-        Command::Map(_) | Command::Sweep(_) | Command::Sample(_) | Command::Run(_) | Command::Check(_)
-    ) {
+    if cli.command.may_have_lookups() {
         context.fit_limits_to_machine();
     }
     let mut runtime = if cli.command.needs_runtime() {

@@ -20,6 +20,7 @@ mod names;
 pub mod program;
 pub mod render;
 pub mod result_list;
+mod row_number;
 pub mod totals;
 pub mod windows;
 pub mod workbook;

@@ -1,6 +1,6 @@
 //! The names that the formulas of a job can see.
 
-use crate::windows::{ROW_NUMBER, bound_windows, reads_row_number};
+use crate::row_number::{ROW_NUMBER, bound_windows, reads_row_number};
 use quipu_formula::{Definitions, Formula, FormulaLimits, NameTable, NamedColumn, viewed_column};
 use quipu_spec::job::{Aggregate, ColumnType, JobKind, JobSpec, TableSchema};
 use quipu_table::{arrow_schema, column_of};

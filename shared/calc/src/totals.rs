@@ -8,7 +8,8 @@ use crate::error::CompileError;
 use crate::names::{name_table, named_formulas, reduced_formulas};
 use crate::program::{JobProgram, scalar_of_json};
 use crate::result_list::aggregate_of;
-use crate::windows::{WindowCall, WindowFunction, WindowPass, bound_windows};
+use crate::row_number::bound_windows;
+use crate::windows::{WindowCall, WindowFunction, WindowPass};
 use quipu_formula::{Definitions, Formula, FormulaLimits, FormulaType, Symbols, call_sites, constant, function_named};
 use quipu_reduce::{REDUCTIONS_MAX, result_type, split_list};
 use quipu_spec::error::Code;
@@ -300,10 +301,14 @@ impl<'a> Finder<'a> {
 
     /// A call is bound by its text, so it must not read a replaced column both in that column's formula and elsewhere.
     fn check_unambiguous(&self, calls: &[(&str, PassCall)]) -> Result<(), CompileError> {
+        let mut owners: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for (owner, call) in calls {
+            owners.entry(&call.text).or_default().insert(owner);
+        }
         for (owner, call) in calls.iter().filter(|(owner, _)| self.definitions.name_table().column(owner).is_some()) {
             let reads_owner =
                 |text: &String| self.parse(text).is_some_and(|own| own.variables().iter().any(|name| name == owner));
-            let is_elsewhere = calls.iter().any(|(other, same)| other != owner && same.text == call.text);
+            let is_elsewhere = owners[call.text.as_str()].len() > 1;
             if is_elsewhere && call.formulas.iter().any(reads_owner) {
                 let message = format!(
                     "{:.80} reads the input {owner} in one formula and the computed {owner} in another; give the computed \

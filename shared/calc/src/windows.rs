@@ -5,17 +5,14 @@
 
 use crate::error::CompileError;
 use crate::program::JobProgram;
-use quipu_formula::{FormulaType, defined_name};
+use quipu_formula::FormulaType;
 use quipu_reduce::split_list;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar};
+use quipu_spec::job::{ColumnType, JobSpec, OnError, RowFormat, Scalar};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable, OnMissing};
 
-/// The variable that holds a row's number in the input, from 1.
-pub const ROW_NUMBER: &str = "row_number()";
-/// The key column of a lookup of window values.
-pub const ROW_COLUMN: &str = "_window_row";
+pub use crate::row_number::{ROW_COLUMN, ROW_NUMBER, has_window_values, reads_row_number};
 
 /// What a window function computes from the rows of its window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,20 +157,7 @@ impl WindowPass {
     }
 }
 
-/// Whether a lookup holds the values of window functions.
-pub fn has_window_values(join: &LookupJoin) -> bool {
-    matches!(&join.keys[..], [key] if key.column == ROW_COLUMN && key.on == ROW_NUMBER)
-}
-
-/// Returns the texts of the calls that [`WindowPass::bind`] has bound in `spec`.
-pub(crate) fn bound_windows(spec: &JobSpec) -> impl Iterator<Item = &str> {
-    let lookups = spec.lookups.values().filter(|lookup| has_window_values(&lookup.join));
-    lookups.flat_map(|lookup| lookup.table.schema.columns.iter().skip(1)).map(|column| column.name.as_str())
-}
-
-/// Whether a job mentions [`ROW_NUMBER`], and has no user-defined function of that name.
-pub fn reads_row_number(spec: &JobSpec) -> bool {
-    !matches!(spec.kind, JobKind::Eval { .. })
-        && spec.formulas().chain(spec.select.iter().map(String::as_str)).any(|text| text.contains(ROW_NUMBER))
-        && spec.symbols.definitions.iter().all(|definition| defined_name(definition) != "row_number")
+/// Whether the text of a formula has the name of a window function.
+pub fn may_call_window(text: &str) -> bool {
+    text.contains('(') && quipu_table::words(text).any(|word| WindowFunction::named(word).is_some())
 }

@@ -28,6 +28,8 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use table::KeyTable;
 
+/// First byte of a partial of groups.
+pub(super) const GROUPS: u8 = 0xf2;
 /// A shard whose groups take more memory ends after the current block, and its other rows go to a new shard.
 const SHARD_BYTES_MAX: u64 = 32 << 20;
 /// Entries whose bytes are fetched into the cache together.

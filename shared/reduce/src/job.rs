@@ -1,6 +1,6 @@
 //! The reductions of a job: of its one column, of several columns, or of groups of rows.
 
-use super::groups::GroupReducers;
+use super::groups::{GROUPS, GroupReducers};
 use super::partial::ReductionForm;
 use super::{ReduceError, ReducerSet, parse};
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
@@ -8,9 +8,8 @@ use quipu_spec::job::{ColumnType, Reduction, Scalar};
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
 
-/// First byte of a partial of several columns, and of one of groups. That of one column begins with its version.
+/// First byte of a partial of several columns. That of one column begins with its version.
 const SEVERAL: u8 = 0xf0;
-pub(super) const GROUPS: u8 = 0xf2;
 /// Stands with a [`FurtherPass`] before one of those.
 const FURTHER: u8 = 0xf3;
 /// Columns of a partial at most: a reduction has one or two.

@@ -1,15 +1,15 @@
 //! What a command shares with a program that runs it in its own process, such as Python.
 
-use crate::cmd::partitions;
 use crate::cmd::signals::Signals;
 use crate::failure::Failure;
 use quipu_api::service::{JobView, ServiceError};
 use quipu_calc::program::{CompileError, JobProgram, sort_column};
 use quipu_calc::render::OutputCell;
-use quipu_calc::windows::ROW_NUMBER;
+use quipu_calc::totals::bound_total;
+use quipu_calc::windows::{ROW_NUMBER, reads_row_number};
 use quipu_sdk::Cluster;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{JobKind, JobSpec, OnError, Scalar};
+use quipu_spec::job::{JobKind, JobSpec, OnError, Reduction, Scalar};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use tokio::sync::watch;
 
@@ -88,7 +88,7 @@ impl CommandHost {
     /// Applies the options to a `map` job.
     pub(super) fn adapt(&self, spec: &mut JobSpec, has_limit: bool, limits: &FormulaLimits) -> Result<(), Failure> {
         if self.options.is_partition {
-            partitions::check(spec, has_limit)?;
+            check_partitionable(spec, has_limit)?;
         }
         if self.options.keeps_input
             && !spec.reduces()
@@ -128,4 +128,26 @@ fn omit_inputs(spec: &mut JobSpec, has_limit: bool, limits: &FormulaLimits) -> R
         spec.select.push(ROW_NUMBER.into());
     }
     Ok(Some(RowLayout { columns, has_row_numbers }))
+}
+
+/// Refuses a job whose result would depend on the partitioning.
+pub(super) fn check_partitionable(spec: &JobSpec, has_limit: bool) -> Result<(), Failure> {
+    use Reduction::{Argmax, Argmin, Bottom, First, Last, Top};
+    let mut reductions = spec.reductions.iter().chain(spec.aggregates.iter().map(|one| &one.reduction));
+    let feature = match bound_total(spec) {
+        Some(call) => call,
+        _ if reads_row_number(spec) => ROW_NUMBER,
+        _ if spec.draws.is_some() => "draw",
+        _ if !spec.reduces() && (has_limit || !spec.sort.is_empty()) => "sorting or limiting rows",
+        _ if reductions.any(|one| matches!(one, First | Last | Argmin | Argmax | Top { .. } | Bottom { .. })) => {
+            "each of first, last, argmin, argmax, top and bottom"
+        }
+        _ => return Ok(()),
+    };
+    Err(needs_whole_table(feature))
+}
+
+pub(super) fn needs_whole_table(feature: &str) -> Failure {
+    Failure::usage(format!("{feature} needs the whole table, and so cannot run on partitions"))
+        .hint("use the engine's own function for it, or a Quipu cluster")
 }

@@ -75,7 +75,10 @@ impl HostedOutput {
 /// Runs the command of these arguments on this thread. No thread outlives it for long, so the host may fork afterwards.
 pub fn run(arguments: Vec<OsString>, host: &Arc<CommandHost>) -> Result<HostedOutput, Failure> {
     let HostedLine { globals, command } = HostedLine::try_parse_from(arguments).map_err(usage_failure)?;
-    let context = context_of(&globals, host)?;
+    let mut context = context_of(&globals, host)?;
+    if command.may_have_lookups() {
+        context.fit_limits_to_machine();
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(Exit::Internal, format!("start the runtime: {error}")))?;
     let capture = Capture::default();
@@ -112,8 +115,7 @@ fn context_of(globals: &Globals, host: &Arc<CommandHost>) -> Result<Context, Fai
     };
     loaded.warnings.iter().for_each(|warning| ui.alert(warning));
     let trace = quipu_node::telemetry::new_trace(loaded.config.telemetry.sample_ratio);
-    let mut context = Context { loaded, sources, ui, config_file: None, trace, signals: host.signals.clone() };
-    context.fit_limits_to_machine();
+    let context = Context { loaded, sources, ui, config_file: None, trace, signals: host.signals.clone() };
     if is_remote {
         context.require_cluster()?;
     }
@@ -121,6 +123,15 @@ fn context_of(globals: &Globals, host: &Arc<CommandHost>) -> Result<Context, Fai
 }
 
 impl HostedCommand {
+    fn may_have_lookups(&self) -> bool {
+        match self {
+            Self::Map(args) | Self::Partial(args) => args.may_have_lookups(),
+            Self::Sweep(args) => args.may_have_lookups(),
+            Self::Sample(args) => args.may_have_lookups(),
+            _ => matches!(self, Self::Run(_)),
+        }
+    }
+
     async fn run(self, context: &Context, host: &CommandHost, capture: Capture) -> Result<(), Failure> {
         match self {
             Self::Map(mut args) => {

@@ -72,6 +72,10 @@ fn lookup(text: &str) -> Result<(String, PathBuf, LookupJoin), String> {
 }
 
 impl LookupArgs {
+    pub(super) fn is_empty(&self) -> bool {
+        self.lookups.is_empty()
+    }
+
     /// Adds the lookups to a job. Gives their tables by name: they may be temporary files, which must outlive it. `input`
     /// is the job's own table, if it has one.
     pub(crate) async fn attach(

@@ -92,6 +92,10 @@ enum JobStart {
 }
 
 impl MapArgs {
+    pub fn may_have_lookups(&self) -> bool {
+        self.job.common.may_have_lookups(&[&self.job.formula, &self.job.condition])
+    }
+
     pub async fn run(mut self, context: &Context) -> Result<(), Failure> {
         self.job.settle_arguments(context)?;
         self.rejects.check(self.job.common.rows.on_error())?;

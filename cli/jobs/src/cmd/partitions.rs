@@ -2,6 +2,7 @@
 //!
 //! A partial is the job's spec as a line of JSON, followed by the bytes of its reducers.
 
+use crate::cmd::host::{check_partitionable, needs_whole_table};
 use crate::cmd::hosted::HostedOutput;
 use crate::cmd::map::MapArgs;
 use crate::cmd::{Context, Session, lookup, warnings};
@@ -9,33 +10,9 @@ use crate::failure::{Exit, Failure};
 use quipu_api::service::{Code, ErrorKind, ServiceError};
 use quipu_calc::program::{JobProgram, ProgramInput, RunError};
 use quipu_calc::reduce::{JobReducers, ReduceError};
-use quipu_calc::totals::bound_total;
-use quipu_calc::windows::{ROW_NUMBER, reads_row_number};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{JobSpec, Reduction, RowFormat};
+use quipu_spec::job::{JobSpec, RowFormat};
 use std::sync::Arc;
-
-/// Refuses a job whose result would depend on the partitioning.
-pub(super) fn check(spec: &JobSpec, has_limit: bool) -> Result<(), Failure> {
-    use Reduction::{Argmax, Argmin, Bottom, First, Last, Top};
-    let mut reductions = spec.reductions.iter().chain(spec.aggregates.iter().map(|one| &one.reduction));
-    let feature = match bound_total(spec) {
-        Some(call) => call,
-        _ if reads_row_number(spec) => ROW_NUMBER,
-        _ if spec.draws.is_some() => "draw",
-        _ if !spec.reduces() && (has_limit || !spec.sort.is_empty()) => "sorting or limiting rows",
-        _ if reductions.any(|one| matches!(one, First | Last | Argmin | Argmax | Top { .. } | Bottom { .. })) => {
-            "each of first, last, argmin, argmax, top and bottom"
-        }
-        _ => return Ok(()),
-    };
-    Err(needs_whole_table(feature))
-}
-
-fn needs_whole_table(feature: &str) -> Failure {
-    Failure::usage(format!("{feature} needs the whole table, and so cannot run on partitions"))
-        .hint("use the engine's own function for it, or a Quipu cluster")
-}
 
 fn reduce_failure(error: ReduceError) -> Failure {
     ServiceError::new(error.code(), error.to_string()).into()
@@ -46,7 +23,7 @@ pub(super) async fn partial(mut args: MapArgs, context: &Context) -> Result<Vec<
     args.job.settle_arguments(context)?;
     let session = Session::open(context).await?;
     let (mut spec, tables) = args.job.spec(context, &session, RowFormat::Arrow).await?;
-    check(&spec, args.limit.is_given())?;
+    check_partitionable(&spec, args.limit.is_given())?;
     args.limit.apply(&mut spec)?;
     // Other sums depend on the positions of rows in their blocks. Those of groups are always exact.
     spec.exact |= spec.by.is_empty();

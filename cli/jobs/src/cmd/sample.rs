@@ -111,6 +111,10 @@ impl From<Method> for SampleMethod {
 }
 
 impl SampleArgs {
+    pub fn may_have_lookups(&self) -> bool {
+        self.job.common.may_have_lookups(&[&self.job.formula])
+    }
+
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         let plan = RowsPlan::new(context, &self.job.common, self.output, self.limit)?.staged(context, self.dataset)?;
         let session = Session::open(context).await?;

@@ -6,7 +6,7 @@ use super::formulas::{FormulaSet, Reduced};
 use super::results::ResultShape;
 use crate::error::CompileError;
 use crate::names::{name_table, text_views};
-use crate::windows::reads_row_number;
+use crate::row_number::reads_row_number;
 use quipu_engine::source::{RowSource, SampleSource, SweepSource, SweptSample};
 use quipu_engine::{FormulaFacts, Plan};
 use quipu_formula::FormulaType;

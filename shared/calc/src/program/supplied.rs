@@ -10,7 +10,7 @@ use crate::error::{RunError, StepError};
 use crate::lookup::{
     JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, check_keys, check_size, converted_keys, of_lookup,
 };
-use crate::windows::{ROW_NUMBER, has_window_values, reads_row_number};
+use crate::row_number::{ROW_NUMBER, has_window_values, reads_row_number};
 use quipu_engine::source::{ROWS_MAX, RowSource, SampleSource};
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Column, ERRORS_KEPT_MAX, RowError, RowState, Values};

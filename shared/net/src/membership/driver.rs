@@ -7,7 +7,7 @@
 
 use super::Now;
 use super::identity::{Member, Peer};
-use super::observer::{MasterList, Observer, Reservations};
+use super::observer::{ObservedMasters, Observer, Reservations};
 use super::seal::{SealError, SealStats, Sealer};
 use foca::{
     AccumulatingRuntime, Codec, Foca, Incarnation, NoCustomBroadcast, OwnedNotification, PeriodicParams, PostcardCodec,
@@ -407,7 +407,7 @@ impl Driver {
     }
 
     /// Joins the group through `peer`, or observes it if it is full.
-    fn handle_answer(&mut self, now: Now, peer: Peer, list: Option<MasterList>) {
+    fn handle_answer(&mut self, now: Now, peer: Peer, list: Option<ObservedMasters>) {
         let is_newcomer = !self.has_joined && self.protocol.num_members() == 0;
         if is_newcomer && list.as_ref().is_some_and(|list| list.is_group_full) {
             self.observer.get_or_insert_default();
@@ -510,7 +510,7 @@ impl Driver {
         let masters = group().filter(|peer| is_master(peer) && !peer.leaving).cloned().collect();
         let addresses = group().map(|peer| peer.member.gossip).collect();
         let is_group_full = !self.reservations.admit(now.mono, peer.member.gossip, addresses);
-        self.send(now, to, &(answer, MasterList { is_group_full, masters }));
+        self.send(now, to, &(answer, ObservedMasters { is_group_full, masters }));
     }
 
     fn raise_generation(&mut self, now: Now, newer: Generation) {

@@ -20,7 +20,7 @@ const MASTER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a member tells a worker. It follows the answer to a knock, where releases without observers ignore it.
 #[derive(Serialize, Deserialize)]
-pub(super) struct MasterList {
+pub(super) struct ObservedMasters {
     pub(super) is_group_full: bool,
     pub(super) masters: Vec<Peer>,
 }

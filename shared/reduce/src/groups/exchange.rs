@@ -7,10 +7,9 @@
 //! ranges nor the files that are written for them.
 
 use super::runs::{SortedRun, entries_of};
-use super::{GroupPlan, GroupReducers};
+use super::{GROUPS, GroupPlan, GroupReducers};
 use crate::ReduceError;
 use crate::aggregators::take_slice;
-use crate::job::GROUPS;
 use quipu_spec::dataset::ByteRanges;
 use quipu_spec::error::Code;
 use quipu_spec::stage::{GroupFile, KeyRange};

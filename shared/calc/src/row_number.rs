@@ -1,0 +1,28 @@
+//! The variable `row_number()`, and the lookups by which it joins the values of window functions to a job.
+
+use quipu_formula::defined_name;
+use quipu_spec::job::{JobKind, JobSpec};
+use quipu_spec::lookup::LookupJoin;
+
+/// The variable that holds a row's number in the input, from 1.
+pub const ROW_NUMBER: &str = "row_number()";
+/// The key column of a lookup of window values.
+pub const ROW_COLUMN: &str = "_window_row";
+
+/// Whether a lookup holds the values of window functions.
+pub fn has_window_values(join: &LookupJoin) -> bool {
+    matches!(&join.keys[..], [key] if key.column == ROW_COLUMN && key.on == ROW_NUMBER)
+}
+
+/// Returns the texts of the calls of window functions that are bound in `spec`.
+pub(crate) fn bound_windows(spec: &JobSpec) -> impl Iterator<Item = &str> {
+    let lookups = spec.lookups.values().filter(|lookup| has_window_values(&lookup.join));
+    lookups.flat_map(|lookup| lookup.table.schema.columns.iter().skip(1)).map(|column| column.name.as_str())
+}
+
+/// Whether a job mentions [`ROW_NUMBER`], and has no user-defined function of that name.
+pub fn reads_row_number(spec: &JobSpec) -> bool {
+    !matches!(spec.kind, JobKind::Eval { .. })
+        && spec.formulas().chain(spec.select.iter().map(String::as_str)).any(|text| text.contains(ROW_NUMBER))
+        && spec.symbols.definitions.iter().all(|definition| defined_name(definition) != "row_number")
+}
