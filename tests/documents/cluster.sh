@@ -12,7 +12,7 @@ export -f network
 network
 
 umask 077
-mkdir -p ~/{var/lib,etc/{quipu,prometheus},srv/tables,backup,data,run/secrets}
+mkdir -p ~/{var/lib,etc/{quipu,prometheus},srv/{tables,results},backup,data,run/secrets}
 mkdir -p ~/.local/{share/bash-completion/completions,state/quipu} ~/.config/fish/completions
 quipu secret new | tee secret ~/etc/quipu/secret ~/run/secrets/quipu ~/.local/state/quipu/secret >cluster.secret
 tee ~/data/sales.csv <sales.csv >~/srv/tables/sales.csv
@@ -52,7 +52,8 @@ until_ready() {
 # them, also a worker-2 that has left, and the store of a master that is stopped.
 start_cluster() {
     grep -q 'quipu store' "$0" && launch quipu master --data-dir ~/var/lib/quipu --secret-file secret && kill $node && wait $node
-    QUIPU_CLUSTER__SHARED_PATHS=$HOME/data,$HOME/srv launch quipu up --workers 1 --advertise 10.0.0.1 \
+    QUIPU_CLUSTER__SHARED_PATHS=$HOME/data,$HOME/srv QUIPU_CLUSTER__OUTPUT_PATHS=$HOME/srv/results \
+        launch quipu up --workers 1 --advertise 10.0.0.1 \
         --http 10.0.0.1:7402 --rpc 10.0.0.1:7401 --gossip 10.0.0.1:7400 --data-dir ~/cluster || return
     grep -q worker-2 "$0" && until_ready 'quipu worker --master 10.0.0.1:7401 --node-id worker-2'
     quipu secret token >client.token
