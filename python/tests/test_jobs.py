@@ -71,7 +71,7 @@ def test_pandas_keeps_index_and_dtypes():
     assert "n" not in frame
     selected = quipu.map(frame, select=["mixed", "c"])
     # Without the label 7, pandas infers that the labels are strings.
-    pd.testing.assert_frame_equal(selected, frame[["mixed", "c"]], check_column_type=False)
+    pd.testing.assert_frame_equal(selected, frame[["mixed", "c"]].set_axis(["mixed", "c"], axis=1))
     with pytest.raises(quipu.InputError, match="mixed cannot be read"):
         quipu.map(frame, "mixed")
 
