@@ -11,7 +11,7 @@ use zstd::bulk::Compressor;
 
 /// One chunk in this many is compressed in any case, to follow changes in the data.
 const PROBE_CHUNKS: u64 = 64;
-/// The weight of earlier measurements after one more chunk. Sockets take chunks in bursts, so many are averaged.
+/// Decay factor per chunk of the moving averages. It is close to 1 because socket writes are bursty.
 const DECAY: f64 = 0.98;
 
 /// Decaying sums of bytes and seconds.
