@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn cancel_removescopies() {
+    fn cancel_removes_copies() {
         let directory = tempfile::tempdir().unwrap();
         let cancel = Cancel::default();
         let table = open(&[gzip_file(directory.path())], &ReadOptions::default(), &cancel).unwrap();
