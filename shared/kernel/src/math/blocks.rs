@@ -2,13 +2,29 @@
 
 use multiversion::multiversion;
 
-/// Rows between two looks at whether any was left aside: they stay in the first-level cache.
-pub(super) const PIECE: usize = 512;
-/// Fewer rows do not pay for the buffers of stages.
-const STAGED_ROWS_MIN: usize = 128;
+/// Rows between two checks for hard arguments; they stay in the L1 cache.
+const CHUNK_ROWS: usize = 512;
+/// Rows that a staged kernel computes at once.
+pub(super) const BATCH_ROWS: usize = 128;
+
+pub(super) type Batch = [f64; BATCH_ROWS];
+
+/// The intermediate values of a staged kernel, aligned to the widest vector.
+#[repr(align(64))]
+struct StageBuffers([Batch; 3]);
+
+/// Returns a negative number if `x` is greater than `limit` or NaN, for arguments without a sign. Or-ing such numbers
+/// checks a batch with fewer instructions than comparing floats.
+#[inline(always)]
+pub(super) fn exceeds(x: f64, limit: f64) -> i64 {
+    limit.to_bits().wrapping_sub(x.to_bits()).cast_signed()
+}
 
 /// A function of one float.
 pub(super) trait Kernel1 {
+    /// Whether it implements [`Self::in_stages`].
+    const IS_STAGED: bool = false;
+
     /// The value, wherever the argument is not hard; without branches.
     fn fast(x: f64) -> f64;
 
@@ -23,10 +39,10 @@ pub(super) trait Kernel1 {
         Self::fast(x)
     }
 
-    /// Computes up to [`PIECE`] ordinary arguments in several short loops, whose rows a processor overlaps better than those
+    /// Computes a batch of ordinary arguments in several short loops, whose rows a processor overlaps better than those
     /// of one long chain of operations. Returns false for other arguments.
     #[inline(always)]
-    fn in_stages(_x: &[f64], _out: &mut [f64]) -> bool {
+    fn in_stages(_x: &Batch, _out: &mut Batch, _scratch: &mut [Batch; 3]) -> bool {
         false
     }
 
@@ -62,8 +78,13 @@ pub(super) trait Kernel2 {
 
 #[multiversion(targets("x86_64+avx512f+avx512dq+avx512vl+avx512bw+avx2+avx", "x86_64+avx2+avx"))]
 pub(super) fn each1<K: Kernel1>(x: &[f64], out: &mut [f64]) {
-    for (x, out) in x.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
-        if x.len() >= STAGED_ROWS_MIN && K::in_stages(x, out) {
+    let mut buffers =
+        if K::IS_STAGED && x.len() >= BATCH_ROWS { Some(StageBuffers([[0.0; BATCH_ROWS]; 3])) } else { None };
+    let rows = if K::IS_STAGED { BATCH_ROWS } else { CHUNK_ROWS };
+    for (x, out) in x.chunks(rows).zip(out.chunks_mut(rows)) {
+        if let (Some(x), Some(out), Some(buffers)) = (x.as_array(), out.as_mut_array(), &mut buffers)
+            && K::in_stages(x, out, &mut buffers.0)
+        {
             continue;
         }
         let mut hard = false;
@@ -81,7 +102,7 @@ pub(super) fn each1<K: Kernel1>(x: &[f64], out: &mut [f64]) {
 
 #[multiversion(targets("x86_64+avx512f+avx512dq+avx512vl+avx512bw+avx2+avx", "x86_64+avx2+avx"))]
 pub(super) fn each2<K: Kernel2>(x: &[f64], y: &[f64], out: &mut [f64]) {
-    for ((x, y), out) in x.chunks(PIECE).zip(y.chunks(PIECE)).zip(out.chunks_mut(PIECE)) {
+    for ((x, y), out) in x.chunks(CHUNK_ROWS).zip(y.chunks(CHUNK_ROWS)).zip(out.chunks_mut(CHUNK_ROWS)) {
         let mut hard = false;
         for ((x, y), out) in x.iter().zip(y).zip(out.iter_mut()) {
             *out = K::fast(*x, *y);
@@ -98,7 +119,7 @@ pub(super) fn each2<K: Kernel2>(x: &[f64], y: &[f64], out: &mut [f64]) {
 /// With the same second argument for all rows.
 #[multiversion(targets("x86_64+avx512f+avx512dq+avx512vl+avx512bw+avx2+avx", "x86_64+avx2+avx"))]
 pub(super) fn each_first<K: Kernel2>(x: &[f64], y: f64, out: &mut [f64]) {
-    for (x, out) in x.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
+    for (x, out) in x.chunks(CHUNK_ROWS).zip(out.chunks_mut(CHUNK_ROWS)) {
         let mut hard = false;
         for (x, out) in x.iter().zip(out.iter_mut()) {
             *out = K::fast(*x, y);

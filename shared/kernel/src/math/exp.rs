@@ -3,8 +3,8 @@
 //! e^x = 2^k e^r with k the integer nearest x / ln 2 and |r| <= ln 2 / 2, where a polynomial serves. r is kept as two
 //! floats, so that little more than the last rounding is lost.
 
-use super::blocks::PIECE;
-use super::parts::{Pair, canonicalize_nan, halves, nearest, polynomial, power_of_two, scale, select};
+use super::blocks::{BATCH_ROWS, Batch, exceeds};
+use super::parts::{Pair, canonicalize_nan, halves, nearest, polynomial, scale, select};
 use std::f64::consts::{LN_2, LOG2_E};
 
 /// ln 2 as the sum of two floats; the first has 42 bits, so that its product with an exponent is exact.
@@ -18,6 +18,8 @@ const EXP_MAX: f64 = 710.0;
 const EXP_MIN: f64 = -746.0;
 const EXP2_MAX: f64 = 1025.0;
 const EXP2_MIN: f64 = -1076.0;
+/// Up to this magnitude the result is a normal number.
+const EXP_NORMAL_MAX: f64 = 700.0;
 
 /// (e^r - 1 - r) / r^2 for |r| <= ln 2 / 2: minimax, to 2^-57 of e^r.
 pub(super) const EXP: [f64; 10] = [
@@ -52,21 +54,26 @@ pub(super) fn exp(x: f64) -> f64 {
     exp_of_pair(Pair { hi: x, lo: 0.0 })
 }
 
-/// [`exp`] of up to [`PIECE`] values, unless one is near the ends of its range.
+/// [`exp`] of a batch, unless a value is near the ends of its range.
 #[inline(always)]
-pub(super) fn exp_in_stages(x: &[f64], out: &mut [f64]) -> bool {
-    if !x.iter().fold(true, |all, x| all & (x.abs() < 700.0)) {
+pub(super) fn exp_in_stages(x: &Batch, out: &mut Batch, [highs, lows, scales]: &mut [Batch; 3]) -> bool {
+    let mut excess = 0;
+    for row in 0..BATCH_ROWS {
+        excess |= exceeds(x[row].abs(), EXP_NORMAL_MAX);
+        let (k, bits) = nearest(x[row] * LOG2_E);
+        Pair { hi: highs[row], lo: lows[row] } = Pair::sum_ordered(x[row] - k * LN_2_UPPER, k * -LN_2_LOWER);
+        scales[row] = f64::from_bits(bits << 52);
+    }
+    if excess < 0 {
         return false;
     }
-    let (mut lows, mut tails) = ([0.0; PIECE], [0.0; PIECE]);
-    for ((x, hi), lo) in x.iter().zip(&mut *out).zip(&mut lows) {
-        Pair { hi: *hi, lo: *lo } = reduce(Pair { hi: *x, lo: 0.0 }).0;
+    for (hi, lo) in highs.iter().zip(&mut *lows) {
+        *lo += hi * hi * polynomial(*hi, &EXP);
     }
-    for (hi, tail) in out.iter().zip(&mut tails) {
-        *tail = polynomial(*hi, &EXP);
-    }
-    for (((x, hi), lo), tail) in x.iter().zip(out).zip(&lows).zip(&tails) {
-        *hi = Pair::sum_ordered(1.0, *hi).plus(lo + *hi * *hi * tail).rounded() * power_of_two(nearest(x * LOG2_E).1);
+    for row in 0..BATCH_ROWS {
+        let power = Pair::sum_ordered(1.0, highs[row]).plus(lows[row]).rounded();
+        // The result is a normal number, so adding k to the exponent multiplies by 2^k.
+        out[row] = f64::from_bits(power.to_bits().wrapping_add(scales[row].to_bits()));
     }
     true
 }

@@ -1,7 +1,18 @@
 //! The one table of functions and their kernels.
 
-use super::blocks::{Kernel1, Kernel2};
+use super::blocks::{Batch, Kernel1, Kernel2};
 use super::{exp, hyperbolic, inverse, log, power, root, round, special, trig};
+
+macro_rules! staged {
+    ($function:path) => {
+        const IS_STAGED: bool = true;
+
+        #[inline(always)]
+        fn in_stages(x: &Batch, out: &mut Batch, scratch: &mut [Batch; 3]) -> bool {
+            $function(x, out, scratch)
+        }
+    };
+}
 
 macro_rules! plain1 {
     ($($name:ident = $function:path $(| $staged:path)?),+ $(,)?) => {$(
@@ -13,16 +24,13 @@ macro_rules! plain1 {
                 $function(x)
             }
 
-            $(#[inline(always)]
-            fn in_stages(x: &[f64], out: &mut [f64]) -> bool {
-                $staged(x, out)
-            })?
+            $(staged!($staged);)?
         }
     )+};
 }
 
 macro_rules! reduced1 {
-    ($($name:ident = $function:path, far: $far:path),+ $(,)?) => {$(
+    ($($name:ident = $function:path $(| $staged:path)?, far: $far:path),+ $(,)?) => {$(
         pub(super) struct $name;
 
         impl Kernel1 for $name {
@@ -39,6 +47,8 @@ macro_rules! reduced1 {
             fn slow(x: f64) -> f64 {
                 super::parts::canonicalize_nan($far(x))
             }
+
+            $(staged!($staged);)?
         }
     )+};
 }
@@ -111,8 +121,8 @@ plain1!(
 );
 
 reduced1!(
-    Sin = trig::sin, far: libm::sin,
-    Cos = trig::cos, far: libm::cos,
+    Sin = trig::sin | trig::in_stages::<false>, far: libm::sin,
+    Cos = trig::cos | trig::in_stages::<true>, far: libm::cos,
     Tan = trig::tan, far: libm::tan,
 );
 

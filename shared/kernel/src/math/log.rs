@@ -3,7 +3,7 @@
 //! x = 2^e m with m between the square roots of 1/2 and 2. With f = m - 1 and s = f / (2 + f), ln m = 2 atanh s =
 //! f - f^2/2 + s (f^2/2 + R(s^2)), where only the last, small part is rounded before the end (Sun's fdlibm).
 
-use super::blocks::PIECE;
+use super::blocks::{BATCH_ROWS, Batch, exceeds};
 use super::exp::{LN_2_LOWER, LN_2_UPPER};
 use super::parts::{Pair, canonicalize_nan, halves, polynomial, select};
 
@@ -97,28 +97,28 @@ pub(super) fn ln(x: f64) -> f64 {
     ln_plus(x, -0.0, -0.0)
 }
 
-/// [`ln`] of up to [`PIECE`] values, if all are positive normal numbers.
+/// [`ln`] of a batch, if all its values are positive normal numbers.
 #[inline(always)]
-pub(super) fn ln_in_stages(x: &[f64], out: &mut [f64]) -> bool {
-    let mut are_normal = true;
-    for (x, s) in x.iter().zip(&mut *out) {
-        are_normal &= (f64::MIN_POSITIVE..f64::INFINITY).contains(x);
-        let f = split_normal(*x).1 - 1.0;
-        *s = f / (2.0 + f);
+pub(super) fn ln_in_stages(x: &Batch, out: &mut Batch, [e, f, s]: &mut [Batch; 3]) -> bool {
+    let mut excess = 0;
+    for row in 0..BATCH_ROWS {
+        // For a negative argument, one of the two differences is negative too.
+        excess |= exceeds(f64::MIN_POSITIVE, x[row]) | exceeds(x[row], f64::MAX);
+        let (exponent, m) = split_normal(x[row]);
+        (e[row], f[row]) = (exponent, m - 1.0);
+        s[row] = f[row] / (2.0 + f[row]);
     }
-    if !are_normal {
+    if excess < 0 {
         return false;
     }
-    let mut tails = [0.0; PIECE];
-    for (s, tail) in out.iter().zip(&mut tails) {
+    for (s, tail) in s.iter().zip(&mut *out) {
         *tail = s * s * polynomial(s * s, &ATANH_TWICE);
     }
-    for ((x, s), tail) in x.iter().zip(out).zip(&tails) {
-        let (e, m) = split_normal(*x);
-        let f = m - 1.0;
-        let half_square = 0.5 * f * f;
-        let sum = Pair::sum_ordered(e * LN_2_UPPER, f);
-        *s = sum.hi + (sum.lo - (half_square - (*s * (half_square + tail) + e * LN_2_LOWER)));
+    for row in 0..BATCH_ROWS {
+        let half_square = 0.5 * f[row] * f[row];
+        let rest = s[row] * (half_square + out[row]);
+        let sum = Pair::sum_ordered(e[row] * LN_2_UPPER, f[row]);
+        out[row] = sum.hi + (sum.lo - (half_square - (rest + e[row] * LN_2_LOWER)));
     }
     true
 }

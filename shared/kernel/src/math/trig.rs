@@ -3,6 +3,7 @@
 //! x = n pi/2 + r with |r| <= pi/4 and r as two floats (Cody and Waite's reduction); polynomials for sine and cosine
 //! of r. Arguments beyond [`REDUCED_MAX`] are left to libm, one at a time.
 
+use super::blocks::{BATCH_ROWS, Batch, exceeds};
 use super::parts::{Pair, canonicalize_nan, flip_sign, nearest, polynomial, select, sign_bit};
 use std::f64::consts::{FRAC_2_PI, PI};
 
@@ -73,6 +74,26 @@ pub(super) fn sin(x: f64) -> f64 {
 pub(super) fn cos(x: f64) -> f64 {
     let (r, turns) = reduce(x.abs());
     canonicalize_nan(sin_reduced(r, turns.wrapping_add(1)))
+}
+
+/// [`sin`] or [`cos`] of a batch, if no magnitude exceeds [`REDUCED_MAX`].
+#[inline(always)]
+pub(super) fn in_stages<const IS_COS: bool>(x: &Batch, out: &mut Batch, [highs, lows, turns]: &mut [Batch; 3]) -> bool {
+    let mut excess = 0;
+    for row in 0..BATCH_ROWS {
+        excess |= exceeds(x[row].abs(), REDUCED_MAX);
+        let (r, quarters) = reduce(x[row].abs());
+        // Half a turn flips the sign.
+        let offset = if IS_COS { 1 } else { sign_bit(x[row]) << 1 };
+        (highs[row], lows[row], turns[row]) = (r.hi, r.lo, f64::from_bits(quarters.wrapping_add(offset)));
+    }
+    if excess < 0 {
+        return false;
+    }
+    for row in 0..BATCH_ROWS {
+        out[row] = sin_reduced(Pair { hi: highs[row], lo: lows[row] }, turns[row].to_bits());
+    }
+    true
 }
 
 #[inline(always)]

@@ -3,7 +3,7 @@
 use super::arguments::{SPECIAL, Words};
 use crate::math::{Argument, Function1, Function2};
 
-/// Around the widths of vectors and of unrolled loops, and beyond one piece of a block.
+/// Around the widths of vectors and of unrolled loops, and beyond one chunk of a block.
 const LENGTHS: &[usize] = &[0, 1, 2, 3, 5, 7, 8, 9, 15, 17, 31, 33, 63, 65, 127, 511, 512, 513, 1031];
 const SEED: u64 = 0x51ed_270b;
 
@@ -49,11 +49,11 @@ fn stages_have_the_bits_of_single_values() {
     let mut words = Words::new(SEED);
     let ordinary = (-200_000..200_000).map(|step| f64::from(step) * 0.003_751);
     let mut x: Vec<f64> = numbers(&mut words, 200_000).into_iter().chain(ordinary).collect();
-    // Sorted, most pieces have only ordinary arguments.
+    // Sorted, most batches have only ordinary arguments.
     x.sort_by(f64::total_cmp);
     x.extend(SPECIAL.iter().flat_map(|x| [[*x; 1024], [-x; 1024]]).flatten());
     let mut out = vec![0.0; x.len()];
-    for function in [Function1::Exp, Function1::Ln] {
+    for function in [Function1::Exp, Function1::Ln, Function1::Sin, Function1::Cos] {
         function.over(&x, &mut out);
         let name = format!("{function:?}");
         x.iter().zip(&out).for_each(|(x, out)| assert_same(&name, (*x, 0.0), *out, function.of(*x)));
