@@ -21,6 +21,7 @@ mod ipc_file;
 mod kept;
 mod legacy;
 mod levels;
+mod literals;
 mod logical;
 mod nested;
 mod packed;

@@ -10,7 +10,8 @@ use super::codecs::decompress;
 use super::guard::invalid;
 use super::kept::{Decoded, KeptPages};
 use super::levels::{longest_record, longest_text};
-use super::source::SharedSource;
+use super::literals::{LITERAL_BYTES_MIN, TAG_BYTES_MAX, read_literals};
+use super::source::{SharedSource, Source};
 use super::thrift::{PageHeader, Trouble};
 use crate::TableError;
 use bytes::Bytes;
@@ -111,6 +112,8 @@ struct PageFacts {
     values: u32,
     is_data: bool,
     has_indexes: bool,
+    /// The length of the header, if the page may consist of Snappy literals and has no checksum to verify; otherwise 0.
+    literals_at: u16,
 }
 
 /// Walks over the headers of a chunk's pages.
@@ -141,6 +144,9 @@ fn walk(
         }
         // `PageHeader::read` has checked that these fit.
         let narrow = |bytes: i64| u32::try_from(bytes).unwrap_or(u32::MAX);
+        let is_incompressible = (LITERAL_BYTES_MIN as i64..header.compressed).contains(&header.uncompressed);
+        let may_be_literals =
+            is_incompressible && header.is_plain && !header.has_checksum && chunk.compression() == Compression::SNAPPY;
         pages.push_back(PageFacts {
             offset: at,
             size: u32::try_from(size).map_err(|error| general(error.to_string()))?,
@@ -148,6 +154,7 @@ fn walk(
             values: narrow(header.values),
             is_data: header.is_data(),
             has_indexes: header.has_indexes,
+            literals_at: if may_be_literals { header.header_len.try_into().unwrap_or(0) } else { 0 },
         });
         at += size;
     }
@@ -215,6 +222,7 @@ pub(super) fn value_bytes(column: &ColumnDescriptor) -> u64 {
 pub(super) struct CheckedPages {
     /// It takes the pages for uncompressed ones.
     inner: SerializedPageReader<SharedSource>,
+    source: SharedSource,
     codec: Compression,
     is_int96: bool,
     /// Whether another shard may have rows of its row group.
@@ -254,6 +262,7 @@ impl CheckedPages {
         let value_bytes = value_bytes(descriptor);
         Ok(Self {
             inner,
+            source: source.clone(),
             codec: chunk.compression(),
             is_int96: descriptor.physical_type() == Type::INT96,
             is_shared,
@@ -309,9 +318,14 @@ impl CheckedPages {
         let decoded = if facts.is_data { 0 } else { u64::from(facts.values).saturating_mul(self.value_bytes) };
         let taken = bytes.saturating_add(decoded);
         let mut charge = charges.granted(charges.memory.charge(taken.saturating_add(facts.size.into())))?;
-        let Some(page) = read(&mut self.inner)? else { return Ok(None) };
-        let page = self.unpacked(page, facts.uncompressed as usize)?;
-        // Without compression nobody has checked the size in the header.
+        let page = if let Some(page) = self.read_incompressible(facts) {
+            skip(&mut self.inner)?;
+            page
+        } else {
+            let Some(page) = read(&mut self.inner)? else { return Ok(None) };
+            self.unpacked(page, facts.uncompressed as usize)?
+        };
+        // Without compression, the size in the header is unchecked.
         charge.shrink_to(decoded.saturating_add(bytes.max(page.buffer().len() as u64)));
         let expanded = self.check(&page)?;
         charges.granted(charges.memory.grow(&mut charge, expanded))?;
@@ -323,6 +337,24 @@ impl CheckedPages {
             charges.kept.keep(facts.offset, Decoded::Page(page.clone(), charge));
         }
         Ok(Some(page))
+    }
+
+    /// Reads a page of a flat column without a second copy, if Snappy has found nothing to compress in it.
+    fn read_incompressible(&self, facts: PageFacts) -> Option<Page> {
+        let (Source::File { file, .. }, 1.., [0, _]) = (&*self.source.0, facts.literals_at, self.levels) else {
+            return None;
+        };
+        let stream = facts.offset + u64::from(facts.literals_at)..facts.offset + u64::from(facts.size);
+        let len = facts.uncompressed as usize;
+        let bytes = filled(len + TAG_BYTES_MAX, |out| read_literals(file, stream, out).ok_or(())).ok()?;
+        Some(Page::DataPage {
+            buf: bytes.slice(..len),
+            num_values: facts.values,
+            encoding: Encoding::PLAIN,
+            def_level_encoding: Encoding::RLE,
+            rep_level_encoding: Encoding::RLE,
+            statistics: None,
+        })
     }
 
     fn unpacked(&self, mut page: Page, len: usize) -> Result<Page> {

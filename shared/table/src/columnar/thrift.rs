@@ -32,6 +32,9 @@ pub(super) struct PageHeader {
     pub(super) values: i64,
     /// Whether it holds indexes into a dictionary in place of values.
     pub(super) has_indexes: bool,
+    /// Whether it is a data page of version 1 with plain values and run-length encoded definition levels.
+    pub(super) is_plain: bool,
+    pub(super) has_checksum: bool,
     /// Bytes of the header itself.
     pub(super) header_len: usize,
 }
@@ -46,7 +49,9 @@ impl PageHeader {
     pub(super) fn read(bytes: &[u8]) -> Result<Self, Trouble> {
         let mut input = Input { bytes, at: 0 };
         let mut page = Self { kind: -1, values: -1, ..Self::default() };
+        let (mut encoding, mut level_encoding) = (-1, -1);
         input.fields(0, |input, id, ty| {
+            page.has_checksum |= id == 4;
             match (id, ty) {
                 (1, 4..=6) => page.kind = input.integer()?,
                 (2, 4..=6) => page.uncompressed = input.integer()?,
@@ -54,16 +59,17 @@ impl PageHeader {
                 // The headers of data, dictionaries and data in version 2 all begin with the number of values.
                 (header @ (5 | 7 | 8), 12) => input.fields(1, |input, id, ty| match (id, ty) {
                     (1, 4..=6) => input.integer().map(|values| page.values = values),
-                    (_, 4..=6) if matches!((header, id), (5, 2) | (8, 4)) => {
-                        // PLAIN_DICTIONARY and RLE_DICTIONARY.
-                        input.integer().map(|encoding| page.has_indexes = matches!(encoding, 2 | 8))
-                    }
+                    (_, 4..=6) if matches!((header, id), (5, 2) | (8, 4)) => input.integer().map(|own| encoding = own),
+                    (3, 4..=6) if header == 5 => input.integer().map(|own| level_encoding = own),
                     _ => input.skip(ty, 2),
                 })?,
                 _ => input.skip(ty, 1)?,
             }
             Ok(())
         })?;
+        // The encodings are PLAIN = 0, PLAIN_DICTIONARY = 2, RLE = 3 and RLE_DICTIONARY = 8.
+        page.has_indexes = matches!(encoding, 2 | 8);
+        page.is_plain = (page.kind, encoding, level_encoding) == (0, 0, 3);
         page.header_len = input.at;
         let limit = i64::try_from(PAGE_BYTES_MAX).unwrap_or(i64::MAX);
         let fits = |bytes: i64| (0..=limit).contains(&bytes);
