@@ -414,8 +414,8 @@ fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
 
 fn start_log(loaded: &Loaded, is_node: bool, has_file: bool, ui: &Terminal) -> Result<(), Failure> {
     // The events of an embedded cluster are not logged, whichever profile is set.
-    let built_in = |source: &String| source == "default" || source.starts_with("profile ");
-    let chosen = loaded.sources.get("log.level").is_some_and(|source| !built_in(source));
+    let source = loaded.source("log.level");
+    let chosen = source != "default" && !source.starts_with("profile ");
     let own = if ui.takes_notes() { WATCHED_LOG_LEVEL } else { LOG_LEVEL };
     let level = if chosen || is_node { &loaded.config.log.level } else { own };
     let mut log = loaded.config.log.clone();

@@ -4,7 +4,8 @@ mod groups;
 
 use groups::{ControlGroups, GroupMemory};
 use procfs_core::FromRead;
-use std::fs;
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 use std::sync::LazyLock;
 
@@ -14,7 +15,7 @@ pub use quipu_spec::scheduling::HostLoad;
 /// for memory only the available bytes). Values that can't be read count as no pressure.
 pub fn measure_load() -> HostLoad {
     let groups = control_groups();
-    let in_container = groups.as_ref().and_then(|groups| groups.cpu_pressure(|path| fs::read_to_string(path).ok()));
+    let in_container = groups.as_ref().and_then(|groups| groups.cpu_pressure(read_text));
     let cpu = in_container.or_else(|| Some(procfs_core::CpuPressure::from_file("/proc/pressure/cpu").ok()?.some.avg10));
     let from_load = || {
         procfs_core::LoadAverage::from_file("/proc/loadavg").map_or(0, |load| waiting_percent(load.one, *HOST_CORES))
@@ -24,7 +25,7 @@ pub fn measure_load() -> HostLoad {
     };
     let own = groups.as_ref().and_then(ControlGroups::own);
     let in_group = own.map_or(0, |own| waiting(procfs_core::MemoryPressure::from_file(own.join("memory.pressure"))));
-    let available = procfs_core::Meminfo::from_file("/proc/meminfo").ok().and_then(|memory| memory.mem_available);
+    let available = host_memory("MemAvailable:");
     HostLoad {
         cpu_pressure: cpu.map_or_else(from_load, percent),
         memory_pressure: waiting(procfs_core::MemoryPressure::from_file("/proc/pressure/memory")).max(in_group),
@@ -36,19 +37,33 @@ pub fn measure_load() -> HostLoad {
 static HOST_CORES: LazyLock<usize> =
     LazyLock::new(|| procfs_core::CpuInfo::from_file("/proc/cpuinfo").map_or(1, |info| info.num_cores()).max(1));
 
-/// Bytes of memory that this process can have: the host's, or what its control groups allow.
+/// Bytes of memory that this process can have: the host's, or what its control groups allow. It is read once.
 pub fn memory_bytes_max() -> Option<u64> {
-    let host = procfs_core::Meminfo::from_file("/proc/meminfo").ok().map(|memory| memory.mem_total);
-    host.into_iter().chain(group_memory(control_groups().as_ref()).limit_bytes).min()
+    static BYTES: LazyLock<Option<u64>> = LazyLock::new(|| {
+        host_memory("MemTotal:").into_iter().chain(group_memory(control_groups().as_ref()).limit_bytes).min()
+    });
+    *BYTES
+}
+
+fn host_memory(key: &str) -> Option<u64> {
+    let text = read_text("/proc/meminfo".as_ref())?;
+    let kib: u64 = text.split_once(key)?.1.split_whitespace().next()?.parse().ok()?;
+    kib.checked_mul(1024)
+}
+
+/// The kernel's files have no size, so `fs::read_to_string` would read them in many small steps.
+fn read_text(path: &Path) -> Option<String> {
+    let mut text = String::with_capacity(8192);
+    File::open(path).ok()?.read_to_string(&mut text).ok().map(|_| text)
 }
 
 fn control_groups() -> Option<ControlGroups> {
-    let read = |file: &str| fs::read_to_string(Path::new("/proc/self").join(file)).ok();
+    let read = |file: &str| read_text(&Path::new("/proc/self").join(file));
     ControlGroups::find(&read("cgroup")?, &read("mountinfo")?)
 }
 
 fn group_memory(groups: Option<&ControlGroups>) -> GroupMemory {
-    groups.map(|groups| groups.memory(|path| fs::read_to_string(path).ok())).unwrap_or_default()
+    groups.map(|groups| groups.memory(read_text)).unwrap_or_default()
 }
 
 fn percent(share: f32) -> u8 {

@@ -31,8 +31,7 @@ impl Context {
 
     /// Without a cluster, lookups may use more of this machine's memory than a shared node allows by default.
     pub fn fit_limits_to_machine(&mut self) {
-        let is_set =
-            self.loaded.sources.get("limits.formula.lookup_bytes_max").is_some_and(|source| source != "default");
+        let is_set = self.loaded.source("limits.formula.lookup_bytes_max") != "default";
         if self.config().client.cluster.is_none() && !is_set {
             self.loaded.config.limits.formula.lookup_bytes_max = quipu_sdk::embedded::lookup_bytes_max();
         }

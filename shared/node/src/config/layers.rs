@@ -10,7 +10,9 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
+const DEFAULT_SOURCE: &str = "default";
 const FILE_NAME: &str = "quipu.toml";
 /// Folder of the system's file.
 const SYSTEM_FOLDER: &str = "/etc/quipu";
@@ -224,8 +226,8 @@ impl Surroundings {
 #[derive(Clone, Debug)]
 pub struct Loaded {
     pub config: Config,
-    /// The origin of each value, by key: `default`, a file, `QUIPU_...` or a flag.
-    pub sources: BTreeMap<String, String>,
+    /// The origin of each value that is not a default, by key.
+    pub(super) sources: BTreeMap<String, String>,
     /// Probable mistakes that are not errors, for stderr.
     pub warnings: Vec<String>,
     pub profile: Option<String>,
@@ -244,12 +246,17 @@ pub struct Shown {
 }
 
 impl Loaded {
+    /// Returns the origin of a key's value: `default`, a file, `QUIPU_...` or a flag.
+    pub fn source(&self, key: &str) -> &str {
+        self.sources.get(key).map_or(DEFAULT_SOURCE, String::as_str)
+    }
+
     /// Every key with its value and source, by section and key.
     pub fn show(&self) -> Vec<Shown> {
         let value = |value: &serde_json::Value| if value.is_null() { String::new() } else { value.to_string() };
         let line = |(key, leaf): (String, serde_json::Value)| Shown {
             value: value(&leaf),
-            source: self.sources.get(&key).cloned().unwrap_or_default(),
+            source: self.source(&key).to_owned(),
             key,
         };
         leaves(&self.config).into_iter().map(line).collect()
@@ -260,8 +267,7 @@ impl Config {
     /// Reads all layers and checks the result. Fails where a file can't be read, a key is unknown or a value is wrong;
     /// the exit code for all of them is 78.
     pub fn load(surroundings: &Surroundings, overrides: &Overrides) -> Result<Loaded, ConfigError> {
-        let known = known_keys();
-        let mut figment = Figment::from(Layer::new("default", figment_dict(&Self::default())));
+        let mut figment = Figment::new();
         let of_variable = || surroundings.variable(PROFILE_VARIABLE).map(|name| (name.to_owned(), PROFILE_VARIABLE));
         let chosen = overrides.profile.clone().map(|name| (name, "--profile")).or_else(of_variable);
         let profile = chosen.as_ref().map(|(name, _)| name.as_str());
@@ -278,7 +284,7 @@ impl Config {
         for file in files.clone() {
             match std::fs::read_to_string(&file) {
                 Ok(text) => {
-                    let (base, of_profiles) = file_layers(&file, &text, &known)?;
+                    let (base, of_profiles) = file_layers(&file, &text)?;
                     figment = figment.merge(base);
                     for (name, layer) in of_profiles {
                         if profile == Some(name.as_str()) {
@@ -299,20 +305,17 @@ impl Config {
             return Err(ConfigError::UnknownProfile { name: name.clone(), place: (*place).into(), known: profiles });
         }
         let mut warnings = Vec::new();
-        let variables = variables(surroundings, &known, &mut warnings)?;
+        let variables = variables(surroundings, &mut warnings)?;
         let mut given = variables.iter().map(|(_, key, _)| key).chain(overrides.values.iter().map(|(_, key, _)| key));
         let is_given = given.any(|key| key == "client.cluster");
         let has_cluster = is_given || matches!(figment.extract_inner("client.cluster"), Ok(Some::<String>(_)));
-        let context = chosen_context(surroundings, overrides, &known, is_given, has_cluster)?;
+        let context = chosen_context(surroundings, overrides, is_given, has_cluster)?;
         if let Some(Chosen { layer, is_flag: false, .. }) = &context {
             figment = figment.merge(layer);
         }
         for (name, key, text) in variables {
-            let value = from_text(&key, &text, known.get(&generic(&key))).map_err(|problem| ConfigError::BadValue {
-                key: key.clone(),
-                place: name.clone(),
-                problem,
-            })?;
+            let value = from_text(&key, &text, KNOWN_KEYS.get(&generic(&key)))
+                .map_err(|problem| ConfigError::BadValue { key: key.clone(), place: name.clone(), problem })?;
             figment = figment.merge(Layer::new(&name, nested(&key, value)));
         }
         if let Some(Chosen { layer, is_flag: true, .. }) = &context {
@@ -321,25 +324,34 @@ impl Config {
         for (flag, key, value) in &overrides.values {
             let bad = |problem| ConfigError::BadValue { key: key.clone(), place: flag.clone(), problem };
             let layer = Layer::new(flag, nested(key, value.clone().map_err(bad)?));
-            refuse_unknown(&layer, &known)?;
+            refuse_unknown(&layer)?;
             figment = figment.merge(layer);
         }
 
-        let config: Self = figment.extract().map_err(|error| bad_value(&error))?;
-        // Once for all keys: each look-up of the figment's own copies all values.
-        let merged = figment.find_value("").map_err(|error| bad_value(&error))?;
-        let place = |key: &str| {
-            let layer = merged.find_ref(key).and_then(|value| figment.get_metadata(value.tag()));
-            layer.map_or_else(|| "default".into(), |layer| layer.name.to_string())
-        };
-        let sources = leaves(&config).into_keys().map(|key| (key.clone(), place(&key))).collect();
-        config.validate().map_err(|(key, problem)| ConfigError::BadValue { place: place(&key), key, problem })?;
+        let (config, sources) = resolve(figment)?;
         let profile = profile.map(str::to_owned);
         let context = context.map(|context| context.name);
         let mut loaded = Loaded { config, sources, warnings, profile, context, files };
         super::otel::apply(surroundings, &mut loaded);
         Ok(loaded)
     }
+}
+
+/// Applies `layers` to the defaults and validates the result. Returns it with the source of each key that a layer sets.
+fn resolve(layers: Figment) -> Result<(Config, BTreeMap<String, String>), ConfigError> {
+    if layers.metadata().next().is_none() {
+        return Ok((Config::default(), BTreeMap::new()));
+    }
+    let given = layers.find_value("").map_err(|error| bad_value(&error))?;
+    let figment = layers.join(Layer::new(DEFAULT_SOURCE, figment_dict(&Config::default())));
+    let config: Config = figment.extract().map_err(|error| bad_value(&error))?;
+    let source = |key: &str| Some(figment.get_metadata(given.find_ref(key)?.tag())?.name.to_string());
+    config.validate().map_err(|(key, problem)| {
+        let place = source(&key).unwrap_or_else(|| DEFAULT_SOURCE.into());
+        ConfigError::BadValue { place, key, problem }
+    })?;
+    let sources = leaves(&config).into_keys().filter_map(|key| source(&key).map(|source| (key, source))).collect();
+    Ok((config, sources))
 }
 
 /// The context that counts.
@@ -355,7 +367,6 @@ struct Chosen {
 fn chosen_context(
     surroundings: &Surroundings,
     overrides: &Overrides,
-    known: &BTreeMap<String, serde_json::Value>,
     is_given: bool,
     has_cluster: bool,
 ) -> Result<Option<Chosen>, ConfigError> {
@@ -377,11 +388,11 @@ fn chosen_context(
     }
     let path = contexts.file(&name);
     let text = std::fs::read_to_string(&path).map_err(|source| ConfigError::Read { path: path.clone(), source })?;
-    let (mut layer, _) = file_layers(&path, &text, known)?;
+    let (mut layer, _) = file_layers(&path, &text)?;
     for key in context::KEYS {
         let (section, member) = key.split_once('.').unwrap_or_default();
         let section = layer.values.entry(section.into()).or_insert_with(|| Value::from(Dict::new()));
-        if let (Some(default), Value::Dict(_, values)) = (known.get(key), section)
+        if let (Some(default), Value::Dict(_, values)) = (KNOWN_KEYS.get(key), section)
             && let Ok(default) = Value::serialize(default)
         {
             values.entry(member.into()).or_insert(default);
@@ -414,11 +425,7 @@ impl Provider for Layer {
 }
 
 /// The general values of a file, and those of each of its profiles.
-fn file_layers(
-    path: &Path,
-    text: &str,
-    known: &BTreeMap<String, serde_json::Value>,
-) -> Result<(Layer, Vec<(String, Layer)>), ConfigError> {
+fn file_layers(path: &Path, text: &str) -> Result<(Layer, Vec<(String, Layer)>), ConfigError> {
     use figment::providers::{Format, Toml};
     let mut values = Toml::string(text)
         .data()
@@ -432,7 +439,7 @@ fn file_layers(
         remove_retired(&mut values);
         start_paths_at(path.parent().unwrap_or(Path::new("")), &mut values);
         let layer = Layer::new(&place, values);
-        refuse_unknown(&layer, known).map(|()| layer)
+        refuse_unknown(&layer).map(|()| layer)
     };
     let profiles = profiles.into_iter().map(|(name, values)| {
         let layer = layer(format!("{place} [profiles.{name}]"), values)?;
@@ -465,15 +472,15 @@ fn start_paths_at(folder: &Path, values: &mut Dict) {
     }
 }
 
-fn refuse_unknown(layer: &Layer, known: &BTreeMap<String, serde_json::Value>) -> Result<(), ConfigError> {
+fn refuse_unknown(layer: &Layer) -> Result<(), ConfigError> {
     let mut open: Vec<(String, &Value)> = layer.values.iter().map(|(key, value)| (key.clone(), value)).collect();
     while let Some((key, value)) = open.pop() {
         let path = generic(&key);
         let is_section =
-            known.keys().any(|known| known.strip_prefix(path.as_str()).is_some_and(|rest| rest.starts_with('.')));
+            KNOWN_KEYS.keys().any(|known| known.strip_prefix(path.as_str()).is_some_and(|rest| rest.starts_with('.')));
         let place = layer.place.clone();
         match value {
-            _ if known.contains_key(&path) => {}
+            _ if KNOWN_KEYS.contains_key(&path) => {}
             Value::Dict(_, inner) if is_section => {
                 open.extend(inner.iter().map(|(name, value)| (format!("{key}.{name}"), value)));
             }
@@ -482,7 +489,7 @@ fn refuse_unknown(layer: &Layer, known: &BTreeMap<String, serde_json::Value>) ->
                 return Err(ConfigError::BadValue { key, place, problem });
             }
             _ => {
-                let nearest = nearest(&key, known.keys().map(String::as_str));
+                let nearest = nearest(&key, KNOWN_KEYS.keys().map(String::as_str));
                 return Err(ConfigError::UnknownKey { key, place, nearest });
             }
         }
@@ -493,7 +500,6 @@ fn refuse_unknown(layer: &Layer, known: &BTreeMap<String, serde_json::Value>) ->
 /// The environment's values as (variable, key, text).
 fn variables(
     surroundings: &Surroundings,
-    known: &BTreeMap<String, serde_json::Value>,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<(String, String, String)>, ConfigError> {
     for (variable, instead) in SECRET_VARIABLES {
@@ -512,10 +518,10 @@ fn variables(
             Some(format!("{}.{}", section.to_lowercase(), key.replace("__", ".").to_lowercase()))
         });
         match key {
-            Some(key) if known.contains_key(&generic(&key)) => found.push((name.clone(), key, text.to_owned())),
+            Some(key) if KNOWN_KEYS.contains_key(&generic(&key)) => found.push((name.clone(), key, text.to_owned())),
             Some(key) if key.split_once('.').is_some_and(|key| RETIRED_KEYS.contains(&key)) => {}
             Some(key) => {
-                let nearest = nearest(&key, known.keys().map(String::as_str));
+                let nearest = nearest(&key, KNOWN_KEYS.keys().map(String::as_str));
                 return Err(ConfigError::UnknownKey { key, place: name.clone(), nearest });
             }
             // Other programs set such names too: Kubernetes does for a service with the name quipu.
@@ -583,6 +589,8 @@ fn nested(key: &str, value: Value) -> Dict {
 fn figment_dict(config: &Config) -> Dict {
     Value::serialize(config).ok().and_then(Value::into_dict).unwrap_or_default()
 }
+
+static KNOWN_KEYS: LazyLock<BTreeMap<String, serde_json::Value>> = LazyLock::new(known_keys);
 
 /// Every key with its default. Names that the user chooses are `*`.
 pub(super) fn known_keys() -> BTreeMap<String, serde_json::Value> {

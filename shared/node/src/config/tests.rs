@@ -87,7 +87,8 @@ fn quotas_of_namespaces_have_names_of_their_own() {
 fn nothing_given_gives_the_defaults() {
     let loaded = Place::new().load().unwrap();
     assert_eq!(loaded.config, Config::default());
-    assert!(loaded.sources.values().all(|source| source == "default"), "{:?}", loaded.sources);
+    assert!(loaded.show().iter().all(|line| line.source == "default"), "{:?}", loaded.sources);
+    assert_eq!(loaded.config.validate(), Ok(()));
     assert!(loaded.config.master.http.ip().is_loopback() && loaded.config.worker.gossip.ip().is_loopback());
 }
 
@@ -108,7 +109,7 @@ fn stronger_layers_win_and_are_named() {
     assert_eq!((config.worker.slots, config.worker.zone.as_str()), (5, "p"));
     assert_eq!((config.log.level.as_str(), config.log.format), ("debug", LogFormat::Json));
     assert_eq!(config.cluster.id, "user");
-    let source = |key: &str| loaded.sources[key].as_str();
+    let source = |key: &str| loaded.source(key);
     assert_eq!(source("worker.slots"), "--slots");
     assert_eq!(source("log.level"), "QUIPU_LOG_LEVEL");
     assert_eq!(Path::new(source("worker.zone")), place.path("project/quipu.toml"));
@@ -172,8 +173,8 @@ fn every_key_can_be_set_from_the_environment() {
         place = place.variable(&name, values.get(key.as_str()).copied().unwrap_or(number));
     }
     let loaded = place.load().unwrap();
-    let mut set = loaded.sources.iter().filter(|(key, _)| key.as_str() != "master.expect");
-    assert!(set.all(|(_, source)| source.starts_with("QUIPU_")), "{:?}", loaded.sources);
+    let mut set = loaded.show().into_iter().filter(|line| line.key != "master.expect");
+    assert!(set.all(|line| line.source.starts_with("QUIPU_")), "{:?}", loaded.sources);
     assert_eq!(loaded.config.gossip.seeds, ["a:1", "b:2"]);
     assert_eq!(loaded.config.client.output, Some(OutputFormat::Json));
     assert_eq!(loaded.config.worker.slots, 7);
@@ -409,7 +410,7 @@ fn show_lists_every_key_once_in_order() {
     let loaded = Place::new().variable("QUIPU_SLOTS", "4").load().unwrap();
     let shown = loaded.show();
     assert!(shown.is_sorted_by(|a, b| a.key < b.key));
-    assert_eq!(shown.len(), loaded.sources.len());
+    assert_eq!(shown.len(), super::layers::leaves(&loaded.config).len());
     let line = |key: &str| shown.iter().find(|shown| shown.key == key).unwrap();
     assert_eq!((line("worker.slots").value.as_str(), line("worker.slots").source.as_str()), ("4", "QUIPU_SLOTS"));
     assert_eq!(line("cluster.id").value, "\"quipu\"");
