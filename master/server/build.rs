@@ -1,20 +1,18 @@
-//! Generates the gRPC service from its definition, without protoc.
+//! Generates the gRPC service from its definition.
 
 use std::error::Error;
 use std::path::PathBuf;
 
-const PROTO: &str = "quipu/v1/quipu.proto";
-
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=../proto");
-    let mut compiler = protox::Compiler::new(["../proto"])?;
-    compiler.include_source_info(true).include_imports(true).open_file(PROTO)?;
-    // For reflection: clients read it at run time.
-    let out = PathBuf::from(std::env::var("OUT_DIR")?);
-    std::fs::write(out.join("quipu.bin"), compiler.encode_file_descriptor_set())?;
+    let mut config = tonic_prost_build::Config::new();
+    config.protoc_executable(protoc_bin_vendored::protoc_bin_path()?);
+    let includes = ["../proto".into(), protoc_bin_vendored::include_path()?];
     tonic_prost_build::configure()
         .btree_map(".")
         .bytes(".quipu.v1.ResultChunk.data")
-        .compile_fds(compiler.file_descriptor_set())?;
+        // For reflection: clients read it at run time.
+        .file_descriptor_set_path(PathBuf::from(std::env::var("OUT_DIR")?).join("quipu.bin"))
+        .compile_with_config(config, &["../proto/quipu/v1/quipu.proto".into()], &includes)?;
     Ok(())
 }

@@ -9,6 +9,7 @@ use quipu_master_core::service::MasterService;
 use quipu_master_store::StoreError;
 use quipu_master_store::memory::HeldKind;
 use quipu_net::host::memory_bytes_max;
+use quipu_net::tasks;
 use quipu_net::wire::WorkerCommand;
 use quipu_node::config::{LimitsConfig, WorkerConfig};
 use quipu_node::files::SharedFolders;
@@ -106,8 +107,8 @@ impl Embedded {
             before_task: None,
         };
         let worker = Arc::new(WorkerTree::start(args).await?);
-        let introducer = tokio::spawn(introduce(master.dispatcher(), worker.agent()));
-        let monitor = tokio::spawn(monitor(Arc::clone(&master), Arc::clone(&worker)));
+        let introducer = tasks::spawn(introduce(master.dispatcher(), worker.agent()));
+        let monitor = tasks::spawn(monitor(Arc::clone(&master), Arc::clone(&worker)));
         Ok(Self { master, worker, service: Arc::new(service), introducer, monitor })
     }
 

@@ -14,6 +14,7 @@ use quipu_net::membership::{
     DownReason, Gossip, GossipConfig, GossipError, GossipHandle, Identity, MemberEvent, Membership,
 };
 use quipu_net::names::watch_addresses;
+use quipu_net::tasks;
 use quipu_net::trust::WorkerCredentials;
 use quipu_net::wire::{WorkerCommand, WorkerEvent};
 use quipu_spec::evaluation::TierChoice;
@@ -115,7 +116,7 @@ impl WorkerNode {
                 let seeds = gossip.seeds.clone();
                 let gossip = Gossip::start(*gossip).await?;
                 let masters = masters_of(&gossip);
-                tokio::spawn(report_link(gossip.clone(), linked.subscribe()));
+                tasks::spawn(report_link(gossip.clone(), linked.subscribe()));
                 (Some(gossip.clone()), masters, SearchPlace::Gossip { gossip, seeds })
             }
             MasterSearch::Dial(masters) => {
@@ -131,7 +132,7 @@ impl WorkerNode {
         let certificate = config.joined.map(|(credentials, file)| {
             let linked = Arc::clone(&link);
             let is_linked = move || linked.stats().peers > 0;
-            tokio::spawn(async move { keep_joined(trust, credentials, &file, masters, is_linked).await })
+            tasks::spawn(async move { keep_joined(trust, credentials, &file, masters, is_linked).await })
         });
         let memory_bytes_max = config.memory_bytes_max;
         let args = WorkerTreeArgs {
@@ -144,7 +145,7 @@ impl WorkerNode {
             before_task: None,
         };
         let tree = WorkerTree::start(args).await?;
-        tokio::spawn(warn_while_alone(place, linked.subscribe()));
+        tasks::spawn(warn_while_alone(place, linked.subscribe()));
         let (drain_patience, master_patience) = (config.drain_patience, config.master_patience);
         Ok(Self { gossip, certificate, link, tree, node_id, linked, referral, drain_patience, master_patience })
     }
@@ -168,7 +169,7 @@ impl WorkerNode {
         let allegiance = Allegiance::new(self.master_patience);
         let linked = Arc::clone(&self.linked);
         let (link, referral) = (Arc::clone(&self.link), self.referral.take());
-        let pump = tokio::spawn(pump(link, self.tree.agent(), master_sender, allegiance, linked, referral));
+        let pump = tasks::spawn(pump(link, self.tree.agent(), master_sender, allegiance, linked, referral));
         let outcome = tokio::select! {
             () = shutdown => {
                 tracing::info!(node_id = %self.node_id, "draining");
@@ -232,7 +233,7 @@ async fn report_link(gossip: GossipHandle, mut linked: watch::Receiver<bool>) {
 fn masters_of(gossip: &GossipHandle) -> watch::Receiver<BTreeSet<SocketAddr>> {
     let (sender, receiver) = watch::channel(BTreeSet::new());
     let gossip = gossip.clone();
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         let mut masters: BTreeMap<NodeId, SocketAddr> = BTreeMap::new();
         let told = move |event| {
             match event {

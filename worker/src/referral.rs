@@ -1,5 +1,6 @@
 //! Finds the leader for a worker that dials fixed addresses, which may be those of followers or of a load balancer.
 
+use quipu_net::tasks;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -30,7 +31,7 @@ impl Referral {
         mut configured: watch::Receiver<BTreeSet<SocketAddr>>,
     ) -> (Self, watch::Receiver<BTreeSet<SocketAddr>>) {
         let ((leader, mut named), (all, dialed)) = (watch::channel(None), watch::channel(BTreeSet::new()));
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             loop {
                 let mut addresses = configured.borrow_and_update().clone();
                 addresses.extend(*named.borrow_and_update());

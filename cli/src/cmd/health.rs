@@ -1,6 +1,7 @@
 //! `quipu health`: the probes of a container, which has neither a shell nor curl, and whose worker has no port.
 
 use crate::failure::{Exit, Failure};
+use quipu_net::tasks;
 use std::io::{self, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -76,7 +77,7 @@ pub(super) fn serve() {
         return;
     }
     let Ok(listener) = socket().and_then(UnixListener::bind) else { return };
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         loop {
             match listener.accept().await {
                 Ok((mut probe, _)) => drop(probe.write_u8(state() as u8).await),

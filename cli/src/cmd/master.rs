@@ -20,6 +20,7 @@ use quipu_master_replication::{Bootstrap, LogEnd, PeersConfig};
 use quipu_master_server::http::{HttpConfig, HttpError};
 use quipu_master_store::{Layout, StoreError};
 use quipu_net::link::LinkConfig;
+use quipu_net::tasks;
 use quipu_net::trust::{CertificateFiles, ClusterSecret};
 use quipu_node::config::{Config, GOSSIP_PORT, HTTP_PORT, Overrides, PEERS_PORT, RPC_PORT, parse_ip};
 use quipu_node::live::Live;
@@ -388,7 +389,7 @@ impl MasterArgs {
         let (signing, cluster_id) = (secret.clone(), config.cluster.id.clone());
         let webhook_key = move |namespace: &Namespace| signing.get().webhook_key(&cluster_id, namespace.as_str());
         let trust = Arc::clone(&parts.trust);
-        tokio::spawn(Arc::clone(&trust).keep_renewed());
+        tasks::spawn(Arc::clone(&trust).keep_renewed());
         let mut link = LinkConfig::new(parts.trust);
         link.limits.refusals_logged_per_s_max = config.limits.stranger_logs_per_s_max;
         let (bootstrap, default_ip) = match (config.master.expect, config.master.join) {

@@ -6,6 +6,7 @@
 
 use super::service_manager;
 use crate::cmd::Sources;
+use quipu_net::tasks;
 use quipu_node::config::{Change, Config, ConfigError, Loaded, Shown, changes, is_live};
 use quipu_node::live::Live;
 use quipu_node::telemetry;
@@ -84,7 +85,7 @@ impl Follower {
     /// valid new configuration; it must ignore keys that need a restart.
     pub(crate) fn spawn(mut self, apply: impl Fn(&Config) + Send + 'static) -> std::io::Result<()> {
         let mut hangup: Signal = signal(SignalKind::hangup())?;
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             loop {
                 let is_asked = tokio::select! {
                     _ = hangup.recv() => true,

@@ -6,6 +6,7 @@ use crate::failure::{Exit, Failure};
 use futures_util::future::join_all;
 use quipu_cli_jobs::cmd::secret_file::{SECRET, state_folder};
 use quipu_net::membership::{GossipConfig, Identity};
+use quipu_net::tasks;
 use quipu_net::trust::{
     CertificateFiles, ClusterSecret, NodeTrust, OwnCertificate, Pki, install_crypto_provider, node_name,
 };
@@ -285,7 +286,7 @@ pub(crate) fn shutdown(lifeline: &Lifeline) -> Result<impl Future<Output = ()> +
         StopRequests::listen().map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
     let stdin = stdin_closed(lifeline.until_stdin_closes);
     let (stop, stopped) = oneshot::channel();
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         tokio::select! {
             () = requests.next() => {}
             () = stdin => {}

@@ -1,5 +1,6 @@
 //! Tells the service manager how this process is (`sd_notify`), where one listens.
 
+use quipu_net::tasks;
 use sd_notify::NotifyState;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
@@ -32,7 +33,7 @@ pub(crate) fn ready(status: &str) {
     super::health::started();
     tell(&[NotifyState::Ready, NotifyState::Status(status)]);
     if let Some(patience) = sd_notify::watchdog_enabled() {
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             loop {
                 tell(&[NotifyState::Watchdog]);
                 tokio::time::sleep(patience / 2).await;

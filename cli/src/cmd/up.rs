@@ -12,6 +12,7 @@ use clap::Args;
 use quipu_api::scale::ScaleBounds;
 use quipu_cli_jobs::cmd::secret_file;
 use quipu_master_store::FURTHER_MASTER;
+use quipu_net::tasks;
 use quipu_net::trust::ClusterSecret;
 use quipu_node::config::{
     ClientSettings, Config, Contexts, GOSSIP_PORT, HTTP_PORT, LogFormat, Overrides, RPC_PORT, Surroundings,
@@ -158,7 +159,7 @@ impl UpArgs {
             announce(context, up, (masters, workers), &secret_file, local.is_some());
             if let Some(urls) = up.http.as_ref().filter(|_| spares > 0) {
                 match super::cluster::with_secret(context.config(), urls, &secret_file) {
-                    Ok(client) => drop(tokio::spawn(scaling::poll(client, bounds, wanted))),
+                    Ok(client) => drop(tasks::spawn(scaling::poll(client, bounds, wanted))),
                     Err(failure) => tracing::error!(error = failure.message, "workers are not scaled"),
                 }
             }
@@ -395,7 +396,7 @@ fn secret_file(context: &Context) -> Result<PathBuf, Failure> {
 fn interrupts(until_stdin_closes: bool) -> io::Result<watch::Receiver<u32>> {
     let mut requests = StopRequests::listen()?.and_hang_up()?;
     let (sender, receiver) = watch::channel(0);
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         let mut stdin = std::pin::pin!(super::serve::stdin_closed(until_stdin_closes));
         loop {
             tokio::select! {

@@ -12,6 +12,7 @@ use quipu_dataset::SharedStorage;
 use quipu_net::host::memory_bytes_max;
 use quipu_net::link::LinkConfig;
 use quipu_net::membership::probe::{SeedFinding, probe_seed};
+use quipu_net::tasks;
 use quipu_net::trust::{NodeTrust, install_crypto_provider};
 use quipu_node::config::Overrides;
 use quipu_spec::ids::{NodeId, Role};
@@ -162,7 +163,7 @@ impl WorkerArgs {
             None => {
                 let node_id = config.worker.node_id.clone();
                 let parts = NodeParts::new(config, Role::Worker, node_id, config.worker.gossip, slots).await?;
-                tokio::spawn(Arc::clone(&parts.trust).keep_renewed());
+                tasks::spawn(Arc::clone(&parts.trust).keep_renewed());
                 let identity = parts.gossip.identity.clone();
                 if config.worker.masters.is_empty() {
                     if config.gossip.seeds.is_empty() {

@@ -20,6 +20,7 @@ mod tests;
 use crate::failure::{Exit, Failure};
 use app::{App, AppInput, Request};
 use quipu_api::service::JobService;
+use quipu_net::tasks;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -60,7 +61,7 @@ pub(crate) async fn run(service: Arc<dyn JobService>, cluster: String, colour: b
     app.step(Duration::ZERO, AppInput::Seen(Box::new(first)));
 
     let (inputs, mut received) = mpsc::channel(INPUTS_MAX);
-    let feed = tokio::spawn(feed::follow(Arc::clone(&service), inputs.clone()));
+    let feed = tasks::spawn(feed::follow(Arc::clone(&service), inputs.clone()));
     let mut screen = Screen::take().map_err(trouble("set up the terminal"))?;
     keys::read(inputs.clone());
     let mut tick = tokio::time::interval(TICK);
@@ -80,7 +81,7 @@ pub(crate) async fn run(service: Arc<dyn JobService>, cluster: String, colour: b
         match app.step(begun.elapsed(), input) {
             None => {}
             Some(Request::Quit) => break Ok(()),
-            Some(order) => drop(tokio::spawn(feed::carry_out(Arc::clone(&service), order, inputs.clone()))),
+            Some(order) => drop(tasks::spawn(feed::carry_out(Arc::clone(&service), order, inputs.clone()))),
         }
     };
     feed.abort();

@@ -7,6 +7,7 @@ use crate::up::policy::{Circumstances, Death, ExitClass, RestartPolicy, Restarts
 use crate::up::ready::Ready;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use quipu_net::tasks;
 use quipu_spec::ids::Role;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -211,7 +212,7 @@ impl SupervisedNode {
         let (said, ready) = oneshot::channel();
         let mut said = Some(said);
         let log = Arc::clone(&self.log);
-        let out = tokio::spawn(async move {
+        let out = tasks::spawn(async move {
             let hear = |line: &[u8]| match Ready::parse(line) {
                 // The receiver is gone while the process is being stopped.
                 Some(ready) => said.take().is_none_or(|said| said.send(ready).is_ok()),
@@ -220,7 +221,7 @@ impl SupervisedNode {
             log.follow(BufReader::new(stdout), hear).await;
         });
         let log = Arc::clone(&self.log);
-        let err = tokio::spawn(async move { log.follow(BufReader::new(stderr), |_| false).await });
+        let err = tasks::spawn(async move { log.follow(BufReader::new(stderr), |_| false).await });
         Ok(Process { child, pid, stdin: Some(stdin), ready, followers: [out, err] })
     }
 

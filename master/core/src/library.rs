@@ -11,6 +11,7 @@ use quipu_master_store::Store;
 use quipu_master_store::apply::Changes;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::record::FunctionRecord;
+use quipu_net::tasks;
 use quipu_node::config::LimitsConfig;
 use quipu_spec::access::{Caller, Namespace};
 use quipu_spec::evaluation::FormulaLimits;
@@ -247,7 +248,7 @@ impl LibraryTable {
                 Err(refuse(Code::BadFunction, message))
             })
         };
-        let checked = tokio::task::spawn_blocking(check).await;
+        let checked = tasks::spawn_blocking(check).await;
         checked.map_err(|panic| ServiceError::new(Code::Panic, format!("check the functions: {panic}")))?
     }
 }

@@ -2,6 +2,7 @@
 //! delay other namespaces.
 
 use quipu_api::service::{Code, ServiceError};
+use quipu_net::tasks;
 use quipu_spec::access::Namespace;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -46,7 +47,7 @@ impl NamespacePermits {
 impl NamespacePermit {
     /// Does the work on a thread that may block. The permit is held to its end, also where nobody waits for it any more.
     pub async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, ServiceError> {
-        let done = tokio::task::spawn_blocking(move || {
+        let done = tasks::spawn_blocking(move || {
             let _permit = self;
             work()
         });

@@ -11,6 +11,7 @@ use crate::leadership::{Lead, Leadership};
 use futures_util::FutureExt;
 use quipu_master_store::StoreError;
 use quipu_net::supervise::{ChildSpec, RestartIntensity, Supervisor, SupervisorArgs, SupervisorMessage, shut_down};
+use quipu_net::tasks;
 use ractor::{Actor, ActorRef, SpawnErr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +46,7 @@ impl LeadersTree {
         let (stop, gave_up) = (CancellationToken::new(), CancellationToken::new());
         let keeper = TreeKeeper { args, leadership, before, sender: Arc::new(sender), stop: stop.clone() };
         let told = gave_up.clone();
-        let task = tokio::spawn(async move {
+        let task = tasks::spawn(async move {
             if keeper.run().await.is_err() {
                 told.cancel();
             }

@@ -43,6 +43,7 @@ use quipu_master_core::leadership::{Lead, Leadership, ReplicaState};
 use quipu_master_store::StoreError;
 use quipu_net::link::{LinkError, MasterChannel};
 use quipu_net::membership::{GossipHandle, LogAddress, Membership};
+use quipu_net::tasks;
 use quipu_net::trust::NodeTrust;
 use quipu_scheduler::zones::is_within;
 use quipu_spec::ids::NodeId;
@@ -253,24 +254,24 @@ impl SharedLog {
             }
         };
         let mut tasks = vec![
-            tokio::spawn(Arc::clone(&self.members).watch(me)),
-            tokio::spawn(Arc::clone(repair).run(self.leadership.clone())),
-            tokio::spawn(Arc::clone(repair).scrub(Duration::from_millis(self.config.scrub_ms))),
-            tokio::spawn(self.members.directory.clone().follow(gossip.clone())),
+            tasks::spawn(Arc::clone(&self.members).watch(me)),
+            tasks::spawn(Arc::clone(repair).run(self.leadership.clone())),
+            tasks::spawn(Arc::clone(repair).scrub(Duration::from_millis(self.config.scrub_ms))),
+            tasks::spawn(self.members.directory.clone().follow(gossip.clone())),
             self.end_with(async move { LogEnd::Failed(followed.await) }),
             self.end_with(taken_part),
         ];
         if let Some(zone) = self.config.leader_zone.clone().filter(|zone| !is_within(&gossip.me().identity.zone, zone))
         {
             let (members, leadership) = (Arc::clone(&self.members), self.leadership.clone());
-            tasks.push(tokio::spawn(lead::yield_to_zone(members, leadership, gossip.clone(), zone)));
+            tasks.push(tasks::spawn(lead::yield_to_zone(members, leadership, gossip.clone(), zone)));
         }
         tasks
     }
 
     fn end_with(&self, reason: impl Future<Output = LogEnd> + Send + 'static) -> JoinHandle<()> {
         let end = self.end.clone();
-        tokio::spawn(async move { drop(end.send_replace(Some(reason.await))) })
+        tasks::spawn(async move { drop(end.send_replace(Some(reason.await))) })
     }
 
     /// Waits until this master is a member and knows the leader. A founder without `--expect` does not wait.

@@ -141,6 +141,8 @@ pub struct Members {
     changing: tokio::sync::Mutex<()>,
 }
 
+quipu_spec::impl_send_sync!(Members { log, directory, repair, monitor, leader_heard_at, changing });
+
 impl Members {
     pub fn new(repair: Arc<Repair>, directory: Directory, me: Candidate) -> Self {
         let (leader_heard_at, changing) = Default::default();

@@ -21,6 +21,7 @@ use openraft::storage::Snapshot;
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use quipu_master_store::blobs::PIECE_BYTES;
 use quipu_net::link::MasterChannel;
+use quipu_net::tasks;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -178,7 +179,7 @@ impl LogPeer {
         let known = self.directory.get(self.member).map(|known| known.address);
         let address = known.or(self.fallback).ok_or_else(|| io::Error::other("its address is not known"))?;
         let (channel, purpose) = (self.channel.clone(), self.purpose);
-        let dialed = tokio::spawn(async move {
+        let dialed = tasks::spawn(async move {
             let opened = timeout(DIAL_PATIENCE, dial(&channel, address, purpose)).await;
             let opened = opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
             *slot = opened.as_ref().ok().cloned();
@@ -248,7 +249,7 @@ async fn dial(channel: &MasterChannel, address: SocketAddr, purpose: Purpose) ->
         })
         .keep_alive_while_idle(true);
     let (requests, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!(%address, %error, "connection to another master ended");
         }
@@ -312,7 +313,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         let sent = async {
             let answer = self.request(LogCall::Snapshot, body).await?;
             // While the view is held, the log keeps the entries that follow it.
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 tokio::time::sleep(CATCH_UP).await;
                 drop(view);
             });
@@ -339,6 +340,6 @@ pub fn read_body(bytes: impl Read + Send + 'static) -> Body {
             (&mut bytes).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
             io::Result::Ok((!piece.is_empty()).then_some((piece, bytes)))
         };
-        tokio::task::spawn_blocking(read).await?
+        tasks::spawn_blocking(read).await?
     }))
 }

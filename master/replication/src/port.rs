@@ -16,6 +16,7 @@ use openraft::BasicNode;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::storage::{Snapshot, SnapshotMeta};
 use quipu_net::link::MasterChannel;
+use quipu_net::tasks;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::convert::Infallible;
@@ -107,7 +108,7 @@ async fn accept(listener: TcpListener, channel: MasterChannel, members: Arc<Memb
         };
         let Ok(handshake) = Arc::clone(&handshakes).try_acquire_owned() else { continue };
         let (channel, members) = (channel.clone(), Arc::clone(&members));
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let met = timeout(HANDSHAKE_PATIENCE, meet(stream, &channel)).await;
             drop(handshake);
             match met.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
@@ -269,7 +270,7 @@ impl Arriving {
     /// Lets a thread that may block read a body while it comes.
     pub async fn feed<T: Send + 'static>(body: Body, reader: impl FnOnce(Self) -> T + Send + 'static) -> io::Result<T> {
         let (pieces, arrived) = mpsc::channel(PIECES_MAX);
-        let read = tokio::task::spawn_blocking(move || reader(Self { pieces: arrived, piece: Bytes::new() }));
+        let read = tasks::spawn_blocking(move || reader(Self { pieces: arrived, piece: Bytes::new() }));
         let mut body = body.into_data_stream();
         while let Some(piece) = body.next().await {
             // Without a receiver the reader has failed, and says why.

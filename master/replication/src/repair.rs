@@ -14,6 +14,7 @@ use quipu_master_store::apply::Changes;
 use quipu_master_store::blobs;
 use quipu_master_store::blobs::{Blob, BlobReplicas, OutputBlob};
 use quipu_master_store::reads::Reads;
+use quipu_net::tasks;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeSet;
 use std::io;
@@ -135,7 +136,7 @@ impl Repair {
     pub async fn pass(self: &Arc<Self>) -> io::Result<()> {
         // A task of its own, because a pass that is dropped would lose what it has taken of the notes.
         let repair = Arc::clone(self);
-        tokio::spawn(async move { repair.compare_and_fetch().await }).await?
+        tasks::spawn(async move { repair.compare_and_fetch().await }).await?
     }
 
     async fn compare_and_fetch(self: &Arc<Self>) -> io::Result<()> {

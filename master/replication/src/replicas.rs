@@ -16,6 +16,7 @@ use quipu_master_store::Store;
 use quipu_master_store::blobs;
 use quipu_master_store::blobs::{Blob, BlobRange, BlobReplicas};
 use quipu_master_store::ledger::ByteLedger;
+use quipu_net::tasks;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;
@@ -116,6 +117,8 @@ pub struct Replicas {
     pub log: LogMember,
     pub network: LogNetwork,
 }
+
+quipu_spec::impl_send_sync!(Replicas { local, log, network });
 
 fn patience_for(len: u64) -> Duration {
     TRANSFER_PATIENCE + Duration::from_secs(len >> 20)
@@ -218,7 +221,7 @@ impl BlobReplicas for Replicas {
                 None => return Err(too_few(format!("a quorum of masters has not stored a copy: {problem}"))),
             }
         }
-        tokio::spawn(timeout(STRAGGLER_PATIENCE, async move { while sending.join_next().await.is_some() {} }));
+        tasks::spawn(timeout(STRAGGLER_PATIENCE, async move { while sending.join_next().await.is_some() {} }));
         Ok(())
     }
 

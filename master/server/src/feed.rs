@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use quipu_api::detail::{ClusterView, JobTally, RUNNING_TOLD_MAX, RunningJob, StorageView};
 use quipu_api::service::{JobService, ServiceError};
+use quipu_net::tasks;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
@@ -94,7 +95,7 @@ impl ClusterFeed {
         // Send the current snapshot to a new watcher at once.
         receiver.mark_changed();
         if !std::mem::replace(&mut watched.is_running, true) {
-            tokio::spawn(Arc::clone(self).run());
+            tasks::spawn(Arc::clone(self).run());
         }
         receiver
     }

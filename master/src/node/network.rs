@@ -14,6 +14,7 @@ use quipu_master_server::http::{self, HttpConfig};
 use quipu_master_store::Store;
 use quipu_net::link::{LinkConfig, MasterLink, MasterStatus, WorkerRegistry};
 use quipu_net::membership::{Gossip, GossipConfig, GossipHandle, Membership};
+use quipu_net::tasks;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
@@ -78,21 +79,21 @@ impl NetworkStage {
 
         let messages_per_s_max = config.limits.worker_messages_per_s_max;
         let mut tasks = vec![
-            tokio::spawn(pump(
+            tasks::spawn(pump(
                 Arc::clone(&link),
                 tree.dispatcher(),
                 leadership.clone(),
                 expulsions,
                 messages_per_s_max,
             )),
-            tokio::spawn(follow_gossip(gossip.clone(), Arc::clone(&nodes))),
-            tokio::spawn(lookout.watch(nodes, leadership)),
+            tasks::spawn(follow_gossip(gossip.clone(), Arc::clone(&nodes))),
+            tasks::spawn(lookout.watch(nodes, leadership)),
         ];
         if let Some(log) = &log {
             tasks.extend(log.follow(&gossip));
         }
         if let Some(notifier) = notifier {
-            tasks.push(tokio::spawn(notifier.run()));
+            tasks.push(tasks::spawn(notifier.run()));
         }
         Ok(Self { tuner, gossip, link, rpc_addr, tree, log, http_addr, http_stop, http_task, tasks })
     }

@@ -122,6 +122,8 @@ pub struct Store {
     _lock: Option<FolderLock>,
 }
 
+quipu_spec::impl_send_sync!(Store { kv, disk, id, is_alone, replicas, sequencer, _lock });
+
 /// A store that does not take commands yet; its records can be read.
 pub struct Opened {
     kv: Arc<dyn Kv>,

@@ -183,6 +183,8 @@ pub struct HttpClient {
     trace: Option<TraceParent>,
 }
 
+quipu_spec::impl_send_sync!(HttpClient { masters, timeouts, namespace, reached, on_away, following, trace });
+
 impl fmt::Debug for HttpClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HttpClient").field("base", &self.url()).finish_non_exhaustive()

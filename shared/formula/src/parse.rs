@@ -26,6 +26,8 @@ pub struct Formula {
     inner: Arc<ParsedFormula>,
 }
 
+quipu_spec::impl_send_sync!(Formula { inner });
+
 pub(super) struct ParsedFormula {
     text: String,
     /// Those of the tree, in its order.

@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`trust`] (secret, certificates, tokens), [`membership`] (gossip), [`wire`] (the messages of master
 //! and worker), [`link`] (the connection that carries them), [`supervise`] (restarts of actors), [`host`] (a host's
-//! load), [`backoff`] (delays between retries).
+//! load), [`backoff`] (delays between retries), [`tasks`].
 //!
 //! Belongs here: everything that two nodes must agree on to work together. Does not belong here: the meaning of jobs
 //! (`quipu-spec`, `quipu-calc`), the distribution of shards (the master), the clients' API (`quipu-api`), settings
@@ -15,6 +15,7 @@ pub mod log_pace;
 pub mod membership;
 pub mod names;
 pub mod supervise;
+pub mod tasks;
 pub mod trust;
 pub mod wire;
 

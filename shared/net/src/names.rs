@@ -1,6 +1,7 @@
 //! The addresses behind the names of other nodes. Each name is resolved by itself: a name server may take many seconds to give
 //! up on a machine that is gone, and the others must be found meanwhile.
 
+use crate::tasks;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::io;
@@ -22,7 +23,7 @@ pub fn watch_addresses(
 ) -> watch::Receiver<BTreeSet<SocketAddr>> {
     let (sender, receiver) = watch::channel(BTreeSet::new());
     let look_up = |name: String| async move { tokio::net::lookup_host(name).await.map(Iterator::collect) };
-    tokio::spawn(resolve(names, period, is_urgent, look_up, sender));
+    tasks::spawn(resolve(names, period, is_urgent, look_up, sender));
     receiver
 }
 

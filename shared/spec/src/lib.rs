@@ -34,6 +34,26 @@ macro_rules! named {
     };
 }
 
+/// Implements `Send` and `Sync` for a struct, after checking that each of its fields has both.
+///
+/// This only shortens the build. The compiler derives these traits again for each `async` function that holds the struct,
+/// from every type that it contains; an explicit implementation ends that search.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! impl_send_sync {
+    ($type:ident { $($field:ident),+ $(,)? }) => {
+        #[allow(unsafe_code, reason = "the same implementations that the compiler derives")]
+        const _: fn(&$type) = {
+            // SAFETY: the closure compiles only if it names every field, and each of them is `Send` and `Sync`.
+            unsafe impl Send for $type {}
+            // SAFETY: as above.
+            unsafe impl Sync for $type {}
+            fn check<T: Send + Sync>(_: &T) {}
+            |$type { $($field),+ }| { $(check($field);)+ }
+        };
+    };
+}
+
 pub mod access;
 pub mod block;
 pub mod calendar;

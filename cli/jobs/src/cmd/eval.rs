@@ -17,6 +17,7 @@ use quipu_calc::program::JobProgram;
 use quipu_calc::render::write_eval_line;
 use quipu_dataset::encode::OUTCOME_CELLS;
 use quipu_master_core::jobs::admission::Admission;
+use quipu_net::tasks;
 use quipu_node::files::SharedFolders;
 use quipu_spec::job::{JobKind, JobSpec, RowFormat};
 use std::collections::BTreeMap;
@@ -277,7 +278,7 @@ impl Batch {
             Self::File { reader, name } => {
                 let Some(mut lines) = reader.take() else { return Ok(Vec::new()) };
                 // Reading standard input may block a thread for any time.
-                let read = tokio::task::spawn_blocking(move || (lines.next_job(), lines)).await;
+                let read = tasks::spawn_blocking(move || (lines.next_job(), lines)).await;
                 let (items, lines) =
                     read.map_err(|error| Failure::new(Exit::Internal, format!("read {name}: {error}")))?;
                 *reader = Some(lines);

@@ -7,6 +7,7 @@ use futures_util::future::{BoxFuture, Shared};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use quipu_api::service::{Code, CodeText, ErrorKind, JobService, JobView, ServiceError, SubmitRequest, Upload};
+use quipu_net::tasks;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeSet;
@@ -40,7 +41,7 @@ pub(crate) async fn begin_upload(
     let bytes = bytes.inspect_ok(move |piece| count.send_modify(|sent| *sent += piece.len())).boxed();
     let send = async move { service.upload_announced(&Namespace::default(), Some(&digest), bytes).await };
     let end = session.upload.get_or_init(|| send.boxed().shared());
-    tokio::spawn(end.clone());
+    tasks::spawn(end.clone());
     tokio::select! {
         biased;
         () = session.signals.first() => Err(runner::interrupted()),

@@ -12,6 +12,7 @@ use crate::output::progress::ProgressDisplay;
 use futures_util::StreamExt;
 use quipu_api::service::{ErrorKind, JobService, JobState, JobView, ServiceError, SubmitRequest};
 use quipu_calc::estimates::estimate_warnings;
+use quipu_net::tasks;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::JobSpec;
 use std::io::{self, Write};
@@ -239,7 +240,7 @@ impl ShownProgress {
             return Self(None);
         }
         let service = Arc::clone(service);
-        Self(Some(tokio::spawn(async move {
+        Self(Some(tasks::spawn(async move {
             /// Removes the bar even if the task is aborted.
             struct Cleared(ProgressDisplay);
             impl Drop for Cleared {

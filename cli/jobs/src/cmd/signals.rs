@@ -2,6 +2,7 @@
 
 use crate::failure::{Exit, Failure};
 use quipu_dataset::Cancel;
+use quipu_net::tasks;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -68,7 +69,7 @@ impl Signals {
         let mut requests = StopRequests::listen()
             .map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
         let own = self.clone();
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             loop {
                 requests.next().await;
                 if own.interrupted.send_replace(true) {

@@ -14,6 +14,7 @@ use quipu_api::api::BatchLine;
 use quipu_api::service::{Code, ErrorKind, ServiceError, SubmitRequest};
 use quipu_calc::formula::{FunctionLibrary, add_needed};
 use quipu_calc::render::EvalFailure;
+use quipu_net::tasks;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobKind, JobSpec};
 use std::fs::File;
@@ -77,7 +78,7 @@ impl BatchArgs {
         loop {
             // Reading standard input may block a thread for any time.
             let first = number;
-            let read = tokio::task::spawn_blocking(move || (read_lines(&mut lines, first), lines));
+            let read = tasks::spawn_blocking(move || (read_lines(&mut lines, first), lines));
             let read = tokio::select! {
                 biased;
                 () = session.signals.first() => return Err(crate::cmd::runner::interrupted()),

@@ -17,6 +17,7 @@ use quipu_master_store::reads::Reads;
 use quipu_master_store::record::ScheduleRecord;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_master_store::{Store, StoreError};
+use quipu_net::tasks;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::{Dependency, DependencyEnd, ScheduleSpec};
@@ -144,7 +145,7 @@ impl Chores {
         self.sweep_uploads(ctx);
         if !std::mem::replace(&mut self.results_swept, true) {
             let (opener, jobs) = (ctx.args.opener.clone(), Arc::clone(&ctx.args.jobs));
-            tokio::task::spawn_blocking(move || {
+            tasks::spawn_blocking(move || {
                 opener.sweep_results(&jobs);
                 if opener.store.is_durable() {
                     opener.count_documents(&jobs);
@@ -179,8 +180,8 @@ impl Chores {
             let overdue = overdue.into_iter().map(|job| (job, deadline_ms(&store, job))).collect();
             DueRead { overdue, schedules, runs }
         };
-        tokio::spawn(async move {
-            match tokio::task::spawn_blocking(read).await {
+        tasks::spawn(async move {
+            match tasks::spawn_blocking(read).await {
                 // A dispatcher that is gone is started again, and finds what is due.
                 Ok(read) => drop(dispatcher.cast(DispatcherMessage::DueRead(read))),
                 // The read panicked. Stop the dispatcher, so that its supervisor restarts it.
@@ -247,7 +248,7 @@ impl Chores {
         self.swept_at = Some(Instant::now());
         let Some(uploads) = ctx.args.opener.uploads.clone() else { return };
         let (jobs, store) = (Arc::clone(&ctx.args.jobs), Arc::clone(ctx.store()));
-        tokio::task::spawn_blocking(move || {
+        tasks::spawn_blocking(move || {
             let specs: Result<Vec<_>, _> = store
                 .schedules()
                 .map_err(store_error)
@@ -265,7 +266,7 @@ impl Chores {
         self.under_way = false;
         if !forgotten.is_empty() {
             let opener = ctx.args.opener.clone();
-            tokio::task::spawn_blocking(move || forgotten.into_iter().for_each(|job| opener.remove_results(job)));
+            tasks::spawn_blocking(move || forgotten.into_iter().for_each(|job| opener.remove_results(job)));
         }
     }
 

@@ -8,6 +8,7 @@ use quipu_master_store::command::{Command, Conclusion};
 use quipu_master_store::record::ResultHead;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::backoff::{Backoff, Jitter};
+use quipu_net::tasks;
 use quipu_scheduler::JobOutcome;
 use quipu_spec::block::RowError;
 use quipu_spec::ids::{JobId, WorkerId};
@@ -124,7 +125,7 @@ impl Ending {
             (None, Some(error)) if state.is_final() => {
                 entry.results.finish_error(error.clone());
                 let opener = ctx.args.opener.clone();
-                tokio::task::spawn_blocking(move || opener.remove_results(job));
+                tasks::spawn_blocking(move || opener.remove_results(job));
             }
             (None, _) => {}
         }

@@ -19,6 +19,8 @@ pub struct DispatcherHandle {
     transfers: Arc<Transfers>,
 }
 
+quipu_spec::impl_send_sync!(DispatcherHandle { actor, transfers });
+
 impl DispatcherHandle {
     pub async fn start(args: DispatcherArgs, supervisor: ActorCell) -> Result<Self, SpawnErr> {
         let transfers = Arc::new(Transfers::default());

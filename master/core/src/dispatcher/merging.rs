@@ -16,6 +16,7 @@ use quipu_calc::budget::{ByteBudget, Charge};
 use quipu_calc::reduce::{CompactedRuns, RunStorage};
 use quipu_master_store::command::{CheckpointPiece, Command, CommandOutcome};
 use quipu_master_store::progress::Progress;
+use quipu_net::tasks;
 use quipu_spec::ids::JobId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -118,7 +119,7 @@ impl Merging {
         let disk = entry.results.disk().filter(|_| goal != MergeGoal::AllInMemory).cloned();
         // A job that ends while it waits gives its memory back at once.
         let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(&self.permits), ctx.myself.clone());
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let permit = permits.take(Some(&namespace)).await;
             let taken = entry.upgrade().and_then(|entry| {
                 let mut recorded = entry.recorded();
@@ -153,7 +154,7 @@ impl Merging {
         let ranges = progress.ranges.clone();
         let (store, dispatcher) = (Arc::clone(&ctx.args.opener.store), ctx.myself.clone());
         // Its pieces may be read from a file.
-        tokio::task::spawn_blocking(move || {
+        tasks::spawn_blocking(move || {
             let (mut number, mut is_taken) = (0, true);
             while is_taken && let Some(partial) = partials.next() {
                 let (ranges, is_last) = (ranges.clone(), partials.peek().is_none());

@@ -15,6 +15,7 @@ use quipu_master_store::memory::HeldKind;
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{OutputRecord, ResultHead};
 use quipu_master_store::sequencer::COUNTED_RESULT_BYTES_MAX;
+use quipu_net::tasks;
 use std::sync::Arc;
 
 /// What a pass begins with goes to workers in one message.
@@ -61,12 +62,12 @@ pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<Names
     };
     let (job, namespace) = (entry.id, entry.admitted.spec.queue.namespace.clone());
     let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(permits), ctx.myself.clone());
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         // The rows of groups may be far larger than their states, and no ledger counts them yet.
         let permit = if has_groups { Some(permits.take(Some(&namespace)).await) } else { None };
         let Some(entry) = entry.upgrade() else { return };
         let died = |panic| Err(ServiceError::new(Code::BadPartial, format!("merge the partials: {panic}")));
-        let end = tokio::task::spawn_blocking(move || work(&entry, permit)).await.unwrap_or_else(died);
+        let end = tasks::spawn_blocking(move || work(&entry, permit)).await.unwrap_or_else(died);
         // A dispatcher that is gone is started again, and finds the rows done.
         let _ = dispatcher.cast(DispatcherMessage::PassEnded(job, end));
     });
@@ -79,7 +80,7 @@ pub(super) fn cut_keys(ctx: &Context, entry: &JobEntry) {
     let (job, store, dispatcher) = (entry.id, Arc::clone(ctx.store()), ctx.myself.clone());
     let range_groups = entry.admitted.spec.sink.as_ref().and_then(|sink| sink.file_rows);
     let mut samples = KeySamples::new(ctx.args.formula_limits.groups_max as u64);
-    tokio::task::spawn_blocking(move || {
+    tasks::spawn_blocking(move || {
         let mut added = Ok(());
         let read = store.shards(job, &mut |_, shard| {
             if let OutputRecord::Inline(summary) = &shard.output {

@@ -11,6 +11,7 @@ use quipu_master_input::table_index::TableIndex;
 use quipu_master_store::StoreError;
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{JobRecord, ResultHead};
+use quipu_net::tasks;
 use quipu_scheduler::{Done, JobPlan, Millis, RowRange, SchedulerEvent, Verification};
 use quipu_spec::ids::{Epoch, JobId};
 use ractor::ActorRef;
@@ -67,7 +68,7 @@ impl JobToOpen {
     /// Opens it on a thread that may block.
     pub async fn opened(self) -> Result<Arc<JobEntry>, ServiceError> {
         let job = self.job;
-        let opened = tokio::task::spawn_blocking(move || self.run()).await;
+        let opened = tasks::spawn_blocking(move || self.run()).await;
         if let Ok(Err(error)) = &opened
             && may_open_later(error)
         {
@@ -119,7 +120,7 @@ impl Serving {
             let job = open.job;
             if ctx.store().is_durable() {
                 let dispatcher = ctx.myself.clone();
-                tokio::spawn(async move {
+                tasks::spawn(async move {
                     let opened = open.opened().await;
                     // A dispatcher that is gone is started again, and finds the job queued.
                     let _ = dispatcher.cast(DispatcherMessage::Opened(job, opened));
@@ -240,7 +241,7 @@ fn long_row_bytes(entry: &JobEntry) -> Option<u64> {
 pub(super) fn index_rows(ctx: &Context, entry: &Arc<JobEntry>, by_workers: bool) {
     let (Some(index), dispatcher) = (entry.index.clone(), ctx.myself.clone()) else { return };
     let (entry, memory) = (Arc::clone(entry), Arc::clone(ctx.args.opener.ledger.memory()));
-    tokio::task::spawn_blocking(move || {
+    tasks::spawn_blocking(move || {
         // A dispatcher that is gone is started again, and reads the file again.
         let tell = |found| drop(dispatcher.cast(DispatcherMessage::Indexed(entry.id, found)));
         index.measure();

@@ -11,6 +11,7 @@ use quipu_api::service::ServiceError;
 use quipu_master_store::ledger::StorageRoom;
 use quipu_master_store::memory::{MemoryLedger, OutputRoom};
 use quipu_master_store::record::OutputRecord;
+use quipu_net::tasks;
 use quipu_net::wire::{CHUNK_BYTES, CHUNKS_IN_FLIGHT, Lease, ShardOutput, WorkerCommand};
 use quipu_scheduler::ResultDigest;
 use quipu_spec::access::Namespace;
@@ -234,7 +235,7 @@ impl Transfers {
             reading.fetch_sub(1, Ordering::Relaxed);
             return true;
         }
-        tokio::task::spawn_blocking(move || {
+        tasks::spawn_blocking(move || {
             let bytes = read(offset, CHUNK_BYTES).unwrap_or_else(|error| {
                 tracing::error!(job_id = %lease.job, shard_id = %lease.shard, error = %error, "read a table for a worker");
                 Vec::new()
@@ -264,7 +265,7 @@ impl Transfers {
         bytes: Bytes,
         done: impl FnOnce(Result<StoredOutput, TransferError>) + Send + 'static,
     ) {
-        tokio::task::spawn_blocking(move || done(destination.store(bytes).map_err(TransferError::NotStored)));
+        tasks::spawn_blocking(move || done(destination.store(bytes).map_err(TransferError::NotStored)));
     }
 
     /// Pulls an output and stores it; does nothing if a pull is running already. `renew` is called while bytes arrive;
@@ -289,7 +290,7 @@ impl Transfers {
         };
         // Ending the transfers drops the sender, and this task ends with it.
         let transfers = Arc::downgrade(self);
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let lease = from.lease;
             let is_wanted =
                 |transfers: &OpenTransfers| transfers.pulls.get(&lease).is_some_and(|pull| pull.number == number);
@@ -322,7 +323,7 @@ impl Transfers {
                     destination.store(bytes).map_err(TransferError::NotStored)
                 }));
             };
-            tokio::task::spawn_blocking(store);
+            tasks::spawn_blocking(store);
         });
     }
 }

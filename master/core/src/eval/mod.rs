@@ -138,6 +138,8 @@ pub struct EvalEngine {
     counters: Counters,
 }
 
+quipu_spec::impl_send_sync!(EvalEngine { config, caches, pool, permits, counters });
+
 impl std::fmt::Debug for EvalEngine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("EvalEngine").field("config", &self.config).finish_non_exhaustive()

@@ -118,6 +118,24 @@ pub struct JobEntry {
     view: watch::Sender<JobView>,
 }
 
+quipu_spec::impl_send_sync!(JobEntry {
+    id,
+    admitted,
+    traceparent,
+    accepted_at,
+    retries_left,
+    retries,
+    results,
+    index,
+    is_held,
+    recheck,
+    lookups,
+    recorded,
+    executed,
+    memory,
+    view
+});
+
 impl JobEntry {
     /// A job that is served from now on, with its recorded progress.
     pub fn new(
@@ -323,6 +341,8 @@ pub struct JobTable {
     schedule_figures: Mutex<Arc<[ScheduleFigures]>>,
     pub attempts: AttemptTable,
 }
+
+quipu_spec::impl_send_sync!(JobTable { inner, keeps_entries, schedules_changed, pausing, schedule_figures, attempts });
 
 struct JobMaps {
     entries: BTreeMap<JobId, Arc<JobEntry>>,

@@ -66,6 +66,8 @@ pub struct JobOpener {
     pub sign: Option<SignBytes>,
 }
 
+quipu_spec::impl_send_sync!(JobOpener { store, admission, uploads, results, ledger, sign });
+
 impl JobOpener {
     /// Opens a job; `admitted` if it is in memory. Blocks on the disk. Fails where its table is gone, or it is over a
     /// limit that was lowered.

@@ -16,6 +16,7 @@ use quipu_master_store::ledger::{ByteLedger, StorageRoom, StoredKind};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{OutputRecord, PlaceRecord, ResultHead, ResultPiece};
 use quipu_master_store::{Store, StoreError, files};
+use quipu_net::tasks;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
@@ -479,7 +480,7 @@ impl ResultLog {
         read: impl FnOnce(&Self) -> Result<T, ServiceError> + Send + 'static,
     ) -> Result<T, ServiceError> {
         let log = Arc::clone(self);
-        let read = tokio::task::spawn_blocking(move || read(&log)).await;
+        let read = tasks::spawn_blocking(move || read(&log)).await;
         read.unwrap_or_else(|error| Err(ServiceError::new(Code::SpoolRead, error.to_string())))
     }
 

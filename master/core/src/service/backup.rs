@@ -8,6 +8,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use quipu_api::service::{Code, ServiceError, no_backup};
 use quipu_master_store::backup::LiveBackup;
 use quipu_master_store::blobs::PIECE_BYTES;
+use quipu_net::tasks;
 use std::io::{self, BufWriter, Write};
 use tokio::sync::{Semaphore, mpsc};
 
@@ -41,7 +42,7 @@ impl MasterService {
             members.fetch_missing().await?;
         }
         let (pieces, mut written) = mpsc::channel(PIECES_MAX);
-        tokio::task::spawn_blocking(move || {
+        tasks::spawn_blocking(move || {
             let _turn = turn;
             if let Err(error) = backup.write(BufWriter::with_capacity(PIECE_BYTES, PieceWriter(pieces.clone()))) {
                 // A client that has gone has no use for the reason.

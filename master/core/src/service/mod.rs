@@ -48,6 +48,7 @@ use quipu_master_store::memory::{HeldKind, charged_bytes};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::ResultHead;
 use quipu_master_store::sequencer::unix_ms;
+use quipu_net::tasks;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 use quipu_scheduler::{JOBS_NAMED_MAX, name_jobs};
 use quipu_spec::access::{
@@ -87,6 +88,8 @@ pub struct MasterService {
     pub eval: Arc<EvalEngine>,
     pub scaler: Arc<Autoscaler>,
 }
+
+quipu_spec::impl_send_sync!(MasterService { dispatcher, jobs, nodes, opener, tokens, joined, masters, eval, scaler });
 
 impl MasterService {
     fn dispatcher(&self) -> Result<DispatcherHandle, ServiceError> {
@@ -155,7 +158,7 @@ impl MasterService {
         work: impl FnOnce(&Self) -> Result<T, ServiceError> + Send + 'static,
     ) -> Result<T, ServiceError> {
         let service = self.clone();
-        let done = tokio::task::spawn_blocking(move || work(&service)).await;
+        let done = tasks::spawn_blocking(move || work(&service)).await;
         done.unwrap_or_else(|panic| {
             Err(ServiceError::new(Code::Panic, format!("the request hit an internal error: {panic}")))
         })
@@ -202,7 +205,7 @@ impl MasterService {
         let (prepared, _memory) = if parts <= PREPARED_AT_ONCE_MAX && !reads_files && !has_functions {
             prepare()
         } else {
-            tokio::task::spawn_blocking(prepare)
+            tasks::spawn_blocking(prepare)
                 .await
                 .map_err(|panic| ServiceError::new(Code::Undecided, format!("check the jobs: {panic}")))?
         };
@@ -404,7 +407,7 @@ fn accepted(outcome: CommandOutcome) -> Result<JobId, ServiceError> {
 async fn to_its_end<T: Send + 'static>(
     work: impl Future<Output = Result<T, ServiceError>> + Send + 'static,
 ) -> Result<T, ServiceError> {
-    let done = tokio::spawn(work).await;
+    let done = tasks::spawn(work).await;
     done.unwrap_or_else(|panic| {
         Err(ServiceError::new(Code::Panic, format!("the request hit an internal error: {panic}")))
     })
@@ -593,7 +596,7 @@ impl JobService for MasterService {
 
     async fn jobs(&self, query: JobQuery) -> Result<Vec<JobView>, ServiceError> {
         let service = self.clone();
-        let listed = tokio::task::spawn_blocking(move || service.list(&query)).await;
+        let listed = tasks::spawn_blocking(move || service.list(&query)).await;
         listed.unwrap_or_else(|panic| Err(ServiceError::new(Code::List, format!("list the jobs: {panic}"))))
     }
 

@@ -12,6 +12,7 @@ use quipu_master_store::ledger::{StorageRoom, StoredKind};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{RunEnd, ScheduleRecord, Table};
 use quipu_master_store::sequencer::unix_ms;
+use quipu_net::tasks;
 use quipu_node::config::LimitsConfig;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::ScheduleId;
@@ -160,7 +161,7 @@ async fn read(service: &MasterService, ids: Vec<ScheduleId>) -> Result<Vec<Sched
         });
         found.collect()
     };
-    let read = tokio::task::spawn_blocking(read).await;
+    let read = tasks::spawn_blocking(read).await;
     read.unwrap_or_else(|panic| Err(ServiceError::new(Code::Store, format!("read the schedules: {panic}"))))
 }
 

@@ -18,6 +18,7 @@ use quipu_master_store::command::{Command, CommandOutcome, LogEntry};
 use quipu_master_store::metrics::StoreMetrics;
 use quipu_master_store::sequencer::{Decided, Sequencer, bytes_of, unix_ms};
 use quipu_master_store::wire::level_of;
+use quipu_net::tasks;
 use quipu_spec::ids::JobId;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -209,7 +210,7 @@ async fn renew_lease(raft: &Raft) {
 /// Sends entries until the store is closed.
 async fn send(raft: &Raft, mut queue: mpsc::UnboundedReceiver<Proposed>, shared: Arc<Shared>) {
     let (sent, answered) = mpsc::channel(ENTRIES_MAX);
-    let answers = tokio::spawn(tell(raft.clone(), answered, shared));
+    let answers = tasks::spawn(tell(raft.clone(), answered, shared));
     let mut next = queue.recv().await;
     while let (Some(first), Ok(room)) = (next.take(), sent.reserve().await) {
         renew_lease(raft).await;

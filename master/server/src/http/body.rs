@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use quipu_api::api::NDJSON_MEDIA_TYPE;
 use quipu_api::service::Code;
 use quipu_calc::budget::{ByteBudget, Charge};
+use quipu_net::tasks;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,7 +113,7 @@ pub(super) async fn parse_apart<T: Send + 'static>(
     if len <= PARSED_AT_ONCE_BYTES_MAX {
         return parse();
     }
-    let parsed = tokio::task::spawn_blocking(parse).await;
+    let parsed = tasks::spawn_blocking(parse).await;
     parsed.unwrap_or_else(|panic| Err(Refusal::new(Code::Panic, format!("the request hit an internal error: {panic}"))))
 }
 

@@ -14,6 +14,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use quipu_api::api::{CPU_PROFILE_PATH, HEAP_PATH, THREADS_PATH};
 use quipu_api::service::Code;
+use quipu_net::tasks;
 use std::time::Duration;
 
 /// The name of the file in which a browser saves a CPU profile.
@@ -90,12 +91,12 @@ fn parse_length(members: &[(String, String)]) -> Result<Length, String> {
 }
 
 async fn heap() -> Result<Json<HeapReport>, Refusal> {
-    let taken = tokio::task::spawn_blocking(HeapReport::take).await;
+    let taken = tasks::spawn_blocking(HeapReport::take).await;
     taken.map(Json).map_err(|panic| Refusal::new(Code::Heap, panic.to_string()))
 }
 
 async fn threads() -> Result<Json<ThreadReport>, Refusal> {
-    let taken = tokio::task::spawn_blocking(ThreadReport::take).await;
+    let taken = tasks::spawn_blocking(ThreadReport::take).await;
     taken.map(Json).map_err(|panic| Refusal::new(Code::Threads, panic.to_string()))
 }
 

@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, Method, header};
 use axum::response::{IntoResponse, Response};
 use quipu_api::api::METRICS_PATH;
 use quipu_api::service::Code;
+use quipu_net::tasks;
 use quipu_spec::access::Caller;
 use std::sync::Arc;
 use std::time::Instant;
@@ -37,7 +38,7 @@ async fn scrape(
     let exposition = exposition(&headers);
     let metrics = Arc::clone(&api.metrics);
     // Collectors read the disk and /proc.
-    let encoded = tokio::task::spawn_blocking(move || metrics.encode(exposition)).await;
+    let encoded = tasks::spawn_blocking(move || metrics.encode(exposition)).await;
     match encoded.ok().flatten() {
         Some(text) => Ok(([(header::CONTENT_TYPE, exposition.media_type())], text).into_response()),
         None => Err(Refusal::new(Code::Metrics, "the metrics could not be written")),

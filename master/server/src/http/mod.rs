@@ -259,6 +259,43 @@ struct Api {
     stop: CancellationToken,
 }
 
+quipu_spec::impl_send_sync!(Api {
+    endpoints,
+    service,
+    tokens,
+    relatives,
+    token_table,
+    sessions,
+    store,
+    relay,
+    secure,
+    data_dir,
+    audit,
+    pacing,
+    denials_audited,
+    ready,
+    allowed_hosts,
+    cors_origins,
+    base,
+    pages,
+    document,
+    trusted_proxies,
+    limits,
+    protocol,
+    metrics,
+    profiler,
+    live,
+    in_flight,
+    memory,
+    operators_in_flight,
+    clients,
+    strangers,
+    logins,
+    streams,
+    feed,
+    stop
+});
+
 impl Api {
     fn ui(&self) -> Ui {
         Ui {

@@ -30,6 +30,7 @@ use quipu_master_core::errors::store_error;
 use quipu_master_core::leadership::{Lead, Leader, Leadership, ReplicaState};
 use quipu_master_store::{Store, StoreError};
 use quipu_net::link::MasterChannel;
+use quipu_net::tasks;
 use quipu_spec::access::Caller;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -457,7 +458,7 @@ impl Relay {
             .keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_TIMEOUT);
         let (requests, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(%leader, %error, "connection to the leader ended");
             }

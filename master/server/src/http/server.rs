@@ -21,6 +21,7 @@ use quipu_master_core::access::shares::Claim;
 use quipu_master_core::metrics::EvalCollector;
 use quipu_master_store::memory::MemoryLedger;
 use quipu_net::log_pace::LogPace;
+use quipu_net::tasks;
 use quipu_node::live::Live;
 use std::future::Future;
 use std::io;
@@ -92,7 +93,7 @@ pub async fn serve(
     let masters = config.peers.as_ref().map(|peers| peers.channel.clone());
     let router = CompressingRouter::new(router(state_of(config, service, acceptor.is_some(), stop.clone())?));
     let context = ConnectionContext { router, acceptor, masters, protocol, stop, metrics };
-    Ok((address, tokio::spawn(accept(listener, places, refusals, context, shutdown))))
+    Ok((address, tasks::spawn(accept(listener, places, refusals, context, shutdown))))
 }
 
 pub(super) fn state_of(

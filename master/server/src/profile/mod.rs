@@ -13,6 +13,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use pprof::ProfilerGuardBuilder;
 use prost::Message as _;
+use quipu_net::tasks;
 use std::io::Write as _;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -69,7 +70,7 @@ impl Profiler {
             .build()?;
         tokio::time::sleep(length).await;
         // Looking up the names of functions in the binary takes long.
-        let made = tokio::task::spawn_blocking(move || {
+        let made = tasks::spawn_blocking(move || {
             let _busy = busy;
             let report = sampler.report().build()?;
             drop(sampler);

@@ -8,6 +8,7 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use maud::{Markup, html};
 use quipu_api::service::{Code, ServiceError};
+use quipu_net::tasks;
 use quipu_node::config::is_live;
 use quipu_spec::access::{Caller, TokenView};
 use serde_json::Value;
@@ -62,7 +63,7 @@ fn table<const N: usize>(about: &str, heads: [&str; N], rows: impl ExactSizeIter
 
 pub(super) async fn uploads(State(ui): UiState, Extension(caller): Who, headers: HeaderMap) -> Response {
     let (uploads, namespace) = (ui.sources.uploads.clone(), caller.namespace.clone());
-    let listed = tokio::task::spawn_blocking(move || Some(uploads?.list(namespace.as_ref(), ROWS_MAX))).await;
+    let listed = tasks::spawn_blocking(move || Some(uploads?.list(namespace.as_ref(), ROWS_MAX))).await;
     let rows = listed.ok().flatten().unwrap_or_default().into_iter().map(|(at_ms, owner, upload)| {
         [html! { code { (upload.digest) } }, html! { (owner) }, html! { (format::bytes(upload.bytes)) }, time(at_ms)]
     });

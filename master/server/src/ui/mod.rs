@@ -64,6 +64,8 @@ pub(crate) struct Ui {
     pub(crate) stop: CancellationToken,
 }
 
+quipu_spec::impl_send_sync!(Ui { service, feed, streams, sources, audit, chapters, permits, keep_alive, stop });
+
 type UiState = State<Arc<Ui>>;
 type Who = Extension<Caller>;
 

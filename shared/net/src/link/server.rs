@@ -7,6 +7,7 @@ use super::join::{self, WorkerRegistry};
 use super::node::Node;
 use super::{LinkError, MasterLink};
 use crate::log_pace::LogPace;
+use crate::tasks;
 use crate::trust::identity::JOIN_PROTOCOL;
 use crate::trust::proof::Side;
 use crate::trust::{JoinedWorker, NodeTrust};
@@ -107,7 +108,7 @@ impl Acceptance {
                 self.hub.count_evicted_handshake();
             }
             let this = self.clone();
-            let handshake = tokio::spawn(async move {
+            let handshake = tasks::spawn(async move {
                 if let Err(error) = this.take_in(stream).await {
                     this.hub.count_failed_handshake();
                     if let Some(left_out) = this.refusals.pass(Instant::now()) {

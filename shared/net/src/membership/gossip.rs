@@ -9,6 +9,7 @@ use super::driver::{DownReason, Driver, DriverStats, MemberCounts, MemberEvent, 
 use super::identity::{Identity, LABEL_BYTES_MAX, Member};
 use super::seal::{DATAGRAM_BYTES_MAX, Sealer};
 use crate::names::watch_addresses;
+use crate::tasks;
 use async_trait::async_trait;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
@@ -159,7 +160,7 @@ impl Gossip {
         let handle = GossipHandle { local, shared: Arc::clone(&shared), commands, ended };
         let stats = GossipStats::default();
         let task = GossipTask { socket, clock, driver, shared, stats, counted_at: None, seeds, orders };
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             task.run().await;
             drop(alive);
         });

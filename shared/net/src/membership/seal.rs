@@ -9,8 +9,7 @@
 //! session are arguments. Nothing that comes from the network can grow a table beyond its constant.
 
 use super::Now;
-use chacha20poly1305::aead::{AeadInOut, KeyInit};
-use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
+use quipu_aead::{AeadKey, NONCE_BYTES, TAG_BYTES};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -40,7 +39,6 @@ const HEADER_BYTES: usize = 28;
 const NONCE_AT: usize = 4;
 const COUNTER_AT: usize = 20;
 const INNER_BYTES: usize = 16;
-const TAG_BYTES: usize = 16;
 const CHUNK_BYTES: usize = DATAGRAM_BYTES_MAX - OVERHEAD_BYTES;
 const FRAGMENTS_MAX: usize = MESSAGE_BYTES_MAX.div_ceil(CHUNK_BYTES);
 
@@ -108,7 +106,7 @@ type PartialId = ([u8; 16], u32);
 struct SealKey {
     /// Tells a node which key to try; one byte of a one-way function of the key.
     id: u8,
-    aead: XChaCha20Poly1305,
+    aead: AeadKey,
 }
 
 struct Partial {
@@ -123,10 +121,7 @@ impl Sealer {
     pub fn new(keys: &[[u8; 32]], session: [u8; 16]) -> Self {
         let keys = keys
             .iter()
-            .map(|key| SealKey {
-                id: blake3::derive_key("quipu/v1/gossip-key-id", key)[0],
-                aead: XChaCha20Poly1305::new(key.into()),
-            })
+            .map(|key| SealKey { id: blake3::derive_key("quipu/v1/gossip-key-id", key)[0], aead: AeadKey::new(key) })
             .collect();
         Self {
             keys,
@@ -169,7 +164,7 @@ impl Sealer {
             datagram.extend_from_slice(chunk);
             let (header, body) = datagram.split_at_mut(HEADER_BYTES);
             let Some(nonce) = nonce(header) else { return Vec::new() };
-            let Ok(tag) = key.aead.encrypt_inout_detached(&nonce, header, body.into()) else { return Vec::new() };
+            let Some(tag) = key.aead.encrypt(&nonce, header, body) else { return Vec::new() };
             datagram.extend_from_slice(&tag);
             datagrams.push(datagram);
         }
@@ -237,12 +232,11 @@ impl Sealer {
     fn decrypt<'a>(&self, header: &[u8], sealed: &'a mut [u8]) -> Result<&'a [u8], SealError> {
         let at = sealed.len().checked_sub(TAG_BYTES).ok_or(SealError::Format)?;
         let (body, tag) = sealed.split_at_mut(at);
-        let tag = Tag::from(array::<TAG_BYTES>(tag).ok_or(SealError::Format)?);
+        let tag = array(tag).ok_or(SealError::Format)?;
         let nonce = nonce(header).ok_or(SealError::Format)?;
         let mut refused = SealError::UnknownKey;
         for key in self.keys.iter().filter(|key| key.id == header[3]) {
-            // A failed attempt does not change the body: the tag is checked first.
-            if key.aead.decrypt_inout_detached(&nonce, header, (&mut *body).into(), &tag).is_ok() {
+            if key.aead.decrypt(&nonce, header, body, &tag) {
                 return Ok(body);
             }
             refused = SealError::Forged;
@@ -357,8 +351,8 @@ impl Window {
     }
 }
 
-fn nonce(header: &[u8]) -> Option<XNonce> {
-    array::<24>(header.get(NONCE_AT..HEADER_BYTES)?).map(XNonce::from)
+fn nonce(header: &[u8]) -> Option<[u8; NONCE_BYTES]> {
+    array(header.get(NONCE_AT..HEADER_BYTES)?)
 }
 
 fn array<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {

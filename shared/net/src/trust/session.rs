@@ -3,15 +3,11 @@
 use super::SecretError;
 use super::secret::BASE64URL;
 use base64::Engine;
-use chacha20poly1305::aead::{AeadInOut, KeyInit};
-use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
+use quipu_aead::{AeadKey, NONCE_BYTES, TAG_BYTES};
 use std::fmt;
 
-const NONCE_BYTES: usize = 24;
-const TAG_BYTES: usize = 16;
-
 /// Keys for the cookies of browsers. The first one seals, all open. Wiped from memory when dropped.
-pub struct SessionKeys(Vec<XChaCha20Poly1305>);
+pub struct SessionKeys(Vec<AeadKey>);
 
 impl fmt::Debug for SessionKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -21,7 +17,7 @@ impl fmt::Debug for SessionKeys {
 
 impl SessionKeys {
     pub fn new(keys: &[[u8; 32]]) -> Self {
-        Self(keys.iter().map(|key| XChaCha20Poly1305::new(key.into())).collect())
+        Self(keys.iter().map(AeadKey::new).collect())
     }
 
     /// Seals bytes into a text that differs each time. Fails where the operating system gives no random bytes, or there is
@@ -32,8 +28,7 @@ impl SessionKeys {
         let mut nonce = [0; NONCE_BYTES];
         getrandom::fill(&mut nonce).map_err(|error| failed(&error.to_string()))?;
         let key = self.0.first().ok_or_else(|| failed("there is no key"))?;
-        let sealed = key.encrypt_inout_detached(&XNonce::from(nonce), &[], plain.as_mut_slice().into());
-        let tag = sealed.map_err(|_| failed("they can not be sealed"))?;
+        let tag = key.encrypt(&nonce, &[], &mut plain).ok_or_else(|| failed("the cookie is too long"))?;
         Ok(BASE64URL.encode([&nonce[..], &plain, &tag].concat()))
     }
 
@@ -45,11 +40,9 @@ impl SessionKeys {
         let bytes = BASE64URL.decode(sealed).ok()?;
         let (nonce, rest) = bytes.split_first_chunk::<NONCE_BYTES>()?;
         let (body, tag) = rest.split_last_chunk::<TAG_BYTES>()?;
-        let (nonce, tag) = (XNonce::from(*nonce), Tag::from(*tag));
         self.0.iter().find_map(|key| {
             let mut plain: [u8; N] = body.try_into().ok()?;
-            key.decrypt_inout_detached(&nonce, &[], plain.as_mut_slice().into(), &tag).ok()?;
-            Some(plain)
+            key.decrypt(nonce, &[], &mut plain, tag).then_some(plain)
         })
     }
 }

@@ -12,6 +12,7 @@ use crate::cmd::{Session, runner};
 use crate::failure::{Exit, Failure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quipu_dataset::OpenDataset;
+use quipu_net::tasks;
 use quipu_node::config::LimitsConfig;
 use quipu_spec::dataset::{Dataset, PartPlace, TablePart};
 use quipu_spec::job::TableInput;
@@ -59,7 +60,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
             signals.cancel.cancel();
             Err(runner::interrupted())
         }
-        done = tokio::task::spawn_blocking(work) => {
+        done = tasks::spawn_blocking(work) => {
             done.map_err(|error| Failure::new(Exit::Internal, format!("read the table: {error}")))?
         }
     }

@@ -27,6 +27,7 @@ use super::transfers::Transfers;
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_master_store::StoreError;
 use quipu_master_store::sequencer::unix_ms;
+use quipu_net::tasks;
 use quipu_spec::ids::JobId;
 use ractor::ActorProcessingErr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,7 +85,7 @@ impl DispatcherState {
         let read = move || -> Result<Vec<_>, StoreError> {
             served.into_iter().map(|entry| Ok((Found::read(&opener, &entry)?, entry))).collect()
         };
-        for (found, entry) in tokio::task::spawn_blocking(read).await?? {
+        for (found, entry) in tasks::spawn_blocking(read).await?? {
             match found {
                 Found::Unfinished(mut recorded) => {
                     if reducing::bypasses_store(&self.ctx, &entry) {
