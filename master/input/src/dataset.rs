@@ -60,16 +60,23 @@ impl RowIndex {
         }
     }
 
-    pub fn pulled_bytes(&self, first_row: u64, rows: u64) -> Option<u64> {
+    pub fn pulled_bytes(&self, first_row: u64, rows: u64, columns: &[usize]) -> Option<u64> {
         match self {
-            Self::File(index) => index.pulled_bytes(first_row, rows),
+            Self::File(index) => index.pulled_bytes(first_row, rows, columns),
             Self::Dataset(index) => index.input_bytes(&(first_row..first_row + rows)),
         }
     }
 
-    pub fn read_pulled(&self, first_row: u64, rows: u64, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    pub fn read_pulled(
+        &self,
+        first_row: u64,
+        rows: u64,
+        columns: &[usize],
+        offset: u64,
+        len: usize,
+    ) -> io::Result<Vec<u8>> {
         match self {
-            Self::File(index) => index.read_pulled(first_row, rows, offset, len),
+            Self::File(index) => index.read_pulled(first_row, rows, columns, offset, len),
             Self::Dataset(index) => index.read_input(&(first_row..first_row + rows), offset, len),
         }
     }

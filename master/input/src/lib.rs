@@ -3,6 +3,7 @@
 //! Parsing tables belongs in `quipu-table`, and deciding which job may read what in `quipu-master-core`.
 
 pub mod assembly;
+mod batches;
 pub mod dataset;
 mod index_cache;
 pub mod table_index;

@@ -301,18 +301,25 @@ impl TableIndex {
 
     /// The number of bytes that a worker pulls for these rows if it can't open the file; see [`Self::range`] for the
     /// rows.
-    pub fn pulled_bytes(&self, first_row: u64, rows: u64) -> Option<u64> {
+    pub fn pulled_bytes(&self, first_row: u64, rows: u64, columns: &[usize]) -> Option<u64> {
         match self.file.get() {
-            Some(file) => Some(file.packing(&(first_row..first_row + rows)).bytes()),
+            Some(file) => Some(file.packing(&(first_row..first_row + rows), Some(columns)).bytes()),
             None => self.range(first_row, rows).map(|[start, end]| end.offset - start.offset),
         }
     }
 
     /// Reads up to `len` of those bytes, from `offset` on; blocks. Fails where the file can't be read, or the rows'
     /// offset is not known.
-    pub fn read_pulled(&self, first_row: u64, rows: u64, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    pub fn read_pulled(
+        &self,
+        first_row: u64,
+        rows: u64,
+        columns: &[usize],
+        offset: u64,
+        len: usize,
+    ) -> io::Result<Vec<u8>> {
         if let Some(file) = self.file.get() {
-            return file.packing(&(first_row..first_row + rows)).read(file.source(), offset, len);
+            return file.packing(&(first_row..first_row + rows), Some(columns)).read(file.source(), offset, len);
         }
         // Only the index of a shared file has inexact offsets, and such a file is never pulled.
         let [start, end] = self.range(first_row, rows).ok_or(io::ErrorKind::NotFound)?;

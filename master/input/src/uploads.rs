@@ -7,6 +7,7 @@
 //! `early-DIGEST-JOB` exists until that job has read all of them. A master that finds the marker at startup trusts none
 //! of the job's shards.
 
+use crate::batches::read_batch;
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
 use quipu_api::service::{Code, ServiceError, Upload};
@@ -18,12 +19,12 @@ use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tempfile::NamedTempFile;
-use tokio::io::AsyncWriteExt;
 
 /// Unused uploads are looked for this often.
 pub const SWEEP_PERIOD: Duration = Duration::from_secs(600);
@@ -268,34 +269,40 @@ impl Uploads {
         part: NamedTempFile,
         namespace: &Namespace,
         announced: Option<&str>,
-        mut bytes: BoxStream<'static, std::io::Result<Bytes>>,
+        bytes: BoxStream<'static, std::io::Result<Bytes>>,
     ) -> Result<Upload, ServiceError> {
-        let handle = part.reopen().map_err(|error| disk("open the upload's file", part.path(), &error))?;
-        let mut file = tokio::fs::File::from_std(handle);
+        let mut file = part.reopen().map_err(|error| disk("open the upload's file", part.path(), &error))?;
+        let (mut bytes, mut batch) = (bytes.fuse(), Vec::new());
         let mut hasher = blake3::Hasher::new();
         let mut len = 0_u64;
         let mut charge = self.ledger.room(namespace, StoredKind::Uploads, 0)?.written();
-        while let Some(chunk) = bytes.next().await {
-            let chunk = chunk.map_err(|error| {
-                ServiceError::new(Code::UploadBroken, format!("the upload was interrupted after {len} bytes: {error}"))
-            })?;
-            len += chunk.len() as u64;
+        loop {
+            let read = read_batch(&mut bytes, &mut batch).await;
+            len += batch.len() as u64;
             if len > self.bytes_max {
                 return Err(ServiceError::new(
                     Code::UploadTooLarge,
                     format!("the upload is over the limit of {} bytes (limits.upload_bytes_max)", self.bytes_max),
                 ));
             }
-            let room = self.ledger.room(namespace, StoredKind::Uploads, chunk.len() as u64)?;
-            hasher.update(&chunk);
-            file.write_all(&chunk).await.map_err(|error| disk("write the upload", part.path(), &error))?;
+            read.map_err(|error| {
+                ServiceError::new(Code::UploadBroken, format!("the upload was interrupted after {len} bytes: {error}"))
+            })?;
+            if batch.is_empty() {
+                break;
+            }
+            let room = self.ledger.room(namespace, StoredKind::Uploads, batch.len() as u64)?;
+            let written = blocking(move || {
+                hasher.update(&batch);
+                file.write_all(&batch).map(|()| (file, hasher, batch))
+            });
+            (file, hasher, batch) = written.await.map_err(|error| disk("write the upload", part.path(), &error))?;
             if let (Some(all), Some(more)) = (&mut charge, room.written()) {
                 all.absorb(more);
             }
         }
-        file.flush().await.map_err(|error| disk("write the upload", part.path(), &error))?;
         // The job that reads the upload may be acknowledged next, so the file must be durable.
-        file.sync_all().await.map_err(|error| disk("sync the upload", part.path(), &error))?;
+        blocking(move || file.sync_all()).await.map_err(|error| disk("sync the upload", part.path(), &error))?;
         let digest = hasher.finalize().to_hex().to_string();
         if announced.is_some_and(|announced| announced != digest) {
             let message = format!("the upload's digest is {digest}, not the declared one; has the file changed?");
@@ -311,12 +318,14 @@ impl Uploads {
             owned.insert((digest.clone(), namespace.clone()), charge);
         }
         let folder = self.folder.clone();
-        let synced = tokio::task::spawn_blocking(move || files::sync_folder(&folder)).await;
-        synced
-            .unwrap_or_else(|panic| Err(std::io::Error::other(panic)))
-            .map_err(|error| disk("sync the directory of uploads", &self.folder, &error))?;
+        let synced = blocking(move || files::sync_folder(&folder)).await;
+        synced.map_err(|error| disk("sync the directory of uploads", &self.folder, &error))?;
         Ok(Upload { digest, bytes: len })
     }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> std::io::Result<T> + Send + 'static) -> std::io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
 }
 
 fn disk(doing: &str, path: &Path, error: &std::io::Error) -> ServiceError {

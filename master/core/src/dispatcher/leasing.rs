@@ -140,7 +140,7 @@ impl Leasing<'_> {
                     let records_after = [start.records_after, end.records_after];
                     file_range(index.place(), start.offset..end.offset, records_after).map(ShardInput::File)
                 } else {
-                    Some(ShardInput::Pulled { len: index.pulled_bytes(first_row, rows)? })
+                    Some(ShardInput::Pulled { len: index.pulled_bytes(first_row, rows, &entry.admitted.read_columns)? })
                 }
             }
         }
@@ -159,7 +159,8 @@ impl Leasing<'_> {
         {
             let to = TransferPeer { worker, link: Arc::clone(&peer.link), lease };
             let RowRange { first_row, rows } = range;
-            let read = move |offset, len| index.read_pulled(first_row, rows, offset, len);
+            let columns = Arc::clone(&entry.admitted.read_columns);
+            let read = move |offset, len| index.read_pulled(first_row, rows, &columns, offset, len);
             self.transfers.offer_input(to, Arc::new(read));
         }
     }

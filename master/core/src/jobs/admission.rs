@@ -107,6 +107,8 @@ pub struct AdmittedJob {
     pub row_bytes: u64,
     /// Whether workers open the table themselves.
     pub shared_input: bool,
+    /// The columns of the table that workers read, sorted.
+    pub read_columns: Arc<[usize]>,
 }
 
 impl AdmittedJob {
@@ -247,6 +249,7 @@ impl Admission {
             header: if spec.sink.is_some() { Vec::new() } else { program.header().to_vec() },
             row_bytes: program.row_bytes(),
             shared_input: spec.reads_shared_file(),
+            read_columns: program.read_columns().into(),
         })
     }
 

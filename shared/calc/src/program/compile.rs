@@ -395,6 +395,14 @@ impl JobProgram {
         }
     }
 
+    /// Returns the sorted indexes of the columns that a shard reads from a Parquet or Arrow file.
+    pub fn read_columns(&self) -> Vec<usize> {
+        match &self.spec.kind {
+            JobKind::Map { schema, .. } if schema.format.is_columnar() => self.rows_request(0..0).columns(schema),
+            _ => Vec::new(),
+        }
+    }
+
     /// The comparisons that the condition of a table in columns begins with, as far as none of them can fail and each is null
     /// where its column is.
     fn column_bounds(&self) -> Option<Vec<ColumnBound>> {

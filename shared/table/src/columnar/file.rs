@@ -116,11 +116,11 @@ impl ColumnarFile {
         }
     }
 
-    /// The part that a reader of these rows needs of the file: the record batches or row groups that they lie in, as a whole,
-    /// and what tells their places.
-    pub fn packing(&self, rows: &Range<u64>) -> Packing {
+    /// Returns the parts of the file that a reader of `rows` needs: the metadata, and the record batches or row groups that
+    /// have these rows. Of Parquet it takes only `columns`, which are sorted; `None` means all.
+    pub fn packing(&self, rows: &Range<u64>, columns: Option<&[usize]>) -> Packing {
         let parts = match &self.form {
-            ColumnarFormat::Parquet(file) => file.parts_of(rows),
+            ColumnarFormat::Parquet(file) => file.parts_of(rows, columns),
             ColumnarFormat::Arrow(file) => file.parts_of(rows),
         };
         Packing::new(self.bytes(), parts)

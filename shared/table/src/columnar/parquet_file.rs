@@ -140,15 +140,21 @@ impl ParquetFile {
     }
 
     /// The chunks of the row groups that rows lie in, and everything after the last chunk: indexes and footer.
-    pub(super) fn parts_of(&self, rows: &Range<u64>) -> Vec<Range<u64>> {
+    pub(super) fn parts_of(&self, rows: &Range<u64>, columns: Option<&[usize]>) -> Vec<Range<u64>> {
         let chunks = |group: &RowGroupMetaData| -> Vec<Range<u64>> {
             let ranges = group.columns().iter().map(|column| column.byte_range());
             ranges.map(|(start, len)| start..start.saturating_add(len)).collect()
         };
         let groups = self.metadata.row_groups();
         let chunks_end = groups.iter().flat_map(chunks).map(|chunk| chunk.end).max().unwrap_or(0);
-        let mut parts: Vec<Range<u64>> =
-            groups.get(self.groups_of(rows)).unwrap_or_default().iter().flat_map(chunks).collect();
+        let leaves = self.metadata.file_metadata().schema_descr();
+        let is_read =
+            |leaf| columns.is_none_or(|columns| columns.binary_search(&leaves.get_column_root_idx(leaf)).is_ok());
+        let mut parts = Vec::new();
+        for group in groups.get(self.groups_of(rows)).unwrap_or_default() {
+            let own = (0..leaves.num_columns()).zip(chunks(group));
+            parts.extend(own.filter_map(|(leaf, chunk)| is_read(leaf).then_some(chunk)));
+        }
         parts.push(chunks_end.min(self.bytes())..self.bytes());
         parts
     }

@@ -627,3 +627,43 @@ fn times_of_any_size_are_written_as_they_are() {
     let expected = ["-00:00:01.500", "-596523:14:08", "+292277026596-12-04T15:30:07", "-292275055-05-16T16:47:04.192"];
     assert_eq!(String::from_utf8(out).unwrap(), expected.concat());
 }
+
+#[test]
+fn packing_has_only_the_columns_that_are_read() {
+    let (rows, wanted) = (BLOCK_ROWS..2 * BLOCK_ROWS, [0, 6]);
+    let bytes = written(&table(10_000), ways(3_000).remove(0));
+    let (schema, file) =
+        (schema(&bytes), ColumnarFile::open(TableFormat::Parquet, Source::bytes(bytes.clone())).unwrap());
+    let packing = file.packing(&rows, Some(&wanted));
+    assert!(2 * packing.bytes() < file.packing(&rows, None).bytes());
+    let packed = packing.read(file.source(), 0, usize::MAX).unwrap().into();
+    let part = ColumnarFile::open(schema.format, super::unpack(schema.format, &packed).unwrap()).unwrap();
+    let mut block = Block::default();
+    reader(&part, &schema, &wanted, Decode::Wanted, rows).unwrap().next_block(&mut block).unwrap();
+    assert_eq!(read(&bytes, &schema, &wanted, Decode::Wanted, BLOCK_ROWS, BLOCK_ROWS)[0].columns, block.columns);
+}
+
+#[test]
+fn incompressible_pages_of_a_file_have_the_rows_of_its_bytes() {
+    let noise =
+        std::iter::successors(Some(7_i64), |state| Some(state.wrapping_mul(6_364_136_223_846_793_005) ^ state >> 29));
+    // Some pages have only literals, some also copies, and some nulls.
+    let cell = |(row, value)| (row != 70_000).then_some(if (30_000..30_100).contains(&row) { 0 } else { value });
+    let column: ArrayRef = Arc::new((0..100_000).zip(noise).map(cell).collect::<Int64Array>());
+    let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).set_dictionary_enabled(false);
+    let bytes = written(&RecordBatch::try_from_iter([("x", column)]).unwrap(), properties.build());
+    let (schema, mut file) = (schema(&bytes), tempfile::tempfile().unwrap());
+    std::io::Write::write_all(&mut file, &bytes).unwrap();
+    let file = ColumnarFile::open(schema.format, Source::file(file).unwrap()).unwrap();
+    for decode in [Decode::Wanted, Decode::All] {
+        let (mut reader, mut block) = (reader(&file, &schema, &[0], decode, 0..100_000).unwrap(), Block::default());
+        for expected in read(&bytes, &schema, &[0], decode, 0, 100_000) {
+            reader.next_block(&mut block).unwrap();
+            assert!(
+                (&block.columns, &block.nulls) == (&expected.columns, &expected.nulls),
+                "row {}",
+                expected.first_row
+            );
+        }
+    }
+}

@@ -272,7 +272,7 @@ impl DatasetIndex {
             let text = if self.schema.format.is_columnar() { TextSpan::default() } else { indexed.span(&shared)? };
             let payload = indexed.uploaded.clone().map(|uploaded| match uploaded {
                 UploadedPart::Text(source) => Payload::Text(source, text.bytes.clone()),
-                UploadedPart::Columns(file) => Payload::Columns(Arc::clone(&file), file.packing(&own)),
+                UploadedPart::Columns(file) => Payload::Columns(Arc::clone(&file), file.packing(&own, None)),
             });
             let part = self.parts[number].clone();
             let (folder, sent_bytes) = (self.opener.folder(&part), payload.as_ref().map(Payload::bytes));
