@@ -13,6 +13,8 @@ use tokio::sync::watch;
 
 /// How often leases are renewed.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
+/// An idle worker measures its host once in this many periods.
+const IDLE_PERIODS: u64 = 5;
 
 #[derive(Clone)]
 pub struct AgentArgs {
@@ -34,6 +36,8 @@ pub struct AgentState {
     master: Option<SendToMaster>,
     left: watch::Sender<bool>,
     embedded: bool,
+    /// Periods since the last other event.
+    idle_periods: u64,
     effects: Vec<CoreEffect>,
 }
 
@@ -78,6 +82,7 @@ impl Actor for Agent {
             master: None,
             left: args.left,
             embedded: args.embedded,
+            idle_periods: 0,
             effects: Vec::new(),
         })
     }
@@ -103,10 +108,12 @@ impl Actor for Agent {
             CoreEvent::Disconnected => state.master = None,
             // In an embedded cluster there is only this worker, so its load does not matter.
             CoreEvent::ProgressDue if !state.embedded => {
-                let host = measure_load();
-                state.core.step(Instant::now(), CoreEvent::HostMeasured(host), &mut state.effects);
+                if state.core.is_busy() || state.idle_periods.is_multiple_of(IDLE_PERIODS) {
+                    state.core.step(Instant::now(), CoreEvent::HostMeasured(measure_load()), &mut state.effects);
+                }
+                state.idle_periods += 1;
             }
-            _ => {}
+            _ => state.idle_periods = 0,
         }
         state.core.step(Instant::now(), event, &mut state.effects);
         state.execute();

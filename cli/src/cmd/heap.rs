@@ -2,13 +2,17 @@
 //!
 //! glibc keeps freed memory in an arena for each thread, where the others can't use it: so the peaks of different work would add up.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-const LOOK_PERIOD: Duration = Duration::from_millis(250);
-/// Growth of the resident memory after which it is given back. A node that does not grow pays nothing for it.
+/// The interval of checks while the resident memory changes. Otherwise it doubles up to [`IDLE_PERIOD`].
+const BUSY_PERIOD: Duration = Duration::from_millis(250);
+const IDLE_PERIOD: Duration = Duration::from_secs(2);
+/// Smaller changes between two checks count as none.
+const CHANGE_BYTES_MIN: u64 = 256 << 10;
+/// Growth of the resident memory after which freed memory is released.
 const GROWTH_BYTES: u64 = 32 << 20;
-/// Looks after which that is done in any case: what made it grow may have ended since.
-const LOOKS_MAX: u32 = 40;
+/// The interval at which it is released in any case, since the work that needed it may have ended.
+const TRIM_PERIOD: Duration = Duration::from_secs(10);
 
 /// Keeps freed buffers for the next shard: new pages from the system cost more than the work that fills them.
 pub(crate) fn keep_freed_buffers() {
@@ -24,13 +28,14 @@ pub(crate) fn keep_freed_buffers() {
 /// Returns freed memory to the system for as long as the process lives.
 pub(crate) fn keep_trimmed() {
     let work = || {
+        let mut period = BUSY_PERIOD;
         loop {
-            let trimmed = resident_bytes();
-            for _ in 0..LOOKS_MAX {
-                std::thread::sleep(LOOK_PERIOD);
-                if resident_bytes() > trimmed + GROWTH_BYTES {
-                    break;
-                }
+            let (trimmed, trimmed_at) = (resident_bytes(), Instant::now());
+            let mut resident = trimmed;
+            while resident <= trimmed + GROWTH_BYTES && trimmed_at.elapsed() < TRIM_PERIOD {
+                std::thread::sleep(period);
+                let change = std::mem::replace(&mut resident, resident_bytes()).abs_diff(resident);
+                period = if change < CHANGE_BYTES_MIN { IDLE_PERIOD.min(2 * period) } else { BUSY_PERIOD };
             }
             trim();
         }

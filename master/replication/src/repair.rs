@@ -40,6 +40,12 @@ struct Noted {
     everything: bool,
 }
 
+impl Noted {
+    fn is_empty(&self) -> bool {
+        self.outputs.is_empty() && self.jobs.is_empty() && !self.uploads && !self.everything
+    }
+}
+
 /// Hears of the log's changes for [`Repair`], which is started later than the log.
 #[derive(Clone, Default)]
 pub struct RepairNotes(Arc<Mutex<Noted>>);
@@ -94,7 +100,8 @@ impl Repair {
     pub async fn run(self: Arc<Self>, leadership: Leadership) {
         let (mut swept_at, mut has_failed) = (Instant::now(), false);
         loop {
-            let passed = self.pass().await;
+            let is_idle = self.missing() == 0 && self.notes.lock().is_empty();
+            let passed = if is_idle { Ok(()) } else { self.pass().await };
             if let (Err(error), false) = (&passed, has_failed) {
                 tracing::warn!(%error, missing = self.missing(), "results and uploads are not repaired yet");
             }

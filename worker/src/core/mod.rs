@@ -37,6 +37,8 @@ pub const SHARD_INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Progress reports after which an unacknowledged output is offered again.
 const PERIODS_UNANSWERED_MAX: u32 = 5;
+/// Memory that is allocated for a pulled input before its bytes arrive.
+const INPUT_RESERVED_BYTES_MAX: u64 = 64 << 20;
 
 /// How long shards take that others do not wait for.
 const LONG_SHARD: Duration = Duration::from_millis(250);
@@ -245,6 +247,11 @@ impl WorkerCore {
                 effects.push(CoreEffect::Leave);
             }
         }
+    }
+
+    /// Whether it has a shard: queued, running or not yet acknowledged.
+    pub fn is_busy(&self) -> bool {
+        self.busy_slots() > 0 || !self.queue.is_empty() || !self.outputs.is_empty()
     }
 
     fn running(&self) -> impl Iterator<Item = &RunningAttempt> {
@@ -456,10 +463,11 @@ impl WorkerCore {
             ShardInput::File(range) => (TaskInput::File(range), None),
             ShardInput::Unindexed(range) => (TaskInput::Unindexed(range), None),
             ShardInput::Groups(range) => (TaskInput::Groups(range), None),
-            ShardInput::Pulled { len } => (
-                TaskInput::Here(ProgramInput::Records(Bytes::new())),
-                Some(Transfer { len, asked: 0, bytes: BytesMut::new(), early: BTreeMap::new() }),
-            ),
+            ShardInput::Pulled { len } => {
+                let bytes = BytesMut::with_capacity(len.min(INPUT_RESERVED_BYTES_MAX) as usize);
+                let transfer = Transfer { len, asked: 0, bytes, early: BTreeMap::new() };
+                (TaskInput::Here(ProgramInput::Records(Bytes::new())), Some(transfer))
+            }
         };
         let control = Arc::new(RunControl::new(deadline).of_namespace(job.spec.queue.namespace.clone()));
         Ok((ShardTask { lease, job, first_row, rows, input, lookups: Vec::new(), trace: None, control }, transfer))
@@ -622,7 +630,7 @@ impl WorkerCore {
         if self.draining {
             return;
         }
-        if self.busy_slots() > 0 || !self.queue.is_empty() || !self.outputs.is_empty() {
+        if self.is_busy() {
             self.busy_at = Some(now);
         }
         let idle = now.saturating_duration_since(*self.busy_at.get_or_insert(now));

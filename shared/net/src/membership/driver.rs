@@ -341,10 +341,12 @@ impl Driver {
         }
     }
 
-    /// When to call [`Self::handle_timeout`]; at most a period away, so that a pause of the process is noticed.
+    /// When to call [`Self::handle_timeout`]. For a member it is at most a period away, so that a pause of the process is
+    /// noticed. An observer probes no one, and sleeps until it has to knock.
     pub fn next_timeout(&self) -> Duration {
         let protocol = self.timers.first_key_value().map(|(key, _)| key.0);
-        [protocol, self.cautious_until, Some(self.seeds_due)].into_iter().flatten().fold(self.tick_due, Duration::min)
+        let tick = self.observer.is_none().then_some(self.tick_due);
+        [protocol, self.cautious_until, tick].into_iter().flatten().fold(self.seeds_due, Duration::min)
     }
 
     /// Tells others that this node leaves. Afterwards the driver ignores all input; send the datagrams that
@@ -674,7 +676,8 @@ impl Driver {
         let gap = now.mono.saturating_sub(self.seen);
         self.seen = self.seen.max(now.mono);
         let caution = self.timing.period * PAUSE_PERIODS;
-        if gap <= caution {
+        let is_on_time = self.observer.is_some() && now.mono <= self.seeds_due + caution;
+        if gap <= caution || is_on_time {
             return;
         }
         self.stats.pauses += 1;
