@@ -25,7 +25,7 @@ pub fn measure_load() -> HostLoad {
     };
     let own = groups.as_ref().and_then(ControlGroups::own);
     let in_group = own.map_or(0, |own| waiting(procfs_core::MemoryPressure::from_file(own.join("memory.pressure"))));
-    let available = host_memory("MemAvailable:");
+    let available = host_memory().and_then(|memory| memory.mem_available);
     HostLoad {
         cpu_pressure: cpu.map_or_else(from_load, percent),
         memory_pressure: waiting(procfs_core::MemoryPressure::from_file("/proc/pressure/memory")).max(in_group),
@@ -40,15 +40,14 @@ static HOST_CORES: LazyLock<usize> =
 /// Bytes of memory that this process can have: the host's, or what its control groups allow. It is read once.
 pub fn memory_bytes_max() -> Option<u64> {
     static BYTES: LazyLock<Option<u64>> = LazyLock::new(|| {
-        host_memory("MemTotal:").into_iter().chain(group_memory(control_groups().as_ref()).limit_bytes).min()
+        let host = host_memory().map(|memory| memory.mem_total);
+        host.into_iter().chain(group_memory(control_groups().as_ref()).limit_bytes).min()
     });
     *BYTES
 }
 
-fn host_memory(key: &str) -> Option<u64> {
-    let text = read_text("/proc/meminfo".as_ref())?;
-    let kib: u64 = text.split_once(key)?.1.split_whitespace().next()?.parse().ok()?;
-    kib.checked_mul(1024)
+fn host_memory() -> Option<procfs_core::Meminfo> {
+    procfs_core::Meminfo::from_file("/proc/meminfo").ok()
 }
 
 /// The kernel's files have no size, so `fs::read_to_string` would read them in many small steps.
