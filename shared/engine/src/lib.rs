@@ -43,7 +43,7 @@ pub use slices::InputSlice;
 use inputs::{Widened, fits};
 use interpreter::Registers;
 use lanes::RowChecks;
-use quipu_formula::typed::{Input, Operation, RegisterType, TypedFormula};
+use quipu_formula::typed::{Input, RegisterType, TypedFormula};
 use quipu_formula::{Evaluator, ValueCharge};
 use quipu_kernel::budget::OverBudget;
 use quipu_kernel::columns::bounds;
@@ -249,10 +249,8 @@ impl Engine {
     ) -> bool {
         let (rows, column) = (block.len, &mut values.column);
         // Reductions count their rows with the formula `true`.
-        if let ([only], RegisterType::Boolean) = (typed.instructions(), typed.result_type())
-            && let Operation::Constant(bits) = only.operation
-        {
-            booleans(column, rows).fill(bits != 0);
+        if let Some(constant) = typed.constant_boolean() {
+            booleans(column, rows).fill(constant);
             return false;
         }
         if typed.defers() {

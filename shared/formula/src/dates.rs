@@ -83,10 +83,10 @@ pub(super) fn days_between(from: i64, to: i64) -> i64 {
 /// A text that is compared with a date or timestamp, as one of those.
 pub(super) fn read_as(other: &Value, text: &str) -> Outcome {
     let (found, example) = match other {
-        Value::Date(_) => (calendar::parse_date(text.as_bytes()).map(Value::Date), "a date as \"2024-02-29\""),
+        Value::Date(_) => (calendar::parse_date(text.as_bytes()).map(Value::Date), "a date such as \"2024-02-29\""),
         _ => (
             calendar::parse_timestamp(text.as_bytes()).map(Value::Timestamp),
-            "a timestamp as \"2024-02-29T10:00:00+01:00\"",
+            "a timestamp such as \"2024-02-29T10:00:00+01:00\"",
         ),
     };
     found.ok_or_else(|| {
@@ -126,7 +126,7 @@ pub(super) fn date(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome 
     let (year, month, day) = match arguments(argument) {
         [Value::String(text)] => {
             let date = calendar::parse_date(text.as_bytes());
-            return date.map(Value::Date).ok_or_else(|| unreadable(info, text, "a date as 2024-02-29"));
+            return date.map(Value::Date).ok_or_else(|| unreadable(info, text, "a date such as 2024-02-29"));
         }
         [date @ Value::Date(_)] => return Ok(date.clone()),
         [value @ Value::Timestamp(_), zone @ ..] if zone.len() < 2 => {
@@ -155,7 +155,7 @@ pub(super) fn timestamp(info: &FunctionInfo, argument: &Value, _: &Meter) -> Out
     match (value, zone) {
         (Value::String(text), zone) => calendar::parse_timestamp_in(text.as_bytes(), zone)
             .map(Value::Timestamp)
-            .ok_or_else(|| unreadable(info, text, "a timestamp as 2024-02-29T10:00:00+01:00")),
+            .ok_or_else(|| unreadable(info, text, "a timestamp such as 2024-02-29T10:00:00+01:00")),
         (Value::Timestamp(_), None) => Ok(value.clone()),
         (Value::Date(days), zone) => {
             let begin = zone.map_or(DateFunction::Convert, DateFunction::BeginIn);

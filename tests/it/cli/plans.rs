@@ -34,7 +34,7 @@ fn filtering_first_changes_no_row_no_sum_and_no_failure() {
     let conditions = [
         "day >= date(\"2024-03-01\") && k < 7 && day < date(\"2024-09-01\") && rate > dec(\"0.002\")",
         "like(note, \"%1%7\") && mode != \"AIR\"",
-        // Only rows that the first conjunct leaves, or for which it is null, may fail in the second.
+        // Only rows that the first conjunct leaves may fail in the second.
         "k > 40 && 100 / (id % 500) > 1",
         "100 / (id % 500) > 1 && k > 40",
         "k > 100",

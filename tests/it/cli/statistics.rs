@@ -139,3 +139,24 @@ fn row_groups_are_read_where_a_row_could_pass_or_fail() {
         assert!(run("told.parquet") == run("whole.parquet"), "{options}");
     }
 }
+
+#[test]
+fn a_null_conjunct_drops_its_row_before_a_later_one_fails() {
+    let files = Files::of(&[]);
+    files.write("whole.parquet", table(EnabledStatistics::None, &[]));
+    files.write("told.parquet", table(EnabledStatistics::Chunk, &[]));
+    // `x` is null where `id % 1000` is 7. Skipped rows are read as nulls, so `coalesce` makes them fail too.
+    let fails_at = |id| format!("0 % (coalesce(id, 7) % 1000 - 7) + 0 % (id - {id}) == 0");
+    // The filter takes the first conjunct; it cannot take it; there is no filter.
+    for (first, options) in
+        [("x > 4999.3", ""), ("x + (id - id) > 4999.3", ""), ("y > 4999.3", "--let 'y=x + (id - id)'")]
+    {
+        for file in ["whole.parquet", "told.parquet"] {
+            let run =
+                |id| files.run(&format!("map id {file} -O plain {options} --where '{first} && {}'", fails_at(id)));
+            assert_eq!(run(5).ok(), "19998\n19999\n", "{first} in {file}");
+            let error = run(19_999).ends(1).1;
+            assert!(error.contains("row 20000") && error.contains("0 % 0"), "{first} in {file}: {error}");
+        }
+    }
+}

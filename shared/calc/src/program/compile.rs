@@ -195,7 +195,11 @@ impl JobProgram {
             }
         }
         job.take_output()?;
-        job.filter = job.formulas.as_ref().and_then(|formulas| formulas.filter(&job, tier));
+        if let Some(mut formulas) = job.formulas.take() {
+            formulas.guard = formulas.guard(&job, tier).map(Arc::new);
+            job.filter = formulas.filter(&job, tier);
+            job.formulas = Some(formulas);
+        }
         job.bounds = job.column_bounds().unwrap_or_default();
         if spec.exact && !spec.reduces() {
             return Err(refuse(Code::BadReduction)(&ReduceError::ExactWithoutReductions));

@@ -171,16 +171,14 @@ impl<'a> FilterRun<'a> {
             return Ok(false);
         }
         self.steps.sort_by(|a, b| a.rank().total_cmp(&b.rank()));
-        // Where a conjunct is null, the ones after it are still evaluated and may fail.
-        let keeps_nulls = !matches!(self.filter.rest, Rest::Nothing);
         for step in &mut self.steps {
-            if !self.selection.narrow(step, keeps_nulls, rows, block)? {
+            if !self.selection.narrow(step, rows, block)? {
                 return Ok(false);
             }
         }
         match &mut self.whole {
-            Some(whole) => self.selection.narrow(whole, false, rows, block),
-            None => Ok(!keeps_nulls),
+            Some(whole) => self.selection.narrow(whole, rows, block),
+            None => Ok(matches!(self.filter.rest, Rest::Nothing)),
         }
     }
 
@@ -196,13 +194,7 @@ impl Selection {
     }
 
     /// Keeps the rows for which a step holds. Returns false, and removes none, if a row fails or has no truth value.
-    fn narrow(
-        &mut self,
-        run: &mut StepRun<'_>,
-        keeps_nulls: bool,
-        rows: &mut dyn Rows,
-        block: &mut Block,
-    ) -> Result<bool, StepError> {
+    fn narrow(&mut self, run: &mut StepRun<'_>, rows: &mut dyn Rows, block: &mut Block) -> Result<bool, StepError> {
         if block.len == 0 {
             return Ok(true);
         }
@@ -217,14 +209,11 @@ impl Selection {
             _ if !errors.is_empty() => return Ok(false),
             Column::Boolean(holds) => {
                 // Without a branch, so that it is vectorised.
-                let stays = |(holds, state): (&bool, &RowState)| {
-                    let is_valid = *state == RowState::Valid;
-                    is_valid & *holds | !is_valid & keeps_nulls
-                };
+                let stays = |(holds, state): (&bool, &RowState)| (*state == RowState::Valid) & *holds;
                 self.flags.extend(holds.iter().zip(states).map(stays));
             }
             _ if states.contains(&RowState::Valid) => return Ok(false),
-            _ => self.flags.resize(block.len, keeps_nulls),
+            _ => self.flags.resize(block.len, false),
         }
         offsets_of(&self.flags, &mut self.kept);
         run.tested += block.len as u64;

@@ -7,7 +7,7 @@
 use super::filter::{Filter, FilterParts};
 use super::sheet::{Sheet, SheetFormula, ValueSource, formulas_of};
 use super::supplied::{Supplied, SupplyRun};
-use super::{JobProgram, RunControl};
+use super::{JobProgram, RunControl, guard};
 use crate::error::StepError;
 use quipu_engine::{Engine, FormulaFacts, Plan, no_column};
 use quipu_formula::typed::{Join, JoinSource, TypedFormula};
@@ -40,6 +40,8 @@ pub(super) struct FormulaSet {
     pub(super) formulas: Vec<SetFormula>,
     stages: Vec<Stage>,
     condition: Option<Condition>,
+    /// The [`guard`] of the condition.
+    pub(super) guard: Option<Arc<Plan>>,
 }
 
 /// The inputs of a job's reductions, by places of formulas.
@@ -121,6 +123,7 @@ impl FormulaSet {
                 variables: Vec::new(),
                 stage: 0,
             }),
+            guard: None,
         }
     }
 
@@ -193,7 +196,7 @@ impl FormulaSet {
             Stage { formulas: range, joined }
         };
         let stages = ranges.into_iter().map(stage).collect();
-        (Self { formulas, stages, condition }, places)
+        (Self { formulas, stages, condition, guard: None }, places)
     }
 
     /// The plan of the job's only formula, if it has no name.
@@ -204,6 +207,13 @@ impl FormulaSet {
     /// The condition, if nothing is evaluated before it.
     pub(super) fn first_condition(&self) -> Option<&Formula> {
         self.condition.as_ref().filter(|condition| condition.stage == 0).map(|condition| condition.plan.formula())
+    }
+
+    /// Compiles the [`guard`] of the condition.
+    pub(super) fn guard(&self, job: &JobProgram, tier: TierChoice) -> Option<Plan> {
+        let condition = self.condition.as_ref()?;
+        let variables = if matches!(condition.reads, Reads::Block) { &job.columns } else { &condition.variables };
+        guard::compile(condition.plan.formula(), variables, job, tier)
     }
 
     /// The filter that runs before the formulas. `None` without a condition, or if a formula that it reads can fail: that
@@ -328,7 +338,9 @@ impl Reads {
 fn group(sheet: &Sheet, members: &[bool]) -> Vec<Vec<usize>> {
     let joinable = |place: usize| {
         let formula = &sheet.formulas[place];
-        formula.plan.joinable().filter(|_| formula.supplied.is_none()).map(|typed| typed.instructions().len())
+        // Alone, a constant boolean fills one byte a row; in a joined program it takes eight.
+        let typed = formula.plan.joinable().filter(|typed| typed.constant_boolean().is_none());
+        typed.filter(|_| formula.supplied.is_none()).map(|typed| typed.instructions().len())
     };
     let mut readers: Vec<Vec<usize>> = vec![Vec::new(); members.len()];
     let mut waiting = vec![0_usize; members.len()];
@@ -653,14 +665,20 @@ impl<'a> FormulaRun<'a> {
         };
         let before = self.selected.take();
         let tested = &mut self.tested;
-        match &condition.reads {
-            Reads::Block => engine.evaluate(block, before.as_deref(), on_error, tested),
-            reads => {
-                lend(reads, block, values, &mut self.view);
-                engine.evaluate(&self.view, before.as_deref(), on_error, tested);
-                give_back(reads, block, values, &mut self.view);
+        lend(&condition.reads, block, values, &mut self.view);
+        let read = if matches!(condition.reads, Reads::Block) { &*block } else { &self.view };
+        engine.evaluate(read, before.as_deref(), on_error, tested);
+        if let Some(plan) = self.set.guard.as_ref().filter(|_| !tested.errors.is_empty()) {
+            let mut guard = Engine::new(plan).of_run(self.memory, self.control)?;
+            let remaining = guard::remaining_rows(&mut guard, read, before.as_deref());
+            guard.check_memory()?;
+            if tested.errors.iter().any(|error| !remaining[(error.row - read.first_row) as usize]) {
+                // An engine explains only its first errors, and may have spent them on rows that are dropped.
+                *engine = Engine::new(&condition.plan).of_run(self.memory, self.control)?;
+                engine.evaluate(read, Some(&remaining), on_error, tested);
             }
         }
+        give_back(&condition.reads, block, values, &mut self.view);
         engine.check_memory()?;
         let mut selected = Vec::with_capacity(block.len);
         match &tested.column {

@@ -6,6 +6,7 @@ mod copying;
 mod filter;
 mod fingerprint;
 mod formulas;
+mod guard;
 mod output;
 mod results;
 mod run;

@@ -316,6 +316,14 @@ impl TypedFormula {
         self.type_of(self.result())
     }
 
+    /// Returns the value of a formula that is only `true` or `false`.
+    pub fn constant_boolean(&self) -> Option<bool> {
+        match (self.instructions(), self.result_type()) {
+            ([Instruction { operation: Operation::Constant(bits), .. }], RegisterType::Boolean) => Some(*bits != 0),
+            _ => None,
+        }
+    }
+
     /// The type of a column of the formula's values: of decimals with their places, where those do not depend on the row.
     pub fn column_type(&self) -> ColumnType {
         match self.result_type() {
