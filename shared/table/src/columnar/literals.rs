@@ -1,4 +1,4 @@
-//! Reads a Snappy stream that has only literals, as pages of measured floats do, straight into the page's buffer.
+//! Reads a Snappy stream that has only literals, as pages of measured floats do, straight from its file.
 
 use std::fs::File;
 use std::ops::Range;
@@ -9,29 +9,74 @@ pub(super) const LITERAL_BYTES_MIN: usize = 32 * 1024;
 /// The length of a literal's tag at most.
 pub(super) const TAG_BYTES_MAX: usize = 5;
 
-/// Decodes the bytes `stream` of a file into `out`, which has [`TAG_BYTES_MAX`] spare bytes at its end. Returns `None` for
-/// any other stream, valid or not, and for read errors.
-pub(super) fn read_literals(file: &File, stream: Range<u64>, out: &mut [u8]) -> Option<()> {
-    let len = out.len().checked_sub(TAG_BYTES_MAX)?;
-    let mut head = [0; 2 * TAG_BYTES_MAX];
-    file.read_exact_at(&mut head, stream.start).ok()?;
-    let digits = 1 + head[..TAG_BYTES_MAX].iter().position(|byte| *byte < 0x80)?;
-    let declared = head[..digits].iter().rfold(0, |number, byte| number << 7 | usize::from(byte & 0x7f));
-    let (mut offset, mut written) = (stream.start + digits as u64, 0);
-    let mut tag = *head[digits..].first_chunk()?;
-    while written < len {
-        let (tag_bytes, literal) = parse_tag(tag)?;
-        let end = written + literal;
-        if literal < LITERAL_BYTES_MIN && end < len {
-            return None;
-        }
-        // Each read also gets the next tag, which the next literal overwrites.
-        let bytes = out.get_mut(written..end + TAG_BYTES_MAX)?;
-        file.read_exact_at(bytes, offset + tag_bytes as u64).ok()?;
-        tag = *bytes.last_chunk()?;
-        (offset, written) = (offset + (tag_bytes + literal) as u64, end);
+/// A position in a stream of literals. Its methods return `None` for any other stream, valid or not, and for read errors;
+/// the caller then decompresses the whole stream.
+pub(super) struct LiteralReader {
+    /// The unread bytes of the stream in the file.
+    stream: Range<u64>,
+    /// Decoded bytes that are left, in all and in the current literal.
+    left: usize,
+    literal_left: usize,
+    /// The first unread bytes, if they are known.
+    ahead: Option<[u8; TAG_BYTES_MAX]>,
+}
+
+impl LiteralReader {
+    /// For the bytes `stream` of a file, which must decode to `len` bytes.
+    pub(super) fn open(file: &File, stream: Range<u64>, len: usize) -> Option<Self> {
+        let mut head = [0; 2 * TAG_BYTES_MAX];
+        file.read_exact_at(&mut head, stream.start).ok()?;
+        let digits = 1 + head[..TAG_BYTES_MAX].iter().position(|byte| *byte < 0x80)?;
+        let declared = head[..digits].iter().rfold(0, |number, byte| number << 7 | usize::from(byte & 0x7f));
+        let (stream, ahead) = (stream.start + digits as u64..stream.end, head[digits..].first_chunk().copied());
+        (declared == len).then_some(Self { stream, left: len, literal_left: 0, ahead })
     }
-    (declared == len && offset == stream.end).then_some(())
+
+    pub(super) fn bytes_left(&self) -> usize {
+        self.left
+    }
+
+    /// Decodes the next bytes into `out`, which has [`TAG_BYTES_MAX`] spare bytes at its end.
+    pub(super) fn read(&mut self, file: &File, mut out: &mut [u8]) -> Option<()> {
+        while out.len() > TAG_BYTES_MAX {
+            let (offset, len) = self.advance(file, out.len() - TAG_BYTES_MAX)?;
+            // Each read also gets the next tag, which the next literal overwrites.
+            file.read_exact_at(&mut out[..len + TAG_BYTES_MAX], offset).ok()?;
+            out = &mut out[len..];
+            self.ahead = out.first_chunk().copied();
+        }
+        Some(())
+    }
+
+    /// Passes over decoded bytes, and reads only their tags.
+    pub(super) fn skip(&mut self, file: &File, mut len: usize) -> Option<()> {
+        while len > 0 {
+            len -= self.advance(file, len)?.1;
+        }
+        Some(())
+    }
+
+    /// Consumes up to `wanted` bytes of one literal. Returns their offset in the file and their length.
+    fn advance(&mut self, file: &File, wanted: usize) -> Option<(u64, usize)> {
+        let ahead = self.ahead.take();
+        if self.literal_left == 0 {
+            let mut tag = [0; TAG_BYTES_MAX];
+            let tag = ahead.or_else(|| file.read_exact_at(&mut tag, self.stream.start).ok().map(|()| tag))?;
+            let (tag_bytes, literal) = parse_tag(tag)?;
+            self.stream.start += tag_bytes as u64;
+            let end = self.stream.start + literal as u64;
+            let fits = match self.left.checked_sub(literal)? {
+                0 => end == self.stream.end,
+                _ => end < self.stream.end && literal >= LITERAL_BYTES_MIN,
+            };
+            self.literal_left = fits.then_some(literal)?;
+        }
+        let (offset, len) = (self.stream.start, wanted.min(self.literal_left));
+        self.stream.start += len as u64;
+        self.left -= len;
+        self.literal_left -= len;
+        Some((offset, len))
+    }
 }
 
 /// Returns the lengths of a tag and of its literal, or `None` for the tag of a copy.
@@ -60,7 +105,27 @@ mod tests {
         let file = tempfile::tempfile().unwrap();
         file.write_all_at(&[b"PAR1", stream, b"footer PAR1"].concat(), 0).unwrap();
         let mut out = vec![0; len + TAG_BYTES_MAX];
-        read_literals(&file, 4..4 + stream.len() as u64, &mut out).map(|()| out[..len].to_vec())
+        LiteralReader::open(&file, 4..4 + stream.len() as u64, len)?.read(&file, &mut out).map(|()| out[..len].to_vec())
+    }
+
+    #[test]
+    fn parts_are_skipped_and_read_across_literals() {
+        let (page, file) = (noise(300_000), tempfile::tempfile().unwrap());
+        let stream = Codec::Snappy.compress(&page).unwrap();
+        file.write_all_at(&[&stream[..], b"footer PAR1"].concat(), 0).unwrap();
+        for len in [1_000, 32_768, 65_536, 65_537, 150_000] {
+            let mut reader = LiteralReader::open(&file, 0..stream.len() as u64, page.len()).unwrap();
+            for (index, part) in page.chunks(len).enumerate() {
+                if index % 3 == 0 {
+                    reader.skip(&file, part.len()).unwrap();
+                } else {
+                    let mut out = vec![0; part.len() + TAG_BYTES_MAX];
+                    reader.read(&file, &mut out).unwrap();
+                    assert!(out.starts_with(part), "part {index} of {len} bytes");
+                }
+            }
+            assert_eq!(reader.skip(&file, 1), None);
+        }
     }
 
     #[test]

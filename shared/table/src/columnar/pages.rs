@@ -10,7 +10,7 @@ use super::codecs::decompress;
 use super::guard::invalid;
 use super::kept::{Decoded, KeptPages};
 use super::levels::{longest_record, longest_text};
-use super::literals::{LITERAL_BYTES_MIN, TAG_BYTES_MAX, read_literals};
+use super::literals::{LITERAL_BYTES_MIN, LiteralReader, TAG_BYTES_MAX};
 use super::source::{SharedSource, Source};
 use super::thrift::{PageHeader, Trouble};
 use crate::TableError;
@@ -339,14 +339,26 @@ impl CheckedPages {
         Ok(Some(page))
     }
 
-    /// Reads a page of a flat column without a second copy, if Snappy has found nothing to compress in it.
-    fn read_incompressible(&self, facts: PageFacts) -> Option<Page> {
-        let (Source::File { file, .. }, 1.., [0, _]) = (&*self.source.0, facts.literals_at, self.levels) else {
-            return None;
-        };
+    /// The local file that the pages are in.
+    pub(super) fn file(&self) -> Option<&std::fs::File> {
+        if let Source::File { file, .. } = &*self.source.0 { Some(file) } else { None }
+    }
+
+    /// Opens the next page without consuming it, if Snappy may have found nothing to compress in its plain values.
+    pub(super) fn peek_literals(&self) -> Option<LiteralReader> {
+        self.literals(*self.ahead.front()?)
+    }
+
+    fn literals(&self, facts: PageFacts) -> Option<LiteralReader> {
+        let (1.., [0, _]) = (facts.literals_at, self.levels) else { return None };
         let stream = facts.offset + u64::from(facts.literals_at)..facts.offset + u64::from(facts.size);
-        let len = facts.uncompressed as usize;
-        let bytes = filled(len + TAG_BYTES_MAX, |out| read_literals(file, stream, out).ok_or(())).ok()?;
+        LiteralReader::open(self.file()?, stream, facts.uncompressed as usize)
+    }
+
+    /// Reads a whole page of literals without a second copy.
+    fn read_incompressible(&self, facts: PageFacts) -> Option<Page> {
+        let (mut literals, file, len) = (self.literals(facts)?, self.file()?, facts.uncompressed as usize);
+        let bytes = filled(len + TAG_BYTES_MAX, |out| literals.read(file, out).ok_or(())).ok()?;
         Some(Page::DataPage {
             buf: bytes.slice(..len),
             num_values: facts.values,

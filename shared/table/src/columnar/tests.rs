@@ -647,17 +647,21 @@ fn packing_has_only_the_columns_that_are_read() {
 fn incompressible_pages_of_a_file_have_the_rows_of_its_bytes() {
     let noise =
         std::iter::successors(Some(7_i64), |state| Some(state.wrapping_mul(6_364_136_223_846_793_005) ^ state >> 29));
-    // Some pages have only literals, some also copies, and some nulls.
-    let cell = |(row, value)| (row != 70_000).then_some(if (30_000..30_100).contains(&row) { 0 } else { value });
+    // Some pages have only literals, some also copies, and some nulls. The first has one short copy after its first literal.
+    let cell = |(row, value)| match row {
+        8_192 | 8_193 => Some(0x0123_4567_89ab_cdef),
+        30_000..30_100 => Some(0),
+        _ => (row != 70_000).then_some(value),
+    };
     let column: ArrayRef = Arc::new((0..100_000).zip(noise).map(cell).collect::<Int64Array>());
     let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).set_dictionary_enabled(false);
     let bytes = written(&RecordBatch::try_from_iter([("x", column)]).unwrap(), properties.build());
     let (schema, mut file) = (schema(&bytes), tempfile::tempfile().unwrap());
     std::io::Write::write_all(&mut file, &bytes).unwrap();
     let file = ColumnarFile::open(schema.format, Source::file(file).unwrap()).unwrap();
-    for decode in [Decode::Wanted, Decode::All] {
-        let (mut reader, mut block) = (reader(&file, &schema, &[0], decode, 0..100_000).unwrap(), Block::default());
-        for expected in read(&bytes, &schema, &[0], decode, 0, 100_000) {
+    for (decode, first) in [(Decode::Wanted, 0), (Decode::Wanted, 12_288), (Decode::Wanted, 73_728), (Decode::All, 0)] {
+        let (mut reader, mut block) = (reader(&file, &schema, &[0], decode, first..100_000).unwrap(), Block::default());
+        for expected in read(&bytes, &schema, &[0], decode, first, 100_000 - first) {
             reader.next_block(&mut block).unwrap();
             assert!(
                 (&block.columns, &block.nulls) == (&expected.columns, &expected.nulls),

@@ -2,6 +2,7 @@
 
 use super::hybrid::{Damaged, Hybrid};
 use super::values::{Storage, append_texts, check_indexes, find_texts};
+use crate::columnar::literals::{LiteralReader, TAG_BYTES_MAX};
 use crate::columnar::pages::{CheckedPages, general};
 use bytes::Bytes;
 use parquet::basic::Encoding;
@@ -13,6 +14,9 @@ use quipu_spec::block::{Column, TextList, Texts, keep_rows};
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
+
+/// A page with longer definition levels is read whole, and charged to the worker's memory.
+const STREAMED_LEVEL_BYTES_MAX: usize = 32 * 1024;
 
 impl From<Damaged> for ParquetError {
     fn from(_: Damaged) -> Self {
@@ -37,6 +41,7 @@ pub(super) struct PageBuffers {
     value_picks: Vec<u32>,
     indexes: Vec<u32>,
     spans: Vec<(usize, usize)>,
+    numbers: Vec<u8>,
 }
 
 pub(super) struct ChunkReader {
@@ -66,6 +71,9 @@ struct DataPage {
 enum PageValues {
     /// Those that have not been read.
     Plain(Bytes),
+    /// Plain numbers that are read from the file block by block, and so stay in cache. Their page is still the next one
+    /// of the chunk.
+    Streamed(LiteralReader),
     Indexes(Hybrid),
 }
 
@@ -116,11 +124,17 @@ impl ChunkReader {
 
     fn open_page_of(&mut self, row: u64, scratch: &mut PageBuffers) -> Result<()> {
         while row >= self.page_end {
-            self.page = None;
+            if let Some(DataPage { values: PageValues::Streamed(_), .. }) = self.page.take() {
+                self.pages.skip_next_page()?;
+            }
             let rows = self.pages.next_rows().ok_or(Damaged)?;
             (self.row, self.page_end) = (self.page_end, self.page_end + rows.unwrap_or(0));
             if rows.is_some() && row >= self.page_end {
                 self.pages.skip_next_page()?;
+                continue;
+            }
+            self.page = self.streamed_page();
+            if self.page.is_some() {
                 continue;
             }
             match self.pages.get_next_page()?.ok_or(Damaged)? {
@@ -150,6 +164,20 @@ impl ChunkReader {
         Ok(())
     }
 
+    fn streamed_page(&self) -> Option<DataPage> {
+        let file = self.pages.file().filter(|_| self.storage != Storage::Text)?;
+        let (mut literals, mut levels) = (self.pages.peek_literals()?, None);
+        if self.is_optional {
+            let mut read = |len: usize| {
+                let mut bytes = (len <= STREAMED_LEVEL_BYTES_MAX).then(|| vec![0; len + TAG_BYTES_MAX])?;
+                literals.read(file, &mut bytes).map(|()| Bytes::from(bytes).slice(..len))
+            };
+            let len = u32::from_le_bytes(*read(4)?.first_chunk()?);
+            levels = Some(Hybrid::new(read(len as usize)?, 1).ok()?);
+        }
+        Some(DataPage { levels, values: PageValues::Streamed(literals) })
+    }
+
     fn dictionary_of(&self, bytes: Bytes, count: usize, scratch: &mut PageBuffers) -> Result<Dictionary> {
         if self.storage != Storage::Text {
             let len = Some(count * self.storage.width()).filter(|len| *len <= bytes.len()).ok_or(Damaged)?;
@@ -173,7 +201,7 @@ impl ChunkReader {
         scratch: &mut PageBuffers,
         out: &mut DecodedCells<'_>,
     ) -> Result<()> {
-        let PageBuffers { levels, value_picks, indexes, spans } = scratch;
+        let PageBuffers { levels, value_picks, indexes, spans, numbers } = scratch;
         let page = self.page.as_mut().ok_or(Damaged)?;
         self.row += count as u64;
         let (mut count, mut picks) = (count, picks.filter(|picks| picks.len() < count));
@@ -217,6 +245,20 @@ impl ChunkReader {
             (PageValues::Plain(bytes), _, numbers) => {
                 let len = Some(count * self.storage.width()).filter(|len| *len <= bytes.len()).ok_or(Damaged)?;
                 self.storage.append_numbers(&bytes.split_to(len), picks, numbers)?;
+            }
+            (PageValues::Streamed(literals), _, values) => {
+                let (len, left) = (count * self.storage.width(), literals.bytes_left());
+                numbers.resize(len + TAG_BYTES_MAX, 0);
+                let file = self.pages.file().ok_or(Damaged)?;
+                let read = if let Some([]) = picks { literals.skip(file, len) } else { literals.read(file, numbers) };
+                if read.is_none() {
+                    // The rest of the page is compressed or damaged.
+                    let whole = self.pages.get_next_page()?.ok_or(Damaged)?;
+                    let mut rest = whole.buffer().slice(whole.buffer().len().checked_sub(left).ok_or(Damaged)?..);
+                    numbers[..len].copy_from_slice(rest.get(..len).ok_or(Damaged)?);
+                    page.values = PageValues::Plain(rest.split_off(len));
+                }
+                self.storage.append_numbers(&numbers[..len], picks, values)?;
             }
             (PageValues::Indexes(stream), dictionary, values) => {
                 // Unpacking a value among its neighbours costs a quarter of picking it out.
