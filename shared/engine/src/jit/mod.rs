@@ -92,13 +92,36 @@ pub enum JitError {
 /// Buffers of one thread, for any number of formulas. They grow to the largest formula's need and stay.
 #[derive(Debug, Default)]
 pub struct Scratch {
-    /// A chunk of a value each.
-    slots: Vec<Vec<f64>>,
+    slots: Vec<SlotBuffer>,
     /// Addresses of columns, results and slots, as the code takes them.
     table: Vec<usize>,
     /// The last rows of each column, made up to a whole pass.
     padded: Vec<u64>,
     padded_out: Vec<u64>,
+}
+
+/// One chunk of a value. It starts at a cache line, so that no vector of a kernel spans two lines.
+#[derive(Debug, Default)]
+struct SlotBuffer {
+    values: Vec<f64>,
+    start: usize,
+}
+
+impl SlotBuffer {
+    const LINE_BYTES: usize = 64;
+
+    fn new(rows: usize) -> Self {
+        let values = vec![0.0; rows + Self::LINE_BYTES / size_of::<f64>()];
+        Self { start: values.as_ptr().addr().wrapping_neg() % Self::LINE_BYTES / size_of::<f64>(), values }
+    }
+
+    fn rows(&self) -> &[f64] {
+        &self.values[self.start..]
+    }
+
+    fn rows_mut(&mut self) -> &mut [f64] {
+        &mut self.values[self.start..]
+    }
 }
 
 impl Compiled {
@@ -185,7 +208,9 @@ impl Compiled {
         table.clear();
         table.extend((0..self.inputs).map(|index| column(index).as_ptr().expose_provenance()));
         table.extend(outs.iter_mut().map(|out| out[range.clone()].as_mut_ptr().expose_provenance()));
-        table.extend(slots.iter_mut().take(self.plan.slots).map(|slot| slot.as_mut_ptr().expose_provenance()));
+        table.extend(
+            slots.iter_mut().take(self.plan.slots).map(|slot| slot.rows_mut().as_mut_ptr().expose_provenance()),
+        );
         let mut failed = false;
         let mut segment = 0;
         for step in &self.plan.steps {
@@ -206,10 +231,10 @@ impl Compiled {
                     let mut values = std::mem::take(&mut slots[kernel.out]);
                     let each = |source: Operand| match source {
                         Operand::Input(index) => Argument::Each(bytemuck::cast_slice(column(index))),
-                        Operand::Slot(slot) => Argument::Each(&slots[slot][..rows]),
+                        Operand::Slot(slot) => Argument::Each(&slots[slot].rows()[..rows]),
                         Operand::Constant(value) => Argument::All(value),
                     };
-                    let out = &mut values[..rows];
+                    let out = &mut values.rows_mut()[..rows];
                     match kernel.call {
                         Call::One(function, a) => match each(a) {
                             Argument::Each(a) => function.over(a, out),
@@ -238,11 +263,11 @@ fn work(formula: &TypedFormula, checks: Checks) -> usize {
 impl Scratch {
     fn reserve(&mut self, compiled: &Compiled) {
         if self.slots.len() < compiled.plan.slots {
-            self.slots.resize_with(compiled.plan.slots, Vec::new);
+            self.slots.resize_with(compiled.plan.slots, SlotBuffer::default);
         }
         for slot in self.slots.iter_mut().take(compiled.plan.slots) {
-            if slot.len() < compiled.chunk_rows {
-                slot.resize(compiled.chunk_rows, 0.0);
+            if slot.rows().len() < compiled.chunk_rows {
+                *slot = SlotBuffer::new(compiled.chunk_rows);
             }
         }
         let padded = compiled.inputs * compiled.pass_rows;

@@ -13,7 +13,7 @@ pub(super) type Batch = [f64; BATCH_ROWS];
 #[repr(align(64))]
 struct StageBuffers([Batch; 3]);
 
-/// Returns a negative number if `x` is greater than `limit` or NaN, for arguments without a sign. Or-ing such numbers
+/// Returns a negative number if `x` is NaN or greater than `limit`, provided that neither is negative. Or-ing such numbers
 /// checks a batch with fewer instructions than comparing floats.
 #[inline(always)]
 pub(super) fn exceeds(x: f64, limit: f64) -> i64 {
