@@ -68,6 +68,8 @@ impl Embedded {
     /// Starts a master and a worker with these settings; 0 slots mean one a core. Fails where a thread can't be
     /// started.
     pub async fn start(worker: &WorkerConfig, limits: &LimitsConfig) -> Result<Self, StartError> {
+        // The limit takes a millisecond to read, which another thread does while the master starts.
+        tasks::spawn_blocking(memory_bytes_max);
         let slots = match worker.slots {
             0 => std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1)),
             slots => slots,
@@ -76,7 +78,10 @@ impl Embedded {
         let mut admission = Admission::new(limits, &BTreeMap::new(), SharedFolders::Any);
         admission.stores = Arc::clone(&storage.stores);
         admission.limits.jobs_kept_max = JOBS_KEPT_MAX;
-        let (master, service) = LocalMaster::start(LocalMasterArgs::in_memory(admission)).await?;
+        let mut master = LocalMasterArgs::in_memory(admission);
+        // Within one process, a shard costs no round trip.
+        master.tunables.scheduler.short_job_shard_min_ms = 2;
+        let (master, service) = LocalMaster::start(master).await?;
         let master = Arc::new(master);
         // This master has one user, so the groups of a job may take half of the machine's memory.
         let job_bytes_max = limits.job_memory_bytes_max.max(memory_bytes_max().unwrap_or(u64::MAX) / 2);

@@ -6,7 +6,7 @@ use super::types::{JobPlan, SchedulerConfig};
 const RATE_WEIGHT: f64 = 0.3;
 /// Before a rate is known, shards at the end of a job are at least this part of the first ones.
 const INITIAL_ROWS_DIVISOR_MAX: u64 = 8;
-/// The time factor of a job does not make its last shards larger than this part of a slot's rows.
+/// The last shards of a short job shrink to this part of a slot's rows, so that its slots end together.
 const SLOT_SHARDS_MIN: u64 = 8;
 
 /// A moving average over completed shards.
@@ -65,7 +65,11 @@ pub(super) fn shard_rows(
             rate.rows_in_ms(config.shard_min_ms * plan.time_factor),
         ),
     };
-    let floor = (plan.rows_known / (SLOT_SHARDS_MIN * slots.max(1))).clamp(floor / plan.time_factor.max(1), floor);
+    let shortest = match rate {
+        Some(rate) if plan.time_factor == 1 && plan.rows_final => rate.rows_in_ms(config.short_job_shard_min_ms),
+        _ => floor / plan.time_factor.max(1),
+    };
+    let floor = (plan.rows_known / (SLOT_SHARDS_MIN * slots.max(1))).max(shortest).min(floor);
     let rows = wanted.min(guided.max(floor));
     (rows / plan.granule * plan.granule).max(plan.granule)
 }

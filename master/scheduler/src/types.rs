@@ -22,6 +22,8 @@ pub struct SchedulerConfig {
     pub answer_ttl_ms: u64,
     /// Execution time below which a shard is not cut at the end of a job: under it, the round trip dominates.
     pub shard_min_ms: u64,
+    /// Replaces `shard_min_ms` for a job of only a few such shards per slot, unless the job has a time factor.
+    pub short_job_shard_min_ms: u64,
     /// Upper bound of the next shard, as a multiple of the largest measured one: one early measurement can be far off.
     pub shard_growth_max: u64,
     /// Deaths after which a shard gets a worker for itself, so that the cause of the next death is certain and no other
@@ -68,6 +70,7 @@ impl From<SchedulerSettings> for SchedulerConfig {
             settings,
             answer_ttl_ms: 60_000,
             shard_min_ms: 20,
+            short_job_shard_min_ms: 20,
             shard_growth_max: 4,
             quarantine_deaths: 2,
             straggler_factor: 4,

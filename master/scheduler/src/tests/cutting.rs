@@ -1,7 +1,7 @@
 //! How rows become shards.
 
 use super::{Fixture, JOB, done, leases, outcome, plan};
-use crate::{Effect, JobOutcome, JobPlan, SchedulerEvent};
+use crate::{Effect, JobOutcome, JobPlan, SchedulerConfig, SchedulerEvent};
 use quipu_spec::ids::{JobId, WorkerId};
 use std::time::{Duration, Instant};
 
@@ -117,6 +117,21 @@ fn tail_is_spread_over_all_slots_but_not_below_twenty_ms() {
     // What is left at the very end may be less.
     sizes.pop();
     assert_eq!(sizes.last(), Some(&20));
+}
+
+#[test]
+fn only_a_short_job_ends_with_shorter_shards() {
+    // At 10 rows a millisecond, 20 ms are 200 rows.
+    for (rows, short_job_shard_min_ms, expected) in [(800, 20, 200), (800, 2, 100), (8_000, 2, 200)] {
+        let config = SchedulerConfig { spare_credits: 0, short_job_shard_min_ms, ..SchedulerConfig::default() };
+        let mut fixture = Fixture::with(config);
+        fixture.submit(plan(rows));
+        let first = leases(&fixture.join(1, 1, 1)).pop();
+        let shards = std::iter::successors(first, |sent| leases(&fixture.complete_in(*sent, sent.rows * 100)).pop());
+        let sizes: Vec<u64> = shards.map(|sent| sent.rows).collect();
+        // The last shard is the remainder.
+        assert_eq!(sizes[sizes.len() - 2], expected, "{sizes:?}");
+    }
 }
 
 #[test]
