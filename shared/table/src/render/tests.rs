@@ -130,3 +130,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn long_text_needs_quotes_as_short_text_does() {
+    for last in 0..=u8::MAX {
+        assert_eq!(
+            super::needs_quotes(&[&[b'x'; 100][..], &[last]].concat(), b';'),
+            super::needs_quotes(&[last], b';'),
+            "{last}"
+        );
+    }
+}
