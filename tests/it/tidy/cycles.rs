@@ -2,6 +2,7 @@
 
 use super::{Source, assert_none, sources};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 /// A crate's directory, followed by the names of nested modules.
 type Module = Vec<String>;
@@ -15,12 +16,13 @@ fn module_of(source: &Source) -> Option<Module> {
 
 /// Returns the paths in some code, with the groups of `use` expanded: `a::{b, c}` gives `a::b` and `a::c`.
 fn paths(code: &str) -> Vec<Vec<&str>> {
-    let tokens = regex::Regex::new(r#""(?:\\.|[^"\\])*"|'\\?"'|\w+|::|\S"#).expect("a pattern");
+    static TOKENS: LazyLock<regex::Regex> =
+        LazyLock::new(|| regex::Regex::new(r#""(?:\\.|[^"\\])*"|'\\?"'|\w+|::|\S"#).expect("a pattern"));
     let mut found = Vec::new();
     let mut path: Vec<&str> = Vec::new();
     let mut groups: Vec<Vec<&str>> = Vec::new();
     let mut previous = "";
-    for token in tokens.find_iter(code).map(|token| token.as_str()) {
+    for token in TOKENS.find_iter(code).map(|token| token.as_str()) {
         let is_word = token.starts_with(|first: char| first.is_alphabetic() || first == '_');
         if token == "{" && previous == "::" {
             groups.push(std::mem::take(&mut path));
