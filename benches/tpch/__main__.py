@@ -37,6 +37,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--same-as", type=Path, help="another quipu, whose CSV results must be the same bytes")
     parser.add_argument("--alone", action="store_true", help="run no peers")
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench-data", help="keeps the generated tables")
+    parser.add_argument("--out", type=Path, help="the directory for results, such as /dev/shm [default: --data]")
     parser.add_argument("--scale", type=int, default=1, help="the scale factor of TPC-H")
     parser.add_argument("--threads", type=int, default=2)
     parser.add_argument("--turns", type=int, default=3)
@@ -140,7 +141,7 @@ def main() -> None:
     header = ["job", "Quipu", *peers, "floor", "Quipu's memory"]
     print(f"| {' | '.join(header)} |\n{'|---' * len(header)}|")
     for job in chosen:
-        with tempfile.TemporaryDirectory(dir=args.data) as directory:
+        with tempfile.TemporaryDirectory(dir=args.out or args.data) as directory:
             outs = {name: Path(directory, f"{name}.{job.output}") for name in runners}
             turns = [[run(job, outs[name]) for name, run in runners.items()] for _ in range(args.turns)]
             own, *others = map(min, zip(*turns, strict=True))
