@@ -39,25 +39,37 @@ const COS: [f64; 6] = [
 #[inline(always)]
 fn reduce(x: f64) -> (Pair, u64) {
     let (n, turns) = nearest(x * FRAC_2_PI);
+    (subtract_lower_parts(x - n * FRAC_PI_2[0], n), turns)
+}
+
+/// Subtracts `n` times all parts of pi/2 except the first.
+#[inline(always)]
+fn subtract_lower_parts(first: f64, n: f64) -> Pair {
     // Each difference is on the grid of the next product, so that Dekker's sum gives its error exactly.
-    let first = x - n * FRAC_PI_2[0];
     let second = Pair::sum_ordered(first, -(n * FRAC_PI_2[1]));
     let third = Pair::sum_ordered(second.hi, -(n * FRAC_PI_2[2]));
-    (Pair { hi: third.hi, lo: (second.lo + third.lo) - n * FRAC_PI_2[3] }, turns)
+    Pair { hi: third.hi, lo: (second.lo + third.lo) - n * FRAC_PI_2[3] }
+}
+
+/// The polynomial of the sine, or for odd `turns` that of the cosine.
+#[inline(always)]
+fn series_tail(r: f64, turns: u64) -> f64 {
+    select(turns & 1 != 0, polynomial(r * r, &COS), polynomial(r * r, &SIN))
 }
 
 /// Sine of r and `turns` quarter turns.
 #[inline(always)]
 fn sin_reduced(r: Pair, turns: u64) -> f64 {
+    sin_from_tail(r, turns, series_tail(r.hi, turns))
+}
+
+#[inline(always)]
+fn sin_from_tail(r: Pair, turns: u64, tail: f64) -> f64 {
     let odd = turns & 1 != 0;
     let z = r.hi * r.hi;
     let half = 0.5 * z;
     let one_less = Pair::sum_ordered(1.0, -half);
-    let mut coefficients = SIN;
-    for (coefficient, cos) in coefficients.iter_mut().zip(COS) {
-        *coefficient = select(odd, cos, *coefficient);
-    }
-    let series = z * select(odd, z, r.hi) * polynomial(z, &coefficients);
+    let series = z * select(odd, z, r.hi) * tail;
     // The derivative, for what r.lo adds.
     let slope = select(odd, -r.hi, one_less.hi);
     let sum = select(odd, one_less.hi, r.hi) + (select(odd, one_less.lo, 0.0) + (series + r.lo * slope));
@@ -82,16 +94,23 @@ pub(super) fn in_stages<const IS_COS: bool>(x: &Batch, out: &mut Batch, [highs, 
     let mut excess = 0;
     for row in 0..BATCH_ROWS {
         excess |= exceeds(x[row].abs(), REDUCED_MAX);
-        let (r, quarters) = reduce(x[row].abs());
+        let (n, quarters) = nearest(x[row].abs() * FRAC_2_PI);
         // Half a turn flips the sign.
         let offset = if IS_COS { 1 } else { sign_bit(x[row]) << 1 };
-        (highs[row], lows[row], turns[row]) = (r.hi, r.lo, f64::from_bits(quarters.wrapping_add(offset)));
+        turns[row] = f64::from_bits(quarters.wrapping_add(offset));
+        (highs[row], lows[row]) = (x[row].abs() - n * FRAC_PI_2[0], n);
     }
     if excess < 0 {
         return false;
     }
     for row in 0..BATCH_ROWS {
-        out[row] = sin_reduced(Pair { hi: highs[row], lo: lows[row] }, turns[row].to_bits());
+        Pair { hi: highs[row], lo: lows[row] } = subtract_lower_parts(highs[row], lows[row]);
+    }
+    for row in 0..BATCH_ROWS {
+        out[row] = series_tail(highs[row], turns[row].to_bits());
+    }
+    for row in 0..BATCH_ROWS {
+        out[row] = sin_from_tail(Pair { hi: highs[row], lo: lows[row] }, turns[row].to_bits(), out[row]);
     }
     true
 }
