@@ -81,8 +81,10 @@ impl Engine {
             .map(|input| if input.nulls { InputSlice::Repeated(0) } else { columns[input.column] });
         let mut widened = vec![Vec::new(); sources.len()];
         let row_bytes = if ty == ColumnType::Boolean { 1 } else { size_of::<u64>() };
-        let firsts = (first_row..).step_by(BLOCK_ROWS as usize);
-        out.chunks_mut(BLOCK_ROWS as usize * row_bytes).zip(firsts).all(|(out, first)| {
+        let mut firsts = (first_row..first_row + out.len() / row_bytes).step_by(BLOCK_ROWS as usize);
+        let mut later = out;
+        firsts.all(|first| {
+            let out = later.split_off_mut(..later.len().min(BLOCK_ROWS as usize * row_bytes)).unwrap_or_default();
             let rows = first..first + out.len() / row_bytes;
             let mut inputs: Vec<&[u64]> = Vec::with_capacity(widened.len());
             for (source, bits) in sources.clone().zip(&mut widened) {
@@ -94,6 +96,11 @@ impl Engine {
                 if plan.tier(rows.len()) == super::EvalTier::Jit
                     && let Some(compiled) = plan.compiled(false)
                 {
+                    let later_inputs = sources.clone().filter_map(|source| match source {
+                        InputSlice::Bits(all) => Some(cast_slice(&all[rows.end..])),
+                        _ => None,
+                    });
+                    compiled.prefetch(&mut self.scratch, later_inputs.chain([&*later]));
                     return compiled.run(&mut self.scratch, &inputs, outs);
                 }
                 let checks = if typed.can_fail() { RowChecks::Any } else { RowChecks::Proven };

@@ -16,5 +16,6 @@ pub mod control;
 pub mod decimal;
 pub mod math;
 pub mod memory;
+pub mod prefetch;
 pub mod syntax;
 pub mod text;

@@ -1,6 +1,8 @@
 //! Rows reach their groups in no order. Where those are too many for the cache, each row would wait for memory; so the
 //! processor is told which ones come next (Chen et al., "Improving hash join performance through prefetching", 2004).
 
+use quipu_kernel::prefetch::prefetch_line;
+
 /// How many rows before its use something is asked for.
 pub(super) const ROWS_AHEAD: usize = 16;
 /// Bytes that stay in the nearest caches beside a block.
@@ -13,13 +15,7 @@ pub(super) fn is_beyond_cache<T>(all: &[T]) -> bool {
 /// Begins to bring the first and the last byte of a value into the cache.
 #[inline(always)]
 pub(super) fn prefetch<T>(value: &T) {
-    let first = std::ptr::from_ref(value).cast::<i8>();
-    for _byte in [first, first.wrapping_add(size_of::<T>().saturating_sub(1))] {
-        #[cfg(target_arch = "x86_64")]
-        #[allow(unsafe_code, reason = "an instruction without an effect that a program could see")]
-        // SAFETY: it needs SSE, which every x86-64 has, and faults at no address.
-        unsafe {
-            std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(_byte);
-        }
-    }
+    let first = std::ptr::from_ref(value).addr();
+    prefetch_line(first);
+    prefetch_line(first.wrapping_add(size_of::<T>().saturating_sub(1)));
 }

@@ -18,9 +18,10 @@ mod plan;
 mod tests;
 
 use code::MachineCode;
-use plan::{Call, CodePlan, CodeStep, Operand};
+use plan::{Call, CodePlan, CodeStep, Kernel, Operand};
 use quipu_formula::typed::TypedFormula;
 use quipu_kernel::math::Argument;
+use quipu_kernel::prefetch::{BlockPrefetcher, LINE_BYTES};
 use std::ops::Range;
 
 /// Most work of a formula that is compiled: an operation counts 1, and one whose rows are checked five times as much.
@@ -98,6 +99,7 @@ pub struct Scratch {
     /// The last rows of each column, made up to a whole pass.
     padded: Vec<u64>,
     padded_out: Vec<u64>,
+    prefetcher: BlockPrefetcher,
 }
 
 /// One chunk of a value. It starts at a cache line, so that no vector of a kernel spans two lines.
@@ -108,11 +110,9 @@ struct SlotBuffer {
 }
 
 impl SlotBuffer {
-    const LINE_BYTES: usize = 64;
-
     fn new(rows: usize) -> Self {
-        let values = vec![0.0; rows + Self::LINE_BYTES / size_of::<f64>()];
-        Self { start: values.as_ptr().addr().wrapping_neg() % Self::LINE_BYTES / size_of::<f64>(), values }
+        let values = vec![0.0; rows + LINE_BYTES / size_of::<f64>()];
+        Self { start: values.as_ptr().addr().wrapping_neg() % LINE_BYTES / size_of::<f64>(), values }
     }
 
     fn rows(&self) -> &[f64] {
@@ -175,6 +175,12 @@ impl Compiled {
         failed
     }
 
+    /// Has the kernels of the next [`Self::run`] load `columns` into the cache.
+    pub(crate) fn prefetch<'a>(&self, scratch: &mut Scratch, columns: impl Iterator<Item = &'a [u8]>) {
+        let prefetches = |step: &&CodeStep| matches!(step, CodeStep::Kernel(Kernel { call: Call::One(..), .. }));
+        scratch.prefetcher.start(columns, self.plan.steps.iter().filter(prefetches).count());
+    }
+
     /// The rows beyond the last whole pass, with the last row repeated: that fails if it fails.
     fn tail(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]], rows: Range<usize>) -> bool {
         let mut padded = std::mem::take(&mut scratch.padded);
@@ -204,7 +210,7 @@ impl Compiled {
         range: Range<usize>,
     ) -> bool {
         let rows = range.len();
-        let Scratch { slots, table, .. } = scratch;
+        let Scratch { slots, table, prefetcher, .. } = scratch;
         table.clear();
         table.extend((0..self.inputs).map(|index| column(index).as_ptr().expose_provenance()));
         table.extend(outs.iter_mut().map(|out| out[range.clone()].as_mut_ptr().expose_provenance()));
@@ -237,7 +243,7 @@ impl Compiled {
                     let out = &mut values.rows_mut()[..rows];
                     match kernel.call {
                         Call::One(function, a) => match each(a) {
-                            Argument::Each(a) => function.over(a, out),
+                            Argument::Each(a) => function.over_prefetching(a, out, prefetcher),
                             Argument::All(a) => out.fill(function.of(a)),
                         },
                         Call::Two(function, a, b) => function.over(each(a), each(b), out),

@@ -1,5 +1,6 @@
 //! Kernels over blocks of rows, compiled for the vector widths of several machines and chosen at run time.
 
+use crate::prefetch::BlockPrefetcher;
 use multiversion::multiversion;
 
 /// Rows between two checks for hard arguments; they stay in the L1 cache.
@@ -77,11 +78,12 @@ pub(super) trait Kernel2 {
 }
 
 #[multiversion(targets("x86_64+avx512f+avx512dq+avx512vl+avx512bw+avx2+avx", "x86_64+avx2+avx"))]
-pub(super) fn each1<K: Kernel1>(x: &[f64], out: &mut [f64]) {
+pub(super) fn each1<K: Kernel1>(x: &[f64], out: &mut [f64], prefetcher: &mut BlockPrefetcher) {
     let mut buffers =
         if K::IS_STAGED && x.len() >= BATCH_ROWS { Some(StageBuffers([[0.0; BATCH_ROWS]; 3])) } else { None };
     let rows = if K::IS_STAGED { BATCH_ROWS } else { CHUNK_ROWS };
     for (x, out) in x.chunks(rows).zip(out.chunks_mut(rows)) {
+        prefetcher.advance(x.len());
         if let (Some(x), Some(out), Some(buffers)) = (x.as_array(), out.as_mut_array(), &mut buffers)
             && K::in_stages(x, out, &mut buffers.0)
         {

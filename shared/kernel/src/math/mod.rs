@@ -35,6 +35,7 @@ pub use round::PLACES_MAX;
 pub use whole::TWO_63;
 pub use whole::{IntFunction, factorial, float_to_int};
 
+use crate::prefetch::BlockPrefetcher;
 use blocks::{Kernel1, Kernel2};
 use kernels::Swapped;
 use std::cmp::Ordering;
@@ -216,7 +217,12 @@ impl Function1 {
 
     /// The function of each value of a block; `out` is as long as `x`.
     pub fn over(self, x: &[f64], out: &mut [f64]) {
-        with_kernel1!(self, K => blocks::each1::<K>(x, out));
+        self.over_prefetching(x, out, &mut BlockPrefetcher::default());
+    }
+
+    /// Like [`Self::over`], and meanwhile advances `prefetcher`.
+    pub fn over_prefetching(self, x: &[f64], out: &mut [f64], prefetcher: &mut BlockPrefetcher) {
+        with_kernel1!(self, K => blocks::each1::<K>(x, out, prefetcher));
     }
 }
 
@@ -254,9 +260,9 @@ impl Function2 {
     /// One second argument for all rows, which for powers may be one that takes a single operation.
     fn over_firsts(self, x: &[f64], y: f64, out: &mut [f64]) {
         match self {
-            Self::Pow if y == 2.0 => blocks::each1::<kernels::Square>(x, out),
-            Self::Pow if y == 0.5 => blocks::each1::<kernels::Root>(x, out),
-            Self::Pow if y == -1.0 => blocks::each1::<kernels::Inverse>(x, out),
+            Self::Pow if y == 2.0 => blocks::each1::<kernels::Square>(x, out, &mut BlockPrefetcher::default()),
+            Self::Pow if y == 0.5 => blocks::each1::<kernels::Root>(x, out, &mut BlockPrefetcher::default()),
+            Self::Pow if y == -1.0 => blocks::each1::<kernels::Inverse>(x, out, &mut BlockPrefetcher::default()),
             _ => with_kernel2!(self, K => blocks::each_first::<K>(x, y, out)),
         }
     }

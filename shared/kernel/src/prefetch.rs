@@ -1,0 +1,60 @@
+//! Hints that bring memory into the cache before it is read.
+
+use std::ops::Range;
+
+/// The size of a cache line.
+pub const LINE_BYTES: usize = 64;
+
+/// Begins to load the cache line of any address. It does nothing on processors other than x86-64.
+#[inline(always)]
+pub fn prefetch_line(_address: usize) {
+    #[cfg(target_arch = "x86_64")]
+    #[allow(unsafe_code, reason = "an instruction without an effect that a program could see")]
+    // SAFETY: it needs SSE, which every x86-64 has, and faults at no address.
+    unsafe {
+        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(std::ptr::without_provenance(_address));
+    }
+}
+
+/// Loads the next block of some columns while kernels compute the current one. It takes small steps, because a processor
+/// stalls once it waits for a few dozen lines.
+#[derive(Debug, Default)]
+pub struct BlockPrefetcher {
+    /// The addresses of each column that are still to be loaded.
+    columns: Vec<Range<usize>>,
+    bytes_per_row: usize,
+}
+
+impl BlockPrefetcher {
+    /// Sets the memory to load, for columns of 64 bits and a block over which so many `kernels` run.
+    pub fn start<'a>(&mut self, columns: impl Iterator<Item = &'a [u8]>, kernels: usize) {
+        self.columns.clear();
+        self.columns.extend(columns.map(<[u8]>::as_ptr_range).map(|bytes| bytes.start.addr()..bytes.end.addr()));
+        self.bytes_per_row = size_of::<u64>().div_ceil(kernels.max(1));
+    }
+
+    /// Loads the share of `rows` rows of one kernel.
+    #[inline(always)]
+    pub(crate) fn advance(&mut self, rows: usize) {
+        for column in &mut self.columns {
+            let end = column.end.min(column.start + rows * self.bytes_per_row);
+            (column.start..end).step_by(LINE_BYTES).for_each(prefetch_line);
+            column.start = end;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kernels_share_the_next_block_and_stop_at_its_end() {
+        let (block, mut prefetcher) = ([0; 8_000], BlockPrefetcher::default());
+        prefetcher.start([&block[..], &block[..80]].into_iter(), 2);
+        for left in [[4_000, 0], [0, 0], [0, 0]] {
+            prefetcher.advance(1_000);
+            assert_eq!(Vec::from_iter(prefetcher.columns.iter().map(Range::len)), left);
+        }
+    }
+}
