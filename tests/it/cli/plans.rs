@@ -48,8 +48,10 @@ fn filtering_first_changes_no_row_no_sum_and_no_failure() {
     for (condition, job) in conditions.into_iter().flat_map(|condition| jobs.map(|job| (condition, job))) {
         let run =
             |input: &[&str]| run_in(folder.path(), &[&["map"], job, input, &["--on-error", "skip"]].concat()).ends(0);
-        // A condition that reads a computed column is evaluated as a whole, with the other formulas.
-        let expected = run(&["in.arrow", "--set", &format!("keep={condition}"), "--where", "keep"]).0;
+        // A condition that reads a computed column is evaluated as a whole, with the other formulas. There, only
+        // false ends an `&&` early; in `--where`, null does too.
+        let keep = format!("keep={}", condition.replace("k > 40 &&", "coalesce(k > 40, false) &&"));
+        let expected = run(&["in.arrow", "--set", &keep, "--where", "keep"]).0;
         for input in [&["in.parquet"][..], &["in.arrow"], &["in.csv", TYPES[0], TYPES[1]]] {
             assert!(run(&[input, &["--where", condition]].concat()).0 == expected, "{condition} {job:?} {input:?}");
         }
