@@ -39,7 +39,7 @@ parser.add_argument("--scale", type=int, default=1, help="the scale factor of TP
 parser.add_argument("--masters", type=int, choices=[1, 3], default=1)
 parser.add_argument("--turns", type=int, default=5)
 parser.add_argument("--upload", action="store_true")
-parser.add_argument("--workers", type=int, default=100, help="of the fleet; 1,000 overload two cores")
+parser.add_argument("--workers", type=int, default=100, help="of the fleet; 1,000 keep two cores busy for minutes")
 args = parser.parse_args()
 DATA = args.data.resolve()
 OUT = DATA / "scale-out"
