@@ -26,7 +26,7 @@ pub struct BlockPrefetcher {
 }
 
 impl BlockPrefetcher {
-    /// Sets the memory to load, for columns of 64 bits and a block over which so many `kernels` run.
+    /// Sets the 64-bit columns to load. `kernels` is the number of kernels that run over each block.
     pub fn start<'a>(&mut self, columns: impl Iterator<Item = &'a [u8]>, kernels: usize) {
         self.columns.clear();
         self.columns.extend(columns.map(<[u8]>::as_ptr_range).map(|bytes| bytes.start.addr()..bytes.end.addr()));

@@ -304,7 +304,7 @@ pub fn write_csv_text(out: &mut Vec<u8>, text: &[u8], delimiter: u8) {
 }
 
 fn needs_quotes(text: &[u8], delimiter: u8) -> bool {
-    /// From this length on, two vectorised searches are faster than one loop over bytes.
+    /// Text of at least this length is searched with vector instructions.
     const LONG_BYTES: usize = 64;
     if text.len() >= LONG_BYTES {
         return memchr::memchr2(delimiter, b'"', text).is_some() || memchr::memchr2(b'\n', b'\r', text).is_some();
