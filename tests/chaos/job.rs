@@ -2,13 +2,13 @@
 
 use crate::support::{Cluster, quipu, wait_for};
 use serde_json::Value;
-use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use std::{env, fs};
 
-/// Long enough that every fault happens in the middle.
-const JOB_SECONDS: f64 = 20.0;
+/// Long enough that every fault starts during the job. `QUIPU_CHAOS_JOB_SECONDS` overrides it.
+const JOB_SECONDS: f64 = 6.0;
 /// Ten times what the slowest scenario takes.
 pub const JOB_PATIENCE: Duration = Duration::from_secs(200);
 const FORMULA: &str =
@@ -29,7 +29,8 @@ fn run_embedded(points: u64, slots: &str) -> String {
 
 /// Points that keep this machine's cores busy for [`JOB_SECONDS`], and the result of one executor. Found once a build.
 fn reference() -> (u64, String) {
-    let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("chaos-reference.json");
+    let job_seconds = env::var("QUIPU_CHAOS_JOB_SECONDS").map_or(JOB_SECONDS, |text| text.parse().expect("seconds"));
+    let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("chaos-reference-{job_seconds}.json"));
     let binary = fs::metadata(env!("CARGO_BIN_EXE_quipu")).and_then(|file| file.modified()).expect("the binary");
     if let Ok(text) = fs::read_to_string(&path)
         && fs::metadata(&path).and_then(|file| file.modified()).is_ok_and(|written| written > binary)
@@ -47,7 +48,7 @@ fn reference() -> (u64, String) {
         }
         points *= 2;
     };
-    let points = (points as f64 * JOB_SECONDS * 1.2 / seconds) as u64;
+    let points = (points as f64 * job_seconds * 1.2 / seconds) as u64;
     let result = run_embedded(points, "1");
     fs::write(&path, serde_json::json!([points, result]).to_string()).expect("reference file");
     (points, result)

@@ -1,4 +1,4 @@
-//! Chaos on real processes: a job of at least 20 s on three workers, while nodes are killed, paused, added, drained.
+//! Chaos on real processes: a long job on three workers, while nodes are killed, paused, added, drained.
 //! Each time the job ends, and its bits are those of one executor in one process.
 
 use crate::alone;

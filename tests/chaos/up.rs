@@ -42,6 +42,7 @@ fn worker_killed_again_and_again_is_started_again() {
         kill(Pid::from_raw(pid), Signal::SIGKILL).expect("the process is there");
     }
     job.finish(&cluster);
+    wait_for("the last start of the worker", JOB_PATIENCE, || starts(&cluster.master, "worker-1").get(KILLS).copied());
     cluster.wait_for_workers(3);
     assert_eq!(starts(&cluster.master, "worker-1").len(), KILLS + 1);
 }

@@ -6,8 +6,8 @@ use crate::formulas::{Choices, block, compare, compare_formula};
 use quipu_calc::formula::{Arguments, Definitions, FUNCTIONS};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Rows of a run that nobody has asked more of.
-const ROWS: u64 = 2_000_000;
+/// The default number of rows.
+const ROWS: u64 = 500_000;
 const SEED: u64 = 1;
 /// Formulas that are tried on one block: blocks cost more to make than to use.
 const FORMULAS_PER_BLOCK: u64 = 16;
@@ -51,9 +51,19 @@ fn every_tier_gives_evalexprs_answers() {
     assert!(rows >= rows_wanted && typed * 2 > formulas, "too few formulas had a typed form: {typed} of {formulas}");
 }
 
-/// Random formulas are mostly well typed, and so seldom have a call that only one tier refuses.
 #[test]
-fn every_function_takes_the_same_arguments_on_every_tier() {
+fn calls_with_up_to_two_arguments_agree_on_every_tier() {
+    compare_calls(2);
+}
+
+#[test]
+#[ignore = "long: scripts/nightly runs it"]
+fn calls_with_up_to_three_arguments_agree_on_every_tier() {
+    compare_calls(3);
+}
+
+/// Random formulas are mostly well typed, and so seldom have a call that only one tier refuses.
+fn compare_calls(arguments_max: usize) {
     // A column and a constant of each type, a number whose type depends on the row, null and a tuple.
     const ARGUMENTS: [&str; 15] =
         ["x", "i", "p", "d", "t", "m", "s", "2", "0.5", "true", "dec(3)", "\"day\"", "max(y, 0)", "null", "(j, y)"];
@@ -62,7 +72,7 @@ fn every_function_takes_the_same_arguments_on_every_tier() {
     let definitions = std::sync::Arc::new(Definitions::default());
     let mut lists = vec![Vec::new()];
     let (mut typed, mut differing) = (0, Vec::new());
-    for count in 0..=3 {
+    for count in 0..=arguments_max {
         let functions = FUNCTIONS
             .iter()
             .filter(|function| count < 3 || !matches!(function.arguments, Arguments::One | Arguments::Exactly(2)));

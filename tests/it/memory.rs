@@ -163,6 +163,7 @@ fn text_that_many_rows_share_is_evaluated_once() {
 }
 
 #[test]
+#[ignore = "long: scripts/nightly runs it"]
 fn long_lists_are_written_out_within_memory() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = lists(folder.path(), 4, 6_000_000);
@@ -185,6 +186,7 @@ fn pages_that_do_not_fit_fail_their_job_by_name_and_one_that_fits_is_decompresse
 }
 
 #[test]
+#[ignore = "long: scripts/nightly runs it"]
 fn worker_of_one_slot_stays_under_512_mb_and_alive() {
     let cluster = Cluster::start(1);
     let folder = cluster.folder.path();

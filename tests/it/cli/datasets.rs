@@ -337,6 +337,7 @@ fn rows_of_other_types_are_not_appended() {
 }
 
 #[test]
+#[ignore = "long: scripts/nightly runs it"]
 fn damaged_parts_give_errors_and_nothing_worse() {
     use crate::support::tables::read_dataset;
     for form in ["csv", "json", "parquet", "arrow", "codecs", "stream"] {

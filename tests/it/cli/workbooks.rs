@@ -177,6 +177,7 @@ fn hostile_workbooks_are_refused_by_name() {
 }
 
 #[test]
+#[ignore = "long: scripts/nightly runs it"]
 fn a_chain_of_ten_thousand_cells_runs_where_there_is_memory() {
     let chain = lines(10_000, |at| format!("let.c{at} = 'c{} + 1.0'", at + 1));
     let desk = Desk::new(&format!("{chain}\nlet.c10000 = 'x'\nreduce.most = 'max(c0)'"));

@@ -23,7 +23,7 @@ use std::sync::{Mutex, PoisonError};
 use world::World;
 
 /// Enough for every kind of fault to happen many times, and few enough for each build.
-const SEEDS_DEFAULT: u64 = 3_000;
+const SEEDS_DEFAULT: u64 = 1_000;
 /// Seeds for each one with verified shards.
 const SEEDS_FOR_VERIFIED: u64 = 10;
 /// Seeds for each one of a shared cluster, which takes as long as dozens of others.

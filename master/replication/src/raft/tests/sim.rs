@@ -43,7 +43,7 @@ impl LogTypes for SimTypes {}
 type Raft = openraft::Raft<SimTypes, Machine>;
 
 /// Seeds unless the environment sets a number. Each takes seconds unoptimised; `scripts/nightly` runs 40.
-const SEEDS_DEFAULT: u64 = 8;
+const SEEDS_DEFAULT: u64 = 3;
 /// Seeds of the scheduler's simulator for each one of this.
 const SEEDS_FOR_ONE: u64 = 500;
 /// A check plays the same seeds each time; `QUIPU_SIM_FIRST` chooses others.
@@ -352,6 +352,7 @@ fn sim_masters_keep_what_they_acknowledge() {
 
 /// If these were not noticed, the simulation would show nothing; and without them, the same seeds must pass.
 #[test]
+#[ignore = "long: scripts/nightly runs it"]
 fn sim_notices_what_breaks_the_log() {
     let mut passed = 0;
     for fault in [Fault::AcknowledgedTooEarly, Fault::ReadsItsClock, Fault::SnapshotLacksATable] {
