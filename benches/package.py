@@ -52,7 +52,7 @@ def arrays() -> None:
             for threads in [1, 2]:
                 quipu.set_threads(threads)
                 numexpr.set_num_threads(threads)
-                own_s, peer_s = best_seconds([own, peer], max(1, 10**6 // (rows + 1000)), 3 if rows > 10**6 else 9)
+                own_s, peer_s = best_seconds([own, peer], max(1, 10**6 // (rows + 1000)), 7 if rows > 10**6 else 41)
                 ratios.append(f"{peer_s / own_s:.1f}")
             cells.append(" / ".join(ratios))
         print(f"| {name} | {' | '.join(cells)} |", flush=True)
