@@ -159,7 +159,11 @@ def written_by_workers(root, cluster):
     quipu(f"{numbers(7)} -o {root}/direct/twice/ --name first {direct}")
     quipu(f"{numbers(5)} -o {root}/direct/twice/ --overwrite {direct}")
     quipu(f"job verify first {cluster.option}")
-    assert "can't be repeated" in quipu(f"job retry first {cluster.option}", 2)
+    quipu(f"job retry first {cluster.option}")
+    assert "holds a dataset already" in quipu(f"job wait last {cluster.option}", 65)
+    for count, mode, expected in [(2, "append", [0, 0, 1, 1, 2, 3, 4]), (3, "overwrite", [0, 1, 2])]:
+        quipu(f"submit {numbers(count)} -o {root}/direct/twice/ --direct --{mode} --wait {cluster.option}")
+        assert ids(f"{root}/direct/twice/") == expected
     assert quipu(f"dataset clean {root}/direct/twice/ --older-than 1ms") == ""
     quipu(f"sweep '1 / (20000 - id)' --over id=0:20001 -o {root}/direct/failed/ {direct}", 1)
     assert "has no manifest" in quipu(f"dataset clean {root}/direct/failed/", 66)

@@ -9,15 +9,24 @@ const JOB: &str = "sweep --over i=0:600000 --set k=i*7919%200003 --by k --reduce
 
 #[test]
 fn files_are_identical_after_losing_workers_in_each_stage_and_the_leader_between_them() {
+    survives_faults(&[], &["-O", "csv"]);
+}
+
+#[test]
+fn a_worker_commits_identical_files_after_the_same_faults() {
+    survives_faults(&["submit"], &["--wait"]);
+}
+
+fn survives_faults(command: &[&str], options: &[&str]) {
     let out = tempfile::tempdir().expect("a directory");
     let [local, remote] = ["local/", "remote/"].map(|name| out.path().join(name).display().to_string());
-    let job = |to| JOB.split(' ').chain(["-O", "csv", "-o", to]).collect::<Vec<&str>>();
-    run(&job(&local)).ok();
+    let job = |to| JOB.split(' ').chain(["-o", to]).collect::<Vec<&str>>();
+    run(&[&job(&local)[..], &["-O", "csv"]].concat()).ok();
 
     let mut cluster = Ensemble::new(Site::Loopback);
     cluster.settings.push(("QUIPU_CLUSTER__OUTPUT_PATHS", out.path().display().to_string().leak()));
     cluster.start_all(4);
-    let mut client = cluster.command(&job(&remote)).spawn().expect("the client starts");
+    let mut client = cluster.command(&[command, &job(&remote), options].concat()).spawn().expect("the client starts");
     let explains = |cluster: &Ensemble, part: &str| {
         let has_part = || String::from_utf8_lossy(&cluster.run(&["job", "explain", "1"]).stdout).contains(part);
         wait_for(part, 2 * START_PATIENCE, || has_part().then_some(()));

@@ -8,6 +8,7 @@
 pub mod agent;
 pub mod allegiance;
 pub mod cache;
+mod commit;
 pub mod core;
 pub mod executor;
 pub mod message;

@@ -109,7 +109,7 @@ pub(crate) fn write_rows(
     Ok(line.into())
 }
 
-/// Returns the path of a temporary file of a run, relative to its dataset. The client's commit removes it.
+/// Returns the path of a temporary file of a run, relative to its dataset. The commit removes it.
 pub(crate) fn temporary_path(sink: &JobSink, name: &str) -> String {
     format!("{PRIVATE_FOLDER}quipu-{}-{name}", sink.dataset.run)
 }
@@ -155,7 +155,7 @@ pub(crate) fn open(sink: &JobSink, storage: &SharedStorage, path: &str) -> io::R
         storage.stores.outputs.check(&whole, OUTPUT_URLS)?;
         return Ok(storage.stores.open(&storage.stores.head(&whole)?));
     }
-    let file = storage.output_folders.open(None, whole.as_ref()).map_err(io::Error::other)?;
+    let file = storage.output_folders.open_output(whole.as_ref()).map_err(io::Error::other)?;
     Ok(Arc::new(WrittenFile { bytes: file.metadata()?.len(), file }))
 }
 

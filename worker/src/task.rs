@@ -30,12 +30,14 @@ pub struct OpenJob {
     /// W3C trace context of the client's command.
     pub traceparent: Option<String>,
     pub fingerprints: Fingerprints,
-    limits: FormulaLimits,
+    pub limits: FormulaLimits,
     tier: TierChoice,
     /// What shards begin with in a further pass.
     start: OnceLock<Bytes>,
     /// Where its rows are written, if they do not go to the master; set before its first shard.
     pub sink: OnceLock<JobSink>,
+    /// Set once the dataset in the sink was found to allow the job's commit.
+    pub sink_checked: OnceLock<()>,
     /// The indexes of files of groups by their checksums, with their total size. Every key range needs them again.
     pub group_indexes: Mutex<(HashMap<u64, Arc<GroupFileIndex>>, usize)>,
     program: OnceLock<Result<JobProgram, CompileError>>,
@@ -57,6 +59,7 @@ impl OpenJob {
             tier,
             start: OnceLock::new(),
             sink: OnceLock::new(),
+            sink_checked: OnceLock::new(),
             group_indexes: Mutex::default(),
             program: OnceLock::new(),
             fingerprints: Fingerprints::default(),

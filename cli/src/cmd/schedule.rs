@@ -10,6 +10,7 @@ use crate::output::harmless::write_pretty_json;
 use clap::{Args, Subcommand};
 use quipu_api::service::{ScheduleChange, ScheduleView};
 use quipu_master_core::calendar::{CronPattern, rfc3339};
+use quipu_spec::dataset::CommitMode;
 use quipu_spec::ids::ScheduleId;
 use quipu_spec::job::{MissedRuns, Overlap, ScheduleSpec};
 use std::io::{self, Write};
@@ -305,7 +306,11 @@ fn show(format: Format, view: &ScheduleView, out: &mut dyn Write) -> io::Result<
                 ("skipped", format!("{}; missed runs are {missed}", view.missed)),
                 ("overlap", overlap.to_owned()),
             ];
-            for (name, value) in lines.into_iter().chain(failed).chain(refused) {
+            let output = view.spec.job.sink.as_ref().zip(view.spec.job.commit).map(|(sink, commit)| {
+                let mode = if commit.mode == CommitMode::Append { "append" } else { "overwrite" };
+                ("output", format!("{} ({mode})", sink.folder))
+            });
+            for (name, value) in lines.into_iter().chain(output).chain(failed).chain(refused) {
                 writeln!(out, "{name:<10} {}", sanitise(&value))?;
             }
             Ok(())

@@ -29,8 +29,8 @@ pub fn unknown_upload(digest: &str) -> ServiceError {
 
 /// Returns the error for repeating a job whose workers write a dataset.
 pub fn repeated_sink() -> ServiceError {
-    let message = "a job whose workers write a dataset can't be repeated, because no client would commit its \
-                   files; run its command again";
+    let message = "a job whose workers write a dataset can't be repeated without a \"commit\" in its spec; run \
+                   its command again, or use quipu submit --direct";
     ServiceError::new(Code::BadField, message)
 }
 

@@ -6,13 +6,14 @@
 use crate::error::DatasetError;
 use crate::output_file::OutputFile;
 use quipu_node::config::LimitsConfig;
+use quipu_node::files::SharedFolders;
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectVersion, is_url};
-use quipu_spec::dataset::DatasetFile;
+use quipu_spec::dataset::{DatasetFile, run_id};
 use quipu_spec::job::{ColumnType, RowFormat};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -23,12 +24,20 @@ pub const PRIVATE_FOLDER: &str = "_quipu/";
 const MANIFEST: &str = "_quipu/manifest.json";
 /// Enough for a million files.
 const MANIFEST_BYTES_MAX: u64 = 256 << 20;
+/// A worker reads the manifests of its tenants, and has less memory for them.
+const WORKER_MANIFEST_BYTES_MAX: u64 = 16 << 20;
+const LOCK: &str = "_quipu/lock";
+/// A worker never blocks on a lock, which a tenant could hold for ever.
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) format: RowFormat,
     pub(crate) partition_by: Vec<String>,
     pub(crate) runs: Vec<DatasetRun>,
+    /// The ids of the latest runs that were overwritten, so that a repeated commit cannot add one again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) replaced: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,6 +56,11 @@ pub(crate) struct DatasetRun {
 }
 
 impl Manifest {
+    /// Returns whether a run was committed, even if it was overwritten since.
+    pub(crate) fn has_committed(&self, id: &str) -> bool {
+        self.runs.iter().map(|run| &run.id).chain(&self.replaced).any(|known| known == id)
+    }
+
     pub(crate) fn paths(&self) -> impl Iterator<Item = &str> {
         self.runs.iter().flat_map(|run| &run.files).map(|file| file.path.as_str())
     }
@@ -55,9 +69,8 @@ impl Manifest {
 /// A manifest as it was read, with its object version if it is in a store.
 pub(crate) type SeenManifest = Option<(Manifest, Option<ObjectVersion>)>;
 
-/// Returns a new run id. Ids sort by time, so the rows of later runs are read later.
 pub(crate) fn new_run_id() -> String {
-    format!("{:012x}{:020x}", jiff::Timestamp::now().as_millisecond(), Uuid::new_v4().as_u128() >> 48)
+    run_id(jiff::Timestamp::now().as_millisecond().unsigned_abs(), Uuid::new_v4().as_u128())
 }
 
 /// Returns the directories that may be the root of this file's dataset, innermost first, each with a trailing slash.
@@ -79,6 +92,8 @@ pub struct DatasetFolder {
     /// A path or URL with a trailing slash, or empty.
     pub root: String,
     pub(crate) stores: Arc<ObjectStores>,
+    /// Set on a worker: the directories to which local paths are confined.
+    pub(crate) confinement: Option<SharedFolders>,
 }
 
 impl DatasetFolder {
@@ -91,7 +106,11 @@ impl DatasetFolder {
             return Err(DatasetError::options("the name of the directory is empty"));
         }
         let root = format!("{}/", location.trim_end_matches('/'));
-        Ok(Self { root, stores: Arc::new(ObjectStores::of_user(limits)) })
+        Ok(Self::of_user(&root, &Arc::new(ObjectStores::of_user(limits))))
+    }
+
+    pub(crate) fn of_user(root: &str, stores: &Arc<ObjectStores>) -> Self {
+        Self { root: root.to_owned(), stores: Arc::clone(stores), confinement: None }
     }
 
     /// Returns whether a run was ever committed here.
@@ -125,6 +144,10 @@ impl DatasetFolder {
         if is_url(&whole) {
             return self.stores.stage(&whole, bytes).and_then(|staged| Ok(staged.finish()?)).map_err(failure);
         }
+        if let Some(allowed) = &self.confinement {
+            let temporary = self.at(&format!("{PRIVATE_FOLDER}quipu-{}-new.tmp", new_run_id()));
+            return allowed.write(whole.as_ref(), temporary.as_ref(), bytes).map_err(|error| failure(error.into()));
+        }
         Path::new(&whole).parent().map_or(Ok(()), make_folders).map_err(failure)?;
         let mut out = OutputFile::create(Path::new(&whole))?;
         out.write_all(bytes).map_err(failure)?;
@@ -141,24 +164,69 @@ impl DatasetFolder {
         if is_url(&whole) {
             return self.stores.delete(&whole).map_err(|error| DatasetError::object(&whole, error));
         }
-        match fs::remove_file(&whole) {
+        let removed = match &self.confinement {
+            Some(allowed) => allowed.remove(whole.as_ref()).map_err(io::Error::from),
+            None => fs::remove_file(&whole),
+        };
+        match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DatasetError::write(&whole, error)),
             _ => Ok(()),
         }
     }
 
+    fn manifest_bytes_max(&self) -> u64 {
+        if self.confinement.is_some() { WORKER_MANIFEST_BYTES_MAX } else { MANIFEST_BYTES_MAX }
+    }
+
+    fn check_manifest_size(&self, bytes: &[u8]) -> Result<(), DatasetError> {
+        if self.confinement.is_none() || bytes.len() as u64 <= WORKER_MANIFEST_BYTES_MAX {
+            return Ok(());
+        }
+        Err(DatasetError::InvalidData {
+            message: format!("{} is over a worker's limit of {WORKER_MANIFEST_BYTES_MAX} bytes", self.at(MANIFEST)),
+            hint: Some("write fewer files, or begin another dataset"),
+        })
+    }
+
+    fn read_local_manifest(&self, path: &str) -> io::Result<Vec<u8>> {
+        let Some(allowed) = &self.confinement else { return fs::read(path) };
+        let mut bytes = Vec::new();
+        allowed.open_output(path.as_ref())?.take(WORKER_MANIFEST_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// Locks a local manifest. Returns `None` if a worker has to try again.
+    fn lock(&self) -> io::Result<Option<File>> {
+        let Some(allowed) = &self.confinement else {
+            make_folders(Path::new(&self.at(PRIVATE_FOLDER)))?;
+            let lock = File::create(self.at(LOCK))?;
+            return lock.lock().map(|()| Some(lock));
+        };
+        let lock = allowed.open_lock(self.at(LOCK).as_ref())?;
+        match lock.try_lock() {
+            Ok(()) => return Ok(Some(lock)),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
+            Err(TryLockError::Error(error)) => return Err(error),
+        }
+        Ok(None)
+    }
+
     pub(crate) fn manifest(&self) -> Result<SeenManifest, DatasetError> {
         let whole = self.at(MANIFEST);
-        let (bytes, version) = match is_url(&whole).then(|| self.stores.get(&whole, MANIFEST_BYTES_MAX)) {
+        let (bytes, version) = match is_url(&whole).then(|| self.stores.get(&whole, self.manifest_bytes_max())) {
             Some(Err(ObjectError::NotFound)) => return Ok(None),
             Some(Err(error)) => return Err(DatasetError::object(&whole, error)),
             Some(Ok((bytes, version))) => (bytes, Some(version)),
-            None => match fs::read(&whole) {
+            None => match self.read_local_manifest(&whole) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
                 read => (read.map_err(|error| DatasetError::read(&whole, error))?, None),
             },
         };
-        let damaged = |error| DatasetError::data(format!("{whole} is not a manifest: {error}"));
+        self.check_manifest_size(&bytes)?;
+        let damaged = |error| DatasetError::InvalidData {
+            message: format!("{whole} is not a manifest: {error}"),
+            hint: Some("restore it from a backup, or write the dataset again in an empty directory"),
+        };
         Ok(Some((serde_json::from_slice(&bytes).map_err(damaged)?, version)))
     }
 
@@ -167,6 +235,7 @@ impl DatasetFolder {
         let whole = self.at(MANIFEST);
         let failure = |error: io::Error| DatasetError::write(&whole, error);
         let bytes = serde_json::to_vec_pretty(new).map_err(|error| failure(error.into()))?;
+        self.check_manifest_size(&bytes)?;
         let (old, version) = seen.clone().unzip();
         if is_url(&whole) {
             return match self.stores.put_if(&whole, bytes, version.flatten()) {
@@ -174,9 +243,7 @@ impl DatasetFolder {
                 written => written.map(|()| true).map_err(|error| DatasetError::object(&whole, error)),
             };
         }
-        make_folders(Path::new(&self.at("_quipu"))).map_err(failure)?;
-        let lock = File::create(self.at("_quipu/lock")).map_err(failure)?;
-        lock.lock().map_err(failure)?;
+        let Some(_lock) = self.lock().map_err(failure)? else { return Ok(false) };
         if self.manifest()?.map(|(now, _)| now) == old { self.put(MANIFEST, &bytes).map(|()| true) } else { Ok(false) }
     }
 
@@ -229,7 +296,7 @@ fn absolute(path: &str) -> String {
 }
 
 /// Returns the id of the run that wrote a file, by its name.
-fn run_of(path: &str) -> Option<&str> {
+pub(crate) fn run_of(path: &str) -> Option<&str> {
     Some(path.rsplit('/').next()?.strip_prefix("quipu-")?.split_once('-')?.0)
 }
 
@@ -252,7 +319,7 @@ impl WrittenTypes {
                 if types.by_run.contains_key(run) || !roots.insert(root.to_owned()) {
                     continue;
                 }
-                let seen = DatasetFolder { root: root.to_owned(), stores: Arc::clone(stores) }.manifest()?;
+                let seen = DatasetFolder::of_user(root, stores).manifest()?;
                 types.by_run.extend(seen.into_iter().flat_map(|(all, _)| all.runs).map(|run| (run.id, run.columns)));
             }
         }
@@ -279,7 +346,7 @@ impl CommittedFiles {
     /// Returns the relative paths in a directory's manifest, or `None` without a manifest.
     pub(crate) fn of(&mut self, root: &str) -> Result<Option<&std::collections::BTreeSet<String>>, DatasetError> {
         if !self.by_folder.contains_key(root) {
-            let seen = DatasetFolder { root: root.to_owned(), stores: Arc::clone(&self.stores) }.manifest()?;
+            let seen = DatasetFolder::of_user(root, &self.stores).manifest()?;
             self.by_folder
                 .insert(root.to_owned(), seen.map(|(manifest, _)| manifest.paths().map(Into::into).collect()));
         }

@@ -33,4 +33,4 @@ pub use read::{
 pub use storage::SharedStorage;
 pub use temporary::temporary_table;
 pub use windows::{WindowError, window_values};
-pub use write::{DatasetWriter, OutputTarget, PendingCommit, WriteOptions, is_folder, split};
+pub use write::{DatasetWriter, OutputTarget, PendingCommit, WorkerRun, WriteOptions, is_folder, split};

@@ -32,6 +32,9 @@ pub enum SharedFileError {
         "{path} leaves {folder} through a symbolic link; links in a shared directory must be relative and stay within it"
     )]
     Link { path: String, folder: String },
+    /// A part of an output's path is a link.
+    #[error("{path} has a symbolic link below {folder}; workers do not write through links")]
+    OutputLink { path: String, folder: String },
     #[error("{path} is not a file")]
     NoFile { path: String },
     #[error("open {path}: {error}")]
@@ -41,7 +44,16 @@ pub enum SharedFileError {
 impl SharedFileError {
     /// Whether the path is refused, whatever is there.
     pub fn is_refusal(&self) -> bool {
-        matches!(self, Self::Off { .. } | Self::Outside { .. } | Self::Link { .. })
+        matches!(self, Self::Off { .. } | Self::Outside { .. } | Self::Link { .. } | Self::OutputLink { .. })
+    }
+}
+
+impl From<SharedFileError> for io::Error {
+    fn from(error: SharedFileError) -> Self {
+        match error {
+            SharedFileError::Io { error, .. } => error,
+            refused => Self::new(io::ErrorKind::PermissionDenied, refused),
+        }
     }
 }
 
@@ -80,7 +92,7 @@ pub fn open_below(folder: &Path, path: &Path) -> Result<File, SharedFileError> {
     let top = File::open(folder).map_err(|error| SharedFileError::Io { path: folder.display().to_string(), error })?;
     // A pipe that nobody writes to must not hold the thread.
     let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
-    let file = match open_beneath(&top, within, flags) {
+    let file = match open_beneath(&top, within, flags, true) {
         Ok(file) => file,
         Err(Errno::EXDEV | Errno::ELOOP) => {
             return Err(SharedFileError::Link { path: name(), folder: folder.display().to_string() });
@@ -93,17 +105,18 @@ pub fn open_below(folder: &Path, path: &Path) -> Result<File, SharedFileError> {
     }
 }
 
-/// Opens a relative path, unless a link on it leads out of `directory`.
+/// Opens a relative path, unless a link on it leads out of `directory`. Without `follows_links`, any link is refused.
 #[cfg(target_os = "linux")]
-pub(crate) fn open_beneath(directory: &File, path: &Path, flags: OFlag) -> nix::Result<File> {
+pub(crate) fn open_beneath(directory: &File, path: &Path, flags: OFlag, follows_links: bool) -> nix::Result<File> {
     use nix::fcntl::{OpenHow, ResolveFlag, openat2};
-    let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    let links = if follows_links { ResolveFlag::RESOLVE_NO_MAGICLINKS } else { ResolveFlag::RESOLVE_NO_SYMLINKS };
+    let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_BENEATH | links);
     openat2(directory, path, how).map(File::from)
 }
 
 /// Only nodes confine paths, and they run on Linux.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn open_beneath(_: &File, _: &Path, _: OFlag) -> nix::Result<File> {
+pub(crate) fn open_beneath(_: &File, _: &Path, _: OFlag, _: bool) -> nix::Result<File> {
     Err(Errno::ENOSYS)
 }
 

@@ -1,7 +1,7 @@
 //! Writes files into a directory that all nodes share.
 //!
 //! Tenants name the paths and may write to the directories, so the kernel resolves each path below its allowed directory,
-//! as in [`crate::files`].
+//! as in [`crate::files`]. No link is followed, because one could lead to the directory of another namespace.
 
 use crate::files::{SharedFileError, SharedFolders};
 use nix::errno::Errno;
@@ -17,7 +17,8 @@ use std::path::Path;
 const FILE_BITS: u32 = 0o664;
 
 /// The directory below which paths are resolved.
-struct OutputRoot {
+struct OutputRoot<'a> {
+    path: &'a Path,
     directory: File,
     /// Whether it is a node that writes for a tenant. The node's umask would hide the files from that tenant, so they
     /// take the permissions of their directory.
@@ -28,28 +29,77 @@ impl SharedFolders {
     /// Durably writes a file, which appears complete or not at all, and creates missing directories. Both paths are
     /// absolute, and `temporary` is a unique name on the same file system.
     pub fn write(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<(), SharedFileError> {
+        self.in_root(path, |root| root.write(root.within(path)?, root.within(temporary)?, bytes))
+    }
+
+    /// Opens a file of an output for reading.
+    pub fn open_output(&self, path: &Path) -> Result<File, SharedFileError> {
+        self.in_root(path, |root| {
+            let (parent, name) = split(root.within(path)?)?;
+            Ok(open_in(&root.open(parent)?, name, OFlag::O_RDONLY)?)
+        })
+    }
+
+    /// Opens or creates a file that serves only as a lock.
+    pub fn open_lock(&self, path: &Path) -> Result<File, SharedFileError> {
+        self.in_root(path, |root| {
+            let (directory, name) = root.parent_of(root.within(path)?)?;
+            let open = |flags| open_in(&directory, name, flags);
+            match open(OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL) {
+                Ok(file) => root.inherit(&file, &directory, FILE_BITS).map(|()| file),
+                // Only NFS needs write access for a lock, and the file may be another user's.
+                Err(Errno::EEXIST) => Ok(open(OFlag::O_WRONLY).or_else(|_| open(OFlag::O_RDONLY))?),
+                Err(errno) => Err(errno.into()),
+            }
+        })
+    }
+
+    /// Removes a file of an output.
+    pub fn remove(&self, path: &Path) -> Result<(), SharedFileError> {
+        self.in_root(path, |root| {
+            let (parent, name) = split(root.within(path)?)?;
+            Ok(unlinkat(&root.open(parent)?, name, UnlinkatFlags::NoRemoveDir)?)
+        })
+    }
+
+    /// Runs an operation in the allowed directory of `path`.
+    fn in_root<T>(
+        &self,
+        path: &Path,
+        operation: impl FnOnce(OutputRoot<'_>) -> io::Result<T>,
+    ) -> Result<T, SharedFileError> {
         let name = || path.display().to_string();
         let allowed = self.folder_of(path)?;
-        let root = allowed.unwrap_or(Path::new("/"));
-        let write = || {
-            let within = |path| Path::strip_prefix(path, root).map_err(io::Error::other);
-            let own = OutputRoot { directory: File::open(root)?, is_confined: allowed.is_some() };
-            own.write(within(path)?, within(temporary)?, bytes)
-        };
-        write().map_err(|error| match error.raw_os_error().map(Errno::from_raw) {
+        let (root, is_confined) = (allowed.unwrap_or(Path::new("/")), allowed.is_some());
+        let done = File::open(root).and_then(|directory| operation(OutputRoot { path: root, directory, is_confined }));
+        done.map_err(|error| match error.raw_os_error().map(Errno::from_raw) {
             Some(Errno::EXDEV | Errno::ELOOP) => {
-                SharedFileError::Link { path: name(), folder: root.display().to_string() }
+                SharedFileError::OutputLink { path: name(), folder: root.display().to_string() }
             }
             _ => SharedFileError::Io { path: name(), error },
         })
     }
 }
 
-impl OutputRoot {
+/// Returns the directory and the last component of a path.
+fn split(path: &Path) -> io::Result<(&Path, &Path)> {
+    Ok(path.parent().zip(path.file_name().map(Path::new)).ok_or(io::ErrorKind::InvalidInput)?)
+}
+
+/// Opens an entry of a directory. It follows no link, and does not wait for the other end of a pipe.
+fn open_in(directory: &File, name: &Path, flags: OFlag) -> nix::Result<File> {
+    let flags = flags | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
+    openat(directory, name, flags, Mode::from_bits_truncate(0o666)).map(File::from)
+}
+
+impl OutputRoot<'_> {
+    fn within<'p>(&self, path: &'p Path) -> io::Result<&'p Path> {
+        path.strip_prefix(self.path).map_err(io::Error::other)
+    }
+
     fn write(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
         let ((directory, name), (staging, temporary)) = (self.parent_of(path)?, self.parent_of(temporary)?);
-        let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
-        let mut file = File::from(openat(&staging, temporary, flags, Mode::from_bits_truncate(0o666))?);
+        let mut file = open_in(&staging, temporary, OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL)?;
         let mut commit = || {
             self.inherit(&file, &directory, FILE_BITS)?;
             file.write_all(bytes)?;
@@ -63,12 +113,12 @@ impl OutputRoot {
 
     /// Opens or creates the directory of a relative path, and returns it with the last component.
     fn parent_of<'p>(&self, path: &'p Path) -> io::Result<(File, &'p Path)> {
-        let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+        let (parent, name) = split(path)?;
         let directory = match self.open(parent) {
             Err(Errno::ENOENT) => self.create(parent)?,
             opened => opened?,
         };
-        Ok((directory, name.as_ref()))
+        Ok((directory, name))
     }
 
     fn create(&self, path: &Path) -> io::Result<File> {
@@ -88,7 +138,7 @@ impl OutputRoot {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let path = Path::new(".").join(path);
         match self.is_confined {
-            true => crate::files::open_beneath(&self.directory, &path, flags),
+            true => crate::files::open_beneath(&self.directory, &path, flags, false),
             false => openat(&self.directory, &path, flags, Mode::empty()).map(File::from),
         }
     }
@@ -116,6 +166,22 @@ mod tests {
         assert_eq!((mode(&file), mode(&root.path().join("a/b"))), (0o660, 0o770));
         assert_eq!(fs::read(&file).unwrap(), b"x");
         assert_eq!(fs::read_dir(root.path().join("a/_staging")).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn no_operation_follows_a_link_to_a_neighbouring_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let (folders, at) = (SharedFolders::Below(vec![root.path().into()]), |path| root.path().join(path));
+        folders.write(&at("other/a"), &at("1"), b"x").unwrap();
+        std::os::unix::fs::symlink("other", at("own")).unwrap();
+        std::os::unix::fs::symlink("other/a", at("a")).unwrap();
+        assert!(folders.write(&at("own/a"), &at("1"), b"y").unwrap_err().is_refusal());
+        assert!(folders.remove(&at("own/a")).unwrap_err().is_refusal());
+        for path in ["own/a", "a"] {
+            assert!(folders.open_output(&at(path)).unwrap_err().is_refusal());
+            assert!(folders.open_lock(&at(path)).unwrap_err().is_refusal());
+        }
+        assert_eq!(fs::read(at("other/a")).unwrap(), b"x");
     }
 
     #[test]

@@ -77,15 +77,17 @@ pub struct PinnedObject {
 }
 
 /// A shared directory, or one in object storage, into which workers write a job's rows or groups, in separate files for
-/// each shard. The job's result is then one line of JSON per shard that names its files. They are committed once a client
-/// adds them to the directory's manifest.
+/// each shard. The job's result is then one line of JSON per shard that names its files. They are committed once they are
+/// in the directory's manifest. A worker adds them if the job has a `commit`, and the client otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DatasetSink {
     /// Its absolute path or URL, with a trailing slash; an operator must allow it.
     pub folder: String,
-    /// 32 hexadecimal digits that the names of the files have, and those of no other job.
+    /// 32 hexadecimal digits that the names of the files have, and those of no other job. If a worker commits, omit it: the
+    /// master chooses one.
+    #[serde(default)]
     pub run: String,
     /// Output columns that partition the rows into directories `NAME=VALUE`.
     #[serde(default)]
@@ -98,6 +100,41 @@ pub struct DatasetSink {
     /// The codec of Parquet, by its name; Snappy without it.
     #[serde(default)]
     pub compression: Option<String>,
+}
+
+/// How the files that workers wrote are added to their dataset.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct DatasetCommit {
+    /// What happens to an existing dataset.
+    #[serde(default)]
+    pub mode: CommitMode,
+    /// Accept an object store without conditional writes, in which one of two concurrent runs can be lost.
+    #[serde(default)]
+    pub unsafe_commit: bool,
+    /// The client commits this job. A worker commits only its retries.
+    #[serde(default)]
+    pub by_client: bool,
+}
+
+/// What happens to an existing dataset.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum CommitMode {
+    /// The job fails.
+    #[default]
+    Create,
+    /// The files are added to it.
+    Append,
+    /// It is replaced.
+    Overwrite,
+}
+
+/// Formats the id of a run. Ids sort by time, so the rows of later runs are read later.
+pub fn run_id(unix_ms: u64, random: u128) -> String {
+    format!("{unix_ms:012x}{:020x}", random >> 48)
 }
 
 /// The files that a worker has written of one shard: a line of the results of a job with a [`DatasetSink`].

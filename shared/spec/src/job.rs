@@ -11,7 +11,7 @@ pub use table::*;
 
 use crate::access::Namespace;
 use crate::calendar;
-use crate::dataset::{Dataset, DatasetSink, PartPlace};
+use crate::dataset::{Dataset, DatasetCommit, DatasetSink, PartPlace};
 use crate::decimal::Decimal;
 use crate::ids::JobId;
 use crate::lookup::JobLookup;
@@ -85,6 +85,9 @@ pub struct JobSpec {
     /// Where workers write the rows, if these are not the job's result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sink: Option<DatasetSink>,
+    /// Has a worker commit the files of `sink` before the job succeeds. Without it, such a job cannot be retried or scheduled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<DatasetCommit>,
     /// The results of a job with `aggregates`, in order; empty for one result per aggregate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<ResultFormula>,
@@ -315,6 +318,7 @@ impl JobSpec {
             aggregates: Vec::new(),
             by: Vec::new(),
             sink: None,
+            commit: None,
             results: Vec::new(),
             sort: Vec::new(),
             limit: None,
@@ -332,6 +336,11 @@ impl JobSpec {
         };
         let lookups = self.lookups.values().map(|lookup| &lookup.table).filter(|table| table.path.is_none());
         table.into_iter().chain(lookups.map(|table| &table.digest)).map(String::as_str)
+    }
+
+    /// Whether a worker commits the files that workers have written.
+    pub fn worker_commits(&self) -> bool {
+        self.commit.is_some_and(|commit| !commit.by_client)
     }
 
     /// Whether its rows are reduced.

@@ -14,11 +14,13 @@ pub enum Stage {
     Index = 1,
     /// Merges the groups that the job's shards have written. Its units are key ranges.
     Merge = 2,
+    /// Adds the job's files to the manifest of their dataset. It has one unit.
+    Commit = 3,
 }
 
 impl Stage {
     /// Every stage.
-    pub const ALL: [Self; 2] = [Self::Index, Self::Merge];
+    pub const ALL: [Self; 3] = [Self::Index, Self::Merge, Self::Commit];
 
     /// The id under which this stage of a job is scheduled.
     pub fn id(self, job: JobId) -> JobId {

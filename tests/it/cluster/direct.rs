@@ -97,6 +97,12 @@ fn workers_write_rows_and_groups_as_the_client_would() {
         assert!(read(&remote) == read(&plain), "{job} {options}");
         assert_eq!(dataset_digests(&remote), dataset_digests(&embedded), "{job} {options}");
         assert_eq!(names(&remote.join("_quipu")), ["lock", "manifest.json"]);
+        let submitted = out.join(format!("submitted{number}"));
+        let submit = format!("submit {} --direct --file-rows 2000 --wait", line(&submitted));
+        cluster.output(&words(&submit.replace(" -O ", " --rows-as ")));
+        assert!(read(&submitted) == read(&plain), "{submit}");
+        assert_eq!(dataset_digests(&submitted), dataset_digests(&embedded), "{submit}");
+        assert_eq!(names(&submitted.join("_quipu")), ["lock", "manifest.json"]);
     }
     assert!(dataset_digests(&out.join("remote1")).len() > 2, "the keys were cut into ranges");
 }
@@ -142,4 +148,49 @@ fn refused_and_failed_jobs_leave_no_files() {
         );
         assert!(!disk.path.join("a/_quipu/manifest.json").exists());
     }
+}
+
+fn values(dataset: &Path) -> String {
+    run(&words(&format!("map v {} -O plain", dataset.display()))).ok().replace('\n', " ")
+}
+
+#[test]
+fn schedules_and_retries_commit_each_run_once() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (cluster, table, out) = (cluster_in(root.path()), root.path().join("in/t.csv"), root.path().join("out/a"));
+    let set = |k: u32| fs::write(&table, format!("k\n{k}\n")).expect("written");
+    let job = format!("map {} --shared --set v=100%k --direct -o {}/", table.display(), out.display());
+    let finish = |line: &str| {
+        cluster.output(&words(line));
+        cluster.output(&["job", "wait", "last"]);
+        values(&out)
+    };
+    set(99);
+    for _ in 0..2 {
+        assert_eq!(finish(&format!("submit {job} --append --idempotency-key once")), "1 ");
+    }
+    for (failing, k, expected) in
+        [(format!("{job} -O csv"), 98, "1 2 "), (format!("submit {job} --wait"), 97, "1 2 3 ")]
+    {
+        set(0);
+        refusal(&cluster, &format!("{failing} --append"), 1);
+        set(k);
+        assert_eq!(finish("job retry last"), expected);
+    }
+    let again = "job retry 4 --idempotency-key again";
+    assert_eq!(finish(again), "1 2 3 ", "all retries of a failed job are one run");
+    cluster.output(&words(&format!("submit {job} --overwrite --cron @yearly")));
+    for (k, expected) in [(96, "4 "), (95, "5 ")] {
+        set(k);
+        assert_eq!(finish("schedule run-now 1"), expected);
+    }
+    for (more, code, message) in [
+        ("--wait", 65, "holds a dataset already"),
+        ("--wait --append --rows-as parquet", 65, "--append needs the same"),
+        ("--cron @yearly", 2, "--append or --overwrite"),
+    ] {
+        let said = refusal(&cluster, &format!("submit {job} {more}"), code);
+        assert!(said.contains(message), "{said}");
+    }
+    assert_eq!(names(&out).len(), 2, "one file and the manifest's directory");
 }

@@ -4,6 +4,7 @@
 //! then hands the shard back to the master. CPU work stays on these threads, so the runtime never stalls.
 
 use crate::cache::ShardCache;
+use crate::commit;
 use crate::core::{CoreEvent, Slot};
 use crate::message::{AgentMessage, ExecutorMessage};
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
@@ -18,6 +19,7 @@ use quipu_net::wire::FileRange;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 use quipu_spec::error::Code;
 use quipu_spec::job::{JobKind, TableInput};
+use quipu_spec::stage::Stage;
 use ractor::thread_local::ThreadLocalActor;
 use ractor::{ActorProcessingErr, ActorRef};
 use std::ops::Range;
@@ -109,12 +111,19 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
     let ExecutorArgs { memory, storage, .. } = args;
     let input = match &task.input {
         TaskInput::Unindexed(range) => return Ok(stages::index(task, &open(range, storage)?, range)?),
-        TaskInput::Groups(range) => return stages::merge(task, range, storage, memory),
+        TaskInput::Groups(range) => {
+            let merged = stages::merge(task, range, storage, memory);
+            return merged.or_else(|failure| commit::unless_committed(failure, &task.job, storage));
+        }
+        TaskInput::Here(ProgramInput::Records(file_list)) if Stage::of(task.lease.job) == Some(Stage::Commit) => {
+            return commit::commit(&task.job, file_list, storage);
+        }
         TaskInput::File(range) => &locate(task, range, storage)?,
         TaskInput::Here(input) => input,
     };
     let rows = task.first_row..task.first_row + task.rows;
     let Some(sink) = task.job.sink.get() else { return Ok(run(task, rows, input, args)?) };
+    commit::check(&task.job, storage)?;
     if !task.job.spec.reduces() {
         return sink::write_shard(task, sink, storage, memory, |rows| run(task, rows, input, args));
     }

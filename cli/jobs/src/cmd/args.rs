@@ -81,7 +81,7 @@ pub(crate) struct JobArgs {
     /// By default each command generates its own key, so a lost connection cannot create a duplicate job. If a command
     /// creates several jobs, their keys get the suffixes -2, -3 and so on.
     #[arg(long, value_name = "KEY", value_parser = parse::idempotency_key)]
-    idempotency_key: Option<String>,
+    pub(crate) idempotency_key: Option<String>,
 
     /// Cache the outputs of shards, and reuse those that earlier jobs have cached
     ///

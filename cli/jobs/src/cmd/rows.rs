@@ -92,7 +92,11 @@ impl RowsPlan {
         job: &JobArgs,
     ) -> Result<JobView, Failure> {
         let window = self.limit.apply(&mut spec)?;
-        if window.is_some() && self.staged.as_ref().is_some_and(StagedOutput::is_direct) {
+        let is_direct = self.staged.as_ref().is_some_and(StagedOutput::is_direct);
+        if is_direct && job.idempotency_key.is_some() {
+            return Err(Failure::usage("--direct takes an --idempotency-key only in `quipu submit`"));
+        }
+        if is_direct && window.is_some() {
             return Err(Failure::usage("--sort is not available with --direct").hint("remove --direct"));
         }
         let mut encoder = self.encoder(session, &spec)?;

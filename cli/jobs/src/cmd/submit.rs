@@ -1,6 +1,7 @@
 //! `quipu submit`: submits jobs without waiting for them.
 
 use crate::cmd::args::JobArgs;
+use crate::cmd::dataset::DirectOutputArgs;
 use crate::cmd::eval::{Batch, EvalJob};
 use crate::cmd::map::MapJob;
 use crate::cmd::on_end::OnEnd;
@@ -73,10 +74,12 @@ pub struct RowsSubmit<J: Args> {
     #[command(flatten)]
     job: J,
 
-    /// Format in which the job stores its rows; ignored with --reduce
+    /// Format in which the job stores its rows or groups
     #[arg(long, value_name = "FORMAT", default_value = "csv", help_heading = "Submission")]
     rows_as: RowsForm,
 
+    #[command(flatten)]
+    output: DirectOutputArgs,
     #[command(flatten)]
     queue: QueueArgs,
     #[command(flatten)]
@@ -181,17 +184,19 @@ impl SubmitCommand {
                 args.job.common.check()?;
                 args.queue.check()?;
                 args.answer.check()?;
+                let with_output = args.output.check(args.rows_as.into(), &context.config().limits)?;
                 let session = Session::open(context).await?;
                 let (spec, _tables) = args.job.spec(context, &session, args.rows_as.into()).await?;
-                submit_one(&session, spec, &args.job.common.job, &args.queue, &args.answer).await
+                submit_one(&session, with_output(spec), &args.job.common.job, &args.queue, &args.answer).await
             }
             Self::Sample(args) => {
                 args.job.common.check()?;
                 args.queue.check()?;
                 args.answer.check()?;
+                let with_output = args.output.check(args.rows_as.into(), &context.config().limits)?;
                 let session = Session::open(context).await?;
                 let (spec, _tables) = args.job.spec(context, &session, args.rows_as.into()).await?;
-                submit_one(&session, spec, &args.job.common.job, &args.queue, &args.answer).await
+                submit_one(&session, with_output(spec), &args.job.common.job, &args.queue, &args.answer).await
             }
             Self::Map(mut args) => {
                 args.job.settle_arguments(context)?;
@@ -199,9 +204,10 @@ impl SubmitCommand {
                 args.queue.check()?;
                 args.queue.check_file(args.job.copied_input(), "to read the file again in each run, add --shared; ")?;
                 args.answer.check()?;
+                let with_output = args.output.check(args.rows_as.into(), &context.config().limits)?;
                 let session = Session::open(context).await?;
                 let (spec, _table) = args.job.spec(context, &session, args.rows_as.into()).await?;
-                submit_one(&session, spec, &args.job.common.job, &args.queue, &args.answer).await
+                submit_one(&session, with_output(spec), &args.job.common.job, &args.queue, &args.answer).await
             }
         }
     }

@@ -124,6 +124,9 @@ impl Leasing<'_> {
                 return file_range(place, bytes_of(range), [0; 2]).map(ShardInput::Unindexed);
             }
             Some(StageState::Merge(merge)) => return merge.ranges.get(first_row).map(ShardInput::Groups),
+            Some(StageState::Commit { file_list, .. }) => {
+                return Some(ShardInput::Pulled { len: file_list.len() as u64 });
+            }
             None => {}
         }
         match &entry.admitted.spec.kind {
@@ -151,13 +154,20 @@ impl Leasing<'_> {
         self.ctx.args.shared_files || entry.admitted.shared_input
     }
 
-    /// Lets a worker pull a table that it can't open itself.
+    /// Lets a worker pull a table that it can't open itself, or the list of files to commit.
     fn offer_input(&self, entry: &JobEntry, worker: WorkerId, lease: Lease, range: RowRange) {
-        if let Some(index) = entry.index.clone()
+        let Some(peer) = self.peers.get(worker) else { return };
+        let to = TransferPeer { worker, link: Arc::clone(&peer.link), lease };
+        if let Some(StageState::Commit { file_list, .. }) = self.stages.get(&lease.job) {
+            let list = file_list.clone();
+            let read = move |offset: u64, len: usize| {
+                let rest = list.get(offset as usize..).unwrap_or_default();
+                Ok(rest[..len.min(rest.len())].to_vec())
+            };
+            self.transfers.offer_input(to, Arc::new(read));
+        } else if let Some(index) = entry.index.clone()
             && !(self.opens_files(entry) && index.as_file().is_some())
-            && let Some(peer) = self.peers.get(worker)
         {
-            let to = TransferPeer { worker, link: Arc::clone(&peer.link), lease };
             let RowRange { first_row, rows } = range;
             let columns = Arc::clone(&entry.admitted.read_columns);
             let read = move |offset, len| index.read_pulled(first_row, rows, &columns, offset, len);

@@ -47,7 +47,6 @@ use crate::metrics::DispatchMetrics;
 use crate::nodes::NodeTable;
 use chores::DueRead;
 use quipu_api::service::ServiceError;
-use quipu_calc::reduce::KeyRanges;
 use quipu_master_input::table_index::IndexProgress;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::{Store, StoreError};
@@ -211,8 +210,8 @@ pub(crate) enum DispatcherMessage {
     Indexed(JobId, Result<IndexProgress, ServiceError>),
     /// Workers are to index a job's table, which has this many bytes.
     IndexWanted(JobId, u64),
-    /// The keys of the groups that a job's shards have written are cut into ranges.
-    KeysCut(JobId, Result<KeyRanges, ServiceError>),
+    /// The input of the stage that follows a job's shards was read from their records.
+    StagePrepared(JobId, Result<Box<stages::StageState>, ServiceError>),
     /// The reader of an embedded job has taken its results up to this row.
     ResultsTaken(JobId, u64),
     /// Bytes of an output have arrived.
@@ -296,7 +295,7 @@ impl Actor for Dispatcher {
             DispatcherMessage::WorkerExpelled(worker) => state.worker_expelled(worker),
             DispatcherMessage::Indexed(job, found) => state.rows_indexed(job, found),
             DispatcherMessage::IndexWanted(job, bytes) => state.begin_index_stage(job, bytes),
-            DispatcherMessage::KeysCut(job, ranges) => state.begin_merge_stage(job, ranges),
+            DispatcherMessage::StagePrepared(job, stage) => state.begin_prepared_stage(job, stage),
             DispatcherMessage::ResultsTaken(job, row) => state.results_taken(job, row),
             DispatcherMessage::PullProgressed(worker, lease) => state.pull_progressed(worker, lease),
             DispatcherMessage::Delivered(delivered) => state.delivered(*delivered),

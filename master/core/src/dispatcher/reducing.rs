@@ -3,6 +3,7 @@
 //! A further pass schedules the same job again. Nothing is recorded when it begins: its first partial makes the store
 //! drop the previous pass, and a master that restarts before then derives the same pass again.
 
+use super::stages::{MergeStage, StageState, check_file_list};
 use super::{Context, DispatcherMessage};
 use crate::errors::store_error;
 use crate::jobs::entry::JobEntry;
@@ -74,24 +75,32 @@ pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<Names
     true
 }
 
-/// Reads the summaries of the groups that a job's shards have written, on a thread that may block. The ranges come back as
-/// [`DispatcherMessage::KeysCut`].
-pub(super) fn cut_keys(ctx: &Context, entry: &JobEntry) {
+/// Prepares the stage that follows a job's shards, on a thread that may block. It comes back as
+/// [`DispatcherMessage::StagePrepared`].
+pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
     let (job, store, dispatcher) = (entry.id, Arc::clone(ctx.store()), ctx.myself.clone());
     let range_groups = entry.admitted.spec.sink.as_ref().and_then(|sink| sink.file_rows);
-    let mut samples = KeySamples::new(ctx.args.formula_limits.groups_max as u64);
+    let groups_max = ctx.args.formula_limits.groups_max as u64;
+    let mut samples = entry.admitted.workers_merge().then(|| KeySamples::new(groups_max));
     tasks::spawn_blocking(move || {
-        let mut added = Ok(());
+        let (mut added, mut file_list) = (Ok(()), Vec::new());
         let read = store.shards(job, &mut |_, shard| {
-            if let OutputRecord::Inline(summary) = &shard.output {
-                added = samples.add(summary);
+            if let OutputRecord::Inline(output) = &shard.output {
+                added = match &mut samples {
+                    Some(samples) => samples.add(output).map_err(job_error),
+                    None => {
+                        check_file_list(file_list.len() + output.len()).map(|()| file_list.extend_from_slice(output))
+                    }
+                };
             }
             added.is_ok()
         });
-        let ranges =
-            read.map_err(store_error).and(added.map_err(job_error)).map(|()| samples.into_ranges(range_groups));
+        let stage = read.map_err(store_error).and(added).map(|()| match samples {
+            Some(samples) => StageState::Merge(MergeStage::new(samples.into_ranges(range_groups))),
+            None => StageState::commit(&file_list),
+        });
         // A dispatcher that is gone is started again, and finds the rows done.
-        let _ = dispatcher.cast(DispatcherMessage::KeysCut(job, ranges));
+        let _ = dispatcher.cast(DispatcherMessage::StagePrepared(job, stage.map(Box::new)));
     });
 }
 

@@ -1,11 +1,11 @@
 //! The progress of auxiliary [`Stage`]s: a state machine with no clock and no I/O.
 //!
 //! ```text
-//!   index stage --rows, as they are found--> the job's shards --all recorded--> merge stage --> the list of files
-//!   (large shared text files)                                                   (groups that workers write)
+//!   index stage --rows, as found--> the job's shards --all recorded--> merge stage --files--> commit stage
+//!   (large shared text files)                               (groups that workers write)   (unless the client commits)
 //! ```
 //! The job's shards are durable. A stage is not: its outputs depend only on the input or on those shards, so a new leader
-//! runs it again and gets the same ones.
+//! runs it again and gets the same ones. The commit is idempotent.
 
 use bytes::Bytes;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
@@ -27,16 +27,30 @@ const UNITS_MAX: u64 = 256;
 /// The list of a job's files is one record of the job log.
 const FILE_LIST_BYTES_MAX: usize = 32 << 20;
 
-pub(super) enum StageState {
-    Index { file_bytes: u64, assembly: IndexAssembly },
+pub(crate) enum StageState {
+    Index {
+        file_bytes: u64,
+        assembly: IndexAssembly,
+    },
     Merge(MergeStage),
+    /// `committed` is the list of files as the manifest has it.
+    Commit {
+        file_list: Bytes,
+        committed: Bytes,
+    },
 }
 
 impl StageState {
+    pub fn commit(file_list: &[u8]) -> Self {
+        // The input that a worker pulls is never empty.
+        Self::Commit { file_list: [file_list, b"\n"].concat().into(), committed: Bytes::new() }
+    }
+
     pub fn stage(&self) -> Stage {
         match self {
             Self::Index { .. } => Stage::Index,
             Self::Merge(_) => Stage::Merge,
+            Self::Commit { .. } => Stage::Commit,
         }
     }
 
@@ -45,9 +59,16 @@ impl StageState {
         let (rows_known, initial_rows, shard_rows_max) = match self {
             Self::Index { file_bytes, .. } => (file_bytes.div_ceil(UNIT_BYTES), INITIAL_UNITS, UNITS_MAX),
             Self::Merge(merge) => (merge.ranges.count(), 1, 1),
+            Self::Commit { .. } => (1, 1, 1),
         };
         JobPlan { granule: 1, rows_known, rows_final: true, initial_rows, shard_rows_max, fail_fast: true, ..job }
     }
+}
+
+/// Refuses a list of files that is too long for the job log.
+pub(super) fn check_file_list(bytes: usize) -> Result<(), ServiceError> {
+    let message = "the job makes too many files; give more --file-rows, or partition by fewer values";
+    if bytes > FILE_LIST_BYTES_MAX { Err(ServiceError::new(Code::OutputTooLarge, message)) } else { Ok(()) }
 }
 
 /// Returns the bytes that a shard of the index stage covers.
@@ -55,7 +76,7 @@ pub(super) fn bytes_of(RowRange { first_row, rows }: RowRange) -> Range<u64> {
     first_row * UNIT_BYTES..(first_row + rows) * UNIT_BYTES
 }
 
-pub(super) struct MergeStage {
+pub(crate) struct MergeStage {
     pub ranges: KeyRanges,
     /// The line that lists the files of each finished range.
     lines: BTreeMap<u64, Bytes>,
@@ -80,11 +101,7 @@ impl MergeStage {
         if self.groups > groups_max {
             return Err(super::reducing::job_error(ReduceError::TooManyGroups(groups_max)));
         }
-        if self.line_bytes > FILE_LIST_BYTES_MAX {
-            let message = "the groups make too many files; give more --file-rows, or partition by fewer values";
-            return Err(ServiceError::new(Code::OutputTooLarge, message));
-        }
-        Ok(())
+        check_file_list(self.line_bytes)
     }
 
     /// Notes the error of a range, whose number is its `row`.

@@ -117,9 +117,14 @@ impl AdmittedJob {
         self.spec.sink.is_some() && self.spec.reduces()
     }
 
+    /// Whether its result is a list of files that a stage after its rows yields.
+    pub fn ends_with_stage(&self) -> bool {
+        self.workers_merge() || self.spec.worker_commits()
+    }
+
     /// Whether its results are the outputs of its shards.
     pub fn has_row_results(&self) -> bool {
-        self.reducers.is_none() && !self.workers_merge()
+        self.reducers.is_none() && !self.ends_with_stage()
     }
 }
 
@@ -232,6 +237,9 @@ impl Admission {
             check_dataset(dataset, schema).map_err(|error| ServiceError::new(Code::BadSchema, error.to_string()))?;
             self.check_parts(&spec.queue.namespace, dataset)?;
         }
+        if spec.commit.is_some() && spec.sink.is_none() {
+            return Err(ServiceError::new(Code::BadField, "a job with \"commit\" needs a \"sink\""));
+        }
         spec.sink.iter().try_for_each(|sink| self.check_sink(spec, sink))?;
         let program = JobProgram::compile(spec, &self.limits.formula, TierChoice::Auto)?;
         self.check_rows(spec, program.rows())?;
@@ -280,14 +288,18 @@ impl Admission {
     /// Refuses a sink that the namespace may not have workers write to, or that does not fit its job.
     fn check_sink(&self, spec: &JobSpec, sink: &DatasetSink) -> Result<(), ServiceError> {
         self.check_output(&spec.queue.namespace, &sink.folder)?;
-        let has_rows = (!spec.reduces() || !spec.by.is_empty()) && !matches!(spec.kind, JobKind::Eval { .. });
+        let has_rows = !matches!(spec.kind, JobKind::Eval { .. });
+        let has_run = sink.run.len() == 32 && sink.run.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let gets_run = sink.run.is_empty() && spec.worker_commits();
         let problem = if !has_rows || !matches!(spec.format, RowFormat::Parquet | RowFormat::Csv | RowFormat::Ndjson) {
             "takes the rows or groups of a map, sweep or sample as parquet, csv or ndjson".into()
+        } else if spec.reduces() && spec.by.is_empty() {
+            "takes rows or groups, and --reduce without --by has one result".into()
         } else if spec.reduces() && (!spec.sort.is_empty() || spec.limit.is_some()) {
             "has its groups in the order of their keys; leave out --direct to sort or limit them".into()
         } else if !sink.folder.ends_with('/') || sink.folder.starts_with("http") {
             "is a shared directory or one in object storage, with a trailing slash".into()
-        } else if sink.run.len() != 32 || !sink.run.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        } else if !has_run && !gets_run {
             "has a run of 32 hexadecimal digits".into()
         } else if sink.file_rows.is_some_and(|rows| !(1..=FILE_ROWS).contains(&rows)) {
             format!("has files of 1 to {FILE_ROWS} rows")

@@ -30,6 +30,7 @@ use quipu_master_store::sequencer::unix_ms;
 use quipu_master_store::{Store, StoreError};
 use quipu_node::live::Live;
 use quipu_spec::access::Namespace;
+use quipu_spec::dataset::run_id;
 use quipu_spec::ids::{Epoch, JobId, ScheduleId};
 use quipu_spec::job::{JobKind, JobSpec, ResultFormat, TableInput, TableSchema};
 use std::collections::BTreeSet;
@@ -104,7 +105,7 @@ impl JobOpener {
         let recheck = record.recheck().map(|asked| self.recheck(job, asked, index.as_deref())).transpose()?;
         let header = Bytes::from(admitted.header.clone());
         let results = match self.disk_results(job, &record.fixed.namespace) {
-            Some(disk) if recheck.is_some() || admitted.workers_merge() => ResultLog::of_document(disk),
+            Some(disk) if recheck.is_some() || admitted.ends_with_stage() => ResultLog::of_document(disk),
             Some(disk) => {
                 let results = ResultLog::on_disk(header, disk).map_err(store_error)?;
                 // Nothing is written yet.
@@ -300,15 +301,21 @@ impl JobOpener {
         self.note_version(&mut request.spec)?;
         // An output from a cache would verify nothing.
         request.spec.queue.cache &= !matches!(origin, JobOrigin::Recheck { .. });
+        let (worker_commits, is_scheduled) =
+            (request.spec.worker_commits(), matches!(origin, JobOrigin::Schedule { .. }));
+        if let Some(sink) = &mut request.spec.sink {
+            if worker_commits && (sink.run.is_empty() || is_scheduled) {
+                sink.run = run_id(unix_ms(), rand::random());
+            } else if !worker_commits && (is_scheduled || matches!(origin, JobOrigin::Retry(_))) {
+                return Err(repeated_sink());
+            }
+        }
         let defined = request.spec.symbols.definitions.len();
         let admitted = admission.admit_new(&mut request.spec)?;
         let spec = &request.spec;
-        if spec.sink.is_some() && matches!(origin, JobOrigin::Retry(_) | JobOrigin::Schedule { .. }) {
-            return Err(repeated_sink());
-        }
-        if admitted.workers_merge() && matches!(origin, JobOrigin::Recheck { .. }) {
-            let message = "groups that workers merged can't be verified afterwards; an operator can have jobs verified as \
-                           they run, with the namespace's verify_permille";
+        if admitted.ends_with_stage() && matches!(origin, JobOrigin::Recheck { .. }) {
+            let message = "output that workers merged or committed can't be verified afterwards; to verify a job \
+                           while it runs, submit it with --verify";
             return Err(ServiceError::new(Code::NotVerifiable, message));
         }
         if origin == JobOrigin::Client {
@@ -512,12 +519,15 @@ fn new_job(
 /// The identity of an idempotent request: the spec as the client wrote it, whatever became of its table and of the functions
 /// of its namespace since.
 fn request_digest(spec: &JobSpec, defined: usize, json: &[u8]) -> Result<[u8; 32], ServiceError> {
-    if !spec.reads_shared_file() && spec.symbols.definitions.len() == defined {
+    if !spec.reads_shared_file() && !spec.worker_commits() && spec.symbols.definitions.len() == defined {
         return Ok(*blake3::hash(json).as_bytes());
     }
     let mut written = spec.clone();
     if let JobKind::Map { input, .. } = &mut written.kind {
         input.shared_files_mut().into_iter().for_each(|(_, version)| *version = None);
+    }
+    if let Some(sink) = written.sink.as_mut().filter(|_| spec.worker_commits()) {
+        sink.run.clear();
     }
     written.symbols.definitions.truncate(defined);
     let json = serde_json::to_vec(&written)

@@ -67,7 +67,7 @@ fn backlog_of(entry: &JobEntry) -> JobBacklog {
     let view = entry.view();
     let rows_left = view.rows_total.map(|rows| rows.saturating_sub(view.rows_done));
     JobBacklog {
-        rows_left: rows_left.filter(|rows| *rows > 0 || !entry.admitted.workers_merge()),
+        rows_left: rows_left.filter(|rows| *rows > 0 || !entry.admitted.ends_with_stage()),
         row_us: entry.row_us(),
         age_ms: entry.age_ms(),
         deadline_ms: entry.admitted.spec.deadline_ms,

@@ -527,6 +527,12 @@ impl JobService for MasterService {
         let _memory = self.charge_spec(job)?;
         let mut spec = self.on_blocking_thread(move |service| service.spec(job)).await?;
         spec.queue.not_before_ms = None;
+        if let (Some(sink), Some(commit)) = (&mut spec.sink, &mut spec.commit) {
+            // A job that ended during its commit may be in the dataset. With the same run, its retry adds no row twice.
+            if std::mem::take(&mut commit.by_client) || view.state == JobState::Succeeded {
+                sink.run.clear();
+            }
+        }
         self.jobs.index(|index| index.move_to_last_tries(&mut spec.queue.after));
         let request = SubmitRequest { spec, traceparent: view.traceparent, idempotency_key, token: None };
         let service = self.clone();

@@ -15,6 +15,7 @@ use quipu_master_store::sequencer::unix_ms;
 use quipu_net::tasks;
 use quipu_node::config::LimitsConfig;
 use quipu_spec::access::Namespace;
+use quipu_spec::dataset::CommitMode;
 use quipu_spec::ids::ScheduleId;
 use quipu_spec::job::{MissedRuns, ScheduleSpec};
 use std::sync::Arc;
@@ -72,8 +73,12 @@ fn check(service: &MasterService, spec: &ScheduleSpec) -> Result<Vec<u8>, Servic
         .map_err(|cause| ServiceError::new(Code::BadCron, cause.to_string()))?;
     service.opener.admission.get().admit_new(&mut spec.job.clone())?;
     service.opener.check_input(&spec.job)?;
-    if spec.job.sink.is_some() {
+    if spec.job.sink.is_some() && !spec.job.worker_commits() {
         return Err(crate::errors::repeated_sink());
+    }
+    if spec.job.commit.is_some_and(|commit| commit.mode == CommitMode::Create) {
+        let message = "every run of a recurring job writes to the same dataset; give --append or --overwrite";
+        return Err(ServiceError::new(Code::BadSchedule, message));
     }
     if spec.job.queue.not_before_ms.is_some() || !spec.job.queue.after.is_empty() {
         let message = "a recurring job runs on its cron pattern; it can't also wait for a time or for other jobs";

@@ -748,6 +748,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
         aggregates: spec.aggregates.clone(),
         by: spec.by.clone(),
         sink: None,
+        commit: spec.commit,
         results: spec.results.clone(),
         sort: spec.sort.clone(),
         limit: spec.limit,

@@ -153,7 +153,7 @@ fn committed(input: &Path, found: Vec<FoundFile>, stores: &Arc<ObjectStores>) ->
     let mut manifests = CommittedFiles::new(stores);
     for file in of_runs {
         let unfinished = || DatasetError::InvalidData {
-            message: format!("{} belongs to a dataset without a manifest: its run has not ended", file.name),
+            message: format!("{} belongs to a dataset without a manifest: its run has not ended, or failed", file.name),
             hint: Some(
                 "wait for it, or name the files one by one; `quipu dataset clean --without-manifest` removes them",
             ),
@@ -236,6 +236,10 @@ pub(super) fn find(
         }
         let found = if is_named { found } else { committed(input, found, stores)? };
         if found.is_empty() {
+            let root = FilePattern::folder(&input.to_string_lossy()).folder;
+            if CommittedFiles::new(stores).of(&root).is_ok_and(|paths| paths.is_some_and(|paths| paths.is_empty())) {
+                return Err(DatasetError::not_found(format!("the dataset in {root} has no rows, and so no columns")));
+            }
             return Err(DatasetError::NotFound {
                 message: format!("no file is in or matches {}", input.display()),
                 hint: Some("* matches within a directory and ** recursively; names that begin with . or _ are skipped"),

@@ -2,18 +2,21 @@
 //!
 //! If workers write the files themselves, the job's results are the list of those files.
 
+mod direct;
 pub(crate) mod encode;
 pub mod split;
 
+pub use direct::WorkerRun;
+
 use crate::error::DatasetError;
-use crate::folder::{DatasetFolder, DatasetRun, Manifest, PRIVATE_FOLDER, SeenManifest, dataset_folders, new_run_id};
+use crate::folder::{DatasetFolder, DatasetRun, Manifest, PRIVATE_FOLDER, SeenManifest, new_run_id};
 use quipu_calc::ReduceError;
 use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::{Codec, same_name};
 use quipu_calc::table::dataset::may_append;
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectUrl, is_url};
-use quipu_spec::dataset::{DatasetFile, DatasetSink, FILE_ROWS, ShardFiles};
+use quipu_spec::dataset::{DatasetFile, FILE_ROWS};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobSpec, RowFormat};
 use split::{Splitter, column_types, file_name, read_header, types_of};
@@ -26,6 +29,8 @@ use std::sync::Arc;
 const COMMIT_TRIES_MAX: usize = 100;
 /// The most writes of the manifest that may end without an answer.
 const UNANSWERED_WRITES_MAX: usize = 3;
+/// The most overwritten runs that a manifest remembers.
+const REPLACED_RUNS_MAX: usize = 1_000;
 
 /// How rows are written to a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -180,7 +185,7 @@ impl DatasetWriter {
         };
         Self {
             is_new_directory: !is_url(&location) && !Path::new(&location).exists(),
-            folder: DatasetFolder { root: location, stores },
+            folder: DatasetFolder::of_user(&location, &stores),
             options,
             spec,
             limits,
@@ -192,8 +197,16 @@ impl DatasetWriter {
     }
 
     fn check(&self) -> Result<(), DatasetError> {
-        self.manifest_after(&self.folder.manifest()?)?;
-        if self.options.unsafe_commit { Ok(()) } else { self.folder.probe(&self.run.id) }
+        let seen = self.folder.manifest()?;
+        if self.is_in(&seen) {
+            return Ok(());
+        }
+        self.manifest_after(&seen)?;
+        if self.options.unsafe_commit { Ok(()) } else { self.folder.probe(&new_run_id()) }
+    }
+
+    fn is_in(&self, seen: &SeenManifest) -> bool {
+        seen.as_ref().is_some_and(|(manifest, _)| manifest.has_committed(&self.run.id))
     }
 
     /// Returns the manifest with this run added.
@@ -209,7 +222,7 @@ impl DatasetWriter {
             Some((old, _)) if (old.format, &old.partition_by) == (format, &partition_by) => old.runs.clone(),
             Some((old, _)) => {
                 let own = format!("as {:?} with the partitions {:?}", old.format, old.partition_by);
-                return Err(refuse(&own, "--append needs the same -O and --partition-by"));
+                return Err(refuse(&own, "--append needs the same format and --partition-by"));
             }
         };
         let of_runs: BTreeSet<_> = runs.iter().flat_map(|run| &run.types).collect();
@@ -222,13 +235,18 @@ impl DatasetWriter {
             }
         }
         runs.push(self.run.clone());
-        Ok(Manifest { format, partition_by, runs })
+        let mut replaced = Vec::new();
+        if let Some((old, _)) = seen {
+            replaced.clone_from(&old.replaced);
+            replaced.extend(old.runs.iter().filter(|_| self.options.overwrite).map(|run| run.id.clone()));
+            replaced.drain(..replaced.len().saturating_sub(REPLACED_RUNS_MAX));
+        }
+        Ok(Manifest { format, partition_by, runs, replaced })
     }
 
     /// Reads the job's results to their end, and writes the files or records those that workers wrote. Blocks.
     pub fn stage(mut self, results: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
         if self.options.direct {
-            self.run.columns = self.planned_types();
             return self.collect(results);
         }
         let (mut results, mut header) = (BufReader::new(results), Vec::new());
@@ -273,79 +291,13 @@ impl DatasetWriter {
         split.map_err(|error| failure.unwrap_or_else(|| DatasetError::data(error.to_string())))
     }
 
-    /// Returns the value for the job's `sink`, which tells workers where to write.
-    pub fn sink(&self) -> Option<DatasetSink> {
-        let codec = Codec::NAMES.into_iter().find(|(_, codec)| *codec == self.splitter.codec);
-        self.options.direct.then(|| DatasetSink {
-            folder: self.folder.root.clone(),
-            run: self.run.id.clone(),
-            partition_by: self.options.partition_by.clone(),
-            file_rows: self.options.file_rows,
-            compression: codec.map(|(name, _)| name.to_owned()),
-        })
-    }
-
-    /// Returns whether a relative path belongs to this run.
-    fn is_own(&self, path: &str) -> bool {
-        let name = path.rsplit('/').next().unwrap_or_default();
-        dataset_folders(path).contains(&"") && name.starts_with(&format!("quipu-{}-", self.run.id))
-    }
-
-    /// Records the files that workers have written.
-    fn collect(mut self, results: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
-        self.has_workers_writing = true;
-        for shard in serde_json::Deserializer::from_reader(BufReader::new(results)).into_iter() {
-            let ShardFiles { files, mut types } = shard.map_err(|error| DatasetError::FileList(error.to_string()))?;
-            if let Some(foreign) = files.iter().find(|file| !self.is_own(&file.path)) {
-                return Err(DatasetError::FileList(format!("{:?} is not a file of this run", foreign.path)));
-            }
-            self.run.files.extend(files);
-            self.run.types.append(&mut types);
-        }
-        Ok(PendingCommit::new(move || {
-            if self.run.files.is_empty() {
-                // A file without rows gives the dataset its columns.
-                let no_header = |error: &dyn std::fmt::Display| {
-                    DatasetError::data(format!("no worker had a row, and here: {error}"))
-                };
-                self.spec.sink = self.sink();
-                let program = JobProgram::compile(&self.spec, &self.limits, TierChoice::Auto)
-                    .map_err(|error| no_header(&error))?;
-                self.write_files(&empty_results(&program).map_err(|error| no_header(&error))?[..])?;
-            }
-            // Workers on other machines may see another directory under the same path.
-            let found: BTreeSet<String> = self.found_files()?.into_iter().collect();
-            if let Some(missing) = self.run.files.iter().find(|file| !found.contains(&file.path)) {
-                return Err(DatasetError::InvalidData {
-                    message: format!("a worker wrote {}, which is not there", self.folder.at(&missing.path)),
-                    hint: Some(
-                        "nothing was committed; --direct needs a directory that this machine and all workers share",
-                    ),
-                });
-            }
-            // Remove temporary files and those of superseded attempts, whose rows other programs would read twice.
-            let listed: BTreeSet<&String> = self.run.files.iter().map(|file| &file.path).collect();
-            found.iter().filter(|path| !listed.contains(path)).try_for_each(|path| self.folder.remove(path))?;
-            self.commit()
-        }))
-    }
-
-    /// Returns the paths of all files of this run, including those of superseded attempts.
-    fn found_files(&self) -> Result<Vec<String>, DatasetError> {
-        if !is_url(&self.folder.root) && !Path::new(&self.folder.root).exists() {
-            return Ok(Vec::new());
-        }
-        let found = self.folder.files_of_runs()?.into_iter().map(|(url, _)| url[self.folder.root.len()..].to_owned());
-        Ok(found.filter(|path| self.is_own(path)).collect())
-    }
-
-    fn commit(mut self) -> Result<(), DatasetError> {
+    fn commit(&mut self) -> Result<(), DatasetError> {
         // The manifest that the last write was to replace, and the errors of writes that may have succeeded.
         let (mut replaced, mut errors) = (None, Vec::new());
         for _ in 0..COMMIT_TRIES_MAX {
             let seen = self.folder.manifest().map_err(|error| self.in_doubt(error))?;
             // A write may succeed although its response is lost, or conflict with its own retry.
-            if seen.iter().any(|(now, _)| now.runs.iter().any(|run| run.id == self.run.id)) {
+            if self.is_in(&seen) {
                 return self.remove_replaced(&replaced);
             }
             let is_unanswered =
@@ -395,7 +347,8 @@ fn are_read_together(one: &str, other: &str) -> bool {
 
 impl Drop for DatasetWriter {
     fn drop(&mut self) {
-        if self.may_count {
+        // On a worker, another attempt may commit the same files.
+        if self.may_count || self.folder.confinement.is_some() {
             return;
         }
         let paths = match self.has_workers_writing {

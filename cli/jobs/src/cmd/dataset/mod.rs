@@ -2,7 +2,7 @@
 
 mod staged;
 
-pub(crate) use staged::{DatasetArgs, StagedOutput};
+pub(crate) use staged::{DatasetArgs, DirectOutputArgs, StagedOutput};
 
 use crate::cmd::{Context, parse};
 use crate::failure::{Exit, Failure};

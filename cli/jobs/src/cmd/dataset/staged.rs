@@ -9,9 +9,9 @@ use quipu_calc::table::columnar::Codec;
 use quipu_dataset::{DatasetError, OutputFile, OutputTarget, PendingCommit, WriteOptions, is_folder};
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::is_url;
-use quipu_spec::job::JobSpec;
+use quipu_spec::job::{JobSpec, RowFormat};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 /// How rows are written to a directory.
@@ -39,7 +39,7 @@ pub(crate) struct DatasetArgs {
     /// The output must be below a directory in cluster.output_paths or a prefix in cluster.output_urls. Then
     /// --file-rows counts input rows [default: as many as are expected to take 16 MiB].
     /// With --by, it is the approximate number of groups.
-    #[arg(long, conflicts_with = "idempotency_key")]
+    #[arg(long)]
     direct: bool,
 
     /// Allow object storage that ignores conditional writes, where one of two concurrent runs can be lost
@@ -51,6 +51,56 @@ impl From<DatasetArgs> for WriteOptions {
     fn from(args: DatasetArgs) -> Self {
         let DatasetArgs { partition_by, file_rows, overwrite, append, direct, unsafe_commit } = args;
         Self { partition_by, file_rows, overwrite, append, direct, unsafe_commit }
+    }
+}
+
+/// The output of a job that no client follows.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Output to a directory (-o DIR/ or -o s3://BUCKET/DIR/)")]
+pub(crate) struct DirectOutputArgs {
+    /// With --direct, the directory in which workers write and commit the rows; --rows-as is then csv, ndjson or parquet
+    #[arg(short = 'o', long, value_name = "DIR/")]
+    output: Option<PathBuf>,
+
+    /// The codec of Parquet files [default: snappy]
+    #[arg(long, value_name = "CODEC", value_parser = Codec::NAMES.map(|(name, _)| name), requires = "output")]
+    compression: Option<String>,
+
+    #[command(flatten)]
+    dataset: DatasetArgs,
+}
+
+impl DirectOutputArgs {
+    /// Checks the options, and returns a function that sets them in a job.
+    pub(crate) fn check(
+        &self,
+        format: RowFormat,
+        limits: &LimitsConfig,
+    ) -> Result<impl FnOnce(JobSpec) -> JobSpec + use<>, Failure> {
+        if self.compression.is_some() && format != RowFormat::Parquet {
+            return Err(
+                Failure::usage("--compression of a directory applies only to Parquet").hint("add --rows-as parquet")
+            );
+        }
+        let target = match self.output.as_deref().filter(|path| is_folder(path)).and_then(Path::to_str) {
+            Some(location) if self.dataset.direct => {
+                Some(OutputTarget::new(location, self.dataset.clone().into(), limits)?)
+            }
+            _ if self.output.is_none() && self.dataset == DatasetArgs::default() => None,
+            _ => {
+                return Err(Failure::usage(
+                    "a submitted job writes files only with -o DIR/ --direct; DIR/ ends with a slash",
+                )
+                .hint("without them, fetch the rows with `quipu job result ID -o FILE`"));
+            }
+        };
+        let codec = self.compression.as_deref().and_then(Codec::named);
+        Ok(move |mut spec| {
+            if let Some(target) = target {
+                target.delegate(&mut spec, codec);
+            }
+            spec
+        })
     }
 }
 
@@ -117,7 +167,7 @@ impl StagedOutput {
         }
         let job = spec.clone();
         let writer = ended(spawn_blocking(move || self.0.begin_run(job, codec))).await?;
-        spec.sink = writer.sink();
+        writer.set_sink(spec);
         Ok((out, Staging(spawn_blocking(move || writer.stage(&mut results)))))
     }
 }

@@ -79,7 +79,7 @@ impl DispatcherState {
             Err(error) => return self.hold_or_fail(lease.job, wanted, error),
         };
         let destination = match (&entry.admitted.reducers, output.errors.is_empty()) {
-            _ if is_stage || entry.admitted.workers_merge() => OutputDestination::Record,
+            _ if is_stage || entry.admitted.ends_with_stage() => OutputDestination::Record,
             (None, _) => OutputDestination::Rows(Arc::clone(&entry.results), room),
             (Some(_), false) if entry.admitted.plan.fail_fast => OutputDestination::Nowhere,
             (Some(_), _) => OutputDestination::Partial,

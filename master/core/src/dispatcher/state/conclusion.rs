@@ -67,8 +67,8 @@ impl DispatcherState {
             return self.phases.await_records(job, outcome);
         }
         self.show_progress(job);
-        if matches!(outcome, JobOutcome::Succeeded) && entry.admitted.workers_merge() {
-            reducing::cut_keys(&self.ctx, &entry);
+        if matches!(outcome, JobOutcome::Succeeded) && entry.admitted.ends_with_stage() {
+            reducing::prepare_stage(&self.ctx, &entry);
             self.phases.begin_reducing(job);
             return self.stop_attempts(job);
         }
@@ -100,7 +100,7 @@ impl DispatcherState {
             && let Err(error) = entry.results.charge_document(document.len() as u64)
         {
             // A job that still has its partials can wait for disk space and build its result again.
-            let can_wait = entry.recorded().reducers.is_some() || entry.admitted.workers_merge();
+            let can_wait = entry.recorded().reducers.is_some() || entry.admitted.ends_with_stage();
             if can_wait {
                 return self.hold_or_fail(job, RECORD_COPIES * document.len() as u64, error);
             }

@@ -5,11 +5,10 @@ use crate::dispatcher::ending::Ending;
 use crate::dispatcher::phase::JobPhase;
 use crate::dispatcher::recording::CompletedOutput;
 use crate::dispatcher::serving;
-use crate::dispatcher::stages::{MergeStage, StageState, bytes_of};
+use crate::dispatcher::stages::{StageState, bytes_of};
 use crate::jobs::entry::JobEntry;
 use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::{Code, ServiceError};
-use quipu_calc::reduce::KeyRanges;
 use quipu_master_input::assembly::IndexAssembly;
 use quipu_master_store::record::{OutputRecord, ResultHead};
 use quipu_master_store::sequencer::unix_ms;
@@ -26,11 +25,11 @@ impl DispatcherState {
         }
     }
 
-    /// Has the workers merge a job's groups, unless the job was stopped meanwhile.
-    pub fn begin_merge_stage(&mut self, job: JobId, ranges: Result<KeyRanges, ServiceError>) {
+    /// Has the workers merge a job's groups or commit its files, unless the job was stopped meanwhile.
+    pub fn begin_prepared_stage(&mut self, job: JobId, stage: Result<Box<StageState>, ServiceError>) {
         let is_reducing = matches!(self.phases.get(job), Some(JobPhase::Reducing));
-        match (self.ctx.job(job).filter(|_| is_reducing), ranges) {
-            (Some(entry), Ok(ranges)) => self.begin_stage(&entry, StageState::Merge(MergeStage::new(ranges))),
+        match (self.ctx.job(job).filter(|_| is_reducing), stage) {
+            (Some(entry), Ok(stage)) => self.begin_stage(&entry, *stage),
             (Some(_), Err(error)) => self.fail_job(job, error),
             (None, _) => {}
         }
@@ -43,7 +42,7 @@ impl DispatcherState {
         }
         let (priority, is_paused) = self.priority_and_pause(entry);
         let mut plan = state.plan(JobPlan { priority, is_paused, ..entry.admitted.plan.clone() });
-        plan.verification.permille = self.verified_permille(entry);
+        plan.verification.permille = if state.stage() == Stage::Commit { 0 } else { self.verified_permille(entry) };
         self.stages.insert(id, state);
         self.step(SchedulerEvent::JobSubmitted { job: id, plan });
     }
@@ -83,6 +82,7 @@ impl DispatcherState {
                     entry.charge_memory(self.ctx.args.opener.ledger.memory()).map(|()| progress),
                 );
             }
+            StageState::Commit { committed, .. } => *committed = bytes,
             StageState::Merge(merge) => {
                 if let Some(error) = output.counts.errors.into_iter().next() {
                     merge.fail(error);
@@ -114,18 +114,23 @@ impl DispatcherState {
         if Stage::of(id) == Some(Stage::Index) {
             return self.end_index_stage(id);
         }
-        let (Some(StageState::Merge(merge)), Some(entry)) = (self.stop_stage(id), self.ctx.job(id)) else { return };
-        let result = match outcome {
-            JobOutcome::Succeeded => Ok(ResultHead::Document(merge.file_list())),
-            JobOutcome::Poisoned { first_row, attempts, .. } => {
-                let reason = self.phases.last_failure(entry.id).unwrap_or("its workers were lost");
+        let (Some(state), Some(entry)) = (self.stop_stage(id), self.ctx.job(id)) else { return };
+        let reason = self.phases.last_failure(entry.id).unwrap_or("its workers were lost");
+        let result = match (state, outcome) {
+            (StageState::Merge(merge), JobOutcome::Succeeded) if entry.admitted.spec.worker_commits() => {
+                return self.begin_stage(&entry, StageState::commit(&merge.file_list()));
+            }
+            (StageState::Merge(merge), JobOutcome::Succeeded) => Ok(ResultHead::Document(merge.file_list())),
+            (StageState::Merge(_), JobOutcome::Poisoned { first_row, attempts, .. }) => {
                 let message =
                     format!("merging key range {first_row} of job {} failed {attempts} times: {reason}", entry.id);
                 Err(ServiceError::new(Code::PoisonShard, message))
             }
-            _ => Err(merge.error().unwrap_or_else(|| {
+            (StageState::Merge(merge), _) => Err(merge.error().unwrap_or_else(|| {
                 ServiceError::new(Code::ResultsDiffer, "two workers merged a range of groups differently")
             })),
+            (StageState::Commit { committed, .. }, JobOutcome::Succeeded) => Ok(ResultHead::Document(committed)),
+            _ => Err(ServiceError::new(Code::PoisonShard, format!("the commit of job {} failed: {reason}", entry.id))),
         };
         if self.phases.end_reducing(entry.id) {
             self.propose_end(&entry, Ending::of_result(&entry, result));
@@ -136,6 +141,7 @@ impl DispatcherState {
         let explain = |id: JobId| {
             let headline = match &self.stages[&id] {
                 StageState::Index { .. } => "workers are finding the records of the table".into(),
+                StageState::Commit { .. } => "a worker is committing the files".into(),
                 StageState::Merge(merge) => format!(
                     "workers are merging the groups: {} of {} key ranges are done",
                     merge.ranges_done(),
@@ -143,7 +149,7 @@ impl DispatcherState {
                 ),
             };
             // The scheduler's first line counts rows. While the table is indexed, the job's own lines say the rest.
-            let details = self.core.explain(id).into_iter().skip(1).filter(move |_| id == Stage::Merge.id(job));
+            let details = self.core.explain(id).into_iter().skip(1).filter(move |_| id != Stage::Index.id(job));
             std::iter::once(headline).chain(details)
         };
         self.stages_of(job).into_iter().flat_map(explain).collect()

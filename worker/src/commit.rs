@@ -1,0 +1,69 @@
+//! The commit stage: adds the files of a job that no client follows to their dataset.
+
+use crate::task::{AttemptFailure, OpenJob, output_without_rows};
+use quipu_calc::program::{ProgramOutput, RunError};
+use quipu_dataset::{DatasetError, SharedStorage, WorkerRun};
+use quipu_node::objects::ObjectError;
+use quipu_spec::dataset::ShardFiles;
+use quipu_spec::error::Code;
+use std::io::ErrorKind;
+
+fn run_of(job: &OpenJob, storage: &SharedStorage) -> Result<WorkerRun, AttemptFailure> {
+    let sink = job.sink.get().ok_or_else(|| RunError::Input("a commit came for a job without a sink".into()))?;
+    Ok(WorkerRun::new(&job.spec, &sink.dataset, storage, &job.limits)?)
+}
+
+/// Fails a job before it writes files that could not be committed.
+pub(crate) fn check(job: &OpenJob, storage: &SharedStorage) -> Result<(), AttemptFailure> {
+    if job.spec.worker_commits() && job.sink_checked.get().is_none() {
+        run_of(job, storage)?.check()?;
+        job.sink_checked.get_or_init(|| ());
+    }
+    Ok(())
+}
+
+/// Commits the files in `file_list`. The output lists them as the manifest does.
+pub(crate) fn commit(
+    job: &OpenJob,
+    file_list: &[u8],
+    storage: &SharedStorage,
+) -> Result<ProgramOutput, AttemptFailure> {
+    output_of(&run_of(job, storage)?.commit(file_list)?)
+}
+
+/// Handles a failed merge. A new leader repeats the merge stage even if the commit has already removed its inputs.
+pub(crate) fn unless_committed(
+    failure: AttemptFailure,
+    job: &OpenJob,
+    storage: &SharedStorage,
+) -> Result<ProgramOutput, AttemptFailure> {
+    let is_committed = job.spec.worker_commits() && run_of(job, storage)?.is_committed()?;
+    if is_committed { output_of(&ShardFiles::default()) } else { Err(failure) }
+}
+
+fn output_of(files: &ShardFiles) -> Result<ProgramOutput, AttemptFailure> {
+    let line = serde_json::to_string(files).map_err(|error| RunError::Input(error.to_string()))? + "\n";
+    Ok(output_without_rows(line.into()))
+}
+
+/// Returns the code of an error that every attempt would have. Such errors do not count against a worker.
+fn final_code(error: &DatasetError) -> Option<Code> {
+    match error {
+        DatasetError::Cleanup(error) => final_code(error),
+        DatasetError::Object { error: ObjectError::Unavailable(_), .. } => None,
+        DatasetError::Object { .. } => Some(Code::UrlNotAllowed),
+        DatasetError::Read { error, .. } | DatasetError::Write { error, .. } => match error.kind() {
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => Some(Code::UrlNotAllowed),
+            ErrorKind::InvalidFilename | ErrorKind::NotADirectory | ErrorKind::IsADirectory => Some(Code::BadField),
+            _ => None,
+        },
+        _ => Some(Code::CommitRefused),
+    }
+}
+
+impl From<DatasetError> for AttemptFailure {
+    fn from(error: DatasetError) -> Self {
+        let hint = error.hint().map(|hint| format!("; {hint}")).unwrap_or_default();
+        Self { reason: format!("{:.600}{hint}", error.to_string()), code: final_code(&error) }
+    }
+}
