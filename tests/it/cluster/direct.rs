@@ -177,8 +177,7 @@ fn schedules_and_retries_commit_each_run_once() {
         set(k);
         assert_eq!(finish("job retry last"), expected);
     }
-    let again = "job retry 4 --idempotency-key again";
-    assert_eq!(finish(again), "1 2 3 ", "all retries of a failed job are one run");
+    assert_eq!(finish("job retry 4"), "1 2 3 ", "all retries of a failed job are one run");
     cluster.output(&words(&format!("submit {job} --overwrite --cron @yearly")));
     for (k, expected) in [(96, "4 "), (95, "5 ")] {
         set(k);
