@@ -305,8 +305,8 @@ pub(crate) fn main() -> ExitCode {
             // Help and version are also errors of clap. If the reader has gone, there is nothing to do.
             let _ = match error.kind() {
                 ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => help::print(arguments),
-                ErrorKind::UnknownArgument if argv::submits_with_output(&arguments) => {
-                    let failure = Failure::usage("a submitted job has no output file, so there is no option -o");
+                ErrorKind::UnknownArgument if argv::refuses_submit_output(&arguments, &error) => {
+                    let failure = Failure::usage("this submitted job has no output file, so there is no option -o");
                     failure::print(
                         &failure.hint("fetch its result with: quipu job result ID -o FILE"),
                         &mut io::stderr(),

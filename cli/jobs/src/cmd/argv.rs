@@ -48,12 +48,10 @@ fn is_call(text: &str) -> bool {
     name.len() < text.len() && name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | ':'))
 }
 
-/// Whether the command is `submit` with an output file, as the commands that it mirrors have.
-pub fn submits_with_output(arguments: &[OsString]) -> bool {
-    arguments
-        .iter()
-        .skip_while(|argument| *argument != "submit")
-        .any(|argument| argument == "-o" || argument == "--output")
+/// Whether `error` refuses the output file of a `submit` command that takes none.
+pub fn refuses_submit_output(arguments: &[OsString], error: &clap::Error) -> bool {
+    let unknown = error.get(clap::error::ContextKind::InvalidArg).map(ToString::to_string);
+    matches!(unknown.as_deref(), Some("-o" | "--output")) && arguments.iter().any(|argument| argument == "submit")
 }
 
 /// Returns an argument that was taken for a formula although it stands where none can: an unknown option.
