@@ -98,6 +98,19 @@ fn columns_without_values_take_the_type_that_formulas_need() {
 }
 
 #[test]
+fn row_groups_of_any_length_keep_their_rows_in_order() {
+    let folder = folder();
+    let run = |line: &str| run_in(folder.path(), &line.split(' ').collect::<Vec<_>>()).ok();
+    for file in ["odd.parquet", "odd.arrow"] {
+        // The condition leaves row groups and record batches that are not whole blocks.
+        run(&format!("sweep --over id=0:400000 --where id%7>0 --set s=str::from(id%11) --set b=id%3==0 -o {file}"));
+        let same = "t.s==str::from(id%11)&&t.b==(id%3==0)";
+        let line = format!("sweep {same} --over id=1:400000:70 --lookup t={file}:id --reduce all,count -O plain");
+        assert_eq!(run(&line), "true\n5715\n");
+    }
+}
+
+#[test]
 fn long_parquet_table_keeps_its_rows_in_order() {
     let folder = folder();
     let make = ["sweep", "id * 3", "--over", "id=0:2300000:1", "--as", "v", "-o", "long.parquet"];

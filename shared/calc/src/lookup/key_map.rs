@@ -59,25 +59,7 @@ impl KeyMap {
     /// Maps each value of a column to its row. `None` unless the values are distinct ints of a small range.
     pub(super) fn dense(column: &Column) -> Option<Self> {
         let (Column::Int(keys) | Column::Date(keys) | Column::Timestamp(keys)) = column else { return None };
-        let (low, high) = bounds(keys);
-        let range = Some(high.abs_diff(low)).filter(|range| *range < BITS_PER_KEY * keys.len() as u64)?;
-        let mut map = DenseKeys { low, words: vec![(0, 0); range as usize / 64 + 1], rows: Vec::new() };
-        for offset in keys.iter().map(|key| key.abs_diff(low)) {
-            map.words[offset as usize / 64].0 |= 1 << (offset % 64);
-        }
-        let mut count = 0;
-        for (bits, before) in &mut map.words {
-            (*before, count) = (count, count + bits.count_ones());
-        }
-        (count as usize == keys.len()).then_some(())?;
-        if !keys.is_sorted() {
-            let mut rows = vec![0; keys.len()];
-            for (row, key) in keys.iter().enumerate() {
-                rows[map.get(*key)?] = row as u32;
-            }
-            map.rows = rows;
-        }
-        Some(Self::Dense(map))
+        DenseKeys::of_ascending(keys).or_else(|| DenseKeys::of_unsorted(keys)).map(Self::Dense)
     }
 
     /// Adds a key to a map that is not dense. If the key is there, returns its value and leaves that as it is.
@@ -112,11 +94,76 @@ impl KeyMap {
 }
 
 impl DenseKeys {
+    /// Returns an empty bitmap, unless the range is too wide for `count` keys.
+    fn spanning((low, high): (i64, i64), count: usize) -> Option<Self> {
+        let range = Some(high.abs_diff(low)).filter(|range| *range < BITS_PER_KEY * count as u64)?;
+        Some(Self { low, words: vec![(0, 0); range as usize / 64 + 1], rows: Vec::new() })
+    }
+
+    /// Takes one pass, in which the current word stays in a register. Returns `None` unless the keys strictly ascend.
+    fn of_ascending(keys: &[i64]) -> Option<Self> {
+        let (&low, later) = keys.split_first()?;
+        let mut map = Self::spanning((low, *keys.last()?), keys.len())?;
+        let (mut previous, mut word, mut bits) = (low, 0, 1);
+        for &key in later {
+            (previous < key).then_some(())?;
+            let offset = key.wrapping_sub(low).cast_unsigned();
+            if offset as usize / 64 != word {
+                map.words.get_mut(word)?.0 = bits;
+                (word, bits) = (offset as usize / 64, 0);
+            }
+            (previous, bits) = (key, bits | 1 << (offset % 64));
+        }
+        map.words.get_mut(word)?.0 = bits;
+        map.count_ranks();
+        Some(map)
+    }
+
+    fn of_unsorted(keys: &[i64]) -> Option<Self> {
+        let mut map = Self::spanning(bounds(keys), keys.len())?;
+        for offset in keys.iter().map(|key| key.abs_diff(map.low)) {
+            map.words[offset as usize / 64].0 |= 1 << (offset % 64);
+        }
+        (map.count_ranks() == keys.len()).then_some(())?;
+        let mut rows = vec![0; keys.len()];
+        for (row, key) in keys.iter().enumerate() {
+            rows[map.get(*key)?] = row as u32;
+        }
+        Some(Self { rows, ..map })
+    }
+
+    /// Gives each word the number of set bits before it. Returns the total.
+    fn count_ranks(&mut self) -> usize {
+        let mut count = 0;
+        for (bits, before) in &mut self.words {
+            (*before, count) = (count, count + bits.count_ones());
+        }
+        count as usize
+    }
+
     #[inline]
     pub(super) fn get(&self, key: i64) -> Option<usize> {
         let offset = usize::try_from(key.checked_sub(self.low)?).ok()?;
         let ((bits, before), bit) = (*self.words.get(offset / 64)?, 1 << (offset % 64));
         let rank = (before + (bits & (bit - 1)).count_ones()) as usize;
         (bits & bit != 0).then(|| self.rows.get(rank).map_or(rank, |row| *row as usize))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dense_keys_find_their_rows_in_any_order() {
+        for keys in [vec![7], vec![-3, 0, 60, 61, 200], vec![1, 190, 2], vec![9, 5, 1], vec![i64::MAX - 1, i64::MAX]] {
+            let Some(KeyMap::Dense(map)) = KeyMap::dense(&Column::Int(keys.clone())) else { panic!("{keys:?}") };
+            for key in (-9..300).chain([i64::MIN, i64::MAX]) {
+                assert_eq!(map.get(key), keys.iter().position(|own| *own == key), "{key} in {keys:?}");
+            }
+        }
+        for keys in [vec![], vec![1, 1], vec![1, 2, 2, 3], vec![0, 1 << 40, 1 << 41, 1], vec![i64::MIN, i64::MAX]] {
+            assert!(KeyMap::dense(&Column::Int(keys.clone())).is_none(), "{keys:?}");
+        }
     }
 }

@@ -11,14 +11,16 @@ use quipu_spec::error::Code;
 use quipu_spec::job::TableSchema;
 use quipu_table::columnar::{ColumnarFile, Decode, KeptPages, RowsRequest, Source};
 use quipu_table::{RecordIndexer, TableError, TableReader};
+use std::iter::successors;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
 
-/// The other executors wait for a lookup, so a columnar file is read by several threads, each with at least this many rows.
-const THREAD_ROWS_MIN: u64 = 16 * BLOCK_ROWS;
-/// The rows of each further thread are in memory twice while they are appended, so a long file is read in rounds.
-const THREAD_ROWS_MAX: u64 = 256 * BLOCK_ROWS;
+/// The other executors wait for a lookup, so several threads read a columnar file, in parts of about this many rows or more.
+const PART_ROWS_MIN: u64 = 16 * BLOCK_ROWS;
+/// A part is in memory twice while it is appended.
+const PART_ROWS_MAX: u64 = 256 * BLOCK_ROWS;
 const THREADS_MAX: u64 = 8;
 /// The most address space that is reserved for rows before they are read.
 const RESERVED_BYTES_MAX: u64 = 256 << 20;
@@ -66,31 +68,41 @@ impl Reading<'_> {
     fn columnar(&self, source: Source) -> Result<TableRows, StepError> {
         let file = ColumnarFile::open(self.schema.format, source).map_err(failed)?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from) as u64;
-        let threads = (file.rows() / THREAD_ROWS_MIN).clamp(1, cores.min(THREADS_MAX));
-        let share = file.rows().div_ceil(threads).next_multiple_of(BLOCK_ROWS).clamp(BLOCK_ROWS, THREAD_ROWS_MAX);
-        let part = |number: u64| (number * share).min(file.rows())..((number + 1) * share).min(file.rows());
+        let threads = (file.rows() / PART_ROWS_MIN).clamp(1, cores.min(THREADS_MAX));
+        let share = file.rows().div_ceil(threads).clamp(1, PART_ROWS_MAX);
+        // Parts end with a row group where they can, so that no page is decompressed twice.
+        let part_from = |first: u64| {
+            first..file.next_group_start(first + PART_ROWS_MIN).min((first + share).next_multiple_of(BLOCK_ROWS))
+        };
+        let parts = successors(Some(part_from(0)), |last| (last.end < file.rows()).then(|| part_from(last.end)));
+        let read_part = |rows: Range<u64>| -> Result<TableRows, StepError> {
+            let mut part = self.no_rows()?;
+            self.reserve(&mut part, rows.end - rows.start);
+            self.read_rows(&file, rows, &mut part)?;
+            part.finish();
+            Ok(part)
+        };
         let mut all = self.no_rows()?;
         self.reserve(&mut all, file.rows());
-        for first in (0..file.rows().div_ceil(share).max(1)).step_by(threads as usize) {
-            let read_apart = |rows: Range<u64>| -> Result<TableRows, StepError> {
-                let mut more = self.no_rows()?;
-                self.reserve(&mut more, rows.end - rows.start);
-                self.read_rows(&file, rows, &mut more).map(|()| more)
+        // This thread reads the first part. Then it appends the others in order, while the readers decode their next ones.
+        std::thread::scope(|scope| {
+            let start_reader = |number: usize| {
+                let (sender, receiver) = sync_channel(0);
+                let mut own = parts.clone().skip(number).step_by(threads as usize);
+                scope.spawn(move || own.all(|rows| sender.send(read_part(rows)).is_ok()));
+                receiver
             };
-            std::thread::scope(|scope| -> Result<(), StepError> {
-                let others = (first + 1..first + threads).map(part).filter(|rows| !rows.is_empty());
-                let others: Vec<_> = others.map(|rows| scope.spawn(move || read_apart(rows))).collect();
-                self.read_rows(&file, part(first), &mut all)?;
-                for other in others {
-                    let mut more = other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-                    more.finish();
-                    self.memory.grow(&mut all.charge, more.charge.bytes())?;
-                    all.append(&mut more.block);
-                }
-                Ok(())
-            })?;
-        }
-        Ok(all)
+            let count = parts.clone().skip(1).take(threads as usize).count();
+            let readers: Vec<_> = (1..=count).map(start_reader).collect();
+            self.read_rows(&file, part_from(0), &mut all)?;
+            // A reader that ends early has panicked, and then so does the scope.
+            for part in readers.iter().cycle().map_while(|reader| reader.recv().ok()) {
+                let mut part = part?;
+                self.memory.grow(&mut all.charge, part.charge.bytes())?;
+                all.append(&mut part.block);
+            }
+            Ok(all)
+        })
     }
 
     /// Reserves space for rows, within bounds: a footer may claim any number.

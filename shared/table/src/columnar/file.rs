@@ -96,6 +96,15 @@ impl ColumnarFile {
         }
     }
 
+    /// Returns the first row at or after `row` that begins a row group or a record batch, or else the number of rows.
+    pub fn next_group_start(&self, row: u64) -> u64 {
+        let starts = match &self.form {
+            ColumnarFormat::Parquet(file) => &file.starts,
+            ColumnarFormat::Arrow(file) => &file.starts,
+        };
+        starts.get(starts.partition_point(|start| *start < row)).copied().unwrap_or(self.rows())
+    }
+
     /// The file's length.
     pub fn bytes(&self) -> u64 {
         match &self.form {
@@ -162,7 +171,8 @@ impl ColumnarFile {
         if range.end > self.rows() || range.start > range.end {
             return Err(changed("it has too few rows"));
         }
-        if whole_blocks && !range.start.is_multiple_of(BLOCK_ROWS) {
+        if whole_blocks && !range.start.is_multiple_of(BLOCK_ROWS) && self.next_group_start(range.start) != range.start
+        {
             return Err(TableError::BadSchema { reason: format!("row {} does not begin a block", range.start) });
         }
         if let Some(index) = columns.last().filter(|index| **index >= schema.columns.len()) {
@@ -214,7 +224,7 @@ pub struct RowsRequest<'a> {
     /// Whether rows come in whole blocks, as reductions and record batches need them. Otherwise long rows come in smaller
     /// parts.
     pub whole_blocks: bool,
-    /// The rows. With `whole_blocks` the first one begins a block.
+    /// The rows. With `whole_blocks` the first one begins a block, a row group or a record batch.
     pub rows: Range<u64>,
     /// Rows that are known not to fulfil one of these may come as nulls, without being read.
     pub bounds: &'a [ColumnBound],

@@ -51,7 +51,7 @@ pub(super) struct IpcFile {
     /// Takes the place of `batches`.
     in_memory: Option<Arc<MemoryTable>>,
     /// First row of each batch, and the number of rows.
-    starts: Vec<u64>,
+    pub(super) starts: Vec<u64>,
     dictionary_bytes: u64,
 }
 

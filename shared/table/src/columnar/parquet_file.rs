@@ -50,7 +50,7 @@ pub(super) struct ParquetFile {
     /// The same without what [`annotated`] adds, as the stored jobs of earlier releases have them.
     plain_types: Schema,
     /// First row of each row group, and the number of rows.
-    starts: Vec<u64>,
+    pub(super) starts: Vec<u64>,
 }
 
 impl ParquetFile {
