@@ -101,9 +101,10 @@ fn columns_without_values_take_the_type_that_formulas_need() {
 fn row_groups_of_any_length_keep_their_rows_in_order() {
     let folder = folder();
     let run = |line: &str| run_in(folder.path(), &line.split(' ').collect::<Vec<_>>()).ok();
+    run("sweep --over id=0:400000 --set s=str::from(id%11) --set b=id%3==0 -o all.parquet");
     for file in ["odd.parquet", "odd.arrow"] {
         // The condition leaves row groups and record batches that are not whole blocks.
-        run(&format!("sweep --over id=0:400000 --where id%7>0 --set s=str::from(id%11) --set b=id%3==0 -o {file}"));
+        run(&format!("map all.parquet --where id%7>0 -o {file}"));
         let same = "t.s==str::from(id%11)&&t.b==(id%3==0)";
         let line = format!("sweep {same} --over id=1:400000:70 --lookup t={file}:id --reduce all,count -O plain");
         assert_eq!(run(&line), "true\n5715\n");
