@@ -183,6 +183,15 @@ fn schedules_and_retries_commit_each_run_once() {
         set(k);
         assert_eq!(finish("schedule run-now 1"), expected);
     }
+    let schedule = cluster.output(&words("schedule show 1 -O json"));
+    let mut spec = serde_json::from_str::<serde_json::Value>(&schedule).expect("JSON")["spec"]["job"].take();
+    spec["sink"]["run"] = "0".repeat(32).into();
+    let batch = root.path().join("jobs.ndjson");
+    fs::write(&batch, serde_json::json!({ "spec": spec }).to_string()).expect("written");
+    for (k, expected) in [(94, "6 "), (93, "7 ")] {
+        set(k);
+        assert_eq!(finish(&format!("submit batch {}", batch.display())), expected, "a copied spec is a new run");
+    }
     for (more, code, message) in [
         ("--wait", 65, "holds a dataset already"),
         ("--wait --append --rows-as parquet", 65, "--append needs the same"),

@@ -301,12 +301,12 @@ impl JobOpener {
         self.note_version(&mut request.spec)?;
         // An output from a cache would verify nothing.
         request.spec.queue.cache &= !matches!(origin, JobOrigin::Recheck { .. });
-        let (worker_commits, is_scheduled) =
-            (request.spec.worker_commits(), matches!(origin, JobOrigin::Schedule { .. }));
+        let (worker_commits, is_retry) = (request.spec.worker_commits(), matches!(origin, JobOrigin::Retry(_)));
         if let Some(sink) = &mut request.spec.sink {
-            if worker_commits && (sink.run.is_empty() || is_scheduled) {
+            // Only a retry may keep a run: a copy of an earlier job's spec would count as committed, and add nothing.
+            if worker_commits && (sink.run.is_empty() || !is_retry) {
                 sink.run = run_id(unix_ms(), rand::random());
-            } else if !worker_commits && (is_scheduled || matches!(origin, JobOrigin::Retry(_))) {
+            } else if !worker_commits && (is_retry || matches!(origin, JobOrigin::Schedule { .. })) {
                 return Err(repeated_sink());
             }
         }
