@@ -9,6 +9,7 @@ mod command;
 mod error;
 mod formula;
 mod morsels;
+mod pool;
 mod scalar;
 
 #[pyo3::pymodule]

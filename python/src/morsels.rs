@@ -1,15 +1,18 @@
 //! Spreads the evaluation of columns over threads, in morsels of rows, without the GIL.
 
 use crate::error::invalid;
+use crate::pool::assisted;
 use pyo3::prelude::*;
-use quipu_spec::BLOCK_ROWS;
 use quipu_spec::error::Code;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Estimated work that pays for starting one more thread.
-const THREAD_NS: f64 = 150_000.0;
+/// Estimated work that pays for waking one more thread, or for one more morsel.
+const MORSEL_NS_MIN: f64 = 25_000.0;
+const THREAD_MORSELS_MAX: usize = 16;
+/// Morsels are multiples of this, so that vector loops have no remainder.
+const MORSEL_ROWS_MIN: usize = 512;
 /// Estimated work of a morsel at most, which bounds the delay of Ctrl-C.
 const MORSEL_NS_MAX: f64 = 4_000_000.0;
 /// 16 MiB of results, so that threads seldom wait for each other's fault of a huge page.
@@ -49,10 +52,11 @@ pub(crate) struct MorselPlan {
 impl MorselPlan {
     pub(crate) fn new(rows: usize, row_ns: f64) -> Self {
         let allowed = Some(get_threads()).filter(|count| *count > 0).unwrap_or(*CORES);
-        let threads = ((rows as f64 * row_ns / THREAD_NS) as usize).clamp(1, allowed);
-        let share = if threads > 1 { rows / (16 * threads) } else { rows };
+        let morsels = (rows as f64 * row_ns / MORSEL_NS_MIN) as usize;
+        let threads = morsels.clamp(1, allowed);
+        let share = if threads > 1 { rows / threads / (morsels / threads).min(THREAD_MORSELS_MAX) } else { rows };
         let rows = share.min((MORSEL_NS_MAX / row_ns) as usize).clamp(1, MORSEL_ROWS_MAX);
-        Self { threads, rows: rows.next_multiple_of(BLOCK_ROWS as usize) }
+        Self { threads, rows: rows.next_multiple_of(MORSEL_ROWS_MIN) }
     }
 
     /// Starts `work` on the morsels in order until it returns false. So all morsels before a failed one are completed.
@@ -70,24 +74,16 @@ impl MorselPlan {
             }
             Some(())
         };
-        let lead = || -> PyResult<()> {
+        assisted(py, self.threads - 1, &|| while step().is_some() {}, |assistants| {
             let mut checked = Instant::now();
             while step().is_some() {
                 if checked.elapsed() >= SIGNAL_PERIOD {
-                    Python::attach(|py| py.check_signals()).inspect_err(|_| *lock(&queue) = None)?;
+                    let check = |py: Python<'_>| py.check_signals().map(|()| assistants.top_up(py));
+                    Python::attach(check).inspect_err(|_| *lock(&queue) = None)?;
                     checked = Instant::now();
                 }
             }
-            Ok(())
-        };
-        py.detach(|| {
-            std::thread::scope(|scope| {
-                for _ in 1..self.threads {
-                    // The other threads do the work of one that cannot start.
-                    let _ = std::thread::Builder::new().spawn_scoped(scope, || while step().is_some() {});
-                }
-                lead()
-            })
+            PyResult::Ok(())
         })?;
         Ok(lock(&queue).is_some())
     }

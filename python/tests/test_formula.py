@@ -266,3 +266,19 @@ def test_pickled_formula_runs_in_threads():
     with ThreadPoolExecutor(4) as pool:
         sums = list(pool.map(lambda a: formula(x=np.ones(50_000), a=a).sum(), range(32)))
     assert sums == [50_000 * (2 + a) for a in range(32)]
+
+
+def test_threads_are_reused_and_survive_a_fork():
+    code = """import os, numpy as np, quipu
+x = np.arange(200_001.0)
+quipu.set_threads(1)
+expected = quipu.eval("sin(x)", x=x)
+quipu.set_threads(4)
+def check():
+    before = len(os.listdir("/proc/self/task"))
+    same = all((quipu.eval("sin(x)", x=x[:rows]) == expected[:rows]).all() for rows in range(1, len(x), 997))
+    print(same, len(os.listdir("/proc/self/task")) - before, flush=True)
+check()
+check()
+os.wait() if os.fork() else check()"""
+    assert subprocess.check_output([sys.executable, "-c", code], timeout=120) == b"True 3\nTrue 0\nTrue 3\n"

@@ -12,6 +12,7 @@ use quipu_cli_jobs::cmd::host::stringified_warning;
 use quipu_cli_jobs::failure::{Exit, Failure};
 use quipu_spec::error::Code;
 use std::sync::Mutex;
+use std::thread::{self, ThreadId};
 
 /// Estimated time to read and write a row, beside that of its formula.
 const ROW_MEMORY_NS: f64 = 0.5;
@@ -20,7 +21,8 @@ pub(super) struct FormulaVariant {
     pub(super) expression: Expression,
     row_ns: f64,
     rows: Mutex<RowEvaluator>,
-    idle_engines: Mutex<Vec<Engine>>,
+    /// Each with the thread that used it last, whose cache has its buffers.
+    idle_engines: Mutex<Vec<(ThreadId, Engine)>>,
 }
 
 impl FormulaVariant {
@@ -31,6 +33,12 @@ impl FormulaVariant {
 
     pub(super) fn evaluate_row(&self, row: &[ValueRef<'_>]) -> Result<Scalar, FormulaError> {
         lock(&self.rows).evaluate(row)
+    }
+
+    fn idle_engine(&self) -> Option<Engine> {
+        let (mut idle, own) = (lock(&self.idle_engines), thread::current().id());
+        let index = idle.iter().position(|(thread, _)| *thread == own).or(idle.len().checked_sub(1))?;
+        Some(idle.swap_remove(index).1)
     }
 
     /// Returns false if a row fails.
@@ -44,9 +52,9 @@ impl FormulaVariant {
         let plan = MorselPlan::new(rows, self.row_ns);
         let morsel_bytes = out.len() / rows * plan.rows;
         plan.run(py, out.chunks_mut(morsel_bytes).enumerate(), |(index, out)| {
-            let mut engine = lock(&self.idle_engines).pop().unwrap_or_else(|| Engine::new(self.expression.plan()));
+            let mut engine = self.idle_engine().unwrap_or_else(|| Engine::new(self.expression.plan()));
             let succeeded = engine.evaluate_slices(columns, index * plan.rows, out);
-            lock(&self.idle_engines).push(engine);
+            lock(&self.idle_engines).push((thread::current().id(), engine));
             succeeded
         })
     }
