@@ -191,6 +191,7 @@ mod tests {
     use futures_util::StreamExt;
     use quipu_api::driver::collect_results;
     use quipu_api::service::{JobState, SubmitRequest};
+    use quipu_spec::ids::JobId;
     use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, Reduction};
     use ractor::ActorCell;
     use std::time::Duration;
@@ -245,6 +246,52 @@ mod tests {
             let mut results = service.results(job).await.expect("results");
             let document = results.next().await.expect("a document");
             assert!(document.is_ok(), "job {number}: {document:?}");
+        }
+        cluster.stop().await;
+    }
+
+    /// Submits a job with several windows of output.
+    async fn long_output(service: &dyn JobService) -> JobId {
+        let mut request = sweep(100_000);
+        request.spec.reductions.clear();
+        let JobKind::Sweep { formula, .. } = &mut request.spec.kind else { unreachable!() };
+        *formula = format!("\"{}\"", "a".repeat(2_000));
+        service.submit(request).await.expect("accepted").id
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn job_waits_for_a_slow_reader_across_a_dispatcher_restart() {
+        let cluster = started(1).await;
+        let service = cluster.service();
+        let job = long_output(&*service).await;
+        let mut results = service.results(job).await.expect("results");
+        let mut bytes = results.next().await.expect("rows").expect("no error").len();
+        let stalled = async || {
+            while !service.explain(job).await.unwrap_or_default().concat().contains("reads results more slowly") {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(DEADLINE, stalled()).await.expect("the window fills");
+        cluster.master.dispatcher().borrow().as_ref().expect("a dispatcher").cell().kill();
+        timeout(DEADLINE, stalled()).await.expect("the window stays");
+        while let Some(chunk) = timeout(DEADLINE, results.next()).await.expect("the job continues") {
+            bytes += chunk.expect("no error").len();
+        }
+        assert!(bytes > 200_000_000, "{bytes}");
+        cluster.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn job_without_a_reader_ends() {
+        let cluster = started(1).await;
+        let service = cluster.service();
+        for had_reader in [false, true] {
+            let job = long_output(&*service).await;
+            if had_reader {
+                service.results(job).await.expect("results").next().await;
+            }
+            timeout(DEADLINE, service.watch(job).await.expect("watched").count()).await.expect("in time");
+            assert_eq!(service.job(job).await.expect("a view").state, JobState::Succeeded);
         }
         cluster.stop().await;
     }

@@ -236,13 +236,13 @@ impl Job {
         }
     }
 
-    /// Whether a queued shard may be leased: within the window, or the lowest unfinished.
+    /// Whether a queued shard may be leased: it ends within the window, or is the lowest and begins there.
     fn is_open(&self, first_row: u64) -> bool {
         let Some(shard) = self.shards.get(&first_row) else { return false };
         // Below an adopted shard ahead of the cursor there may be rows that are not cut yet.
         let is_lowest =
             || first_row < self.cursor && self.shards.first_key_value().is_some_and(|(&lowest, _)| lowest == first_row);
-        shard.end_row() <= self.window || is_lowest()
+        shard.end_row() <= self.window || (first_row < self.window && is_lowest())
     }
 
     /// Rows that a shard cut now may have at most.
@@ -257,9 +257,9 @@ impl Job {
         let room = self.window.saturating_sub(self.cursor);
         if rows > room {
             let whole = room - room % granule;
-            // The row that the window waits for has to be cut.
+            // A window that is smaller than a granule must not stall the job.
             let is_lowest = || self.shards.first_key_value().is_none_or(|(&lowest, _)| lowest > self.cursor);
-            rows = if whole == 0 && is_lowest() { rows.min(granule) } else { whole };
+            rows = if whole == 0 && room > 0 && is_lowest() { rows.min(granule) } else { whole };
         }
         rows
     }
@@ -300,7 +300,8 @@ impl Job {
         let granule = self.plan.granule;
         let rows_max = (rows_max / granule * granule).max(granule).min(self.plan.shard_rows_max);
         let rate = self.rates.get(&worker);
-        let wanted = shard_rows(config, &self.plan, rate, self.uncut_rows(), slots).min(rows_max);
+        let rows_total = self.rows_final.then_some(self.rows_known);
+        let wanted = shard_rows(config, &self.plan, rate, rows_total, self.uncut_rows(), slots).min(rows_max);
         let rows = self.cuttable_rows().min(wanted);
         if rows == 0 {
             return None;

@@ -150,7 +150,8 @@ impl Scheduler {
         if state.plan.is_paused {
             return lines;
         }
-        if state.rows_known > state.cursor && state.window != u64::MAX && !state.is_ready() {
+        let has_rows = state.rows_known > state.cursor || state.queued_count() > 0;
+        if has_rows && state.window != u64::MAX && !state.is_ready() {
             lines.push(format!(
                 "the client reads results more slowly than they are computed: the job waits at row {}",
                 state.window

@@ -52,6 +52,7 @@ pub(super) fn shard_rows(
     config: &SchedulerConfig,
     plan: &JobPlan,
     rate: Option<&Rate>,
+    rows_total: Option<u64>,
     uncut_rows: u64,
     slots: u64,
 ) -> u64 {
@@ -66,10 +67,10 @@ pub(super) fn shard_rows(
         ),
     };
     let shortest = match rate {
-        Some(rate) if plan.time_factor == 1 && plan.rows_final => rate.rows_in_ms(config.short_job_shard_min_ms),
+        Some(rate) if plan.time_factor == 1 && rows_total.is_some() => rate.rows_in_ms(config.short_job_shard_min_ms),
         _ => floor / plan.time_factor.max(1),
     };
-    let floor = (plan.rows_known / (SLOT_SHARDS_MIN * slots.max(1))).max(shortest).min(floor);
+    let floor = (rows_total.unwrap_or(0) / (SLOT_SHARDS_MIN * slots.max(1))).max(shortest).min(floor);
     let rows = wanted.min(guided.max(floor));
     (rows / plan.granule * plan.granule).max(plan.granule)
 }

@@ -215,7 +215,8 @@ pub enum SchedulerEvent {
         /// Whether these are all.
         last: bool,
     },
-    /// Back-pressure: no shard that ends beyond this row may be leased, except the lowest unfinished one.
+    /// Back-pressure: no shard that ends beyond this row may be leased, except the lowest unfinished one if it
+    /// begins before it.
     WindowMoved {
         job: JobId,
         /// The bound; `u64::MAX` for none.

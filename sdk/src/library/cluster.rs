@@ -167,7 +167,8 @@ impl Running {
         Ok(self.service.cancel(self.id).await?)
     }
 
-    /// The output in pieces, in row order, as they come.
+    /// The output in chunks, in row order, as they come. From the first poll until the stream is dropped, an embedded
+    /// job runs only a bounded number of rows ahead of it.
     pub async fn stream(&self) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, Error> {
         Ok(self.service.results(self.id).await?)
     }

@@ -212,8 +212,8 @@ pub(crate) enum DispatcherMessage {
     IndexWanted(JobId, u64),
     /// The input of the stage that follows a job's shards was read from their records.
     StagePrepared(JobId, Result<Box<stages::StageState>, ServiceError>),
-    /// The reader of an embedded job has taken its results up to this row.
-    ResultsTaken(JobId, u64),
+    /// The reader of an embedded job has taken rows, or was dropped.
+    ResultsTaken(JobId),
     /// Bytes of an output have arrived.
     PullProgressed(WorkerId, Lease),
     /// An output is stored, or did not arrive.
@@ -296,7 +296,7 @@ impl Actor for Dispatcher {
             DispatcherMessage::Indexed(job, found) => state.rows_indexed(job, found),
             DispatcherMessage::IndexWanted(job, bytes) => state.begin_index_stage(job, bytes),
             DispatcherMessage::StagePrepared(job, stage) => state.begin_prepared_stage(job, stage),
-            DispatcherMessage::ResultsTaken(job, row) => state.results_taken(job, row),
+            DispatcherMessage::ResultsTaken(job) => state.move_window(job),
             DispatcherMessage::PullProgressed(worker, lease) => state.pull_progressed(worker, lease),
             DispatcherMessage::Delivered(delivered) => state.delivered(*delivered),
             DispatcherMessage::LookForRoom => state.look_for_room(),

@@ -14,7 +14,6 @@ use quipu_master_store::record::{JobRecord, ResultHead};
 use quipu_net::tasks;
 use quipu_scheduler::{Done, JobPlan, Millis, RowRange, SchedulerEvent, Verification};
 use quipu_spec::ids::{Epoch, JobId};
-use ractor::ActorRef;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -46,7 +45,6 @@ pub(super) struct JobToOpen {
     admitted: Option<AdmittedJob>,
     epoch: Epoch,
     opener: JobOpener,
-    dispatcher: ActorRef<DispatcherMessage>,
 }
 
 impl JobToOpen {
@@ -56,13 +54,9 @@ impl JobToOpen {
 
     /// Opens it; blocks on the disk.
     fn run(self) -> Result<Arc<JobEntry>, ServiceError> {
-        let Self { job, admitted, epoch, opener, dispatcher } = self;
+        let Self { job, admitted, epoch, opener } = self;
         opener.run_lost_again(job, epoch)?;
-        let taken = move |row| {
-            // A dispatcher that is gone is started again with a fresh window.
-            let _ = dispatcher.cast(DispatcherMessage::ResultsTaken(job, row));
-        };
-        opener.open(job, admitted, taken).map(Arc::new)
+        opener.open(job, admitted).map(Arc::new)
     }
 
     /// Opens it on a thread that may block.
@@ -110,8 +104,7 @@ impl Serving {
         let job = ctx.args.jobs.activate_next(ctx.args.jobs_active_max)?;
         phases.begin_opening(job);
         let admitted = ctx.args.jobs.take_admitted(job).map(|admitted| *admitted);
-        let (opener, dispatcher) = (ctx.args.opener.clone(), ctx.myself.clone());
-        Some(JobToOpen { job, admitted, epoch: ctx.epoch, opener, dispatcher })
+        Some(JobToOpen { job, admitted, epoch: ctx.epoch, opener: ctx.args.opener.clone() })
     }
 
     /// Opens jobs as long as there is room; each comes back as [`DispatcherMessage::Opened`].
@@ -173,7 +166,7 @@ pub(super) fn submission(
     plan.verification.permille = verified_permille;
     let deadline_ms = entry.admitted.spec.deadline_ms;
     plan.deadline_at = deadline_ms.map(|ms| now.saturating_add(ms.saturating_sub(entry.age_ms())));
-    plan.up_to_row = window(entry, 0);
+    plan.up_to_row = window(entry).unwrap_or(u64::MAX);
     let job = entry.id;
     let progress = &entry.recorded().progress;
     if let Some(recheck) = &entry.recheck {
@@ -213,22 +206,17 @@ pub(super) fn bytes_wanted(entry: &JobEntry) -> u64 {
     left.saturating_mul(entry.admitted.row_bytes).min(SHARD_BYTES_TARGET)
 }
 
-/// The row up to which shards may be leased when the reader has taken rows up to `taken`.
-pub(super) fn window(entry: &JobEntry, taken: u64) -> u64 {
+/// The row up to which shards may be leased, if the job keeps its rows in memory.
+pub(super) fn window(entry: &JobEntry) -> Option<u64> {
     if entry.results.is_on_disk() || !entry.admitted.has_row_results() {
-        return u64::MAX;
+        return None;
     }
     let shards_rows = RESULT_WINDOW_SHARDS * entry.admitted.plan.granule;
     let rows = match long_row_bytes(entry) {
         Some(bytes) => (RESULT_WINDOW_BYTES / bytes).max(shards_rows.min(LONG_ROWS_BYTES_MAX / bytes)),
         None => (RESULT_WINDOW_BYTES / entry.admitted.row_bytes.max(1)).max(shards_rows),
     };
-    taken.saturating_add(rows)
-}
-
-/// The window again, if rows are much longer than expected.
-pub(super) fn narrowed_window(entry: &JobEntry) -> Option<u64> {
-    long_row_bytes(entry).map(|_| window(entry, entry.results.rows_taken()))
+    Some(entry.results.window_start().saturating_add(rows.max(1)))
 }
 
 fn long_row_bytes(entry: &JobEntry) -> Option<u64> {

@@ -72,12 +72,7 @@ quipu_spec::impl_send_sync!(JobOpener { store, admission, uploads, results, ledg
 impl JobOpener {
     /// Opens a job; `admitted` if it is in memory. Blocks on the disk. Fails where its table is gone, or it is over a
     /// limit that was lowered.
-    pub fn open(
-        &self,
-        job: JobId,
-        admitted: Option<AdmittedJob>,
-        on_taken: impl Fn(u64) + Send + Sync + 'static,
-    ) -> Result<JobEntry, ServiceError> {
+    pub fn open(&self, job: JobId, admitted: Option<AdmittedJob>) -> Result<JobEntry, ServiceError> {
         let record = self.store.job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         let admitted = match admitted {
             Some(admitted) => admitted,
@@ -112,7 +107,7 @@ impl JobOpener {
                 results.rewind();
                 results
             }
-            None => ResultLog::in_memory(header, on_taken),
+            None => ResultLog::in_memory(header),
         };
         let age = Duration::from_millis(unix_ms().saturating_sub(record.fixed.submitted_at_ms));
         let mut entry = JobEntry::new(job, &record, age, admitted, recorded, Arc::new(results), index);

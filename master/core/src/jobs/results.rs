@@ -72,6 +72,8 @@ struct ResultParts {
     taken: bool,
     /// The reader has taken the rows before this one.
     rows_taken: u64,
+    /// Whether that reader has asked for rows, and is not dropped.
+    is_being_read: bool,
     /// The number of rows that were kept in memory, and their bytes.
     measured: (u64, u64),
     /// Length of the file so far.
@@ -85,8 +87,8 @@ struct ResultParts {
 }
 
 enum Storage {
-    /// In memory; called with the row up to which the reader has taken them.
-    Memory(Box<dyn Fn(u64) + Send + Sync>),
+    /// In memory, with the callback of [`ResultLog::on_window_moved`].
+    Memory(Mutex<Box<dyn Fn() + Send>>),
     Disk(DiskResults),
 }
 
@@ -110,9 +112,9 @@ pub struct ResultLog {
 }
 
 impl ResultLog {
-    /// A log that keeps rows in memory for one reader; `on_taken` is called with the row up to which they were taken.
-    pub fn in_memory(header: Bytes, on_taken: impl Fn(u64) + Send + Sync + 'static) -> Self {
-        Self::new(header, Storage::Memory(Box::new(on_taken)), ResultParts::default())
+    /// A log that keeps rows in memory for one reader.
+    pub fn in_memory(header: Bytes) -> Self {
+        Self::new(header, Storage::Memory(Mutex::new(Box::new(|| {}))), ResultParts::default())
     }
 
     /// A log on the disk, with its recorded outputs.
@@ -356,9 +358,24 @@ impl ResultLog {
         bytes / rows.max(1)
     }
 
-    /// The reader of results in memory has taken the rows before this one.
-    pub fn rows_taken(&self) -> u64 {
-        self.lock().rows_taken
+    /// The row at which the window of results in memory starts. It follows the reader. Without one it follows the job,
+    /// because a caller may wait for the job's end before it reads.
+    pub fn window_start(&self) -> u64 {
+        let inner = self.lock();
+        if inner.is_being_read { inner.rows_taken } else { inner.measured.0 }
+    }
+
+    /// Sets what is called when the reader has moved [`Self::window_start`].
+    pub fn on_window_moved(&self, callback: impl Fn() + Send + 'static) {
+        if let Storage::Memory(slot) = &self.storage {
+            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Box::new(callback);
+        }
+    }
+
+    fn notify_window_moved(&self) {
+        if let Storage::Memory(callback) = &self.storage {
+            callback.lock().unwrap_or_else(PoisonError::into_inner)();
+        }
     }
 
     /// Ends with a result that is recorded.
@@ -646,8 +663,16 @@ enum Next {
     Wait,
 }
 
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.log.lock().is_being_read = false;
+        self.log.notify_window_moved();
+    }
+}
+
 impl Reader {
     async fn next(&mut self) -> Option<Result<Bytes, ServiceError>> {
+        self.log.lock().is_being_read = true;
         loop {
             if self.done {
                 return None;
@@ -669,10 +694,8 @@ impl Reader {
                 Next::Segment(rows, stored) => {
                     let first_row = self.row;
                     (self.first_row, self.row) = (first_row, first_row + rows);
-                    if let Storage::Memory(on_taken) = &self.log.storage {
-                        self.log.lock().rows_taken = self.row;
-                        on_taken(self.row);
-                    }
+                    self.log.lock().rows_taken = self.row;
+                    self.log.notify_window_moved();
                     if let Some(len) = stored.file_bytes()
                         && self.begun
                         && len <= self.to_skip
@@ -793,7 +816,7 @@ mod tests {
 
     #[tokio::test]
     async fn segments_come_in_row_order_after_the_header() {
-        let log = Arc::new(ResultLog::in_memory(Bytes::from_static(b"h"), |_| {}));
+        let log = Arc::new(ResultLog::in_memory(Bytes::from_static(b"h")));
         put(&log, 2, "cd");
         put(&log, 0, "ab");
         log.finish_rows(4);
@@ -803,7 +826,7 @@ mod tests {
 
     #[tokio::test]
     async fn reader_waits_for_the_missing_segment() {
-        let log = Arc::new(ResultLog::in_memory(Bytes::new(), |_| {}));
+        let log = Arc::new(ResultLog::in_memory(Bytes::new()));
         put(&log, 2, "cd");
         log.finish_rows(4);
         let reader = tokio::spawn({
@@ -816,7 +839,7 @@ mod tests {
 
     #[tokio::test]
     async fn nothing_follows_the_shard_that_fails_the_job() {
-        let log = Arc::new(ResultLog::in_memory(Bytes::new(), |_| {}));
+        let log = Arc::new(ResultLog::in_memory(Bytes::new()));
         put(&log, 4, "ef");
         log.end_before(3);
         log.commit(2, 2, StoredRows::Memory(Bytes::new()));
@@ -828,7 +851,7 @@ mod tests {
 
     #[tokio::test]
     async fn empty_results_still_have_their_header() {
-        let log = Arc::new(ResultLog::in_memory(Bytes::from_static(b"x,result\n"), |_| {}));
+        let log = Arc::new(ResultLog::in_memory(Bytes::from_static(b"x,result\n")));
         log.finish_rows(0);
         assert_eq!(collect(&log).await.expect("rows"), b"x,result\n");
     }
@@ -836,7 +859,7 @@ mod tests {
     #[tokio::test]
     async fn what_a_caller_has_is_left_out() {
         for offset in 0..=5 {
-            let log = Arc::new(ResultLog::in_memory(Bytes::from_static(b"h"), |_| {}));
+            let log = Arc::new(ResultLog::in_memory(Bytes::from_static(b"h")));
             put(&log, 0, "ab");
             put(&log, 2, "cd");
             log.finish_rows(4);
@@ -845,7 +868,7 @@ mod tests {
             assert_eq!(rest.concat(), b"habcd"[offset as usize..], "{offset}");
             assert!(rest.iter().all(|piece| !piece.is_empty()), "{rest:?}");
         }
-        let log = Arc::new(ResultLog::in_memory(Bytes::new(), |_| {}));
+        let log = Arc::new(ResultLog::in_memory(Bytes::new()));
         log.finish_document(Bytes::from_static(b"{}"));
         let beyond = log.read_from(3).expect("first read").next().await.expect("an answer").expect_err("too far");
         assert_eq!(beyond.code, "offset_beyond_end");
@@ -883,7 +906,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_error_ends_the_stream() {
-        let log = Arc::new(ResultLog::in_memory(Bytes::new(), |_| {}));
+        let log = Arc::new(ResultLog::in_memory(Bytes::new()));
         log.finish_error(ServiceError::new(Code::Panic, "y"));
         assert_eq!(collect(&log).await.expect_err("error").code, "panic");
     }

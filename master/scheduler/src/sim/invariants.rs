@@ -168,10 +168,11 @@ fn shard_grows_by_a_bounded_factor(ledger: &Ledger, effect: &Effect) -> bool {
     job.ranges.contains_key(&lease.shard) || *rows <= rows_max.max(job.plan.granule)
 }
 
-/// No shard ends beyond the window, but for the one with the lowest row that is not done.
+/// Every shard begins within the window, and only the one with the lowest unfinished row ends beyond it.
 fn shard_stays_in_the_window_or_is_the_lowest(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::LeaseShard { first_row, rows, .. } = effect else { return true };
-    job(ledger, effect).is_some_and(|job| first_row + rows <= job.window || *first_row <= job.prefix())
+    job(ledger, effect)
+        .is_some_and(|job| first_row + rows <= job.window || (*first_row <= job.prefix() && *first_row < job.window))
 }
 
 /// A shard with a recorded row is not leased.

@@ -145,7 +145,9 @@ fn rows_below_an_adopted_shard_pass_the_window_and_the_shard_itself_does_not() {
     let (adopted, lowest) = (adopted(&effects)[0].1, leases(&effects)[0]);
     assert_eq!(leases(&fixture.reject(adopted)), []);
     assert_eq!(leases(&fixture.timer(1_000)), []);
-    assert_eq!(leases(&fixture.complete(lowest)).iter().map(|sent| sent.first_row).collect::<Vec<_>>(), [10]);
+    assert_eq!(leases(&fixture.complete(lowest)), []);
+    let effects = fixture.step(SchedulerEvent::WindowMoved { job: JOB, up_to_row: 15 });
+    assert_eq!(leases(&effects).iter().map(|sent| sent.first_row).collect::<Vec<_>>(), [10]);
 }
 
 #[test]

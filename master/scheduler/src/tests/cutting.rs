@@ -135,6 +135,18 @@ fn only_a_short_job_ends_with_shorter_shards() {
 }
 
 #[test]
+fn table_whose_rows_are_counted_later_is_a_short_job_too() {
+    let config = SchedulerConfig { spare_credits: 0, short_job_shard_min_ms: 2, ..SchedulerConfig::default() };
+    let mut fixture = Fixture::with(config);
+    fixture.submit(JobPlan { rows_final: false, ..plan(0) });
+    fixture.step(SchedulerEvent::RowsKnown { job: JOB, rows: 800, last: true });
+    let first = leases(&fixture.join(1, 1, 1)).pop();
+    let shards = std::iter::successors(first, |sent| leases(&fixture.complete_in(*sent, sent.rows * 100)).pop());
+    let sizes: Vec<u64> = shards.map(|sent| sent.rows).collect();
+    assert_eq!(sizes[sizes.len() - 2], 100, "{sizes:?}");
+}
+
+#[test]
 fn block_at_the_end_of_a_stream_waits_until_it_is_full_or_last() {
     let mut fixture = Fixture::new();
     fixture.join(1, 4, 8);
@@ -162,6 +174,14 @@ fn window_holds_leases_back_but_for_the_lowest_unfinished_shard() {
     assert_eq!(sent.iter().map(|sent| (sent.first_row, sent.rows)).collect::<Vec<_>>(), [(0, 10)]);
     let sent = leases(&fixture.step(SchedulerEvent::WindowMoved { job: JOB, up_to_row: 35 }));
     assert_eq!(sent.iter().map(|sent| sent.rows).sum::<u64>(), 20);
+}
+
+#[test]
+fn full_window_stops_the_job() {
+    let mut fixture = Fixture::new();
+    fixture.join(1, 4, 8);
+    let sent = leases(&fixture.submit(JobPlan { up_to_row: 10, ..plan(1_000) }));
+    assert_eq!(leases(&fixture.complete(sent[0])), []);
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use super::DispatcherState;
 use crate::dispatcher::recording::{Completed, CompletedOutput, RecordedShard};
 use crate::dispatcher::reducing;
-use crate::dispatcher::serving;
 use crate::dispatcher::transfers::{
     OutputDestination, PullRequest, SHARD_OUTPUT_BYTES_MAX, StoredOutput, TransferError, TransferPeer, Transfers,
 };
@@ -234,8 +233,6 @@ impl DispatcherState {
         }
         entry.show_failed_rows();
         self.show_progress(done.job);
-        if let Some(up_to_row) = serving::narrowed_window(&entry) {
-            self.step(SchedulerEvent::WindowMoved { job: done.job, up_to_row });
-        }
+        self.move_window(done.job);
     }
 }

@@ -1,6 +1,7 @@
 //! Brings opened jobs into the scheduler, and keeps their priority, pause and known rows up to date.
 
 use super::DispatcherState;
+use crate::dispatcher::DispatcherMessage;
 use crate::dispatcher::ending::cancelled;
 use crate::dispatcher::serving;
 use crate::jobs::entry::JobEntry;
@@ -111,6 +112,8 @@ impl DispatcherState {
             self.phases.set_reindexing(entry.id, true);
         }
         let terms = (terms.0, terms.1 || self.is_throttled(entry.id));
+        let (dispatcher, job) = (self.ctx.myself.clone(), entry.id);
+        entry.results.on_window_moved(move || drop(dispatcher.cast(DispatcherMessage::ResultsTaken(job))));
         self.step(serving::submission(entry, self.core.now(), verified_permille, terms));
         // A job that does not trust single workers must not depend on their indexes.
         let by_workers = !self.ctx.args.shared_files && verified_permille == 0 && entry.recheck.is_none();
@@ -145,9 +148,8 @@ impl DispatcherState {
         }
     }
 
-    pub fn results_taken(&mut self, job: JobId, row: u64) {
-        if let Some(entry) = self.ctx.job(job) {
-            let up_to_row = serving::window(&entry, row);
+    pub fn move_window(&mut self, job: JobId) {
+        if let Some(up_to_row) = self.ctx.job(job).and_then(|entry| serving::window(&entry)) {
             self.step(SchedulerEvent::WindowMoved { job, up_to_row });
         }
     }
