@@ -209,6 +209,8 @@ impl Engine {
         self.registers.wide.is_incomplete = false;
         if let Some(scaled_tier) = self.compute_scaled(plan, block, values) {
             tier = scaled_tier;
+        } else if mixed::is_int_or_decimal(typed) {
+            return None;
         } else if self.compute_column(plan, typed, tier, block, values) {
             if !typed.defers() {
                 self.mark_failed(plan, typed, block);
@@ -267,10 +269,10 @@ impl Engine {
         let failed = match typed.result_type() {
             _ if typed.is_mixed() => {
                 wide.resize(3 * rows, 0);
-                let (floats, rest) = wide.split_at_mut(rows);
+                let (others, rest) = wide.split_at_mut(rows);
                 let (ints, are_ints) = rest.split_at_mut(rows);
-                let failed = compute(ResultSlots::Bits(&mut [floats, ints, are_ints]));
-                mixed::write(floats, ints, are_ints, column);
+                let failed = compute(ResultSlots::Bits(&mut [others, ints, are_ints]));
+                mixed::write(others, typed.result_scale(0), ints, are_ints, column);
                 failed
             }
             RegisterType::Boolean => {

@@ -1,16 +1,28 @@
-//! Builds the same column as evalexpr for a result that is an int in some rows and a float in others.
+//! Builds the same column as evalexpr for a result that is an int in some rows and a float or decimal in others.
 
+use quipu_formula::typed::{RegisterType, TypedFormula};
 use quipu_spec::block::{Column, RowState, Values};
+use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
 
-pub(super) fn write(floats: &[u64], ints: &[u64], are_ints: &[u64], column: &mut Column) {
+/// Such a result is computed only in its scaled form.
+pub(super) fn is_int_or_decimal(typed: &TypedFormula) -> bool {
+    typed.is_mixed() && typed.result_type() == RegisterType::Decimal
+}
+
+/// `others` are floats, or with a `scale` the units of decimals.
+pub(super) fn write(others: &[u64], scale: Option<u8>, ints: &[u64], are_ints: &[u64], column: &mut Column) {
+    let other = |bits: u64| match scale {
+        Some(scale) => Scalar::Decimal(Decimal::new(bits.cast_signed().into(), scale).expect("64 bits fit")),
+        None => Scalar::Float(f64::from_bits(bits)),
+    };
     let mut values = if let Column::Mixed(values) = column { std::mem::take(values) } else { Vec::new() };
-    values.resize(floats.len(), Scalar::Empty);
-    for (((slot, float), int), is_int) in values.iter_mut().zip(floats).zip(ints).zip(are_ints) {
+    values.resize(others.len(), Scalar::Empty);
+    for (((slot, bits), int), is_int) in values.iter_mut().zip(others).zip(ints).zip(are_ints) {
         // No machine can predict which it is: this way it needs no branch.
-        let bits = std::hint::select_unpredictable(*is_int == 0, *float, *int);
-        let value = if *is_int == 0 { Scalar::Float(f64::from_bits(bits)) } else { Scalar::Int(bits.cast_signed()) };
-        if matches!(slot, Scalar::Int(_) | Scalar::Float(_)) {
+        let bits = std::hint::select_unpredictable(*is_int == 0, *bits, *int);
+        let value = if *is_int == 0 { other(bits) } else { Scalar::Int(bits.cast_signed()) };
+        if matches!(slot, Scalar::Int(_) | Scalar::Float(_) | Scalar::Decimal(_)) {
             // A number owns nothing, and the drop of any scalar is a call.
             std::mem::forget(std::mem::replace(slot, value));
         } else {
@@ -29,5 +41,8 @@ pub(super) fn narrow(values: &mut Values) {
             Column::Float(all.iter().map(|value| if let Scalar::Float(x) = value { *x } else { 0.0 }).collect());
     } else if valid().all(|(value, _)| matches!(value, Scalar::Int(_))) {
         values.column = Column::Int(all.iter().map(|value| if let Scalar::Int(x) = value { *x } else { 0 }).collect());
+    } else if valid().all(|(value, _)| matches!(value, Scalar::Decimal(_))) {
+        let decimal = |value: &Scalar| if let Scalar::Decimal(x) = value { *x } else { Decimal::ZERO };
+        values.column = Column::Decimal(all.iter().map(decimal).collect());
     }
 }

@@ -5,6 +5,7 @@ use super::calls::CallContext;
 use super::interpreter::REGISTERS_MAX;
 #[cfg(feature = "jit")]
 use super::jit::{Checks, Compiled};
+use super::mixed::is_int_or_decimal;
 use super::wide::Interpreted;
 use quipu_formula::typed::{TextTest, TypedFormula, Untyped};
 use quipu_formula::{Evaluator, Formula, FormulaLimits, FormulaType, Symbols};
@@ -43,6 +44,7 @@ pub struct Plan {
     choice: TierChoice,
     typed: Result<TypedFormula, Untyped>,
     value_type: FormulaType,
+    aggregated_type: Option<ColumnType>,
     interpreter: Option<Interpreted>,
     /// Finds the rows that are null.
     nulls: Option<Interpreted>,
@@ -67,17 +69,28 @@ impl Plan {
         choice: TierChoice,
     ) -> Self {
         let typed = TypedFormula::new(formula, variables, bindings);
+        let symbols = || Symbols::new(variables, bindings, &SymbolPolicy::default());
+        // A function's body may give another type than its signature names.
+        let exact = typed.as_ref().ok().filter(|typed| !typed.has_texts());
+        // Where ints meet decimals, the types of outputs follow the tree, which knows no scales.
+        let value_type = match exact.filter(|typed| !typed.mixes_decimals()) {
+            Some(typed) if typed.is_mixed() => FormulaType::IntOrFloat,
+            Some(typed) => FormulaType::One(typed.column_type()),
+            None => formula.value_type(&symbols()),
+        };
+        let decimals = exact.filter(|typed| is_int_or_decimal(typed)).map(TypedFormula::column_type);
+        let aggregated_type = value_type
+            .in_groups()
+            .or_else(|| formula.is_int_or_decimal(&symbols()).then(|| decimals.unwrap_or(ColumnType::Decimal(None))));
+        let typed = typed.and_then(|typed| match is_int_or_decimal(&typed) && typed.scaled().is_none() {
+            true => Err(Untyped { reason: "its type and its scale depend on the row".into(), character: None }),
+            false => Ok(typed),
+        });
         let nulls = typed.as_ref().ok().and_then(TypedFormula::nulls).map(Interpreted::new);
         let interpreter = match nulls {
             // Without it nobody but evalexpr's tree can say which rows are null.
             Some(None) => None,
             _ => typed.as_ref().ok().and_then(Interpreted::new),
-        };
-        let value_type = match &typed {
-            Ok(typed) if !typed.has_texts() && typed.is_mixed() => FormulaType::IntOrFloat,
-            Ok(typed) if !typed.has_texts() => FormulaType::One(typed.column_type()),
-            // A function's body may give another type than its signature names.
-            _ => formula.value_type(&Symbols::new(variables, bindings, &SymbolPolicy::default())),
         };
         let mut plan = Self {
             formula: formula.clone(),
@@ -87,6 +100,7 @@ impl Plan {
             choice,
             typed,
             value_type,
+            aggregated_type,
             interpreter,
             nulls: nulls.flatten(),
             scaled: None,
@@ -123,6 +137,7 @@ impl Plan {
             limits: like.limits.clone(),
             choice: like.choice,
             value_type: FormulaType::One(typed.column_type()),
+            aggregated_type: None,
             typed: Ok(typed),
             interpreter: Some(interpreter),
             nulls: None,
@@ -158,8 +173,10 @@ impl Plan {
 
     /// The typed form, whose value has one type; or why there is none.
     pub fn typed(&self) -> Result<&TypedFormula, &Untyped> {
-        static MIXED: LazyLock<Untyped> =
-            LazyLock::new(|| Untyped { reason: "its type depends on the row: int or float".into(), character: None });
+        static MIXED: LazyLock<Untyped> = LazyLock::new(|| Untyped {
+            reason: "its type depends on the row: int or another number".into(),
+            character: None,
+        });
         self.typed.as_ref().and_then(|typed| if typed.is_mixed() { Err(&*MIXED) } else { Ok(typed) })
     }
 
@@ -168,7 +185,12 @@ impl Plan {
         self.value_type
     }
 
-    /// The typed form, also where its value is an int in some rows and a float in others.
+    /// The type in which its values are aggregated by group: ints among floats or decimals are converted to those.
+    pub fn aggregated_type(&self) -> Option<ColumnType> {
+        self.aggregated_type
+    }
+
+    /// The typed form, also where its value is an int in only some rows.
     pub fn vectorised(&self) -> Option<&TypedFormula> {
         self.typed.as_ref().ok()
     }

@@ -107,7 +107,7 @@ fn columns() -> Vec<(String, ColumnType)> {
 
 const TEXTS: [&str; 7] = ["DE", "NL", "", "de", "DEU", "\u{d6}sterreich", "NL "];
 
-const FORMULAS: [&str; 159] = [
+const FORMULAS: [&str; 169] = [
     "x + y * 2 - x / y",
     "x % y",
     "-x",
@@ -248,6 +248,16 @@ const FORMULAS: [&str; 159] = [
     "int(price) % 100 + i",
     "float(rate) * x + sqrt(price)",
     "price ^ 2",
+    "if(b, price * (1 - price), 0)",
+    "if(like(land, \"D%\"), i, price)",
+    "coalesce(price, 0)",
+    "if(b, price, if(x > 0, null, j))",
+    "if(b, price, 0) * i - 1",
+    "if(b, rate, 1) * price",
+    "float(if(b, rate, i))",
+    "try(price * i, 0)",
+    "lookup(land, (\"DE\", price), 7)",
+    "if(price > 0, x, 0)",
     "bool(price) && is_null(rate)",
     "coalesce(rate, price)",
     "nullif(price, 0)",
@@ -287,7 +297,7 @@ fn check_with(
     let names: Vec<String> = columns.iter().map(|(name, _)| name.clone()).collect();
     let expected = Evaluator::new(&formula, &names, bindings, &limits).evaluate_where(block, selected, on_error);
     let plan = Arc::new(Plan::new(&formula, &columns, bindings, &limits, choice));
-    assert!(plan.typed().is_ok(), "{text}: {:?}", plan.typed());
+    assert!(plan.vectorised().is_some(), "{text}: {:?}", plan.typed());
     let mut engine = Engine::new(&plan);
     let mut values = Values::default();
     // Twice, so that buffers that are used again show.

@@ -234,6 +234,11 @@ impl Formula {
         }
     }
 
+    /// Whether the formula's value is an int in some rows and a decimal in the others.
+    pub fn is_int_or_decimal(&self, symbols: &Symbols) -> bool {
+        Findings::new(self, symbols).visit_all() == Types::INT | Types::DECIMAL
+    }
+
     /// Nodes of the tree.
     pub fn nodes(&self) -> usize {
         self.tree().nodes()

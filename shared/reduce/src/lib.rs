@@ -357,8 +357,10 @@ impl ReducerSet {
             }
             ints_valid += u64::from(int.is_some());
             split.push(int, float);
-            let float = float.or(decimals[i].map(to_float));
-            floats.push(int.map(|x| x as f64).or(float).unwrap_or(0.0));
+            if self.moments.is_some() || self.histogram.is_some() {
+                let float = float.or(decimals[i].map(to_float));
+                floats.push(int.map(|x| x as f64).or(float).unwrap_or(0.0));
+            }
         }
         self.push_truths(truths, falsehoods);
         let numbers_valid = if self.wants_numbers { valid } else { 0 };

@@ -59,6 +59,13 @@ fn sums_are_exact_and_keep_their_places() {
 }
 
 #[test]
+fn ints_among_decimals_are_aggregated_by_group_as_decimals() {
+    let job = ["map", "-", "--types", "p=decimal(2)", "--by", "k", "--reduce", "s=sum(if(p > 1, p, 0))", "-O", "csv"];
+    let table = "k,p\n".to_owned() + &"a,0.50\n".repeat(5_000) + &"b,1.25\nb,0.75\nc,\n".repeat(5_000);
+    assert_eq!(crate::support::command::run_with(&job, table).ok(), "k,s\na,0.00\nb,6250.00\nc,0.00\n");
+}
+
+#[test]
 fn what_is_no_decimal_is_told_with_its_place() {
     let folder = folder();
     let run = |args: &[&str]| run_in(folder.path(), args);

@@ -25,6 +25,7 @@ use quipu_reduce::{JobReducers, KeyColumn, ranked_rows};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::ERRORS_KEPT_MAX;
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
+use quipu_spec::decimal::Decimal;
 use quipu_spec::evaluation::EvalTier;
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar, TableSchema};
 use quipu_table::TableReader;
@@ -470,8 +471,10 @@ impl<'a> Shard<'a> {
         }
         if let JobReducers::Groups(groups) = reducers {
             for (formula, ty) in reduced.columns.iter().zip(&groups.plan().columns) {
-                if *ty == ColumnType::Float {
-                    make_floats(&mut values[*formula].column);
+                match ty {
+                    ColumnType::Float => make_floats(&mut values[*formula].column),
+                    ColumnType::Decimal(_) => make_decimals(&mut values[*formula].column),
+                    _ => {}
                 }
             }
             let key = |source: &ValueSource| match *source {
@@ -522,6 +525,18 @@ fn make_floats(column: &mut Column) {
             _ => 0.0,
         };
         *column = Column::Float((0..column.len()).map(float).collect());
+    }
+}
+
+/// The same for ints among decimals.
+fn make_decimals(column: &mut Column) {
+    if !matches!(column, Column::Decimal(_)) {
+        let decimal = |row| match column.get(row) {
+            Scalar::Int(int) => int.into(),
+            Scalar::Decimal(decimal) => decimal,
+            _ => Decimal::ZERO,
+        };
+        *column = Column::Decimal((0..column.len()).map(decimal).collect());
     }
 }
 

@@ -382,7 +382,7 @@ impl JobProgram {
         }
         let mut types = Vec::new();
         for SheetFormula { name, plan, ty, .. } in columns.iter().map(|formula| &sheet.formulas[*formula]) {
-            let in_groups = || ty.or(plan.value_type().in_groups()).ok_or_else(|| untyped(name));
+            let in_groups = || ty.or(plan.aggregated_type()).ok_or_else(|| untyped(name));
             types.push(if keys.is_empty() { *ty } else { Some(in_groups()?) });
         }
         Ok(SheetReduction { columns, types, results, keys })

@@ -415,7 +415,7 @@ impl<'b> CellGraph<'b> {
         let plan = Plan::new(&formula, &columns, &bindings, self.limits, TierChoice::Auto);
         let (form, node) = (plan.form(), &self.nodes[place]);
         let is_by_group = node.cell.kind == BookCellKind::Reduce && node.owner != REDUCE;
-        let ty = if is_by_group { plan.value_type().in_groups() } else { form.result_type };
+        let ty = if is_by_group { plan.aggregated_type() } else { form.result_type };
         // A name alone, as most keys are, computes nothing.
         if !self.by_name.contains_key(text.text.trim()) {
             self.nodes[place].cell.cost_ns += form.cost_ns;

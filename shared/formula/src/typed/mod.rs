@@ -5,7 +5,7 @@
 //! operations share a register, and bindings become constants. No rewrite changes a bit of the result, and no operation
 //! that can fail is removed: a row that fails in evalexpr fails in the IR, and evalexpr then gives its error.
 //!
-//! A formula with tuples as values, or with a type that depends on the row (other than int or float), is [`Untyped`],
+//! A formula with tuples as values, or with a type that depends on the row (other than a mixed number), is [`Untyped`],
 //! with the reason.
 
 mod body_call;
@@ -278,6 +278,7 @@ pub struct TypedFormula {
     calls: u64,
     defers: bool,
     is_mixed: bool,
+    mixes_decimals: bool,
 }
 
 impl TypedFormula {
@@ -384,10 +385,15 @@ impl TypedFormula {
         self.defers
     }
 
-    /// Whether its value is an int in some rows and a float in others. Its results are then the float, the int, and whether it
-    /// is the int.
+    /// Whether its value is an int in some rows and a float or decimal in others. Its results are then that number, the
+    /// int, and whether it is the int.
     pub fn is_mixed(&self) -> bool {
         self.is_mixed
+    }
+
+    /// Whether any of its values is an int in some rows and a decimal in others.
+    pub fn mixes_decimals(&self) -> bool {
+        self.mixes_decimals
     }
 
     /// Whether a row can fail.

@@ -43,7 +43,7 @@ impl TypedFormula {
     /// takes a decimal. The result does not say which rows are null.
     pub fn scaled(&self) -> Option<Self> {
         let is_decimal = |instruction: &Instruction| instruction.ty == RegisterType::Decimal;
-        if self.is_mixed || !self.instructions.iter().any(is_decimal) {
+        if !self.instructions.iter().any(is_decimal) {
             return None;
         }
         let mut rewriter = Rewriter::default();

@@ -1,4 +1,5 @@
-//! Mixed numbers: an int in some rows and a float in others, such as `max(x, 0)` for a float column `x`.
+//! Mixed numbers: an int in some rows and a float in others, such as `max(x, 0)` for a float column `x`. A decimal may
+//! take the place of the float, as in `if(paid, price, 0)`.
 //!
 //! During lowering, a mixed number is a `Select` between an int and a float. The finished representation has no such
 //! instruction: each consumer is lowered once per type, as if it stood in both branches of an `if`.
@@ -25,10 +26,14 @@ impl<'a> Lowerer<'a> {
     }
 
     /// Checks that [`Self::select`] can choose between two values.
-    pub(super) fn check_alike(&self, name: &str, a: Register, b: Register) -> Lowered<()> {
-        use RegisterType::{Float, Int};
+    pub(super) fn check_alike(&mut self, name: &str, a: Register, b: Register) -> Lowered<()> {
+        use RegisterType::{Decimal, Float, Int};
         match (self.ty(a), self.ty(b)) {
             (Int, Float) | (Float, Int) => Ok(()),
+            (Int, Decimal) | (Decimal, Int) => {
+                self.effects.mixes_decimals = true;
+                Ok(())
+            }
             (a, b) if a == b => Ok(()),
             (a, b) => untyped(format!("the type of {name} depends on the row: {} or {}", a.name(), b.name())),
         }
@@ -49,8 +54,8 @@ impl<'a> Lowerer<'a> {
                     (Some(yes), Some(no)) => self.select(condition, yes, no),
                     (yes, no) => Ok(yes.or(no).expect("one may be an int, and one a float")),
                 };
-                let chosen = Operation::Select(part(0)?, part(1)?, part(2)?);
-                self.emit(chosen, RegisterType::Float)
+                let (is_int, int, other) = (part(0)?, part(1)?, part(2)?);
+                self.emit(Operation::Select(is_int, int, other), self.ty(other))
             }
         }
     }

@@ -110,6 +110,8 @@ struct Effects {
     defers: bool,
     /// See [`TypedFormula::has_texts`].
     has_texts: bool,
+    /// See [`TypedFormula::mixes_decimals`].
+    mixes_decimals: bool,
     has_try: bool,
 }
 
