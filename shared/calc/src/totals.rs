@@ -38,9 +38,10 @@ impl EarlierPass {
     }
 }
 
-/// Whether `spec` has a total or a window function that is not bound.
+/// Whether `spec` has a total or a window function that is not bound. While its table has no schema, whether it may.
 pub fn has_earlier_pass(spec: &JobSpec, limits: &FormulaLimits) -> bool {
-    Finder::new(spec, limits, true).and_then(|finder| finder.first_call()).is_some()
+    let lacks_schema = matches!(&spec.kind, JobKind::Map { schema, .. } if schema.columns.is_empty());
+    Finder::new(spec, limits, true).and_then(|finder| Finder { lacks_schema, ..finder }.first_call()).is_some()
 }
 
 /// A job that computes totals for another job.
@@ -131,6 +132,8 @@ impl From<Aggregate> for PassCall {
 
 struct Finder<'a> {
     finds_windows: bool,
+    /// Any argument may then be a header, even `e` or `2024`.
+    lacks_schema: bool,
     spec: &'a JobSpec,
     limits: &'a FormulaLimits,
     definitions: Arc<Definitions>,
@@ -166,7 +169,15 @@ impl<'a> Finder<'a> {
         }
         let definitions = Definitions::of_policy(&spec.symbols, limits, &[]).ok()?.with_names(table);
         let nodes_left = Cell::new(8 * limits.effective().job_nodes_max);
-        Some(Self { finds_windows, spec, limits, definitions, named: named_formulas(spec).collect(), nodes_left })
+        Some(Self {
+            finds_windows,
+            lacks_schema: false,
+            spec,
+            limits,
+            definitions,
+            named: named_formulas(spec).collect(),
+            nodes_left,
+        })
     }
 
     /// The formulas of rows, each with its name if it has one.
@@ -230,7 +241,7 @@ impl<'a> Finder<'a> {
             if total.formulas().all(|text| is_header(text) && !formula.assigned().contains(text)) {
                 skipped_to = call_end;
                 totals.push(total.into());
-            } else if total.formulas().all(|text| self.parse(text).is_some_and(is_aggregated)) {
+            } else if self.lacks_schema || total.formulas().all(|text| self.parse(text).is_some_and(is_aggregated)) {
                 totals.push(total.into());
             }
         }

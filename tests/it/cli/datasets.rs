@@ -351,3 +351,15 @@ fn damaged_parts_give_errors_and_nothing_worse() {
         }
     }
 }
+
+#[test]
+fn total_of_a_column_named_like_a_constant_reads_every_partition() {
+    let folder = tempfile::tempdir().unwrap();
+    for (year, rows) in [(1, "e\n0\n0\n"), (2, "e\n4\n8\n")] {
+        let partition = folder.path().join(format!("t/year={year}"));
+        std::fs::create_dir_all(&partition).unwrap();
+        std::fs::write(partition.join("a.csv"), rows).unwrap();
+    }
+    let job = ["map", "t", "--where", "year == 2 && e > mean(e)", "--select", "e"];
+    assert_eq!(crate::support::command::run_in(folder.path(), &job).ok(), "e\n4\n8\n");
+}
