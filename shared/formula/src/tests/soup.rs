@@ -182,6 +182,9 @@ fn agree(text: &str, refused: &[ErrorCode]) {
             assert!(refused.contains(&error.code), "{text:?}: {error:?} here, {theirs:?} in evalexpr");
         }
         (Ok(_), Err(_)) if has_branches(text) => {}
+        // Unlike evalexpr's `round`, ours takes a number of places.
+        (Ok(_), Err(evalexpr::EvalexprError::ExpectedNumber { actual: evalexpr::Value::Tuple(pair) }))
+            if pair.len() == 2 && text.contains("round") => {}
         (Ok(ours), Err(theirs)) => panic!("{text:?}: {ours:?} here, {theirs:?} in evalexpr"),
         (Err(_), Err(_)) => {}
     }
