@@ -7,8 +7,8 @@
     scripts/bench scale sort                 a sort of 100 million rows: time and peak memory
     scripts/bench scale fleet [--masters 3]  worker processes: joining, idling and a leader change
 
-All nodes run on this machine, over loopback. Tables are read with --shared and written with --direct, or with --upload
-pass through the master.
+All nodes run on this machine, over loopback. Tables are read with --shared and written with --direct. With --upload
+the input passes through the master, and with --download the output.
 """
 
 import argparse
@@ -39,6 +39,7 @@ parser.add_argument("--scale", type=int, default=1, help="the scale factor of TP
 parser.add_argument("--masters", type=int, choices=[1, 3], default=1)
 parser.add_argument("--turns", type=int, default=5)
 parser.add_argument("--upload", action="store_true")
+parser.add_argument("--download", action="store_true")
 parser.add_argument("--workers", type=int, default=100, help="of the fleet; 1,000 keep two cores busy for minutes")
 args = parser.parse_args()
 DATA = args.data.resolve()
@@ -146,8 +147,10 @@ def run(job: list[str], on: Cluster | None, clocks: list[Callable[[], float]]) -
     for table in DATA.glob("tpch-*/lineitem.csv"):
         table.touch()
     options = ["--slots=2"] if on is None else on.options
-    if on is not None and not args.upload:
-        options = [*options, *["--shared"] * (job[0] == "map"), *["--direct"] * (f"{OUT}/job/" in job)]
+    if on is not None and job[0] == "map" and not args.upload:
+        options = [*options, "--shared"]
+    if on is not None and f"{OUT}/job/" in job and not args.download:
+        options = [*options, "--direct"]
     clocks = [time.perf_counter, *clocks]
     before = [clock() for clock in clocks]
     quipu(*job, "-q", *options)

@@ -1,4 +1,4 @@
-//! Jobs that begin while their tables are being uploaded.
+//! Jobs that begin while their tables are being uploaded, and uploads of some columns.
 
 use super::http::{client, token};
 use crate::support::command::run;
@@ -89,5 +89,44 @@ fn a_pipelined_map_has_the_bytes_of_any_other() {
         std::fs::write(&path, table(10_000_000..10_000_000 + rows)).expect("a table");
         let job = ["map", "x / 3.0", &path.display().to_string(), "--types", "x=int", "--pipelined"];
         assert!(cluster.output(&job) == run(&job).ok(), "{rows} rows");
+    }
+}
+
+#[test]
+fn a_reduction_uploads_only_its_columns() {
+    let cluster = Cluster::start(1);
+    let path = |name: &str| cluster.folder.path().join(name).display().to_string();
+    let row = |n: u32| {
+        let noise: String = (0..7).map(|salt| blake3::hash(&(7 * n + salt).to_le_bytes()).to_string()).collect();
+        let price = if n.is_multiple_of(9) { String::new() } else { format!("{n}.25") };
+        format!("\"{noise},\n\",k{},{price},2024-01-0{},{n},x\r\n", n % 3, 1 + n % 5)
+    };
+    let text = "note,key,Unit Price,day,e,last\r\n".to_owned() + &(0..10_500).map(row).collect::<String>();
+    for (name, end) in [("t.csv", ""), ("cell.csv", "a,k,b,,1,x\r\n"), ("ragged.csv", "a,k,1,,1,x,y\r\n")] {
+        std::fs::write(path(name), text.clone() + end).expect("a table");
+    }
+    cluster.output(&["map", &path("t.csv"), "-o", &path("t.parquet")]);
+    let jobs: [(&str, &[&str], bool); 8] = [
+        ("t.csv", &["--reduce", "count"], true),
+        ("t.csv", &["--reduce", "count,sum(Unit_Price)"], true),
+        ("t.csv", &["--by", "key", "--reduce", "max(e)", "--where", "day > \"2024-01-02\""], true),
+        ("t.parquet", &["--by", "day", "--reduce", "mean(Unit_Price)", "--where", "e > 7000"], true),
+        ("t.parquet", &["--reduce", "sum(e / mean(e))"], false),
+        ("cell.csv", &["--reduce", "sum(Unit_Price)"], true),
+        ("cell.csv", &["--reduce", "sum(Unit_Price)", "--on-error=skip", "--rejects", &path("rejects.csv")], false),
+        ("ragged.csv", &["--reduce", "sum(e)"], false),
+    ];
+    for (table, options, is_projected) in jobs {
+        let table = path(table);
+        let job = [&["map", &table], options].concat();
+        let (local, remote) = (run(&job), cluster.run(&job));
+        let notes = String::from_utf8_lossy(&remote.stderr);
+        assert_eq!((remote.status.code(), &remote.stdout[..]), (local.code, local.out.as_bytes()), "{job:?}: {notes}");
+        let error = |text: &str| text.lines().find(|line| line.starts_with("error")).map(str::to_owned);
+        assert_eq!(error(&notes), error(&local.err));
+        let uploads = std::fs::read_dir(path("data/uploads")).expect("uploads").flatten();
+        let uploads = uploads.filter_map(|file| file.metadata().ok().filter(|file| file.len() > 0));
+        let newest = uploads.max_by_key(|file| file.modified().ok()).expect("an upload");
+        assert_eq!(newest.len() < 1 << 20, is_projected, "{job:?}");
     }
 }

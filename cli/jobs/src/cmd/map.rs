@@ -84,8 +84,10 @@ pub struct MapJob {
 
 /// When a job may start.
 #[derive(Clone, Copy, PartialEq)]
-enum JobStart {
+pub(crate) enum JobStart {
     AfterInput,
+    /// After the columns that it reads are uploaded. The spec may then not fit the local table.
+    AfterColumns,
     DuringUpload,
     /// While its table is being unpacked or converted.
     DuringCopy,
@@ -104,12 +106,13 @@ impl MapArgs {
         let session = Session::open(context).await?;
         let start = match session.remote {
             true if self.pipelined => JobStart::DuringUpload,
+            true if !self.rejects.reads_table() => JobStart::AfterColumns,
             // These must see the end of the file before anything is written.
             false if !has_limit && !session.ui.is_strict() => JobStart::DuringCopy,
             _ => JobStart::AfterInput,
         };
         // The table may be a temporary file, so it lives until the job has ended.
-        let (mut spec, tables) = self.job.spec_with(context, &session, plan.rows(), start).await?;
+        let (mut spec, tables) = self.job.spec(context, &session, plan.rows(), start).await?;
         if let Some(host) = &context.ui.host {
             host.adapt(&mut spec, has_limit, &session.formula_limits)?;
         }
@@ -181,16 +184,6 @@ impl MapJob {
         context: &Context,
         session: &Session,
         format: RowFormat,
-    ) -> Result<(JobSpec, Vec<InputTable>), Failure> {
-        self.spec_with(context, session, format, JobStart::AfterInput).await
-    }
-
-    /// The same for a job that may start early.
-    async fn spec_with(
-        &self,
-        context: &Context,
-        session: &Session,
-        format: RowFormat,
         start: JobStart,
     ) -> Result<(JobSpec, Vec<InputTable>), Failure> {
         let column = &self.common.rows.column;
@@ -235,15 +228,23 @@ impl MapJob {
         spec.bindings.extend(self.null_as.iter().cloned());
         spec.copy_chunks = format == RowFormat::Parquet && table.schema.format == TableFormat::Parquet;
         fit_empty_columns(&mut spec, &table.empty, &tables, &session.formula_limits);
+        let (projected, projected_schema) = match start {
+            JobStart::AfterColumns if !has_totals => table.hand_over_columns(session, &spec).await?.unzip(),
+            _ => (None, None),
+        };
         if let JobKind::Map { input, .. } = &mut spec.kind {
-            *input = if start == JobStart::DuringUpload && !has_totals {
-                table.begin_hand_over(session).await?
-            } else {
-                table.hand_over(session).await?
+            *input = match projected {
+                Some(upload) => upload,
+                None if start == JobStart::DuringUpload && !has_totals => table.begin_hand_over(session).await?,
+                None => table.hand_over(session).await?,
             };
         }
         totals::bind((context, session), &mut spec, &self.common.job, &mut tables).await?;
         lookup::warn_of_unmatched((context, session), &spec, &table, &tables).await?;
+        // The steps above read the local table, with its own schema.
+        if let (JobKind::Map { schema, .. }, Some(projected)) = (&mut spec.kind, projected_schema) {
+            *schema = projected;
+        }
         tables.insert(0, table);
         Ok((spec, tables))
     }

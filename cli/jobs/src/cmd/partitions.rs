@@ -4,7 +4,7 @@
 
 use crate::cmd::host::{check_partitionable, needs_whole_table};
 use crate::cmd::hosted::HostedOutput;
-use crate::cmd::map::MapArgs;
+use crate::cmd::map::{JobStart, MapArgs};
 use crate::cmd::{Context, Session, lookup, warnings};
 use crate::failure::{Exit, Failure};
 use quipu_api::service::{Code, ErrorKind, ServiceError};
@@ -22,7 +22,7 @@ fn reduce_failure(error: ReduceError) -> Failure {
 pub(super) async fn partial(mut args: MapArgs, context: &Context) -> Result<Vec<u8>, Failure> {
     args.job.settle_arguments(context)?;
     let session = Session::open(context).await?;
-    let (mut spec, tables) = args.job.spec(context, &session, RowFormat::Arrow).await?;
+    let (mut spec, tables) = args.job.spec(context, &session, RowFormat::Arrow, JobStart::AfterInput).await?;
     check_partitionable(&spec, args.limit.is_given())?;
     args.limit.apply(&mut spec)?;
     // Other sums depend on the positions of rows in their blocks. Those of groups are always exact.

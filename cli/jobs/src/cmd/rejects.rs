@@ -25,6 +25,11 @@ pub(crate) struct RejectArgs {
 }
 
 impl RejectArgs {
+    /// Whether the job's spec is run again over the local table.
+    pub(crate) fn reads_table(&self) -> bool {
+        self.rejects.is_some()
+    }
+
     pub(crate) fn check(&self, on_error: OnError) -> Result<(), Failure> {
         match (&self.rejects, on_error) {
             (Some(_), OnError::Fail) => Err(Failure::usage("--rejects is for jobs that continue after a row fails")

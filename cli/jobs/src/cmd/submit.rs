@@ -3,7 +3,7 @@
 use crate::cmd::args::JobArgs;
 use crate::cmd::dataset::DirectOutputArgs;
 use crate::cmd::eval::{Batch, EvalJob};
-use crate::cmd::map::MapJob;
+use crate::cmd::map::{JobStart, MapJob};
 use crate::cmd::on_end::OnEnd;
 use crate::cmd::patience::Patience;
 use crate::cmd::queue::QueueArgs;
@@ -206,7 +206,8 @@ impl SubmitCommand {
                 args.answer.check()?;
                 let with_output = args.output.check(args.rows_as.into(), &context.config().limits)?;
                 let session = Session::open(context).await?;
-                let (spec, _table) = args.job.spec(context, &session, args.rows_as.into()).await?;
+                let (spec, _table) =
+                    args.job.spec(context, &session, args.rows_as.into(), JobStart::AfterColumns).await?;
                 submit_one(&session, with_output(spec), &args.job.common.job, &args.queue, &args.answer).await
             }
         }

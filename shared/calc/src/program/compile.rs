@@ -486,6 +486,11 @@ impl JobProgram {
         &self.wanted
     }
 
+    /// For a table: the index in its schema of the column that each of those is read from.
+    pub fn source_columns(&self) -> &[usize] {
+        &self.wanted_columns
+    }
+
     /// The types of the computed columns of its output, in their order.
     pub(crate) fn computed_types(&self) -> Vec<FormulaType> {
         let types = |set: &FormulaSet| self.layout.formulas().map(|index| set.formulas[index].value_type()).collect();

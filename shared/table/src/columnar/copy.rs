@@ -9,6 +9,7 @@ use crate::TableError;
 use arrow_schema::{DataType, Schema};
 use bytes::Bytes;
 use parquet::basic::Compression;
+use parquet::column::writer::ColumnCloseResult;
 use parquet::file::metadata::ColumnChunkMetaData;
 use parquet::schema::types::ColumnDescriptor;
 use std::ops::Range;
@@ -83,6 +84,19 @@ impl ChunkCopy {
         let bytes = self.file.source().read(start, len as usize)?;
         super::pages::check_headers(&bytes, chunk)?;
         Ok(Some((bytes, chunk)))
+    }
+}
+
+/// Describes an encoded chunk to the writer that appends it.
+pub(crate) fn closed_chunk(metadata: ColumnChunkMetaData, rows_written: u64) -> ColumnCloseResult {
+    let bytes_written = metadata.compressed_size().cast_unsigned();
+    ColumnCloseResult {
+        bytes_written,
+        rows_written,
+        metadata,
+        bloom_filter: None,
+        column_index: None,
+        offset_index: None,
     }
 }
 

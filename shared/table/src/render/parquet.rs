@@ -4,14 +4,13 @@
 //! does not depend on shards. On its way it is a small Parquet file of its own with its length in front; a file without
 //! rows comes first and names the columns.
 
-use crate::columnar::{Codec, converted, parquet_schemas, with_parquet_units};
+use crate::columnar::{Codec, closed_chunk, converted, parquet_schemas, with_parquet_units};
 use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
 use bytes::{Bytes, BytesMut};
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::column::page::{CompressedPage, Page, PageWriter};
-use parquet::column::writer::ColumnCloseResult;
 use parquet::errors::{ParquetError, Result};
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaDataReader};
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
@@ -198,19 +197,7 @@ pub(super) fn append_chunk<W: Write + Send>(
     if let Some(statistics) = chunk.statistics().filter(|statistics| !statistics.is_min_max_deprecated()) {
         metadata = metadata.set_statistics(statistics.clone());
     }
-    group.append_column(bytes, closed(metadata.build()?, rows))
-}
-
-fn closed(metadata: ColumnChunkMetaData, rows_written: u64) -> ColumnCloseResult {
-    let bytes_written = metadata.compressed_size().cast_unsigned();
-    ColumnCloseResult {
-        bytes_written,
-        rows_written,
-        metadata,
-        bloom_filter: None,
-        column_index: None,
-        offset_index: None,
-    }
+    group.append_column(bytes, closed_chunk(metadata.build()?, rows))
 }
 
 /// Puts the parts of a result together to one file.
@@ -340,7 +327,10 @@ fn append(
                 Some(codec) => recompressed(&part, column, group.num_rows() as usize, codec)?,
                 None => (part.clone(), column.clone()),
             };
-            next.append_column(&bytes, closed(with_type_order_bounds(column)?, group.num_rows().cast_unsigned()))?;
+            next.append_column(
+                &bytes,
+                closed_chunk(with_type_order_bounds(column)?, group.num_rows().cast_unsigned()),
+            )?;
         }
         next.close()?;
     }

@@ -2,6 +2,7 @@
 
 mod args;
 mod empty;
+mod upload;
 
 pub(crate) use args::InputArgs;
 pub(crate) use empty::fit_empty_columns;
@@ -10,20 +11,11 @@ pub(crate) use quipu_dataset::{LocalTable, TableUse, names_files};
 use crate::cmd::signals::Signals;
 use crate::cmd::{Session, runner};
 use crate::failure::{Exit, Failure};
-use futures_util::{StreamExt, TryStreamExt, stream};
 use quipu_dataset::OpenDataset;
 use quipu_net::tasks;
 use quipu_node::config::LimitsConfig;
-use quipu_spec::dataset::{Dataset, PartPlace, TablePart};
-use quipu_spec::job::TableInput;
-use std::fs;
-use std::io::Seek;
 use std::ops::{Deref, DerefMut};
-use tokio::io::AsyncReadExt;
-use tokio_util::io::ReaderStream;
 
-/// Bytes per chunk of an upload.
-const UPLOAD_BYTES: usize = 256 * 1024;
 /// The most columns that are listed.
 const COLUMNS_SHOWN_MAX: usize = 30;
 
@@ -105,65 +97,12 @@ impl InputTable {
     pub(crate) fn warn(&self, session: &Session) {
         self.warnings.iter().for_each(|warning| session.ui.warn(&format!("{}: {warning}", self.name)));
     }
-
-    /// Makes the table readable for the cluster.
-    pub(crate) async fn hand_over(&self, session: &Session) -> Result<TableInput, Failure> {
-        let mut parts = self.parts().to_vec();
-        let upload = if session.remote && !self.shared { self.upload(session, &mut parts).await? } else { None };
-        Ok(match (self.local_file(), upload) {
-            (_, None) => self.input(),
-            (Some(_), Some(digest)) => TableInput::Uploaded { digest },
-            (None, upload) => TableInput::Dataset(Dataset { parts, upload }),
-        })
-    }
-
-    /// Like `hand_over`, but does not wait for the upload of a single text file to finish.
-    pub(crate) async fn begin_hand_over(&self, session: &Session) -> Result<TableInput, Failure> {
-        let is_early = session.remote && !self.shared && !self.schema.format.is_columnar();
-        let Some(path) = self.local_file().filter(|_| is_early) else { return self.hand_over(session).await };
-        let (path, name) = (path.to_owned(), self.name.clone());
-        let digested = move || -> std::io::Result<_> {
-            let mut file = fs::File::open(path)?;
-            let digest = blake3::Hasher::new().update_reader(&file)?.finalize().to_string();
-            file.rewind().map(|()| (file, digest))
-        };
-        let (file, digest) =
-            blocking(&session.signals, move || digested().map_err(|error| Failure::read(&error, &name))).await?;
-        session.note(format_args!("uploading {}", self.name));
-        let bytes = ReaderStream::with_capacity(tokio::fs::File::from_std(file), UPLOAD_BYTES);
-        super::patience::begin_upload(session, digest.clone(), bytes.boxed()).await?;
-        Ok(TableInput::Uploaded { digest })
-    }
-
-    /// Uploads the local parts as one blob, and records their offsets in it.
-    async fn upload(&self, session: &Session, parts: &mut [TablePart]) -> Result<Option<String>, Failure> {
-        let (mut files, mut offset) = (Vec::new(), 0);
-        for part in parts {
-            let PartPlace::Shared { path, .. } = &part.place else { continue };
-            let bytes = fs::metadata(path).map_err(|error| Failure::read(&error, &part.name))?.len();
-            files.push((path.clone(), bytes));
-            part.place = PartPlace::Uploaded { offset, bytes };
-            offset += bytes;
-        }
-        if files.is_empty() {
-            return Ok(None);
-        }
-        let read = |(path, bytes): (String, u64)| async move {
-            tokio::fs::File::open(path).await.map(|file| ReaderStream::with_capacity(file.take(bytes), UPLOAD_BYTES))
-        };
-        session.note(format_args!("uploading {}", self.name));
-        let open = || stream::iter(files.clone()).then(read).try_flatten().boxed();
-        let upload = super::patience::upload(session, open).await?;
-        match upload.bytes == offset {
-            true => Ok(Some(upload.digest)),
-            false => Err(Failure::new(Exit::Data, format!("{}: a file became shorter during the upload", self.name))),
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
     use std::path::Path;
 
     fn args(path: &Path) -> InputArgs {

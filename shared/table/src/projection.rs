@@ -1,0 +1,146 @@
+//! Writes some columns of a table as a table of their own, without parsing a value.
+
+use crate::columnar::{encode_types, project_parquet};
+use crate::csv_record::is_blank_line;
+use crate::{BOM, CsvCursor, TableError, arrow_schema};
+use quipu_spec::job::{TableFormat, TableSchema};
+use std::fs::File;
+use std::io::{self, Read, Write};
+
+/// Text is read in chunks of this size. A file with a longer record is not projected.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// A subset of the columns of a CSV or Parquet table. It has the same rows, and the same cells fail.
+#[derive(Debug)]
+pub struct TableProjection {
+    /// The schema of the subset.
+    pub schema: TableSchema,
+    columns: Vec<usize>,
+    source_columns: usize,
+}
+
+impl TableProjection {
+    /// `columns` are ascending indexes. Returns `None` for other formats, and for no columns.
+    pub fn new(source: &TableSchema, columns: Vec<usize>) -> Option<Self> {
+        let arrow = match source.format {
+            _ if columns.is_empty() => return None,
+            TableFormat::Csv => None,
+            TableFormat::Parquet => Some(encode_types(&arrow_schema(source).ok()??.project(&columns).ok()?)),
+            TableFormat::Ndjson | TableFormat::Arrow => return None,
+        };
+        let own = columns.iter().map(|index| source.columns.get(*index).cloned()).collect::<Option<_>>()?;
+        let schema = TableSchema { format: source.format, delimiter: source.delimiter, columns: own, arrow };
+        Some(Self { schema, columns, source_columns: source.columns.len() })
+    }
+
+    /// Writes the subset into the empty file `out`, which must also be readable.
+    ///
+    /// # Errors
+    /// Reading or writing fails, or the subset would hide a fault of the source, such as a record with too many fields.
+    pub fn write(&self, source: File, out: &File) -> Result<(), TableError> {
+        match self.schema.format {
+            TableFormat::Csv => Ok(self.write_csv(source, out, CHUNK_BYTES)?),
+            _ => project_parquet(source, &self.columns, &self.schema, out),
+        }
+    }
+
+    fn write_csv(&self, mut source: impl Read, mut out: impl Write, chunk_bytes: usize) -> io::Result<()> {
+        let mut chunk = Vec::with_capacity(chunk_bytes);
+        source.by_ref().take(BOM.len() as u64).read_to_end(&mut chunk)?;
+        if chunk == BOM {
+            chunk.clear();
+        }
+        // With a byte order mark in front, the start of the first header cannot be taken for one.
+        let mut records = BOM.to_vec();
+        loop {
+            let kept = chunk.len();
+            let read = source.by_ref().take((chunk_bytes - kept) as u64).read_to_end(&mut chunk)?;
+            let is_last = kept + read < chunk_bytes;
+            let used = self.project_records(&chunk, is_last, &mut records).filter(|used| is_last || *used > 0);
+            chunk.drain(..used.ok_or_else(|| io::Error::other("a record is malformed or very long"))?);
+            out.write_all(&records)?;
+            records.clear();
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Appends the complete records of `bytes` to `out`. Returns their end, or `None` if one is malformed.
+    fn project_records(&self, bytes: &[u8], is_last: bool, out: &mut Vec<u8>) -> Option<usize> {
+        let (delimiter, fields_max) = (self.schema.delimiter, self.columns.last()? + 1);
+        let (mut cursor, mut fields, mut used) = (CsvCursor::new(bytes, delimiter), Vec::new(), 0);
+        while let Some(record) = cursor.next_record(&mut fields, fields_max)
+            && (is_last || record.range.end < bytes.len())
+        {
+            if record.unclosed || record.fields != self.source_columns {
+                return None;
+            }
+            let start = out.len();
+            for column in &self.columns {
+                out.extend_from_slice(fields[*column].raw(bytes));
+                out.push(delimiter);
+            }
+            if is_blank_line(&out[start..], delimiter) {
+                // A blank line is no record. Quotes make it one, and change no value.
+                out.insert(start + fields[self.columns[0]].raw(bytes).len(), b'"');
+                out.insert(start, b'"');
+            }
+            *out.last_mut()? = b'\n';
+            used = record.range.end;
+        }
+        Some(used)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use quipu_spec::job::{ColumnType, TableColumn};
+
+    fn project(text: &str, columns: &[usize], chunk_bytes: usize) -> Option<Vec<u8>> {
+        let all = ["a", "b", "c"].map(|name| TableColumn::new(name, name, ColumnType::String)).into();
+        let schema = TableSchema { format: TableFormat::Csv, delimiter: b',', columns: all, arrow: None };
+        let mut out = Vec::new();
+        TableProjection::new(&schema, columns.into())?.write_csv(text.as_bytes(), &mut out, chunk_bytes).ok()?;
+        Some(out.split_off(BOM.len()))
+    }
+
+    fn cells(bytes: &[u8], columns: &[usize]) -> Vec<Vec<Vec<u8>>> {
+        let (mut cursor, mut fields, mut rows) = (CsvCursor::new(bytes, b','), Vec::new(), Vec::new());
+        while cursor.next_record(&mut fields, 3).is_some() {
+            rows.push(columns.iter().map(|column| fields[*column].text(bytes).into()).collect());
+        }
+        rows
+    }
+
+    #[test]
+    fn empty_cells_stay_rows() {
+        let text = "\u{feff}\"a,\",b,c\r\n1,,3\r\n,,\r\n1, ,3";
+        assert_eq!(project(text, &[1], 16).unwrap(), b"b\n\"\"\n\" \"\n");
+    }
+
+    #[test]
+    fn faults_in_other_columns_are_not_hidden() {
+        for last in ["1,2", "1,2,3,4", "1,2,\"3\n", "1,2,3333333333333333333"] {
+            assert_eq!(project(&format!("a,b,c\n{last}"), &[0], 16), None, "{last}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn cells_survive_any_chunk_size(
+            rows in prop::collection::vec(
+                (prop::array::uniform3("| |\t|x\"?y|\"(,|\n|\r|\"\"|z){0,3}\"w?"), "\n|\r\n|\r|\n \n"),
+                0..40,
+            ),
+            columns in prop::sample::subsequence(vec![0, 1, 2], 1..=2),
+            chunk_bytes in 120..200_usize,
+        ) {
+            let text: String = rows.iter().map(|(cells, end)| cells.join(",") + end).collect();
+            let projected = project(&text, &columns, chunk_bytes).unwrap();
+            prop_assert_eq!(cells(&projected, &[0, 1][..columns.len()]), cells(text.as_bytes(), &columns));
+        }
+    }
+}
