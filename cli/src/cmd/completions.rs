@@ -47,7 +47,10 @@ impl CompletionsArgs {
 
 /// Answers the shell and ends the process, if a completion script has started it. No other thread may run yet.
 pub(super) fn answer_shell() {
-    CompleteEnv::with_factory(|| with_candidates(Cli::command(), "")).var(VARIABLE).complete();
+    // `complete` checks this too, but only after work that would slow every start.
+    if std::env::var_os(VARIABLE).is_some() {
+        CompleteEnv::with_factory(|| with_candidates(Cli::command(), "")).var(VARIABLE).complete();
+    }
 }
 
 /// `family` is the command at the top that this one belongs to.

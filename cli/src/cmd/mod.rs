@@ -369,7 +369,7 @@ fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
         umask(Mode::S_IRWXG | Mode::S_IRWXO);
     }
     let trace = quipu_node::telemetry::new_trace(loaded.config.telemetry.sample_ratio);
-    let mut context = Context {
+    let context = Context {
         loaded,
         sources,
         ui: ui.clone(),
@@ -382,6 +382,12 @@ fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
     {
         return result;
     }
+    run_async(cli, context, ui)
+}
+
+// The command's future takes tens of kilobytes of stack, which a direct `eval` would otherwise fault in.
+#[inline(never)]
+fn run_async(cli: Cli, mut context: Context, ui: &Terminal) -> Result<(), Failure> {
     if cli.command.may_have_lookups() {
         context.fit_limits_to_machine();
     }
@@ -401,7 +407,7 @@ fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
         let _within = runtime.enter();
         command::begin(context.config(), &cli.command)?
     };
-    context.trace = span.context().unwrap_or(trace);
+    context.trace = span.context().unwrap_or(context.trace);
     let result =
         runtime.block_on(context.signals.supervise(cli.command.run(&context))).and_then(|()| ui.check_strict());
     command::end(&mut span, &result);
