@@ -282,3 +282,19 @@ check()
 check()
 os.wait() if os.fork() else check()"""
     assert subprocess.check_output([sys.executable, "-c", code], timeout=120) == b"True 3\nTrue 0\nTrue 3\n"
+
+
+def test_child_runs_a_formula_that_was_busy_during_the_fork():
+    code = """import os, signal, threading, numpy as np, quipu
+x = np.arange(1, 5000)
+formula = quipu.compile("x * 2 + 100 % x")
+expected = formula(x=x).sum()
+def repeat():
+    while True: formula(x=x)
+threading.Thread(target=repeat, daemon=True).start()
+for _ in range(100):
+    if not os.fork():
+        signal.alarm(60)
+        os._exit(int(formula(x=x).sum() != expected))
+    assert os.wait()[1] == 0"""
+    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

@@ -268,7 +268,9 @@ impl NativeFormula {
     }
 
     fn variant(&self, py: Python<'_>, bindings: Vec<Binding>) -> PyResult<Arc<FormulaVariant>> {
-        if let Some((_, known)) = lock(&self.variants).iter().find(|(own, _)| *own == bindings) {
+        if let Some((_, known)) =
+            lock(&self.variants).iter().find(|(own, known)| *own == bindings && !known.is_inherited())
+        {
             return Ok(Arc::clone(known));
         }
         let mut compiler = Compiler::new().policy(self.policy.clone()).limits(self.limits.clone());

@@ -19,6 +19,7 @@ const ROW_MEMORY_NS: f64 = 0.5;
 
 pub(super) struct FormulaVariant {
     pub(super) expression: Expression,
+    process: u32,
     row_ns: f64,
     rows: Mutex<RowEvaluator>,
     /// Each with the thread that used it last, whose cache has its buffers.
@@ -28,7 +29,18 @@ pub(super) struct FormulaVariant {
 impl FormulaVariant {
     pub(super) fn new(expression: Expression) -> Self {
         let row_ns = expression.plan().cost_ns() + ROW_MEMORY_NS;
-        Self { rows: Mutex::new(expression.row_evaluator()), idle_engines: Mutex::default(), row_ns, expression }
+        Self {
+            rows: Mutex::new(expression.row_evaluator()),
+            idle_engines: Mutex::default(),
+            process: std::process::id(),
+            row_ns,
+            expression,
+        }
+    }
+
+    /// Whether it was compiled before a fork. A thread of the parent may then hold its locks for ever.
+    pub(super) fn is_inherited(&self) -> bool {
+        self.process != std::process::id()
     }
 
     pub(super) fn evaluate_row(&self, row: &[ValueRef<'_>]) -> Result<Scalar, FormulaError> {
