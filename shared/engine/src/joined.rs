@@ -13,9 +13,10 @@ impl Engine {
     /// block is better evaluated formula by formula. States and errors are the caller's.
     pub fn evaluate_joined(&mut self, block: &Block, values: &mut [&mut Values]) -> bool {
         let plan = Arc::clone(&self.plan);
+        let plan = plan.for_block(block);
         let Ok(typed) = plan.typed() else { return false };
         let tier = plan.tier(block.len);
-        if tier == EvalTier::Evalexpr || !fits(&plan, typed, block) {
+        if tier == EvalTier::Evalexpr || !fits(plan, typed, block) {
             return false;
         }
         self.widened.fill(typed, block);
@@ -34,7 +35,7 @@ impl Engine {
                 outs.push(words(&mut values.column, *ty, typed.result_scale(index), block.len));
             }
         }
-        let failed = self.compute(&plan, typed, tier, proven, block, ResultSlots::Bits(&mut outs));
+        let failed = self.compute(plan, typed, tier, proven, block, ResultSlots::Bits(&mut outs));
         self.trial.note(wants_proof, start.elapsed());
         if !failed {
             for ((values, ty), wide) in values.iter_mut().zip(&types).zip(&wide) {

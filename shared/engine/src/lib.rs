@@ -173,7 +173,7 @@ impl Engine {
     /// beyond the first have neither code nor message.
     pub fn evaluate(&mut self, block: &Block, selected: Option<&[bool]>, on_error: OnError, values: &mut Values) {
         let plan = Arc::clone(&self.plan);
-        let tier = plan.tier(block.len);
+        let tier = plan.for_block(block).tier(block.len);
         let typed = plan.vectorised().filter(|typed| tier != EvalTier::Evalexpr && fits(&plan, typed, block));
         let by = typed.and_then(|typed| self.evaluate_typed(&plan, typed, tier, block, selected, on_error, values));
         if by.is_none() {
@@ -234,7 +234,7 @@ impl Engine {
     fn compute_scaled(&mut self, plan: &Plan, block: &Block, values: &mut Values) -> Option<EvalTier> {
         let scaled = plan.scaled().filter(|_| self.scaled_misses < SCALED_MISSES_MAX)?;
         let typed = scaled.vectorised().filter(|typed| fits(plan, typed, block))?;
-        let tier = scaled.tier(block.len);
+        let tier = scaled.for_block(block).tier(block.len);
         let failed = self.compute_column(scaled, typed, tier, block, values);
         self.scaled_misses = if failed { self.scaled_misses + 1 } else { 0 };
         (!failed).then_some(tier)
@@ -255,6 +255,8 @@ impl Engine {
             booleans(column, rows).fill(constant);
             return false;
         }
+        let plan = plan.for_block(block);
+        let typed = plan.vectorised().unwrap_or(typed);
         if typed.defers() {
             // No function is called in a row that is marked.
             self.marks.clear();
@@ -359,6 +361,7 @@ impl Engine {
     fn mark_failed(&mut self, plan: &Plan, typed: &TypedFormula, block: &Block) {
         self.marks.clear();
         self.marks.resize(block.len, 0);
+        self.widened.fill(typed, block);
         self.wide.resize(block.len, 0);
         let inputs = self.widened.inputs(typed, block);
         if let Some(program) = plan.interpreter() {

@@ -9,9 +9,9 @@ use super::mixed::is_int_or_decimal;
 use super::wide::Interpreted;
 use quipu_formula::typed::{TextTest, TypedFormula, Untyped};
 use quipu_formula::{Evaluator, Formula, FormulaLimits, FormulaType, Symbols};
+use quipu_spec::block::Block;
 use quipu_spec::evaluation::{EvalTier, TierChoice};
 use quipu_spec::job::{ColumnType, Scalar, SymbolPolicy};
-#[cfg(feature = "jit")]
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -50,6 +50,8 @@ pub struct Plan {
     nulls: Option<Interpreted>,
     /// The same formula over ints, for blocks whose decimals allow that.
     scaled: Option<Box<Plan>>,
+    /// The same formula for blocks without nulls, if that is simpler.
+    dense: OnceLock<Option<Box<Plan>>>,
     /// Rows so far, of all executors.
     rows: AtomicU64,
     /// The rows of the job; 0 if they are not known.
@@ -104,6 +106,7 @@ impl Plan {
             interpreter,
             nulls: nulls.flatten(),
             scaled: None,
+            dense: OnceLock::new(),
             rows: AtomicU64::new(0),
             job_rows: 0,
             #[cfg(feature = "jit")]
@@ -142,6 +145,7 @@ impl Plan {
             interpreter: Some(interpreter),
             nulls: None,
             scaled: None,
+            dense: OnceLock::new(),
             rows: AtomicU64::new(0),
             job_rows: like.job_rows,
             #[cfg(feature = "jit")]
@@ -164,6 +168,16 @@ impl Plan {
 
     pub(super) fn scaled(&self) -> Option<&Self> {
         self.scaled.as_deref()
+    }
+
+    /// The plan that computes the values of this block: one that reads no null flags, if they are all false.
+    pub(super) fn for_block(&self, block: &Block) -> &Self {
+        let (Ok(typed), Some(Interpreted::Bits(_))) = (&self.typed, &self.interpreter) else { return self };
+        if typed.inputs().iter().any(|input| input.nulls && matches!(block.nulls.get(input.column), Some(Some(_)))) {
+            return self;
+        }
+        let dense = self.dense.get_or_init(|| Self::of_typed(typed.without_null_flags()?, self).map(Box::new));
+        dense.as_deref().unwrap_or(self)
     }
 
     /// The plan that computes most blocks.

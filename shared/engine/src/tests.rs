@@ -322,6 +322,29 @@ fn check_with(
 }
 
 #[test]
+fn blocks_without_nulls_agree_too() {
+    for small in [false, true] {
+        let block = Block { nulls: Vec::new(), ..block(1025, small) };
+        for text in
+            FORMULAS.iter().chain(&["sin(if(is_null(y), 1.0, 2.0))", "1 / if(is_null(j), 1, 0) > 0 || !is_null(y)"])
+        {
+            check(text, TierChoice::Interpreter, &block, None, OnError::Null);
+            check(text, TierChoice::Jit, &block, None, OnError::Null);
+        }
+    }
+}
+
+#[test]
+fn logic_without_nulls_reads_no_null_flags() {
+    let limits = FormulaLimits::default();
+    let plan =
+        Plan::new(&Formula::parse("x > 0 && y > 0", &limits).unwrap(), &columns(), &[], &limits, TierChoice::Auto);
+    let inputs = |block: Block| plan.for_block(&block).vectorised().unwrap().inputs().len();
+    assert_eq!(inputs(block(9, true)), 4);
+    assert_eq!(inputs(Block { nulls: Vec::new(), ..block(9, true) }), 2);
+}
+
+#[test]
 fn tiers_agree_with_evalexpr_on_edges() {
     for small in [false, true] {
         for rows in [1, 9, 1023, 1024, 1025, 4096] {

@@ -10,6 +10,7 @@
 
 mod body_call;
 mod cost;
+mod dense;
 mod fold;
 mod join;
 mod lower;
