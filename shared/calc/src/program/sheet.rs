@@ -354,7 +354,7 @@ impl JobProgram {
             }
             let message = format!(
                 "the type of {name} depends on the row, so it can't be a group key or be reduced by group; write 0.0 \
-                 for 0 beside floats, or float(..) or str(..) around it"
+                 for 0 beside floats, dec(0) beside decimals, or float(..) or str(..) around it"
             );
             refuse(Code::WrongType)(&message)
         };
