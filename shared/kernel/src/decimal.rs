@@ -11,11 +11,6 @@ const FLOAT_DIGITS: i64 = 10_i64.pow(f64::DIGITS);
 const EXACT_WHOLE: i128 = 1 << f64::MANTISSA_DIGITS;
 /// Largest power of ten that is a float without loss, and so is each below.
 const EXACT_SCALE_MAX: u8 = 22;
-/// Those powers as floats: converting 128 bits takes a call.
-const EXACT_POWERS: [f64; EXACT_SCALE_MAX as usize + 1] = [
-    1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20,
-    1e21, 1e22,
-];
 /// Powers of ten that 256 bits hold.
 const WIDE_DIGITS_MAX: u32 = 76;
 
@@ -317,7 +312,7 @@ pub fn nearest_float(units: i128, scale: u8) -> f64 {
     // Both operands are exact, so that the one rounding is the right one; elsewhere the standard library's parser rounds
     // right.
     if units.unsigned_abs() <= EXACT_WHOLE.unsigned_abs() && scale <= EXACT_SCALE_MAX {
-        return units as i64 as f64 / EXACT_POWERS[usize::from(scale)];
+        return units as i64 as f64 / crate::math::FLOAT_POWERS_OF_TEN[usize::from(scale)];
     }
     format!("{units}e-{scale}").parse().unwrap_or(f64::NAN)
 }

@@ -31,6 +31,7 @@ mod whole;
 
 pub use distributions::{COUNT_VARIANCE_MAX, TRIALS_MAX, is_shape};
 pub use distributions::{DistributionFamily, DistributionFunction};
+pub(crate) use round::FLOAT_POWERS_OF_TEN;
 pub use round::PLACES_MAX;
 pub use whole::TWO_63;
 pub use whole::{IntFunction, factorial, float_to_int};

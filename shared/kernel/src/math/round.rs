@@ -4,7 +4,7 @@ use super::parts::{Pair, canonicalize_nan, select};
 
 /// Most decimal places before or after the point: the powers of ten up to this one are exact.
 pub const PLACES_MAX: i64 = 22;
-const POWERS_OF_TEN: [f64; PLACES_MAX as usize + 1] = [
+pub(crate) const FLOAT_POWERS_OF_TEN: [f64; PLACES_MAX as usize + 1] = [
     1.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20,
     1e21, 1e22,
 ];
@@ -19,7 +19,7 @@ const QUOTIENT_MAX: f64 = 33_554_432.0;
 #[inline(always)]
 fn to_places(x: f64, places: f64, at_half: impl Fn(f64) -> bool) -> f64 {
     // A NaN becomes 0 here.
-    let power = POWERS_OF_TEN[(places.abs() as usize).min(PLACES_MAX as usize)];
+    let power = FLOAT_POWERS_OF_TEN[(places.abs() as usize).min(PLACES_MAX as usize)];
     let after = places >= 0.0;
     let times = |value: f64, after: bool| if after { value * power } else { value / power };
     let size = x.abs();
