@@ -204,7 +204,7 @@ impl Plan {
         self.aggregated_type
     }
 
-    /// The typed form, also where its value is an int in only some rows.
+    /// The intermediate representation, even if its result is a mixed number.
     pub fn vectorised(&self) -> Option<&TypedFormula> {
         self.typed.as_ref().ok()
     }

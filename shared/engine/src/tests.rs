@@ -107,7 +107,7 @@ fn columns() -> Vec<(String, ColumnType)> {
 
 const TEXTS: [&str; 7] = ["DE", "NL", "", "de", "DEU", "\u{d6}sterreich", "NL "];
 
-const FORMULAS: [&str; 169] = [
+const FORMULAS: [&str; 161] = [
     "x + y * 2 - x / y",
     "x % y",
     "-x",
@@ -248,16 +248,8 @@ const FORMULAS: [&str; 169] = [
     "int(price) % 100 + i",
     "float(rate) * x + sqrt(price)",
     "price ^ 2",
-    "if(b, price * (1 - price), 0)",
-    "if(like(land, \"D%\"), i, price)",
-    "coalesce(price, 0)",
-    "if(b, price, if(x > 0, null, j))",
-    "if(b, price, 0) * i - 1",
     "if(b, rate, 1) * price",
     "float(if(b, rate, i))",
-    "try(price * i, 0)",
-    "lookup(land, (\"DE\", price), 7)",
-    "if(price > 0, x, 0)",
     "bool(price) && is_null(rate)",
     "coalesce(rate, price)",
     "nullif(price, 0)",
@@ -279,6 +271,18 @@ const FORMULAS: [&str; 169] = [
     "if(land == \"NL\", 100 / i, 0)",
 ];
 
+/// Their results are ints in only some rows.
+const MIXED_FORMULAS: [&str; 8] = [
+    "if(b, price * (1 - price), 0)",
+    "if(like(land, \"D%\"), i, price)",
+    "coalesce(price, 0)",
+    "if(b, price, if(x > 0, null, j))",
+    "if(b, price, 0) * i - 1",
+    "try(price * i, 0)",
+    "lookup(land, (\"DE\", price), 7)",
+    "if(price > 0, x, 0)",
+];
+
 fn check(text: &str, choice: TierChoice, block: &Block, selected: Option<&[bool]>, on_error: OnError) {
     check_with(&[], text, choice, block, selected, on_error);
 }
@@ -298,6 +302,7 @@ fn check_with(
     let expected = Evaluator::new(&formula, &names, bindings, &limits).evaluate_where(block, selected, on_error);
     let plan = Arc::new(Plan::new(&formula, &columns, bindings, &limits, choice));
     assert!(plan.vectorised().is_some(), "{text}: {:?}", plan.typed());
+    assert_eq!(plan.typed().is_ok(), !MIXED_FORMULAS.contains(&text), "{text}: {:?}", plan.typed());
     let mut engine = Engine::new(&plan);
     let mut values = Values::default();
     // Twice, so that buffers that are used again show.
@@ -325,8 +330,10 @@ fn check_with(
 fn blocks_without_nulls_agree_too() {
     for small in [false, true] {
         let block = Block { nulls: Vec::new(), ..block(1025, small) };
-        for text in
-            FORMULAS.iter().chain(&["sin(if(is_null(y), 1.0, 2.0))", "1 / if(is_null(j), 1, 0) > 0 || !is_null(y)"])
+        for text in FORMULAS
+            .iter()
+            .chain(&MIXED_FORMULAS)
+            .chain(&["sin(if(is_null(y), 1.0, 2.0))", "1 / if(is_null(j), 1, 0) > 0 || !is_null(y)"])
         {
             check(text, TierChoice::Interpreter, &block, None, OnError::Null);
             check(text, TierChoice::Jit, &block, None, OnError::Null);
@@ -350,7 +357,7 @@ fn tiers_agree_with_evalexpr_on_edges() {
         for rows in [1, 9, 1023, 1024, 1025, 4096] {
             let block = block(rows, small);
             let selected: Vec<bool> = (0..rows).map(|i| i % 5 != 1).collect();
-            for text in FORMULAS {
+            for text in FORMULAS.into_iter().chain(MIXED_FORMULAS) {
                 for choice in [TierChoice::Auto, TierChoice::Interpreter, TierChoice::Jit] {
                     check(text, choice, &block, None, OnError::Null);
                 }
