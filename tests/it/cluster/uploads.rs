@@ -106,12 +106,14 @@ fn a_reduction_uploads_only_its_columns() {
         std::fs::write(path(name), text.clone() + end).expect("a table");
     }
     cluster.output(&["map", &path("t.csv"), "-o", &path("t.parquet")]);
-    let jobs: [(&str, &[&str], bool); 8] = [
+    let jobs: [(&str, &[&str], bool); 10] = [
         ("t.csv", &["--reduce", "count"], true),
         ("t.csv", &["--reduce", "count,sum(Unit_Price)"], true),
         ("t.csv", &["--by", "key", "--reduce", "max(e)", "--where", "day > \"2024-01-02\""], true),
         ("t.parquet", &["--by", "day", "--reduce", "mean(Unit_Price)", "--where", "e > 7000"], true),
         ("t.parquet", &["--reduce", "sum(e / mean(e))"], false),
+        ("t.csv", &["--reduce", "sum(e / mean(`Unit Price`))"], false),
+        ("t.csv", &["--reduce", "sum(e)", "--idempotency-key", "k"], false),
         ("cell.csv", &["--reduce", "sum(Unit_Price)"], true),
         ("cell.csv", &["--reduce", "sum(Unit_Price)", "--on-error=skip", "--rejects", &path("rejects.csv")], false),
         ("ragged.csv", &["--reduce", "sum(e)"], false),

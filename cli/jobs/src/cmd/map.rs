@@ -228,8 +228,10 @@ impl MapJob {
         spec.bindings.extend(self.null_as.iter().cloned());
         spec.copy_chunks = format == RowFormat::Parquet && table.schema.format == TableFormat::Parquet;
         fit_empty_columns(&mut spec, &table.empty, &tables, &session.formula_limits);
+        // A key must give the same spec every time, whatever the client's version and its temporary space.
+        let may_project = !has_totals && self.common.job.idempotency_key.is_none();
         let (projected, projected_schema) = match start {
-            JobStart::AfterColumns if !has_totals => table.hand_over_columns(session, &spec).await?.unzip(),
+            JobStart::AfterColumns if may_project => table.hand_over_columns(session, &spec).await?.unzip(),
             _ => (None, None),
         };
         if let JobKind::Map { input, .. } = &mut spec.kind {

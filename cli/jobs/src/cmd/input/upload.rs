@@ -101,7 +101,7 @@ impl InputTable {
     }
 }
 
-/// Streams a file from its start, up to `bytes_max`.
+/// Streams a file from its start, up to `bytes_max`. It uses no file position, so a retry can share the file.
 fn chunks(file: Arc<fs::File>, bytes_max: u64) -> BoxStream<'static, io::Result<Bytes>> {
     let next = move |offset: u64| {
         let file = Arc::clone(&file);
@@ -119,7 +119,7 @@ fn chunks(file: Arc<fs::File>, bytes_max: u64) -> BoxStream<'static, io::Result<
 /// Returns the columns that a reduction needs, if they are at most half, and the job means the same without the others.
 fn projection_for(spec: &JobSpec, limits: &FormulaLimits) -> Option<TableProjection> {
     let compile = |spec: &JobSpec| JobProgram::compile(spec, limits, TierChoice::Auto).ok();
-    let whole = compile(spec).filter(|_| spec.reduces())?;
+    let whole = Some(spec).filter(|spec| spec.reduces()).and_then(compile)?;
     let mut narrowed = spec.clone();
     let JobKind::Map { schema, .. } = &mut narrowed.kind else { return None };
     // A column that is named but not read may still hide a constant.
