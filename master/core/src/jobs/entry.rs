@@ -8,7 +8,7 @@ use crate::jobs::index::{Index, JobCounts, Opener};
 use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::Recheck;
 use crate::jobs::results::ResultLog;
-use crate::jobs::view::view_of;
+use crate::jobs::view::view_with_progress;
 use crate::schedules::ScheduleFigures;
 use quipu_api::service::{Code, JobState, JobView, ServiceError, ShardCounts};
 use quipu_calc::budget::Charge;
@@ -147,10 +147,7 @@ impl JobEntry {
         results: Arc<ResultLog>,
         index: Option<Arc<RowIndex>>,
     ) -> Self {
-        let mut first = view_of(id, record);
-        (first.rows_done, first.shards.done) = (recorded.progress.rows(), recorded.progress.shards);
-        (first.rows_failed, first.row_errors) = (recorded.progress.failed, recorded.progress.errors.clone());
-        let (view, _) = watch::channel(first);
+        let (view, _) = watch::channel(view_with_progress(id, record, &recorded.progress));
         let now = Instant::now();
         Self {
             id,

@@ -1,6 +1,7 @@
 //! A job's record as clients see it.
 
 use quipu_api::service::{JobView, ShardCounts};
+use quipu_master_store::progress::Progress;
 use quipu_master_store::record::JobRecord;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_spec::ids::JobId;
@@ -42,4 +43,12 @@ pub fn view_of(id: JobId, record: &JobRecord) -> JobView {
         schedule: facts.schedule,
         owner: record.owner,
     }
+}
+
+/// An unfinished job. Its record gets the counts of rows and shards only when it ends.
+pub fn view_with_progress(id: JobId, record: &JobRecord, progress: &Progress) -> JobView {
+    let mut view = view_of(id, record);
+    (view.rows_done, view.shards.done) = (progress.rows(), progress.shards);
+    (view.rows_failed, view.row_errors) = (progress.failed, progress.errors.clone());
+    view
 }

@@ -21,7 +21,7 @@ use crate::jobs::entry::{JobEntry, JobTable};
 use crate::jobs::index::{Index, Opener};
 use crate::jobs::opening::{JobOpener, JobOrigin};
 use crate::jobs::results::{ResultLog, in_pieces};
-use crate::jobs::view::view_of;
+use crate::jobs::view::{view_of, view_with_progress};
 use crate::nodes::NodeTable;
 use crate::rivals::Rival;
 use crate::scaling::Autoscaler;
@@ -118,7 +118,12 @@ impl MasterService {
         }
         let record = self.store().job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         let paused = self.jobs.index(|index| index.paused_by(job)).is_some();
-        Ok(JobView { paused, ..view_of(job, &record) })
+        let view = if record.state.is_final() {
+            view_of(job, &record)
+        } else {
+            view_with_progress(job, &record, &self.store().progress(job).map_err(store_error)?)
+        };
+        Ok(JobView { paused, ..view })
     }
 
     pub fn spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
