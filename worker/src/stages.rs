@@ -47,10 +47,28 @@ pub(crate) fn write_groups(
     Ok(ProgramOutput { bytes: summary.to_bytes().into(), charge: None, ..output })
 }
 
-/// Merges a range of keys from all files that have it, and writes its rows as files of the dataset.
+/// Merges consecutive ranges of keys, up to the first that fails. The output has one line of files for each.
 pub(crate) fn merge(
     task: &ShardTask,
-    range: &KeyRange,
+    ranges: &[KeyRange],
+    storage: &SharedStorage,
+    memory: &RunMemory,
+) -> Result<ProgramOutput, AttemptFailure> {
+    let mut lines = Vec::new();
+    for numbered in (task.first_row..).zip(ranges) {
+        let output = merge_range(task, numbered, storage, memory)?;
+        if output.failed > 0 {
+            return Ok(output);
+        }
+        lines.extend_from_slice(&output.bytes);
+    }
+    Ok(output_without_rows(lines.into()))
+}
+
+/// Merges a range of keys from all files that have it, and writes its rows as files of the dataset.
+fn merge_range(
+    task: &ShardTask,
+    (number, range): (u64, &KeyRange),
     storage: &SharedStorage,
     memory: &RunMemory,
 ) -> Result<ProgramOutput, AttemptFailure> {
@@ -87,11 +105,11 @@ pub(crate) fn merge(
     }
     if let Err(error) = written {
         // As a failed row, so that the job reports the first range that fails, whichever fails soonest.
-        let errors = vec![RowError::new(task.first_row, error.code(), error.to_string())];
+        let errors = vec![RowError::new(number, error.code(), error.to_string())];
         return Ok(ProgramOutput { failed: 1, errors, ..output_without_rows(Bytes::new()) });
     }
     drop((reducers, charge));
-    Ok(output_without_rows(sink::write_rows(task, sink, task.first_row, [&[], &rows], storage, memory)?))
+    Ok(output_without_rows(sink::write_rows(task, sink, number, [&[], &rows], storage, memory)?))
 }
 
 fn index_of(job: &OpenJob, bytes: &dyn ByteRanges, file: &GroupFile) -> Result<Arc<GroupFileIndex>, ReduceError> {

@@ -104,7 +104,7 @@ pub enum TaskInput {
     /// A shard of the index stage.
     Unindexed(FileRange),
     /// A shard of the merge stage.
-    Groups(KeyRange),
+    Groups(Vec<KeyRange>),
 }
 
 #[derive(Clone, Debug)]

@@ -1,6 +1,6 @@
 //! The row index of a job's table, which is one file or a dataset, and the opening of a dataset's parts.
 
-use super::table_index::{IndexProgress, TableIndex, TablePlace, table_code};
+use super::table_index::{IndexProgress, PulledShard, TableIndex, TablePlace, table_code};
 use quipu_api::service::ServiceError;
 use quipu_calc::table::dataset::{DatasetIndex, PartBytes, PartOpener};
 use quipu_calc::table::{TableError, TableFile};
@@ -60,24 +60,17 @@ impl RowIndex {
         }
     }
 
-    pub fn pulled_bytes(&self, first_row: u64, rows: u64, columns: &[usize]) -> Option<u64> {
+    pub fn pulled_bytes(&self, shard: &PulledShard) -> Option<u64> {
         match self {
-            Self::File(index) => index.pulled_bytes(first_row, rows, columns),
-            Self::Dataset(index) => index.input_bytes(&(first_row..first_row + rows)),
+            Self::File(index) => index.pulled_bytes(shard),
+            Self::Dataset(index) => index.input_bytes(&shard.range()),
         }
     }
 
-    pub fn read_pulled(
-        &self,
-        first_row: u64,
-        rows: u64,
-        columns: &[usize],
-        offset: u64,
-        len: usize,
-    ) -> io::Result<Vec<u8>> {
+    pub fn read_pulled(&self, shard: &PulledShard, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         match self {
-            Self::File(index) => index.read_pulled(first_row, rows, columns, offset, len),
-            Self::Dataset(index) => index.read_input(&(first_row..first_row + rows), offset, len),
+            Self::File(index) => index.read_pulled(shard, offset, len),
+            Self::Dataset(index) => index.read_input(&shard.range(), offset, len),
         }
     }
 }

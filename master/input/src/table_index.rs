@@ -5,7 +5,7 @@ use super::assembly::{BlockStart, IndexAssembly};
 use super::index_cache::{FileIdentity, INDEXES};
 use super::uploads::EarlyTable;
 use quipu_api::service::{Code, ServiceError};
-use quipu_calc::table::columnar::{ColumnarFile, Source};
+use quipu_calc::table::columnar::{ColumnarFile, Packing, ShardColumns, Source};
 use quipu_calc::table::{RecordIndex, RecordIndexer, TableError, TableFile};
 use quipu_master_store::upload_names::is_upload_name;
 use quipu_node::files::{SharedFileError, open_below};
@@ -13,10 +13,11 @@ use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::{FileVersion, TableSchema};
 use std::fs::File;
 use std::io::{self, Read};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 const READ_BYTES: usize = 1024 * 1024;
@@ -67,6 +68,30 @@ fn table_error(name: &str, error: &TableError) -> ServiceError {
 
 pub(super) fn table_code(error: &TableError) -> Code {
     if matches!(error.cause(), TableError::Changed) { Code::TableChanged } else { Code::UnreadableTable }
+}
+
+/// A shard whose input a worker pulls.
+#[derive(Debug)]
+pub struct PulledShard {
+    first_row: u64,
+    rows: u64,
+    columns: Arc<ShardColumns>,
+    /// Kept for all chunks, since finding it reads the whole footer.
+    packing: OnceLock<Packing>,
+}
+
+impl PulledShard {
+    pub fn new(first_row: u64, rows: u64, columns: &Arc<ShardColumns>) -> Self {
+        Self { first_row, rows, columns: Arc::clone(columns), packing: OnceLock::new() }
+    }
+
+    pub(crate) fn range(&self) -> Range<u64> {
+        self.first_row..self.first_row + self.rows
+    }
+
+    fn packing(&self, file: &ColumnarFile) -> &Packing {
+        self.packing.get_or_init(|| self.columns.packing(file, &self.range()))
+    }
 }
 
 #[derive(Debug)]
@@ -301,28 +326,21 @@ impl TableIndex {
 
     /// The number of bytes that a worker pulls for these rows if it can't open the file; see [`Self::range`] for the
     /// rows.
-    pub fn pulled_bytes(&self, first_row: u64, rows: u64, columns: &[usize]) -> Option<u64> {
+    pub fn pulled_bytes(&self, shard: &PulledShard) -> Option<u64> {
         match self.file.get() {
-            Some(file) => Some(file.packing(&(first_row..first_row + rows), Some(columns)).bytes()),
-            None => self.range(first_row, rows).map(|[start, end]| end.offset - start.offset),
+            Some(file) => Some(shard.packing(file).bytes()),
+            None => self.range(shard.first_row, shard.rows).map(|[start, end]| end.offset - start.offset),
         }
     }
 
     /// Reads up to `len` of those bytes, from `offset` on; blocks. Fails where the file can't be read, or the rows'
     /// offset is not known.
-    pub fn read_pulled(
-        &self,
-        first_row: u64,
-        rows: u64,
-        columns: &[usize],
-        offset: u64,
-        len: usize,
-    ) -> io::Result<Vec<u8>> {
+    pub fn read_pulled(&self, shard: &PulledShard, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         if let Some(file) = self.file.get() {
-            return file.packing(&(first_row..first_row + rows), Some(columns)).read(file.source(), offset, len);
+            return shard.packing(file).read(file.source(), offset, len);
         }
         // Only the index of a shared file has inexact offsets, and such a file is never pulled.
-        let [start, end] = self.range(first_row, rows).ok_or(io::ErrorKind::NotFound)?;
+        let [start, end] = self.range(shard.first_row, shard.rows).ok_or(io::ErrorKind::NotFound)?;
         let (first, bytes) = (start.offset, end.offset - start.offset);
         let left = usize::try_from(bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
         let mut out = vec![0; left.min(len)];

@@ -169,7 +169,7 @@ pub enum ShardInput {
     /// A byte range of a text file whose records are to be found.
     Unindexed(FileRange),
     /// Groups that are to be merged and written.
-    Groups(KeyRange),
+    Groups(Vec<KeyRange>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -51,7 +51,7 @@ pub struct GroupFile {
     pub checksum: u64,
 }
 
-/// The input of one shard of [`Stage::Merge`]. Keys are compared in their encoded form.
+/// One unit of [`Stage::Merge`]. Keys are compared in their encoded form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRange {
     /// The inclusive lower bound.

@@ -462,7 +462,7 @@ impl WorkerCore {
             ShardInput::Formulas(formulas) => (TaskInput::Here(ProgramInput::Formulas(formulas)), None),
             ShardInput::File(range) => (TaskInput::File(range), None),
             ShardInput::Unindexed(range) => (TaskInput::Unindexed(range), None),
-            ShardInput::Groups(range) => (TaskInput::Groups(range), None),
+            ShardInput::Groups(ranges) => (TaskInput::Groups(ranges), None),
             ShardInput::Pulled { len } => {
                 let bytes = BytesMut::with_capacity(len.min(INPUT_RESERVED_BYTES_MAX) as usize);
                 let transfer = Transfer { len, asked: 0, bytes, early: BTreeMap::new() };

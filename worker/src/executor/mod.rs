@@ -111,8 +111,8 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
     let ExecutorArgs { memory, storage, .. } = args;
     let input = match &task.input {
         TaskInput::Unindexed(range) => return Ok(stages::index(task, &open(range, storage)?, range)?),
-        TaskInput::Groups(range) => {
-            let merged = stages::merge(task, range, storage, memory);
+        TaskInput::Groups(ranges) => {
+            let merged = stages::merge(task, ranges, storage, memory);
             return merged.or_else(|failure| commit::unless_committed(failure, &task.job, storage));
         }
         TaskInput::Here(ProgramInput::Records(file_list)) if Stage::of(task.lease.job) == Some(Stage::Commit) => {

@@ -8,7 +8,7 @@ use super::transfers::{TransferPeer, Transfers};
 use crate::jobs::attempts::{AttemptPhase, NewAttempt};
 use crate::jobs::entry::JobEntry;
 use quipu_api::service::{Code, ServiceError};
-use quipu_master_input::table_index::TablePlace;
+use quipu_master_input::table_index::{PulledShard, TablePlace};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::wire::{FileRange, Lease, ShardInput, WorkerCommand};
 use quipu_scheduler::RowRange;
@@ -123,7 +123,10 @@ impl Leasing<'_> {
                 let place = entry.index.as_ref()?.as_file()?.place();
                 return file_range(place, bytes_of(range), [0; 2]).map(ShardInput::Unindexed);
             }
-            Some(StageState::Merge(merge)) => return merge.ranges.get(first_row).map(ShardInput::Groups),
+            Some(StageState::Merge(merge)) => {
+                let ranges = (first_row..first_row + rows).map(|number| merge.ranges.get(number));
+                return ranges.collect::<Option<_>>().map(ShardInput::Groups);
+            }
             Some(StageState::Commit { file_list, .. }) => {
                 return Some(ShardInput::Pulled { len: file_list.len() as u64 });
             }
@@ -143,7 +146,8 @@ impl Leasing<'_> {
                     let records_after = [start.records_after, end.records_after];
                     file_range(index.place(), start.offset..end.offset, records_after).map(ShardInput::File)
                 } else {
-                    Some(ShardInput::Pulled { len: index.pulled_bytes(first_row, rows, &entry.admitted.read_columns)? })
+                    let shard = PulledShard::new(first_row, rows, &entry.admitted.read_columns);
+                    Some(ShardInput::Pulled { len: index.pulled_bytes(&shard)? })
                 }
             }
         }
@@ -168,9 +172,8 @@ impl Leasing<'_> {
         } else if let Some(index) = entry.index.clone()
             && !(self.opens_files(entry) && index.as_file().is_some())
         {
-            let RowRange { first_row, rows } = range;
-            let columns = Arc::clone(&entry.admitted.read_columns);
-            let read = move |offset, len| index.read_pulled(first_row, rows, &columns, offset, len);
+            let shard = PulledShard::new(range.first_row, range.rows, &entry.admitted.read_columns);
+            let read = move |offset, len| index.read_pulled(&shard, offset, len);
             self.transfers.offer_input(to, Arc::new(read));
         }
     }

@@ -24,6 +24,9 @@ const UNIT_BYTES: u64 = 1 << 20;
 const INITIAL_UNITS: u64 = 32;
 /// It bounds a shard's output to 2 MB, for records of two bytes.
 const UNITS_MAX: u64 = 256;
+/// The key ranges in one shard of the merge stage, and the files that they may list together.
+const SHARD_RANGES_MAX: u64 = 8;
+const LEASE_FILES_MAX: u64 = 2048;
 /// The list of a job's files is one record of the job log.
 const FILE_LIST_BYTES_MAX: usize = 32 << 20;
 
@@ -58,7 +61,10 @@ impl StageState {
     pub fn plan(&self, job: JobPlan) -> JobPlan {
         let (rows_known, initial_rows, shard_rows_max) = match self {
             Self::Index { file_bytes, .. } => (file_bytes.div_ceil(UNIT_BYTES), INITIAL_UNITS, UNITS_MAX),
-            Self::Merge(merge) => (merge.ranges.count(), 1, 1),
+            Self::Merge(merge) => {
+                let ranges = (LEASE_FILES_MAX / merge.ranges.file_count().max(1)).clamp(1, SHARD_RANGES_MAX);
+                (merge.ranges.count(), ranges, ranges)
+            }
             Self::Commit { .. } => (1, 1, 1),
         };
         JobPlan { granule: 1, rows_known, rows_final: true, initial_rows, shard_rows_max, fail_fast: true, ..job }
@@ -91,8 +97,15 @@ impl MergeStage {
         Self { ranges, lines: BTreeMap::new(), line_bytes: 0, groups: 0, failure: None }
     }
 
-    /// Adds the output of a range. Fails if it is invalid, or the job has too many groups or files.
-    pub fn add(&mut self, range: u64, line: Bytes, groups_max: u64) -> Result<(), ServiceError> {
+    /// Adds a shard's output, which has a line for each range. Fails if it is invalid, or the job has too many groups or files.
+    pub fn add(&mut self, ranges: RowRange, mut output: Bytes, groups_max: u64) -> Result<(), ServiceError> {
+        (ranges.first_row..ranges.first_row + ranges.rows).try_for_each(|range| {
+            let len = output.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+            self.add_range(range, output.split_to(len), groups_max)
+        })
+    }
+
+    fn add_range(&mut self, range: u64, line: Bytes, groups_max: u64) -> Result<(), ServiceError> {
         let ShardFiles { files, .. } = serde_json::from_slice(&line)
             .map_err(|error| ServiceError::new(Code::BadPartial, format!("the files of key range {range}: {error}")))?;
         self.groups = files.iter().fold(self.groups, |groups, file| groups.saturating_add(file.rows));

@@ -10,6 +10,7 @@ use quipu_calc::program::JobProgram;
 use quipu_calc::program::ResultShape;
 use quipu_calc::reduce::JobReducers;
 use quipu_calc::table::columnar::Codec;
+use quipu_calc::table::columnar::ShardColumns;
 use quipu_calc::table::dataset::check_dataset;
 use quipu_calc::totals::unbound_total;
 use quipu_master_input::table_index::shared_file_error;
@@ -107,8 +108,8 @@ pub struct AdmittedJob {
     pub row_bytes: u64,
     /// Whether workers open the table themselves.
     pub shared_input: bool,
-    /// The columns of the table that workers read, sorted.
-    pub read_columns: Arc<[usize]>,
+    /// The columns of the table that workers read.
+    pub read_columns: Arc<ShardColumns>,
 }
 
 impl AdmittedJob {

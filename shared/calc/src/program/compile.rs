@@ -19,7 +19,7 @@ use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{
     ColumnType, Draw, JobKind, JobSpec, QueueOptions, Reduction, RowFormat, Scalar, SymbolPolicy, TableInput,
 };
-use quipu_table::columnar::{ColumnBound, Decode, RowsRequest, default_type, nested_variables};
+use quipu_table::columnar::{ColumnBound, Decode, RowsRequest, ShardColumns, default_type, nested_variables};
 use quipu_table::render::{
     MapRenderer, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, ResultColumn, RowRenderer,
     columnar_header, unit_rows as unit_rows_of,
@@ -399,11 +399,15 @@ impl JobProgram {
         }
     }
 
-    /// Returns the sorted indexes of the columns that a shard reads from a Parquet or Arrow file.
-    pub fn read_columns(&self) -> Vec<usize> {
+    /// Returns the columns that a shard reads from a Parquet or Arrow file.
+    pub fn read_columns(&self) -> ShardColumns {
         match &self.spec.kind {
-            JobKind::Map { schema, .. } if schema.format.is_columnar() => self.rows_request(0..0).columns(schema),
-            _ => Vec::new(),
+            JobKind::Map { schema, .. } if schema.format.is_columnar() => ShardColumns {
+                all: self.rows_request(0..0).columns(schema),
+                wanted: self.wanted_columns.to_vec(),
+                copy_to: self.copy_target(),
+            },
+            _ => ShardColumns::default(),
         }
     }
 

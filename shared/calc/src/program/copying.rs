@@ -10,10 +10,24 @@ use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Values};
 use quipu_spec::job::{JobKind, OnError, RowFormat, TableSchema};
-use quipu_table::columnar::{ChunkCopy, ColumnarReader, Decode, RowsRequest};
+use quipu_table::columnar::{ChunkCopy, ColumnarReader, CopyTarget, Decode, RowsRequest};
 use quipu_table::render::{CopyError, CopyingWriter, OutputCell};
 use std::ops::Range;
 use std::sync::Arc;
+
+impl JobProgram {
+    /// The job's output, if it may copy column chunks.
+    pub(super) fn copy_target(&self) -> Option<CopyTarget> {
+        let spec = &*self.spec;
+        let has_every_row = matches!(spec.kind, JobKind::Map { condition: None, .. })
+            && spec.on_error != OnError::Skip
+            && spec.end_row.is_none();
+        let is_allowed = spec.copy_chunks && spec.format == RowFormat::Parquet && has_every_row;
+        let types = Arc::clone(self.output.as_ref().filter(|_| is_allowed)?.schema());
+        let passed_on = |cell: &OutputCell| if let OutputCell::Input(column) = *cell { Some(column) } else { None };
+        Some(CopyTarget { cells: self.layout.cells().iter().map(passed_on).collect(), types })
+    }
+}
 
 /// The rows of a shard, and those after it up to the end of its last row group.
 pub(super) struct CopyingRows {
@@ -34,25 +48,12 @@ impl CopyingRows {
         schema: &TableSchema,
         memory: &Arc<RunMemory>,
     ) -> Result<Option<Self>, StepError> {
-        let (spec, cells) = (&*prepared.spec, prepared.layout.cells());
-        let has_every_row = matches!(spec.kind, JobKind::Map { condition: None, .. })
-            && spec.on_error != OnError::Skip
-            && spec.end_row.is_none();
-        let is_allowed = spec.copy_chunks && spec.format == RowFormat::Parquet && has_every_row;
-        let Some(all) = prepared.output.as_ref().filter(|_| is_allowed) else { return Ok(None) };
+        let Some((all, target)) = prepared.output.as_ref().zip(prepared.copy_target()) else { return Ok(None) };
         let file = prepared.file.single(input, schema)?;
-        let passed_on = |cell: &OutputCell| if let OutputCell::Input(column) = *cell { Some(column) } else { None };
-        let inputs: Vec<Option<usize>> = cells.iter().map(passed_on).collect();
-        let Some(copy) = file.and_then(|(_, file)| ChunkCopy::new(&file, &inputs, all.schema())) else {
-            return Ok(None);
-        };
+        let Some(copy) = file.and_then(|(_, file)| ChunkCopy::new(&file, &target)) else { return Ok(None) };
 
         let copied: Vec<bool> = copy.copied().collect();
-        let kept = cells.iter().zip(&copied).filter_map(|cell| match cell {
-            (OutputCell::Input(column), false) => Some(*column),
-            _ => None,
-        });
-        let mut request = RowsRequest { kept: Some(kept.collect()), ..prepared.rows_request(range.clone()) };
+        let mut request = RowsRequest { kept: Some(copy.decoded(&target)), ..prepared.rows_request(range.clone()) };
         if request.kept.as_ref().is_some_and(Vec::is_empty) {
             request.decode = Decode::Wanted;
         }

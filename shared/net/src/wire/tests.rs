@@ -204,7 +204,7 @@ fn commands() -> Vec<WorkerCommand> {
         ShardInput::File(range.clone()),
         ShardInput::Pulled { len: 300 },
         ShardInput::Unindexed(range),
-        ShardInput::Groups(KeyRange { start: vec![1], end: Some(vec![2]), files }),
+        ShardInput::Groups(vec![KeyRange { start: vec![1], end: Some(vec![2]), files }]),
     ];
     commands.extend(inputs.map(|input| WorkerCommand::LeaseShard {
         lease: LEASE,

@@ -1,7 +1,7 @@
 //! Merges groups in parallel by key range, through files that all workers can read.
 //!
 //! Each shard writes its sorted run as a file ([`group_file`]) and reports a [`GroupSummary`]. The master cuts the keys
-//! into [`KeyRanges`], and a shard of the second stage reads one range from every file ([`GroupReducers::read_range`]).
+//! into [`KeyRanges`], and a shard of the second stage reads its ranges from every file ([`GroupReducers::read_range`]).
 //!
 //! A key is sampled by its hash. The set of distinct samples therefore does not depend on the sharding, and neither do the
 //! ranges nor the files that are written for them.
@@ -213,6 +213,11 @@ impl KeyRanges {
     /// The number of ranges.
     pub fn count(&self) -> u64 {
         self.starts.len() as u64
+    }
+
+    /// The number of files, and so the most that one range lists.
+    pub fn file_count(&self) -> u64 {
+        self.files.len() as u64
     }
 
     /// Returns a range by its number in key order.

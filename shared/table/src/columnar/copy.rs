@@ -6,7 +6,7 @@
 use super::parquet_file::ParquetFile;
 use super::{ColumnarFile, parquet_schemas, with_parquet_units};
 use crate::TableError;
-use arrow_schema::{DataType, Schema};
+use arrow_schema::{DataType, SchemaRef};
 use bytes::Bytes;
 use parquet::basic::Compression;
 use parquet::column::writer::ColumnCloseResult;
@@ -21,6 +21,15 @@ const GROUP_ROWS_MIN: u64 = 16_384;
 const GROUP_BYTES_MAX: i64 = 64 << 20;
 const GROUP_ROWS_MAX: i64 = 2 << 20;
 
+/// An output that has every row of its input.
+#[derive(Clone, Debug)]
+pub struct CopyTarget {
+    /// For each of its columns, the input column that it passes on.
+    pub cells: Vec<Option<usize>>,
+    /// Its types.
+    pub types: SchemaRef,
+}
+
 /// The columns of an output that are copied from its input.
 #[derive(Clone, Debug)]
 pub struct ChunkCopy {
@@ -30,9 +39,8 @@ pub struct ChunkCopy {
 }
 
 impl ChunkCopy {
-    /// For an output that has every row of the file, these types, and in `cells` the input columns that it passes on.
     /// `None` if nothing can be copied.
-    pub fn new(file: &ColumnarFile, cells: &[Option<usize>], types: &Schema) -> Option<Self> {
+    pub fn new(file: &ColumnarFile, CopyTarget { cells, types }: &CopyTarget) -> Option<Self> {
         let file = file.parquet()?;
         let groups = file.metadata().row_groups();
         let (_, written) = parquet_schemas(types).ok()?;
@@ -57,6 +65,11 @@ impl ChunkCopy {
     /// For each column of the output, whether it is copied.
     pub fn copied(&self) -> impl Iterator<Item = bool> {
         self.leaves.iter().map(Option::is_some)
+    }
+
+    /// The input columns that `target` passes on without a copy.
+    pub fn decoded(&self, target: &CopyTarget) -> Vec<usize> {
+        target.cells.iter().zip(self.copied()).filter_map(|(cell, is_copied)| cell.filter(|_| !is_copied)).collect()
     }
 
     /// The row groups that begin within `rows`, each with its own rows. A shard of `rows` writes these.

@@ -38,14 +38,14 @@ mod thrift;
 mod times;
 
 pub use codecs::Codec;
-pub use copy::ChunkCopy;
 pub(crate) use copy::closed_chunk;
+pub use copy::{ChunkCopy, CopyTarget};
 pub(crate) use file::infer_file;
 pub use file::{ColumnarFile, Decode, RowsRequest, infer_columnar};
 pub use in_memory::MemoryTable;
 pub use ipc_file::is_arrow_stream;
 pub use kept::KeptPages;
-pub use packed::{Packing, unpack};
+pub use packed::{Packing, ShardColumns, unpack};
 pub(crate) use projection::project_parquet;
 pub(crate) use reader::BatchSource;
 pub use reader::ColumnarReader;

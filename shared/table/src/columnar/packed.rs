@@ -4,8 +4,8 @@
 //! part's offset), and the parts follow. The sender reads a packing at any offset without building it; the
 //! receiver makes a [`Source`] of it.
 
-use super::Source;
 use super::guard::invalid;
+use super::{ChunkCopy, ColumnarFile, CopyTarget, Source};
 use crate::TableError;
 use bytes::Bytes;
 use quipu_spec::job::TableFormat;
@@ -22,6 +22,32 @@ struct Contents {
     file_bytes: u64,
     /// Offset and length of each part, in the order of their places, apart from each other.
     parts: Vec<(u64, u64)>,
+}
+
+/// The columns of a file that the shards of a job need.
+#[derive(Debug, Default)]
+pub struct ShardColumns {
+    /// All of them, sorted.
+    pub all: Vec<usize>,
+    /// Those that formulas read.
+    pub wanted: Vec<usize>,
+    /// The output, if it may copy column chunks.
+    pub copy_to: Option<CopyTarget>,
+}
+
+impl ShardColumns {
+    /// Returns the parts of `file` for the shard of `rows`. Only the shard in which a row group begins gets its copied chunks.
+    pub fn packing(&self, file: &ColumnarFile, rows: &Range<u64>) -> Packing {
+        let copy = self.copy_to.as_ref().and_then(|target| Some((ChunkCopy::new(file, target)?, target)));
+        let Some(((copy, target), parquet)) = copy.zip(file.parquet()) else {
+            return file.packing(rows, Some(&self.all));
+        };
+        let mut decoded = [&copy.decoded(target)[..], &self.wanted].concat();
+        decoded.sort_unstable();
+        let mut parts = parquet.parts_of(rows, Some(&decoded));
+        parts.extend(parquet.parts_of(&(file.next_group_start(rows.start)..rows.end), Some(&self.all)));
+        Packing::new(file.bytes(), parts)
+    }
 }
 
 /// A packing that can be read, part by part, from the file.

@@ -86,9 +86,7 @@ impl DispatcherState {
             StageState::Merge(merge) => {
                 if let Some(error) = output.counts.errors.into_iter().next() {
                     merge.fail(error);
-                } else if let Err(error) =
-                    merge.add(units.first_row, bytes, self.ctx.args.formula_limits.groups_max as u64)
-                {
+                } else if let Err(error) = merge.add(units, bytes, self.ctx.args.formula_limits.groups_max as u64) {
                     self.fail_job(entry.id, error);
                 }
             }
