@@ -1,4 +1,4 @@
-//! Decides when freed memory goes back to the system: soon on a node, and late in a command that runs one job.
+//! Decides when freed memory goes back to the system: periodically on a node, and not between the shards of a job.
 //!
 //! glibc keeps freed memory in an arena for each thread, where the others can't use it: so the peaks of different work would add up.
 

@@ -355,7 +355,7 @@ fn start(cli: Cli) -> ExitCode {
 }
 
 fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
-    if matches!(cli.command, Command::Map(_)) {
+    if matches!(cli.command, Command::Map(_) | Command::Worker(_)) {
         heap::keep_freed_buffers();
     }
     let (sources, loaded) = cli.load_config()?;

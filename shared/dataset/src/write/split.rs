@@ -176,7 +176,7 @@ impl Splitter {
 
     fn split_parquet(&self, mut results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
         let header = next_group(&mut results)?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let empty = joined(&header, &[], self.codec)?;
+        let empty = ParquetJoiner::join(&header, &[], self.codec)?;
         if self.partition_by.is_empty() {
             // Row groups stay as the workers have encoded them.
             let next = |held: &mut HeldRows<Bytes>| {
@@ -186,7 +186,7 @@ impl Splitter {
                 held.add(String::new(), [group.clone()], rows.cast_unsigned(), group.len());
                 Ok(true)
             };
-            return self.write_files(next, |groups| joined(&header, &groups, self.codec), &empty, sink);
+            return self.write_files(next, |groups| ParquetJoiner::join(&header, &groups, self.codec), &empty, sink);
         }
         let schema = ParquetRecordBatchReaderBuilder::try_new(header.clone())?.schema().clone();
         let (keys, others) =
@@ -250,7 +250,10 @@ pub fn file_name(run: &str, place: &str, format: RowFormat) -> String {
 
 /// Returns the Arrow type of each column of a Parquet file.
 pub fn types_of(file: &[u8]) -> io::Result<BTreeMap<String, String>> {
-    let schema = ParquetRecordBatchReaderBuilder::try_new(Bytes::copy_from_slice(file))?.schema().clone();
+    // A file ends with its footer, the footer's length and four magic bytes.
+    let (rest, &[a, b, c, d, ..]) = file.split_last_chunk::<8>().ok_or(io::ErrorKind::UnexpectedEof)?;
+    let footer = &file[rest.len().saturating_sub(u32::from_le_bytes([a, b, c, d]) as usize)..];
+    let schema = ParquetRecordBatchReaderBuilder::try_new(Bytes::copy_from_slice(footer))?.schema().clone();
     Ok(schema.fields().iter().map(|field| (field.name().clone(), field.data_type().to_string())).collect())
 }
 
@@ -288,20 +291,12 @@ fn next_group(results: &mut impl BufRead) -> io::Result<Option<Bytes>> {
     if results.fill_buf()?.is_empty() {
         return Ok(None);
     }
-    let (mut len, mut group) = ([0; 8], Vec::new());
+    let mut len = [0; 8];
     results.read_exact(&mut len)?;
-    results.take(u64::from_le_bytes(len)).read_to_end(&mut group)?;
+    let len = u64::from_le_bytes(len);
+    let mut group = Vec::with_capacity(HELD_BYTES_MAX.min(len as usize));
+    results.take(len).read_to_end(&mut group)?;
     Ok(Some(group.into()))
-}
-
-fn joined(header: &Bytes, groups: &[Bytes], codec: Codec) -> io::Result<Vec<u8>> {
-    let (mut joiner, mut file) = (ParquetJoiner::with_codec(codec), Vec::new());
-    for part in std::iter::once(header).chain(groups) {
-        file.extend(joiner.push(&(part.len() as u64).to_le_bytes())?);
-        file.extend(joiner.push(part)?);
-    }
-    file.extend(joiner.finish()?);
-    Ok(file)
 }
 
 fn key_text(array: &dyn Array, row: usize) -> io::Result<Vec<u8>> {

@@ -279,6 +279,20 @@ impl ParquetJoiner {
         Ok(rest)
     }
 
+    /// Returns the whole file of a result's parts, which come without their lengths.
+    ///
+    /// # Errors
+    /// The bytes are no parts.
+    pub fn join(header: &Bytes, groups: &[Bytes], codec: Codec) -> io::Result<Vec<u8>> {
+        let parts = std::iter::once(header).chain(groups);
+        let written = Written(Arc::new(Mutex::new(Vec::with_capacity(parts.clone().map(Bytes::len).sum()))));
+        let mut joiner = Self { written, ..Self::with_codec(codec) };
+        for part in parts {
+            append(&mut joiner.file, &joiner.written, part.clone(), joiner.codec).map_err(broken)?;
+        }
+        joiner.finish()
+    }
+
     /// Returns a whole file of these batches, which have one schema.
     ///
     /// # Errors
