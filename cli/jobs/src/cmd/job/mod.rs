@@ -208,9 +208,8 @@ impl JobCommand {
             Self::Show(args) => {
                 let job = session.service.job(resolve_one(session, &args.job).await?).await?;
                 // A job can be shown even if its spec cannot be read.
-                let warnings =
-                    session.service.job_detail(job.id).await.map(|detail| detail.warnings).unwrap_or_default();
-                print::job(args.format, &job, &warnings, &mut io::stdout().lock())
+                let detail = session.service.job_detail(job.id).await.ok();
+                print::job(args.format, &job, detail.as_ref(), &mut io::stdout().lock())
                     .map_err(|error| Failure::write(&error, &"standard output"))
             }
             Self::Wait(args) => {

@@ -4,6 +4,7 @@ use crate::failure::sanitise;
 use crate::output::Format;
 use crate::output::harmless::{write_json_line, write_pretty_json};
 use crate::output::table::TextTable;
+use quipu_api::detail::JobDetail;
 use quipu_api::service::{JobState, JobView, ShardCounts};
 use quipu_calc::render::record::csv_line;
 use quipu_master_core::calendar::rfc3339;
@@ -78,12 +79,17 @@ pub fn print_list<T: serde::Serialize>(
     }
 }
 
-pub fn job(format: Format, job: &JobView, warnings: &[String], out: &mut dyn Write) -> io::Result<()> {
+pub fn job(format: Format, job: &JobView, detail: Option<&JobDetail>, out: &mut dyn Write) -> io::Result<()> {
+    let warnings = detail.map_or(&[][..], |detail| &detail.warnings);
+    let output = detail.and_then(|detail| Some(detail.spec.sink.as_ref()?.folder.clone()));
     if format != Format::Table {
         return if format == Format::Json {
             let mut document = serde_json::to_value(job)?;
             if !warnings.is_empty() {
                 document["warnings"] = warnings.into();
+            }
+            if let Some(output) = output {
+                document["output"] = output.into();
             }
             write_pretty_json(out, &document)
         } else {
@@ -117,6 +123,7 @@ pub fn job(format: Format, job: &JobView, warnings: &[String], out: &mut dyn Wri
         ("attempts speculative", job.shards.speculative.to_string()),
         ("trace", job.traceparent.clone().unwrap_or_default()),
     ];
+    lines.extend(output.map(|output| ("output", output)));
     lines.extend(warnings.iter().map(|warning| ("warning", warning.clone())));
     lines.extend(job.error.iter().map(|error| ("error", format!("{} ({})", error.message, error.code))));
     lines.extend(job.row_errors.iter().map(|error| ("failed row", format!("{error} ({})", error.code))));
@@ -171,7 +178,7 @@ mod tests {
             ..view(JobId(17))
         };
         let mut out = Vec::new();
-        job(Format::Table, &shown, &[], &mut out).unwrap();
+        job(Format::Table, &shown, None, &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         for (name, value) in [
             ("state", "queued, paused"),
