@@ -303,17 +303,24 @@ pub fn order_float(a: Decimal, x: f64) -> Option<Ordering> {
 }
 
 /// The nearest float.
+#[inline]
 pub fn to_float(a: Decimal) -> f64 {
     nearest_float(a.units(), a.scale())
 }
 
 /// `units / 10^scale` as the nearest float.
+#[inline]
 pub fn nearest_float(units: i128, scale: u8) -> f64 {
     // Both operands are exact, so that the one rounding is the right one; elsewhere the standard library's parser rounds
     // right.
     if units.unsigned_abs() <= EXACT_WHOLE.unsigned_abs() && scale <= EXACT_SCALE_MAX {
         return units as i64 as f64 / crate::math::FLOAT_POWERS_OF_TEN[usize::from(scale)];
     }
+    parsed_float(units, scale)
+}
+
+#[cold]
+fn parsed_float(units: i128, scale: u8) -> f64 {
     format!("{units}e-{scale}").parse().unwrap_or(f64::NAN)
 }
 

@@ -33,6 +33,7 @@ mod parse;
 mod partial;
 mod prefetch;
 mod sketch;
+mod split;
 mod sum;
 mod wide;
 
@@ -67,7 +68,8 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, Reduction, Scalar, float_name};
 use serde_json::{Map, Value};
-use sum::{Split, Squares, Sums, Total};
+use split::Split;
+use sum::{Squares, Sums, Total};
 
 /// The reductions of a job over some of its blocks.
 #[derive(Clone, Debug)]
@@ -232,7 +234,10 @@ impl ReducerSet {
             (number || !self.wants_numbers || (boolean && self.takes_booleans)) && (boolean || !self.wants_booleans)
         };
         let mut rows = (0..values.states.len()).filter(|&i| values.states[i] == RowState::Valid);
+        let is_number = |value: &Scalar| matches!(value, Scalar::Int(_) | Scalar::Float(_) | Scalar::Decimal(_));
         let found = match &values.column {
+            // Whatever takes decimals takes all numbers, and this test needs no branch on the type of each row.
+            Column::Mixed(mixed) if fits(&Scalar::Decimal(Decimal::ZERO)) && mixed.iter().all(is_number) => None,
             Column::Mixed(mixed) => rows.find(|&i| {
                 !fits(&mixed[i])
                     || (self.wants_numbers
@@ -337,49 +342,20 @@ impl ReducerSet {
         valid: u64,
     ) {
         let Scratch { floats, split, .. } = scratch;
-        split.clear();
-        floats.clear();
-        let (mut ints_valid, mut truths, mut falsehoods) = (0, 0, 0);
-        let mut decimals = vec![None; mixed.len()];
-        for (i, value) in mixed.iter().enumerate() {
-            let (mut int, mut float) = (None, None);
-            match value {
-                _ if !mask.valid(i) => {}
-                Scalar::Int(x) => int = Some(*x),
-                Scalar::Float(x) => float = Some(*x),
-                Scalar::Decimal(x) => decimals[i] = Some(*x),
-                Scalar::Boolean(x) => {
-                    truths += u64::from(*x);
-                    falsehoods += u64::from(!*x);
-                    int = self.wants_numbers.then_some((*x).into());
-                }
-                Scalar::String(_) | Scalar::Date(_) | Scalar::Timestamp(_) | Scalar::Tuple(_) | Scalar::Empty => {}
-            }
-            ints_valid += u64::from(int.is_some());
-            split.push(int, float);
-            if self.moments.is_some() || self.histogram.is_some() {
-                let float = float.or(decimals[i].map(to_float));
-                floats.push(int.map(|x| x as f64).or(float).unwrap_or(0.0));
-            }
-        }
+        let [falsehoods, truths] = split.fill(mixed, mask, self.wants_numbers);
         self.push_truths(truths, falsehoods);
+        let Split { ints: (ints, int_rows), floats: (own_floats, float_rows), decimals: (decimals, decimal_rows) } =
+            &*split;
         let numbers_valid = if self.wants_numbers { valid } else { 0 };
-        let decimals_valid = decimals.iter().flatten().count() as u64;
-        if decimals_valid > 0 {
-            let is_decimal: Vec<bool> = decimals.iter().map(Option::is_some).collect();
-            let values = Decimals::Any(decimals.iter().map(|value| value.unwrap_or(Decimal::ZERO)).collect());
-            self.push_decimals(block, first_row, &values, Sparse(&is_decimal), decimals_valid);
+        let (ints_valid, decimals_valid) = (int_rows.count(), decimal_rows.count());
+        let floats_valid = numbers_valid.saturating_sub(ints_valid + decimals_valid);
+        self.push_decimals(block, first_row, decimals, decimal_rows.mask(), decimals_valid);
+        self.push_ints(block, first_row, ints, int_rows.mask(), ints_valid);
+        self.push_floats(block, first_row, own_floats, float_rows.mask(), floats_valid);
+        floats.clear();
+        if self.moments.is_some() || self.histogram.is_some() {
+            floats.extend((0..mixed.len()).map(|row| split.float_at(row)));
         }
-        let (ints, int_mask) = split.ints();
-        self.push_ints(block, first_row, ints, int_mask, ints_valid);
-        let (own_floats, float_mask) = split.floats();
-        self.push_floats(
-            block,
-            first_row,
-            own_floats,
-            float_mask,
-            numbers_valid.saturating_sub(ints_valid + decimals_valid),
-        );
         self.push_as_floats(first_row / BLOCK_ROWS, floats, mask, numbers_valid);
     }
 

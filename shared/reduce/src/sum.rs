@@ -4,7 +4,7 @@
 
 use super::exact;
 use super::kernels;
-use super::lanes::{Mask, Sparse};
+use super::lanes::Mask;
 use super::wide::{self, WIDE_UNIT, Wide};
 use bitrep::SumF64;
 use serde::{Deserialize, Serialize};
@@ -265,38 +265,4 @@ fn round(limbs: &[u64; LIMBS], half: u128, unit: u128) -> f64 {
         return f64::INFINITY;
     }
     f64::from_bits((exponent << 52) + kept)
-}
-
-/// Splits a column of mixed numbers by type; the masks tell whose row is whose.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Split {
-    pub(super) ints: Vec<i64>,
-    pub(super) int_mask: Vec<bool>,
-    pub(super) floats: Vec<f64>,
-    pub(super) float_mask: Vec<bool>,
-}
-
-impl Split {
-    pub(super) fn clear(&mut self) {
-        self.ints.clear();
-        self.int_mask.clear();
-        self.floats.clear();
-        self.float_mask.clear();
-    }
-
-    /// One more row: an integer, a float, or neither.
-    pub(super) fn push(&mut self, int: Option<i64>, float: Option<f64>) {
-        self.ints.push(int.unwrap_or(0));
-        self.int_mask.push(int.is_some());
-        self.floats.push(float.unwrap_or(0.0));
-        self.float_mask.push(float.is_some());
-    }
-
-    pub(super) fn ints(&self) -> (&[i64], Sparse<'_>) {
-        (&self.ints, Sparse(&self.int_mask))
-    }
-
-    pub(super) fn floats(&self) -> (&[f64], Sparse<'_>) {
-        (&self.floats, Sparse(&self.float_mask))
-    }
 }

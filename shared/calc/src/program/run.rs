@@ -24,7 +24,7 @@ use quipu_kernel::memory::RunMemory;
 use quipu_reduce::{JobReducers, KeyColumn, ranked_rows};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::ERRORS_KEPT_MAX;
-use quipu_spec::block::{Block, Column, RowError, RowState, Values};
+use quipu_spec::block::{Block, Column, Decimals, RowError, RowState, Values};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::evaluation::EvalTier;
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar, TableSchema};
@@ -518,26 +518,32 @@ impl<'a> Shard<'a> {
 
 /// Makes floats of the values of a formula that is an int in some rows and a float in others.
 fn make_floats(column: &mut Column) {
-    if !matches!(column, Column::Float(_)) {
-        let float = |row| match column.get(row) {
-            Scalar::Int(int) => int as f64,
-            Scalar::Float(float) => float,
-            _ => 0.0,
-        };
-        *column = Column::Float((0..column.len()).map(float).collect());
-    }
+    let float = |value: &Scalar| match *value {
+        Scalar::Int(int) => int as f64,
+        Scalar::Float(float) => float,
+        _ => 0.0,
+    };
+    *column = Column::Float(match column {
+        Column::Float(_) => return,
+        Column::Int(ints) => ints.iter().map(|int| *int as f64).collect(),
+        Column::Mixed(all) => all.iter().map(float).collect(),
+        _ => vec![0.0; column.len()],
+    });
 }
 
 /// The same for ints among decimals.
 fn make_decimals(column: &mut Column) {
-    if !matches!(column, Column::Decimal(_)) {
-        let decimal = |row| match column.get(row) {
-            Scalar::Int(int) => int.into(),
-            Scalar::Decimal(decimal) => decimal,
-            _ => Decimal::ZERO,
-        };
-        *column = Column::Decimal((0..column.len()).map(decimal).collect());
-    }
+    let decimal = |value: &Scalar| match *value {
+        Scalar::Int(int) => int.into(),
+        Scalar::Decimal(decimal) => decimal,
+        _ => Decimal::ZERO,
+    };
+    *column = Column::Decimal(match column {
+        Column::Decimal(_) => return,
+        Column::Int(ints) => Decimals::Scaled { units: std::mem::take(ints), scale: 0 },
+        Column::Mixed(all) => Decimals::Any(all.iter().map(decimal).collect()),
+        _ => Decimals::Scaled { units: vec![0; column.len()], scale: 0 },
+    });
 }
 
 /// Where the values of a formula are null, if it is one and any is.

@@ -5,6 +5,7 @@ use super::totals::{FLOAT_TERM_BITS, Needs, TotalsLayout};
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric, absorb_count, put, put_count, take, take_count};
 use crate::ReduceError;
 use crate::decimals::DecimalSums;
+use quipu_kernel::decimal::nearest_float;
 use quipu_spec::decimal::DIGITS_MAX;
 use quipu_spec::job::{Reduction, Scalar};
 
@@ -121,11 +122,18 @@ impl Aggregator for DecimalSumAggregator {
 
     #[inline(always)]
     fn add_totals(&self, sums: &mut DecimalSums, layout: TotalsLayout, totals: &[i64]) {
-        let (count, units) = (totals[0].cast_unsigned(), totals[1]);
-        if let TotalsLayout::Ints { scale } = layout
-            && !sums.add_quickly(units, scale, count)
-        {
-            sums.add_total(units.into(), scale, count);
+        let mut add = |count: i64, units: i64, scale| {
+            if count > 0 && !sums.add_quickly(units, scale, count.cast_unsigned()) {
+                sums.add_total(units.into(), scale, count.cast_unsigned());
+            }
+        };
+        match (layout, totals) {
+            (TotalsLayout::Ints { scale }, &[count, units]) => add(count, units, scale),
+            (TotalsLayout::TwoScales { scale }, &[count, with_places, units, whole]) => {
+                add(with_places, units, scale);
+                add(count - with_places, whole, 0);
+            }
+            _ => unreachable!("decimals have no other layout"),
         }
     }
 
@@ -216,6 +224,11 @@ impl Aggregator for SpreadAggregator {
         squares.set(sum_of_squares);
         *count += 1;
         true
+    }
+
+    #[inline(always)]
+    fn add_units(&self, state: &mut Self::State, units: i64, scale: u8) -> bool {
+        self.add_quickly(state, Numeric::Float(nearest_float(units.into(), scale)))
     }
 
     #[inline(always)]

@@ -19,6 +19,7 @@ const FLOAT_EXPONENT_MAX: i32 = 900;
 /// With fewer groups, consecutive rows add to different copies of a cell, so that no addition waits for the last one.
 const FEW_GROUPS: usize = 16;
 const COPIES: usize = 4;
+static NO_DECIMALS: Decimals = Decimals::Any(Vec::new());
 
 /// What an aggregator needs of its rows.
 #[derive(Clone, Copy, PartialEq)]
@@ -38,6 +39,9 @@ pub(super) enum TotalsLayout {
     Count,
     /// The sum of ints, or of the units of decimals.
     Ints { scale: u8 },
+    /// Decimals of `scale` among whole numbers, as `if(paid, price, 0)` gives them: the count and the sum of the former,
+    /// and the sum of the latter.
+    TwoScales { scale: u8 },
     /// The sum of floats is `high * 2^(exponent + FLOAT_TERM_BITS) + low * 2^exponent`.
     Floats { exponent: i32 },
     /// The sums of y, x, xy, yy and xx, for ints, and the count of negative xy.
@@ -50,6 +54,7 @@ impl TotalsLayout {
             Self::Count => 1,
             Self::Ints { .. } => 2,
             Self::Floats { .. } => 3,
+            Self::TwoScales { .. } => 4,
             Self::Products => 7,
         }
     }
@@ -63,6 +68,7 @@ pub(super) struct BlockTerms<'a> {
     bound: i64,
     ints: [&'a [i64]; 2],
     floats: &'a [f64],
+    decimals: &'a Decimals,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -86,15 +92,23 @@ impl Totals {
             Some(low.checked_abs()?.max(high).max(1))
         };
         let (mut ints, mut floats): ([&[i64]; 2], &[f64]) = Default::default();
+        let mut decimals = &NO_DECIMALS;
+        // This layout stays, since a change of layout visits every group.
+        let kept_scale = if let TotalsLayout::TwoScales { scale } = self.layout { Some(scale) } else { None };
         let (layout, term_max) = match (needs, first, second) {
             (Needs::Count, ..) => (TotalsLayout::Count, 1),
             (Needs::Sum, Column::Int(units), _) => {
                 ints[0] = units;
                 (TotalsLayout::Ints { scale: 0 }, greatest(units)?)
             }
-            (Needs::DecimalSum, Column::Decimal(Decimals::Scaled { units, scale }), _) => {
+            (Needs::DecimalSum, Column::Decimal(Decimals::Scaled { units, scale }), _) if kept_scale.is_none() => {
                 ints[0] = units;
                 (TotalsLayout::Ints { scale: *scale }, greatest(units)?)
+            }
+            (Needs::DecimalSum, Column::Decimal(all), _) => {
+                decimals = all;
+                let (scale, greatest) = scale_and_magnitude(all, kept_scale.unwrap_or(0))?;
+                (TotalsLayout::TwoScales { scale }, greatest)
             }
             (Needs::Sum, Column::Float(all), _) => {
                 floats = all;
@@ -109,7 +123,7 @@ impl Totals {
             }
             _ => return None,
         };
-        Some(BlockTerms { layout, bound: term_max.checked_mul(rows as i64)?, ints, floats })
+        Some(BlockTerms { layout, bound: term_max.checked_mul(rows as i64)?, ints, floats, decimals })
     }
 
     /// Keeps the current unit if it suits these floats.
@@ -134,12 +148,19 @@ impl Totals {
     /// Adds each row to its group, if that is below `count`. Returns the rows whose floats have bits below the unit, and
     /// which were not added.
     pub(super) fn add(&mut self, terms: BlockTerms<'_>, groups: &[u32], count: usize) -> Vec<usize> {
-        let BlockTerms { layout, bound, ints: [y, x], floats } = terms;
+        let BlockTerms { layout, bound, ints: [y, x], floats, decimals } = terms;
         (self.layout, self.bound) = (layout, self.bound + bound);
         self.cells.resize(count * layout.width(), 0);
         match layout {
             TotalsLayout::Count => scatter(&mut self.cells, groups, std::iter::repeat([1])),
             TotalsLayout::Ints { .. } => scatter(&mut self.cells, groups, y.iter().map(|y| [1, *y])),
+            TotalsLayout::TwoScales { .. } => {
+                let terms = decimals.iter().map(|value| {
+                    let (units, has_places) = (value.units() as i64, i64::from(value.scale() != 0));
+                    [1, has_places, units & -has_places, units & (has_places - 1)]
+                });
+                scatter(&mut self.cells, groups, terms);
+            }
             TotalsLayout::Products => {
                 let terms = |(&y, &x): (&i64, &i64)| {
                     let xy = x.wrapping_mul(y);
@@ -199,6 +220,15 @@ fn scatter<const N: usize>(cells: &mut [i64], groups: &[u32], terms: impl Iterat
             add(cell, terms);
         }
     }
+}
+
+/// Returns the only scale other than 0 among `decimals` and `scale`, and a bound on the units. Returns `None` if there are
+/// several, or the units are too large.
+fn scale_and_magnitude(decimals: &Decimals, scale: u8) -> Option<(u8, i64)> {
+    let (scales, bits) = decimals.iter().fold((1_u64 << scale, 1), |(scales, bits), value| {
+        (scales | 1 << value.scale(), bits | value.units().unsigned_abs())
+    });
+    ((scales >> 1).count_ones() <= 1).then_some((scales.ilog2() as u8, bits.try_into().ok()?))
 }
 
 /// The bits of the greatest absolute value.
