@@ -248,17 +248,34 @@ impl ChunkReader {
             }
             (PageValues::Streamed(literals), _, values) => {
                 let (len, left) = (count * self.storage.width(), literals.bytes_left());
-                numbers.resize(len + TAG_BYTES_MAX, 0);
-                let file = self.pages.file().ok_or(Damaged)?;
-                let read = if let Some([]) = picks { literals.skip(file, len) } else { literals.read(file, numbers) };
-                if read.is_none() {
-                    // The rest of the page is compressed or damaged.
-                    let whole = self.pages.get_next_page()?.ok_or(Damaged)?;
-                    let mut rest = whole.buffer().slice(whole.buffer().len().checked_sub(left).ok_or(Damaged)?..);
-                    numbers[..len].copy_from_slice(rest.get(..len).ok_or(Damaged)?);
-                    page.values = PageValues::Plain(rest.split_off(len));
+                let mut rest = None;
+                // Fills all of `bytes` but the room for a tag.
+                let mut fill = |bytes: &mut [u8]| -> Result<()> {
+                    let file = self.pages.file().ok_or(Damaged)?;
+                    let read = if let Some([]) = picks { literals.skip(file, len) } else { literals.read(file, bytes) };
+                    if read.is_none() {
+                        // The rest of the page is compressed or damaged.
+                        let whole = self.pages.get_next_page()?.ok_or(Damaged)?;
+                        let mut unread = whole.buffer().slice(whole.buffer().len().checked_sub(left).ok_or(Damaged)?..);
+                        bytes[..len].copy_from_slice(unread.get(..len).ok_or(Damaged)?);
+                        rest = Some(unread.split_off(len));
+                    }
+                    Ok(())
+                };
+                if let (Column::Float(floats), Storage::Double, None) = (&mut *values, self.storage, picks)
+                    && cfg!(target_endian = "little")
+                {
+                    floats.resize(first + count + 1, 0.0);
+                    fill(&mut bytemuck::cast_slice_mut(&mut floats[first..])[..len + TAG_BYTES_MAX])?;
+                    floats.pop();
+                } else {
+                    numbers.resize(len + TAG_BYTES_MAX, 0);
+                    fill(numbers)?;
+                    self.storage.append_numbers(&numbers[..len], picks, values)?;
                 }
-                self.storage.append_numbers(&numbers[..len], picks, values)?;
+                if let Some(rest) = rest {
+                    page.values = PageValues::Plain(rest);
+                }
             }
             (PageValues::Indexes(stream), dictionary, values) => {
                 // Unpacking a value among its neighbours costs a quarter of picking it out.
