@@ -64,6 +64,7 @@ fn sweep(rows: u64) -> JobPlan {
         initial_rows: 1 << 20,
         shard_rows_max: u64::MAX,
         time_factor: 1,
+        prefetches: true,
         fail_fast: true,
         deadline_at: None,
         up_to_row: u64::MAX,

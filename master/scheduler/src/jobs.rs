@@ -476,6 +476,10 @@ impl Jobs {
         self.table.get_mut(&id)
     }
 
+    pub fn len(&self) -> usize {
+        self.table.len()
+    }
+
     pub fn contains(&self, id: JobId) -> bool {
         self.table.contains_key(&id)
     }

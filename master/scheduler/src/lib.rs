@@ -482,11 +482,14 @@ impl Scheduler {
         }
         let policy = self.context.config.settings.placement;
         // The first one, but for groups that avoid everybody who is free.
-        self.groups.next_ready().find_map(|job| {
+        let (job, worker) = self.groups.next_ready().find_map(|job| {
             let state = self.jobs.get(job)?;
             let avoided = self.avoided(state.group);
             Some((job, placement::place(policy, state, &self.workers, &self.attempts, &avoided)?))
-        })
+        })?;
+        // With several jobs all of them prefetch, or those that do would take every slot.
+        let waits_for_slot = self.jobs.len() == 1 && !self.jobs.get(job)?.plan.prefetches;
+        (!waits_for_slot || self.workers.has_idle_slot()).then_some((job, worker))
     }
 
     /// Leases a shard outside quarantine to a worker with room; false if there is no such shard or worker.

@@ -57,7 +57,8 @@ pub(super) fn shard_rows(
     slots: u64,
 ) -> u64 {
     // Guided self-scheduling: the last rows are spread over every slot, so that all end at about the same time.
-    let guided = uncut_rows / (2 * slots.max(1));
+    // Without prefetching a slot holds one shard, which can then be longer.
+    let guided = uncut_rows / (slots + if plan.prefetches { slots } else { slots / 2 }).max(2);
     let (wanted, floor) = match rate {
         None => (plan.initial_rows, plan.initial_rows / INITIAL_ROWS_DIVISOR_MAX),
         Some(rate) => (

@@ -99,6 +99,8 @@ pub struct JobPlan {
     pub shard_rows_max: u64,
     /// Its shards are cut for so many times the usual time, since each has a cost of its own.
     pub time_factor: u64,
+    /// Whether shards are leased before a slot is idle. That hides transfers, but a shard may wait behind a slow one.
+    pub prefetches: bool,
     /// Whether the lowest failing row ends the job (`--on-error fail`).
     pub fail_fast: bool,
     pub deadline_at: Option<Millis>,

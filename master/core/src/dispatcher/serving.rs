@@ -3,7 +3,7 @@
 
 use super::phase::JobPhases;
 use super::{Context, DispatcherMessage};
-use crate::jobs::admission::{AdmittedJob, SHARD_BYTES_TARGET};
+use crate::jobs::admission::{AdmittedJob, NARROWED_ROWS_FACTOR, SHARD_BYTES_TARGET};
 use crate::jobs::entry::{JobEntry, Recorded};
 use crate::jobs::opening::JobOpener;
 use quipu_api::service::{Code, JobState, ServiceError};
@@ -214,9 +214,15 @@ pub(super) fn window(entry: &JobEntry) -> Option<u64> {
     let shards_rows = RESULT_WINDOW_SHARDS * entry.admitted.plan.granule;
     let rows = match long_row_bytes(entry) {
         Some(bytes) => (RESULT_WINDOW_BYTES / bytes).max(shards_rows.min(LONG_ROWS_BYTES_MAX / bytes)),
-        None => (RESULT_WINDOW_BYTES / entry.admitted.row_bytes.max(1)).max(shards_rows),
+        None => (RESULT_WINDOW_BYTES / entry.admitted.row_bytes.max(1)).max(shards_rows).max(long_shards_rows(entry)),
     };
     Some(entry.results.window_start().saturating_add(rows.max(1)))
+}
+
+/// The window that keeps executors busy with the longest shards, as far as the measured rows leave memory for it.
+fn long_shards_rows(entry: &JobEntry) -> u64 {
+    let row_bytes = entry.results.row_bytes().max(entry.admitted.row_bytes / NARROWED_ROWS_FACTOR).max(1);
+    entry.admitted.plan.shard_rows_max.saturating_mul(RESULT_WINDOW_SHARDS).min(LONG_ROWS_BYTES_MAX / row_bytes)
 }
 
 fn long_row_bytes(entry: &JobEntry) -> Option<u64> {

@@ -62,6 +62,8 @@ const PULLED_COLUMNAR_ROWS: u64 = 30 * BLOCK_ROWS;
 /// Each shard of a table sorts and sends its groups anew, and decompresses the dictionaries of the row group in which it
 /// begins. In short shards that is most of the work.
 const TABLE_TIME_FACTOR: u64 = 8;
+/// Shards of a columnar table have this many times more rows if the job filters rows or selects columns.
+pub const NARROWED_ROWS_FACTOR: u64 = 16;
 /// Rows of a shard whose output is cached, where nothing else bounds them; more where a job would have more shards than these.
 const CACHED_ROWS: u64 = 64 * BLOCK_ROWS;
 const CACHED_SHARDS: u64 = 4_096;
@@ -370,7 +372,7 @@ impl Admission {
             false if plan.shard_rows_max == u64::MAX => u64::MAX,
             false => return plan,
         };
-        JobPlan { time_factor: TABLE_TIME_FACTOR, shard_rows_max, ..plan }
+        JobPlan { time_factor: TABLE_TIME_FACTOR, prefetches: spec.sink.is_none(), shard_rows_max, ..plan }
     }
 
     fn check_rows(&self, spec: &JobSpec, rows: Option<u64>) -> Result<(), ServiceError> {
@@ -571,6 +573,12 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         JobKind::Map { .. } if pulled => granule,
         // Small shards of Parquet would decode the pages between them twice.
         JobKind::Map { .. } if is_streamed => u64::MAX,
+        // Their output is usually far smaller than `row_bytes` says.
+        JobKind::Map { condition, .. }
+            if in_columns && !spec.queue.cache && (condition.is_some() || !spec.select.is_empty()) =>
+        {
+            (NARROWED_ROWS_FACTOR * target_rows).max(COLUMNAR_ROWS)
+        }
         JobKind::Map { .. } if in_columns => target_rows.max(COLUMNAR_ROWS),
         // The master merges each group once for every shard that has it.
         JobKind::Map { .. } if !spec.by.is_empty() => 4 * target_rows,
@@ -597,6 +605,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
             JobKind::Map { .. } if !spec.by.is_empty() => TABLE_TIME_FACTOR,
             _ => 1,
         },
+        prefetches: true,
         fail_fast: spec.on_error == OnError::Fail && !matches!(spec.kind, JobKind::Eval { .. }),
         deadline_at: None,
         up_to_row: u64::MAX,

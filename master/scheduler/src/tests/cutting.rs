@@ -235,3 +235,14 @@ fn hundred_thousand_outstanding_shards_do_not_slow_a_step() {
     // Some 300,000 steps take about a second here; were a step linear in what is outstanding, they would take hours.
     assert!(begun_at.elapsed() < Duration::from_secs(60), "{:?}", begun_at.elapsed());
 }
+
+#[test]
+fn a_job_without_prefetching_waits_for_idle_slots() {
+    let mut fixture = Fixture::new();
+    fixture.submit(JobPlan { prefetches: false, ..plan(1_000_000) });
+    let sent = leases(&fixture.join(1, 2, 4));
+    assert_eq!(sent.len(), 2);
+    assert_eq!(leases(&fixture.complete(sent[0])).len(), 1);
+    let other = SchedulerEvent::JobSubmitted { job: JobId(2), plan: plan(1_000_000) };
+    assert_eq!(leases(&fixture.step(other)).len(), 2, "several jobs use all credits");
+}

@@ -45,6 +45,7 @@ fn plan(rows: u64) -> JobPlan {
         initial_rows: 100,
         shard_rows_max: u64::MAX,
         time_factor: 1,
+        prefetches: true,
         fail_fast: false,
         deadline_at: None,
         up_to_row: u64::MAX,
