@@ -8,6 +8,7 @@ use std::io::{self, BufWriter, IsTerminal, PipeWriter, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::thread::{self, JoinHandle};
 use tempfile::NamedTempFile;
 
@@ -112,36 +113,44 @@ impl OutputFile {
 /// Syncs a file in the background while more bytes are written.
 #[derive(Default)]
 struct Syncing {
-    /// Bytes written since the last sync began.
+    /// Bytes written since the last sync was requested.
     written: usize,
-    /// The running or finished sync. Its result must be read, because the system reports a write error only once.
-    thread: Option<JoinHandle<io::Result<()>>>,
+    /// Syncs once for each message, and ends at the first error. Its result must be read, because the system reports a
+    /// write error only once.
+    thread: Option<(SyncSender<()>, JoinHandle<io::Result<()>>)>,
 }
 
 impl Syncing {
     fn written(&mut self, file: &File, bytes: usize) -> io::Result<()> {
         self.written = self.written.saturating_add(bytes);
-        if self.written < SYNC_BYTES || self.thread.as_ref().is_some_and(|thread| !thread.is_finished()) {
+        if self.written < SYNC_BYTES {
             return Ok(());
         }
         self.written = 0;
-        self.wait()?;
-        let file = file.try_clone()?;
-        let sync = move || {
-            file.sync_data()?;
-            // It is only advice.
-            #[cfg(target_os = "linux")]
-            let _ = posix_fadvise(&file, CACHED_BYTES_MAX, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
-            Ok(())
-        };
-        // If no thread can be started, everything is synced in the end.
-        self.thread = thread::Builder::new().name("sync".into()).spawn(sync).ok();
-        Ok(())
+        if self.thread.is_none() {
+            // One request can wait, so that the disk does not idle between two syncs.
+            let (file, (sender, requests)) = (file.try_clone()?, sync_channel(1));
+            let sync = move |()| {
+                file.sync_data()?;
+                // It is only advice.
+                #[cfg(target_os = "linux")]
+                let _ = posix_fadvise(&file, CACHED_BYTES_MAX, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+                Ok(())
+            };
+            // If no thread can be started, everything is synced in the end.
+            let thread = thread::Builder::new().name("sync".into()).spawn(move || requests.iter().try_for_each(sync));
+            self.thread = thread.ok().map(|thread| (sender, thread));
+        }
+        match self.thread.as_ref().map(|(sender, _)| sender.try_send(())) {
+            Some(Err(TrySendError::Disconnected(()))) => self.wait(),
+            _ => Ok(()),
+        }
     }
 
-    /// Waits for a running sync, and returns its outcome.
+    /// Waits for the requested syncs, and returns their outcome.
     fn wait(&mut self) -> io::Result<()> {
-        let Some(thread) = self.thread.take() else { return Ok(()) };
+        let Some((sender, thread)) = self.thread.take() else { return Ok(()) };
+        drop(sender);
         thread.join().unwrap_or_else(|_| Err(io::Error::other("the thread that syncs the file died")))
     }
 }
