@@ -9,7 +9,9 @@ use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Column, Values};
 use quipu_spec::job::{Scalar, TableFormat, TableSchema};
-use quipu_table::columnar::{ColumnarFile, ColumnarReader, KeptPages, RowsRequest, Source, unfolded_bytes, unpack};
+use quipu_table::columnar::{
+    ColumnarFile, ColumnarReader, Decode, KeptPages, RowsRequest, Source, unfolded_bytes, unpack,
+};
 use quipu_table::dataset::OpenParts;
 use quipu_table::render::{ColumnarWriter, ColumnsRenderer};
 use quipu_table::{TableError, TableFile};
@@ -111,6 +113,8 @@ pub(super) struct ColumnarRows {
     /// Where the output is in columns too.
     writer: Option<ChargedWriter>,
     batch: Option<RecordBatch>,
+    /// The rows that a filter has left, in parts, if `batch` lacks columns.
+    selected: Option<Vec<RecordBatch>>,
 }
 
 impl ColumnarRows {
@@ -122,13 +126,32 @@ impl ColumnarRows {
         memory: &Arc<RunMemory>,
     ) -> Result<Self, StepError> {
         let spec = &*prepared.spec;
-        let request = prepared.rows_request(range.clone());
+        let mut request = prepared.rows_request(range.clone());
+        if request.decode == Decode::All && prepared.filter.is_some() && !matches!(input, ProgramInput::Pieces(_)) {
+            request.decode = Decode::Selected;
+        }
         let decoded = request.columns(schema);
         let (path, reader) = prepared.file.reader(input, schema, request, memory)?;
         let renderer = ColumnsRenderer::new(schema, &prepared.layout, &decoded, spec.format);
         let writer = ChargedWriter::of(prepared, memory)?;
         let reader = reader.for_variables(&prepared.columns);
-        Ok(Self { path: path.to_owned(), reader, renderer, writer, batch: None })
+        Ok(Self { path: path.to_owned(), reader, renderer, writer, batch: None, selected: None })
+    }
+
+    fn write(
+        &mut self,
+        block: &Block,
+        batch: &RecordBatch,
+        values: &[Values],
+        out: &mut ShardText,
+    ) -> Result<(), StepError> {
+        match &mut self.writer {
+            None => Ok(out.write(|out| self.renderer.render(batch, values, out))?),
+            Some(writer) => {
+                let bytes = written_bytes(batch, values);
+                writer.write(bytes, out, |writer, out| writer.write_batch(block.first_row, batch, values, out))
+            }
+        }
     }
 }
 
@@ -149,14 +172,31 @@ impl Rows for ColumnarRows {
     }
 
     fn render(&mut self, block: &Block, values: &[Values], out: &mut ShardText) -> Result<(), StepError> {
-        let Some(batch) = &self.batch else { return Ok(()) };
-        match &mut self.writer {
-            None => Ok(out.write(|out| self.renderer.render(batch, values, out))?),
-            Some(writer) => {
-                let bytes = written_bytes(batch, values);
-                writer.write(bytes, out, |writer, out| writer.write_batch(block.first_row, batch, values, out))
-            }
+        let Some(parts) = self.selected.take() else {
+            return self.batch.take().map_or(Ok(()), |batch| self.write(block, &batch, values, out));
+        };
+        if let [whole] = &parts[..] {
+            return self.write(block, whole, values, out);
         }
+        let mut rows = 0..block.len as u32;
+        parts.iter().try_for_each(|part| {
+            let offsets = Vec::from_iter(rows.by_ref().take(part.num_rows()));
+            let of_part = |all: &Values| match all.states.len() == block.len {
+                true => Values {
+                    column: all.column.gather(if all.column.len() == block.len { &offsets } else { &[] }),
+                    states: offsets.iter().map(|row| all.states[*row as usize]).collect(),
+                    ..Values::default()
+                },
+                false => Values::default(),
+            };
+            self.write(block, part, &Vec::from_iter(values.iter().map(of_part)), out)
+        })
+    }
+
+    fn select(&mut self, offsets: Option<&[u32]>) -> Result<bool, StepError> {
+        let Some(batch) = &self.batch else { return Ok(false) };
+        self.selected = self.reader.read_selected(batch, offsets).map_err(|error| at(&self.path, error))?;
+        Ok(self.selected.is_some())
     }
 
     fn finish(&mut self, out: &mut ShardText) -> Result<(), StepError> {

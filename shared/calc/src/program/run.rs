@@ -256,6 +256,10 @@ pub(super) trait Rows {
     fn load(&mut self, _column: usize, _offsets: Option<&[u32]>, _block: &mut Block) -> Result<(), StepError> {
         Ok(())
     }
+    /// Says which rows of the last block remain, before it is rendered. Returns whether `render` takes only those.
+    fn select(&mut self, _offsets: Option<&[u32]>) -> Result<bool, StepError> {
+        Ok(false)
+    }
     /// Renders the rows of the block that was filled last.
     fn render(&mut self, block: &Block, values: &[Values], out: &mut ShardText) -> Result<(), StepError>;
     /// Renders what is still to be written after the last block.
@@ -405,8 +409,9 @@ impl<'a> Shard<'a> {
             self.formulas.evaluate(&mut block, own, on_error, &mut values)?;
             // The values are incomplete if the run was over before their last row.
             self.task.control.check()?;
-            // Sums of floats depend on the positions of rows in their block, and renderers know no others.
-            if let Some(offsets) = own.offsets.filter(|_| !is_grouped) {
+            let takes_selection = is_grouped || rows.select(own.offsets)?;
+            // Sums of floats depend on the positions of rows in their block, and most renderers know no others.
+            if let Some(offsets) = own.offsets.filter(|_| !takes_selection) {
                 for (place, values) in values.iter_mut().enumerate() {
                     let is_needed = |reducers: &JobReducers| {
                         self.reduced.columns.contains(&place) && !reducers.ignores_positions(values)

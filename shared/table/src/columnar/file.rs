@@ -1,6 +1,6 @@
 //! A columnar file of either form, and the rows of a shard as blocks.
 
-use super::direct::DirectColumn;
+use super::direct::{DirectColumn, OutputColumn};
 use super::guard::invalid;
 use super::ipc_file::{IpcFile, IpcRows, STREAM_INDEX_BYTES_MAX, is_stream};
 use super::packed::Packing;
@@ -8,6 +8,7 @@ use super::pages::PageCharges;
 use super::parquet_file::{ParquetFile, nullable};
 use super::reader::Batches;
 use super::schema::infer_types;
+use super::selected::SelectedColumn;
 use super::source::Source;
 use super::{ColumnBound, ColumnarReader, FOOTER_BYTES_MAX, KeptPages};
 use crate::{Inferred, TableError, arrow_schema};
@@ -16,12 +17,15 @@ use arrow_array::{Array, ArrayRef, OffsetSizeTrait};
 use arrow_schema::{DataType, Schema, SchemaRef};
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::job::{ColumnType, TableFormat, TableSchema};
+use quipu_spec::job::{TableFormat, TableSchema};
 use std::ops::Range;
 use std::sync::Arc;
 
 /// Bytes of a value of a nested column without its text.
 const NESTED_VALUE_BYTES: u64 = 8;
+
+/// A block of more columns may be too large for one part, so only the Arrow reader decodes them for an output.
+const SELECTED_COLUMNS_MAX: usize = 128;
 
 /// Memory of an open file, as a multiple of its footer's bytes.
 const OPENED_FACTOR: u64 = 8;
@@ -178,21 +182,34 @@ impl ColumnarFile {
         if let Some(index) = columns.last().filter(|index| **index >= schema.columns.len()) {
             return Err(TableError::BadSchema { reason: format!("there is no column {index}") });
         }
-        let mut direct = Vec::new();
-        if let (Some(file), Decode::Wanted) = (self.parquet(), decode) {
+        let (mut direct, mut selected) = (Vec::new(), Vec::new());
+        let selects = decode == Decode::Selected && columns.len() <= SELECTED_COLUMNS_MAX && self.parquet().is_some();
+        if let Some(file) = self.parquet().filter(|_| decode == Decode::Wanted || selects) {
             let is_flat = columns.iter().all(|column| !types.field(*column).data_type().is_nested());
             let gaps = file.gaps(&range, if is_flat { request.bounds } else { &[] });
             let charges = PageCharges::new(Arc::clone(memory), Arc::clone(kept), BLOCK_ROWS);
-            // Only the Arrow reader cuts a block with long strings into parts.
-            let open = |index: &usize| {
-                let ty = Some(schema.columns[*index].ty).filter(|ty| whole_blocks || *ty != ColumnType::String)?;
-                let is_stored = types.field(*index).data_type() == file.types().field(*index).data_type();
-                DirectColumn::new(file, (*index, ty), (&range, &gaps), &charges).filter(|_| is_stored)
+            let open = |index: usize| {
+                let is_stored = types.field(index).data_type() == file.types().field(index).data_type();
+                DirectColumn::new(file, (index, schema.columns[index].ty), (&range, &gaps), &charges)
+                    .filter(|_| is_stored)
             };
-            direct = request.wanted.iter().map(open).collect();
-            columns.retain(|column| {
-                !request.wanted.iter().zip(&direct).any(|(own, direct)| own == column && direct.is_some())
-            });
+            // Only the Arrow reader cuts a block with long strings into parts.
+            let wanted = |index: &usize| open(*index).take_if(|pages| whole_blocks || pages.has_small_blocks());
+            direct = request.wanted.iter().map(wanted).collect();
+            // The Arrow reader gets the columns that are left.
+            for column in std::mem::take(&mut columns) {
+                let is_left = request.wanted.iter().zip(&direct).any(|(own, pages)| *own == column && pages.is_none());
+                let is_output = selects && request.kept.as_ref().is_none_or(|kept| kept.contains(&column));
+                let pages = (is_output && !is_left).then(|| open(column).and_then(OutputColumn::new)).flatten();
+                selected.push(match pages {
+                    Some(pages) => SelectedColumn::Pages(Box::new(pages)),
+                    None if is_output || is_left => {
+                        columns.push(column);
+                        SelectedColumn::Batch(columns.len() - 1)
+                    }
+                    None => SelectedColumn::Unused,
+                });
+            }
         }
         let room = (memory, kept);
         let batches = match &self.form {
@@ -208,7 +225,9 @@ impl ColumnarFile {
         let types =
             (decode == Decode::AllTyped).then(|| types.project(&columns).map(|types| nullable(&types))).transpose();
         let types = types.map_err(|error| invalid(schema.format, error))?;
-        ColumnarReader::new(schema, request, (batches, &columns), direct, types, memory)
+        let mut reader = ColumnarReader::new(schema, request, (batches, &columns), direct, types, memory)?;
+        reader.selected = selects.then_some(selected);
+        Ok(reader)
     }
 }
 
@@ -236,7 +255,7 @@ impl RowsRequest<'_> {
         let mut columns: Vec<usize> = match (self.decode, &self.kept) {
             (Decode::Wanted, _) => self.wanted.to_vec(),
             (_, Some(kept)) => [self.wanted, kept.as_slice()].concat(),
-            (Decode::All | Decode::AllTyped, None) => (0..schema.columns.len()).collect(),
+            (Decode::All | Decode::AllTyped | Decode::Selected, None) => (0..schema.columns.len()).collect(),
         };
         columns.sort_unstable();
         columns.dedup();
@@ -253,6 +272,8 @@ pub enum Decode {
     All,
     /// All, each in the type that [`ColumnarFile::types`] tells.
     AllTyped,
+    /// Like `All`, but columns may be left to [`ColumnarReader::read_selected`].
+    Selected,
 }
 
 /// Bytes of the texts and nested values of a column, counted for each row, even if rows share them.

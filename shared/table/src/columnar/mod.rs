@@ -31,6 +31,7 @@ mod projection;
 mod reader;
 mod retype;
 mod schema;
+mod selected;
 mod source;
 mod spellings;
 mod statistics;

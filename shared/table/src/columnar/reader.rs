@@ -7,6 +7,7 @@ use super::ipc_file::IpcRows;
 use super::nested::values_of;
 use super::parquet_file::ParquetRows;
 use super::retype::retyped;
+use super::selected::{SelectedColumn, selected_rows};
 use super::{PIECE_BYTES, RowsRequest, unfolded_bytes};
 use crate::TableError;
 use arrow_array::{RecordBatch, RecordBatchOptions};
@@ -27,6 +28,8 @@ pub struct ColumnarReader {
     wanted: Vec<(Origin, TableColumn)>,
     /// For each wanted column, whether the last block still lacks it.
     deferred: Vec<bool>,
+    /// Set if the columns of the output are left to [`Self::read_selected`].
+    pub(super) selected: Option<Vec<SelectedColumn>>,
     /// The rows of the last block.
     block_rows: Range<u64>,
     /// The wanted types of a batch's columns, if they matter.
@@ -87,6 +90,7 @@ impl ColumnarReader {
             batches,
             wanted,
             deferred,
+            selected: None,
             block_rows: 0..0,
             types,
             whole_blocks,
@@ -176,6 +180,33 @@ impl ColumnarReader {
         }
         let name = &self.wanted[index].1.name;
         Err(invalid(self.format, format_args!("column {name:?} holds a value outside the bounds of its statistics")))
+    }
+
+    /// Completes the `batch` of the last block for [`super::Decode::Selected`]: returns its rows at `offsets`, or all of
+    /// them, in parts of limited size. Returns `None` if `batch` is complete.
+    ///
+    /// # Errors
+    /// As [`Self::next_block`].
+    pub fn read_selected(
+        &mut self,
+        batch: &RecordBatch,
+        offsets: Option<&[u32]>,
+    ) -> Result<Option<Vec<RecordBatch>>, TableError> {
+        let (Some(columns), mut parts) = (&mut self.selected, Vec::new()) else { return Ok(None) };
+        if let Some([]) = offsets {
+            return Ok(Some(parts));
+        }
+        let mut rest = selected_rows(columns, (batch, &self.block_rows), offsets)?;
+        let copies = columns.iter().zip(rest.columns()).filter(|(from, _)| matches!(from, SelectedColumn::Pages(_)));
+        self.memory.grow(&mut self.texts, copies.map(|(_, array)| array.get_buffer_memory_size() as u64).sum())?;
+        while let len = rows_within(&rest, PIECE_BYTES)
+            && len < rest.num_rows()
+        {
+            parts.push(rest.slice(0, len));
+            rest = rest.slice(len, rest.num_rows() - len);
+        }
+        parts.push(rest);
+        Ok(Some(parts))
     }
 
     fn read_pages(

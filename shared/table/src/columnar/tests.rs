@@ -447,6 +447,27 @@ fn repeated_text() -> Bytes {
 }
 
 #[test]
+fn selected_rows_are_those_of_the_arrow_reader() {
+    for properties in ways(5_000) {
+        let bytes = written(&table(24_000), properties);
+        let (schema, mut block) = (schema(&bytes), Block::default());
+        let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
+        let [mut all, mut late] = [Decode::All, Decode::Selected]
+            .map(|decode| reader(&file, &schema, &[0, 5, 7], decode, 4_096..24_000).unwrap());
+        for (count, step) in [(9_999, 7), (0, 1), (9_999, 1), (1, 1), (9_999, 2)] {
+            let [whole, begun] = [&mut all, &mut late].map(|reader| reader.next_block(&mut block).unwrap().unwrap());
+            assert!(begun.num_columns() < whole.num_columns());
+            let offsets = Vec::from_iter((0..block.len as u32).step_by(step).take(count));
+            let parts = late.read_selected(&begun, (offsets.len() < block.len).then_some(&offsets)).unwrap().unwrap();
+            assert_eq!(parts.len(), count.min(1));
+            let expected =
+                arrow_select::take::take_record_batch(&whole, &arrow_array::UInt32Array::from(offsets)).unwrap();
+            parts.iter().for_each(|part| assert_eq!(part.columns(), expected.columns()));
+        }
+    }
+}
+
+#[test]
 fn dictionaries_that_repeat_a_long_text_come_in_parts() {
     let bytes = repeated_text();
     let schema = schema(&bytes);

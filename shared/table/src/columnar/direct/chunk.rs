@@ -48,6 +48,7 @@ pub(super) struct ChunkReader {
     pages: CheckedPages,
     storage: Storage,
     is_optional: bool,
+    text_bytes_max: usize,
     dictionary: Dictionary,
     page: Option<DataPage>,
     /// The row that the page gives next.
@@ -79,11 +80,18 @@ enum PageValues {
 
 impl ChunkReader {
     /// For a chunk that begins with `first_row`.
-    pub(super) fn new(pages: CheckedPages, storage: Storage, is_optional: bool, first_row: u64) -> Self {
+    pub(super) fn new(
+        pages: CheckedPages,
+        storage: Storage,
+        is_optional: bool,
+        text_bytes_max: usize,
+        first_row: u64,
+    ) -> Self {
         Self {
             pages,
             storage,
             is_optional,
+            text_bytes_max,
             dictionary: Dictionary::None,
             page: None,
             row: first_row,
@@ -188,7 +196,13 @@ impl ChunkReader {
             let first = list.len();
             let len = find_texts(rest, (count - first).min(BLOCK_ROWS as usize), &mut scratch.spans)?;
             let refuse = |index, len| _ = too_long.insert((first + index) as u32, len);
-            append_texts(rest.split_off(..len).ok_or(Damaged)?, &scratch.spans, &mut list, refuse)?;
+            append_texts(
+                rest.split_off(..len).ok_or(Damaged)?,
+                &scratch.spans,
+                &mut list,
+                self.text_bytes_max,
+                refuse,
+            )?;
         }
         Ok(Dictionary::Texts(Arc::new(list), too_long))
     }
@@ -234,10 +248,10 @@ impl ChunkReader {
                 picks.into_iter().for_each(|picks| keep_rows(spans, picks));
                 let refuse = |index, len| out.too_long.push((first + index, len));
                 match texts {
-                    Texts::Plain(list) => append_texts(&bytes, spans, list, refuse)?,
+                    Texts::Plain(list) => append_texts(&bytes, spans, list, self.text_bytes_max, refuse)?,
                     Texts::Coded { .. } => {
                         let mut more = Texts::default();
-                        append_texts(&bytes, spans, more.plain(), refuse)?;
+                        append_texts(&bytes, spans, more.plain(), self.text_bytes_max, refuse)?;
                         texts.append(&more);
                     }
                 }
@@ -303,9 +317,9 @@ impl ChunkReader {
         Ok(())
     }
 
-    /// Whether the pages are too small to hold a string that is too long for a formula.
-    pub(super) fn has_only_short_texts(&self) -> bool {
-        self.pages.values_bytes_max() <= crate::STRING_CELL_BYTES_MAX as u64
+    /// No string is longer than this, by the sizes of the pages.
+    pub(super) fn longest_text_bound(&self) -> u64 {
+        self.pages.values_bytes_max()
     }
 }
 

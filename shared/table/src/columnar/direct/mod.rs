@@ -5,6 +5,7 @@
 
 mod chunk;
 mod hybrid;
+mod output;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -14,7 +15,7 @@ use super::guard::guarded;
 use super::pages::{CheckedPages, PageCharges};
 use super::parquet_file::ParquetFile;
 use super::statistics::ends;
-use crate::{TableError, shorten};
+use crate::{STRING_CELL_BYTES_MAX, TableError, shorten};
 use arrow_schema::DataType;
 use chunk::{ChunkReader, DecodedCells, PageBuffers};
 use parquet::basic::Encoding;
@@ -26,12 +27,16 @@ use std::ops::Range;
 use std::sync::Arc;
 use values::Storage;
 
+pub(super) use output::OutputColumn;
+
 /// One column of the rows of a shard.
 pub(super) struct DirectColumn {
     file: Arc<ParquetFile>,
     leaf: usize,
     stored: DataType,
     storage: Storage,
+    /// A longer string fails its row.
+    text_bytes_max: usize,
     /// The row groups of the shard.
     groups: Range<usize>,
     /// The rows that statistics exclude, in order. They are read as nulls.
@@ -62,7 +67,18 @@ impl DirectColumn {
             |chunk: &ColumnChunkMetaData| chunk.encodings().next().is_some() && chunk.encodings().all(is_known);
         groups.clone().all(|group| is_supported(file.metadata().row_group(group).column(leaf))).then_some(())?;
         let (file, gaps, charges) = (Arc::clone(file), Arc::clone(gaps), Arc::clone(charges));
-        Some(Self { file, leaf, stored, storage, groups, gaps, charges, chunk: None, scratch: PageBuffers::default() })
+        Some(Self {
+            file,
+            leaf,
+            stored,
+            storage,
+            text_bytes_max: STRING_CELL_BYTES_MAX,
+            groups,
+            gaps,
+            charges,
+            chunk: None,
+            scratch: PageBuffers::default(),
+        })
     }
 
     /// Whether no cell of these rows can fail its row. Only then may some of them be left unread.
@@ -75,8 +91,20 @@ impl DirectColumn {
             })),
             _ if self.storage != Storage::Text => Ok(true),
             _ if groups.len() != 1 || self.gaps.iter().any(|gap| gap.contains(&rows.start)) => Ok(false),
-            _ => self.guarded(|this| Ok(this.open(groups.start)?.0.has_only_short_texts())),
+            _ => {
+                self.guarded(|this| Ok(this.open(groups.start)?.0.longest_text_bound() <= STRING_CELL_BYTES_MAX as u64))
+            }
         }
+    }
+
+    /// Whether every block is so small that it need not be cut into parts.
+    pub(super) fn has_small_blocks(&mut self) -> bool {
+        let groups = if self.storage == Storage::Text { self.groups.clone() } else { 0..0 };
+        // In reverse, so that the first chunk stays open.
+        groups.rev().all(|group| {
+            let longest = self.guarded(|this| Ok(this.open(group)?.0.longest_text_bound()));
+            longest.is_ok_and(|bytes| bytes <= super::PIECE_BYTES / quipu_spec::BLOCK_ROWS)
+        })
     }
 
     /// Replaces `values` and `nulls` with the cells of `rows`, or with those at `offsets` among them. Calls must come in
@@ -157,7 +185,16 @@ impl DirectColumn {
                     Arc::clone(&self.charges),
                 )?;
                 let is_optional = group.column(self.leaf).column_descr().max_def_level() > 0;
-                (number, ChunkReader::new(pages, self.storage, is_optional, self.file.rows_of_group(number).start))
+                (
+                    number,
+                    ChunkReader::new(
+                        pages,
+                        self.storage,
+                        is_optional,
+                        self.text_bytes_max,
+                        self.file.rows_of_group(number).start,
+                    ),
+                )
             }
         };
         Ok((&mut self.chunk.insert(chunk).1, &mut self.scratch))

@@ -1,7 +1,6 @@
 //! Converts the values of a page into those of a block's column.
 
 use super::hybrid::Damaged;
-use crate::STRING_CELL_BYTES_MAX;
 use arrow_schema::DataType;
 use parquet::basic::Type;
 use parquet::schema::types::ColumnDescriptor;
@@ -133,12 +132,13 @@ pub(super) fn find_texts(bytes: &[u8], count: usize, spans: &mut Vec<(usize, usi
     if end <= bytes.len() { Ok(end) } else { Err(Damaged) }
 }
 
-/// Appends spans of `bytes`. A string that is too long for a formula is appended as an empty one, and `too_long` gets its
+/// Appends spans of `bytes`. A string of more than `bytes_max` is appended as an empty one, and `too_long` gets its
 /// index among the spans and its length.
 pub(super) fn append_texts(
     bytes: &[u8],
     spans: &[(usize, usize)],
     list: &mut TextList,
+    bytes_max: usize,
     mut too_long: impl FnMut(usize, usize),
 ) -> Result<(), Damaged> {
     let (total, longest) = spans
@@ -156,10 +156,10 @@ pub(super) fn append_texts(
     }
     for (index, (start, end)) in spans.iter().enumerate() {
         let text = std::str::from_utf8(&bytes[*start..*end]).map_err(|_| Damaged)?;
-        if text.len() > STRING_CELL_BYTES_MAX {
+        if text.len() > bytes_max {
             too_long(index, text.len());
         }
-        list.push(if text.len() > STRING_CELL_BYTES_MAX { "" } else { text });
+        list.push(if text.len() > bytes_max { "" } else { text });
     }
     Ok(())
 }
