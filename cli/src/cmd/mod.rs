@@ -34,13 +34,13 @@ use crate::init;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use nix::sys::stat::{Mode, umask};
+use quipu_cli_jobs::cmd::common::{self, CommonCommand};
 use quipu_cli_jobs::cmd::{
     Context, Globals, Session, Sources, Terminal, argv, cluster, dataset, describe, eval, explain, job, map, parse,
     patience, plot, queue, sample, signals, submit, sweep, wants_colour, workbook,
 };
 use quipu_node::config::{ContextUse, Loaded};
 use quipu_node::telemetry::{self};
-use signals::Signals;
 use std::io;
 use std::path::Path;
 use std::process::ExitCode;
@@ -83,7 +83,7 @@ Exit codes:
 
 impl Cli {
     fn load_config(&self) -> Result<(Sources, Loaded), Failure> {
-        self.globals.load(self.command.contexts(), |overrides| match &self.command {
+        self.globals.load(self.command.contexts(), &|overrides| match &self.command {
             Command::Master(args) => args.override_config(overrides),
             Command::Worker(args) => args.override_config(overrides),
             Command::Up(args) => args.override_config(overrides),
@@ -290,8 +290,10 @@ const WATCHED_LOG_LEVEL: &str = "error,quipu_node::objects=warn";
 /// Runs the command line.
 pub(crate) fn main() -> ExitCode {
     completions::answer_shell();
-    if let Some(cli) = parse_common() {
-        return start(cli);
+    match common::parse() {
+        Some((globals, CommonCommand::Eval(args))) => return start(Cli { globals, command: Command::Eval(*args) }),
+        Some((globals, CommonCommand::Map(args))) => return start(Cli { globals, command: Command::Map(args) }),
+        None => {}
     }
     // To build and to free all commands takes longer than a formula, so one is done once and the other never.
     let commands = Box::leak(Box::new(Cli::command()));
@@ -320,20 +322,6 @@ pub(crate) fn main() -> ExitCode {
         }
     };
     start(cli)
-}
-
-/// Parses `quipu eval` and `quipu map` without building the other commands, which takes milliseconds. Returns `None` for
-/// other commands, for help and for errors.
-fn parse_common() -> Option<Cli> {
-    use clap::{Args, Command};
-    let command = match std::env::args_os().nth(1)?.to_str()? {
-        "eval" => eval::EvalArgs::augment_args(Command::new("eval")),
-        "map" => map::MapArgs::augment_args(Command::new("map")),
-        _ => return None,
-    };
-    let root = Globals::augment_args(Command::new("quipu")).subcommand(command);
-    let arguments = argv::mark_formulas(std::env::args_os(), &root);
-    Cli::from_arg_matches_mut(&mut root.try_get_matches_from(arguments).ok()?).ok()
 }
 
 fn start(cli: Cli) -> ExitCode {
@@ -368,18 +356,12 @@ fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
         // Jobs, results and secrets are their owner's alone, in every file that is made from now on.
         umask(Mode::S_IRWXG | Mode::S_IRWXO);
     }
-    let trace = quipu_node::telemetry::new_trace(loaded.config.telemetry.sample_ratio);
-    let context = Context {
-        loaded,
-        sources,
-        ui: ui.clone(),
-        config_file: cli.globals.config.clone(),
-        trace,
-        signals: Signals::default(),
-    };
+    let context = Context::new(loaded, sources, ui, &cli.globals);
     if let Command::Eval(args) = &cli.command
         && let Some(result) = args.run_directly(&context)
     {
+        // The process ends, and the code that would free them is not in memory yet.
+        std::mem::forget((cli, context));
         return result;
     }
     run_async(cli, context, ui)

@@ -90,7 +90,7 @@ impl Globals {
     pub fn load(
         &self,
         contexts: ContextUse,
-        of_command: impl FnOnce(&mut Overrides),
+        of_command: &dyn Fn(&mut Overrides),
     ) -> Result<(Sources, Loaded), Failure> {
         let format = self.log_format.map(|format| match format {
             LogFormatArg::Text => LogFormat::Text,

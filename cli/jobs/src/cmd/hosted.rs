@@ -105,7 +105,7 @@ fn usage_failure(error: clap::Error) -> Failure {
 fn context_of(globals: &Globals, host: &Arc<CommandHost>) -> Result<Context, Failure> {
     let is_remote = host.options.is_remote;
     let (sources, mut loaded) =
-        globals.load(if is_remote { ContextUse::OrLocal } else { ContextUse::Never }, |_| {})?;
+        globals.load(if is_remote { ContextUse::OrLocal } else { ContextUse::Never }, &|_| {})?;
     loaded.config.client.cluster.take_if(|_| !is_remote);
     let ui = Terminal {
         stdout_terminal: false,

@@ -3,6 +3,7 @@
 mod args;
 pub mod argv;
 pub mod cluster;
+pub mod common;
 pub mod dataset;
 pub mod describe;
 pub mod eval;

@@ -25,6 +25,18 @@ pub struct Context {
 }
 
 impl Context {
+    pub fn new(loaded: Loaded, sources: Sources, ui: &Terminal, globals: &super::Globals) -> Self {
+        let trace = quipu_node::telemetry::new_trace(loaded.config.telemetry.sample_ratio);
+        Self {
+            loaded,
+            sources,
+            ui: ui.clone(),
+            config_file: globals.config.clone(),
+            trace,
+            signals: Signals::default(),
+        }
+    }
+
     pub fn config(&self) -> &Config {
         &self.loaded.config
     }

@@ -1,0 +1,29 @@
+//! Parses `quipu eval` and `quipu map` without building the other commands, which takes milliseconds.
+
+use super::eval::EvalArgs;
+use super::map::MapArgs;
+use super::{Globals, argv};
+use clap::{Args, Command, FromArgMatches};
+
+pub enum CommonCommand {
+    Eval(Box<EvalArgs>),
+    Map(Box<MapArgs>),
+}
+
+/// Parses the arguments of this process. Returns `None` for other commands, for help and for errors.
+pub fn parse() -> Option<(Globals, CommonCommand)> {
+    let command = match std::env::args_os().nth(1)?.to_str()? {
+        "eval" => EvalArgs::augment_args(Command::new("eval")),
+        "map" => MapArgs::augment_args(Command::new("map")),
+        _ => return None,
+    };
+    let root = Globals::augment_args(Command::new("quipu")).subcommand(command);
+    let arguments = argv::mark_formulas(std::env::args_os(), &root);
+    let mut matches = root.try_get_matches_from(arguments).ok()?;
+    let (name, mut own) = matches.remove_subcommand()?;
+    let command = match &*name {
+        "eval" => CommonCommand::Eval(Box::from_arg_matches_mut(&mut own).ok()?),
+        _ => CommonCommand::Map(Box::from_arg_matches_mut(&mut own).ok()?),
+    };
+    Some((Globals::from_arg_matches_mut(&mut matches).ok()?, command))
+}
