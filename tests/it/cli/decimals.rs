@@ -66,6 +66,17 @@ fn ints_among_decimals_are_aggregated_by_group_as_decimals() {
 }
 
 #[test]
+fn sums_of_ints_among_decimals_are_exact() {
+    // Blocks of decimals, of both, of ints, and of both with a value that exceeds 64 bits.
+    let rows = ["a,1.25\n", "a,-2.50\nb,0.00\na,0.00\n", "b,0.00\n", "b,0.01\n"].map(|rows| rows.repeat(10_000));
+    let table = format!("k,p\n{}b,0.00\nb,100000000000000000000.00\n", rows.concat());
+    let job = ["map", "-", "--types", "p=decimal(2)", "--reduce", "s=sum(if(p != 0, p, -3))", "-O", "csv"];
+    let sums = |more: &[&str]| crate::support::command::run_with(&[&job, more].concat(), table.clone()).ok();
+    assert_eq!(sums(&["--by", "k"]), "k,s\na,-42500.00\nb,99999999999999940097.00\n");
+    assert!(sums(&[]).contains("99999999999999897597.00"));
+}
+
+#[test]
 fn what_is_no_decimal_is_told_with_its_place() {
     let folder = folder();
     let run = |args: &[&str]| run_in(folder.path(), args);

@@ -3,6 +3,7 @@
 use crate::support::command::run_in;
 use std::fmt::Write;
 use std::fs;
+use std::sync::Arc;
 use tempfile::TempDir;
 
 const TYPES: [&str; 2] = ["--types", "price=decimal(2),rate=decimal(3)"];
@@ -39,7 +40,8 @@ fn filtering_first_changes_no_row_no_sum_and_no_failure() {
         "100 / (id % 500) > 1 && k > 40",
         "k > 100",
     ];
-    let jobs: [&[&str]; 4] = [
+    let jobs: [&[&str]; 5] = [
+        &["--select", "note,day,price,x,k", "-O", "ndjson"],
         &["--set", "result=divide(price * (1 - rate), k, 2)", "--select", "id,mode,result", "-O", "csv"],
         &["--set", "y=x * 1.1", "--reduce", "count(y),sum(y),variance(y),argmax(y),sum(price)"],
         &["--by", "mode,k", "--reduce", "s=sum(price * rate),m=mean(x),n=count(day)", "-O", "csv"],
@@ -152,4 +154,24 @@ fn copied_column_chunks_hold_the_rows_of_their_input() {
         });
         assert!(bytes[0] == bytes[1] && text("out.parquet") == expected, "{codec}");
     }
+}
+
+#[test]
+fn filtered_rows_keep_texts_that_are_too_long_for_a_formula() {
+    let (folder, long) = (tempfile::tempdir().unwrap(), "x".repeat(40_000));
+    let run = |args: &[&str]| run_in(folder.path(), args).ok();
+    // One entry of a dictionary, which makes the remaining rows of a block too large for one part.
+    let texts = arrow_array::StringArray::from_iter_values(std::iter::repeat_n(&long, 600));
+    let columns: [(_, arrow_array::ArrayRef); 2] =
+        [("n", Arc::new(arrow_array::Int64Array::from_iter_values(0..600))), ("text", Arc::new(texts))];
+    let batch = arrow_array::RecordBatch::try_from_iter(columns).unwrap();
+    let file = fs::File::create(folder.path().join("in.parquet")).unwrap();
+    let mut writer = parquet::arrow::ArrowWriter::try_new(file, batch.schema(), None).unwrap();
+    writer.write(&batch).and_then(|()| writer.close()).unwrap();
+    let rows: String = (0..600).step_by(2).map(|n| format!("{n},{long},{}\n", 3 * n)).collect();
+    for file in ["out.csv", "out.parquet"] {
+        run(&["map", "in.parquet", "--where", "n % 2 == 0", "--set", "m=3 * n", "-o", file]);
+    }
+    let written = fs::read_to_string(folder.path().join("out.csv")).unwrap();
+    assert!(written == format!("n,text,m\n{rows}") && written == run(&["map", "out.parquet", "-O", "csv"]));
 }

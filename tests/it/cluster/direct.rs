@@ -101,6 +101,7 @@ fn workers_write_rows_and_groups_as_the_client_would() {
         let submit = format!("submit {} --direct --file-rows 2000 --wait", line(&submitted));
         cluster.output(&words(&submit.replace(" -O ", " --rows-as ")));
         assert!(read(&submitted) == read(&plain), "{submit}");
+        assert!(cluster.output(&["job", "show", "last"]).contains(&format!(" {}/\n", submitted.display())));
         assert_eq!(dataset_digests(&submitted), dataset_digests(&embedded), "{submit}");
         assert_eq!(names(&submitted.join("_quipu")), ["lock", "manifest.json"]);
     }

@@ -131,3 +131,14 @@ fn a_quiet_command_waits_without_a_word() {
     assert!(command.wait().success(), "{}", command.said());
     assert_eq!(command.said(), "");
 }
+
+#[test]
+fn a_job_that_is_not_active_shows_its_recorded_progress() {
+    let mut cluster = Cluster::start(1);
+    cluster.output(&["submit", "sweep", "x % 7", "--over", "x=0:1000000000000", "--reduce", "sum"]);
+    let shards_done = |cluster: &Cluster| cluster.jobs()[0]["shards"]["done"].as_u64().expect("a count");
+    let before = wait_for("a shard", START_PATIENCE, || Some(shards_done(&cluster)).filter(|done| *done > 0));
+    cluster.output(&["job", "pause", "1"]);
+    cluster.restart_master();
+    assert!(shards_done(&cluster) >= before && cluster.rows_done() > 0, "{:?}", cluster.jobs());
+}

@@ -132,3 +132,31 @@ fn a_reduction_uploads_only_its_columns() {
         assert_eq!(newest.len() < 1 << 20, is_projected, "{job:?}");
     }
 }
+
+#[test]
+fn uploaded_row_groups_are_copied_across_shard_boundaries() {
+    use arrow_array::{ArrayRef, Int64Array, RecordBatch};
+    use parquet::basic::Compression;
+    let cluster = Cluster::start(2);
+    let path = |name: &str| cluster.folder.path().join(name).display().to_string();
+    let column =
+        |step: i64| std::sync::Arc::new(Int64Array::from_iter_values((0..400_000).map(|n| n * step))) as ArrayRef;
+    let columns = [("read", column(1), true), ("copied", column(3), true), ("encoded", column(5), true)];
+    let batch = RecordBatch::try_from_iter_with_nullable(columns).expect("a batch");
+    // With the larger groups, no group begins in the second shard.
+    for group_rows in [50_001, 300_001] {
+        let properties = parquet::file::properties::WriterProperties::builder()
+            .set_compression(Compression::SNAPPY)
+            .set_column_compression("encoded".into(), Compression::UNCOMPRESSED)
+            .set_max_row_group_row_count(Some(group_rows));
+        let file = std::fs::File::create(path("in.parquet")).expect("a file");
+        let mut writer =
+            parquet::arrow::ArrowWriter::try_new(file, batch.schema(), Some(properties.build())).expect("a writer");
+        writer.write(&batch).and_then(|()| writer.close()).expect("written");
+        cluster.output(&["map", "read + 1", &path("in.parquet"), "-o", &path("remote.parquet")]);
+        run(&["map", "read + 1", &path("in.parquet"), "-o", &path("local.parquet")]).ok();
+        let [remote, local] =
+            ["remote.parquet", "local.parquet"].map(|name| std::fs::read(path(name)).expect("an output"));
+        assert!(remote == local, "groups of {group_rows} rows");
+    }
+}
