@@ -23,8 +23,10 @@ pub fn become_type(column: &mut Column, ty: ColumnType) {
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 pub fn make_canonical(values: &mut [u64]) {
     // NaNs are rare. The check only reads, so the common case writes nothing.
-    let any = values.iter().fold(false, |any, value| any | f64::from_bits(*value).is_nan());
-    if any {
+    // One instruction tests two vectors, and masks as wide as the values need no packing.
+    let is_nan = |bits: &u64| f64::from_bits(*bits).is_nan();
+    let pairs = values.iter().zip(&values[values.len() / 2..]);
+    if pairs.fold(0, |any, (a, b)| any | -i64::from(is_nan(a) | is_nan(b))) != 0 {
         for value in values {
             *value = math::canonical(f64::from_bits(*value)).to_bits();
         }
@@ -74,6 +76,16 @@ pub fn bounds(values: &[i64]) -> (i64, i64) {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_nan_in_any_position_becomes_canonical() {
+        for (len, position) in (0..40).flat_map(|len| (0..len).map(move |position| (len, position))) {
+            let with = |nan: u64| Vec::from_iter((0..len).map(|row| if row == position { nan } else { row }));
+            let mut values = with(u64::MAX);
+            super::make_canonical(&mut values);
+            assert_eq!(values, with(crate::math::canonical(f64::NAN).to_bits()));
+        }
+    }
+
     proptest::proptest! {
         #[test]
         fn offsets_are_those_of_set_flags(flags: Vec<bool>) {
