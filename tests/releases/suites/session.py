@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ..cluster import Master
 from ..compare import Json, Observations, includes
-from ..sandbox import Sandbox
+from ..sandbox import Sandbox, wait_until
 from ..script import record_script
 from ..source import Source
 
@@ -47,6 +47,8 @@ def _start(box: Sandbox) -> tuple[Master, Observations]:
     box.write("table.csv", "a,b\n1,2\n")
     master = Master(box, "master")
     lines = {"master": master.ready(), "worker": master.start_worker().ready()}
+    # Some metrics of a worker exist only after its first report.
+    wait_until("the worker's first report", lambda: b"_available_bytes{" in master.request("GET", "/metrics").body)
     return master, {READY_LINES: includes(_fields("$", lines))}
 
 
