@@ -68,6 +68,8 @@ impl RejectArgs {
             let lookups =
                 spec.lookups.values().zip(lookups).map(|(own, table)| lookup::load(session, table, &own.join));
             let lookups = lookups.collect::<Result<Vec<_>, _>>()?;
+            // The client sorts rows, so a job of rows takes no order.
+            let spec = JobSpec { sort: Vec::new(), ..spec };
             let write = move || {
                 let first_failed = job.row_errors.first().map(|error| error.row);
                 table.write_rejects(&spec, &lookups, &limits, first_failed, job.rows_failed, &mut out)?;
