@@ -3,6 +3,7 @@
     pip install duckdb polars pyarrow tpchgen-cli
     python3 benches/tpch tpch      twelve jobs on TPC-H data
     python3 benches/tpch h2o       the group-by questions of h2o.ai's db-benchmark, on 10^7 rows
+    python3 benches/tpch filters   filtered rows and a conditional sum, on the same data as tpch
     python3 benches/tpch floats    a sum and one more column, on 4 million rows of floats
 
 All three read the same file and write the result to a file, groups in key order. The results are compared. Quipu's
@@ -31,7 +32,7 @@ TOLERANCE = 1e-9
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("suite", choices=["tpch", "h2o", "floats"])
+    parser.add_argument("suite", choices=["tpch", "filters", "h2o", "floats"])
     parser.add_argument("only", nargs="*", help="names of jobs")
     parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
     parser.add_argument("--same-as", type=Path, help="another quipu, whose CSV results must be the same bytes")
@@ -51,9 +52,9 @@ duckdb, polars = importlib.import_module("duckdb"), importlib.import_module("pol
 
 def suite() -> list[jobs.Job]:
     args.data.mkdir(parents=True, exist_ok=True)
-    if args.suite == "tpch":
+    if args.suite in {"tpch", "filters"}:
         data = args.data / f"tpch-{args.scale}"
-        every = jobs.tpch(data, polars)
+        every = (jobs.tpch if args.suite == "tpch" else jobs.filters)(data, polars)
     else:
         table = args.data / f"{args.suite}.parquet"
         if not table.exists():

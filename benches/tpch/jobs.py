@@ -175,6 +175,42 @@ def tpch(data: Path, pl: Polars) -> list[Job]:
     ]
 
 
+def filters(data: Path, pl: Polars) -> list[Job]:
+    table = data / "lineitem.parquet"
+    c, rows, few = pl.col, pl.scan_parquet(table), "l_orderkey,l_extendedprice,l_shipdate"
+    own, sql = 'l_quantity < 3 && l_shipmode == "AIR"', f"from '{table}' where l_quantity < 3 and l_shipmode = 'AIR'"
+    kept, one_part = rows.filter((c.l_quantity < 3) & (c.l_shipmode == "AIR")), "l_partkey == 777"
+    total = "sum(if(l_quantity > 25, l_extendedprice, 0))"
+    return [
+        Job("0.6 % of the rows", table, ["--where", own], sql, kept),
+        Job(
+            "three columns of them",
+            table,
+            ["--where", own, "--select", few],
+            f"select {few} {sql}",
+            kept.select(few.split(",")),
+            f"{few},l_quantity,l_shipmode",
+        ),
+        Job(
+            "the rows of one part",
+            table,
+            ["--where", one_part],
+            f"from '{table}' where {one_part}",
+            rows.filter(c.l_partkey == 777),
+            "l_partkey",
+        ),
+        Job(
+            "conditional sum",
+            table,
+            ["--reduce", total],
+            f"select {total} from '{table}'",
+            rows.select(pl.when(c.l_quantity > 25).then(c.l_extendedprice).otherwise(0).sum()),
+            "l_quantity,l_extendedprice",
+            own_shape=ONE_ROW,
+        ),
+    ]
+
+
 def h2o_table(rows: int) -> str:
     """Returns a query for the table G1 of h2o.ai's db-benchmark, with 100 values in the small keys."""
 
