@@ -22,6 +22,8 @@ use uuid::Uuid;
 pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval of polls until this master has caught up, which its readiness waits for.
 const STARTUP_PERIOD: Duration = Duration::from_millis(100);
+/// The interval while this master is healthy and all others answer. It is shorter than that of idle pings.
+const HEALTHY_PERIOD: Duration = Duration::from_millis(900);
 
 pub(crate) struct Monitor {
     me: Candidate,
@@ -164,7 +166,7 @@ impl Members {
         let (table, mut logged) = (&self.monitor.health, None);
         loop {
             let others = self.log().others();
-            join_all(others.iter().map(|member| self.ask_health(*member))).await;
+            let answers = join_all(others.iter().map(|member| self.ask_health(*member))).await;
             table.retain(|member| others.contains(&member));
             self.repair.replicas.local.store.limit_features(table.feature_level().unwrap_or(FEATURE_LEVEL));
             let trouble = self.own_trouble();
@@ -183,7 +185,8 @@ impl Members {
                 // A change that is not decided in time is tried again.
                 let _ = timeout(health::PERIOD, self.update_members(&me)).await;
             }
-            sleep(if self.fitness().is_current() { health::PERIOD } else { STARTUP_PERIOD }).await;
+            let period = if trouble.is_some() || answers.contains(&false) { health::PERIOD } else { HEALTHY_PERIOD };
+            sleep(if self.fitness().is_current() { period } else { STARTUP_PERIOD }).await;
         }
     }
 

@@ -47,7 +47,6 @@ const DIAL_PATIENCE: Duration = Duration::from_secs(2);
 const PING_PATIENCE: Duration = Duration::from_secs(2);
 /// The same where a ping waits behind megabytes of a state or of blobs.
 const BULK_PING_PATIENCE: Duration = Duration::from_secs(10);
-const PING_PERIOD: Duration = Duration::from_secs(1);
 
 /// The requests that a [`LogPort`](super::port::LogPort) answers, by their paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,8 +82,9 @@ quipu_spec::named!(LogCall {
 /// The traffic that a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
-    /// Heartbeats and votes.
-    Control,
+    /// Only Raft dials it, so its task runs on Raft's runtime, and a heartbeat waits for no other work.
+    Heartbeats,
+    /// Entries, votes and other small requests.
     Entries,
     States,
     Blobs,
@@ -119,9 +119,8 @@ impl LogNetwork {
     pub fn member(&self, log: &LogMember, member: MemberId, call: LogCall) -> LogPeer {
         let purpose = match call {
             LogCall::PutBlob | LogCall::GetBlob => Purpose::Blobs,
-            // So the connection for votes is open when an election begins.
-            LogCall::Health => Purpose::Entries,
-            _ => Purpose::Control,
+            // Health reports keep the connection for votes open until an election begins.
+            _ => Purpose::Entries,
         };
         self.peer(member, log.members().membership().get_node(&member), purpose)
     }
@@ -147,7 +146,7 @@ impl RaftNetworkFactory<Types> for LogNetwork {
     }
 
     async fn new_heartbeat_client(&mut self, target: MemberId, node: &BasicNode) -> LogPeer {
-        self.peer(target, Some(node), Purpose::Control)
+        self.peer(target, Some(node), Purpose::Heartbeats)
     }
 
     async fn new_snapshot_client(&mut self, target: MemberId, node: &BasicNode) -> LogPeer {
@@ -237,16 +236,17 @@ impl LogPeer {
 
 async fn dial(channel: &MasterChannel, address: SocketAddr, purpose: Purpose) -> io::Result<SendRequest<Body>> {
     let (stream, _) = channel.connect(address).await?;
+    let ping_timeout = match purpose {
+        Purpose::Heartbeats | Purpose::Entries => PING_PATIENCE,
+        Purpose::States | Purpose::Blobs => BULK_PING_PATIENCE,
+    };
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
-        .keep_alive_interval(PING_PERIOD)
-        .keep_alive_timeout(match purpose {
-            Purpose::Control | Purpose::Entries => PING_PATIENCE,
-            Purpose::States | Purpose::Blobs => BULK_PING_PATIENCE,
-        })
+        .keep_alive_interval(ping_timeout / 2)
+        .keep_alive_timeout(ping_timeout)
         .keep_alive_while_idle(true);
     let (requests, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     tasks::spawn(async move {

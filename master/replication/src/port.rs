@@ -35,7 +35,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Connections that have not proved yet to be another master's.
 const HANDSHAKES_MAX: usize = 32;
-const PING_PERIOD: Duration = Duration::from_secs(5);
+/// Longer than the interval of the other side's pings, which make these unnecessary.
+const PING_PERIOD: Duration = Duration::from_secs(6);
 const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(3);
 /// Pause after a failed accept: the process has no free descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

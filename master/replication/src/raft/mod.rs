@@ -113,7 +113,7 @@ pub type Raft = openraft::Raft<Types, Machine>;
 fn config(election_ms: u64) -> Result<Arc<Config>, StoreError> {
     let config = Config {
         cluster_name: "quipu".into(),
-        heartbeat_interval: election_ms * 15 / 100,
+        heartbeat_interval: election_ms * 20 / 100,
         election_timeout_min: election_ms * 30 / 100,
         election_timeout_max: election_ms * 55 / 100,
         // A master that was away does not disturb the one that leads.
