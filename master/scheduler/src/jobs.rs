@@ -2,7 +2,7 @@
 
 use super::context::{SchedulerContext, TimerKey};
 use super::groups::{GroupKey, Groups};
-use super::rate::{Rate, shard_rows};
+use super::rate::{Rate, even_rows, shard_rows};
 use super::table::CountedTable;
 use super::types::{CutShard, Done, JobOutcome, JobPlan, Millis, ResultDigest, RowRange, SchedulerConfig};
 use super::workers::{NodeKey, node_key};
@@ -301,8 +301,11 @@ impl Job {
         let rows_max = (rows_max / granule * granule).max(granule).min(self.plan.shard_rows_max);
         let rate = self.rates.get(&worker);
         let rows_total = self.rows_final.then_some(self.rows_known);
-        let wanted = shard_rows(config, &self.plan, rate, rows_total, self.uncut_rows(), slots).min(rows_max);
-        let rows = self.cuttable_rows().min(wanted);
+        let wanted = match rate.is_none() && self.rows_final && !self.plan.prefetches {
+            true => even_rows(&self.plan, self.uncut_rows(), slots.saturating_sub(self.leased)),
+            false => shard_rows(config, &self.plan, rate, rows_total, self.uncut_rows(), slots),
+        };
+        let rows = self.cuttable_rows().min(wanted).min(rows_max);
         if rows == 0 {
             return None;
         }

@@ -71,7 +71,16 @@ pub(super) fn shard_rows(
         Some(rate) if plan.time_factor == 1 && rows_total.is_some() => rate.rows_in_ms(config.short_job_shard_min_ms),
         _ => floor / plan.time_factor.max(1),
     };
-    let floor = (rows_total.unwrap_or(0) / (SLOT_SHARDS_MIN * slots.max(1))).max(shortest).min(floor);
+    let slot_shards = if plan.prefetches { SLOT_SHARDS_MIN } else { SLOT_SHARDS_MIN / 2 };
+    let floor = (rows_total.unwrap_or(0) / (slot_shards * slots.max(1))).max(shortest).min(floor);
     let rows = wanted.min(guided.max(floor));
+    (rows / plan.granule * plan.granule).max(plan.granule)
+}
+
+/// Rows of a worker's first shard of a job without prefetching. Each of its shards ends with a synced file, which costs
+/// more than uneven ends do, so a short job is divided evenly among the idle slots.
+pub(super) fn even_rows(plan: &JobPlan, uncut_rows: u64, idle_slots: u64) -> u64 {
+    let share = uncut_rows.div_ceil(idle_slots.max(1)).next_multiple_of(plan.granule);
+    let rows = share.clamp(plan.initial_rows / INITIAL_ROWS_DIVISOR_MAX, plan.initial_rows);
     (rows / plan.granule * plan.granule).max(plan.granule)
 }

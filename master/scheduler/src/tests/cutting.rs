@@ -246,3 +246,11 @@ fn a_job_without_prefetching_waits_for_idle_slots() {
     let other = SchedulerEvent::JobSubmitted { job: JobId(2), plan: plan(1_000_000) };
     assert_eq!(leases(&fixture.step(other)).len(), 2, "several jobs use all credits");
 }
+
+#[test]
+fn a_short_job_without_prefetching_has_one_shard_per_slot() {
+    let mut fixture = Fixture::new();
+    fixture.submit(JobPlan { prefetches: false, granule: 1, initial_rows: 16, ..plan(13) });
+    let sent = leases(&fixture.join(1, 4, 8));
+    assert_eq!(Vec::from_iter(sent.iter().map(|lease| lease.rows)), [4, 3, 3, 3]);
+}
