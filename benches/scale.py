@@ -38,6 +38,7 @@ parser.add_argument("--data", type=Path, default=ROOT / "target/bench-data", hel
 parser.add_argument("--scale", type=int, default=1, help="the scale factor of TPC-H")
 parser.add_argument("--masters", type=int, choices=[1, 3], default=1)
 parser.add_argument("--turns", type=int, default=5)
+parser.add_argument("--further", action="store_true", help="cpu also runs a sum over many files, and a sort")
 parser.add_argument("--upload", action="store_true")
 parser.add_argument("--download", action="store_true")
 parser.add_argument("--workers", type=int, default=100, help="of the fleet; 1,000 keep two cores busy for minutes")
@@ -144,7 +145,7 @@ def run(job: list[str], on: Cluster | None, clocks: list[Callable[[], float]]) -
     shutil.rmtree(OUT / "job", ignore_errors=True)
     OUT.mkdir(exist_ok=True)
     # A changed file is indexed again.
-    for table in DATA.glob("tpch-*/lineitem.csv"):
+    for table in DATA.glob("tpch-*/**/*.csv"):
         table.touch()
     options = ["--slots=2"] if on is None else on.options
     if on is not None and job[0] == "map" and not args.upload:
@@ -171,8 +172,18 @@ def clock_of(pids: list[int]) -> Callable[[], float]:
     return lambda: sum(map(cpu_seconds, pids))
 
 
+def further_jobs() -> dict[str, list[str]]:
+    table, parts = DATA / f"tpch-{args.scale}/lineitem.parquet", DATA / f"tpch-{args.scale}/parts"
+    if not parts.exists():
+        quipu("map", str(table), "--where=true", "--file-rows=100000", "-q", "-O", "csv", "-o", f"{parts}/")
+    return {
+        "sum over CSV files": ["map", "l_extendedprice * (1 - l_discount)", f"{parts}/", "--reduce", "sum"],
+        "sort": ["map", str(table), "--sort=l_shipdate", "-o", f"{OUT}/job/", "-O", "parquet"],
+    }
+
+
 def cpu() -> None:
-    jobs = table_jobs()
+    jobs = table_jobs() | (further_jobs() if args.further else {})
     print("| job | workers | leader | all masters | client | embedded | all / embedded |\n" + "|---" * 7 + "|")
     with cluster(2) as own:
         for name, job in jobs.items():
@@ -207,14 +218,14 @@ def groups() -> None:
 
 
 def sort() -> None:
-    count, output = 100_000_000, OUT / "sorted.csv"
-    job = ["sweep", f"--over=i=0:{count}", f"--set=k=i * 61803399 % {count}", "--sort=k", "-o", str(output)]
+    count, output = 100_000_000, f"{OUT}/job/"
+    job = ["sweep", f"--over=i=0:{count}", f"--set=k=i * 61803399 % {count}", "--sort=k", "-o", output, "-O", "csv"]
     with cluster(2) as own:
         [seconds] = run(job, own, [])
         client = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss * 1024 // 10**6
         master, worker = (max(map(peak_mb, pids)) for pids in [own.masters, own.workers])
     # The keys are a permutation of the row numbers.
-    compare = 'tail -n +2 "$0" | cut -d, -f2 | cmp - <(seq 0 "$1")'
+    compare = 'tail -q -n +2 "$0"*.csv | cut -d, -f2 | cmp - <(seq 0 "$1")'
     subprocess.run(["bash", "-c", compare, output, str(count - 1)], check=True)
     print(f"{count:,} rows sorted in {seconds:.0f} s; peak MB: client {client}, master {master}, worker {worker}")
 

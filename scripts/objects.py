@@ -129,7 +129,7 @@ def datasets(root):
     assert str(sum(range(700000))) in quipu(f"map {root}/large.arrow --reduce 'sum(result)'")
     quipu(f"map id {root}/missing.csv", 66)
 
-    cluster = Cluster(f"{root}/parquet, {root}/one.csv", f"{root}/direct")
+    cluster = Cluster(f"{root}/parquet, {root}/one.csv, {root}/text", f"{root}/direct")
     quipu(f"{numbers(5)} -o {root}/one.csv")
     job = quipu(f"submit map id {root}/one.csv {cluster.option}").strip()
     quipu(f"{numbers(6)} -o {root}/one.csv")
@@ -153,6 +153,10 @@ def written_by_workers(root, cluster):
     for name, condition, expected in [("late", "id >= 8000", range(8000, 9000)), ("none", "id < 0", [])]:
         quipu(f"map {root}/parquet --select id --where '{condition}' -o {root}/direct/{name}/ {direct}")
         assert ids(f"{root}/direct/{name}/", "--types id=int") == list(expected)
+    # Large enough for workers to index it.
+    quipu(f"""sweep '"{'x' * 300}"' --over id=0:15000 -o {root}/text/ -O csv --file-rows 9000""")
+    quipu(f"map {root}/text --select id --sort id:desc -o {root}/direct/sorted/ {direct}")
+    assert quipu(f"map id {root}/direct/sorted/ -O plain").split() == [str(id) for id in reversed(range(15_000))]
     Path("empty.csv").write_text("id\n")
     quipu(f"map 1 empty.csv -o {root}/direct/none/ --overwrite {direct}")
     assert ids(f"{root}/direct/none/", "--types id=int") == []

@@ -1,26 +1,33 @@
-//! Faults while workers merge the groups of a job.
+//! Faults while workers merge the groups or sorted rows of a job.
 
 use crate::support::command::{run, wait};
 use crate::support::masters::{Ensemble, Site};
 use crate::support::tables::dataset_digests;
 use crate::support::{START_PATIENCE, wait_for};
 
-const JOB: &str = "sweep --over i=0:600000 --set k=i*7919%200003 --by k --reduce sum(i*0.1) --direct --file-rows 1024";
+const GROUPS: &str =
+    "sweep --over i=0:600000 --set k=i*7919%200003 --by k --reduce sum(i*0.1) --direct --file-rows 1024";
+const SORT: &str = "sweep --over i=0:600000 --set k=i*7919%200003 --sort k --direct --file-rows 2048";
 
 #[test]
 fn files_are_identical_after_losing_workers_in_each_stage_and_the_leader_between_them() {
-    survives_faults(&[], &["-O", "csv"]);
+    survives_faults(GROUPS, &[], &["-O", "csv"]);
 }
 
 #[test]
 fn a_worker_commits_identical_files_after_the_same_faults() {
-    survives_faults(&["submit"], &["--wait"]);
+    survives_faults(GROUPS, &["submit"], &["--wait"]);
 }
 
-fn survives_faults(command: &[&str], options: &[&str]) {
+#[test]
+fn sorted_rows_are_identical_after_the_same_faults() {
+    survives_faults(SORT, &[], &["-O", "csv"]);
+}
+
+fn survives_faults(job: &str, command: &[&str], options: &[&str]) {
     let out = tempfile::tempdir().expect("a directory");
     let [local, remote] = ["local/", "remote/"].map(|name| out.path().join(name).display().to_string());
-    let job = |to| JOB.split(' ').chain(["-o", to]).collect::<Vec<&str>>();
+    let job = |to| job.split(' ').chain(["-o", to]).collect::<Vec<&str>>();
     run(&[&job(&local)[..], &["-O", "csv"]].concat()).ok();
 
     let mut cluster = Ensemble::new(Site::Loopback);
@@ -33,9 +40,9 @@ fn survives_faults(command: &[&str], options: &[&str]) {
     };
     explains(&cluster, "rows are done");
     cluster.workers.remove(&0);
-    explains(&cluster, "merging the groups");
+    explains(&cluster, "workers are merging");
     cluster.kill(cluster.leader());
-    explains(&cluster, "merging the groups");
+    explains(&cluster, "workers are merging");
     cluster.workers.remove(&1);
 
     assert!(wait(&mut client).success());

@@ -1,46 +1,93 @@
-//! A worker's part in the stages of a job: it indexes byte ranges, and writes and merges files of groups.
+//! A worker's part in the stages of a job: it indexes byte ranges, and writes and merges runs of groups or rows.
 
 use crate::sink;
 use crate::task::{AttemptFailure, JobSink, OpenJob, ShardTask, output_without_rows};
 use bytes::Bytes;
+use quipu_calc::budget::{Charge, OverBudget};
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{ProgramOutput, RunError};
 use quipu_calc::reduce::{GroupFileIndex, ReduceError, group_file};
 use quipu_calc::table::TableFile;
-use quipu_calc::table::range_index::index_range;
+use quipu_calc::table::dataset::range_index::{RangeIndex, index_range};
+use quipu_calc::table::dataset::{PartBytes, Pieces};
 use quipu_dataset::SharedStorage;
+use quipu_dataset::encode::RunSorter;
 use quipu_net::wire::FileRange;
 use quipu_spec::block::RowError;
 use quipu_spec::dataset::ByteRanges;
 use quipu_spec::error::Code;
 use quipu_spec::stage::{GroupFile, KeyRange};
+use std::io;
 use std::sync::{Arc, PoisonError};
 
 /// Memory for the cached indexes of one job's files. Further ones are read for each key range.
 const INDEX_BYTES_MAX: usize = 64 << 20;
 
 /// Finds the records in a byte range.
-pub(crate) fn index(task: &ShardTask, file: &TableFile, range: &FileRange) -> Result<ProgramOutput, RunError> {
-    let bytes = range.offset..range.offset.saturating_add(range.len);
-    let index = index_range(file, task.job.schema()?, bytes, &|| task.control.check().is_ok());
-    task.control.check()?;
+pub(crate) fn index_file(task: &ShardTask, file: TableFile, range: &FileRange) -> Result<ProgramOutput, RunError> {
+    let (file, bytes) = (PartBytes::File(Arc::new(file)), range.offset..range.offset.saturating_add(range.len));
+    let index = index_range(&file, task.job.schema()?, bytes, &|| task.control.check().is_ok());
     let index = index.map_err(|error| RunError::of_file(&range.path, error))?;
-    Ok(output_without_rows(postcard::to_stdvec(&index).map_err(|error| RunError::Input(error.to_string()))?.into()))
+    index_output(task, index.as_ref().map(std::slice::from_ref))
+}
+
+/// Finds the records in byte ranges of a dataset's files.
+pub(crate) fn index_pieces(task: &ShardTask, pieces: &Pieces) -> Result<ProgramOutput, RunError> {
+    index_output(task, pieces.index(task.job.schema()?, &|| task.control.check().is_ok()).as_deref())
+}
+
+fn index_output(task: &ShardTask, indexes: Option<&[RangeIndex]>) -> Result<ProgramOutput, RunError> {
+    task.control.check()?;
+    Ok(output_without_rows(postcard::to_stdvec(&indexes).map_err(|error| RunError::Input(error.to_string()))?.into()))
+}
+
+fn too_large(over: OverBudget) -> AttemptFailure {
+    AttemptFailure {
+        reason: format!("a key range needs more memory than a worker has: {over}; give fewer --file-rows"),
+        code: over.is_final().then_some(Code::WorkerMemory),
+    }
+}
+
+/// Runs a step of the job's sort, and charges the memory that it reserves.
+fn with_sorter<T>(
+    task: &ShardTask,
+    memory: &RunMemory,
+    step: impl FnOnce(RunSorter<'_>, &mut dyn FnMut(usize) -> io::Result<()>) -> io::Result<T>,
+) -> Result<T, AttemptFailure> {
+    let program = task.job.program().map_err(RunError::from)?;
+    let (mut charge, mut over) = (memory.charge(0).map_err(too_large)?, None);
+    let mut reserve = |bytes| {
+        over = memory.resize(&mut charge, bytes as u64).err();
+        if over.is_some() || task.control.check().is_err() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
+    };
+    let done = RunSorter::new(&task.job.spec, program).and_then(|sorter| step(sorter, &mut reserve));
+    task.control.check().map_err(RunError::from)?;
+    done.map_err(|error| match over {
+        Some(over) => {
+            AttemptFailure { reason: format!("sorting needs more memory than a worker has: {over}"), ..too_large(over) }
+        }
+        None => AttemptFailure { reason: format!("sort the rows: {error}"), code: Some(Code::BadField) },
+    })
 }
 
 fn path_of(sink: &JobSink, file: &GroupFile) -> String {
     sink::temporary_path(sink, &format!("{:016x}-{:016x}.groups", file.first_row, file.checksum))
 }
 
-/// Writes the groups in `output` as a file, and returns an output that summarises them.
-pub(crate) fn write_groups(
+/// Writes the groups or rows in `output` as a sorted file, and returns an output that summarises them.
+pub(crate) fn write_run(
     task: &ShardTask,
     sink: &JobSink,
     output: ProgramOutput,
     storage: &SharedStorage,
+    memory: &RunMemory,
 ) -> Result<ProgramOutput, AttemptFailure> {
     let damaged = |error: ReduceError| AttemptFailure { reason: error.to_string(), code: Some(error.code()) };
-    let Some((file, summary)) = group_file(&output.bytes, task.first_row).map_err(damaged)? else {
+    let run = match task.job.spec.sorts_rows() {
+        true => with_sorter(task, memory, |sorter, reserve| sorter.sort(&output.bytes, task.first_row, reserve))?,
+        false => group_file(&output.bytes, task.first_row).map_err(damaged)?,
+    };
+    let Some((file, summary)) = run else {
         return Ok(ProgramOutput { bytes: Bytes::new(), charge: None, ..output });
     };
     sink::put(task, sink, storage, &path_of(sink, &summary.file), &file)?;
@@ -54,62 +101,82 @@ pub(crate) fn merge(
     storage: &SharedStorage,
     memory: &RunMemory,
 ) -> Result<ProgramOutput, AttemptFailure> {
+    let sink =
+        task.job.sink.get().ok_or_else(|| RunError::Input("a key range came for a job without a sink".into()))?;
     let mut lines = Vec::new();
-    for numbered in (task.first_row..).zip(ranges) {
-        let output = merge_range(task, numbered, storage, memory)?;
-        if output.failed > 0 {
-            return Ok(output);
+    for (number, range) in (task.first_row..).zip(ranges) {
+        let input = RangeInput { task, sink, range, storage, memory };
+        match if task.job.spec.sorts_rows() { Ok(merge_rows(&input)?) } else { merge_groups(&input)? } {
+            Ok(rows) => lines.extend_from_slice(&sink::write_rows(task, sink, number, [&[], &rows], storage, memory)?),
+            Err(error) => {
+                // As a failed row, so that the job reports the first range that fails, whichever fails soonest.
+                let errors = vec![RowError::new(number, error.code(), error.to_string())];
+                return Ok(ProgramOutput { failed: 1, errors, ..output_without_rows(Bytes::new()) });
+            }
         }
-        lines.extend_from_slice(&output.bytes);
     }
     Ok(output_without_rows(lines.into()))
 }
 
-/// Merges a range of keys from all files that have it, and writes its rows as files of the dataset.
-fn merge_range(
-    task: &ShardTask,
-    (number, range): (u64, &KeyRange),
-    storage: &SharedStorage,
-    memory: &RunMemory,
-) -> Result<ProgramOutput, AttemptFailure> {
-    let program = task.job.program().map_err(RunError::from)?;
-    let mut reducers = program.reducers().cloned();
-    let (groups, sink) = (reducers.as_mut().and_then(|reducers| reducers.groups()).zip(task.job.sink.get()))
-        .ok_or_else(|| RunError::Input("a key range came for a job that writes no groups".into()))?;
-    let too_large = |limit: &dyn std::fmt::Display, is_final: bool| AttemptFailure {
-        reason: format!("a range of groups needs more memory than a worker has: {limit}; give fewer --file-rows"),
-        code: is_final.then_some(Code::WorkerMemory),
-    };
-    let mut charge = memory.charge(0).map_err(|over| too_large(&over, false))?;
-    for file in &range.files {
-        task.control.check().map_err(RunError::from)?;
-        let path = path_of(sink, file);
-        // Without a code: another worker, or a later attempt, may be able to read it.
-        let unreadable = |error: &dyn std::fmt::Display| AttemptFailure {
-            reason: format!("read the groups in {}{path}: {error}", sink.dataset.folder),
-            code: None,
-        };
-        let bytes = sink::open(sink, storage, &path).map_err(|error| unreadable(&error))?;
-        let held = index_of(&task.job, &*bytes, file).and_then(|index| groups.read_range(&*bytes, &index, range));
-        let held = held.map_err(|error| unreadable(&error))?;
-        memory.resize(&mut charge, held).map_err(|over| too_large(&over, over.is_final()))?;
+/// The files that have a range of keys.
+struct RangeInput<'a> {
+    task: &'a ShardTask,
+    sink: &'a JobSink,
+    range: &'a KeyRange,
+    storage: &'a SharedStorage,
+    memory: &'a RunMemory,
+}
+
+impl RangeInput<'_> {
+    /// Passes each file to `take`, which returns the bytes of memory that it holds in all.
+    fn read(
+        &self,
+        mut take: impl FnMut(&dyn ByteRanges, &GroupFileIndex) -> Result<u64, ReduceError>,
+    ) -> Result<Charge, AttemptFailure> {
+        let Self { task, sink, range, storage, memory } = *self;
+        let mut charge = memory.charge(0).map_err(too_large)?;
+        for file in &range.files {
+            task.control.check().map_err(RunError::from)?;
+            let path = path_of(sink, file);
+            // Without a code: another worker, or a later attempt, may be able to read it.
+            let unreadable = |error: &dyn std::fmt::Display| AttemptFailure {
+                reason: format!("read the temporary file {}{path}: {error}", sink.dataset.folder),
+                code: None,
+            };
+            let bytes = sink::open(sink, storage, &path).map_err(|error| unreadable(&error))?;
+            let held = index_of(&task.job, &*bytes, file).and_then(|index| take(&*bytes, &index));
+            memory.resize(&mut charge, held.map_err(|error| unreadable(&error))?).map_err(too_large)?;
+        }
+        Ok(charge)
     }
+}
+
+/// Returns the sorted rows of a range.
+fn merge_rows(input: &RangeInput<'_>) -> Result<Vec<u8>, AttemptFailure> {
+    let (mut runs, mut held) = (Vec::new(), 0);
+    let _charge = input.read(|file, index| {
+        let run = index.read_range(file, input.range)?;
+        held += run.len() as u64;
+        runs.push(run);
+        Ok(held)
+    })?;
+    with_sorter(input.task, input.memory, |sorter, reserve| sorter.merge(&runs, reserve))
+}
+
+/// Returns the rows of the groups in a range, or the error of a group.
+fn merge_groups(input: &RangeInput<'_>) -> Result<Result<Vec<u8>, ReduceError>, AttemptFailure> {
+    let (program, memory) = (input.task.job.program().map_err(RunError::from)?, input.memory);
+    let mut reducers = program.reducers().cloned();
+    let groups = (reducers.as_mut().and_then(|reducers| reducers.groups()))
+        .ok_or_else(|| RunError::Input("a key range came for a job without groups".into()))?;
+    let mut charge = input.read(|file, index| groups.read_range(file, index, input.range))?;
     let (mut rows, mut over) = (Vec::new(), None);
     let written = program.result_shape().write_groups(groups, memory.budget().max(), &mut |bytes| {
         over = memory.grow(&mut charge, bytes.len() as u64).err();
         rows.extend_from_slice(bytes);
         if over.is_some() { Err(ReduceError::ResultTooLarge(rows.len() as u64)) } else { Ok(()) }
     });
-    if let Some(over) = over {
-        return Err(too_large(&over, over.is_final()));
-    }
-    if let Err(error) = written {
-        // As a failed row, so that the job reports the first range that fails, whichever fails soonest.
-        let errors = vec![RowError::new(number, error.code(), error.to_string())];
-        return Ok(ProgramOutput { failed: 1, errors, ..output_without_rows(Bytes::new()) });
-    }
-    drop((reducers, charge));
-    Ok(output_without_rows(sink::write_rows(task, sink, number, [&[], &rows], storage, memory)?))
+    over.map_or(Ok(written.map(|()| rows)), |over| Err(too_large(over)))
 }
 
 fn index_of(job: &OpenJob, bytes: &dyn ByteRanges, file: &GroupFile) -> Result<Arc<GroupFileIndex>, ReduceError> {

@@ -88,7 +88,7 @@ impl OpenJob {
     pub fn program(&self) -> Result<&JobProgram, CompileError> {
         self.program
             .get_or_init(|| {
-                let program = JobProgram::compile(&self.spec, &self.limits, self.tier)?;
+                let program = JobProgram::compile(&self.spec.of_shards(), &self.limits, self.tier)?;
                 self.start.get().into_iter().try_fold(program, |program, start| program.in_pass(start))
             })
             .as_ref()

@@ -1,72 +1,132 @@
 //! Joins the indexes of byte ranges, which workers deliver in any order, into the start of each block of rows.
+//!
+//! The files of a table are laid end to end, and a worker is asked for a range of those bytes.
 
 use quipu_calc::table::BLOCK_BYTES_MAX;
-use quipu_calc::table::range_index::{RangeIndex, STRIDE};
+use quipu_calc::table::dataset::range_index::{BlockStart, RangeIndex, STRIDE};
+use quipu_calc::table::dataset::{CsvLayout, JoinedPart};
 use quipu_spec::BLOCK_ROWS;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
-/// A block of rows begins `records_after` records after the one at `offset`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BlockStart {
-    pub offset: u64,
-    pub records_after: u8,
-}
+/// A shorter file is padded to this length, which bounds the number of files in a range.
+const FILE_BYTES_MIN: u64 = 256 << 10;
 
-/// Only a sequential pass can index the file: a range was cut inside a record, is invalid, or is close to a limit.
+/// Only a sequential pass can index the table: a range was cut inside a record, is invalid, or is close to a limit.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NeedsSequentialPass;
 
-/// The index of a file as far as all its ranges have arrived.
-#[derive(Debug, Default)]
+/// The index of a table as far as all its ranges have arrived.
+#[derive(Clone, Debug, Default)]
 pub struct IndexAssembly {
+    /// The key under which it is cached once it is complete.
+    pub(crate) identity: Option<blake3::Hash>,
+    files: Vec<Range<u64>>,
     /// Ranges that follow a missing one, by the start that was asked for, with the end that was asked for.
-    waiting: BTreeMap<u64, (u64, Option<RangeIndex>)>,
-    /// The end of the joined ranges as it was asked for, and as it was cut.
+    waiting: BTreeMap<u64, (u64, Option<Vec<RangeIndex>>)>,
+    /// The end of the joined ranges as it was asked for.
     asked_end: u64,
-    end: u64,
-    rows: u64,
+    /// The offset and line at which they were cut, in the last file of `parts`.
+    end: (u64, u64),
+    parts: Vec<JoinedPart>,
     blocks: Vec<BlockStart>,
 }
 
 impl IndexAssembly {
+    /// For files of these lengths. Returns `None` if their sum is out of range.
+    pub(crate) fn new(lengths: &[u64], identity: Option<blake3::Hash>) -> Option<Self> {
+        let (mut files, mut start) = (Vec::new(), 0_u64);
+        for &bytes in lengths {
+            let next = start.checked_add(bytes.max(FILE_BYTES_MIN)).filter(|next| i64::try_from(*next).is_ok())?;
+            files.push(start..start + bytes);
+            start = next;
+        }
+        Some(Self { identity, files, ..Self::default() })
+    }
+
+    /// The end of the bytes to ask for.
+    pub fn bytes(&self) -> u64 {
+        self.files.last().map_or(0, |last| last.end.max(last.start + 1))
+    }
+
+    /// Returns the number of each file within `asked`, with its own bytes there.
+    pub fn ranges(&self, asked: Range<u64>) -> Vec<(usize, Range<u64>)> {
+        let first = self.files.partition_point(|file| file.start < asked.start && file.end <= asked.start);
+        let files = self.files.iter().enumerate().skip(first).take_while(|(_, file)| file.start < asked.end);
+        let own = |file: &Range<u64>| asked.start.saturating_sub(file.start)..asked.end.min(file.end) - file.start;
+        files.map(|(number, file)| (number, own(file))).collect()
+    }
+
     /// Adds a worker's output for the bytes that it was asked to index.
     pub fn add(&mut self, asked: Range<u64>, output: &[u8]) -> Result<(), NeedsSequentialPass> {
         self.waiting.insert(asked.start, (asked.end, postcard::from_bytes(output).ok().flatten()));
         // A range counts only after those before it, which prove that it starts between two records.
-        while let Some((asked_end, index)) = self.waiting.remove(&self.asked_end) {
-            index.and_then(|index| self.join(&index)).ok_or(NeedsSequentialPass)?;
+        while let Some((asked_end, indexes)) = self.waiting.remove(&self.asked_end) {
+            let ranges = self.ranges(self.asked_end..asked_end);
+            let indexes = indexes.filter(|indexes| indexes.len() == ranges.len()).ok_or(NeedsSequentialPass)?;
+            for ((file, own), mut index) in ranges.into_iter().zip(indexes) {
+                if own.start == 0 {
+                    self.begin_file(file, index.layout.take());
+                }
+                self.join(&index, own.end).ok_or(NeedsSequentialPass)?;
+            }
             self.asked_end = asked_end;
         }
         Ok(())
     }
 
-    fn join(&mut self, RangeIndex { bytes, records, steps }: &RangeIndex) -> Option<()> {
-        let len = bytes.end.checked_sub(bytes.start).filter(|_| bytes.start == self.end)?;
-        (*records <= len && steps.len() as u64 == records.div_ceil(STRIDE)).then_some(())?;
+    fn begin_file(&mut self, number: usize, layout: Option<CsvLayout>) {
+        let (first_row, before) = self.parts.last().map_or((0, None), |last| (last.rows.end, last.layout.clone()));
+        let layout = layout.map(|own| before.filter(|before| **before == own).unwrap_or_else(|| Arc::new(own)));
+        let bytes = self.files[number].end - self.files[number].start;
+        self.parts.push(JoinedPart { rows: first_row..first_row, bytes, layout, is_complete: false });
+        self.end = (0, 1);
+    }
+
+    fn join(&mut self, RangeIndex { bytes, records, lines, steps, .. }: &RangeIndex, asked_end: u64) -> Option<()> {
+        let (part, (mut offset, mut line)) = (self.parts.last_mut()?, self.end);
+        (bytes.start == offset && (asked_end..=part.bytes).contains(&bytes.end)).then_some(())?;
+        let len = bytes.end.checked_sub(bytes.start)?;
+        (*records.max(lines) <= len && steps.len() as u64 == records.div_ceil(STRIDE)).then_some(())?;
+        let (first_block, end_row) = (part.rows.start.div_ceil(BLOCK_ROWS) as usize, part.rows.end + records);
         // The exact size of a block is not known here, so the limit is applied with a margin.
-        let fits =
-            |blocks: &[BlockStart], end: u64| blocks.last().is_none_or(|last| end - last.offset <= BLOCK_BYTES_MAX / 2);
-        let (mut offset, end_row) = (bytes.start, self.rows + records);
-        for (step, row) in steps.iter().zip((self.rows..).step_by(STRIDE as usize)) {
-            offset = offset.checked_add(*step).filter(|offset| *offset < bytes.end && fits(&self.blocks, *offset))?;
+        let fits = |blocks: &[BlockStart], end: u64| {
+            blocks[first_block..].last().is_none_or(|last| end - last.offset <= BLOCK_BYTES_MAX / 2)
+        };
+        for (step, row) in steps.iter().zip((part.rows.end..).step_by(STRIDE as usize)) {
+            offset = offset.checked_add(step.0).filter(|offset| *offset < bytes.end && fits(&self.blocks, *offset))?;
+            line += step.1.min(step.0);
             let block_row = row.next_multiple_of(BLOCK_ROWS);
             if block_row < end_row.min(row + STRIDE) {
-                self.blocks.push(BlockStart { offset, records_after: u8::try_from(block_row - row).ok()? });
+                self.blocks.push(BlockStart { offset, line, records_after: u8::try_from(block_row - row).ok()? });
             }
         }
-        (self.end, self.rows) = (bytes.end, end_row);
+        (part.rows.end, part.is_complete) = (end_row, asked_end == part.bytes);
+        self.end = (bytes.end, self.end.1 + lines);
         fits(&self.blocks, bytes.end).then_some(())
     }
 
+    /// The files that are known to begin.
+    pub(crate) fn parts(&self) -> &[JoinedPart] {
+        &self.parts
+    }
+
     /// The blocks that are known to begin.
-    pub fn blocks(&self) -> &[BlockStart] {
+    pub(crate) fn blocks(&self) -> &[BlockStart] {
         &self.blocks
     }
 
-    /// The number of rows in a file of this length, once all of it is joined.
-    pub fn rows_of(&self, file_bytes: u64) -> Option<u64> {
-        (self.end == file_bytes).then_some(self.rows)
+    /// The number of rows, once all ranges are joined.
+    pub(crate) fn rows(&self) -> Option<u64> {
+        self.parts.last().filter(|_| self.asked_end >= self.bytes()).map(|last| last.rows.end)
+    }
+
+    /// Its size in memory at most, once it is complete.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let layouts = self.parts.iter().filter_map(|part| part.layout.as_deref()).map(CsvLayout::memory_bytes);
+        let lists = size_of_val(&*self.files) + size_of_val(&*self.parts) + size_of_val(&*self.blocks);
+        (size_of::<Self>() + lists) as u64 + layouts.sum::<u64>()
     }
 }
 
@@ -74,31 +134,53 @@ impl IndexAssembly {
 mod tests {
     use super::*;
 
-    /// The output for records of ten bytes each.
-    fn output(rows: Range<u64>) -> Vec<u8> {
-        let records = rows.end - rows.start;
-        let steps = (0..records.div_ceil(STRIDE)).map(|step| step.min(1) * STRIDE * 10).collect();
-        postcard::to_stdvec(&Some(RangeIndex { bytes: rows.start * 10..rows.end * 10, records, steps })).unwrap()
+    /// The output for records of one line and ten bytes each, given the first and end row within each file.
+    fn output(files: &[(u64, u64)]) -> Vec<u8> {
+        let index = |&(first, end): &(u64, u64)| {
+            let records = end - first;
+            let steps = (0..records.div_ceil(STRIDE)).map(|step| step.min(1) * STRIDE).map(|rows| (rows * 10, rows));
+            RangeIndex { bytes: first * 10..end * 10, records, lines: records, steps: steps.collect(), layout: None }
+        };
+        postcard::to_stdvec(&Some(Vec::from_iter(files.iter().map(index)))).unwrap()
+    }
+
+    /// The row within its file at which each block begins.
+    fn block_rows(assembly: &IndexAssembly) -> Vec<u64> {
+        assert!(assembly.blocks().iter().all(|start| start.line == start.offset / 10 + 1));
+        assembly.blocks().iter().map(|start| start.offset / 10 + u64::from(start.records_after)).collect()
     }
 
     #[test]
     fn ranges_join_in_any_order() {
-        let mut assembly = IndexAssembly::default();
-        assembly.add(2..3, &output(8_192..13_000)).unwrap();
-        assembly.add(0..1, &output(0..4_000)).unwrap();
-        assert_eq!((assembly.blocks().len(), assembly.rows_of(130_000)), (1, None));
-        assembly.add(1..2, &output(4_000..8_192)).unwrap();
-        let rows = assembly.blocks().iter().map(|start| start.offset / 10 + u64::from(start.records_after));
-        assert_eq!(rows.collect::<Vec<_>>(), [0, 4_096, 8_192, 12_288]);
-        assert_eq!(assembly.rows_of(130_000), Some(13_000));
+        let mut assembly = IndexAssembly::new(&[130_000], None).unwrap();
+        assembly.add(81_915..140_000, &output(&[(8_192, 13_000)])).unwrap();
+        assembly.add(0..39_999, &output(&[(0, 4_000)])).unwrap();
+        assert_eq!((assembly.blocks().len(), assembly.rows()), (1, None));
+        assembly.add(39_999..81_915, &output(&[(4_000, 8_192)])).unwrap();
+        assert_eq!(block_rows(&assembly), [0, 4_096, 8_192, 12_288]);
+        assert_eq!(assembly.rows(), Some(13_000));
+    }
+
+    #[test]
+    fn rows_are_numbered_through_all_files() {
+        let mut assembly = IndexAssembly::new(&[50_000, 0, 80_000, 0], None).unwrap();
+        let cut = 2 * FILE_BYTES_MIN + 10_000;
+        assert_eq!(assembly.ranges(0..cut), [(0, 0..50_000), (1, 0..0), (2, 0..10_000)]);
+        assert_eq!(assembly.ranges(50_000..FILE_BYTES_MIN), []);
+        assembly.add(0..cut, &output(&[(0, 5_000), (0, 0), (0, 1_000)])).unwrap();
+        assert_eq!(Vec::from_iter(assembly.parts().iter().map(|part| part.is_complete)), [true, true, false]);
+        assembly.add(cut..assembly.bytes(), &output(&[(1_000, 8_000), (0, 0)])).unwrap();
+        assert_eq!(block_rows(&assembly), [0, 4_096, 3_192, 7_288]);
+        assert_eq!(assembly.rows(), Some(13_000));
     }
 
     #[test]
     fn gaps_and_invalid_outputs_are_refused() {
-        for second in [output(11..20), vec![0], vec![1, 0xff]] {
-            let mut assembly = IndexAssembly::default();
-            assembly.add(0..1, &output(0..10)).unwrap();
-            assert_eq!(assembly.add(1..2, &second), Err(NeedsSequentialPass));
+        let wrong = [&[(11, 20)][..], &[(10, 19)], &[(10, 21)], &[]].map(output);
+        for second in wrong.into_iter().chain([vec![0], vec![1, 0xff]]) {
+            let mut assembly = IndexAssembly::new(&[200], None).unwrap();
+            assembly.add(0..100, &output(&[(0, 10)])).unwrap();
+            assert_eq!(assembly.add(100..200, &second), Err(NeedsSequentialPass));
         }
     }
 }

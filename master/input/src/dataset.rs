@@ -1,5 +1,7 @@
 //! The row index of a job's table, which is one file or a dataset, and the opening of a dataset's parts.
 
+use super::assembly::IndexAssembly;
+use super::index_cache::{INDEXES, dataset_identity};
 use super::table_index::{IndexProgress, PulledShard, TableIndex, TablePlace, table_code};
 use quipu_api::service::ServiceError;
 use quipu_calc::table::dataset::{DatasetIndex, PartBytes, PartOpener};
@@ -11,7 +13,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// What its methods do stands at those of [`TableIndex`].
+/// A shorter table is indexed by the master in less time than a stage takes.
+const WORKERS_BYTES_MIN: u64 = 4 << 20;
+
+/// [`TableIndex`] documents the methods that it shares.
 #[derive(Debug)]
 pub enum RowIndex {
     File(Box<TableIndex>),
@@ -58,6 +63,60 @@ impl RowIndex {
                 .build(|rows, last| report(IndexProgress { rows, last }))
                 .map_err(|error| ServiceError::new(table_code(&error), error.to_string())),
         }
+    }
+
+    pub fn is_built(&self) -> bool {
+        match self {
+            Self::File(index) => index.is_built(),
+            Self::Dataset(index) => index.is_built(),
+        }
+    }
+
+    /// The length of each file, if all are text that workers can open.
+    fn shared_text_bytes(&self) -> Option<Vec<u64>> {
+        let (parts, schema, _) = match self {
+            Self::File(index) => return Some(vec![index.shared_text_bytes()?]),
+            Self::Dataset(index) => index.table(),
+        };
+        let bytes = |part: &TablePart| match &part.place {
+            _ if schema.format.is_columnar() => None,
+            PartPlace::Shared { version, .. } => version.map(|version| version.bytes),
+            PartPlace::Object(object) => Some(object.bytes),
+            PartPlace::Uploaded { .. } => None,
+        };
+        parts.iter().map(bytes).collect()
+    }
+
+    /// Returns an empty index if workers should build it: the table is shared text, long enough, and neither indexed nor
+    /// cached. Otherwise [`Self::build`] does what is left. Blocks.
+    pub fn assembly_for_workers(&self) -> Result<Option<IndexAssembly>, ServiceError> {
+        let lengths = self.shared_text_bytes().unwrap_or_default();
+        if self.is_built() || lengths.iter().copied().fold(0, u64::saturating_add) < WORKERS_BYTES_MIN {
+            return Ok(None);
+        }
+        let identity = match self {
+            Self::File(index) => index.identity()?,
+            Self::Dataset(index) => dataset_identity(index),
+        };
+        let Some(cached) = identity.and_then(|identity| INDEXES.get(&identity)) else {
+            return Ok(IndexAssembly::new(&lengths, identity));
+        };
+        self.adopt(&cached);
+        Ok(None)
+    }
+
+    /// Takes the blocks that workers have found so far, and caches them once they are all.
+    pub fn adopt(&self, assembly: &IndexAssembly) -> IndexProgress {
+        match self {
+            Self::File(index) => index.adopt(assembly),
+            Self::Dataset(index) => index.adopt(assembly.parts(), assembly.blocks()),
+        }
+        if let Some(identity) = assembly.identity.filter(|_| assembly.rows().is_some()) {
+            INDEXES.insert(identity, Arc::new(assembly.clone()));
+        }
+        // In this order, because a sequential pass may end in between.
+        let last = self.is_built();
+        IndexProgress { rows: self.rows_known(), last }
     }
 
     pub fn pulled_bytes(&self, shard: &PulledShard) -> Option<u64> {

@@ -1,11 +1,12 @@
 //! The byte offset of each block of a table's records. The index is built once, in the background, while shards already
 //! run: by a sequential pass here, or from the byte ranges that workers have indexed.
 
-use super::assembly::{BlockStart, IndexAssembly};
-use super::index_cache::{FileIdentity, INDEXES};
+use super::assembly::IndexAssembly;
+use super::index_cache::file_identity;
 use super::uploads::EarlyTable;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::table::columnar::{ColumnarFile, Packing, ShardColumns, Source};
+use quipu_calc::table::dataset::range_index::BlockStart;
 use quipu_calc::table::{RecordIndex, RecordIndexer, TableError, TableFile};
 use quipu_master_store::upload_names::is_upload_name;
 use quipu_node::files::{SharedFileError, open_below};
@@ -21,8 +22,6 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 const READ_BYTES: usize = 1024 * 1024;
-/// A shorter file is indexed by the master in less time than a stage takes.
-const WORKERS_BYTES_MIN: u64 = 4 << 20;
 /// Pause before more bytes of an upload or a growing file are looked for.
 const ARRIVAL_PAUSE: Duration = Duration::from_millis(10);
 
@@ -106,8 +105,6 @@ pub struct TableIndex {
     stopped: AtomicBool,
     /// Read in the place of the file, where the job began before its upload had ended.
     arriving: Option<EarlyTable>,
-    /// The key under which an index that workers build is cached.
-    identity: OnceLock<FileIdentity>,
 }
 
 #[derive(Debug, Default)]
@@ -120,7 +117,7 @@ struct Blocks {
 }
 
 fn exactly_at(offset: &u64) -> BlockStart {
-    BlockStart { offset: *offset, records_after: 0 }
+    BlockStart { offset: *offset, ..BlockStart::default() }
 }
 
 impl TableIndex {
@@ -135,7 +132,6 @@ impl TableIndex {
             footer_bytes: AtomicU64::new(0),
             stopped: AtomicBool::new(false),
             arriving: None,
-            identity: OnceLock::new(),
         }
     }
 
@@ -200,42 +196,30 @@ impl TableIndex {
         table.check().and(built).map_err(|error| table_error(table.path(), &error))
     }
 
-    /// Returns the length of the file if workers should index it: it is shared text, long enough, and neither indexed
-    /// nor cached. Otherwise [`Self::build`] does what is left. Blocks.
-    pub fn bytes_for_workers(&self) -> Result<Option<u64>, ServiceError> {
-        let is_built = self.blocks.read().unwrap_or_else(PoisonError::into_inner).end.is_some();
-        let is_long = |version: &FileVersion| version.bytes >= WORKERS_BYTES_MIN;
-        let Some(version) =
-            self.place.version.filter(is_long).filter(|_| !is_built && !self.schema.format.is_columnar())
-        else {
-            return Ok(None);
-        };
-        let table = self.place.open()?;
-        table.check_columns(&self.schema).map_err(|error| table_error(table.path(), &error))?;
-        let identity = FileIdentity::of(self.place.path.clone(), &table, &self.schema);
-        let Some((starts, rows)) = identity.and_then(|own| INDEXES.get(self.identity.get_or_init(|| own))) else {
-            return Ok(Some(version.bytes));
-        };
-        *self.blocks.write().unwrap_or_else(PoisonError::into_inner) =
-            Blocks { starts: starts.to_vec(), end: Some(version.bytes), rows };
-        Ok(None)
+    /// Whether all rows of a text file are known.
+    pub(crate) fn is_built(&self) -> bool {
+        self.blocks.read().unwrap_or_else(PoisonError::into_inner).end.is_some()
     }
 
-    /// Takes the blocks that workers have found so far, and caches them once they are all.
-    pub fn adopt(&self, assembly: &IndexAssembly) -> IndexProgress {
+    /// The length of the file, if it is shared text.
+    pub(crate) fn shared_text_bytes(&self) -> Option<u64> {
+        self.place.version.filter(|_| !self.schema.format.is_columnar()).map(|version| version.bytes)
+    }
+
+    /// Checks the header, and returns the file's key in the cache of indexes. Blocks.
+    pub(crate) fn identity(&self) -> Result<Option<blake3::Hash>, ServiceError> {
+        let table = self.place.open()?;
+        table.check_columns(&self.schema).map_err(|error| table_error(table.path(), &error))?;
+        Ok(file_identity(&table, &self.schema))
+    }
+
+    pub(crate) fn adopt(&self, assembly: &IndexAssembly) {
         let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
         let known = blocks.starts.len();
         blocks.starts.extend_from_slice(assembly.blocks().get(known..).unwrap_or_default());
-        let file_bytes = self.place.version.map(|version| version.bytes);
-        if let Some(rows) = file_bytes.and_then(|bytes| assembly.rows_of(bytes)) {
-            (blocks.end, blocks.rows) = (file_bytes, rows);
-            if let Some(identity) = self.identity.get() {
-                INDEXES.insert(identity.clone(), (assembly.blocks().into(), rows));
-            }
+        if let Some(rows) = assembly.rows() {
+            (blocks.end, blocks.rows) = (self.shared_text_bytes(), rows);
         }
-        let last = blocks.end.is_some();
-        drop(blocks);
-        IndexProgress { rows: self.rows_known(), last }
     }
 
     fn read_file(&self, table: &TableFile, report: impl FnMut(IndexProgress)) -> Result<(), TableError> {

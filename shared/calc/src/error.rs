@@ -96,6 +96,15 @@ impl RunError {
         if matches!(error, TableError::Changed) { Self::Changed(message) } else { Self::Input(message) }
     }
 
+    /// Converts an error that already names its file.
+    pub fn of_table(error: TableError) -> Self {
+        match error.cause() {
+            TableError::Changed => Self::Changed(error.to_string()),
+            TableError::Io(_) => Self::Input(error.to_string()),
+            _ => Self::Table(error.to_string()),
+        }
+    }
+
     /// The code of an error that every run of the shard would end with, so that the job fails at once.
     pub fn code(&self) -> Option<Code> {
         match self {
@@ -149,10 +158,6 @@ impl From<TableError> for StepError {
         if let TableError::Memory(over) = error {
             return Self::Memory(over);
         }
-        Self::Run(match error.cause() {
-            TableError::Changed => RunError::Changed(error.to_string()),
-            TableError::Io(_) => RunError::Input(error.to_string()),
-            _ => RunError::Table(error.to_string()),
-        })
+        Self::Run(RunError::of_table(error))
     }
 }

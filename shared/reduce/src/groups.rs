@@ -11,8 +11,11 @@ mod rows;
 mod runs;
 mod table;
 
-pub use exchange::{GroupFileIndex, GroupSummary, KeyRanges, KeySamples, group_file};
+pub use exchange::{
+    GroupFileIndex, GroupSummary, KeyRanges, KeySamples, count_entries, group_file, row_file, sorted_values,
+};
 pub use rows::column_of_values;
+pub use runs::write_entry;
 pub use runs::{RunFile, RunStorage};
 
 use super::aggregators::{Accumulators, PassNeed};
@@ -23,7 +26,7 @@ use super::{PARTIAL_BYTES_MAX, REDUCTIONS_MAX, ReduceError, parse};
 use bytes::Bytes;
 use quipu_spec::block::{Block, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, RowFormat};
-use runs::{RangeGroups, RunEntry, RunWriter, SortedRun, are_disjoint, entries_of, for_ranges, write_entry};
+use runs::{RangeGroups, RunEntry, RunWriter, SortedRun, are_disjoint, entries_of, for_ranges};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use table::KeyTable;

@@ -93,7 +93,7 @@ pub struct DatasetSink {
     #[serde(default)]
     pub partition_by: Vec<String>,
     /// Rows of the input in each shard, rounded up to whole blocks or row groups; at most 1,048,576. Without it, rows that are
-    /// expected to take 16 MiB. For groups it is the approximate number in each file.
+    /// expected to take 16 MiB. For groups and sorted rows it is the approximate number in each file.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 1_048_576))]
     pub file_rows: Option<u64>,

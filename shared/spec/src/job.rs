@@ -16,6 +16,7 @@ use crate::decimal::Decimal;
 use crate::ids::JobId;
 use crate::lookup::JobLookup;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// Warnings that a spec can carry.
@@ -91,7 +92,7 @@ pub struct JobSpec {
     /// The results of a job with `aggregates`, in order; empty for one result per aggregate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<ResultFormula>,
-    /// The order of groups; ties, and all groups if this is empty, are in the order of their keys.
+    /// The order of groups, or of rows that go to a `sink`. Ties keep the order of their keys or rows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sort: Vec<SortKey>,
     /// Only this many groups are written.
@@ -104,6 +105,9 @@ pub struct JobSpec {
     /// The output then has the row groups of the input.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub copy_chunks: bool,
+    /// With `copy_chunks` and a `sink`: the rows in a row group of the input. Shards are sized to hold equally many groups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied_group_rows: Option<u64>,
     /// What the client has warned about, such as a guess about a file; at most 50 texts of 2,000 bytes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -324,6 +328,7 @@ impl JobSpec {
             limit: None,
             end_row: None,
             copy_chunks: false,
+            copied_group_rows: None,
             warnings: Vec::new(),
         }
     }
@@ -346,6 +351,19 @@ impl JobSpec {
     /// Whether its rows are reduced.
     pub fn reduces(&self) -> bool {
         !(self.reductions.is_empty() && self.aggregates.is_empty() && self.by.is_empty())
+    }
+
+    /// Whether it sorts rows, and not groups.
+    pub fn sorts_rows(&self) -> bool {
+        !self.sort.is_empty() && !self.reduces()
+    }
+
+    /// The job that its shards run. If it sorts rows, they yield Arrow in row order, and workers sort that.
+    pub fn of_shards(&self) -> Cow<'_, Self> {
+        match self.sorts_rows() {
+            true => Cow::Owned(Self { format: RowFormat::Arrow, sort: Vec::new(), ..self.clone() }),
+            false => Cow::Borrowed(self),
+        }
     }
 
     /// The text of each of its formulas, with that of a condition.

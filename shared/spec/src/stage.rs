@@ -10,9 +10,9 @@ const STAGE_SHIFT: u32 = 60;
 /// owner's. Its progress is not recorded: a new leader runs it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Finds the records of a text file. Its units are byte ranges.
+    /// Finds the records of text files. Its units are byte ranges.
     Index = 1,
-    /// Merges the groups that the job's shards have written. Its units are key ranges.
+    /// Merges the groups or sorted rows that the job's shards have written. Its units are key ranges.
     Merge = 2,
     /// Adds the job's files to the manifest of their dataset. It has one unit.
     Commit = 3,
@@ -40,7 +40,7 @@ impl JobId {
     }
 }
 
-/// The sorted groups of one shard, in a file in the job's output directory.
+/// The sorted groups or rows of one shard, in a file in the job's output directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupFile {
     /// The first row of its shard.

@@ -129,6 +129,10 @@ impl RecordIndexer {
         &self.lines
     }
 
+    pub(super) fn line_feeds(&self) -> u64 {
+        self.line_feeds
+    }
+
     /// The line of the last record, if the bytes so far end within quotes.
     pub(super) fn open_quote(&self) -> Option<u64> {
         (self.quotes == scan::ScanState::Quoted).then_some(self.record_line)

@@ -2,7 +2,7 @@
 //!
 //! The client calls [`infer()`] on the head of a file, which fixes the [`TableSchema`] of the job. The node that has the
 //! whole file runs a [`RecordIndexer`] over it to find the offset of each block of rows; a shard is the byte range between
-//! two offsets. Workers share that work by [`range_index`]. The worker reads those bytes with a [`TableReader`].
+//! two offsets. Workers share that work by [`dataset::range_index`]. The worker reads those bytes with a [`TableReader`].
 //!
 //! CSV records are split as by the `csv` crate: a quote opens a field only at its start, `\n`, `\r` and `\r\n` end a
 //! record. Lines of only blanks and delimiters are skipped. In JSON lines every line that is not blank is a record. [`cell`] defines the syntax
@@ -27,7 +27,6 @@ mod json_record;
 mod layout;
 mod names;
 mod projection;
-pub mod range_index;
 mod read;
 mod registry;
 pub mod render;

@@ -229,6 +229,8 @@ fn every_row_that_fails_is_written_with_its_place_and_reason() {
     let rejects = || csv::Reader::from_reader(&files.read("r.csv")[..]).records().flatten().collect::<Vec<_>>();
     let told: Vec<_> = rejects().iter().map(|row| [0, 1, 2, 3, 5].map(|field| &row[field]).join(" ")).collect();
     assert_eq!(told, ["a.csv 5 2 division_by_zero 0,b", "a.csv 6 3 missing_cell 2"]);
+    files.run("map '6 / x' a.csv --sort x --on-error skip --rejects sorted.csv").ends(0);
+    assert_eq!(files.read("sorted.csv"), files.read("r.csv"));
     files.run("map '1 / (id % 2)' long.csv --reduce sum --on-error null --rejects r.csv").ends(0);
     assert_eq!(rejects().iter().filter(|row| &row[3] == "division_by_zero").count(), 10_000);
     files.run("map id long.csv --reduce sum --on-error null --rejects r.csv --strict-exit").ok();

@@ -1,11 +1,16 @@
-//! Table jobs whose rows bypass the master: workers index shared files, merge groups and write the output.
+//! Table jobs whose rows bypass the master: workers index shared files, merge groups, sort rows and write the output.
 
 use crate::support::command::{names, run};
 use crate::support::disk::SmallDisk;
 use crate::support::tables::dataset_digests;
 use crate::support::{Cluster, Node};
+use arrow_array::{ArrayRef, Int64Array, RecordBatch};
+use parquet::arrow::ArrowWriter;
+use parquet::basic::Compression;
+use parquet::file::properties::WriterProperties;
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
 /// A master and two workers that may read below `root/in` and write below `root/out`. Namespace `b` may not write.
 fn cluster_in(root: &Path) -> Cluster {
@@ -60,6 +65,66 @@ fn workers_index_a_shared_file() {
 }
 
 #[test]
+fn workers_index_the_files_of_a_dataset() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (cluster, input) = (cluster_in(root.path()), root.path().join("in"));
+    let note = format!("\"{}\n1,2\"", "a".repeat(300));
+    let rows = |ids: std::ops::Range<u32>| ids.map(|id| format!("{id},{note}\n")).collect::<String>();
+    let swapped: String = (1_000..20_000).map(|id| format!("{note},{id}\r\n")).collect();
+    for (name, text) in [
+        ("a.csv", format!("id,note\n{}", rows(0..1_000))),
+        ("b.csv", "id,note\n".into()),
+        ("c.csv", format!("\u{feff}note,id\r\n{swapped}")),
+        ("d.csv", format!("id,note\n{}", rows(20_000..21_000).trim_end())),
+    ] {
+        fs::write(input.join(name), text).expect("written");
+    }
+    let (job, before) = (format!("map {} --shared", input.display()), bytes_read(&cluster.master));
+    let ids = cluster.output(&words(&format!("{job} --select id -O plain")));
+    assert!(ids.lines().eq((0..21_000).map(|id| id.to_string())));
+    let said = refusal(&cluster, &format!("{job} --reduce sum(1/(id-17000))"), 1);
+    assert!(said.contains("c.csv:32002"), "{said}");
+    assert!(cluster.jobs()[1]["row_errors"].to_string().contains("c.csv:32002"));
+    assert!(bytes_read(&cluster.master) - before < swapped.len() / 8, "the master has read the table");
+
+    fs::write(input.join("c.csv"), format!("note,id\n{swapped}\"open,1\n")).expect("written");
+    let said = refusal(&cluster, &format!("{job} --reduce sum(id)"), 65);
+    assert!(said.contains("c.csv") && said.contains("never closed"), "{said}");
+}
+
+#[test]
+fn a_sort_by_workers_is_stable_across_shards_and_ranges() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (cluster, table, out) = (cluster_in(root.path()), root.path().join("in/t.csv"), root.path().join("out/a"));
+    let rows: String = (0..150_000).map(|id| format!("{id};{}\n", ["a,a", "", "b"][id % 3])).collect();
+    fs::write(&table, format!("id;k\n{rows}")).expect("written");
+    let job = format!("map {} --shared --where id%2==0 --sort k:desc --direct --file-rows 9000", table.display());
+    cluster.output(&words(&format!("{job} -O csv -o {}/", out.display())));
+    assert!(cluster.jobs()[0]["shards"]["done"].as_u64() > Some(1) && dataset_digests(&out).len() > 3);
+    let expected = [2, 0, 4].into_iter().flat_map(|first| (first..150_000).step_by(6)).map(|id| id.to_string());
+    assert!(run(&words(&format!("map id {} -O plain", out.display()))).ok().lines().eq(expected));
+}
+
+#[test]
+fn copied_row_groups_get_a_shard_each() {
+    let root = tempfile::tempdir().expect("a directory");
+    let [table, out] = ["t.parquet", "out"].map(|name| root.path().join(name));
+    let ids: ArrayRef = Arc::new(Int64Array::from_iter_values(0..100_000));
+    let batch = RecordBatch::try_from_iter([("v", ids)]).expect("a batch");
+    let options = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
+    let file = fs::File::create(&table).expect("created");
+    let mut writer = ArrowWriter::try_new(file, batch.schema(), Some(options)).expect("a writer");
+    for first in (0..100_000).step_by(20_000) {
+        writer.write(&batch.slice(first, 20_000)).and_then(|()| writer.flush()).expect("written");
+    }
+    writer.close().expect("written");
+    run(&words(&format!("map v*2 {} --direct --file-rows 1 -O parquet -o {}/", table.display(), out.display()))).ok();
+    assert_eq!(dataset_digests(&out).len(), 5);
+    let read = run(&words(&format!("map v+result {} --as sum -O plain", out.display()))).ok();
+    assert!(read.lines().eq((0..100_000).map(|v| (3 * v).to_string())));
+}
+
+#[test]
 fn master_indexes_a_file_that_ranges_cannot_cut() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, path) = (cluster_in(root.path()), root.path().join("in/t.csv"));
@@ -84,6 +149,8 @@ fn workers_write_rows_and_groups_as_the_client_would() {
         (&groups, "-O parquet"),
         (&groups, "-O csv --partition-by p"),
         (&format!("map {} --where k<0 --by k --reduce sum(k)", table.display()), "-O parquet"),
+        (rows, "--sort p,k:desc -O parquet"),
+        (&format!("map {} --where k<0 --sort k", table.display()), "-O csv"),
     ]
     .into_iter()
     .enumerate()
@@ -133,6 +200,7 @@ fn refused_and_failed_jobs_leave_no_files() {
         ("a", "--namespace b", 77, "cluster.output_paths"),
         ("link/a", "-q", 77, "symbolic link"),
         ("a", "--by i --reduce sum --sort i", 2, "leave out --direct"),
+        ("a", "--sort j", 2, "no column j to sort by"),
         ("a", "--by i --reduce median --exact", 2, "leave out --direct"),
         ("a", "--by i --reduce sum", 65, "limits.formula.groups_max"),
         ("a", "--by i --reduce sum(1/(i-40000))", 1, "division"),

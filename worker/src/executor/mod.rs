@@ -9,11 +9,12 @@ use crate::core::{CoreEvent, Slot};
 use crate::message::{AgentMessage, ExecutorMessage};
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
 use crate::{sink, stages};
+use bytes::Bytes;
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{ProgramInput, ProgramOutput, RunError};
 use quipu_calc::table::TableFile;
-use quipu_calc::table::dataset::Pieces;
-use quipu_calc::table::range_index::record_after;
+use quipu_calc::table::dataset::range_index::record_after;
+use quipu_calc::table::dataset::{PartBytes, Pieces};
 use quipu_dataset::SharedStorage;
 use quipu_net::wire::FileRange;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
@@ -110,7 +111,10 @@ impl ThreadLocalActor for Executor {
 fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, AttemptFailure> {
     let ExecutorArgs { memory, storage, .. } = args;
     let input = match &task.input {
-        TaskInput::Unindexed(range) => return Ok(stages::index(task, &open(range, storage)?, range)?),
+        TaskInput::Unindexed(range) => return Ok(stages::index_file(task, open(range, storage)?, range)?),
+        TaskInput::Here(ProgramInput::Records(list)) if Stage::of(task.lease.job) == Some(Stage::Index) => {
+            return Ok(stages::index_pieces(task, &pieces(list, storage)?)?);
+        }
         TaskInput::Groups(ranges) => {
             let merged = stages::merge(task, ranges, storage, memory);
             return merged.or_else(|failure| commit::unless_committed(failure, &task.job, storage));
@@ -124,11 +128,15 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
     let rows = task.first_row..task.first_row + task.rows;
     let Some(sink) = task.job.sink.get() else { return Ok(run(task, rows, input, args)?) };
     commit::check(&task.job, storage)?;
-    if !task.job.spec.reduces() {
+    if !task.job.spec.reduces() && !task.job.spec.sorts_rows() {
         return sink::write_shard(task, sink, storage, memory, |rows| run(task, rows, input, args));
     }
     let output = run(task, rows, input, args)?;
-    if task.job.spec.fails_with(output.failed) { Ok(output) } else { stages::write_groups(task, sink, output, storage) }
+    if task.job.spec.fails_with(output.failed) {
+        Ok(output)
+    } else {
+        stages::write_run(task, sink, output, storage, memory)
+    }
 }
 
 fn run(
@@ -140,10 +148,9 @@ fn run(
     let program = task.job.program()?;
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
     let input = match input {
-        ProgramInput::Records(pulled) if is_dataset => {
-            let pieces = Pieces::parse(pulled, storage.clone()).map_err(|error| RunError::Input(error.to_string()))?;
-            &ProgramInput::Pieces(Arc::new(pieces))
-        }
+        ProgramInput::Records(pulled) if is_dataset => &ProgramInput::Pieces(Arc::new(
+            pieces(pulled, storage)?.locate(task.job.schema()?).map_err(RunError::of_table)?,
+        )),
         input => input,
     };
     let cache = cache.as_ref().filter(|_| task.job.spec.queue.cache);
@@ -160,6 +167,10 @@ fn run(
     Ok(output)
 }
 
+fn pieces(pulled: &Bytes, storage: &Arc<SharedStorage>) -> Result<Pieces, RunError> {
+    Pieces::parse(pulled, storage.clone()).map_err(|error| RunError::Input(error.to_string()))
+}
+
 fn open(range: &FileRange, storage: &SharedStorage) -> Result<TableFile, RunError> {
     let FileRange { path, folder, version, .. } = range;
     let file = storage
@@ -171,13 +182,14 @@ fn open(range: &FileRange, storage: &SharedStorage) -> Result<TableFile, RunErro
 
 /// Opens a shard's file, and finds the exact ends of its records.
 fn locate(task: &ShardTask, range: &FileRange, storage: &SharedStorage) -> Result<ProgramInput, RunError> {
-    let (file, schema) = (open(range, storage)?, task.job.schema()?);
+    let (file, schema) = (Arc::new(open(range, storage)?), task.job.schema()?);
+    let bytes = PartBytes::File(Arc::clone(&file));
     let find = |offset, records| {
-        record_after(&file, schema, offset, records).map_err(|error| RunError::of_file(&range.path, error))
+        record_after(&bytes, schema, offset, records).map_err(|error| RunError::of_file(&range.path, error))
     };
-    let offset = find(range.offset, range.records_after[0])?;
-    let end = find(range.offset.saturating_add(range.len), range.records_after[1])?;
-    Ok(ProgramInput::File { file: Arc::new(file), offset, len: end.saturating_sub(offset) })
+    let (offset, _) = find(range.offset, range.records_after[0])?;
+    let (end, _) = find(range.offset.saturating_add(range.len), range.records_after[1])?;
+    Ok(ProgramInput::File { file, offset, len: end.saturating_sub(offset) })
 }
 
 /// Sets the attributes of an attempt's span.

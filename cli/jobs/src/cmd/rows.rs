@@ -91,13 +91,10 @@ impl RowsPlan {
         mut spec: JobSpec,
         job: &JobArgs,
     ) -> Result<JobView, Failure> {
-        let window = self.limit.apply(&mut spec)?;
+        let mut window = self.limit.apply(&mut spec)?;
         let is_direct = self.staged.as_ref().is_some_and(StagedOutput::is_direct);
         if is_direct && job.idempotency_key.is_some() {
             return Err(Failure::usage("--direct takes an --idempotency-key only in `quipu submit`"));
-        }
-        if is_direct && window.is_some() {
-            return Err(Failure::usage("--sort is not available with --direct").hint("remove --direct"));
         }
         let mut encoder = self.encoder(session, &spec)?;
         let Self { format, output, staged, .. } = self;
@@ -116,6 +113,9 @@ impl RowsPlan {
             None => (output.open(format)?, None),
         };
         session.signals.leftover(out.temporary());
+        if let Some(window) = window.take_if(|_| is_direct) {
+            spec.sort = window.sort;
+        }
         let ran = if let Some(window) = &window {
             limit::run(session, (spec, window, job), encoder.as_mut(), &mut out).await
         } else {

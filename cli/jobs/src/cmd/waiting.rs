@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 /// Most jobs have ended before the first look.
-const FIRST_LOOK: Duration = Duration::from_millis(300);
+const FIRST_LOOK: Duration = Duration::from_secs(1);
 /// Before a warning: workers need a moment to go over to a master that has just begun to lead.
 const SECOND_LOOK: Duration = Duration::from_secs(2);
 /// Time between looks while there are workers.
@@ -83,12 +83,12 @@ mod tests {
             (warns, looks.pause.as_millis())
         });
         let expected = [
-            (false, 600),
+            (false, 2_000),
             (false, 2_000),
             (true, 10_000),
             (true, 20_000),
             (true, 40_000),
-            (false, 300),
+            (false, 1_000),
             (false, 2_000),
         ];
         assert_eq!(seen, expected);

@@ -7,7 +7,9 @@ use super::stages::{StageState, bytes_of};
 use super::transfers::{TransferPeer, Transfers};
 use crate::jobs::attempts::{AttemptPhase, NewAttempt};
 use crate::jobs::entry::JobEntry;
+use bytes::Bytes;
 use quipu_api::service::{Code, ServiceError};
+use quipu_master_input::dataset::RowIndex;
 use quipu_master_input::table_index::{PulledShard, TablePlace};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::wire::{FileRange, Lease, ShardInput, WorkerCommand};
@@ -118,8 +120,11 @@ impl Leasing<'_> {
     /// `id` is that of the job, or of one of its stages.
     fn input_of(&self, entry: &JobEntry, id: JobId, range: RowRange) -> Option<ShardInput> {
         let RowRange { first_row, rows } = range;
+        if let Some(list) = self.list_of_stage(entry, id, range) {
+            return Some(ShardInput::Pulled { len: list.len() as u64 });
+        }
         match self.stages.get(&id) {
-            Some(StageState::Index { .. }) => {
+            Some(StageState::Index(_)) => {
                 let place = entry.index.as_ref()?.as_file()?.place();
                 return file_range(place, bytes_of(range), [0; 2]).map(ShardInput::Unindexed);
             }
@@ -127,10 +132,7 @@ impl Leasing<'_> {
                 let ranges = (first_row..first_row + rows).map(|number| merge.ranges.get(number));
                 return ranges.collect::<Option<_>>().map(ShardInput::Groups);
             }
-            Some(StageState::Commit { file_list, .. }) => {
-                return Some(ShardInput::Pulled { len: file_list.len() as u64 });
-            }
-            None => {}
+            Some(StageState::Commit { .. }) | None => {}
         }
         match &entry.admitted.spec.kind {
             JobKind::Eval { formulas } => {
@@ -153,17 +155,27 @@ impl Leasing<'_> {
         }
     }
 
+    /// The list that a shard of a stage pulls: the files to commit, or the byte ranges of a dataset to index.
+    fn list_of_stage(&self, entry: &JobEntry, id: JobId, units: RowRange) -> Option<Bytes> {
+        match (self.stages.get(&id)?, entry.index.as_deref()) {
+            (StageState::Commit { file_list, .. }, _) => Some(file_list.clone()),
+            (StageState::Index(assembly), Some(RowIndex::Dataset(index))) => {
+                Some(index.unindexed_input(assembly.ranges(bytes_of(units))).into())
+            }
+            _ => None,
+        }
+    }
+
     /// Whether workers open a job's table by its path.
     fn opens_files(&self, entry: &JobEntry) -> bool {
         self.ctx.args.shared_files || entry.admitted.shared_input
     }
 
-    /// Lets a worker pull a table that it can't open itself, or the list of files to commit.
+    /// Lets a worker pull a table that it can't open itself, or the list of a stage.
     fn offer_input(&self, entry: &JobEntry, worker: WorkerId, lease: Lease, range: RowRange) {
         let Some(peer) = self.peers.get(worker) else { return };
         let to = TransferPeer { worker, link: Arc::clone(&peer.link), lease };
-        if let Some(StageState::Commit { file_list, .. }) = self.stages.get(&lease.job) {
-            let list = file_list.clone();
+        if let Some(list) = self.list_of_stage(entry, lease.job, range) {
             let read = move |offset: u64, len: usize| {
                 let rest = list.get(offset as usize..).unwrap_or_default();
                 Ok(rest[..len.min(rest.len())].to_vec())

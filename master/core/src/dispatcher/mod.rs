@@ -47,6 +47,7 @@ use crate::metrics::DispatchMetrics;
 use crate::nodes::NodeTable;
 use chores::DueRead;
 use quipu_api::service::ServiceError;
+use quipu_master_input::assembly::IndexAssembly;
 use quipu_master_input::table_index::IndexProgress;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::{Store, StoreError};
@@ -208,8 +209,8 @@ pub(crate) enum DispatcherMessage {
     WorkerExpelled(WorkerId),
     /// The index of a table has more rows.
     Indexed(JobId, Result<IndexProgress, ServiceError>),
-    /// Workers are to index a job's table, which has this many bytes.
-    IndexWanted(JobId, u64),
+    /// Workers are to index a job's table.
+    IndexWanted(JobId, Box<IndexAssembly>),
     /// The input of the stage that follows a job's shards was read from their records.
     StagePrepared(JobId, Result<Box<stages::StageState>, ServiceError>),
     /// The reader of an embedded job has taken rows, or was dropped.
@@ -294,7 +295,7 @@ impl Actor for Dispatcher {
             DispatcherMessage::WorkerReplaced(worker) => state.worker_replaced(worker),
             DispatcherMessage::WorkerExpelled(worker) => state.worker_expelled(worker),
             DispatcherMessage::Indexed(job, found) => state.rows_indexed(job, found),
-            DispatcherMessage::IndexWanted(job, bytes) => state.begin_index_stage(job, bytes),
+            DispatcherMessage::IndexWanted(job, assembly) => state.begin_index_stage(job, *assembly),
             DispatcherMessage::StagePrepared(job, stage) => state.begin_prepared_stage(job, stage),
             DispatcherMessage::ResultsTaken(job) => state.move_window(job),
             DispatcherMessage::PullProgressed(worker, lease) => state.pull_progressed(worker, lease),

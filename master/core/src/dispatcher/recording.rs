@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// How long a completion may wait for others to share its commit. A commit costs a replicated master several times as
 /// much as all else that it does for a shard, and a new leader repeats at most this much work.
-const BATCH_DELAY: Duration = Duration::from_millis(500);
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 const BATCH_SHARDS_MAX: usize = 256;
 /// Larger outputs are recorded at once.
 const BATCHED_BYTES_MAX: usize = 64 << 10;

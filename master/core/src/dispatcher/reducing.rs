@@ -80,7 +80,8 @@ pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<Names
 pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
     let (job, store, dispatcher) = (entry.id, Arc::clone(ctx.store()), ctx.myself.clone());
     let range_groups = entry.admitted.spec.sink.as_ref().and_then(|sink| sink.file_rows);
-    let groups_max = ctx.args.formula_limits.groups_max as u64;
+    let groups_max =
+        if entry.admitted.spec.sorts_rows() { u64::MAX } else { ctx.args.formula_limits.groups_max as u64 };
     let mut samples = entry.admitted.workers_merge().then(|| KeySamples::new(groups_max));
     tasks::spawn_blocking(move || {
         let (mut added, mut file_list) = (Ok(()), Vec::new());
@@ -96,7 +97,7 @@ pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
             added.is_ok()
         });
         let stage = read.map_err(store_error).and(added).map(|()| match samples {
-            Some(samples) => StageState::Merge(MergeStage::new(samples.into_ranges(range_groups))),
+            Some(samples) => StageState::Merge(MergeStage::new(samples.into_ranges(range_groups), groups_max)),
             None => StageState::commit(&file_list),
         });
         // A dispatcher that is gone is started again, and finds the rows done.

@@ -7,7 +7,6 @@ use crate::jobs::admission::{AdmittedJob, NARROWED_ROWS_FACTOR, SHARD_BYTES_TARG
 use crate::jobs::entry::{JobEntry, Recorded};
 use crate::jobs::opening::JobOpener;
 use quipu_api::service::{Code, JobState, ServiceError};
-use quipu_master_input::table_index::TableIndex;
 use quipu_master_store::StoreError;
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{JobRecord, ResultHead};
@@ -231,7 +230,7 @@ fn long_row_bytes(entry: &JobEntry) -> Option<u64> {
 }
 
 /// Reads a job's table in the background, if it has one, and reports the rows as they are found. With `by_workers`,
-/// a large shared text file is left to an index stage.
+/// large shared text is left to an index stage.
 pub(super) fn index_rows(ctx: &Context, entry: &Arc<JobEntry>, by_workers: bool) {
     let (Some(index), dispatcher) = (entry.index.clone(), ctx.myself.clone()) else { return };
     let (entry, memory) = (Arc::clone(entry), Arc::clone(ctx.args.opener.ledger.memory()));
@@ -247,10 +246,9 @@ pub(super) fn index_rows(ctx: &Context, entry: &Arc<JobEntry>, by_workers: bool)
                     tell(Err(error));
                 }
             };
-            let file = index.as_file().filter(|_| by_workers);
-            match file.map(TableIndex::bytes_for_workers).transpose()?.flatten() {
-                Some(bytes) => {
-                    let _ = dispatcher.cast(DispatcherMessage::IndexWanted(entry.id, bytes));
+            match by_workers.then(|| index.assembly_for_workers()).transpose()?.flatten() {
+                Some(assembly) => {
+                    let _ = dispatcher.cast(DispatcherMessage::IndexWanted(entry.id, Box::new(assembly)));
                     Ok(())
                 }
                 None => index.build(report),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   index stage --rows, as found--> the job's shards --all recorded--> merge stage --files--> commit stage
-//!   (large shared text files)                               (groups that workers write)   (unless the client commits)
+//!   (large shared text)                                     (groups, or sorted rows)      (unless the client commits)
 //! ```
 //! The job's shards are durable. A stage is not: its outputs depend only on the input or on those shards, so a new leader
 //! runs it again and gets the same ones. The commit is idempotent.
@@ -25,16 +25,13 @@ const INITIAL_UNITS: u64 = 32;
 /// It bounds a shard's output to 2 MB, for records of two bytes.
 const UNITS_MAX: u64 = 256;
 /// The key ranges in one shard of the merge stage, and the files that they may list together.
-const SHARD_RANGES_MAX: u64 = 8;
+const SHARD_RANGES_MAX: u64 = 16;
 const LEASE_FILES_MAX: u64 = 2048;
 /// The list of a job's files is one record of the job log.
 const FILE_LIST_BYTES_MAX: usize = 32 << 20;
 
 pub(crate) enum StageState {
-    Index {
-        file_bytes: u64,
-        assembly: IndexAssembly,
-    },
+    Index(IndexAssembly),
     Merge(MergeStage),
     /// `committed` is the list of files as the manifest has it.
     Commit {
@@ -51,7 +48,7 @@ impl StageState {
 
     pub fn stage(&self) -> Stage {
         match self {
-            Self::Index { .. } => Stage::Index,
+            Self::Index(_) => Stage::Index,
             Self::Merge(_) => Stage::Merge,
             Self::Commit { .. } => Stage::Commit,
         }
@@ -60,7 +57,7 @@ impl StageState {
     /// Returns how the scheduler cuts the stage. It keeps the job's priority, placement and share.
     pub fn plan(&self, job: JobPlan) -> JobPlan {
         let (rows_known, initial_rows, shard_rows_max) = match self {
-            Self::Index { file_bytes, .. } => (file_bytes.div_ceil(UNIT_BYTES), INITIAL_UNITS, UNITS_MAX),
+            Self::Index(assembly) => (assembly.bytes().div_ceil(UNIT_BYTES), INITIAL_UNITS, UNITS_MAX),
             Self::Merge(merge) => {
                 let ranges = (LEASE_FILES_MAX / merge.ranges.file_count().max(1)).clamp(1, SHARD_RANGES_MAX);
                 (merge.ranges.count(), ranges, ranges)
@@ -88,31 +85,32 @@ pub(crate) struct MergeStage {
     lines: BTreeMap<u64, Bytes>,
     line_bytes: usize,
     groups: u64,
+    groups_max: u64,
     /// The error of the first range that has one.
     failure: Option<RowError>,
 }
 
 impl MergeStage {
-    pub fn new(ranges: KeyRanges) -> Self {
-        Self { ranges, lines: BTreeMap::new(), line_bytes: 0, groups: 0, failure: None }
+    pub fn new(ranges: KeyRanges, groups_max: u64) -> Self {
+        Self { ranges, lines: BTreeMap::new(), line_bytes: 0, groups: 0, groups_max, failure: None }
     }
 
     /// Adds a shard's output, which has a line for each range. Fails if it is invalid, or the job has too many groups or files.
-    pub fn add(&mut self, ranges: RowRange, mut output: Bytes, groups_max: u64) -> Result<(), ServiceError> {
+    pub fn add(&mut self, ranges: RowRange, mut output: Bytes) -> Result<(), ServiceError> {
         (ranges.first_row..ranges.first_row + ranges.rows).try_for_each(|range| {
             let len = output.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-            self.add_range(range, output.split_to(len), groups_max)
+            self.add_range(range, output.split_to(len))
         })
     }
 
-    fn add_range(&mut self, range: u64, line: Bytes, groups_max: u64) -> Result<(), ServiceError> {
+    fn add_range(&mut self, range: u64, line: Bytes) -> Result<(), ServiceError> {
         let ShardFiles { files, .. } = serde_json::from_slice(&line)
             .map_err(|error| ServiceError::new(Code::BadPartial, format!("the files of key range {range}: {error}")))?;
         self.groups = files.iter().fold(self.groups, |groups, file| groups.saturating_add(file.rows));
         self.line_bytes += line.len();
         self.lines.insert(range, line);
-        if self.groups > groups_max {
-            return Err(super::reducing::job_error(ReduceError::TooManyGroups(groups_max)));
+        if self.groups > self.groups_max {
+            return Err(super::reducing::job_error(ReduceError::TooManyGroups(self.groups_max)));
         }
         check_file_list(self.line_bytes)
     }

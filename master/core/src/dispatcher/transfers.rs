@@ -67,7 +67,7 @@ pub(super) enum OutputDestination {
 
 impl OutputDestination {
     pub fn blocks(&self) -> bool {
-        matches!(self, Self::Rows(results, _) if results.is_on_disk())
+        matches!(self, Self::Rows(results, room) if results.is_on_disk() && room.is_charged())
     }
 
     pub fn store(self, bytes: Bytes) -> Result<StoredOutput, ServiceError> {

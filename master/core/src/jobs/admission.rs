@@ -6,8 +6,7 @@ use crate::library::LibraryTable;
 use crate::webhooks::WebhookHosts;
 use quipu_api::eval::VARIABLES_MAX;
 use quipu_api::service::{Code, ServiceError};
-use quipu_calc::program::JobProgram;
-use quipu_calc::program::ResultShape;
+use quipu_calc::program::{JobProgram, ResultShape, sort_column};
 use quipu_calc::reduce::JobReducers;
 use quipu_calc::table::columnar::Codec;
 use quipu_calc::table::columnar::ShardColumns;
@@ -71,6 +70,7 @@ const CACHED_SHARDS: u64 = 4_096;
 const FILE_BYTES_TARGET: u64 = 16 << 20;
 /// The most files, or sets of partitions, that one shard writes.
 const SHARD_FILES_MAX: u64 = 16;
+const SORT_KEYS_MAX: usize = 64;
 /// Columns that the folders of a dataset are made by.
 const PARTITION_COLUMNS_MAX: usize = 16;
 
@@ -115,9 +115,9 @@ pub struct AdmittedJob {
 }
 
 impl AdmittedJob {
-    /// Whether workers merge its groups, in a stage after its rows.
+    /// Whether workers merge its groups or sorted rows, in a stage after its rows.
     pub fn workers_merge(&self) -> bool {
-        self.spec.sink.is_some() && self.spec.reduces()
+        self.spec.sink.is_some() && (self.spec.reduces() || self.spec.sorts_rows())
     }
 
     /// Whether its result is a list of files that a stage after its rows yields.
@@ -245,6 +245,8 @@ impl Admission {
         }
         spec.sink.iter().try_for_each(|sink| self.check_sink(spec, sink))?;
         let program = JobProgram::compile(spec, &self.limits.formula, TierChoice::Auto)?;
+        let lean_spec = Arc::clone(program.spec());
+        let program = if spec.sorts_rows() { self.compile_sorted(spec)? } else { program };
         self.check_rows(spec, program.rows())?;
         if spec.sink.is_some() && program.reducers().is_some_and(JobReducers::may_take_passes) {
             let message =
@@ -253,7 +255,7 @@ impl Admission {
         }
         Ok(AdmittedJob {
             spec: Arc::new(spec.clone()),
-            lean_spec: Arc::clone(program.spec()),
+            lean_spec,
             plan: JobPlan { data_zone: self.data_zones.of(spec), ..self.plan(&program, spec) },
             reducers: program.reducers().filter(|_| spec.sink.is_none()).cloned(),
             shape: Arc::clone(program.result_shape()),
@@ -262,6 +264,18 @@ impl Admission {
             shared_input: spec.reads_shared_file(),
             read_columns: program.read_columns().into(),
         })
+    }
+
+    /// Compiles the shards of a job that sorts rows, and checks that their output has its keys.
+    fn compile_sorted(&self, spec: &JobSpec) -> Result<JobProgram, ServiceError> {
+        let program = JobProgram::compile(&spec.of_shards(), &self.limits.formula, TierChoice::Auto)?;
+        let fields = program.output_types().into_iter().flat_map(|types| types.fields());
+        let names = Vec::from_iter(fields.map(|field| field.name().as_str()));
+        if spec.sort.len() > SORT_KEYS_MAX {
+            return Err(ServiceError::new(Code::BadField, format!("workers sort by at most {SORT_KEYS_MAX} columns")));
+        }
+        spec.sort.iter().try_for_each(|key| sort_column(key, &names).map(drop))?;
+        Ok(program)
     }
 
     /// Refuses a table of too many files.
@@ -353,7 +367,8 @@ impl Admission {
 
     /// How a job is cut that was admitted before; none where it is not understood any more.
     pub fn plan_of(&self, spec: &JobSpec) -> Option<JobPlan> {
-        JobProgram::compile(spec, &self.limits.formula, TierChoice::Auto).ok().map(|program| self.plan(&program, spec))
+        let program = JobProgram::compile(&spec.of_shards(), &self.limits.formula, TierChoice::Auto).ok()?;
+        Some(self.plan(&program, spec))
     }
 
     fn plan(&self, program: &JobProgram, spec: &JobSpec) -> JobPlan {
@@ -368,6 +383,7 @@ impl Admission {
             JobKind::Map { input: TableInput::Shared { .. }, schema, .. } if schema.format.is_columnar()
         );
         let shard_rows_max = match spec.sink.is_some() && !spec.reduces() && is_one_columnar_file {
+            true if spec.sorts_rows() => plan.granule,
             true => SHARD_FILES_MAX * plan.granule,
             false if plan.shard_rows_max == u64::MAX => u64::MAX,
             false => return plan,
@@ -538,7 +554,11 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     let granule = match (&spec.kind, unit_rows) {
         (JobKind::Eval { .. }, _) => 1,
         // A row group can't be cut.
-        (_, Some(unit)) if spec.format == RowFormat::Parquet => unit,
+        (_, Some(unit)) if program.spec().format == RowFormat::Parquet => match spec.copied_group_rows {
+            // A shard writes the row groups that begin in it, so a longer one would sometimes get twice the work.
+            Some(rows) if spec.sink.is_some() => rows.clamp(BLOCK_ROWS, FILE_ROWS) / BLOCK_ROWS * BLOCK_ROWS,
+            _ => unit,
+        },
         _ if pulled => PULLED_COLUMNAR_ROWS,
         (_, unit) => unit.unwrap_or(BLOCK_ROWS),
     };
@@ -589,7 +609,9 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     // A cache knows a shard by its rows, so these must be the same in every run, whatever the workers' rates.
     let cached_rows = CACHED_ROWS.max(program.rows().unwrap_or_default() / CACHED_SHARDS).min(shard_rows_max);
     // So must those of a file.
-    let file_rows = |sink: &DatasetSink| sink.file_rows.unwrap_or(FILE_BYTES_TARGET / program.row_bytes().max(1));
+    let file_rows = |sink: &DatasetSink| {
+        sink.file_rows.filter(|_| !spec.sorts_rows()).unwrap_or(FILE_BYTES_TARGET / program.row_bytes().max(1))
+    };
     let [granule, initial_rows, shard_rows_max] =
         match spec.sink.as_ref().filter(|_| !reduces).map(file_rows).or(spec.queue.cache.then_some(cached_rows)) {
             Some(rows) => [rows.max(1).next_multiple_of(granule); 3],

@@ -29,6 +29,8 @@ use tokio::sync::{Semaphore, watch};
 /// Larger outputs go into the results' file. Smaller ones go into the store with their shard's record, because a file
 /// would cost two more syncs.
 pub(super) const RECORD_BYTES_MAX: usize = 4096;
+/// The same for a list of files, whose record shares a commit with those of other shards.
+const FILE_LIST_RECORD_BYTES_MAX: usize = 32 << 10;
 /// Bytes of a job's rows that may stand in the store so; from then on small outputs go to the file, too, where the quota
 /// of their namespace counts them.
 const RECORDED_BYTES_MAX: u64 = 1 << 20;
@@ -192,9 +194,19 @@ impl ResultLog {
     /// Takes room for so many bytes of a shard, before they are fetched. Errors: [`Code::DiskFull`] where there is none
     /// now, [`Code::NamespaceStorage`] over the quota of the job's namespace.
     pub fn room(&self, len: u64) -> Result<StorageRoom, ServiceError> {
+        self.room_beyond(len, RECORD_BYTES_MAX)
+    }
+
+    /// Like [`Self::room`], for the list of files that a shard has written.
+    pub fn room_for_file_list(&self, len: u64) -> Result<StorageRoom, ServiceError> {
+        self.room_beyond(len, FILE_LIST_RECORD_BYTES_MAX)
+    }
+
+    /// An output of up to `record_bytes` goes into its shard's record, and needs no room of its own.
+    fn room_beyond(&self, len: u64, record_bytes: usize) -> Result<StorageRoom, ServiceError> {
         match &self.storage {
             Storage::Memory(_) => Ok(StorageRoom::default()),
-            Storage::Disk(place) if self.is_recorded(len) => {
+            Storage::Disk(place) if len <= record_bytes as u64 && self.lock().recorded_bytes <= RECORDED_BYTES_MAX => {
                 place.ledger.disk().check().map(|()| StorageRoom::default())
             }
             Storage::Disk(place) => place.ledger.room(&place.namespace, StoredKind::Results, len),
@@ -219,11 +231,6 @@ impl ResultLog {
             Storage::Disk(place) if len <= UNMERGED_BYTES_MAX as u64 => place.ledger.disk().check(),
             Storage::Disk(place) => place.ledger.check_record(&place.namespace, len),
         }
-    }
-
-    /// Whether an output of this size goes into its shard's record.
-    fn is_recorded(&self, len: u64) -> bool {
-        len <= RECORD_BYTES_MAX as u64 && self.lock().recorded_bytes <= RECORDED_BYTES_MAX
     }
 
     /// Begins again after the bytes that are recorded: what came behind them belongs to no shard. False while something

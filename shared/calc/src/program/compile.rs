@@ -47,8 +47,11 @@ fn check_fields(spec: &JobSpec) -> Result<(), CompileError> {
         "eval" if !spec.lookups.is_empty() => "eval has no rows; lookups are for map, sweep and sample",
         kind if kind != "sample" && !spec.over.is_empty() => "only a sample is swept with over",
         kind if kind != "map" && spec.draws.is_some() => "only a map has draws beside its rows",
-        _ if spec.by.is_empty() && (spec.limit.is_some() || !spec.sort.is_empty()) => {
+        _ if spec.by.is_empty() && (spec.limit.is_some() || (spec.reduces() && !spec.sort.is_empty())) => {
             "a job sorts and limits only groups (--by)"
+        }
+        _ if spec.sorts_rows() && spec.sink.is_none() => {
+            "a job sorts rows only if workers write them (-o DIR/ --direct)"
         }
         _ if spec.aggregates.is_empty() && !spec.results.is_empty() => "results are made of aggregates",
         _ => return Ok(()),
@@ -530,6 +533,11 @@ impl JobProgram {
         self.output.as_ref().map(|output| unit_rows_of(self.spec.format, output))
     }
 
+    /// The column types of a columnar output of rows.
+    pub fn output_types(&self) -> Option<&arrow_schema::SchemaRef> {
+        self.output.as_ref().map(OutputColumns::schema)
+    }
+
     /// Reducers without a row, where it has reductions.
     pub fn reducers(&self) -> Option<&JobReducers> {
         self.reducers.as_ref()
@@ -763,6 +771,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
         limit: spec.limit,
         end_row: spec.end_row,
         copy_chunks: spec.copy_chunks,
+        copied_group_rows: None,
         warnings: Vec::new(),
     }
 }

@@ -10,12 +10,20 @@ use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Values};
 use quipu_spec::job::{JobKind, OnError, RowFormat, TableSchema};
-use quipu_table::columnar::{ChunkCopy, ColumnarReader, CopyTarget, Decode, RowsRequest};
+use quipu_table::columnar::{ChunkCopy, ColumnarFile, ColumnarReader, CopyTarget, Decode, RowsRequest};
 use quipu_table::render::{CopyError, CopyingWriter, OutputCell};
 use std::ops::Range;
 use std::sync::Arc;
 
 impl JobProgram {
+    /// The rows in a typical row group of `file`, if the job copies its column chunks.
+    pub fn copied_group_rows(&self, file: &ColumnarFile) -> Option<u64> {
+        let groups = ChunkCopy::new(file, &self.copy_target()?)?.groups_from(&(0..file.rows()));
+        let mut sizes = Vec::from_iter(groups.iter().map(|(_, rows)| rows.end - rows.start));
+        sizes.sort_unstable();
+        sizes.get(sizes.len() / 2).copied()
+    }
+
     /// The job's output, if it may copy column chunks.
     pub(super) fn copy_target(&self) -> Option<CopyTarget> {
         let spec = &*self.spec;

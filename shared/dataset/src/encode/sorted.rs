@@ -20,13 +20,20 @@ const MEMORY_BYTES: usize = 128 << 20;
 const BATCH_BYTES: usize = 16 << 20;
 
 pub(super) struct BatchSorter {
+    codec: RowCodec,
+    sort: ExternalSort,
+}
+
+/// Converts batches to sort keys and rows, and rows back to batches.
+pub(super) struct RowCodec {
     keys: Projection,
     /// The columns of the keys that hold numbers as text.
     stringified: Vec<usize>,
     cells: Projection,
     types: SchemaRef,
-    sort: ExternalSort,
 }
+
+type RowSink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
 /// Some columns of a batch, and their converter.
 struct Projection {
@@ -75,9 +82,11 @@ fn numeric_key(text: &str) -> String {
     format!("{rank:016x}{whole:032x}{fraction:032x}")
 }
 
-impl BatchSorter {
-    /// Sorts batches of `types` by `keys`, and keeps the `written` columns of the first `limit` rows.
-    pub(super) fn new(types: &Schema, keys: &[SortKey], written: &[usize], limit: usize) -> io::Result<Self> {
+impl RowCodec {
+    /// For batches of `types`, whose `written` columns are sorted by `keys`. The numbers in the text columns `stringified`
+    /// sort by value.
+    pub(super) fn new(types: &Schema, keys: &[SortKey], written: &[usize], stringified: &[String]) -> io::Result<Self> {
+        let stringified = stringified.iter().filter_map(|name| types.index_of(name).ok()).collect();
         let names: Vec<&str> = types.fields().iter().map(|field| field.name().as_str()).collect();
         let order = |key: &SortKey| {
             let index = sort_column(key, &names).map_err(io::Error::other)?;
@@ -90,12 +99,7 @@ impl BatchSorter {
         let fields = written.iter().zip(decoded);
         let fields = fields.map(|(at, column)| types.field(*at).clone().with_data_type(column.data_type().clone()));
         let types = Arc::new(Schema::new_with_metadata(Vec::from_iter(fields), types.metadata().clone()));
-        Ok(Self { keys, stringified: Vec::new(), cells, types, sort: ExternalSort::new(limit, MEMORY_BYTES) })
-    }
-
-    /// Sorts the numbers in these text columns by value.
-    pub(super) fn with_stringified(self, stringified: Vec<usize>) -> Self {
-        Self { stringified, ..self }
+        Ok(Self { keys, stringified, cells, types })
     }
 
     /// The columns of the sorted batches.
@@ -103,7 +107,7 @@ impl BatchSorter {
         &self.types
     }
 
-    pub(super) fn push(&mut self, batch: &RecordBatch) -> io::Result<()> {
+    pub(super) fn keys(&self, batch: &RecordBatch) -> io::Result<Rows> {
         let key = |index, column: &ArrayRef| match column
             .as_string_opt::<i32>()
             .filter(|_| self.stringified.contains(&index))
@@ -111,18 +115,19 @@ impl BatchSorter {
             Some(texts) => Arc::new(texts.iter().map(|text| text.map(numeric_key)).collect::<StringArray>()),
             None => canonical_floats(column),
         };
-        let keys = self.keys.rows(batch, key).map_err(io::Error::other)?;
-        let is_accepted: Vec<bool> = keys.iter().map(|key| self.sort.accepts(key.data())).collect();
-        let accepted = filter_record_batch(batch, &BooleanArray::from(is_accepted.clone()));
-        let cells = accepted
-            .and_then(|batch| self.cells.rows(&batch, |_, column| Arc::clone(column)))
-            .map_err(io::Error::other)?;
-        let keys = keys.iter().zip(is_accepted).filter_map(|(key, is_accepted)| is_accepted.then_some(key));
-        keys.zip(&cells).try_for_each(|(key, row)| self.sort.push(key.data(), row.data()))
+        self.keys.rows(batch, key).map_err(io::Error::other)
     }
 
-    /// Calls `emit` with the sorted batches.
-    pub(super) fn finish(self, emit: &mut dyn FnMut(&RecordBatch) -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn cells(&self, batch: &RecordBatch) -> io::Result<Rows> {
+        self.cells.rows(batch, |_, column| Arc::clone(column)).map_err(io::Error::other)
+    }
+
+    /// Calls `emit` with batches of the rows that `source` yields.
+    pub(super) fn decode(
+        &self,
+        source: impl FnOnce(RowSink<'_>) -> io::Result<()>,
+        emit: &mut dyn FnMut(&RecordBatch) -> io::Result<()>,
+    ) -> io::Result<()> {
         let converter = &self.cells.converter;
         let (parser, mut rows, mut bytes) = (converter.parser(), converter.empty_rows(0, 0), 0);
         let mut flush = |rows: &mut Rows| {
@@ -130,7 +135,7 @@ impl BatchSorter {
             rows.clear();
             emit(&batch.map_err(io::Error::other)?)
         };
-        self.sort.finish(&mut |row| {
+        source(&mut |row| {
             rows.push(parser.parse(row));
             bytes += row.len();
             if rows.num_rows() < BLOCK_ROWS as usize && bytes < BATCH_BYTES {
@@ -140,6 +145,27 @@ impl BatchSorter {
             flush(&mut rows)
         })?;
         if rows.num_rows() > 0 { flush(&mut rows) } else { Ok(()) }
+    }
+}
+
+impl BatchSorter {
+    /// Keeps the first `limit` rows.
+    pub(super) fn new(codec: RowCodec, limit: usize) -> Self {
+        Self { codec, sort: ExternalSort::new(limit, MEMORY_BYTES) }
+    }
+
+    pub(super) fn push(&mut self, batch: &RecordBatch) -> io::Result<()> {
+        let keys = self.codec.keys(batch)?;
+        let is_accepted: Vec<bool> = keys.iter().map(|key| self.sort.accepts(key.data())).collect();
+        let accepted = filter_record_batch(batch, &BooleanArray::from(is_accepted.clone()));
+        let cells = self.codec.cells(&accepted.map_err(io::Error::other)?)?;
+        let keys = keys.iter().zip(is_accepted).filter_map(|(key, is_accepted)| is_accepted.then_some(key));
+        keys.zip(&cells).try_for_each(|(key, row)| self.sort.push(key.data(), row.data()))
+    }
+
+    /// Calls `emit` with the sorted batches.
+    pub(super) fn finish(self, emit: &mut dyn FnMut(&RecordBatch) -> io::Result<()>) -> io::Result<()> {
+        self.codec.decode(|rows| self.sort.finish(rows), emit)
     }
 }
 
@@ -153,7 +179,8 @@ mod tests {
     fn zeros_are_equal_and_nan_follows_all_numbers() {
         let values: ArrayRef = Arc::new(Float64Array::from(vec![0.0, -f64::NAN, -0.0, f64::INFINITY, f64::NAN, -1.0]));
         let batch = RecordBatch::try_from_iter([("v", values)]).unwrap();
-        let mut sorter = BatchSorter::new(&batch.schema(), &[SortKey::parse("v")], &[0], usize::MAX).unwrap();
+        let codec = RowCodec::new(&batch.schema(), &[SortKey::parse("v")], &[0], &[]).unwrap();
+        let mut sorter = BatchSorter::new(codec, usize::MAX);
         sorter.push(&batch).unwrap();
         let mut bits = Vec::new();
         let mut collect = |batch: &RecordBatch| {
@@ -177,7 +204,8 @@ mod tests {
         ];
         for (keys, expected) in [("v:desc", "dzacbf"), ("v", "czadbf"), ("v,name", "cazdbf"), ("name:desc", "zfdcba")] {
             let keys: Vec<SortKey> = keys.split(',').map(SortKey::parse).collect();
-            let mut sorter = BatchSorter::new(&batches[0].schema(), &keys, &[0], usize::MAX).unwrap();
+            let codec = RowCodec::new(&batches[0].schema(), &keys, &[0], &[]).unwrap();
+            let mut sorter = BatchSorter::new(codec, usize::MAX);
             batches.iter().for_each(|batch| sorter.push(batch).unwrap());
             let mut names = String::new();
             let mut collect = |batch: &RecordBatch| {

@@ -1,7 +1,7 @@
 //! Keeps the first rows of a job's results, in their own order or in that of some columns.
 
 use super::batches::{BatchSink, Rendered, of_arrow};
-use super::sorted::BatchSorter;
+use super::sorted::{BatchSorter, RowCodec};
 use super::{Encoder, csv_delimiter};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
@@ -61,13 +61,17 @@ impl RowWindow {
         let rows =
             FirstRows { keys: self.sort.clone(), stringified, sorter: None, rows_left, last_columns, sink, full };
         let rows = of_arrow(Box::new(rows));
-        match format {
-            RowFormat::Csv if delimiter != b',' => {
-                super::chain(rows, super::delimited(b',', delimiter, super::FormulaCells::Keep, Box::new(|_| {})))
-            }
-            _ => rows,
+        match redelimited(format, delimiter) {
+            Some(encoder) => super::chain(rows, encoder),
+            None => rows,
         }
     }
+}
+
+/// Returns an encoder that gives [`Rendered`] rows this delimiter, if they need one.
+pub(super) fn redelimited(format: RowFormat, delimiter: u8) -> Option<Box<dyn Encoder>> {
+    let differs = format == RowFormat::Csv && delimiter != b',';
+    differs.then(|| super::delimited(b',', delimiter, super::FormulaCells::Keep, Box::new(|_| {})))
 }
 
 /// Copies the first records of CSV, with its header, or the first lines of NDJSON.
@@ -128,10 +132,10 @@ impl BatchSink for FirstRows {
         if self.keys.is_empty() {
             return self.sink.begin(&Arc::new(types.project(&written).map_err(io::Error::other)?), out);
         }
-        let stringified = self.stringified.iter().filter_map(|name| types.index_of(name).ok()).collect();
-        let sorter = BatchSorter::new(types, &self.keys, &written, self.rows_left)?.with_stringified(stringified);
-        let sorter = self.sorter.insert(sorter);
-        self.sink.begin(sorter.types(), out)
+        let codec = RowCodec::new(types, &self.keys, &written, &self.stringified)?;
+        self.sink.begin(codec.types(), out)?;
+        self.sorter = Some(BatchSorter::new(codec, self.rows_left));
+        Ok(())
     }
 
     fn batch(&mut self, batch: &RecordBatch, out: &mut dyn Write) -> io::Result<()> {

@@ -5,12 +5,13 @@ use crate::error::DatasetError;
 use crate::folder::{dataset_folders, run_of};
 use crate::storage::SharedStorage;
 use quipu_calc::program::JobProgram;
-use quipu_calc::table::columnar::Codec;
+use quipu_calc::table::columnar::{Codec, ColumnarFile, Source};
 use quipu_node::objects::is_url;
 use quipu_spec::dataset::{CommitMode, DatasetCommit, DatasetSink, ShardFiles};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::JobSpec;
+use quipu_spec::job::{JobKind, JobSpec, TableInput};
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
@@ -35,10 +36,19 @@ impl WriteOptions {
     }
 }
 
+/// Reads [`JobSpec::copied_group_rows`] from the footer of a shared file.
+fn copied_group_rows(spec: &JobSpec, limits: &FormulaLimits) -> Option<u64> {
+    let JobKind::Map { input: TableInput::Shared { path, .. }, schema, .. } = &spec.kind else { return None };
+    (spec.copy_chunks && !spec.reduces()).then_some(())?;
+    let file = ColumnarFile::open(schema.format, File::open(path).and_then(Source::file).ok()?).ok()?;
+    JobProgram::compile(spec, limits, TierChoice::Auto).ok()?.copied_group_rows(&file)
+}
+
 impl OutputTarget {
     /// Has workers write and commit the results of `spec`. This process needs no access to the directory.
     pub fn delegate(&self, spec: &mut JobSpec, codec: Option<Codec>) {
         self.options.set_sink(spec, &self.location, codec, None);
+        spec.copied_group_rows = copied_group_rows(spec, &self.limits);
     }
 }
 
@@ -47,6 +57,7 @@ impl DatasetWriter {
     pub fn set_sink(&self, spec: &mut JobSpec) {
         if self.options.direct {
             self.options.set_sink(spec, &self.folder.root, Some(self.splitter.codec), Some(&self.run.id));
+            spec.copied_group_rows = copied_group_rows(spec, &self.limits);
         }
     }
 
@@ -86,7 +97,7 @@ impl DatasetWriter {
             let no_header =
                 |error: &dyn std::fmt::Display| DatasetError::data(format!("no worker had a row, and here: {error}"));
             let mut spec = self.spec.clone();
-            self.set_sink(&mut spec);
+            self.options.set_sink(&mut spec, &self.folder.root, Some(self.splitter.codec), Some(&self.run.id));
             let program =
                 JobProgram::compile(&spec, &self.limits, TierChoice::Auto).map_err(|error| no_header(&error))?;
             self.write_files(&empty_results(&program).map_err(|error| no_header(&error))?[..])?;
@@ -147,7 +158,7 @@ impl WorkerRun {
         let (location, stores) = (sink.folder.clone(), Arc::clone(&storage.stores));
         let target = OutputTarget { location, options, stores, limits: limits.clone() };
         let codec = sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy);
-        let mut writer = DatasetWriter::new(target, spec.clone(), codec);
+        let mut writer = DatasetWriter::new(target, JobSpec { sort: Vec::new(), ..spec.clone() }, codec);
         writer.folder.confinement = Some(storage.output_folders.clone());
         writer.run.id.clone_from(&sink.run);
         Ok(Self(writer))

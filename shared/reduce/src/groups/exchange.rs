@@ -2,23 +2,29 @@
 //!
 //! Each shard writes its sorted run as a file ([`group_file`]) and reports a [`GroupSummary`]. The master cuts the keys
 //! into [`KeyRanges`], and a shard of the second stage reads its ranges from every file ([`GroupReducers::read_range`]).
+//! Rows are sorted in the same way ([`row_file`]), as entries whose keys are all distinct.
 //!
 //! A key is sampled by its hash. The set of distinct samples therefore does not depend on the sharding, and neither do the
 //! ranges nor the files that are written for them.
 
-use super::runs::{SortedRun, entries_of};
+use super::runs::{SortedRun, entries_of, sorted, write_entry};
 use super::{GROUPS, GroupPlan, GroupReducers};
 use crate::ReduceError;
 use crate::aggregators::take_slice;
+use bytes::Bytes;
 use quipu_spec::dataset::ByteRanges;
 use quipu_spec::error::Code;
 use quipu_spec::stage::{GroupFile, KeyRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// One key in this many is sampled.
 const SAMPLING: u64 = 1024;
+/// A sorted row counts as one key for every so many bytes, which bounds the size of a range.
+const ROW_BYTES: usize = 128;
+/// Beyond this many samples, half of them are dropped.
+const SAMPLES_MAX: usize = 1 << 18;
 /// Longer keys are reported by their prefix, which bounds a range just as well.
 const BOUND_BYTES_MAX: usize = 256;
 /// A file's index has an entry for this many groups or bytes. A range reads up to two spans more than it needs.
@@ -26,7 +32,7 @@ const SPAN_GROUPS: usize = 256;
 const SPAN_BYTES: usize = 64 << 10;
 /// The default number of ranges, unless they would have too few or too many groups.
 const RANGES: u64 = 64;
-const RANGE_GROUPS_MIN: u64 = 1 << 16;
+const RANGE_GROUPS_MIN: u64 = 1 << 15;
 const RANGE_GROUPS_MAX: u64 = 1 << 19;
 /// Samples beyond twice the expected number that prove a job to be over its limit of groups.
 const SAMPLES_SLACK: u64 = 64;
@@ -72,14 +78,49 @@ fn bound(key: &[u8]) -> Vec<u8> {
 pub fn group_file(partial: &[u8], first_row: u64) -> Result<Option<(Vec<u8>, GroupSummary)>, ReduceError> {
     let rest = partial.strip_prefix(&[GROUPS]).and_then(|rest| postcard::take_from_bytes::<GroupPlan>(rest).ok());
     let (run, _) = rest.and_then(|(_, rest)| rest.split_last_chunk::<8>()).ok_or(ReduceError::DAMAGED)?;
+    // The size of a group's states depends on the sharding.
+    indexed_file(run, first_row, |_| 1)
+}
+
+/// Like [`group_file`] for rows, which are entries ([`write_entry`]) with distinct keys, in any order.
+///
+/// # Errors
+/// The index can't be encoded.
+pub fn row_file(entries: Vec<u8>, first_row: u64) -> Result<Option<(Vec<u8>, GroupSummary)>, ReduceError> {
+    let mut run = Vec::with_capacity(entries.len());
+    for entry in sorted(&Vec::from_iter(entries_of(&entries))) {
+        write_entry(&mut run, entry.key, entry.states);
+    }
+    drop(entries);
+    indexed_file(&run, first_row, |bytes| bytes.div_ceil(ROW_BYTES) as u64)
+}
+
+/// Returns the number of entries in a run.
+pub fn count_entries(run: &[u8]) -> usize {
+    entries_of(run).count()
+}
+
+/// Returns the values of all entries in the order of their keys.
+pub fn sorted_values(runs: &[Bytes]) -> Vec<&[u8]> {
+    let entries = sorted(&Vec::from_iter(runs.iter().flat_map(|run| entries_of(run))));
+    entries.iter().map(|entry| entry.states).collect()
+}
+
+/// `weight` returns for how many keys an entry of so many bytes counts.
+fn indexed_file(
+    run: &[u8],
+    first_row: u64,
+    weight: impl Fn(usize) -> u64,
+) -> Result<Option<(Vec<u8>, GroupSummary)>, ReduceError> {
     let (mut spans, mut samples, mut rest, mut last_key) = (Vec::new(), Vec::new(), run, &[][..]);
     while let Some(first) = entries_of(rest).next() {
         let (all, mut groups) = (rest, 0);
         while !rest.is_empty() && groups < SPAN_GROUPS && all.len() - rest.len() < SPAN_BYTES {
-            (last_key, _) = take_slice(&mut rest).zip(take_slice(&mut rest)).ok_or(ReduceError::DAMAGED)?;
-            if xxh3_64(last_key).is_multiple_of(SAMPLING) {
-                samples.push(bound(last_key));
+            let (key, value) = take_slice(&mut rest).zip(take_slice(&mut rest)).ok_or(ReduceError::DAMAGED)?;
+            if xxh3_64(key) % SAMPLING < weight(key.len() + value.len()) {
+                samples.push(bound(key));
             }
+            last_key = key;
             groups += 1;
         }
         let (end, checksum) = ((run.len() - rest.len()) as u64, xxh3_64(&all[..all.len() - rest.len()]));
@@ -112,6 +153,39 @@ impl GroupFileIndex {
         self.0.iter().map(|span| size_of_val(span) + span.first_key.capacity()).sum()
     }
 
+    /// Reads the entries of its file that are in a range of keys.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn read_range(&self, file: &dyn ByteRanges, range: &KeyRange) -> Result<Bytes, ReduceError> {
+        let spans_before = |key: &[u8]| self.0.partition_point(|span| *span.first_key < *key);
+        let first = spans_before(&range.start).saturating_sub(1);
+        let end = range.end.as_deref().map_or(self.0.len(), spans_before).max(first);
+        let base = self.start(first);
+        let bytes = Bytes::from(read(file, base, self.start(end))?);
+        let span = |number: usize| {
+            let (start, end) = (self.start(number).checked_sub(base)?, self.0[number].end.checked_sub(base)?);
+            bytes.get(start as usize..end as usize)
+        };
+        if !(first..end).all(|number| span(number).is_some_and(|own| xxh3_64(own) == self.0[number].checksum)) {
+            return Err(ReduceError::DAMAGED);
+        }
+        // Only the span before the first that begins at a key or later can have smaller keys.
+        let offset_of = |key: &[u8]| {
+            let from = self.start(spans_before(key).saturating_sub(1).clamp(first, end)) - base;
+            let mut rest = &bytes[from as usize..];
+            while entries_of(rest).next().is_some_and(|entry| entry.key < key) {
+                take_slice(&mut rest);
+                take_slice(&mut rest);
+            }
+            bytes.len() - rest.len()
+        };
+        let (from, to) = (offset_of(&range.start), range.end.as_deref().map_or(bytes.len(), offset_of));
+        let own = bytes.slice(from..to.max(from));
+        // A short slice would keep the spans around it in memory.
+        Ok(if own.len() < bytes.len() / 4 * 3 { Bytes::copy_from_slice(&own) } else { own })
+    }
+
     fn start(&self, span: usize) -> u64 {
         span.checked_sub(1).map_or(0, |before| self.0[before].end)
     }
@@ -128,31 +202,9 @@ impl GroupReducers {
         index: &GroupFileIndex,
         range: &KeyRange,
     ) -> Result<u64, ReduceError> {
-        let spans_before = |key: &[u8]| index.0.partition_point(|span| *span.first_key < *key);
-        let first = spans_before(&range.start).saturating_sub(1);
-        let end = range.end.as_deref().map_or(index.0.len(), spans_before).max(first);
-        let base = index.start(first);
-        let bytes = bytes::Bytes::from(read(file, base, index.start(end))?);
-        let span = |number: usize| {
-            let (start, end) = (index.start(number).checked_sub(base)?, index.0[number].end.checked_sub(base)?);
-            bytes.get(start as usize..end as usize)
-        };
-        if !(first..end).all(|number| span(number).is_some_and(|own| xxh3_64(own) == index.0[number].checksum)) {
-            return Err(ReduceError::DAMAGED);
-        }
-        // Only the span before the first that begins at a key or later can have smaller keys.
-        let offset_of = |key: &[u8]| {
-            let from = index.start(spans_before(key).saturating_sub(1).clamp(first, end)) - base;
-            let mut rest = &bytes[from as usize..];
-            while entries_of(rest).next().is_some_and(|entry| entry.key < key) {
-                take_slice(&mut rest);
-                take_slice(&mut rest);
-            }
-            bytes.len() - rest.len()
-        };
-        let (from, to) = (offset_of(&range.start), range.end.as_deref().map_or(bytes.len(), offset_of));
-        if from < to {
-            self.runs.push(SortedRun::new(bytes.slice(from..to))?);
+        let entries = index.read_range(file, range)?;
+        if !entries.is_empty() {
+            self.runs.push(SortedRun::new(entries)?);
         }
         if self.is_compaction_due() {
             self.compact()?;
@@ -167,13 +219,15 @@ pub struct KeySamples {
     /// Without their samples.
     files: Vec<GroupSummary>,
     samples: BTreeSet<Vec<u8>>,
+    /// One sample in this many is kept.
+    thinning: u64,
     groups_max: u64,
 }
 
 impl KeySamples {
     /// For a job that may have `groups_max` groups.
     pub fn new(groups_max: u64) -> Self {
-        Self { files: Vec::new(), samples: BTreeSet::new(), groups_max }
+        Self { files: Vec::new(), samples: BTreeSet::new(), thinning: 1, groups_max }
     }
 
     /// Adds the output of a shard, which is empty if it had no groups.
@@ -183,10 +237,16 @@ impl KeySamples {
     pub fn add(&mut self, output: &[u8]) -> Result<(), ReduceError> {
         if !output.is_empty() {
             let mut summary: GroupSummary = postcard::from_bytes(output).map_err(|_| ReduceError::DAMAGED)?;
-            self.samples.extend(std::mem::take(&mut summary.samples));
+            let is_kept = |sample: &[u8], thinning| xxh3_64_with_seed(sample, 1).is_multiple_of(thinning);
+            let samples = std::mem::take(&mut summary.samples).into_iter();
+            self.samples.extend(samples.filter(|sample| is_kept(sample, self.thinning)));
+            while self.samples.len() > SAMPLES_MAX && self.thinning < u64::from(u32::MAX) {
+                self.thinning *= 2;
+                self.samples.retain(|sample| is_kept(sample, self.thinning));
+            }
             self.files.push(summary);
         }
-        match self.samples.len() as u64 > self.groups_max / SAMPLING * 2 + SAMPLES_SLACK {
+        match self.samples.len() as u64 * self.thinning > self.groups_max / SAMPLING * 2 + SAMPLES_SLACK {
             true => Err(ReduceError::TooManyGroups(self.groups_max)),
             false => Ok(()),
         }
@@ -194,10 +254,17 @@ impl KeySamples {
 
     /// Cuts the keys into ranges of about `groups` groups, or of a size that suits their number.
     pub fn into_ranges(self, groups: Option<u64>) -> KeyRanges {
-        let estimate = self.samples.len() as u64 * SAMPLING;
-        let groups = groups.unwrap_or((estimate / RANGES).clamp(RANGE_GROUPS_MIN, RANGE_GROUPS_MAX));
-        let step = groups.div_ceil(SAMPLING).max(1) as usize;
-        let starts = std::iter::once(Vec::new()).chain(self.samples.into_iter().skip(step).step_by(step));
+        let sampling = SAMPLING * self.thinning;
+        let (samples, estimate) = (Vec::from_iter(&self.samples), self.samples.len() as u64 * sampling);
+        // A power of two divides evenly among the usual numbers of slots.
+        let default = || RANGES.min(1 << (estimate / RANGE_GROUPS_MIN).max(1).ilog2());
+        let count = match groups {
+            Some(groups) => estimate.div_ceil(groups.max(sampling)),
+            None => default().max(estimate.div_ceil(RANGE_GROUPS_MAX)),
+        };
+        let count = (count as usize).min(samples.len());
+        let later = (1..count).map(|number| samples[number * samples.len() / count].clone());
+        let starts = std::iter::once(Vec::new()).chain(later);
         KeyRanges { files: self.files, starts: starts.collect() }
     }
 }
@@ -314,6 +381,35 @@ mod tests {
         assert!(ranges.len() > 3, "{} ranges", ranges.len());
         assert!(ranges.concat() == groups_of(0..ROWS).finish(u64::MAX).unwrap());
         assert!(ranges == exchanged(3 * 4096));
+    }
+
+    #[test]
+    fn samples_are_bounded_and_independent_of_the_sharding() {
+        let (_, summary) = file_of(0..4096);
+        let keys = Vec::from_iter((0..SAMPLES_MAX + 9_000).map(|key| key.to_be_bytes().to_vec()));
+        let starts = |shard_keys| {
+            let mut all = KeySamples::new(u64::MAX);
+            for own in keys.chunks(shard_keys) {
+                all.add(&GroupSummary { samples: own.to_vec(), ..summary.clone() }.to_bytes()).unwrap();
+            }
+            assert!(all.samples.len() <= SAMPLES_MAX);
+            all.into_ranges(Some(1_000 * SAMPLING)).starts
+        };
+        let ranges = starts(1_000);
+        assert!(ranges.len().abs_diff(keys.len() / 1_000) < 5, "{} ranges", ranges.len());
+        assert!(ranges == starts(keys.len()));
+    }
+
+    #[test]
+    fn wide_rows_make_shorter_ranges() {
+        let ranges = |row_bytes| {
+            let (mut entries, mut samples) = (Vec::new(), KeySamples::new(u64::MAX));
+            (0..8_192_u32).for_each(|key| write_entry(&mut entries, &key.to_le_bytes(), &vec![0; row_bytes]));
+            samples.add(&row_file(entries, 0).unwrap().unwrap().1.to_bytes()).unwrap();
+            samples.into_ranges(None).count()
+        };
+        assert_eq!(ranges(100), 1);
+        assert_eq!(ranges(6_000), 8);
     }
 
     #[test]

@@ -75,7 +75,8 @@ impl<'a> RunEntry<'a> {
     }
 }
 
-pub(super) fn write_entry(out: &mut Vec<u8>, key: &[u8], states: &[u8]) {
+/// Appends a key and its value to a run.
+pub fn write_entry(out: &mut Vec<u8>, key: &[u8], states: &[u8]) {
     put_slice(out, key);
     put_slice(out, states);
 }
@@ -336,7 +337,7 @@ fn range_firsts(runs: &[Arc<SortedRun>], group_bytes: usize, range_bytes_max: us
     firsts
 }
 
-fn sorted<'a>(entries: &[RunEntry<'a>]) -> Vec<RunEntry<'a>> {
+pub(super) fn sorted<'a>(entries: &[RunEntry<'a>]) -> Vec<RunEntry<'a>> {
     let places = super::keys::sorted_places(entries.len(), |place| (entries[place].prefix, entries[place].key));
     places.map(|place| entries[place]).collect()
 }

@@ -1,8 +1,9 @@
 //! Where the rows of a dataset are: found part by part, while shards already run.
 
 use super::pieces::{Piece, TextSpan, contents};
+use super::range_index::BlockStart;
 use super::records::CsvLayout;
-use super::{OPENED_AT_ONCE, PartBytes, PartOpener, Pieces, in_parallel};
+use super::{FILE_READ_BYTES, OBJECT_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, Pieces, in_parallel};
 use crate::columnar::{ColumnarFile, Packing, Source};
 use crate::{RecordIndexer, TableError};
 use quipu_spec::BLOCK_ROWS;
@@ -13,10 +14,6 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
-/// Bytes of a file that are indexed at once: enough for a header, and few enough to stay in the processor's cache.
-const FILE_READ_BYTES: usize = 256 * 1024;
-/// The same of an object, where each read is a request.
-const OBJECT_READ_BYTES: usize = 8 * 1024 * 1024;
 /// Parts that are opened ahead.
 const PARTS_AHEAD: usize = 2 * OPENED_AT_ONCE;
 /// A footer that takes more memory is reported before it is opened, so that the caller may refuse it.
@@ -41,11 +38,24 @@ struct IndexedPart {
     /// Its rows in the dataset, as far as they are found.
     rows: Range<u64>,
     bytes: u64,
-    /// Of text: offset and line of each row in it that begins a block.
-    blocks: Vec<(u64, u64)>,
+    /// Of text: the blocks that begin in it.
+    blocks: Vec<BlockStart>,
     layout: Option<Arc<CsvLayout>>,
     /// Of an uploaded part: what workers get their bytes from.
     uploaded: Option<UploadedPart>,
+}
+
+/// A part of text, as far as workers have indexed it.
+#[derive(Clone, Debug)]
+pub struct JoinedPart {
+    /// Its rows in the dataset.
+    pub rows: Range<u64>,
+    /// Its length.
+    pub bytes: u64,
+    /// Its columns, unless they are the dataset's. Neighbours share equal ones.
+    pub layout: Option<Arc<CsvLayout>>,
+    /// Whether `rows` are all.
+    pub is_complete: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -78,15 +88,17 @@ impl Payload {
 
 impl IndexedPart {
     /// Offset and line of a row that begins a block.
-    fn block_at(&self, row: u64) -> Option<(u64, u64)> {
+    fn block_at(&self, row: u64) -> Option<BlockStart> {
         let block = (row / BLOCK_ROWS).checked_sub(self.rows.start.div_ceil(BLOCK_ROWS))?;
         self.blocks.get(usize::try_from(block).ok()?).copied().filter(|_| row.is_multiple_of(BLOCK_ROWS))
     }
 
     fn span(&self, rows: &Range<u64>) -> Option<TextSpan> {
-        let (start, line) = if rows.start == self.rows.start { (0, 1) } else { self.block_at(rows.start)? };
-        let end = if rows.end == self.rows.end { self.bytes } else { self.block_at(rows.end)?.0 };
-        Some(TextSpan { bytes: start..end, line, layout: self.layout.clone() })
+        let edge = |offset| BlockStart { offset, line: 1, records_after: 0 };
+        let start = if rows.start == self.rows.start { edge(0) } else { self.block_at(rows.start)? };
+        let end = if rows.end == self.rows.end { edge(self.bytes) } else { self.block_at(rows.end)? };
+        let (bytes, records_after) = (start.offset..end.offset, [start.records_after, end.records_after]);
+        Some(TextSpan { bytes, line: start.line, records_after, layout: self.layout.clone() })
     }
 }
 
@@ -154,6 +166,47 @@ impl DatasetIndex {
         self.rows_known.store(rows, Ordering::Release);
         report(rows, true);
         Ok(())
+    }
+
+    /// The parts, their schema and their opener.
+    pub fn table(&self) -> (&[TablePart], &TableSchema, &dyn PartOpener) {
+        (&self.parts, &self.schema, &*self.opener)
+    }
+
+    /// Whether all rows are known. It is false while [`Self::build`] runs.
+    pub fn is_built(&self) -> bool {
+        self.done.try_lock().is_ok_and(|done| *done == self.parts.len())
+    }
+
+    /// Returns the input from which [`Pieces::index`] indexes byte ranges of parts, given by their numbers.
+    pub fn unindexed_input(&self, ranges: Vec<(usize, Range<u64>)>) -> Vec<u8> {
+        let piece = |(number, bytes): (usize, Range<u64>)| {
+            let (part, text) = (self.parts[number].clone(), TextSpan { bytes, ..TextSpan::default() });
+            Piece { number, folder: self.opener.folder(&part), part, rows: 0..u64::MAX, text, sent_bytes: None }
+        };
+        contents(&Vec::from_iter(ranges.into_iter().map(piece)))
+    }
+
+    /// Takes the first parts and blocks as workers have indexed them, unless [`Self::build`] is running.
+    pub fn adopt(&self, parts: &[JoinedPart], blocks: &[BlockStart]) {
+        let Ok(mut done) = self.done.try_lock() else { return };
+        for (number, JoinedPart { rows, bytes, layout, is_complete }) in parts.iter().enumerate().skip(*done) {
+            let is_shared = number.checked_sub(1).is_some_and(|before| parts[before].layout == *layout);
+            self.update(number, |part| {
+                let [first, end] = [rows.start, rows.end].map(|row| row.div_ceil(BLOCK_ROWS) as usize);
+                let new = blocks.get(first + part.blocks.len()..end).unwrap_or_default();
+                let new_layout = layout.as_deref().filter(|_| !is_shared && part.layout.is_none());
+                let added = size_of_val(new) as u64 + new_layout.map_or(0, CsvLayout::memory_bytes);
+                self.memory_bytes.fetch_add(added, Ordering::Relaxed);
+                part.blocks.extend_from_slice(new);
+                (part.rows, part.bytes, part.layout) =
+                    (rows.start..part.rows.end.max(rows.end), *bytes, layout.clone());
+            });
+            *done += usize::from(*is_complete);
+            // The last row is held back, so that the end of the table comes with rows.
+            let whole = rows.end.saturating_sub(1) / BLOCK_ROWS * BLOCK_ROWS;
+            self.rows_known.fetch_max(if *done == self.parts.len() { rows.end } else { whole }, Ordering::AcqRel);
+        }
     }
 
     fn open(&self, part: &TablePart) -> Result<(PartBytes, Source), TableError> {
@@ -244,7 +297,7 @@ impl DatasetIndex {
         let Some(layout) = CsvLayout::of(&self.schema, self.parts[number].values.len(), head)? else { return Ok(()) };
         let before = number.checked_sub(1).and_then(|before| self.found()[before].layout.clone());
         let layout = before.filter(|before| **before == layout).unwrap_or_else(|| {
-            self.memory_bytes.fetch_add(size_of_val(&*layout.places) as u64, Ordering::Relaxed);
+            self.memory_bytes.fetch_add(layout.memory_bytes(), Ordering::Relaxed);
             Arc::new(layout)
         });
         self.update(number, |part| part.layout = Some(layout));
@@ -254,7 +307,8 @@ impl DatasetIndex {
     fn note_blocks(&self, number: usize, indexer: &RecordIndexer) {
         self.update(number, |part| {
             let known = part.blocks.len();
-            part.blocks.extend(indexer.offsets().iter().copied().zip(indexer.lines().iter().copied()).skip(known));
+            let found = indexer.offsets().iter().zip(indexer.lines()).skip(known);
+            part.blocks.extend(found.map(|(&offset, &line)| BlockStart { offset, line, records_after: 0 }));
             part.rows.end = part.rows.end.max(indexer.records());
             self.memory_bytes.fetch_add(size_of_val(&part.blocks[known..]) as u64, Ordering::Relaxed);
         });

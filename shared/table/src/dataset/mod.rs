@@ -8,6 +8,7 @@ mod batches;
 mod common_type;
 mod index;
 mod pieces;
+pub mod range_index;
 mod records;
 mod schema;
 mod summary;
@@ -15,9 +16,9 @@ mod union;
 
 pub use crate::names::given_type;
 pub use common_type::may_append;
-pub use index::DatasetIndex;
+pub use index::{DatasetIndex, JoinedPart};
 pub use pieces::{Pieces, RowPlace};
-pub use records::{respell_keys, respelled_keys};
+pub use records::{CsvLayout, respell_keys, respelled_keys};
 pub use schema::{PathColumn, check_dataset};
 pub use summary::{ColumnSummary, TableSummary};
 pub use union::{UnionOptions, declare_type, unite};
@@ -30,8 +31,14 @@ use quipu_spec::dataset::{ByteRanges, TablePart};
 use quipu_spec::job::FileVersion;
 use std::fmt::Debug;
 use std::fs::File;
+use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Bytes of a file that are indexed at once: enough for a header, and few enough to stay in the processor's cache.
+const FILE_READ_BYTES: usize = 256 * 1024;
+/// The same for an object, where each read is a request.
+const OBJECT_READ_BYTES: usize = 8 * 1024 * 1024;
 
 /// Opens the parts of a dataset, as far as this process may.
 pub trait PartOpener: Debug + Send + Sync {
@@ -74,6 +81,32 @@ impl PartBytes {
             Self::File(file) => Source::file(file.file().try_clone()?)?,
             Self::Ranges(ranges) => Source::Ranges(Arc::clone(ranges)),
         })
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        match self {
+            Self::File(file) => file.version().bytes,
+            Self::Ranges(ranges) => ranges.bytes(),
+        }
+    }
+
+    /// The best size of sequential reads.
+    pub(crate) fn read_bytes(&self) -> usize {
+        if matches!(self, Self::File(_)) { FILE_READ_BYTES } else { OBJECT_READ_BYTES }
+    }
+
+    pub(crate) fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>, TableError> {
+        match self {
+            Self::File(file) => file.read(offset, len),
+            Self::Ranges(ranges) => self.check(ranges.read(offset, len).map_err(TableError::from)),
+        }
+    }
+
+    pub(crate) fn read_into(&self, offset: u64, bytes: &mut [u8]) -> Result<(), TableError> {
+        match self {
+            Self::File(file) => file.read_into(offset, bytes),
+            Self::Ranges(_) => Ok(self.read(offset, bytes.len())?.as_slice().read_exact(bytes)?),
+        }
     }
 
     /// The outcome of a read, unless the part has changed: that may look like damage, or like success.

@@ -1,13 +1,14 @@
 //! The input of a shard of a dataset: a list of pieces, and behind it the bytes of those that were uploaded.
 
+use super::range_index::{RangeIndex, index_range, record_after};
 use super::records::{CsvLayout, RecordWriter, each_record};
-use super::{OPENED_AT_ONCE, PartBytes, PartOpener, in_parallel};
+use super::{FILE_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, in_parallel};
 use crate::TableError;
 use bytes::Bytes;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::dataset::{PartPlace, TablePart};
-use quipu_spec::job::TableSchema;
+use quipu_spec::job::{TableFormat, TableSchema};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
@@ -37,6 +38,8 @@ pub(super) struct TextSpan {
     pub(super) bytes: Range<u64>,
     /// The line of the first byte.
     pub(super) line: u64,
+    /// The span really begins, and ends, this many records later, until [`Pieces::locate`] has run.
+    pub(super) records_after: [u8; 2],
     pub(super) layout: Option<Arc<CsvLayout>>,
 }
 
@@ -89,6 +92,43 @@ impl Pieces {
             len => Ok((piece, len.map(|len| rest.split_to(len as usize)))),
         };
         Ok(Self { pieces: pieces.into_iter().map(with_bytes).collect::<Result<_, _>>()?, opener })
+    }
+
+    /// Finds the exact ends of the pieces. An index that workers have built has only nearby offsets.
+    ///
+    /// # Errors
+    /// A part can't be read, or has changed.
+    pub fn locate(mut self, schema: &TableSchema) -> Result<Self, TableError> {
+        for (Piece { part, folder, text, .. }, _) in &mut self.pieces {
+            let [start, end] = std::mem::take(&mut text.records_after);
+            if [start, end] == [0; 2] {
+                continue;
+            }
+            let found = self.opener.open(part, folder.as_deref()).and_then(|file| {
+                let find = |offset, records| record_after(&file, schema, offset, records);
+                Ok((find(text.bytes.start, start)?, find(text.bytes.end, end)?))
+            });
+            let ((start, lines), (end, _)) = found.map_err(|error| error.in_part(&part.name))?;
+            (text.bytes, text.line) = (start..end.max(start), text.line + lines);
+        }
+        Ok(self)
+    }
+
+    /// Indexes the byte ranges of [`super::DatasetIndex::unindexed_input`]. Returns `None` as [`index_range`] does, and
+    /// if a part can't be read: the sequential pass then reports the error.
+    pub fn index(&self, schema: &TableSchema, goes_on: &dyn Fn() -> bool) -> Option<Vec<RangeIndex>> {
+        let index = |(at, (Piece { part, folder, text, .. }, _)): (usize, &(Piece, _))| {
+            self.read_ahead(at);
+            let file = self.opener.open(part, folder.as_deref()).ok()?;
+            let mut index = index_range(&file, schema, text.bytes.clone(), goes_on).ok()??;
+            if text.bytes.contains(&0) && schema.format == TableFormat::Csv {
+                let header_bytes = index.steps.first().map_or(file.bytes(), |(bytes, _)| *bytes);
+                let header = file.read(0, header_bytes.min(FILE_READ_BYTES as u64) as usize).ok()?;
+                index.layout = CsvLayout::of(schema, part.values.len(), &header).ok()?;
+            }
+            Some(index)
+        };
+        self.pieces.iter().enumerate().map(index).collect()
     }
 
     /// A digest of the rows and of how messages name them: objects by their entity tags, files by what `of_file` makes of

@@ -14,8 +14,8 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 /// The columns of a CSV file that has others than its dataset, or has them in another order.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct CsvLayout {
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CsvLayout {
     /// How many it has.
     columns: usize,
     /// Where it has each one of the dataset.
@@ -23,6 +23,11 @@ pub(super) struct CsvLayout {
 }
 
 impl CsvLayout {
+    /// Its approximate size in memory.
+    pub fn memory_bytes(&self) -> u64 {
+        size_of_val(&*self.places) as u64
+    }
+
     /// Of a file that begins so; none where its columns are those of the schema without the last `constants`.
     pub(super) fn of(schema: &TableSchema, constants: usize, head: &[u8]) -> Result<Option<Self>, TableError> {
         let names = csv_headers(head.strip_prefix(BOM).unwrap_or(head), schema.delimiter)?;

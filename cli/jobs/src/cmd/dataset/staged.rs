@@ -34,11 +34,11 @@ pub(crate) struct DatasetArgs {
     #[arg(long)]
     append: bool,
 
-    /// Have the workers write the files, and merge any groups, without the master
+    /// Have the workers write the files, merge groups and sort rows, without the master
     ///
     /// The output must be below a directory in cluster.output_paths or a prefix in cluster.output_urls. Then
     /// --file-rows counts input rows [default: as many as are expected to take 16 MiB].
-    /// With --by, it is the approximate number of groups.
+    /// With --by, it is the approximate number of groups, and with --sort of rows.
     #[arg(long)]
     direct: bool,
 

@@ -70,6 +70,7 @@ impl DispatcherState {
         let is_stage = lease.job != entry.id;
         let (wanted, room) = match entry.admitted.has_row_results() {
             _ if is_stage => (0, Ok(StorageRoom::default())),
+            true if entry.admitted.spec.sink.is_some() => (len, entry.results.room_for_file_list(len)),
             true => (len, entry.results.room(len)),
             false => (RECORD_COPIES * len, entry.results.check_partial(len).map(|()| StorageRoom::default())),
         };

@@ -19,9 +19,9 @@ use quipu_spec::stage::Stage;
 
 impl DispatcherState {
     /// Has the workers index a job's table, unless the job was stopped meanwhile.
-    pub fn begin_index_stage(&mut self, job: JobId, file_bytes: u64) {
+    pub fn begin_index_stage(&mut self, job: JobId, assembly: IndexAssembly) {
         if let Some(entry) = self.ctx.job(job).filter(|_| matches!(self.phases.get(job), Some(JobPhase::Running))) {
-            self.begin_stage(&entry, StageState::Index { file_bytes, assembly: IndexAssembly::default() });
+            self.begin_stage(&entry, StageState::Index(assembly));
         }
     }
 
@@ -71,8 +71,8 @@ impl DispatcherState {
         };
         self.ctx.attempts().ended(&lease, AttemptOutcome::Completed, unix_ms(), None);
         match state {
-            StageState::Index { assembly, .. } => {
-                let Some(index) = entry.index.as_ref().and_then(|index| index.as_file()) else { return };
+            StageState::Index(assembly) => {
+                let Some(index) = &entry.index else { return };
                 if assembly.add(bytes_of(units), &bytes).is_err() {
                     return self.end_index_stage(lease.job);
                 }
@@ -86,7 +86,7 @@ impl DispatcherState {
             StageState::Merge(merge) => {
                 if let Some(error) = output.counts.errors.into_iter().next() {
                     merge.fail(error);
-                } else if let Err(error) = merge.add(units, bytes, self.ctx.args.formula_limits.groups_max as u64) {
+                } else if let Err(error) = merge.add(units, bytes) {
                     self.fail_job(entry.id, error);
                 }
             }
@@ -95,8 +95,9 @@ impl DispatcherState {
 
     /// Ends an index stage. If the index is incomplete, a sequential pass replaces it, which also gives exact errors.
     fn end_index_stage(&mut self, id: JobId) {
-        if let Some(StageState::Index { file_bytes, assembly }) = self.stop_stage(id)
-            && let Some(entry) = self.ctx.job(id).filter(|_| assembly.rows_of(file_bytes).is_none())
+        if self.stop_stage(id).is_some()
+            && let Some(entry) = self.ctx.job(id)
+            && entry.index.as_ref().is_some_and(|index| !index.is_built())
         {
             tracing::info!(job_id = %entry.id, "workers could not index the table; the master reads it");
             serving::index_rows(&self.ctx, &entry, false);
@@ -125,7 +126,7 @@ impl DispatcherState {
                 Err(ServiceError::new(Code::PoisonShard, message))
             }
             (StageState::Merge(merge), _) => Err(merge.error().unwrap_or_else(|| {
-                ServiceError::new(Code::ResultsDiffer, "two workers merged a range of groups differently")
+                ServiceError::new(Code::ResultsDiffer, "two workers merged a key range differently")
             })),
             (StageState::Commit { committed, .. }, JobOutcome::Succeeded) => Ok(ResultHead::Document(committed)),
             _ => Err(ServiceError::new(Code::PoisonShard, format!("the commit of job {} failed: {reason}", entry.id))),
@@ -136,12 +137,14 @@ impl DispatcherState {
     }
 
     pub(super) fn explain_stages(&self, job: JobId) -> Vec<String> {
+        let sorts_rows = self.ctx.job(job).is_some_and(|entry| entry.admitted.spec.sorts_rows());
         let explain = |id: JobId| {
             let headline = match &self.stages[&id] {
-                StageState::Index { .. } => "workers are finding the records of the table".into(),
+                StageState::Index(_) => "workers are finding the records of the table".into(),
                 StageState::Commit { .. } => "a worker is committing the files".into(),
                 StageState::Merge(merge) => format!(
-                    "workers are merging the groups: {} of {} key ranges are done",
+                    "workers are merging the {}: {} of {} key ranges are done",
+                    if sorts_rows { "sorted rows" } else { "groups" },
                     merge.ranges_done(),
                     merge.ranges.count()
                 ),

@@ -6,8 +6,9 @@
 //! If the readings do not meet, the line end is guessed to be outside quotes. A wrong guess cannot go unnoticed: the first
 //! range starts at the start of the file, and every range checks that it ends between two records.
 
-use super::scan::{BLOCK, Marks, ScanState, WINDOW, scan};
-use super::{RecordIndexer, TableError, TableFile};
+use super::{CsvLayout, PartBytes};
+use crate::scan::{BLOCK, Marks, ScanState, WINDOW, scan};
+use crate::{RecordIndexer, TableError};
 use quipu_spec::job::{TableFormat, TableSchema};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -16,9 +17,7 @@ use std::ops::Range;
 pub const STRIDE: u64 = 256;
 /// How far a cut may be from the offset that was asked for.
 const CUT_DISTANCE_MAX: u64 = 128 << 10;
-/// Bytes that are read at once: few enough to stay in the cache.
-const READ_BYTES: u64 = 256 << 10;
-/// The same when looking for one of the next [`STRIDE`] records.
+/// Bytes that are read at once when looking for one of the next [`STRIDE`] records.
 const SEEK_BYTES: u64 = 16 << 10;
 
 /// The records that begin in a byte range.
@@ -28,8 +27,23 @@ pub struct RangeIndex {
     pub bytes: Range<u64>,
     /// The number of records; a header is none.
     pub records: u64,
-    /// The distance from the start of the range to its first record, and from there to each [`STRIDE`]-th record.
-    pub steps: Vec<u64>,
+    /// The number of line feeds.
+    pub lines: u64,
+    /// The bytes and lines from the start of the range to its first record, and from there to each [`STRIDE`]-th record.
+    pub steps: Vec<(u64, u64)>,
+    /// For the first range of a dataset's file: its columns, unless they are the dataset's.
+    pub layout: Option<CsvLayout>,
+}
+
+/// A block of rows begins `records_after` records after the one at `offset`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BlockStart {
+    /// The first byte of a record.
+    pub offset: u64,
+    /// The line of that byte, from 1. Only datasets need it.
+    pub line: u64,
+    /// 0 unless workers have built the index.
+    pub records_after: u8,
 }
 
 /// Indexes the records between the cuts at or after both ends of `bytes`. Calls `goes_on` between reads.
@@ -40,7 +54,7 @@ pub struct RangeIndex {
 /// # Errors
 /// The file can't be read, or has changed.
 pub fn index_range(
-    file: &TableFile,
+    file: &PartBytes,
     schema: &TableSchema,
     bytes: Range<u64>,
     goes_on: &dyn Fn() -> bool,
@@ -49,25 +63,27 @@ pub fn index_range(
         return Ok(None);
     };
     let mut indexer = RecordIndexer::new(schema)?.starting_at(start, STRIDE);
-    let mut buffer = vec![0; READ_BYTES as usize];
-    for offset in (start..end).step_by(buffer.len()) {
-        let chunk = &mut buffer[..READ_BYTES.min(end - offset) as usize];
+    let mut buffer = vec![0; end.saturating_sub(start).min(file.read_bytes() as u64) as usize];
+    for offset in (start..end).step_by(file.read_bytes()) {
+        let chunk = &mut buffer[..(end - offset).min(file.read_bytes() as u64) as usize];
         file.read_into(offset, chunk)?;
         if indexer.push(chunk).is_err() || !goes_on() {
             return Ok(None);
         }
     }
-    let is_whole = end == file.version().bytes || indexer.is_between_records();
+    let is_whole = (end == file.bytes() && indexer.open_quote().is_none()) || indexer.is_between_records();
+    let (lines, record_lines) = (indexer.line_feeds(), indexer.lines().to_vec());
     Ok(indexer.finish().ok().filter(|_| is_whole).map(|index| {
-        let before = std::iter::once(&start).chain(&index.blocks);
-        let steps = index.blocks.iter().zip(before).map(|(offset, before)| offset - before).collect();
-        RangeIndex { bytes: start..end, records: index.records, steps }
+        let places = index.blocks.into_iter().zip(record_lines);
+        let before = std::iter::once((start, 1)).chain(places.clone());
+        let steps = places.zip(before).map(|(place, before)| (place.0 - before.0, place.1 - before.1)).collect();
+        RangeIndex { bytes: start..end, records: index.records, lines, steps, layout: None }
     }))
 }
 
 /// Returns the offset just after a line end at or after `offset`, or an end of the file.
-fn cut(file: &TableFile, schema: &TableSchema, offset: u64) -> Result<Option<u64>, TableError> {
-    let file_bytes = file.version().bytes;
+fn cut(file: &PartBytes, schema: &TableSchema, offset: u64) -> Result<Option<u64>, TableError> {
+    let file_bytes = file.bytes();
     if offset == 0 || offset >= file_bytes {
         return Ok(Some(offset.min(file_bytes)));
     }
@@ -96,19 +112,24 @@ fn common_record_end(bytes: &[u8], delimiter: u8) -> Option<usize> {
     })
 }
 
-/// Returns the offset of the record that follows `records` records after the one at `offset`.
+/// Returns the offset of the record that follows `records` records after the one at `offset`, and the lines between them.
 ///
 /// # Errors
 /// The file can't be read, or has no such record and so is not the one that was indexed.
-pub fn record_after(file: &TableFile, schema: &TableSchema, offset: u64, records: u8) -> Result<u64, TableError> {
+pub fn record_after(
+    file: &PartBytes,
+    schema: &TableSchema,
+    offset: u64,
+    records: u8,
+) -> Result<(u64, u64), TableError> {
     if records == 0 {
-        return Ok(offset);
+        return Ok((offset, 0));
     }
-    let (mut indexer, file_bytes) = (RecordIndexer::new(schema)?.starting_at(offset, 1), file.version().bytes);
+    let (mut indexer, file_bytes) = (RecordIndexer::new(schema)?.starting_at(offset, 1), file.bytes());
     for offset in (offset..file_bytes).step_by(SEEK_BYTES as usize) {
         indexer.push(&file.read(offset, SEEK_BYTES.min(file_bytes - offset) as usize)?)?;
         if let Some(found) = indexer.offsets().get(usize::from(records)) {
-            return Ok(*found);
+            return Ok((*found, indexer.lines()[usize::from(records)] - 1));
         }
     }
     Err(TableError::Changed)
@@ -120,11 +141,11 @@ mod tests {
     use proptest::prelude::{ProptestConfig, prop_assert_eq, proptest};
     use std::io::Write;
 
-    fn open(text: &str, format: TableFormat) -> (TableFile, TableSchema) {
+    fn open(text: &str, format: TableFormat) -> (PartBytes, TableSchema) {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(text.as_bytes()).unwrap();
         let schema = TableSchema { format, delimiter: b',', columns: Vec::new(), arrow: None };
-        (TableFile::new("t".into(), file, None).unwrap(), schema)
+        (PartBytes::of_file(file, None).unwrap(), schema)
     }
 
     fn in_one_pass(text: &str, format: TableFormat) -> Vec<u64> {
@@ -143,8 +164,12 @@ mod tests {
             }
             end = index.bytes.end;
             for record in 0..index.records {
-                let known = index.bytes.start + index.steps[..=(record / STRIDE) as usize].iter().sum::<u64>();
-                offsets.push(record_after(&file, &schema, known, record as u8).unwrap());
+                let steps = index.steps[..=(record / STRIDE) as usize].iter();
+                let known = steps.fold((index.bytes.start, 0), |sum, step| (sum.0 + step.0, sum.1 + step.1));
+                let (offset, lines) = record_after(&file, &schema, known.0, record as u8).unwrap();
+                let before = &text.as_bytes()[index.bytes.start as usize..offset as usize];
+                assert_eq!(known.1 + lines, memchr::memchr_iter(b'\n', before).count() as u64);
+                offsets.push(offset);
             }
         }
         Some(offsets)
