@@ -22,6 +22,7 @@ use std::sync::{Arc, PoisonError};
 
 /// Memory for the cached indexes of one job's files. Further ones are read for each key range.
 const INDEX_BYTES_MAX: usize = 64 << 20;
+const RANGE_ADVICE: &str = "give fewer --file-rows, and keys that differ within their first 200 bytes";
 
 /// Finds the records in a byte range.
 pub(crate) fn index_file(task: &ShardTask, file: TableFile, range: &FileRange) -> Result<ProgramOutput, RunError> {
@@ -43,31 +44,43 @@ fn index_output(task: &ShardTask, indexes: Option<&[RangeIndex]>) -> Result<Prog
 
 fn too_large(over: OverBudget) -> AttemptFailure {
     AttemptFailure {
-        reason: format!("a key range needs more memory than a worker has: {over}; give fewer --file-rows"),
+        reason: format!("a key range needs more memory than a worker has: {over}; {RANGE_ADVICE}"),
         code: over.is_final().then_some(Code::WorkerMemory),
     }
 }
 
-/// Runs a step of the job's sort, and charges the memory that it reserves.
+/// Runs a step of the job's sort, and charges the memory that it reserves. If other shards hold that memory, it runs again
+/// alone. `advice` says what to do if the memory is too small even then.
 fn with_sorter<T>(
-    task: &ShardTask,
-    memory: &RunMemory,
-    step: impl FnOnce(RunSorter<'_>, &mut dyn FnMut(usize) -> io::Result<()>) -> io::Result<T>,
+    (task, memory): (&ShardTask, &RunMemory),
+    advice: &str,
+    step: impl Fn(&RunSorter<'_>, &mut dyn FnMut(usize) -> io::Result<()>) -> io::Result<T>,
 ) -> Result<T, AttemptFailure> {
-    let program = task.job.program().map_err(RunError::from)?;
-    let (mut charge, mut over) = (memory.charge(0).map_err(too_large)?, None);
-    let mut reserve = |bytes| {
-        over = memory.resize(&mut charge, bytes as u64).err();
-        if over.is_some() || task.control.check().is_err() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
+    let failed = |error| AttemptFailure { reason: format!("sort the rows: {error}"), code: Some(Code::BadField) };
+    let sorter = RunSorter::new(&task.job.spec, task.job.program().map_err(RunError::from)?).map_err(failed)?;
+    let is_over = || task.control.check().is_err();
+    let attempt = || {
+        let (mut charge, mut over) = (memory.charge(0)?, None);
+        let done = step(&sorter, &mut |bytes| {
+            over = memory.resize(&mut charge, bytes as u64).err();
+            if over.is_some() || is_over() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
+        });
+        over.map_or(Ok(done), Err)
     };
-    let done = RunSorter::new(&task.job.spec, program).and_then(|sorter| step(sorter, &mut reserve));
+    let mut done = {
+        let _entered = memory.enter();
+        attempt()
+    };
+    if done.as_ref().is_err_and(|over| !over.is_final()) {
+        let _alone = memory.enter_alone(is_over);
+        done = attempt();
+    }
     task.control.check().map_err(RunError::from)?;
-    done.map_err(|error| match over {
-        Some(over) => {
-            AttemptFailure { reason: format!("sorting needs more memory than a worker has: {over}"), ..too_large(over) }
-        }
-        None => AttemptFailure { reason: format!("sort the rows: {error}"), code: Some(Code::BadField) },
-    })
+    let too_small = |over: OverBudget| AttemptFailure {
+        reason: format!("sorting needs more memory than a worker has: {over}; {advice}"),
+        code: over.is_final().then_some(Code::WorkerMemory),
+    };
+    done.map_err(too_small)?.map_err(failed)
 }
 
 fn path_of(sink: &JobSink, file: &GroupFile) -> String {
@@ -78,13 +91,19 @@ fn path_of(sink: &JobSink, file: &GroupFile) -> String {
 pub(crate) fn write_run(
     task: &ShardTask,
     sink: &JobSink,
-    output: ProgramOutput,
+    mut output: ProgramOutput,
     storage: &SharedStorage,
     memory: &RunMemory,
 ) -> Result<ProgramOutput, AttemptFailure> {
     let damaged = |error: ReduceError| AttemptFailure { reason: error.to_string(), code: Some(error.code()) };
     let run = match task.job.spec.sorts_rows() {
-        true => with_sorter(task, memory, |sorter, reserve| sorter.sort(&output.bytes, task.first_row, reserve))?,
+        true => {
+            // The sort charges the output anew, so that shards which wait for each other hold no charges.
+            output.charge = None;
+            with_sorter((task, memory), "raise worker.memory_bytes_max", |sorter, reserve| {
+                sorter.sort(&output.bytes, task.first_row, reserve)
+            })?
+        }
         false => group_file(&output.bytes, task.first_row).map_err(damaged)?,
     };
     let Some((file, summary)) = run else {
@@ -154,13 +173,13 @@ impl RangeInput<'_> {
 /// Returns the sorted rows of a range.
 fn merge_rows(input: &RangeInput<'_>) -> Result<Vec<u8>, AttemptFailure> {
     let (mut runs, mut held) = (Vec::new(), 0);
-    let _charge = input.read(|file, index| {
+    input.read(|file, index| {
         let run = index.read_range(file, input.range)?;
         held += run.len() as u64;
         runs.push(run);
         Ok(held)
     })?;
-    with_sorter(input.task, input.memory, |sorter, reserve| sorter.merge(&runs, reserve))
+    with_sorter((input.task, input.memory), RANGE_ADVICE, |sorter, reserve| sorter.merge(&runs, reserve))
 }
 
 /// Returns the rows of the groups in a range, or the error of a group.

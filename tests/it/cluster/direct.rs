@@ -106,6 +106,16 @@ fn a_sort_by_workers_is_stable_across_shards_and_ranges() {
 }
 
 #[test]
+fn shards_take_turns_to_sort_in_the_least_memory() {
+    let root = tempfile::tempdir().expect("a directory");
+    let [config, out] = ["quipu.toml", "out"].map(|name| root.path().join(name).display().to_string());
+    fs::write(&config, "[worker]\nmemory_bytes_max = 67108864").expect("written");
+    let job = "sweep x%977 --over x=0:650000 --sort result --slots 2 --direct";
+    run(&words(&format!("{job} --config {config} -o {out}/"))).ok();
+    assert!(run(&words(&format!("map {out} --reduce n=count(x)"))).ok().contains("\"n\":650000"));
+}
+
+#[test]
 fn copied_row_groups_get_a_shard_each() {
     let root = tempfile::tempdir().expect("a directory");
     let [table, out] = ["t.parquet", "out"].map(|name| root.path().join(name));

@@ -11,9 +11,9 @@ use quipu_spec::job::JobSpec;
 use std::io;
 
 /// The memory that sorting takes for each row, beside its bytes.
-const SORT_BYTES: usize = 128;
+const SORT_BYTES: usize = 56;
 
-/// Is told the bytes of memory that a step now needs. An error ends the step.
+/// Is told the bytes of memory that a step now needs, with its input. An error ends the step.
 type Reserve<'a> = &'a mut dyn FnMut(usize) -> io::Result<()>;
 
 /// Sorts the rows of a job for which [`JobSpec::sorts_rows`] holds.
@@ -46,7 +46,7 @@ impl<'a> RunSorter<'a> {
         first_row: u64,
         reserve: Reserve<'_>,
     ) -> io::Result<Option<(Vec<u8>, GroupSummary)>> {
-        reserve(output.len())?;
+        reserve(2 * output.len())?;
         let (_, batches) = decode_arrow([self.header, output].concat()).map_err(io::Error::other)?;
         let (mut entries, mut key, mut rows) = (Vec::new(), Vec::new(), 0);
         for batch in batches {
@@ -58,7 +58,7 @@ impl<'a> RunSorter<'a> {
                 write_entry(&mut entries, &key, cells.data());
                 rows += 1;
             }
-            reserve(output.len().max(entries.len()) + entries.len() + rows * SORT_BYTES)?;
+            reserve(output.len() + output.len().max(entries.len()) + entries.len() + rows * SORT_BYTES)?;
         }
         row_file(entries, first_row).map_err(io::Error::other)
     }
@@ -68,7 +68,8 @@ impl<'a> RunSorter<'a> {
     /// # Errors
     /// The rows can't be written in that format, or `reserve` fails.
     pub fn merge(&self, runs: &[Bytes], reserve: Reserve<'_>) -> io::Result<Vec<u8>> {
-        reserve(runs.iter().map(|run| count_entries(run)).sum::<usize>() * SORT_BYTES)?;
+        let input_bytes: usize = runs.iter().map(Bytes::len).sum();
+        reserve(input_bytes + runs.iter().map(|run| count_entries(run)).sum::<usize>() * SORT_BYTES)?;
         let (rows, mut renderer) = (sorted_values(runs), Rendered::new(self.spec.format));
         let mut encoder = redelimited(self.spec.format, csv_delimiter(self.spec)).unwrap_or_else(|| Box::new(Verbatim));
         let (mut rendered, mut results) = (Vec::new(), Vec::new());
@@ -77,7 +78,7 @@ impl<'a> RunSorter<'a> {
             renderer.batch(batch, &mut rendered)?;
             encoder.push(&rendered, &mut results)?;
             rendered.clear();
-            reserve(size_of_val(&*rows) + results.len())
+            reserve(input_bytes + size_of_val(&*rows) + results.len())
         })?;
         renderer.end(&mut rendered)?;
         encoder.push(&rendered, &mut results)?;

@@ -7,7 +7,8 @@
 //! A key is sampled by its hash. The set of distinct samples therefore does not depend on the sharding, and neither do the
 //! ranges nor the files that are written for them.
 
-use super::runs::{SortedRun, entries_of, sorted, write_entry};
+use super::keys::sorted_places;
+use super::runs::{SortedRun, entries_of};
 use super::{GROUPS, GroupPlan, GroupReducers};
 use crate::ReduceError;
 use crate::aggregators::take_slice;
@@ -82,15 +83,13 @@ pub fn group_file(partial: &[u8], first_row: u64) -> Result<Option<(Vec<u8>, Gro
     indexed_file(run, first_row, |_| 1)
 }
 
-/// Like [`group_file`] for rows, which are entries ([`write_entry`]) with distinct keys, in any order.
+/// Like [`group_file`] for rows, which are entries ([`crate::write_entry`]) with distinct keys, in any order.
 ///
 /// # Errors
 /// The index can't be encoded.
 pub fn row_file(entries: Vec<u8>, first_row: u64) -> Result<Option<(Vec<u8>, GroupSummary)>, ReduceError> {
     let mut run = Vec::with_capacity(entries.len());
-    for entry in sorted(&Vec::from_iter(entries_of(&entries))) {
-        write_entry(&mut run, entry.key, entry.states);
-    }
+    in_key_order(&[&entries]).for_each(|entry| run.extend_from_slice(entry));
     drop(entries);
     indexed_file(&run, first_row, |bytes| bytes.div_ceil(ROW_BYTES) as u64)
 }
@@ -102,8 +101,24 @@ pub fn count_entries(run: &[u8]) -> usize {
 
 /// Returns the values of all entries in the order of their keys.
 pub fn sorted_values(runs: &[Bytes]) -> Vec<&[u8]> {
-    let entries = sorted(&Vec::from_iter(runs.iter().flat_map(|run| entries_of(run))));
-    entries.iter().map(|entry| entry.states).collect()
+    let runs = Vec::from_iter(runs.iter().map(|run| &run[..]));
+    in_key_order(&runs).map(|entry| entries_of(entry).next().map_or(&[][..], |entry| entry.states)).collect()
+}
+
+/// Returns the bytes of each entry. It takes 40 bytes of memory for each.
+fn in_key_order<'a>(runs: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let mut entries = Vec::new();
+    for mut rest in runs.iter().copied() {
+        while let Some(entry) = entries_of(rest).next() {
+            let all = rest;
+            take_slice(&mut rest);
+            take_slice(&mut rest);
+            entries.push((entry.prefix, &all[..all.len() - rest.len()]));
+        }
+    }
+    let key = |place: usize| (entries[place].0, take_slice(&mut { entries[place].1 }).unwrap_or_default());
+    let places = Vec::from_iter(sorted_places(entries.len(), key));
+    places.into_iter().map(move |place| entries[place].1)
 }
 
 /// `weight` returns for how many keys an entry of so many bytes counts.
@@ -301,7 +316,7 @@ impl KeyRanges {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{JobReducers, KeyColumn, NamedResult};
+    use crate::{JobReducers, KeyColumn, NamedResult, write_entry};
     use quipu_spec::block::{Block, Column, RowState, Values};
     use quipu_spec::job::{ColumnType, Reduction, RowFormat};
     use std::ops::Range;

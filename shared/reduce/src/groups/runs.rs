@@ -337,7 +337,7 @@ fn range_firsts(runs: &[Arc<SortedRun>], group_bytes: usize, range_bytes_max: us
     firsts
 }
 
-pub(super) fn sorted<'a>(entries: &[RunEntry<'a>]) -> Vec<RunEntry<'a>> {
+fn sorted<'a>(entries: &[RunEntry<'a>]) -> Vec<RunEntry<'a>> {
     let places = super::keys::sorted_places(entries.len(), |place| (entries[place].prefix, entries[place].key));
     places.map(|place| entries[place]).collect()
 }
