@@ -70,6 +70,8 @@ const CACHED_SHARDS: u64 = 4_096;
 const FILE_BYTES_TARGET: u64 = 16 << 20;
 /// The most files, or sets of partitions, that one shard writes.
 const SHARD_FILES_MAX: u64 = 16;
+/// The same before a worker's rate is known.
+const INITIAL_SHARD_FILES: u64 = 3;
 const SORT_KEYS_MAX: usize = 64;
 /// Columns that the folders of a dataset are made by.
 const PARTITION_COLUMNS_MAX: usize = 16;
@@ -382,13 +384,19 @@ impl Admission {
             &spec.kind,
             JobKind::Map { input: TableInput::Shared { .. }, schema, .. } if schema.format.is_columnar()
         );
-        let shard_rows_max = match spec.sink.is_some() && !spec.reduces() && is_one_columnar_file {
-            true if spec.sorts_rows() => plan.granule,
-            true => SHARD_FILES_MAX * plan.granule,
-            false if plan.shard_rows_max == u64::MAX => u64::MAX,
+        let (initial_rows, shard_rows_max) = match spec.sink.is_some() && !spec.reduces() && is_one_columnar_file {
+            true if spec.sorts_rows() => (plan.granule, plan.granule),
+            true => (INITIAL_SHARD_FILES * plan.granule, SHARD_FILES_MAX * plan.granule),
+            false if plan.shard_rows_max == u64::MAX => (plan.initial_rows, u64::MAX),
             false => return plan,
         };
-        JobPlan { time_factor: TABLE_TIME_FACTOR, prefetches: spec.sink.is_none(), shard_rows_max, ..plan }
+        JobPlan {
+            time_factor: TABLE_TIME_FACTOR,
+            prefetches: spec.sink.is_none(),
+            initial_rows,
+            shard_rows_max,
+            ..plan
+        }
     }
 
     fn check_rows(&self, spec: &JobSpec, rows: Option<u64>) -> Result<(), ServiceError> {

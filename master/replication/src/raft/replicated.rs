@@ -112,7 +112,8 @@ impl Replicated {
         };
         let thread = std::thread::Builder::new()
             .name("raft".into())
-            .spawn(move || runtime.block_on(run))
+            // As a task, so that a proposal wakes one thread and not two. A panic was logged where it happened.
+            .spawn(move || drop(runtime.block_on(async { tasks::spawn(run).await })))
             .map_err(|error| StoreError::io("start the log's thread", "", error))?;
         let raft = starting.recv().unwrap_or_else(|_| Err(stopped("an internal error; see the log")))?;
         Ok((
