@@ -5,7 +5,7 @@
     scripts/bench scale speedup              2 and 16 workers with a tenth of a core each; needs root and cgroups
     scripts/bench scale groups               100 million groups: time and peak memory
     scripts/bench scale sort                 a sort of 100 million rows: time and peak memory
-    scripts/bench scale fleet [--masters 3]  worker processes: joining, idling and a leader change
+    scripts/bench scale fleet [--masters 3]  worker processes: joining, idling and a leader change; needs root
 
 All nodes run on this machine, over loopback. Tables are read with --shared and written with --direct. With --upload
 the input passes through the master, and with --download the output.
@@ -24,12 +24,15 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 START_TIMEOUT_S = 120
+# Below the ephemeral range, so that no other socket takes a port before its node binds it.
+PORTS = iter(range(24_000, 32_000))
+IS_CGROUP_V1 = Path("/sys/fs/cgroup/cpu").is_dir()
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
 parser.add_argument("suite", choices=["cpu", "speedup", "groups", "sort", "fleet"])
@@ -59,9 +62,11 @@ def quipu(*words: str) -> str:
 
 
 def free_address() -> str:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
+    for port in PORTS:
+        with socket.socket() as probe, suppress(OSError):
+            probe.bind(("127.0.0.1", port))
+            return f"127.0.0.1:{port}"
+    sys.exit("no port is free")
 
 
 def cpu_seconds(pid: int) -> float:
@@ -73,12 +78,16 @@ def peak_mb(pid: int) -> int:
     return int(Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0]) * 1024 // 10**6
 
 
-def limit_to_a_tenth(pid: int, cleanup: ExitStack) -> None:
-    is_v1 = Path("/sys/fs/cgroup/cpu").is_dir()
-    group = Path("/sys/fs/cgroup", "cpu" * is_v1, f"quipu-bench-{pid}")
+def new_cgroup(name: str, cleanup: ExitStack) -> Path:
+    group = Path("/sys/fs/cgroup", "cpu" * IS_CGROUP_V1, f"quipu-bench-{name}")
     group.mkdir()
     cleanup.callback(group.rmdir)
-    (group / ("cpu.cfs_quota_us" if is_v1 else "cpu.max")).write_text("10000")
+    return group
+
+
+def limit_to_a_tenth(pid: int, cleanup: ExitStack) -> None:
+    group = new_cgroup(str(pid), cleanup)
+    (group / ("cpu.cfs_quota_us" if IS_CGROUP_V1 else "cpu.max")).write_text("10000")
     (group / "cgroup.procs").write_text(str(pid))
 
 
@@ -104,7 +113,12 @@ def cluster(workers: int, is_limited: bool = False) -> Iterator[Cluster]:
             addresses = [f"--http={http[number]}", f"--gossip={gossip[number]}", f"--rpc={free_address()}"]
             peers = ["--expect=3", f"--peers={free_address()}"] if args.masters > 1 else []
             masters.append(start("master", *addresses, *peers, f"--data-dir={folder}/{number}"))
-        pids = [start("worker", "--slots=1", "--gossip=127.0.0.1:0") for _ in range(workers)]
+        # In one cgroup, a fleet competes for the CPU as one process does. Otherwise it would starve the masters.
+        together, pids = new_cgroup(folder.name, groups) if args.suite == "fleet" else None, []
+        for _ in range(workers):
+            pids.append(start("worker", "--slots=1", "--gossip=127.0.0.1:0"))
+            if together:
+                (together / "cgroup.procs").write_text(str(pids[-1]))
         options = [*shared, "--cluster", ",".join(f"http://{address}" for address in http)]
         wait_for_workers(options, workers)
         for pid in pids if is_limited else []:
