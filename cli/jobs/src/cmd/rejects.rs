@@ -68,7 +68,7 @@ impl RejectArgs {
             let lookups =
                 spec.lookups.values().zip(lookups).map(|(own, table)| lookup::load(session, table, &own.join));
             let lookups = lookups.collect::<Result<Vec<_>, _>>()?;
-            // The client sorts rows, so a job of rows takes no order.
+            // Rejected rows are in input order, and a job without a sink cannot sort rows.
             let spec = JobSpec { sort: Vec::new(), ..spec };
             let write = move || {
                 let first_failed = job.row_errors.first().map(|error| error.row);

@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// One key in this many is sampled.
 const SAMPLING: u64 = 1024;
-/// A sorted row counts as one key for every so many bytes, which bounds the size of a range.
+/// The bytes of a sorted row per unit of sampling weight, which bounds the size of a range.
 const ROW_BYTES: usize = 128;
 /// Beyond this many samples, half of them are dropped.
 const SAMPLES_MAX: usize = 1 << 18;
@@ -121,7 +121,7 @@ fn in_key_order<'a>(runs: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'
     places.into_iter().map(move |place| entries[place].1)
 }
 
-/// `weight` returns for how many keys an entry of so many bytes counts.
+/// `weight` maps the size of an entry to its sampling weight.
 fn indexed_file(
     run: &[u8],
     first_row: u64,
