@@ -10,6 +10,7 @@ use crate::output::harmless::write_pretty_json;
 use clap::{Args, Subcommand};
 use quipu_api::service::{ScheduleChange, ScheduleView};
 use quipu_master_core::calendar::{CronPattern, rfc3339};
+use quipu_net::spec_json::SpecJson;
 use quipu_spec::dataset::CommitMode;
 use quipu_spec::ids::ScheduleId;
 use quipu_spec::job::{MissedRuns, Overlap, ScheduleSpec};
@@ -212,7 +213,7 @@ fn read_spec(file: &Path) -> Result<ScheduleSpec, Failure> {
         false => std::fs::read_to_string(file),
     };
     let text = text.map_err(|error| Failure::read(&error, &file.display()))?;
-    serde_json::from_str(&text).map_err(|error| {
+    ScheduleSpec::from_json(text.as_bytes()).map_err(|error| {
         Failure::new(Exit::Data, format!("{}: {error}", file.display()))
             .hint("it is the field `spec` of quipu schedule show -O json")
     })

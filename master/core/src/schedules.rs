@@ -3,6 +3,7 @@
 use crate::calendar::CronPattern;
 use quipu_api::service::{Code, ServiceError};
 use quipu_master_store::record::{RunHistory, ScheduleRecord};
+use quipu_net::spec_json::SpecJson;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::ScheduleId;
 use quipu_spec::job::{JobSpec, MissedRuns, Overlap, ScheduleSpec};
@@ -122,7 +123,7 @@ fn is_older(due_ms: u64, age_ms: u64, now_ms: u64) -> bool {
 
 /// A schedule's accepted spec. Fails where the record is damaged.
 pub fn spec_of(record: &ScheduleRecord) -> Result<ScheduleSpec, ServiceError> {
-    serde_json::from_slice(&record.spec)
+    ScheduleSpec::from_json(&record.spec)
         .map_err(|cause| ServiceError::new(Code::BadSpec, format!("read a schedule's spec: {cause}")))
 }
 

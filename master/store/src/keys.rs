@@ -1,8 +1,7 @@
 //! The stored format of idempotency keys.
 
 use bytes::Bytes;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use quipu_net::spec_json::SpecJson;
 use std::fmt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,13 +56,13 @@ impl<'a> ScopedKey<'a> {
 
 /// Whether another version has stored this very request. Keys go by the digest of a request's JSON, which changes when a
 /// version adds a member with a default. `read` gives the stored JSON, of `stored_bytes`; it is not called for a far smaller request.
-pub fn is_of_another_version<T: Serialize + DeserializeOwned>(
+pub fn is_of_another_version<T: SpecJson>(
     request: &T,
     stored_bytes: u64,
     read: impl FnOnce() -> Option<Bytes>,
 ) -> bool {
-    let Ok(json) = serde_json::to_vec(request) else { return false };
-    let as_now = |stored: Bytes| serde_json::to_vec(&serde_json::from_slice::<T>(&stored).ok()?).ok();
+    let Ok(json) = request.to_json() else { return false };
+    let as_now = |stored: Bytes| T::from_json(&stored).ok()?.to_json().ok();
     stored_bytes <= 2 * json.len() as u64 && read().filter(|stored| *stored != json).and_then(as_now) == Some(json)
 }
 

@@ -3,6 +3,7 @@
 use crate::reads::Reads;
 use crate::upload_names::{owner_name, parse_name};
 use crate::{Layout, Opened, StoreError, files};
+use quipu_net::spec_json::SpecJson;
 use quipu_spec::access::Namespace;
 use quipu_spec::job::ScheduleSpec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,7 +66,7 @@ fn readers(opened: &Opened) -> Result<BTreeSet<(String, Namespace)>, StoreError>
     })?;
     for (_, record) in opened.schedules()? {
         // A damaged spec fails its schedule when that is due, and must not keep the master from starting.
-        if let Ok(ScheduleSpec { job, .. }) = serde_json::from_slice(&record.spec) {
+        if let Ok(ScheduleSpec { job, .. }) = ScheduleSpec::from_json(&record.spec) {
             readers.extend(job.uploads().map(|digest| (digest.to_owned(), job.queue.namespace.clone())));
         }
     }

@@ -13,6 +13,7 @@ use super::shard_key::ShardKey;
 use super::{Layout, Opened, StoreError};
 use bytes::Bytes;
 use quipu_api::service::JobState;
+use quipu_net::spec_json::SpecJson;
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::{JobSpec, ScheduleSpec};
 use serde::Serialize;
@@ -203,7 +204,7 @@ fn check_job(
 ) -> Result<(), StoreError> {
     match opened.spec(job)? {
         Some(json) => {
-            if let Err(error) = serde_json::from_slice::<JobSpec>(&json) {
+            if let Err(error) = JobSpec::from_json(&json) {
                 report.problem(format!("job {job}: its spec can't be decoded: {error}"));
             }
         }
@@ -293,7 +294,7 @@ fn check_tables(
         let schedule = ScheduleId(last_number(key));
         match decode::<ScheduleRecord>(Table::Schedules, value) {
             Ok(record) => {
-                if let Err(error) = serde_json::from_slice::<ScheduleSpec>(&record.spec) {
+                if let Err(error) = ScheduleSpec::from_json(&record.spec) {
                     report.problem(format!("schedule {schedule}: its spec can't be decoded: {error}"));
                 }
                 schedules.insert(schedule, record);

@@ -14,6 +14,7 @@ pub mod link;
 pub mod log_pace;
 pub mod membership;
 pub mod names;
+pub mod spec_json;
 pub mod supervise;
 pub mod tasks;
 pub mod trust;

@@ -145,14 +145,15 @@ pub enum WorkerCommand {
 /// A spec travels as JSON, as it is stored: it omits the options that are not set, which postcard cannot represent.
 mod as_json {
     use super::{Arc, JobSpec};
+    use crate::spec_json::SpecJson;
     use serde::{Deserialize, Deserializer, Serializer, de, ser};
 
     pub(super) fn serialize<S: Serializer>(spec: &JobSpec, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&serde_json::to_string(spec).map_err(ser::Error::custom)?)
+        serializer.serialize_str(&spec.to_json().map_err(ser::Error::custom)?)
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<JobSpec>, D::Error> {
-        serde_json::from_str(&String::deserialize(deserializer)?).map_err(de::Error::custom)
+        JobSpec::from_json(String::deserialize(deserializer)?.as_bytes()).map(Arc::new).map_err(de::Error::custom)
     }
 }
 

@@ -73,6 +73,8 @@ impl HostedOutput {
 }
 
 /// Runs the command of these arguments on this thread. No thread outlives it for long, so the host may fork afterwards.
+// Only the caller compiles an inline function. The binary has its own copy of every command.
+#[inline]
 pub fn run(arguments: Vec<OsString>, host: &Arc<CommandHost>) -> Result<HostedOutput, Failure> {
     let HostedLine { globals, command } = HostedLine::try_parse_from(arguments).map_err(usage_failure)?;
     let mut context = context_of(&globals, host)?;

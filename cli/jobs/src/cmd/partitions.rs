@@ -10,6 +10,7 @@ use crate::failure::{Exit, Failure};
 use quipu_api::service::{Code, ErrorKind, ServiceError};
 use quipu_calc::program::{JobProgram, ProgramInput, RunError};
 use quipu_calc::reduce::{JobReducers, ReduceError};
+use quipu_net::spec_json::SpecJson;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobSpec, RowFormat};
 use std::sync::Arc;
@@ -51,7 +52,8 @@ pub(super) async fn partial(mut args: MapArgs, context: &Context) -> Result<Vec<
         rows.start = rows.end - output.rows_left;
     }
     merged.compact().map_err(reduce_failure)?;
-    let line = serde_json::to_vec(&spec).map_err(|error| Failure::new(Exit::Internal, error.to_string()))?;
+    let line =
+        spec.to_json().map(String::into_bytes).map_err(|error| Failure::new(Exit::Internal, error.to_string()))?;
     Ok([&line[..], b"\n", &merged.to_bytes()].concat())
 }
 
@@ -59,7 +61,7 @@ pub(super) async fn partial(mut args: MapArgs, context: &Context) -> Result<Vec<
 pub fn merge<'p>(partials: &[&'p [u8]]) -> Result<HostedOutput, Failure> {
     let damaged = || Failure::from(ServiceError::new(Code::BadPartial, "a partial is missing or damaged"));
     let split = |partial: &'p [u8]| Some(partial.split_at(partial.iter().position(|byte| *byte == b'\n')? + 1));
-    let spec = partials.first().and_then(|first| serde_json::from_slice(split(first)?.0).ok());
+    let spec = partials.first().and_then(|first| JobSpec::from_json(split(first)?.0).ok());
     let spec: JobSpec = spec.ok_or_else(damaged)?;
     let program = JobProgram::compile(&spec, &FormulaLimits::CEILING, TierChoice::Auto).map_err(ServiceError::from)?;
     let read = |partial| JobReducers::from_bytes(split(partial).ok_or_else(damaged)?.1).map_err(reduce_failure);

@@ -28,6 +28,7 @@ use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{JobFacts, RecheckRecord};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_master_store::{Store, StoreError};
+use quipu_net::spec_json::SpecJson;
 use quipu_node::live::Live;
 use quipu_spec::access::Namespace;
 use quipu_spec::dataset::run_id;
@@ -180,7 +181,7 @@ impl JobOpener {
 
     pub fn spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
         let json = self.store.spec(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
-        serde_json::from_slice(&json)
+        JobSpec::from_json(&json)
             .map_err(|cause| ServiceError::new(Code::BadSpec, format!("read the spec of job {job}: {cause}")))
     }
 
@@ -472,7 +473,9 @@ fn new_job(
     now_ms: u64,
     dependents_max: u32,
 ) -> Result<NewJob, ServiceError> {
-    let json = serde_json::to_vec(spec)
+    let json = spec
+        .to_json()
+        .map(String::into_bytes)
         .map_err(|cause| ServiceError::new(Code::BadSpec, format!("write the job's spec: {cause}")))?;
     let facts = JobFacts {
         kind: spec.kind.name().to_owned(),

@@ -12,6 +12,7 @@ use quipu_master_store::ledger::{StorageRoom, StoredKind};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{RunEnd, ScheduleRecord, Table};
 use quipu_master_store::sequencer::unix_ms;
+use quipu_net::spec_json::SpecJson;
 use quipu_net::tasks;
 use quipu_node::config::LimitsConfig;
 use quipu_spec::access::Namespace;
@@ -88,7 +89,9 @@ fn check(service: &MasterService, spec: &ScheduleSpec) -> Result<Vec<u8>, Servic
         let message = "missed_within_ms selects which missed runs are caught up, and so needs \"missed\":\"run\"";
         return Err(ServiceError::new(Code::BadSchedule, message));
     }
-    serde_json::to_vec(spec).map_err(|cause| ServiceError::new(Code::BadSpec, format!("write the schedule: {cause}")))
+    spec.to_json()
+        .map(String::into_bytes)
+        .map_err(|cause| ServiceError::new(Code::BadSpec, format!("write the schedule: {cause}")))
 }
 
 /// Replaces what a schedule says. With another pattern or zone its runs begin anew: none of them is missed.

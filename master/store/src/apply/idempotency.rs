@@ -5,6 +5,7 @@ use crate::StoreError;
 use crate::command::CommandOutcome;
 use crate::keys::{KeyOwner, ScopedKey};
 use crate::record::{KeyRecord, Table};
+use quipu_net::spec_json::SpecJson;
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::ScheduleSpec;
 
@@ -35,7 +36,7 @@ fn find_legacy_key(applier: &Applier<'_>, key: &str) -> Result<Option<KeyRecord>
         }),
         KeyOwner::Schedule => applier.schedule(ScheduleId(known.id))?.is_some_and(|schedule| {
             schedule.idempotency_key.as_ref() == Some(&earlier)
-                && serde_json::from_slice::<ScheduleSpec>(&schedule.spec)
+                && ScheduleSpec::from_json(&schedule.spec)
                     .is_ok_and(|spec| spec.job.queue.namespace.as_str() == scoped.namespace)
         }),
     };
