@@ -14,6 +14,7 @@ use crate::web::refusal::Refusal;
 use axum::body::Body;
 use axum::http::{Request, Response, Version};
 use axum::response::IntoResponse;
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -72,20 +73,28 @@ pub(super) struct ConnectionContext {
     pub(super) metrics: Arc<Metrics>,
 }
 
-/// Serves a connection until its end, or until another needs its place.
-pub(super) async fn serve_connection(
+/// A plain or an encrypted stream. Both share one instance of hyper's code.
+trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for S {}
+
+/// Serves a connection until it ends or is evicted for another.
+// An `async fn` is compiled in the crate that polls it, which is optimised only for size.
+pub(super) fn serve_connection(
     stream: TcpStream,
     peer: IpAddr,
     is_overflow: bool,
     usage: Arc<PermitUsage>,
     context: ConnectionContext,
-) {
+) -> BoxFuture<'static, ()> {
     let evicted = usage.evicted().clone();
-    tokio::select! {
-        biased;
-        () = evicted.cancelled() => tracing::debug!(%peer, "idle connection closed to admit another"),
-        () = serve_stream(stream, peer, is_overflow, usage, context) => {}
-    }
+    Box::pin(async move {
+        tokio::select! {
+            biased;
+            () = evicted.cancelled() => tracing::debug!(%peer, "idle connection closed to admit another"),
+            () = serve_stream(stream, peer, is_overflow, usage, context) => {}
+        }
+    })
 }
 
 async fn serve_stream(
@@ -110,10 +119,12 @@ async fn serve_stream(
     };
     let stream = StallTimeout::new(stream, context.protocol.write_stall_timeout);
     if !is_encrypted {
-        return serve_http(stream, connection, &context).await;
+        return serve_http(Box::new(stream), connection, &context).await;
     }
     match timeout(context.protocol.handshake_timeout, encrypt(stream, &context)).await {
-        Ok(Ok((stream, is_master))) => serve_http(stream, Connection { is_master, ..connection }, &context).await,
+        Ok(Ok((stream, is_master))) => {
+            serve_http(Box::new(stream), Connection { is_master, ..connection }, &context).await;
+        }
         Ok(Err(error)) => tracing::debug!(%error, "tls handshake failed"),
         Err(_) => tracing::debug!("tls handshake timed out"),
     }
@@ -143,11 +154,7 @@ async fn encrypt<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// Serves a connection until it closes, or until HTTP/2 has been idle for `h2_idle_timeout`.
-async fn serve_http(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    info: Connection,
-    context: &ConnectionContext,
-) {
+async fn serve_http(stream: Box<dyn ByteStream>, info: Connection, context: &ConnectionContext) {
     let protocol = &context.protocol;
     let clocks = Arc::new(Clocks::new());
     let router = context.router.clone();
