@@ -210,13 +210,14 @@ def cpu() -> None:
 
 
 def speedup() -> None:
-    jobs, seconds = table_jobs(), []
-    for workers in [2, 16]:
-        with cluster(workers, is_limited=True) as own:
-            seconds.append([medians(job, own, [])[0] for job in jobs.values()])
+    jobs = table_jobs()
     print("| job | 2 workers | 16 workers | speed-up |\n|---|---|---|---|")
-    for name, few, many in zip(jobs, *seconds, strict=True):
-        print(f"| {name} | {few:.2f} s | {many:.2f} s | {few / many:.1f} |")
+    # The clusters take turns, so that a change of the machine's speed affects both.
+    with cluster(2, is_limited=True) as small, cluster(16, is_limited=True) as large:
+        for name, job in jobs.items():
+            turns = [[run(job, own, [])[0] for own in [small, large]] for _ in range(args.turns)]
+            few, many = map(statistics.median, zip(*turns, strict=True))
+            print(f"| {name} | {few:.2f} s | {many:.2f} s | {few / many:.1f} |")
 
 
 def groups() -> None:

@@ -39,6 +39,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--alone", action="store_true", help="run no peers")
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench-data", help="keeps the generated tables")
     parser.add_argument("--out", type=Path, help="the directory for results, such as /dev/shm [default: --data]")
+    parser.add_argument("--sync", action="store_true", help="time each result until it is on the disk, as Quipu's is")
     parser.add_argument("--scale", type=int, default=1, help="the scale factor of TPC-H")
     parser.add_argument("--threads", type=int, default=2)
     parser.add_argument("--turns", type=int, default=3)
@@ -75,6 +76,9 @@ def timed(work: Callable[[], object], out: Path) -> float:
     out.unlink(missing_ok=True)
     begun = time.perf_counter()
     work()
+    if args.sync:
+        with out.open("rb") as file:
+            os.fsync(file.fileno())
     return time.perf_counter() - begun
 
 
