@@ -1,41 +1,22 @@
-//! Compacts sorted runs of groups on blocking threads, so that other jobs continue meanwhile.
+//! Carries out what [`MergeState`] decides, on blocking threads, so that other jobs continue meanwhile.
 //!
-//! Large runs are [spilled](crate::jobs::spill) to files, which are merged with each other only occasionally. A job
-//! whose runs exceed its namespace's memory limit is *behind*: none of its shards is leased until the runs are
-//! compacted, and only then is it known whether the job fits. The partials of shards that are still running are charged
-//! to a shared surplus budget.
-//!
-//! The compacted groups are recorded as a [checkpoint](quipu_master_store::progress::StoredRuns) when the stored
-//! partials are more than twice their size, or sooner if disk space is low.
+//! Large runs are [spilled](crate::jobs::spill) to files, and compacted groups are recorded as a
+//! [checkpoint](quipu_master_store::progress::StoredRuns).
 
+use super::merge_state::{DiskSpace, MergeGoal, MergeState, RunStatus};
 use super::{Context, DispatcherMessage};
 use crate::jobs::entry::JobEntry;
 use crate::permits::NamespacePermits;
 use quipu_api::service::ServiceError;
-use quipu_calc::budget::{ByteBudget, Charge};
 use quipu_calc::reduce::{CompactedRuns, RunStorage};
 use quipu_master_store::command::{CheckpointPiece, Command, CommandOutcome};
 use quipu_master_store::progress::Progress;
 use quipu_net::tasks;
 use quipu_spec::ids::JobId;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// The surplus of all jobs. Beyond it the dispatcher compacts runs itself, and so takes no more partials.
-const SURPLUS_BYTES_MAX: u64 = 64 << 20;
 
 /// About what one command of a checkpoint has.
 const PIECE_BYTES: usize = 4 << 20;
-
-/// Which runs of a job become one, and where.
-#[derive(Clone, Copy, PartialEq)]
-enum MergeGoal {
-    /// In a file if it is large.
-    All,
-    AllInMemory,
-    /// Those in memory, in a file.
-    Spill,
-}
 
 /// Runs of a job as one.
 pub(crate) struct Compaction {
@@ -50,67 +31,27 @@ pub(crate) struct CheckpointEnd {
     freed_bytes: u64,
 }
 
+#[derive(Default)]
 pub(super) struct Merging {
     /// For compacting groups, and for making their results.
     pub permits: Arc<NamespacePermits>,
-    running: BTreeSet<JobId>,
-    checkpoints: BTreeSet<JobId>,
-    surplus: Arc<ByteBudget>,
-    behind: BTreeMap<JobId, Charge>,
-}
-
-impl Default for Merging {
-    fn default() -> Self {
-        let (permits, running, checkpoints, behind) = Default::default();
-        let surplus = ByteBudget::new("limits.job_memory_bytes_max", SURPLUS_BYTES_MAX);
-        Self { permits, running, checkpoints, surplus, behind }
-    }
+    pub state: MergeState,
 }
 
 impl Merging {
-    /// Charges the partials of a job, of which so many bytes are new, and has its groups compacted where that is due. Fails
-    /// where they can't fit.
+    /// Charges the partials of a job, which have grown by `new_bytes`, and starts a compaction if one is due. Fails if they
+    /// cannot fit.
     pub fn follow(&mut self, ctx: &Context, entry: &Arc<JobEntry>, new_bytes: u64) -> Result<(), ServiceError> {
         count_runs(ctx, entry);
         let memory = ctx.args.opener.ledger.memory();
-        let fits = entry.charge_without_compacting(memory).is_ok();
-        let mut recorded = entry.recorded();
-        let (groups, disk) = (recorded.groups().map(|groups| &*groups), entry.results.disk());
-        let can_compact = groups.is_some_and(|groups| groups.can_compact());
-        let can_spill = disk.is_some() && groups.is_some_and(|groups| groups.unspilled_bytes() > 0);
-        let is_large = groups.zip(disk).is_some_and(|(groups, disk)| disk.should_spill(groups));
-        let (is_due, files, bytes) =
-            groups.map_or((false, 0, 0), |groups| (groups.is_compaction_due(), groups.files(), groups.run_bytes()));
-        drop(recorded);
-        let is_behind = !fits && (can_compact || can_spill) && self.add_surplus(entry.id, new_bytes);
-        if !is_behind {
-            self.behind.remove(&entry.id);
-            if !fits {
-                entry.charge_memory(memory)?;
-            }
+        let runs = RunStatus { exceeds_memory: entry.charge_without_compacting(memory).is_err(), ..run_status(entry) };
+        if !self.state.admit(entry.id, runs, new_bytes) {
+            entry.charge_memory(memory)?;
         }
-        // Where room is short, a checkpoint may win some; but a file that is not needed must not take the rest.
-        let is_short = lacks_room(entry);
-        let can_merge = can_compact && (files == 0 || !is_short || entry.results.check_partial(bytes as u64).is_ok());
-        let is_due = is_due || (is_short && can_merge && !self.checkpoints.contains(&entry.id));
-        if (is_behind || is_due || (is_large && !is_short)) && self.running.insert(entry.id) {
-            let goal = match (files, can_compact) {
-                (0, true) if is_short => MergeGoal::AllInMemory,
-                // Before the first file, runs may well merge to one that fits.
-                (0, true) => MergeGoal::All,
-                _ if can_spill && !is_due => MergeGoal::Spill,
-                _ => MergeGoal::All,
-            };
+        if let Some(goal) = self.state.begin_compaction(entry.id, runs) {
             self.compact(ctx, entry, goal);
         }
         Ok(())
-    }
-
-    fn add_surplus(&mut self, job: JobId, bytes: u64) -> bool {
-        match self.behind.get_mut(&job) {
-            Some(surplus) => surplus.grow(bytes).is_ok(),
-            None => self.surplus.charge(bytes).map(|surplus| self.behind.insert(job, surplus)).is_ok(),
-        }
     }
 
     /// The run comes back as [`DispatcherMessage::Compacted`].
@@ -142,11 +83,11 @@ impl Merging {
     pub fn checkpoint(&mut self, ctx: &Context, entry: &JobEntry, compaction: &Compaction) {
         let (job, epoch, bytes) = (entry.id, ctx.epoch, compaction.runs.bytes());
         let Some((progress, run_bytes)) = &compaction.whole else { return };
-        let pays = *run_bytes > if lacks_room(entry) { bytes + bytes / 4 } else { 2 * bytes };
-        let recorded = entry.recorded();
-        let Some(reducers) = recorded.reducers.as_ref().filter(|_| pays) else { return };
-        // What it takes the place of has kept room for it.
-        if ctx.args.opener.ledger.disk().check().is_err() || !self.checkpoints.insert(job) {
+        let (disk, recorded) = (disk_space(entry), entry.recorded());
+        let Some(reducers) = &recorded.reducers else { return };
+        // The partials that it replaces have reserved its quota.
+        if ctx.args.opener.ledger.disk().check().is_err() || !self.state.begin_checkpoint(job, *run_bytes, bytes, disk)
+        {
             return;
         }
         let mut partials = compaction.runs.partials(reducers, PIECE_BYTES).peekable();
@@ -173,7 +114,7 @@ impl Merging {
     }
 
     pub fn checkpoint_ended(&mut self, ctx: &Context, job: JobId, end: &CheckpointEnd) {
-        let is_awaited = self.checkpoints.remove(&job);
+        let is_awaited = self.state.end_checkpoint(job);
         let Some(entry) = ctx.job(job).filter(|entry| is_awaited && entry.recorded().pass() == end.pass) else {
             return;
         };
@@ -181,26 +122,6 @@ impl Merging {
         recorded.run_bytes = recorded.run_bytes.saturating_sub(end.freed_bytes);
         drop(recorded);
         count_runs(ctx, &entry);
-    }
-
-    pub fn is_running(&self, job: JobId) -> bool {
-        self.running.contains(&job)
-    }
-
-    pub fn is_behind(&self, job: JobId) -> bool {
-        self.behind.contains_key(&job)
-    }
-
-    /// A compaction has ended; false if nobody waits for it.
-    pub fn compacted(&mut self, job: JobId) -> bool {
-        self.running.remove(&job)
-    }
-
-    /// The job has ended.
-    pub fn forget(&mut self, job: JobId) {
-        self.running.remove(&job);
-        self.checkpoints.remove(&job);
-        self.behind.remove(&job);
     }
 }
 
@@ -212,8 +133,29 @@ fn count_runs(ctx: &Context, entry: &JobEntry) {
     }
 }
 
-/// Whether quota or disk have no room for as many partials again as the store keeps.
-fn lacks_room(entry: &JobEntry) -> bool {
-    let bytes = entry.recorded().run_bytes;
-    bytes > 0 && entry.results.check_partial(bytes).is_err()
+/// Returns all but whether the runs fit into memory.
+fn run_status(entry: &JobEntry) -> RunStatus {
+    let (space, disk, mut recorded) = (disk_space(entry), entry.results.disk(), entry.recorded());
+    recorded.groups().map_or_else(RunStatus::default, |groups| RunStatus {
+        exceeds_memory: false,
+        can_compact: groups.can_compact(),
+        is_compaction_due: groups.is_compaction_due(),
+        can_spill: disk.is_some() && groups.unspilled_bytes() > 0,
+        is_spill_due: disk.is_some_and(|disk| disk.should_spill(groups)),
+        has_files: groups.files() > 0,
+        disk: space,
+    })
+}
+
+fn disk_space(entry: &JobEntry) -> DiskSpace {
+    let mut recorded = entry.recorded();
+    let (stored, runs) = (recorded.run_bytes, recorded.groups().map_or(0, |groups| groups.run_bytes() as u64));
+    drop(recorded);
+    if stored == 0 || entry.results.check_partial(stored).is_ok() {
+        DiskSpace::Ample
+    } else if entry.results.check_partial(runs).is_ok() {
+        DiskSpace::Low
+    } else {
+        DiskSpace::Exhausted
+    }
 }

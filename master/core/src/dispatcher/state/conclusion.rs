@@ -73,7 +73,7 @@ impl DispatcherState {
             return self.stop_attempts(job);
         }
         if matches!(outcome, JobOutcome::Succeeded)
-            && (self.merging.is_running(job) || reducing::end_pass(&self.ctx, &entry, &self.merging.permits))
+            && (self.merging.state.is_compacting(job) || reducing::end_pass(&self.ctx, &entry, &self.merging.permits))
         {
             self.phases.begin_reducing(job);
             return self.stop_attempts(job);
@@ -149,7 +149,7 @@ impl DispatcherState {
         if let Some(index) = self.ctx.job(job).and_then(|entry| entry.index.clone()) {
             index.stop();
         }
-        self.merging.forget(job);
+        self.merging.state.forget(job);
         self.stop_attempts(job);
     }
 

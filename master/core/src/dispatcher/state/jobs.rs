@@ -42,7 +42,7 @@ impl DispatcherState {
 
     /// Returns true if the job's leases wait for reindexing or for a compaction.
     fn is_throttled(&self, job: JobId) -> bool {
-        self.phases.is_reindexing(job) || self.merging.is_behind(job)
+        self.phases.is_reindexing(job) || self.merging.state.is_behind(job)
     }
 
     /// Sends a job's priority and pause to the scheduler. A throttled job counts as paused.

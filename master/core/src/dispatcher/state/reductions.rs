@@ -14,16 +14,16 @@ use std::sync::Arc;
 
 impl DispatcherState {
     pub(super) fn follow_partials(&mut self, entry: &Arc<JobEntry>, new_bytes: u64) -> Result<(), ServiceError> {
-        let was_behind = self.merging.is_behind(entry.id);
+        let was_behind = self.merging.state.is_behind(entry.id);
         self.merging.follow(&self.ctx, entry, new_bytes)?;
-        if was_behind != self.merging.is_behind(entry.id) {
+        if was_behind != self.merging.state.is_behind(entry.id) {
             self.sync_priority_and_pause(entry);
         }
         Ok(())
     }
 
     pub fn compacted(&mut self, job: JobId, compacted: Result<Box<Compaction>, ServiceError>) {
-        if !self.merging.compacted(job) {
+        if !self.merging.state.end_compaction(job) {
             return;
         }
         let Some(entry) = self.ctx.job(job) else { return self.phases.forget(job) };

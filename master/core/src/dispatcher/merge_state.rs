@@ -1,0 +1,116 @@
+//! Decides when the master merges, spills and checkpoints a job's runs of groups: a state machine with no clock and no I/O.
+//!
+//! A job whose runs exceed its namespace's memory limit is *behind*: none of its shards is leased until the runs are
+//! compacted, and only then is it known whether the job fits. The partials of shards that are still running count
+//! against a surplus that all jobs share.
+
+use quipu_spec::ids::JobId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The surplus of all jobs. Beyond it the dispatcher compacts runs itself, and so takes no more partials.
+const SURPLUS_BYTES_MAX: u64 = 64 << 20;
+
+/// The present state of a job's runs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RunStatus {
+    pub exceeds_memory: bool,
+    /// Whether there are several runs.
+    pub can_compact: bool,
+    pub is_compaction_due: bool,
+    /// Whether some are in memory, and the master has a disk.
+    pub can_spill: bool,
+    pub is_spill_due: bool,
+    pub has_files: bool,
+    pub disk: DiskSpace,
+}
+
+/// The space that the disk and the namespace's quota leave to a job.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) enum DiskSpace {
+    #[default]
+    Ample,
+    /// Less than the job's stored partials take.
+    Low,
+    /// Also less than a file of all its runs takes.
+    Exhausted,
+}
+
+/// Which runs of a job become one, and where.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum MergeGoal {
+    /// In a file if it is large.
+    All,
+    AllInMemory,
+    /// Those in memory, in a file.
+    Spill,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct MergeState {
+    compacting: BTreeSet<JobId>,
+    checkpointing: BTreeSet<JobId>,
+    /// With each job's part of the surplus.
+    behind: BTreeMap<JobId, u64>,
+}
+
+impl MergeState {
+    /// Notes that the runs have changed, and grown by `new_bytes`. Returns false if the caller must make them fit at once.
+    pub fn admit(&mut self, job: JobId, runs: RunStatus, new_bytes: u64) -> bool {
+        let may_shrink = runs.can_compact || runs.can_spill;
+        if runs.exceeds_memory && may_shrink && new_bytes <= SURPLUS_BYTES_MAX - self.behind.values().sum::<u64>() {
+            *self.behind.entry(job).or_default() += new_bytes;
+            return true;
+        }
+        self.behind.remove(&job);
+        !runs.exceeds_memory
+    }
+
+    /// Returns the compaction that the caller must start, if any.
+    pub fn begin_compaction(&mut self, job: JobId, runs: RunStatus) -> Option<MergeGoal> {
+        let is_low = runs.disk != DiskSpace::Ample;
+        // A checkpoint may free disk space, but a file that is not needed must not take the rest.
+        let can_merge = runs.can_compact && !(runs.has_files && runs.disk == DiskSpace::Exhausted);
+        let is_due = runs.is_compaction_due || (is_low && can_merge && !self.checkpointing.contains(&job));
+        let is_wanted = self.is_behind(job) || is_due || (runs.is_spill_due && !is_low);
+        (is_wanted && self.compacting.insert(job)).then_some(match runs.can_compact && !runs.has_files {
+            true if is_low => MergeGoal::AllInMemory,
+            false if runs.can_spill && !is_due => MergeGoal::Spill,
+            // Before the first file, the runs may merge to one that fits.
+            _ => MergeGoal::All,
+        })
+    }
+
+    /// Returns false if the job has ended meanwhile.
+    pub fn end_compaction(&mut self, job: JobId) -> bool {
+        self.compacting.remove(&job)
+    }
+
+    /// Returns whether the caller must replace the job's stored partials with its compacted groups.
+    pub fn begin_checkpoint(&mut self, job: JobId, stored_bytes: u64, compacted_bytes: u64, disk: DiskSpace) -> bool {
+        let saving_min = if disk == DiskSpace::Ample { compacted_bytes } else { compacted_bytes / 4 };
+        stored_bytes > compacted_bytes + saving_min && self.checkpointing.insert(job)
+    }
+
+    /// Returns false if the job has ended meanwhile.
+    pub fn end_checkpoint(&mut self, job: JobId) -> bool {
+        self.checkpointing.remove(&job)
+    }
+
+    pub fn is_compacting(&self, job: JobId) -> bool {
+        self.compacting.contains(&job)
+    }
+
+    pub fn is_behind(&self, job: JobId) -> bool {
+        self.behind.contains_key(&job)
+    }
+
+    /// Removes a job that has ended.
+    pub fn forget(&mut self, job: JobId) {
+        self.compacting.remove(&job);
+        self.checkpointing.remove(&job);
+        self.behind.remove(&job);
+    }
+}
+
+#[cfg(test)]
+mod tests;
