@@ -1,7 +1,7 @@
 //! The row index of a job's table, which is one file or a dataset, and the opening of a dataset's parts.
 
 use super::assembly::IndexAssembly;
-use super::index_cache::{INDEXES, dataset_identity};
+use super::index_cache::{INDEXES, ROW_COUNTS, dataset_identity};
 use super::table_index::{IndexProgress, PulledShard, TableIndex, TablePlace, table_code};
 use quipu_api::service::ServiceError;
 use quipu_calc::table::dataset::{DatasetIndex, PartBytes, PartOpener};
@@ -56,12 +56,10 @@ impl RowIndex {
         }
     }
 
-    pub fn build(&self, mut report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
+    pub fn build(&self, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
         match self {
             Self::File(index) => index.build(report),
-            Self::Dataset(index) => index
-                .build(|rows, last| report(IndexProgress { rows, last }))
-                .map_err(|error| ServiceError::new(table_code(&error), error.to_string())),
+            Self::Dataset(index) => build_dataset(index, report),
         }
     }
 
@@ -101,16 +99,20 @@ impl RowIndex {
         let Some(cached) = identity.and_then(|identity| INDEXES.get(&identity)) else {
             return Ok(IndexAssembly::new(&lengths, identity));
         };
-        self.adopt(&cached);
+        self.take_blocks(&cached);
         Ok(None)
     }
 
-    /// Takes the blocks that workers have found so far, and caches them once they are all.
-    pub fn adopt(&self, assembly: &IndexAssembly) -> IndexProgress {
+    fn take_blocks(&self, assembly: &IndexAssembly) {
         match self {
             Self::File(index) => index.adopt(assembly),
             Self::Dataset(index) => index.adopt(assembly.parts(), assembly.blocks()),
         }
+    }
+
+    /// Takes the blocks that workers have found so far, and caches them once they are all.
+    pub fn adopt(&self, assembly: &IndexAssembly) -> IndexProgress {
+        self.take_blocks(assembly);
         if let Some(identity) = assembly.identity.filter(|_| assembly.rows().is_some()) {
             INDEXES.insert(identity, Arc::new(assembly.clone()));
         }
@@ -132,6 +134,21 @@ impl RowIndex {
             Self::Dataset(index) => index.read_input(&shard.range(), offset, len),
         }
     }
+}
+
+fn build_dataset(index: &DatasetIndex, mut report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
+    let (parts, schema, _) = index.table();
+    // The master needs the footer of an uploaded part to send its row groups.
+    let has_upload = parts.iter().any(|part| matches!(part.place, PartPlace::Uploaded { .. }));
+    let identity = (schema.format.is_columnar() && !has_upload).then(|| dataset_identity(index)).flatten();
+    let cached = identity.and_then(|identity| ROW_COUNTS.get(&identity)).inspect(|parts| index.adopt(parts, &[]));
+    let built = index.build(|rows, last| report(IndexProgress { rows, last }));
+    if let (Some(identity), None) = (identity, cached)
+        && let Some(parts) = index.counted_parts()
+    {
+        ROW_COUNTS.insert(identity, parts.into());
+    }
+    built.map_err(|error| ServiceError::new(table_code(&error), error.to_string()))
 }
 
 /// Opens the parts of a job that is admitted.
@@ -190,5 +207,51 @@ impl ByteRanges for UploadedBytes {
         let mut bytes = vec![0; len];
         std::os::unix::fs::FileExt::read_exact_at(self.upload.file(), &mut bytes, self.offset + offset)?;
         Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_calc::table::columnar::{Source, infer_columnar};
+    use quipu_spec::dataset::PinnedObject;
+    use quipu_spec::job::TableFormat;
+    use std::fs::File;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/it/cli/groups/table.parquet");
+
+    /// Opens the same file for every object.
+    #[derive(Debug, Default)]
+    struct CountingOpener(AtomicUsize);
+
+    impl PartOpener for CountingOpener {
+        fn open(&self, _: &TablePart, _: Option<&str>) -> Result<PartBytes, TableError> {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            PartBytes::of_file(File::open(TABLE)?, None)
+        }
+    }
+
+    /// Returns the number of opened objects, the last report, and the input of a shard of all rows.
+    fn index_objects(etags: [&str; 2]) -> (usize, IndexProgress, Vec<u8>) {
+        let source = Source::file(File::open(TABLE).unwrap()).unwrap();
+        let (bytes, schema) = (source.len(), infer_columnar(TableFormat::Parquet, source).unwrap().schema);
+        let parts = ["s3://lake/a", "s3://lake/b"].into_iter().zip(etags).map(|(url, etag)| {
+            let place = PartPlace::Object(PinnedObject { url: url.into(), bytes, etag: etag.into() });
+            TablePart { name: url.into(), place, values: Vec::new(), rewritten: false }
+        });
+        let (opener, mut last) = (Arc::new(CountingOpener::default()), None);
+        let index = DatasetIndex::new(parts.collect(), schema, opener.clone());
+        build_dataset(&index, |progress| last = Some(progress)).unwrap();
+        let input = index.read_input(&(0..index.rows_known()), 0, 1 << 20).unwrap();
+        (opener.0.load(Ordering::Relaxed), last.unwrap(), input)
+    }
+
+    #[test]
+    fn footers_are_read_again_only_after_a_change() {
+        let (opened, progress, input) = index_objects(["1", "2"]);
+        assert!(opened == 2 && progress.last && progress.rows > 0);
+        assert_eq!(index_objects(["1", "2"]), (0, progress, input));
+        assert_eq!(index_objects(["1", "3"]).0, 2);
     }
 }

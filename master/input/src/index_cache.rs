@@ -1,10 +1,11 @@
-//! Keeps the indexes that workers have built, so that later jobs over the same files need no index stage.
+//! Keeps indexes of text and the row counts of columnar datasets, so that later jobs over the same files need no index
+//! stage, and the master reads no footers for them.
 
 use crate::assembly::IndexAssembly;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use quipu_calc::table::TableFile;
-use quipu_calc::table::dataset::{DatasetIndex, PartBytes};
+use quipu_calc::table::dataset::{DatasetIndex, JoinedPart, PartBytes};
 use quipu_spec::dataset::PartPlace;
 use quipu_spec::job::TableSchema;
 use std::os::unix::fs::MetadataExt;
@@ -13,6 +14,8 @@ use std::time::{Duration, SystemTime};
 
 /// Enough for 5 billion rows.
 const CACHE_BYTES_MAX: u64 = 32 << 20;
+/// Enough for 200,000 files.
+const COUNT_BYTES_MAX: u64 = 8 << 20;
 /// File times are coarse, so a file that changed this recently could change again and keep its identity.
 const AGE_MIN: Duration = Duration::from_secs(2);
 
@@ -51,6 +54,15 @@ impl Weighter<blake3::Hash, Arc<IndexAssembly>> for IndexWeight {
     }
 }
 
+impl Weighter<blake3::Hash, Arc<[JoinedPart]>> for IndexWeight {
+    fn weight(&self, key: &blake3::Hash, parts: &Arc<[JoinedPart]>) -> u64 {
+        (size_of_val(key) + size_of_val(&**parts)) as u64
+    }
+}
+
 /// A small estimate of the number of items keeps the cache in one shard, which then has room for a large index.
 pub(crate) static INDEXES: LazyLock<Cache<blake3::Hash, Arc<IndexAssembly>, IndexWeight>> =
     LazyLock::new(|| Cache::with_weighter(32, CACHE_BYTES_MAX, IndexWeight));
+
+pub(crate) static ROW_COUNTS: LazyLock<Cache<blake3::Hash, Arc<[JoinedPart]>, IndexWeight>> =
+    LazyLock::new(|| Cache::with_weighter(32, COUNT_BYTES_MAX, IndexWeight));

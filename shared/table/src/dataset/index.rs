@@ -45,7 +45,7 @@ struct IndexedPart {
     uploaded: Option<UploadedPart>,
 }
 
-/// A part of text, as far as workers have indexed it.
+/// A part, as far as workers or an earlier job have indexed it.
 #[derive(Clone, Debug)]
 pub struct JoinedPart {
     /// Its rows in the dataset.
@@ -176,6 +176,17 @@ impl DatasetIndex {
     /// Whether all rows are known. It is false while [`Self::build`] runs.
     pub fn is_built(&self) -> bool {
         self.done.try_lock().is_ok_and(|done| *done == self.parts.len())
+    }
+
+    /// Returns what [`Self::adopt`] needs to know of columnar parts, once all are indexed.
+    pub fn counted_parts(&self) -> Option<Vec<JoinedPart>> {
+        let counted = |part: &IndexedPart| JoinedPart {
+            rows: part.rows.clone(),
+            bytes: part.bytes,
+            layout: None,
+            is_complete: true,
+        };
+        self.is_built().then(|| self.found().iter().map(counted).collect())
     }
 
     /// Returns the input from which [`Pieces::index`] indexes byte ranges of parts, given by their numbers.
