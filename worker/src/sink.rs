@@ -12,6 +12,7 @@ use quipu_dataset::split::{self, Splitter, file_name, types_of};
 use quipu_dataset::{PRIVATE_FOLDER, SharedStorage};
 use quipu_node::files::SharedFileError;
 use quipu_node::objects::{ObjectError, ObjectStores, is_url};
+use quipu_node::shared_output::StagedFile;
 use quipu_spec::block::ERRORS_KEPT_MAX;
 use quipu_spec::dataset::{ByteRanges, DatasetFile, ShardFiles};
 use quipu_spec::error::Code;
@@ -27,6 +28,8 @@ use uuid::Uuid;
 const ROW_COPIES: u64 = 3;
 /// Hexadecimal digits of a file's digest in its name.
 const DIGEST_DIGITS: usize = 12;
+/// Files of an attempt that wait for their sync. Each holds a file descriptor.
+const STAGED_FILES_MAX: usize = 4;
 const OUTPUT_URLS: &str = "cluster.output_urls of a worker";
 
 fn final_failure(code: Code, reason: String) -> AttemptFailure {
@@ -44,11 +47,12 @@ pub(crate) fn write_shard(
     let header = task.job.program().map_err(RunError::from)?.header();
     let (end_row, file_rows) = (task.first_row + task.rows, sink.dataset.file_rows.unwrap_or(u64::MAX).max(1));
     let (mut first_row, mut lines, mut all) = (task.first_row, Vec::new(), output_without_rows(Bytes::new()));
+    let mut files = ShardWriter::new(task, sink, storage);
     while first_row < end_row && all.rows_left == 0 && !task.job.spec.fails_with(all.failed) {
         let next_row = (first_row + 1).next_multiple_of(file_rows).min(end_row);
         let mut output = run(first_row..next_row)?;
         if !task.job.spec.fails_with(output.failed) {
-            lines.extend(write_rows(task, sink, first_row, [header, &output.bytes], storage, memory)?);
+            lines.extend(write_rows(&mut files, first_row, [header, &output.bytes], memory)?);
         }
         all.errors.append(&mut output.errors);
         all.errors.truncate(ERRORS_KEPT_MAX);
@@ -58,20 +62,19 @@ pub(crate) fn write_shard(
         }
         first_row = next_row;
     }
+    files.sync()?;
     Ok(ProgramOutput { bytes: lines.into(), ..all })
 }
 
 /// Writes results, which are the concatenation of `header` and `rows`, as files. `position` orders them among the files
 /// of the job. Returns the line that lists them.
 pub(crate) fn write_rows(
-    task: &ShardTask,
-    to @ JobSink { dataset: sink, only_compares }: &JobSink,
+    files: &mut ShardWriter<'_>,
     position: u64,
     [header, rows]: [&[u8]; 2],
-    storage: &SharedStorage,
     memory: &RunMemory,
 ) -> Result<Bytes, AttemptFailure> {
-    let spec = &task.job.spec;
+    let (spec, JobSink { dataset: sink, only_compares }) = (&files.task.job.spec, files.sink);
     let bad_rows = |error: io::Error| final_failure(Code::BadField, error.to_string());
     let is_decoded = spec.format == RowFormat::Parquet && !sink.partition_by.is_empty();
     let bytes = if is_decoded { split::decoded_bytes(rows).map_err(bad_rows)? } else { 0 };
@@ -98,7 +101,7 @@ pub(crate) fn write_rows(
         let place = format!("{position:016x}-{:04}-{}", written.files.len(), &blake3[..DIGEST_DIGITS]);
         let path = format!("{folders}{}", file_name(&sink.run, &place, spec.format));
         if !only_compares {
-            failure = put(task, to, storage, &path, bytes).err();
+            failure = files.put(&path, bytes).err();
         }
         written.files.push(DatasetFile { path, rows, bytes: bytes.len() as u64, blake3 });
         if failure.is_some() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
@@ -114,38 +117,64 @@ pub(crate) fn temporary_path(sink: &JobSink, name: &str) -> String {
     format!("{PRIVATE_FOLDER}quipu-{}-{name}", sink.dataset.run)
 }
 
-/// Writes a file by its path in the dataset.
-pub(crate) fn put(
-    task: &ShardTask,
-    sink: &JobSink,
-    storage: &SharedStorage,
-    path: &str,
-    bytes: &[u8],
-) -> Result<(), AttemptFailure> {
-    if task.control.is_cancelled() {
-        return Err(RunError::Cancelled.into());
+/// Writes the files of one attempt. The disk stores a file while the next one is computed.
+pub(crate) struct ShardWriter<'a> {
+    task: &'a ShardTask,
+    sink: &'a JobSink,
+    storage: &'a SharedStorage,
+    staged: Vec<StagedFile<'a>>,
+}
+
+impl<'a> ShardWriter<'a> {
+    pub(crate) fn new(task: &'a ShardTask, sink: &'a JobSink, storage: &'a SharedStorage) -> Self {
+        Self { task, sink, storage, staged: Vec::new() }
     }
-    let whole = format!("{}{path}", sink.dataset.folder);
-    if is_url(&whole) {
-        return put_object(&storage.stores, &whole, bytes);
+
+    /// Writes a file by its path in the dataset. It may not appear before [`Self::sync`].
+    pub(crate) fn put(&mut self, path: &str, bytes: &[u8]) -> Result<(), AttemptFailure> {
+        let Self { sink, storage, .. } = *self;
+        self.check_cancelled()?;
+        let whole = format!("{}{path}", sink.dataset.folder);
+        if is_url(&whole) {
+            return put_object(&storage.stores, &whole, bytes);
+        }
+        if self.staged.len() == STAGED_FILES_MAX {
+            self.sync()?;
+        }
+        let temporary = format!("{}{}", sink.dataset.folder, temporary_path(sink, &format!("{}.tmp", Uuid::new_v4())));
+        let staged = storage.output_folders.stage(whole.as_ref(), temporary.as_ref(), bytes);
+        self.staged.push(staged.map_err(|error| write_failure(sink, error))?);
+        Ok(())
     }
-    let temporary = format!("{}{}", sink.dataset.folder, temporary_path(sink, &format!("{}.tmp", Uuid::new_v4())));
-    storage.output_folders.write(whole.as_ref(), temporary.as_ref(), bytes).map_err(|error| match error {
+
+    /// Makes all files durable under their names.
+    pub(crate) fn sync(&mut self) -> Result<(), AttemptFailure> {
+        self.check_cancelled()?;
+        StagedFile::commit_all(&std::mem::take(&mut self.staged)).map_err(|error| write_failure(self.sink, error))
+    }
+
+    fn check_cancelled(&self) -> Result<(), RunError> {
+        if self.task.control.is_cancelled() { Err(RunError::Cancelled) } else { Ok(()) }
+    }
+}
+
+fn write_failure(sink: &JobSink, error: SharedFileError) -> AttemptFailure {
+    match error {
         SharedFileError::Off { .. } | SharedFileError::Outside { .. } => final_failure(
             Code::UrlNotAllowed,
             format!("{} is not below a directory in cluster.output_paths of a worker", sink.dataset.folder),
         ),
-        SharedFileError::Io { error, .. } => {
+        SharedFileError::Io { error, path } => {
             // Another attempt may find space, but no other permissions.
             let code = match error.kind() {
                 io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Some(Code::UrlNotAllowed),
                 io::ErrorKind::InvalidFilename | io::ErrorKind::NotADirectory => Some(Code::BadField),
                 _ => None,
             };
-            AttemptFailure { reason: format!("a worker writes {whole:.300}: {error}"), code }
+            AttemptFailure { reason: format!("a worker writes {path:.300}: {error}"), code }
         }
         refused => final_failure(Code::UrlNotAllowed, refused.to_string()),
-    })
+    }
 }
 
 /// Opens a file that a worker has written, by its path in the dataset.

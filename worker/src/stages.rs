@@ -1,6 +1,6 @@
 //! A worker's part in the stages of a job: it indexes byte ranges, and writes and merges runs of groups or rows.
 
-use crate::sink;
+use crate::sink::{self, ShardWriter};
 use crate::task::{AttemptFailure, JobSink, OpenJob, ShardTask, output_without_rows};
 use bytes::Bytes;
 use quipu_calc::budget::{Charge, OverBudget};
@@ -109,7 +109,9 @@ pub(crate) fn write_run(
     let Some((file, summary)) = run else {
         return Ok(ProgramOutput { bytes: Bytes::new(), charge: None, ..output });
     };
-    sink::put(task, sink, storage, &path_of(sink, &summary.file), &file)?;
+    let mut files = ShardWriter::new(task, sink, storage);
+    files.put(&path_of(sink, &summary.file), &file)?;
+    files.sync()?;
     Ok(ProgramOutput { bytes: summary.to_bytes().into(), charge: None, ..output })
 }
 
@@ -122,11 +124,11 @@ pub(crate) fn merge(
 ) -> Result<ProgramOutput, AttemptFailure> {
     let sink =
         task.job.sink.get().ok_or_else(|| RunError::Input("a key range came for a job without a sink".into()))?;
-    let mut lines = Vec::new();
+    let (mut files, mut lines) = (ShardWriter::new(task, sink, storage), Vec::new());
     for (number, range) in (task.first_row..).zip(ranges) {
         let input = RangeInput { task, sink, range, storage, memory };
         match if task.job.spec.sorts_rows() { Ok(merge_rows(&input)?) } else { merge_groups(&input)? } {
-            Ok(rows) => lines.extend_from_slice(&sink::write_rows(task, sink, number, [&[], &rows], storage, memory)?),
+            Ok(rows) => lines.extend_from_slice(&sink::write_rows(&mut files, number, [&[], &rows], memory)?),
             Err(error) => {
                 // As a failed row, so that the job reports the first range that fails, whichever fails soonest.
                 let errors = vec![RowError::new(number, error.code(), error.to_string())];
@@ -134,6 +136,7 @@ pub(crate) fn merge(
             }
         }
     }
+    files.sync()?;
     Ok(output_without_rows(lines.into()))
 }
 

@@ -11,7 +11,7 @@ use nix::unistd::{UnlinkatFlags, unlinkat};
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The permission bits that a file takes from its directory.
 const FILE_BITS: u32 = 0o664;
@@ -25,11 +25,60 @@ struct OutputRoot<'a> {
     is_confined: bool,
 }
 
+/// A file that has its bytes, but not yet its name. Dropping it removes it.
+pub struct StagedFile<'a> {
+    folders: &'a SharedFolders,
+    file: File,
+    path: PathBuf,
+    temporary: PathBuf,
+}
+
+impl StagedFile<'_> {
+    /// Makes the files durable under their names.
+    pub fn commit_all(files: &[Self]) -> Result<(), SharedFileError> {
+        // Step by step, so that the files share the commits of the file system's journal.
+        let steps: [fn(&Self, OutputRoot<'_>) -> io::Result<()>; 3] = [
+            |own, _| own.file.sync_all(),
+            |own, root| {
+                let ((staging, temporary), (directory, name)) = (root.entry(&own.temporary)?, root.entry(&own.path)?);
+                Ok(renameat(&staging, temporary, &directory, name)?)
+            },
+            |own, root| root.entry(&own.path)?.0.sync_all(),
+        ];
+        for step in steps {
+            files.iter().try_for_each(|own| own.folders.in_root(&own.path, |root| step(own, root)))?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for StagedFile<'_> {
+    fn drop(&mut self) {
+        // After a commit the name is gone. `quipu dataset clean` removes a file that stays.
+        let _ = self.folders.remove(&self.temporary);
+    }
+}
+
 impl SharedFolders {
     /// Durably writes a file, which appears complete or not at all, and creates missing directories. Both paths are
     /// absolute, and `temporary` is a unique name on the same file system.
     pub fn write(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<(), SharedFileError> {
-        self.in_root(path, |root| root.write(root.within(path)?, root.within(temporary)?, bytes))
+        StagedFile::commit_all(&[self.stage(path, temporary, bytes)?])
+    }
+
+    /// The first half of [`Self::write`]. The system writes the file to its disk in the background.
+    pub fn stage(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<StagedFile<'_>, SharedFileError> {
+        self.in_root(path, |root| {
+            let ((directory, _), (staging, name)) = (root.entry(path)?, root.entry(temporary)?);
+            let file = open_in(&staging, name, OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL)?;
+            let mut staged = StagedFile { folders: self, file, path: path.into(), temporary: temporary.into() };
+            root.inherit(&staged.file, &directory, FILE_BITS)?;
+            staged.file.write_all(bytes)?;
+            // For dirty pages, this advice starts the writeback and does not wait for it.
+            #[cfg(target_os = "linux")]
+            let _ = nix::fcntl::posix_fadvise(&staged.file, 0, 0, nix::fcntl::PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+            Ok(staged)
+        })
     }
 
     /// Opens a file of an output for reading.
@@ -43,7 +92,7 @@ impl SharedFolders {
     /// Opens or creates a file that serves only as a lock.
     pub fn open_lock(&self, path: &Path) -> Result<File, SharedFileError> {
         self.in_root(path, |root| {
-            let (directory, name) = root.parent_of(root.within(path)?)?;
+            let (directory, name) = root.entry(path)?;
             let open = |flags| open_in(&directory, name, flags);
             match open(OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL) {
                 Ok(file) => root.inherit(&file, &directory, FILE_BITS).map(|()| file),
@@ -97,18 +146,9 @@ impl OutputRoot<'_> {
         path.strip_prefix(self.path).map_err(io::Error::other)
     }
 
-    fn write(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
-        let ((directory, name), (staging, temporary)) = (self.parent_of(path)?, self.parent_of(temporary)?);
-        let mut file = open_in(&staging, temporary, OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL)?;
-        let mut commit = || {
-            self.inherit(&file, &directory, FILE_BITS)?;
-            file.write_all(bytes)?;
-            file.sync_all()?;
-            renameat(&staging, temporary, &directory, name)?;
-            directory.sync_all()
-        };
-        // `quipu dataset clean` removes a temporary file that stays.
-        commit().inspect_err(|_| _ = unlinkat(&staging, temporary, UnlinkatFlags::NoRemoveDir))
+    /// Like [`Self::parent_of`] for an absolute path.
+    fn entry<'p>(&self, path: &'p Path) -> io::Result<(File, &'p Path)> {
+        self.parent_of(self.within(path)?)
     }
 
     /// Opens or creates the directory of a relative path, and returns it with the last component.
@@ -166,6 +206,19 @@ mod tests {
         assert_eq!((mode(&file), mode(&root.path().join("a/b"))), (0o660, 0o770));
         assert_eq!(fs::read(&file).unwrap(), b"x");
         assert_eq!(fs::read_dir(root.path().join("a/_staging")).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn only_committed_files_remain() {
+        let root = tempfile::tempdir().unwrap();
+        let (folders, at) = (SharedFolders::Any, |name| root.path().join(name));
+        let staged = [("a", "1"), ("b", "2"), ("c", "3")]
+            .map(|(name, temporary)| folders.stage(&at(name), &at(temporary), name.as_bytes()).unwrap());
+        assert!(!at("a").exists());
+        StagedFile::commit_all(&staged[..2]).unwrap();
+        drop(staged);
+        assert_eq!(["a", "b"].map(|name| fs::read_to_string(at(name)).unwrap()), ["a", "b"]);
+        assert_eq!(fs::read_dir(&root).unwrap().count(), 2);
     }
 
     #[test]

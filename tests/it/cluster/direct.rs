@@ -2,6 +2,7 @@
 
 use crate::support::command::{names, run};
 use crate::support::disk::SmallDisk;
+use crate::support::environment::copy_environment;
 use crate::support::tables::dataset_digests;
 use crate::support::{Cluster, Node};
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
@@ -10,6 +11,7 @@ use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 /// A master and two workers that may read below `root/in` and write below `root/out`. Namespace `b` may not write.
@@ -227,6 +229,29 @@ fn refused_and_failed_jobs_leave_no_files() {
         );
         assert!(!disk.path.join("a/_quipu/manifest.json").exists());
     }
+}
+
+#[test]
+fn files_are_identical_when_one_worker_has_no_space() {
+    let root = tempfile::tempdir().expect("a directory");
+    let mut cluster = cluster_in(root.path());
+    let (worker, mut limited) = (cluster.worker_command(&cluster.master.address("gossip")), Command::new("sh"));
+    // Its writes fail after 64 KiB of a file.
+    limited.args(["-c", "trap '' XFSZ; ulimit -f 128; exec \"$0\" \"$@\""]);
+    limited.arg(worker.get_program()).args(worker.get_args());
+    copy_environment(&worker, &mut limited);
+    limited.env("QUIPU_CONFIG", root.path().join("quipu.toml"));
+    cluster.workers.push(Node::start(limited, cluster.folder.path().join("limited")));
+    cluster.wait_for_workers(3);
+    for (name, options) in [("groups", "--by i%40000 --reduce sum"), ("rows", "--file-rows 16384")] {
+        let [embedded, remote] = ["", "out"].map(|directory| root.path().join(directory).join(name));
+        let job = format!("sweep i*0.1 --over i=0:400000 {options} -O csv --direct");
+        run(&words(&format!("{job} -o {}/", embedded.display()))).ok();
+        cluster.output(&words(&format!("{job} -o {}/", remote.display())));
+        assert_eq!(dataset_digests(&remote), dataset_digests(&embedded));
+        assert!(names(&remote.join("_quipu")).iter().all(|name| !name.ends_with(".tmp")));
+    }
+    assert!(cluster.master.logged().contains("File too large"), "no write failed");
 }
 
 fn values(dataset: &Path) -> String {
