@@ -373,7 +373,6 @@ fn pure_modules_name_no_clock_and_no_unordered_map() {
         "master/store/src/command.rs",
         "master/core/src/jobs/index.rs",
         "master/core/src/calendar.rs",
-        "master/core/src/dispatcher/merge_state.rs",
         "worker/src/core/",
     ];
     for part in pure {

@@ -35,6 +35,7 @@ mod context;
 pub mod fair_queue;
 mod groups;
 mod jobs;
+pub mod merging;
 mod placement;
 mod queries;
 mod rate;

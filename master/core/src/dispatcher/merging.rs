@@ -3,7 +3,6 @@
 //! Large runs are [spilled](crate::jobs::spill) to files, and compacted groups are recorded as a
 //! [checkpoint](quipu_master_store::progress::StoredRuns).
 
-use super::merge_state::{DiskSpace, MergeGoal, MergeState, RunStatus};
 use super::{Context, DispatcherMessage};
 use crate::jobs::entry::JobEntry;
 use crate::permits::NamespacePermits;
@@ -12,6 +11,7 @@ use quipu_calc::reduce::{CompactedRuns, RunStorage};
 use quipu_master_store::command::{CheckpointPiece, Command, CommandOutcome};
 use quipu_master_store::progress::Progress;
 use quipu_net::tasks;
+use quipu_scheduler::merging::{DiskSpace, MergeGoal, MergeState, RunStatus};
 use quipu_spec::ids::JobId;
 use std::sync::Arc;
 

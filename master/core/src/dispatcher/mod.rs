@@ -24,7 +24,6 @@ mod core;
 mod ending;
 mod handle;
 mod leasing;
-mod merge_state;
 mod merging;
 mod peers;
 mod phase;

@@ -9,6 +9,7 @@ mod fairness;
 mod invariants;
 mod ledger;
 mod measures;
+mod merging;
 mod process;
 mod store;
 mod workload;

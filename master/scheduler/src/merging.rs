@@ -8,11 +8,11 @@ use quipu_spec::ids::JobId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The surplus of all jobs. Beyond it the dispatcher compacts runs itself, and so takes no more partials.
-const SURPLUS_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const SURPLUS_BYTES_MAX: u64 = 64 << 20;
 
 /// The present state of a job's runs.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RunStatus {
+pub struct RunStatus {
     pub exceeds_memory: bool,
     /// Whether there are several runs.
     pub can_compact: bool,
@@ -26,7 +26,7 @@ pub(super) struct RunStatus {
 
 /// The space that the disk and the namespace's quota leave to a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) enum DiskSpace {
+pub enum DiskSpace {
     #[default]
     Ample,
     /// Less than the job's stored partials take.
@@ -37,7 +37,7 @@ pub(super) enum DiskSpace {
 
 /// Which runs of a job become one, and where.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum MergeGoal {
+pub enum MergeGoal {
     /// In a file if it is large.
     All,
     AllInMemory,
@@ -46,7 +46,7 @@ pub(super) enum MergeGoal {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct MergeState {
+pub struct MergeState {
     compacting: BTreeSet<JobId>,
     checkpointing: BTreeSet<JobId>,
     /// With each job's part of the surplus.
@@ -111,6 +111,3 @@ impl MergeState {
         self.behind.remove(&job);
     }
 }
-
-#[cfg(test)]
-mod tests;

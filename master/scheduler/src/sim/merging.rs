@@ -1,6 +1,9 @@
-use super::*;
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
+//! Drives the merging of groups with random partials, compactions and disk space.
+
+use super::chance::Chance;
+use crate::merging::{DiskSpace, MergeGoal, MergeState, RunStatus, SURPLUS_BYTES_MAX};
+use quipu_spec::ids::JobId;
+use std::collections::BTreeMap;
 
 const JOB: JobId = JobId(1);
 const MEMORY_BYTES_MAX: u64 = 48 << 20;
@@ -86,20 +89,20 @@ impl SimulatedJob {
 #[test]
 fn simulated_jobs_stay_within_memory_and_come_to_rest() {
     for seed in 0..200 {
-        let (mut random, mut state) = (StdRng::seed_from_u64(seed), MergeState::default());
+        let (mut random, mut state) = (Chance::new(seed), MergeState::default());
         let (mut jobs, mut disk) = (BTreeMap::<JobId, SimulatedJob>::new(), DiskSpace::Ample);
         for _ in 0..300 {
-            let id = JobId(random.random_range(0..4));
+            let id = JobId(random.within(0..4));
             let job = jobs.entry(id).or_default();
-            match random.random_range(0..20) {
+            match random.within(0..20) {
                 0 => {
                     state.forget(id);
                     jobs.remove(&id);
                 }
-                1 => disk = [DiskSpace::Ample, DiskSpace::Low, DiskSpace::Exhausted][random.random_range(0..3)],
+                1 => disk = random.pick(&[DiskSpace::Ample, DiskSpace::Low, DiskSpace::Exhausted]),
                 2..6 => job.end_compaction((&mut state, id), disk),
                 _ => {
-                    let bytes = random.random_range(1..24 << 20);
+                    let bytes = random.within(1..24 << 20);
                     job.in_memory.push(bytes);
                     job.follow((&mut state, id), disk, bytes);
                 }
