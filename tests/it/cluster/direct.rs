@@ -16,12 +16,15 @@ use std::sync::Arc;
 
 /// A master and two workers that may read below `root/in` and write below `root/out`. Namespace `b` may not write.
 fn cluster_in(root: &Path) -> Cluster {
+    cluster_with(root, "[limits.formula]\ngroups_max = 50000\n[scheduler]\nattempts_max = 2")
+}
+
+fn cluster_with(root: &Path, limits: &str) -> Cluster {
     let [input, output, config] = ["in", "out", "quipu.toml"].map(|name| root.join(name));
     for directory in [&input, &output] {
         fs::create_dir(directory).expect("a directory");
     }
     let paths = format!("shared_paths = [{input:?}]\noutput_paths = [{output:?}]");
-    let limits = "[limits.formula]\ngroups_max = 50000\n[scheduler]\nattempts_max = 2";
     fs::write(&config, format!("[cluster]\n{paths}\n[namespaces.b]\noutput_paths = []\n{limits}")).expect("written");
     let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.env("QUIPU_CONFIG", &config);
@@ -234,7 +237,8 @@ fn refused_and_failed_jobs_leave_no_files() {
 #[test]
 fn files_are_identical_when_one_worker_has_no_space() {
     let root = tempfile::tempdir().expect("a directory");
-    let mut cluster = cluster_in(root.path());
+    // Only a shard's third attempt waits for another worker, so this needs the default number of attempts.
+    let mut cluster = cluster_with(root.path(), "");
     let (worker, mut limited) = (cluster.worker_command(&cluster.master.address("gossip")), Command::new("sh"));
     // Its writes fail after 64 KiB of a file.
     limited.args(["-c", "trap '' XFSZ; ulimit -f 128; exec \"$0\" \"$@\""]);
