@@ -351,12 +351,15 @@ impl Drop for DatasetWriter {
         if self.may_count || self.folder.confinement.is_some() {
             return;
         }
-        let paths = match self.has_workers_writing {
-            true => self.found_files().unwrap_or_default(),
-            false => self.run.files.iter().map(|file| file.path.clone()).collect(),
-        };
         // `quipu dataset clean` removes whatever is left.
-        let _ = paths.iter().try_for_each(|path| self.folder.remove(path));
+        if self.has_workers_writing {
+            // A worker may rename a temporary file between its listing and its removal.
+            for _ in 0..2 {
+                let _ = self.found_files().unwrap_or_default().iter().try_for_each(|path| self.folder.remove(path));
+            }
+        } else {
+            let _ = self.run.files.iter().try_for_each(|file| self.folder.remove(&file.path));
+        }
         if self.is_new_directory && self.has_workers_writing {
             let _ = [PRIVATE_FOLDER, ""].into_iter().try_for_each(|path| std::fs::remove_dir(self.folder.at(path)));
         }
