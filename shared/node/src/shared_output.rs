@@ -69,7 +69,8 @@ impl SharedFolders {
     /// The first half of [`Self::write`]. The system writes the file to its disk in the background.
     pub fn stage(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<StagedFile<'_>, SharedFileError> {
         self.in_root(path, |root| {
-            let ((directory, _), (staging, name)) = (root.entry(path)?, root.entry(temporary)?);
+            let (directory, _) = root.parent_of(root.within(path)?)?;
+            let (staging, name) = root.parent_of(root.within(temporary)?)?;
             let file = open_in(&staging, name, OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL)?;
             let mut staged = StagedFile { folders: self, file, path: path.into(), temporary: temporary.into() };
             root.inherit(&staged.file, &directory, FILE_BITS)?;
@@ -84,15 +85,15 @@ impl SharedFolders {
     /// Opens a file of an output for reading.
     pub fn open_output(&self, path: &Path) -> Result<File, SharedFileError> {
         self.in_root(path, |root| {
-            let (parent, name) = split(root.within(path)?)?;
-            Ok(open_in(&root.open(parent)?, name, OFlag::O_RDONLY)?)
+            let (directory, name) = root.entry(path)?;
+            Ok(open_in(&directory, name, OFlag::O_RDONLY)?)
         })
     }
 
     /// Opens or creates a file that serves only as a lock.
     pub fn open_lock(&self, path: &Path) -> Result<File, SharedFileError> {
         self.in_root(path, |root| {
-            let (directory, name) = root.entry(path)?;
+            let (directory, name) = root.parent_of(root.within(path)?)?;
             let open = |flags| open_in(&directory, name, flags);
             match open(OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL) {
                 Ok(file) => root.inherit(&file, &directory, FILE_BITS).map(|()| file),
@@ -106,8 +107,8 @@ impl SharedFolders {
     /// Removes a file of an output.
     pub fn remove(&self, path: &Path) -> Result<(), SharedFileError> {
         self.in_root(path, |root| {
-            let (parent, name) = split(root.within(path)?)?;
-            Ok(unlinkat(&root.open(parent)?, name, UnlinkatFlags::NoRemoveDir)?)
+            let (directory, name) = root.entry(path)?;
+            Ok(unlinkat(&directory, name, UnlinkatFlags::NoRemoveDir)?)
         })
     }
 
@@ -146,9 +147,10 @@ impl OutputRoot<'_> {
         path.strip_prefix(self.path).map_err(io::Error::other)
     }
 
-    /// Like [`Self::parent_of`] for an absolute path.
+    /// Opens the existing directory of an absolute path, and returns it with the last component.
     fn entry<'p>(&self, path: &'p Path) -> io::Result<(File, &'p Path)> {
-        self.parent_of(self.within(path)?)
+        let (parent, name) = split(self.within(path)?)?;
+        Ok((self.open(parent)?, name))
     }
 
     /// Opens or creates the directory of a relative path, and returns it with the last component.
@@ -219,6 +221,16 @@ mod tests {
         drop(staged);
         assert_eq!(["a", "b"].map(|name| fs::read_to_string(at(name)).unwrap()), ["a", "b"]);
         assert_eq!(fs::read_dir(&root).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn commit_does_not_recreate_a_removed_output() {
+        let root = tempfile::tempdir().unwrap();
+        let (folders, output) = (SharedFolders::Any, root.path().join("out"));
+        let staged = folders.stage(&output.join("a"), &output.join("_staging/1"), b"x").unwrap();
+        fs::remove_dir_all(&output).unwrap();
+        assert!(StagedFile::commit_all(&[staged]).is_err());
+        assert!(!output.exists());
     }
 
     #[test]
