@@ -3,9 +3,12 @@
 use crate::failure::{Exit, Failure};
 use quipu_dataset::Cancel;
 use quipu_net::tasks;
+use std::future::poll_fn;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -111,7 +114,9 @@ impl Signals {
 
     /// Waits for the first signal. The caller must then end the command.
     pub async fn first(&self) {
-        self.arrival().await;
+        // The channel wakes its receivers one by one, so `supervise` may poll this before it is woken.
+        let mut arrival = pin!(self.arrival());
+        poll_fn(|context| if self.has_arrived() { Poll::Ready(()) } else { arrival.as_mut().poll(context) }).await;
         self.is_handled.store(true, Ordering::Relaxed);
     }
 
@@ -143,6 +148,16 @@ mod tests {
         let (interrupt, signals) = Signals::silent();
         interrupt.send_replace(true);
         assert_eq!(signals.supervise(std::future::pending()).await.unwrap_err().exit, Exit::Interrupted);
+    }
+
+    #[test]
+    fn waiting_command_sees_a_signal_before_it_is_woken() {
+        let (interrupt, signals) = Signals::silent();
+        let (mut first, mut context) =
+            (pin!(signals.first()), std::task::Context::from_waker(std::task::Waker::noop()));
+        assert!(first.as_mut().poll(&mut context).is_pending());
+        interrupt.send_if_modified(|came| std::mem::replace(came, true));
+        assert!(first.poll(&mut context).is_ready());
     }
 
     #[tokio::test(start_paused = true)]
